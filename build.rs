@@ -23,13 +23,7 @@ fn links_with(argument: &str) -> Option<bool> {
     let source = format!("{folder}/empty.rs");
     std::fs::write(&source, "fn main() {}").ok()?;
     let linked = Command::new(variable("RUSTC")?)
-        .args([
-            &source,
-            "--out-dir",
-            &folder,
-            "--target",
-            &variable("TARGET")?,
-        ])
+        .args([&source, "--out-dir", &folder, "--target", &variable("TARGET")?])
         .args(variable("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
         .args(variable("CARGO_ENCODED_RUSTFLAGS")?.split_terminator('\x1f'))
         .arg(format!("-Clink-arg={argument}"))

@@ -5,23 +5,11 @@ use std::path::PathBuf;
 const ETCD: &str = "proto/etcd";
 const ETCD_FILES: &[&str] = &["rpc", "v3lock", "v3election", "health"];
 /// The protobuf packages for which the proto3 JSON mapping is generated, for etcd's JSON gateway.
-const JSON: &[&str] = &[
-    ".authpb",
-    ".mvccpb",
-    ".etcdserverpb",
-    ".v3lockpb",
-    ".v3electionpb",
-];
+const JSON: &[&str] = &[".authpb", ".mvccpb", ".etcdserverpb", ".v3lockpb", ".v3electionpb"];
 const CSI: &str = "proto/csi";
 const CSI_FILES: &[&str] = &["csi", "registration"];
 const KUBELET: &str = "proto/kubelet";
-const KUBELET_FILES: &[&str] = &[
-    "deviceplugin",
-    "podresources",
-    "dra",
-    "dra_v1beta1",
-    "dra_health",
-];
+const KUBELET_FILES: &[&str] = &["deviceplugin", "podresources", "dra", "dra_v1beta1", "dra_health"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
@@ -36,9 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .preserve_proto_field_names()
         .ignore_unknown_fields()
         .build(JSON)?;
-    tonic_prost_build::configure()
-        .btree_map(".")
-        .compile_protos(&files(CSI, CSI_FILES), &[CSI.to_owned()])?;
+    tonic_prost_build::configure().btree_map(".").compile_protos(&files(CSI, CSI_FILES), &[CSI.to_owned()])?;
     tonic_prost_build::configure()
         .btree_map(".")
         .compile_protos(&files(KUBELET, KUBELET_FILES), &[KUBELET.to_owned()])?;

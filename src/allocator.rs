@@ -24,11 +24,7 @@ fn is_for_glibc(size: usize) -> bool {
 #[expect(unsafe_code, reason = "the trait is unsafe")]
 unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if is_for_glibc(layout.size()) {
-            unsafe { System.alloc(layout) }
-        } else {
-            unsafe { MiMalloc.alloc(layout) }
-        }
+        if is_for_glibc(layout.size()) { unsafe { System.alloc(layout) } } else { unsafe { MiMalloc.alloc(layout) } }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {

@@ -63,12 +63,7 @@ use flag_sources::boolean;
 
 /// Kubernetes in one binary: datastore, API server, scheduler, controllers and node agent.
 #[derive(Parser, Debug)]
-#[command(
-    name = "xebec",
-    version,
-    max_term_width = 110,
-    args_override_self = true
-)]
+#[command(name = "xebec", version, max_term_width = 110, args_override_self = true)]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
@@ -240,12 +235,7 @@ pub struct ServerArgs {
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Address that the API listens on. With an IPv6 advertise address, 0.0.0.0 means both families, as `::` does.
-    #[arg(
-        long,
-        value_name = "IP",
-        default_value = "0.0.0.0",
-        help_heading = "Network"
-    )]
+    #[arg(long, value_name = "IP", default_value = "0.0.0.0", help_heading = "Network")]
     pub bind_address: IpAddr,
     /// Address advertised to other masters, nodes and clients [default: the bind address if it is set, or the address of the
     /// default route].
@@ -259,40 +249,20 @@ pub struct ServerArgs {
     #[arg(long, value_name = "IP[,IP]", help_heading = "Node")]
     pub node_ip: Option<network::Addresses>,
     /// Port of the API.
-    #[arg(
-        long,
-        value_name = "PORT",
-        default_value_t = 6443,
-        help_heading = "Network"
-    )]
+    #[arg(long, value_name = "PORT", default_value_t = 6443, help_heading = "Network")]
     pub https_port: u16,
     /// Raft peer port of the store; with 0, no other master can join.
-    #[arg(
-        long,
-        value_name = "PORT",
-        default_value_t = 2380,
-        help_heading = "Network"
-    )]
+    #[arg(long, value_name = "PORT", default_value_t = 2380, help_heading = "Network")]
     pub store_peer_port: u16,
     /// Port of the store's etcd API, for clients with a certificate from its CA; 0 disables it.
-    #[arg(
-        long,
-        value_name = "PORT",
-        default_value_t = 2379,
-        help_heading = "Network"
-    )]
+    #[arg(long, value_name = "PORT", default_value_t = 2379, help_heading = "Network")]
     pub store_client_port: u16,
     /// URL of a master whose cluster to join as an additional master; requires --token. Ignored once this master has joined.
     #[arg(long, value_name = "https://HOST:6443", help_heading = "Cluster")]
     pub join: Option<String>,
     /// Pre-shared token of your choice, the same on all machines; or a join token from `xebec token create --role server`; or, after
     /// `xebec snapshot restore`, the server token (DATA_DIR/server/token). Prefer the environment variable to the flag.
-    #[arg(
-        long,
-        env = "XEBEC_TOKEN",
-        hide_env_values = true,
-        help_heading = "Cluster"
-    )]
+    #[arg(long, env = "XEBEC_TOKEN", hide_env_values = true, help_heading = "Cluster")]
     pub token: Option<String>,
     /// A second pre-shared token, with which only agents can join. Prefer --config or --agent-token-file to the flag.
     #[arg(long, value_name = "TOKEN", help_heading = "Cluster")]
@@ -312,23 +282,11 @@ pub struct ServerArgs {
     pub disable_agent: bool,
     /// Disable a bundled component, and remove it unless it is a CRD: `local-storage` is the StorageClass `local`, `servicelb` the
     /// addresses of LoadBalancer Services, `coredns` the cluster DNS. Use the same value on all masters.
-    #[arg(
-        long,
-        value_enum,
-        value_name = "NAME",
-        value_delimiter = ',',
-        help_heading = "Cluster"
-    )]
+    #[arg(long, value_enum, value_name = "NAME", value_delimiter = ',', help_heading = "Cluster")]
     pub disable: Vec<Component>,
     /// Controllers to run, by kube-controller-manager's names: `*` for all, NAME to enable one, -NAME to disable one, e.g.
     /// `*,-node-ipam-controller`. Use the same value on all masters.
-    #[arg(
-        long,
-        value_name = "NAMES",
-        default_value = "*",
-        allow_hyphen_values = true,
-        help_heading = "Cluster"
-    )]
+    #[arg(long, value_name = "NAMES", default_value = "*", allow_hyphen_values = true, help_heading = "Cluster")]
     pub controllers: ControllerList,
     /// Give each node a range of pod addresses. `false` leaves that to another program, as `--controllers '*,-node-ipam-controller'` does.
     #[arg(
@@ -344,12 +302,7 @@ pub struct ServerArgs {
     )]
     pub allocate_node_cidrs: bool,
     /// Number of terminated pods that are kept; older ones are deleted. 0 keeps all.
-    #[arg(
-        long,
-        value_name = "NUMBER",
-        default_value_t = 12_500,
-        help_heading = "Cluster"
-    )]
+    #[arg(long, value_name = "NUMBER", default_value_t = 12_500, help_heading = "Cluster")]
     pub terminated_pod_gc_threshold: usize,
     /// Longest lifetime of the certificates that are signed for CertificateSigningRequests, including those of agents. Use the same
     /// value on all masters.
@@ -472,20 +425,10 @@ pub struct StoreArgs {
     #[arg(long, value_name = "FILE")]
     pub config_file: Option<PathBuf>,
     /// URLs to listen on for clients.
-    #[arg(
-        long,
-        value_name = "URLS",
-        value_delimiter = ',',
-        default_value = "http://localhost:2379"
-    )]
+    #[arg(long, value_name = "URLS", value_delimiter = ',', default_value = "http://localhost:2379")]
     pub listen_client_urls: Vec<String>,
     /// Client URLs to advertise.
-    #[arg(
-        long,
-        value_name = "URLS",
-        value_delimiter = ',',
-        default_value = "http://localhost:2379"
-    )]
+    #[arg(long, value_name = "URLS", value_delimiter = ',', default_value = "http://localhost:2379")]
     pub advertise_client_urls: Vec<String>,
     #[command(flatten)]
     pub state: state::StateArgs,
@@ -552,9 +495,7 @@ fn host_name(text: &str) -> Result<String, &'static str> {
     match text.trim() {
         name if name.contains('/') => Err("expected a host name or IP address, not a URL"),
         name if name.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(name.to_owned()),
-        _ => Err(
-            "a host name has no spaces and only ASCII letters; write others as Punycode (xn--…)",
-        ),
+        _ => Err("a host name has no spaces and only ASCII letters; write others as Punycode (xn--…)"),
     }
 }
 

@@ -37,9 +37,7 @@ pub use run::ExitStatus;
 pub fn run(cli: Cli) -> Result<()> {
     // The only provider in this process; installing it can only fail if it is there already.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    if let Command::Server(_) | Command::Agent(_) | Command::Store(_) | Command::Witness(_) =
-        cli.command
-    {
+    if let Command::Server(_) | Command::Agent(_) | Command::Store(_) | Command::Witness(_) = cli.command {
         process::raise_file_limit();
         process::lower_oom_score();
         crate::allocator::trim_periodically();
@@ -68,30 +66,17 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Undo(args) => runtime()?.block_on(admin::history::undo::run(args.options()?)),
         Command::Ui(args) => runtime()?.block_on(ui::run(args)),
         Command::Report(args) => runtime()?.block_on(admin::report::run(args.options())),
-        Command::ExplainConnection(args) => {
-            runtime()?.block_on(admin::explain_connection::run(args.options()))
-        }
+        Command::ExplainConnection(args) => runtime()?.block_on(admin::explain_connection::run(args.options())),
         Command::Install(args) => runtime()?.block_on(install::run(args)),
         Command::Uninstall(args) => runtime()?.block_on(installer::uninstall::run(args.purge)),
-        Command::Check(args) => {
-            runtime()?.block_on(installer::check::report(check::options(&args.role), true))
-        }
+        Command::Check(args) => runtime()?.block_on(installer::check::report(check::options(&args.role), true)),
         Command::Upgrade(args) => runtime()?.block_on(installer::upgrade::run(args.options())),
         Command::ConvertData(args) => convert_data::run(&args),
-        Command::Halt(args) => {
-            runtime()?.block_on(installer::halt::run(&args.data_dir, args.purge))
-        }
+        Command::Halt(args) => runtime()?.block_on(installer::halt::run(&args.data_dir, args.purge)),
         Command::Ctr(args) => ctr::run("ctr", "the package containerd", args),
         Command::Crictl(args) => ctr::run("crictl", "a release of kubernetes-sigs/cri-tools", args),
-        Command::ClusterDns {
-            cluster_domain,
-            log_level,
-            ..
-        } => cluster_dns::run(&cluster_domain, log_level),
-        Command::PoolStandby {
-            agent_dir,
-            addresses,
-        } => Ok(node::pool_standby(&agent_dir, &addresses)?),
+        Command::ClusterDns { cluster_domain, log_level, .. } => cluster_dns::run(&cluster_domain, log_level),
+        Command::PoolStandby { agent_dir, addresses } => Ok(node::pool_standby(&agent_dir, &addresses)?),
         Command::Completion { shell } => completion::script(shell),
         Command::Complete { words } => runtime()?.block_on(completion::names(&words)),
         Command::Version => manual::version(),
@@ -100,8 +85,5 @@ pub fn run(cli: Cli) -> Result<()> {
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the runtime")
+    tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start the runtime")
 }

@@ -41,22 +41,14 @@ const MOVED: &[(&str, &str)] = &[
 pub fn parse_filter(args: &LogArgs) -> Result<EnvFilter> {
     // openraft logs every step at `info`; name it in the filter to see that. Its module `management` logs the debug output of errors
     // that it also returns.
-    let quiet = if args.log_level.contains("openraft") {
-        ""
-    } else {
-        "openraft=error,openraft::raft::api::management=off,"
-    };
+    let quiet =
+        if args.log_level.contains("openraft") { "" } else { "openraft=error,openraft::raft::api::management=off," };
     // kube logs every failed request, which its caller reports, and every unverified read of `cluster-info`, which is then
     // checked against the hash of the CA. Its other warnings are debug output of errors that it also returns.
-    let kube =
-        "kube_client::client=error,kube_client::client::builder=off,kube_runtime::watcher=error,";
+    let kube = "kube_client::client=error,kube_client::client::builder=off,kube_runtime::watcher=error,";
     let given = with_moved_modules(&args.log_level);
-    EnvFilter::try_new(format!("{quiet}{kube}{given}")).with_context(|| {
-        format!(
-            "--log-level: {} is neither a level nor a filter",
-            args.log_level
-        )
-    })
+    EnvFilter::try_new(format!("{quiet}{kube}{given}"))
+        .with_context(|| format!("--log-level: {} is neither a level nor a filter", args.log_level))
 }
 
 /// Sets up logging by installing the process's only `tracing` subscriber.
@@ -80,20 +72,15 @@ pub fn init(args: &LogArgs) -> Result<()> {
 /// Returns the log filter, extended so that it still works for modules that have moved. For each directive that covers a module under its
 /// former path, it adds the same directive for the module's current path.
 fn with_moved_modules(filter: &str) -> String {
-    let parts = filter
-        .split(',')
-        .map(|directive| directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len())));
+    let parts =
+        filter.split(',').map(|directive| directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len())));
     let mut directives = Vec::from_iter(parts.filter(|(target, _)| !target.is_empty()));
     // Of two directives for one target the last counts, and that must be the more specific one.
     directives.sort_by_key(|(target, _)| target.len());
     let mut added = String::new();
     for (target, rest) in directives {
         for (former, present) in MOVED {
-            let below = if former.starts_with(target) {
-                Some("")
-            } else {
-                target.strip_prefix(former)
-            };
+            let below = if former.starts_with(target) { Some("") } else { target.strip_prefix(former) };
             added.extend(below.map(|below| format!("{present}{below}{rest},")));
         }
     }
@@ -125,10 +112,7 @@ mod tests {
 
     #[test]
     fn log_filter_with_a_former_module_path_still_sets_the_level_of_the_moved_module() {
-        assert_eq!(
-            with_moved_modules("info,raft_store=debug"),
-            "info,raft_store=debug"
-        );
+        assert_eq!(with_moved_modules("info,raft_store=debug"), "info,raft_store=debug");
         #[rustfmt::skip]
     let cases = [
         ("info,xebec=debug", "machine::address", true),
@@ -144,11 +128,7 @@ mod tests {
     ];
         for (filter, target, shows_debug) in cases {
             let targets: Targets = with_moved_modules(filter).parse().unwrap();
-            assert_eq!(
-                targets.would_enable(target, &Level::DEBUG),
-                shows_debug,
-                "{filter}: {target}"
-            );
+            assert_eq!(targets.would_enable(target, &Level::DEBUG), shows_debug, "{filter}: {target}");
         }
     }
 }

@@ -24,11 +24,7 @@ pub fn init() {
 pub fn group_id(name: &str) -> Option<u32> {
     match Group::from_name(name) {
         Ok(Some(group)) => Some(group.gid.as_raw()),
-        _ => getent("group", "group", name)?
-            .split(':')
-            .nth(2)?
-            .parse()
-            .ok(),
+        _ => getent("group", "group", name)?.split(':').nth(2)?.parse().ok(),
     }
 }
 
@@ -44,26 +40,17 @@ fn getent(database: &str, query: &str, name: &str) -> Option<String> {
 }
 
 fn has_other_modules(nsswitch: &str, database: &str) -> bool {
-    let lines = nsswitch
-        .lines()
-        .filter_map(|line| line.split('#').next()?.split_once(':'));
-    let mut words = lines
-        .filter(|(name, _)| name.trim() == database)
-        .flat_map(|(_, modules)| modules.split_whitespace());
+    let lines = nsswitch.lines().filter_map(|line| line.split('#').next()?.split_once(':'));
+    let mut words =
+        lines.filter(|(name, _)| name.trim() == database).flat_map(|(_, modules)| modules.split_whitespace());
     words.any(|word| !word.contains(['[', '=', ']']) && !["files", "dns"].contains(&word))
 }
 
 /// Parses the distinct addresses from the output of `getent ahosts`, which prints each once per socket type. A link-local address keeps its
 /// `%ZONE`.
 fn addresses(printed: &str) -> Vec<String> {
-    let is_address = |word: &&str| {
-        word.split('%')
-            .next()
-            .is_some_and(|ip| ip.parse::<IpAddr>().is_ok())
-    };
-    let words = printed
-        .lines()
-        .filter_map(|line| line.split_whitespace().next());
+    let is_address = |word: &&str| word.split('%').next().is_some_and(|ip| ip.parse::<IpAddr>().is_ok());
+    let words = printed.lines().filter_map(|line| line.split_whitespace().next());
     let mut addresses: Vec<_> = words.filter(is_address).map(str::to_owned).collect();
     addresses.dedup();
     addresses
@@ -75,14 +62,8 @@ mod tests {
 
     #[test]
     fn getent_is_used_only_if_nsswitch_conf_names_a_module_other_than_files_and_dns() {
-        assert!(!has_other_modules(
-            "group: sss\nhosts: files [NOTFOUND=return] dns # mdns",
-            "hosts"
-        ));
-        assert!(has_other_modules(
-            "hosts:\tfiles mdns4_minimal [NOTFOUND=return] dns",
-            "hosts"
-        ));
+        assert!(!has_other_modules("group: sss\nhosts: files [NOTFOUND=return] dns # mdns", "hosts"));
+        assert!(has_other_modules("hosts:\tfiles mdns4_minimal [NOTFOUND=return] dns", "hosts"));
     }
 
     #[test]

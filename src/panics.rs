@@ -27,8 +27,7 @@ pub fn reported(program: impl FnOnce() -> ExitCode + UnwindSafe) -> ExitCode {
 
 fn install_hook() {
     // It is opened now, because the process may have run out of file descriptors when it panics.
-    let file = std::env::var_os(LOG_VARIABLE)
-        .and_then(|path| File::options().append(true).open(path).ok());
+    let file = std::env::var_os(LOG_VARIABLE).and_then(|path| File::options().append(true).open(path).ok());
     let wants_backtrace = std::env::var_os("RUST_BACKTRACE").is_some_and(|value| value != "0");
     let (default_hook, main_thread) = (panic::take_hook(), std::thread::current().id());
     panic::set_hook(Box::new(move |info| {
@@ -51,9 +50,7 @@ fn install_hook() {
 /// Returns the panic's message if it comes from a `println!` whose output is closed or full, as in `xebec status | head`. Such a panic is
 /// not a bug.
 fn output_error(payload: &(dyn Any + Send)) -> Option<&String> {
-    payload
-        .downcast_ref::<String>()
-        .filter(|message| message.starts_with("failed printing to std"))
+    payload.downcast_ref::<String>().filter(|message| message.starts_with("failed printing to std"))
 }
 
 #[cfg(test)]
@@ -70,17 +67,10 @@ mod tests {
         if std::env::var_os(INNER).is_some() {
             super::install_hook();
             assert!(std::thread::spawn(|| panic!("planted")).join().is_err());
-            return assert!(
-                Component::Kubelet
-                    .page()
-                    .finish()
-                    .contains("xebec_panics_total 1\n")
-            );
+            return assert!(Component::Kubelet.page().finish().contains("xebec_panics_total 1\n"));
         }
         let mut command = Command::new("scripts/fail-on-panic.sh");
-        command
-            .arg(std::env::current_exe().unwrap())
-            .arg("panics::tests::");
+        command.arg(std::env::current_exe().unwrap()).arg("panics::tests::");
         let output = command.env(INNER, "1").output().unwrap();
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(!output.status.success(), "{printed}");

@@ -15,8 +15,7 @@ use rustls::{Error, RootCertStore};
 pub type FlagFile<'a> = (&'a str, &'a Path);
 
 fn read((flag, path): FlagFile<'_>) -> Result<String> {
-    text_file::read(path)
-        .with_context(|| format!("--{flag}: cannot read {} as PEM", path.display()))
+    text_file::read(path).with_context(|| format!("--{flag}: cannot read {} as PEM", path.display()))
 }
 
 fn chain((flag, path): FlagFile<'_>, text: &str) -> Result<Vec<CertificateDer<'static>>> {
@@ -33,12 +32,7 @@ fn chain((flag, path): FlagFile<'_>, text: &str) -> Result<Vec<CertificateDer<'s
 pub fn authorities(file: FlagFile<'_>) -> Result<String> {
     let text = read(file)?;
     let (_, damaged) = RootCertStore::empty().add_parsable_certificates(chain(file, &text)?);
-    ensure!(
-        damaged == 0,
-        "--{}: a certificate in {} is damaged",
-        file.0,
-        file.1.display()
-    );
+    ensure!(damaged == 0, "--{}: a certificate in {} is damaged", file.0, file.1.display());
     Ok(text)
 }
 
@@ -46,14 +40,9 @@ pub fn authorities(file: FlagFile<'_>) -> Result<String> {
 pub fn identity(certificate: FlagFile<'_>, key: FlagFile<'_>) -> Result<(String, String)> {
     let texts = (read(certificate)?, read(key)?);
     let chain = chain(certificate, &texts.0)?;
-    let wrong =
-        |(flag, path): FlagFile<'_>, why: &str| anyhow!("--{flag}: {} {why}", path.display());
-    ParsedCertificate::try_from(&chain[0]).map_err(|_| {
-        wrong(
-            certificate,
-            "is damaged, or not an X.509 version 3 certificate",
-        )
-    })?;
+    let wrong = |(flag, path): FlagFile<'_>, why: &str| anyhow!("--{flag}: {} {why}", path.display());
+    ParsedCertificate::try_from(&chain[0])
+        .map_err(|_| wrong(certificate, "is damaged, or not an X.509 version 3 certificate"))?;
     let secret = PrivateKeyDer::from_pem_slice(texts.1.as_bytes()).map_err(|_| {
         if texts.1.contains("ENCRYPTED") {
             wrong(key, "has a password: remove it with `openssl pkey`")
@@ -61,19 +50,9 @@ pub fn identity(certificate: FlagFile<'_>, key: FlagFile<'_>) -> Result<(String,
             wrong(key, "contains no private key")
         }
     })?;
-    match CertifiedKey::from_der(
-        chain,
-        secret,
-        &rustls::crypto::aws_lc_rs::default_provider(),
-    ) {
+    match CertifiedKey::from_der(chain, secret, &rustls::crypto::aws_lc_rs::default_provider()) {
         Ok(_) => Ok(texts),
-        Err(Error::InconsistentKeys(_)) => Err(wrong(
-            key,
-            &format!("is not the key of --{}", certificate.0),
-        )),
-        Err(_) => Err(wrong(
-            key,
-            "is not an RSA (2048 bits or more), ECDSA or Ed25519 key",
-        )),
+        Err(Error::InconsistentKeys(_)) => Err(wrong(key, &format!("is not the key of --{}", certificate.0))),
+        Err(_) => Err(wrong(key, "is not an RSA (2048 bits or more), ECDSA or Ed25519 key")),
     }
 }

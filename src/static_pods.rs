@@ -7,8 +7,8 @@ use std::error::Error;
 use std::path::Path;
 
 use api_machinery::{
-    DecodeError, Form, MIRROR_ANNOTATION, ObjectExt, ObjectMutExt, Schema, aggregate_message,
-    apply_defaults, decode, dns_subdomain_errors, validate_meta_create,
+    DecodeError, Form, MIRROR_ANNOTATION, ObjectExt, ObjectMutExt, Schema, aggregate_message, apply_defaults, decode,
+    dns_subdomain_errors, validate_meta_create,
 };
 use aws_lc_rs::digest::{SHA256, digest};
 use file_util::text_file;
@@ -68,10 +68,7 @@ fn parse(text: &str, node_name: &str) -> Result<(Value, Vec<String>), ManifestEr
     if pod.namespace().is_empty() {
         pod.set(&["metadata", "namespace"], "default");
     }
-    pod.set(
-        &["metadata", "uid"],
-        hex::encode(&hash.as_ref()[..UID_BYTES]),
-    );
+    pod.set(&["metadata", "uid"], hex::encode(&hash.as_ref()[..UID_BYTES]));
     pod.set(&["spec", "nodeName"], node_name);
     apply_defaults(schema, id, &mut pod);
     let strategy = validation::strategy_for("", "Pod");
@@ -132,19 +129,13 @@ mod tests {
             ("kind: Deployment".into(), "`kind: Pod`"),
             (format!("{HEAD}spec: ["), "not one YAML or JSON document"),
             (format!("{HEAD}{SPEC}---\n{HEAD}{SPEC}"), "not one YAML"),
-            (
-                format!("apiVersion: v1\nkind: Pod\n{SPEC}"),
-                "metadata.name",
-            ),
+            (format!("apiVersion: v1\nkind: Pod\n{SPEC}"), "metadata.name"),
             (HEAD.into(), "spec.containers: Required value"),
             (with("hostPID: 3"), "hostPID"),
             (with("restartPolicy: Maybe"), "spec.restartPolicy"),
             (with("serviceAccountName: a"), "reference serviceaccounts"),
             (with("imagePullSecrets: [{name: a}]"), "reference secrets"),
-            (
-                with("volumes: [{name: v, configMap: {name: a}}]"),
-                "reference configmaps",
-            ),
+            (with("volumes: [{name: v, configMap: {name: a}}]"), "reference configmaps"),
         ] {
             let error = parse(&text, "n1").expect_err(&text).to_string();
             assert!(error.contains(expected) && !error.contains('\n'), "{error}");

@@ -102,11 +102,8 @@ impl Arp {
         let mut all = nix::ifaddrs::getifaddrs()?.filter(|one| one.interface_name == bridge);
         let own = all.find_map(|one| one.address?.as_link_addr().copied());
         let own = own.context("the bridge is gone")?;
-        let broadcast = libc::sockaddr_ll {
-            sll_protocol: (libc::ETH_P_ARP as u16).to_be(),
-            sll_addr: [0xff; 8],
-            ..*own.as_ref()
-        };
+        let broadcast =
+            libc::sockaddr_ll { sll_protocol: (libc::ETH_P_ARP as u16).to_be(), sll_addr: [0xff; 8], ..*own.as_ref() };
         // SAFETY: it points to a whole `sockaddr_ll`, which is copied.
         let broadcast = unsafe { LinkAddr::from_raw((&raw const broadcast).cast(), None) };
         let broadcast = broadcast.context("a link's address")?;
@@ -114,11 +111,7 @@ impl Arp {
         let socket = socket(AddressFamily::Packet, SockType::Datagram, flags, None)?;
         bind(socket.as_raw_fd(), &broadcast)?;
         let mac = own.addr().context("the bridge has no MAC address")?;
-        Ok(Self {
-            socket,
-            broadcast,
-            mac,
-        })
+        Ok(Self { socket, broadcast, mac })
     }
 
     /// Sends an ARP probe (RFC 5227) for the address. A probe has no sender address, so it changes no ARP cache.

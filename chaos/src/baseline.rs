@@ -20,21 +20,12 @@ const RECORD: &str = "baseline";
 /// The name prefixes of processes that exist only for pods.
 const POD_PROGRAMS: [&str; 4] = ["containerd-shim", "runc", "pause", "httpd"];
 /// The host directories that have an entry for each pod or container.
-const MACHINE_FOLDERS: [&str; 4] = [
-    "/var/log/pods",
-    "/var/log/containers",
-    "/var/lib/cni/results",
-    "/run/containerd/runc/k8s.io",
-];
+const MACHINE_FOLDERS: [&str; 4] =
+    ["/var/log/pods", "/var/log/containers", "/var/lib/cni/results", "/run/containerd/runc/k8s.io"];
 
 fn entries(folder: impl AsRef<Path>) -> impl Iterator<Item = (String, PathBuf)> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    entries.map(|entry| {
-        (
-            entry.file_name().to_string_lossy().into_owned(),
-            entry.path(),
-        )
-    })
+    entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()))
 }
 
 fn pod_cgroups(folder: &Path, found: &mut BTreeSet<String>) {
@@ -59,27 +50,14 @@ fn on_machine(cluster: &Cluster) -> Result<BTreeSet<String>> {
     pod_cgroups(Path::new("/sys/fs/cgroup"), &mut found);
     let mounts = fs::read_to_string("/proc/self/mounts")?;
     let points = mounts.lines().filter_map(|line| line.split(' ').nth(1));
-    let is_of_node = |point: &&str| {
-        ["/agent/", "/run/xebec/", "/netns/cni-"]
-            .iter()
-            .any(|part| point.contains(part))
-    };
-    found.extend(
-        points
-            .filter(is_of_node)
-            .map(|point| format!("mount {point}")),
-    );
+    let is_of_node = |point: &&str| ["/agent/", "/run/xebec/", "/netns/cni-"].iter().any(|part| point.contains(part));
+    found.extend(points.filter(is_of_node).map(|point| format!("mount {point}")));
     for node in 0..cluster.agents.len() {
         let mut processes = cluster.node_processes(node).into_iter();
-        let links = processes
-            .find_map(|process| fs::read_to_string(format!("/proc/{}/net/dev", process.0)).ok());
+        let links = processes.find_map(|process| fs::read_to_string(format!("/proc/{}/net/dev", process.0)).ok());
         let links = links.iter().flat_map(|text| text.lines());
         let links = links.filter_map(|line| Some(line.trim().split_once(':')?.0));
-        found.extend(
-            links
-                .filter(|name| name.starts_with("veth"))
-                .map(|name| format!("link {name}")),
-        );
+        found.extend(links.filter(|name| name.starts_with("veth")).map(|name| format!("link {name}")));
     }
     let files = MACHINE_FOLDERS.into_iter().flat_map(entries);
     found.extend(files.map(|(_, path)| format!("file {}", path.display())));
@@ -90,13 +68,8 @@ fn on_machine(cluster: &Cluster) -> Result<BTreeSet<String>> {
 /// This is called before the first pod starts, and after a simulated power loss, when the node has forgotten its newest pods but the host's
 /// kernel has not.
 pub fn record(cluster: &Cluster) -> Result<()> {
-    let mut file = File::options()
-        .create(true)
-        .append(true)
-        .open(cluster.folder().join(RECORD))?;
-    Ok(on_machine(cluster)?
-        .iter()
-        .try_for_each(|item| writeln!(file, "{item}"))?)
+    let mut file = File::options().create(true).append(true).open(cluster.folder().join(RECORD))?;
+    Ok(on_machine(cluster)?.iter().try_for_each(|item| writeln!(file, "{item}"))?)
 }
 
 /// Returns an error that lists the resources that pods have leaked, if there are any.
@@ -107,13 +80,9 @@ pub fn is_restored(cluster: &Cluster) -> Result<()> {
     }
     for agent in &cluster.agents {
         let folder = agent.data().join("agent");
-        let leases = entries(folder.join("cni/xebec"))
-            .filter(|(name, _)| name.parse::<std::net::IpAddr>().is_ok());
+        let leases = entries(folder.join("cni/xebec")).filter(|(name, _)| name.parse::<std::net::IpAddr>().is_ok());
         left.extend(leases.map(|(address, _)| format!("address {address}")));
-        left.extend(
-            entries(folder.join("kubelet/pods"))
-                .map(|(_, path)| format!("file {}", path.display())),
-        );
+        left.extend(entries(folder.join("kubelet/pods")).map(|(_, path)| format!("file {}", path.display())));
     }
     ensure!(left.is_empty(), "left behind: {left:?}");
     Ok(())
@@ -133,42 +102,25 @@ impl HostProperty {
         fs::create_dir_all(folder.join(SUB_PATH))?;
         let mut command = tokio::process::Command::new("sleep");
         command.arg("infinity").current_dir(folder.join(SUB_PATH));
-        let mut property = Self {
-            process: command.kill_on_drop(true).spawn()?,
-            disks: Vec::new(),
-            folder,
-        };
+        let mut property = Self { process: command.kill_on_drop(true).spawn()?, disks: Vec::new(), folder };
         property.add_disk()?;
         Ok(property)
     }
 
     /// Mounts a tmpfs on the host while pods run, to simulate a new disk. The new mount also propagates into the pods' mounts.
     pub fn add_disk(&mut self) -> Result<()> {
-        let disk = self
-            .folder
-            .join(format!("{SUB_PATH}/disk-{}", self.disks.len()));
+        let disk = self.folder.join(format!("{SUB_PATH}/disk-{}", self.disks.len()));
         fs::create_dir(&disk)?;
-        output(
-            Command::new("mount")
-                .args(["-t", "tmpfs", "tmpfs"])
-                .arg(&disk),
-        )?;
+        output(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(&disk))?;
         self.disks.push(disk.clone());
         Ok(fs::write(disk.join("file"), "")?)
     }
 
     pub fn is_intact(&mut self) -> Result<()> {
         for disk in &self.disks {
-            ensure!(
-                disk.join("file").exists(),
-                "{} was unmounted or emptied",
-                disk.display()
-            );
+            ensure!(disk.join("file").exists(), "{} was unmounted or emptied", disk.display());
         }
-        ensure!(
-            self.process.try_wait()?.is_none(),
-            "the host's process was killed"
-        );
+        ensure!(self.process.try_wait()?.is_none(), "the host's process was killed");
         Ok(())
     }
 }

@@ -70,13 +70,7 @@ impl Findings {
         if self.more > 0 {
             self.violations.push(format!("and {} more", self.more));
         }
-        Verdict {
-            checker,
-            promise,
-            looked_at: self.looked_at,
-            violations: self.violations,
-            undecided: self.undecided,
-        }
+        Verdict { checker, promise, looked_at: self.looked_at, violations: self.violations, undecided: self.undecided }
     }
 
     #[cfg(test)]
@@ -114,21 +108,9 @@ const CHECKERS: &[(&str, &str, Check)] = &[
         "watchers get every event once, in order, whole revisions together, and go on where they stopped",
         watch::check,
     ),
-    (
-        "leases",
-        "no key goes before its lease was due, none stays, keys of a lease go together",
-        lease::check,
-    ),
-    (
-        "fence",
-        "only who leads writes what is fenced",
-        fence::check,
-    ),
-    (
-        "members",
-        "all members are there at the end, with the same hash and the same history",
-        agree::check,
-    ),
+    ("leases", "no key goes before its lease was due, none stays, keys of a lease go together", lease::check),
+    ("fence", "only who leads writes what is fenced", fence::check),
+    ("members", "all members are there at the end, with the same hash and the same history", agree::check),
 ];
 
 /// The checkers for test runs against the Kubernetes API, each with its name, the property that it checks, and its function. They rely only
@@ -197,9 +179,7 @@ pub fn all(level: Level, history: &History) -> Vec<Verdict> {
         Level::Cluster | Level::Operations => OF_CLUSTERS,
         Level::Nodes => OF_NODES,
     };
-    let run = |(name, promise, check): &(&'static str, &'static str, Check)| {
-        check(history).finish(name, promise)
-    };
+    let run = |(name, promise, check): &(&'static str, &'static str, Check)| check(history).finish(name, promise);
     let verdicts = checkers.iter().map(run);
     verdicts.chain(addresses::verdict(history)).collect()
 }

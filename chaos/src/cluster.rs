@@ -146,10 +146,7 @@ impl Cluster {
                 member.disk().mount_memory(bytes)?;
             }
             member.environment = setting.environment.clone();
-            let (slow_fsync, clock) = (
-                setting.slow_fsync.as_deref(),
-                setting.clock_offset.as_deref(),
-            );
+            let (slow_fsync, clock) = (setting.slow_fsync.as_deref(), setting.clock_offset.as_deref());
             let preloaded = member.preload().environment(slow_fsync, clock)?;
             member.environment.extend(preloaded);
             members.push(member);
@@ -242,10 +239,7 @@ impl Cluster {
         if let Some(agent) = host.checked_sub(self.members.len()) {
             let health = format!("/api/v1/nodes/{name}/proxy/healthz");
             self.start_agent(agent)?;
-            testbed::until(limit, async || {
-                self.api(0)?.get(&health, REQUEST_TIMEOUT).await
-            })
-            .await?;
+            testbed::until(limit, async || self.api(0)?.get(&health, REQUEST_TIMEOUT).await).await?;
         } else {
             self.start_member(host)?;
             self.await_response(host, limit).await?;
@@ -343,24 +337,16 @@ impl Drop for Cluster {
 }
 
 /// Makes one unary call of etcd's API at `url`, over a new connection and with a timeout.
-pub async fn ask<A: prost::Message + Default>(
-    url: &str,
-    method: &str,
-    request: &impl prost::Message,
-) -> Result<A> {
+pub async fn ask<A: prost::Message + Default>(url: &str, method: &str, request: &impl prost::Message) -> Result<A> {
     let reply = async {
         let client = connect(url).await?;
         client.unary(method, request).await
     };
-    timeout(REQUEST_TIMEOUT, reply)
-        .await
-        .with_context(|| format!("{method} at {url}"))?
+    timeout(REQUEST_TIMEOUT, reply).await.with_context(|| format!("{method} at {url}"))?
 }
 
 pub async fn connect(url: &str) -> Result<Client> {
-    timeout(CONNECT_LIMIT, Client::connect(url))
-        .await
-        .context("connecting")?
+    timeout(CONNECT_LIMIT, Client::connect(url)).await.context("connecting")?
 }
 
 /// The number of log lines that a failure shows.

@@ -76,9 +76,7 @@ impl Fault {
         if self == Self::Vanish {
             // It is silent from this moment on, however long `ip` takes.
             cluster.members[member].signal(Signal::SIGSTOP)?;
-            cluster.network.hosts[member]
-                .ip("link set eth0 down")
-                .context("--fault vanish needs root")?;
+            cluster.network.hosts[member].ip("link set eth0 down").context("--fault vanish needs root")?;
         }
         cluster.members[member].kill().await
     }
@@ -108,9 +106,7 @@ impl FailoverArgs {
         };
         Ok(Setting {
             level: self.level,
-            program: program
-                .canonicalize()
-                .with_context(|| program.display().to_string())?,
+            program: program.canonicalize().with_context(|| program.display().to_string())?,
             members: self.masters,
             witness: self.witness,
             agents: 0,
@@ -134,9 +130,7 @@ async fn cluster(args: &FailoverArgs) -> Result<Cluster> {
     let cluster = Cluster::start(&args.setting()?).await?;
     if args.fsync_delay > 0 {
         for member in &cluster.members {
-            member
-                .preload()
-                .set_fsync_delay(Duration::from_millis(args.fsync_delay))?;
+            member.preload().set_fsync_delay(Duration::from_millis(args.fsync_delay))?;
         }
     }
     Ok(cluster)
@@ -151,18 +145,12 @@ async fn measure(args: &FailoverArgs) -> Result<()> {
         let leading = leading(&cluster).await?;
         let killed = Instant::now();
         args.fault.strike(&mut cluster, leading).await?;
-        let left: Vec<usize> = cluster
-            .serving()
-            .filter(|other| *other != leading)
-            .collect();
+        let left: Vec<usize> = cluster.serving().filter(|other| *other != leading).collect();
         let name = format!("failover-{number}");
         let write = written(&cluster, &left, &name).await?;
         let bound = bound(&cluster, &left, &node::pod(&name, &json!({}))).await?;
         let (write, bound) = (write - killed, bound - killed);
-        println!(
-            "{:3}: master {leading} killed, writes after {write:.2?}, a pod bound after {bound:.2?}",
-            number + 1
-        );
+        println!("{:3}: master {leading} killed, writes after {write:.2?}, a pod bound after {bound:.2?}", number + 1);
         writes.push(write);
         binds.push(bound);
         args.fault.heal(&mut cluster, leading).await?;
@@ -177,11 +165,7 @@ async fn measure(args: &FailoverArgs) -> Result<()> {
 pub fn summary(what: &str, times: &mut [Duration], limit: f64) -> Result<()> {
     times.sort_unstable();
     let worst = *times.last().context("no runs")?;
-    println!(
-        "{what}: median {:.2?}, worst {worst:.2?}, {} runs",
-        times[times.len() / 2],
-        times.len()
-    );
+    println!("{what}: median {:.2?}, worst {worst:.2?}, {} runs", times[times.len() / 2], times.len());
     let holds = limit == 0.0 || worst.as_secs_f64() <= limit;
     ensure!(holds, "{what} after {worst:.2?}, the limit is {limit} s");
     Ok(())
@@ -190,12 +174,8 @@ pub fn summary(what: &str, times: &mut [Duration], limit: f64) -> Result<()> {
 pub async fn leading(cluster: &Cluster) -> Result<usize> {
     let deadline = Instant::now() + LIMIT;
     loop {
-        let (_, name) = leader(&mut cluster.api(0)?, ATTEMPT)
-            .await
-            .unwrap_or_default();
-        let found = cluster
-            .serving()
-            .find(|at| Some(&cluster.members[*at].name) == name.as_ref());
+        let (_, name) = leader(&mut cluster.api(0)?, ATTEMPT).await.unwrap_or_default();
+        let found = cluster.serving().find(|at| Some(&cluster.members[*at].name) == name.as_ref());
         if let Some(found) = found {
             return Ok(found);
         }
@@ -205,12 +185,7 @@ pub async fn leading(cluster: &Cluster) -> Result<usize> {
 }
 
 /// Sends the object to all `masters` at once, as many clients would, and returns the time at which the first one accepts it.
-async fn first(
-    cluster: &Cluster,
-    masters: &[usize],
-    path: &'static str,
-    body: &str,
-) -> Result<Instant> {
+async fn first(cluster: &Cluster, masters: &[usize], path: &'static str, body: &str) -> Result<Instant> {
     let mut attempts = JoinSet::new();
     for master in masters {
         let (mut api, body) = (cluster.api(*master)?, body.to_owned());
@@ -225,9 +200,7 @@ async fn first(
         });
     }
     let accepted = tokio::time::timeout(LIMIT, attempts.join_next()).await;
-    Ok(accepted
-        .context("no write was accepted")?
-        .context("no masters")??)
+    Ok(accepted.context("no write was accepted")?.context("no masters")??)
 }
 
 /// Creates the ConfigMap `name`, and returns the time at which one of the masters first accepts that write.
@@ -242,10 +215,7 @@ pub async fn bound(cluster: &Cluster, masters: &[usize], pod: &Json) -> Result<I
     let name = pod["metadata"]["name"].as_str().context("a name")?;
     let path = format!("{PODS}/{name}");
     let deadline = Instant::now() + LIMIT;
-    let mut apis: Vec<Api> = masters
-        .iter()
-        .map(|master| cluster.api(*master))
-        .collect::<Result<_>>()?;
+    let mut apis: Vec<Api> = masters.iter().map(|master| cluster.api(*master)).collect::<Result<_>>()?;
     loop {
         for api in &mut apis {
             let Ok(found) = api.get(&path, ATTEMPT).await else {

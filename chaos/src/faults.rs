@@ -166,10 +166,7 @@ pub enum Kind {
 
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (_, name) = KINDS
-            .iter()
-            .find(|(kind, _)| kind == self)
-            .expect("every fault has a row");
+        let (_, name) = KINDS.iter().find(|(kind, _)| kind == self).expect("every fault has a row");
         f.write_str(name)
     }
 }
@@ -179,16 +176,8 @@ impl FromStr for Kind {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let found = KINDS.iter().find(|(_, name)| *name == text);
-        let known = || {
-            KINDS
-                .iter()
-                .map(|(_, name)| *name)
-                .collect::<Vec<_>>()
-                .join(", ")
-        };
-        found
-            .map(|(kind, _)| *kind)
-            .ok_or_else(|| anyhow::anyhow!("known faults are {}", known()))
+        let known = || KINDS.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(", ");
+        found.map(|(kind, _)| *kind).ok_or_else(|| anyhow::anyhow!("known faults are {}", known()))
     }
 }
 

@@ -124,8 +124,7 @@ impl Sweep {
         let url = self.cluster.urls().remove(0);
         Client::wait_ready(&url, START_LIMIT).await?;
         let client = Client::connect(&url).await?;
-        let large =
-            (0..bytes / LARGE_BYTES).map(|at| (format!("large/{}", at % LARGE_KEYS), LARGE_BYTES));
+        let large = (0..bytes / LARGE_BYTES).map(|at| (format!("large/{}", at % LARGE_KEYS), LARGE_BYTES));
         let first = self.acknowledged.len();
         let small = (first..first + SMALL_WRITES).map(|at| (format!("small/{at}"), SMALL_BYTES));
         for (key, bytes) in large.chain(small) {
@@ -155,25 +154,15 @@ impl Sweep {
         let mut all = files::list(&saved)?;
         let newest_segment = all
             .iter()
-            .rfind(|file| {
-                file.extension().is_some_and(|end| end == "log") && file.starts_with("log")
-            })
+            .rfind(|file| file.extension().is_some_and(|end| end == "log") && file.starts_with("log"))
             .cloned();
-        let is_wanted = |file: &Path| {
-            args.files
-                .iter()
-                .any(|text| file.to_string_lossy().contains(text))
-        };
+        let is_wanted = |file: &Path| args.files.iter().any(|text| file.to_string_lossy().contains(text));
         all.retain(|file| args.files.is_empty() || is_wanted(file));
         let mut faults = Vec::new();
-        for (file, fault) in all
-            .iter()
-            .flat_map(|file| Fault::ALL.map(|fault| (file, fault)))
-        {
+        for (file, fault) in all.iter().flat_map(|file| Fault::ALL.map(|fault| (file, fault))) {
             // Nothing tells that from a sole member whose last writes never happened (ADR 0095).
-            let is_restore = self.cluster.members.len() == 1
-                && fault == Fault::Revert
-                && Some(file) == newest_segment.as_ref();
+            let is_restore =
+                self.cluster.members.len() == 1 && fault == Fault::Revert && Some(file) == newest_segment.as_ref();
             if !is_restore && fault.changes(&saved.join(file), &older.join(file))? {
                 faults.push((file.clone(), fault));
             }
@@ -192,17 +181,10 @@ impl Sweep {
             let outcome = self.attempt(file, *fault).await;
             failures += usize::from(outcome.is_err());
             let outcome = outcome.map_or_else(|error| format!("FAILED: {error:#}"), str::to_owned);
-            println!(
-                "{fault:?} {} on one of {members}: {outcome}",
-                file.display()
-            );
+            println!("{fault:?} {} on one of {members}: {outcome}", file.display());
             self.kill_all().await?;
         }
-        println!(
-            "{} of {} faults on one of {members} lost nothing",
-            faults.len() - failures,
-            faults.len()
-        );
+        println!("{} of {} faults on one of {members} lost nothing", faults.len() - failures, faults.len());
         self.cluster.stop().await?;
         Ok(failures)
     }
@@ -231,38 +213,23 @@ impl Sweep {
         files::copy_file(&self.saved(0).join(file), &target)?;
         self.cluster.start_member(0)?;
         let log = self.cluster.members[0].log();
-        ensure!(
-            self.serves(0).await?,
-            "it does not serve with the file put back:\n{}",
-            tail(&log)
-        );
+        ensure!(self.serves(0).await?, "it does not serve with the file put back:\n{}", tail(&log));
         Ok("it refuses, and serves everything with the file put back")
     }
 
     /// Waits for the member to serve all keys, and returns whether it did. Fails if it serves anything other than the acknowledged values.
     async fn serves(&mut self, member: usize) -> Result<bool> {
-        let (url, deadline) = (
-            self.cluster.urls().remove(member),
-            Instant::now() + START_LIMIT,
-        );
+        let (url, deadline) = (self.cluster.urls().remove(member), Instant::now() + START_LIMIT);
         while Instant::now() < deadline && self.cluster.members[member].runs()? {
             if let Ok(Ok(found)) = timeout(START_LIMIT, everything(&url)).await {
-                let same = found
-                    .iter()
-                    .filter(|(key, value)| self.acknowledged.get(*key) == Some(value));
+                let same = found.iter().filter(|(key, value)| self.acknowledged.get(*key) == Some(value));
                 let (same, all) = (same.count(), self.acknowledged.len());
-                ensure!(
-                    found == self.acknowledged,
-                    "member {member} serves {same} of {all} values"
-                );
+                ensure!(found == self.acknowledged, "member {member} serves {same} of {all} values");
                 return Ok(true);
             }
             // Nobody repairs a sole member that responds, and cannot read its values.
             let is_alone = self.cluster.members.len() == 1;
-            if is_alone
-                && Client::wait_ready(&url, Duration::ZERO).await.is_ok()
-                && everything(&url).await.is_err()
-            {
+            if is_alone && Client::wait_ready(&url, Duration::ZERO).await.is_ok() && everything(&url).await.is_err() {
                 break;
             }
             sleep(Duration::from_millis(100)).await;
@@ -278,19 +245,8 @@ async fn sleep_while_running(member: &mut Member) {
 }
 
 async fn everything(url: &str) -> Result<BTreeMap<Bytes, Bytes>> {
-    let all = pb::RangeRequest {
-        key: Bytes::from_static(b"\0"),
-        range_end: Bytes::from_static(b"\0"),
-        ..Default::default()
-    };
-    let response = Client::connect(url)
-        .await?
-        .range(&all)
-        .await
-        .context("range")?;
-    Ok(response
-        .kvs
-        .into_iter()
-        .map(|kv| (kv.key, kv.value))
-        .collect())
+    let all =
+        pb::RangeRequest { key: Bytes::from_static(b"\0"), range_end: Bytes::from_static(b"\0"), ..Default::default() };
+    let response = Client::connect(url).await?.range(&all).await.context("range")?;
+    Ok(response.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect())
 }

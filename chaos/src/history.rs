@@ -63,11 +63,7 @@ pub struct Key {
 
 impl Key {
     pub fn new(space: Space, number: u32, slot: u8) -> Self {
-        Self {
-            space,
-            number,
-            slot,
-        }
+        Self { space, number, slot }
     }
 
     pub fn parse(text: &[u8]) -> Option<Self> {
@@ -75,11 +71,7 @@ impl Key {
         let mut parts = text.split('/');
         let name = parts.next()?;
         let (space, _) = SPACES.iter().find(|(_, known)| *known == name)?;
-        let key = Self::new(
-            *space,
-            parts.next()?.parse().ok()?,
-            parts.next()?.parse().ok()?,
-        );
+        let key = Self::new(*space, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
         parts.next().is_none().then_some(key)
     }
 }
@@ -221,10 +213,7 @@ impl Mark {
         use std::hash::{DefaultHasher, Hash, Hasher};
         let mut hasher = DefaultHasher::new();
         (event, before).hash(&mut hasher);
-        Self {
-            revision: event.revision,
-            digest: hasher.finish(),
-        }
+        Self { revision: event.revision, digest: hasher.finish() }
     }
 }
 
@@ -252,11 +241,7 @@ impl MemberEnd {
     /// Records whether the component `name` was healthy at the end of the run, given the `result` of checking it. It is for components
     /// that, unlike store members, have no history to compare.
     pub fn of(name: impl Into<String>, result: anyhow::Result<()>) -> Self {
-        Self {
-            name: name.into(),
-            missing: result.err().map(|error| format!("{error:#}")),
-            ..Self::default()
-        }
+        Self { name: name.into(), missing: result.err().map(|error| format!("{error:#}")), ..Self::default() }
     }
 }
 
@@ -410,24 +395,16 @@ impl Operation {
     /// what it read.
     pub fn answered(&self) -> Option<(&Transaction, i64, bool, &[Option<Seen>])> {
         match (&self.call, &self.outcome) {
-            (
-                Call::Transaction(transaction),
-                Outcome::Done {
-                    revision,
-                    succeeded,
-                    seen,
-                },
-            ) => Some((transaction, *revision, *succeeded, seen)),
+            (Call::Transaction(transaction), Outcome::Done { revision, succeeded, seen }) => {
+                Some((transaction, *revision, *succeeded, seen))
+            }
             _ => None,
         }
     }
 
     /// Returns whether the operation is known to have written something.
     pub fn wrote(&self) -> bool {
-        self.answered()
-            .is_some_and(|(transaction, _, succeeded, _)| {
-                succeeded && !transaction.writes.is_empty()
-            })
+        self.answered().is_some_and(|(transaction, _, succeeded, _)| succeeded && !transaction.writes.is_empty())
     }
 }
 

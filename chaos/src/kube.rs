@@ -84,11 +84,7 @@ pub async fn start(kube: &Rc<Kube>, pace: Pace, random: &Random) -> Result<Worki
         node::make(&mut api, name).await?;
     }
     pods::create(&mut api).await?;
-    let mut working = Working {
-        clients: JoinSet::new(),
-        watchers: JoinSet::new(),
-        node: JoinSet::new(),
-    };
+    let mut working = Working { clients: JoinSet::new(), watchers: JoinSet::new(), node: JoinSet::new() };
     let pause = Duration::from_secs_f64(f64::from(pace.clients) / pace.rate);
     for number in 0..pace.clients {
         let masters = Masters::new(kube.clone(), number, random.fork(u64::from(number)));

@@ -81,16 +81,10 @@ async fn main() -> anyhow::Result<()> {
         Command::Bench(bench) => bench::run(bench).await,
         Command::Run(args) => tokio::task::spawn_blocking(move || run::run(&args)).await?,
         Command::Planted(args) => tokio::task::spawn_blocking(move || planted::run(&args)).await?,
-        Command::Failover(args) => {
-            tokio::task::spawn_blocking(move || failover::run(&args)).await?
-        }
+        Command::Failover(args) => tokio::task::spawn_blocking(move || failover::run(&args)).await?,
         Command::Rollout(args) => tokio::task::spawn_blocking(move || rollout::run(&args)).await?,
-        Command::PowerLoss(args) => {
-            tokio::task::spawn_blocking(move || power_loss::run(&args)).await?
-        }
-        Command::FileSweep(args) => {
-            tokio::task::spawn_blocking(move || file_sweep::run(&args)).await?
-        }
+        Command::PowerLoss(args) => tokio::task::spawn_blocking(move || power_loss::run(&args)).await?,
+        Command::FileSweep(args) => tokio::task::spawn_blocking(move || file_sweep::run(&args)).await?,
         Command::SlowDisk(args) => tokio::task::spawn_blocking(|| slow_disk::run(args)).await?,
     }
 }

@@ -58,14 +58,8 @@ impl Observed {
 
 /// The connection that is used to ask one member for its Raft term and whether it is the leader.
 enum Source {
-    Store {
-        url: String,
-        client: Box<Option<Client>>,
-    },
-    Master {
-        name: String,
-        api: Box<Api>,
-    },
+    Store { url: String, client: Box<Option<Client>> },
+    Master { name: String, api: Box<Api> },
 }
 
 impl Source {
@@ -95,24 +89,14 @@ impl Source {
 
 fn sources(cluster: &Cluster) -> Result<Vec<Source>> {
     let source = |(number, url): (usize, String)| match cluster.level() {
-        Level::Store => Ok(Source::Store {
-            url,
-            client: Box::default(),
-        }),
-        _ => Ok(Source::Master {
-            name: cluster.members[number].name.clone(),
-            api: Box::new(cluster.api(number)?),
-        }),
+        Level::Store => Ok(Source::Store { url, client: Box::default() }),
+        _ => Ok(Source::Master { name: cluster.members[number].name.clone(), api: Box::new(cluster.api(number)?) }),
     };
     cluster.urls().into_iter().enumerate().map(source).collect()
 }
 
 /// Starts a task that polls the members for the leader until it is aborted.
-pub fn watch_leader(
-    cluster: &Cluster,
-    start: Instant,
-    observed: Rc<RefCell<Observed>>,
-) -> Result<JoinHandle<()>> {
+pub fn watch_leader(cluster: &Cluster, start: Instant, observed: Rc<RefCell<Observed>>) -> Result<JoinHandle<()>> {
     let mut sources = sources(cluster)?;
     Ok(tokio::task::spawn_local(async move {
         loop {
@@ -129,11 +113,7 @@ pub fn watch_leader(
                     newest.1 = newest.1.or(leads);
                 }
             }
-            observed.borrow_mut().add(Observation {
-                at: start.elapsed(),
-                leader: newest.1,
-                term: newest.0,
-            });
+            observed.borrow_mut().add(Observation { at: start.elapsed(), leader: newest.1, term: newest.0 });
             sleep(POLL_INTERVAL).await;
         }
     }))

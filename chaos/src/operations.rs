@@ -50,12 +50,7 @@ struct Backup {
 }
 
 /// Performs the `given` procedures in their order, or random ones for `length` if none is given.
-pub async fn run(
-    setting: &Setting,
-    given: &[Procedure],
-    length: Duration,
-    seed: u64,
-) -> Result<()> {
+pub async fn run(setting: &Setting, given: &[Procedure], length: Duration, seed: u64) -> Result<()> {
     let cluster = Cluster::start(setting).await?;
     application::install(&cluster).await?;
     let inventory = testbed::until(SETTLE_LIMIT, async || Inventory::read(&cluster, 0).await);
@@ -74,8 +69,7 @@ pub async fn run(
         let performed = operator.perform(procedure).await;
         performed.with_context(|| format!("step {steps}, {procedure}, failed"))?;
         let verified = operator.verify(procedure).await;
-        verified
-            .with_context(|| format!("the cluster is wrong after step {steps}, {procedure}"))?;
+        verified.with_context(|| format!("the cluster is wrong after step {steps}, {procedure}"))?;
     }
     let (writes, things) = (operator.writer.acknowledged(), operator.inventory.len());
     operator.cluster.stop().await?;
@@ -90,7 +84,5 @@ async fn get(api: &mut Api, path: &str) -> Result<Json> {
 }
 
 async fn list(api: &mut Api, path: &str) -> Result<Vec<Json>> {
-    Ok(serde_json::from_value(
-        get(api, path).await?["items"].take(),
-    )?)
+    Ok(serde_json::from_value(get(api, path).await?["items"].take())?)
 }

@@ -42,17 +42,12 @@ pub fn run(args: &PlantedArgs) -> Result<()> {
 async fn all(args: &PlantedArgs) -> Result<()> {
     let mut missed = Vec::new();
     // Without a bug nothing may be found under the same faults: then what is found below is the bug.
-    let schedules: BTreeSet<&str> = if args.only_bugs {
-        BTreeSet::new()
-    } else {
-        BUGS.iter().map(|(_, faults, _)| *faults).collect()
-    };
+    let schedules: BTreeSet<&str> =
+        if args.only_bugs { BTreeSet::new() } else { BUGS.iter().map(|(_, faults, _)| *faults).collect() };
     for faults in schedules {
         let sound = one(args, "", faults).await?;
         if !sound.holds() {
-            missed.push(format!(
-                "{faults}: something is found though no bug was chosen"
-            ));
+            missed.push(format!("{faults}: something is found though no bug was chosen"));
         }
         println!("{:28} {}", format!("no bug ({faults})"), found(&sound));
     }
@@ -89,14 +84,7 @@ async fn one(args: &PlantedArgs, bug: &str, faults: &str) -> Result<Run> {
 }
 
 fn found(run: &Run) -> String {
-    let violated = run
-        .verdicts
-        .iter()
-        .filter(|verdict| !verdict.violations.is_empty());
+    let violated = run.verdicts.iter().filter(|verdict| !verdict.violations.is_empty());
     let named: Vec<&str> = violated.map(|verdict| verdict.checker).collect();
-    if named.is_empty() {
-        "nothing is found".to_owned()
-    } else {
-        format!("found by {}", named.join(", "))
-    }
+    if named.is_empty() { "nothing is found".to_owned() } else { format!("found by {}", named.join(", ")) }
 }

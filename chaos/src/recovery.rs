@@ -50,9 +50,7 @@ pub async fn start(cluster: &Cluster) -> Result<()> {
     create(&mut api, "/api/v1/namespaces", &namespace).await?;
     create(&mut api, &daemon_sets, &daemon_set).await?;
     create(&mut api, &format!("{OBJECTS}/services"), &service(PEERS)).await?;
-    let works = until(2 * RECOVERY_LIMIT, async || {
-        works(cluster, 0, "first").await
-    });
+    let works = until(2 * RECOVERY_LIMIT, async || works(cluster, 0, "first").await);
     works.await.context("before the first fault")?;
     remove(cluster, "first").await
 }
@@ -92,10 +90,7 @@ async fn works(cluster: &Cluster, master: usize, new: &str) -> Result<()> {
     let mut pods = ready(&mut api, &format!("app in ({PEERS},{new})"), 2 * nodes).await?;
     let (selector, count) = databases(nodes);
     pods.extend(ready(&mut api, &selector, count).await?);
-    let mut targets: Vec<String> = pods
-        .iter()
-        .map(|pod| text(&pod["status"]["podIP"]))
-        .collect();
+    let mut targets: Vec<String> = pods.iter().map(|pod| text(&pod["status"]["podIP"])).collect();
     for name in [PEERS, new] {
         targets.push(cluster_ip(&mut api, NAMESPACE, name).await?);
         targets.push(format!("{name}.{NAMESPACE}.svc.cluster.local."));
@@ -106,58 +101,34 @@ async fn works(cluster: &Cluster, master: usize, new: &str) -> Result<()> {
 }
 
 async fn reaches(pod: &Json, targets: &[String], kubernetes: &str) -> Result<()> {
-    let (name, node) = (
-        text(&pod["metadata"]["name"]),
-        text(&pod["spec"]["nodeName"]),
-    );
+    let (name, node) = (text(&pod["metadata"]["name"]), text(&pod["spec"]["nodeName"]));
     let found = processes::with_variables(&[format!("POD={}", text(&pod["metadata"]["uid"]))]);
     let server = found.iter().find(|process| process.is_named("httpd"));
     let server = server.with_context(|| format!("{name} on {node} is Ready, but does not run"))?;
     let mut command = Command::new("nsenter");
     command.args(["--net", "--mount", "--target", &server.0.to_string()]);
-    command
-        .args(["/bin/sh", "-c", PROBE_SCRIPT, "sh"])
-        .args(targets);
-    command
-        .env_clear()
-        .env("PATH", "/usr/bin:/bin")
-        .env("API", kubernetes);
+    command.args(["/bin/sh", "-c", PROBE_SCRIPT, "sh"]).args(targets);
+    command.env_clear().env("PATH", "/usr/bin:/bin").env("API", kubernetes);
     let missed = output_async(&mut command).await?;
     let missed: Vec<&str> = missed.lines().collect();
-    ensure!(
-        missed.is_empty(),
-        "{name} on {node} does not reach {missed:?}"
-    );
+    ensure!(missed.is_empty(), "{name} on {node} does not reach {missed:?}");
     Ok(())
 }
 
 /// Returns the pods that match the selector. Fails unless there are `count` of them and all are Ready.
 async fn ready(api: &mut Api, selector: &str, count: usize) -> Result<Vec<Json>> {
-    let path = format!(
-        "/api/v1/pods?labelSelector={}",
-        selector.replace(' ', "%20")
-    );
+    let path = format!("/api/v1/pods?labelSelector={}", selector.replace(' ', "%20"));
     let list: Json = serde_json::from_slice(&api.get(&path, CALL_LIMIT).await?)?;
     let pods = list["items"].as_array().context("items")?;
     for pod in pods {
         let (metadata, status) = (&pod["metadata"], &pod["status"]);
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
         let is_ready = conditions.any(|c| c["type"] == "Ready" && c["status"] == "True");
-        let (name, state) = (
-            text(&metadata["name"]),
-            &status["containerStatuses"][0]["state"],
-        );
-        ensure!(
-            metadata["deletionTimestamp"].is_null(),
-            "{name} is still terminating"
-        );
+        let (name, state) = (text(&metadata["name"]), &status["containerStatuses"][0]["state"]);
+        ensure!(metadata["deletionTimestamp"].is_null(), "{name} is still terminating");
         ensure!(is_ready, "{name} is not Ready; its container: {state}");
     }
-    ensure!(
-        pods.len() == count,
-        "{} of {count} pods with {selector}",
-        pods.len()
-    );
+    ensure!(pods.len() == count, "{} of {count} pods with {selector}", pods.len());
     Ok(pods.clone())
 }
 
@@ -179,11 +150,7 @@ pub async fn create(api: &mut Api, path: &str, object: &Json) -> Result<()> {
 async fn remove(cluster: &Cluster, name: &str) -> Result<()> {
     for resource in ["pods", "services"] {
         let path = format!("{OBJECTS}/{resource}?labelSelector=app%3D{name}");
-        let delete = async |api: &mut Api| {
-            api.ok(Method::DELETE, &path, "", CALL_LIMIT)
-                .await
-                .map(drop)
-        };
+        let delete = async |api: &mut Api| api.ok(Method::DELETE, &path, "", CALL_LIMIT).await.map(drop);
         asked(cluster, delete).await?;
     }
     Ok(())

@@ -27,9 +27,7 @@ const MS: f64 = 1e6;
 impl Statistics {
     pub fn of(run: &Run) -> Self {
         let operations = &run.history.operations;
-        let unknown = operations
-            .iter()
-            .filter(|operation| matches!(operation.outcome, Outcome::Unknown { .. }));
+        let unknown = operations.iter().filter(|operation| matches!(operation.outcome, Outcome::Unknown { .. }));
         let unknown = unknown.count();
         let mut latencies: Vec<Nanos> = Vec::new();
         let mut writes: Vec<Nanos> = Vec::new();
@@ -49,8 +47,7 @@ impl Statistics {
         };
         let pauses = writes.iter().zip(writes.iter().skip(1));
         let (pause, from) = pauses.map(|(a, b)| (b - a, *a)).max().unwrap_or((0, 0));
-        let terms: std::collections::BTreeSet<u64> =
-            run.observed.looks.iter().map(|look| look.term).collect();
+        let terms: std::collections::BTreeSet<u64> = run.observed.looks.iter().map(|look| look.term).collect();
         Self {
             calls: operations.len(),
             unknown,

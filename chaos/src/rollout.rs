@@ -79,9 +79,7 @@ async fn measure(args: &RolloutArgs) -> Result<()> {
     let setting = Setting {
         witness: false,
         level: Level::Cluster,
-        program: program
-            .canonicalize()
-            .with_context(|| program.display().to_string())?,
+        program: program.canonicalize().with_context(|| program.display().to_string())?,
         members: args.masters,
         agents: args.agents,
         folder: args.data_dir.clone(),
@@ -99,9 +97,7 @@ async fn measure(args: &RolloutArgs) -> Result<()> {
     std::fs::create_dir(&starts)?;
     workload::create(&mut cluster.api(0)?, &starts, start_size(args)).await?;
     let bindings = Bindings::default();
-    let all: Vec<Api> = (0..args.masters)
-        .map(|master| cluster.api(master))
-        .collect::<Result<_>>()?;
+    let all: Vec<Api> = (0..args.masters).map(|master| cluster.api(master)).collect::<Result<_>>()?;
     let watcher = tokio::task::spawn_local(bindings::watch(all, bindings.clone()));
     await_done(&mut cluster.api(0)?, start_size(args), ROLLOUT_LIMIT).await?;
     let hosts = clients(&cluster)?;
@@ -137,10 +133,7 @@ pub fn clients(cluster: &Cluster) -> Result<Vec<(PathBuf, Vec<SocketAddr>)>> {
         let namespace = cluster.network.hosts[cluster.agent_host(number)].namespace();
         namespace.context("hosts are namespaces")
     };
-    Ok(vec![
-        (host(agents)?, ports.collect()),
-        (host(agents - 1)?, vec![inside]),
-    ])
+    Ok(vec![(host(agents)?, ports.collect()), (host(agents - 1)?, vec![inside])])
 }
 
 async fn one(args: &RolloutArgs, cluster: &mut Cluster, number: usize) -> Result<Run> {
@@ -153,9 +146,7 @@ async fn one(args: &RolloutArgs, cluster: &mut Cluster, number: usize) -> Result
     await_updated(&mut api, args.pods / KILL_AT + 1, LIMIT).await?;
 
     let leading = leading(cluster).await?;
-    let left: Vec<usize> = (0..args.masters)
-        .filter(|other| *other != leading)
-        .collect();
+    let left: Vec<usize> = (0..args.masters).filter(|other| *other != leading).collect();
     let name = format!("rollout-{number}");
     let killed = Instant::now();
     cluster.members[leading].kill().await?;
@@ -177,12 +168,7 @@ async fn one(args: &RolloutArgs, cluster: &mut Cluster, number: usize) -> Result
 }
 
 fn tell(number: usize, run: &Run) {
-    let Tally {
-        requests,
-        lost,
-        slowest,
-        ..
-    } = run.tally;
+    let Tally { requests, lost, slowest, .. } = run.tally;
     println!(
         "{number:3}: {} killed, writes after {:.2?}, a pod bound after {:.2?}, all rolled out after {:.1?}; \
          {requests} requests, {lost} lost, the slowest {slowest:.2?}",
@@ -214,10 +200,7 @@ fn check_pods(starts: &Starts, bindings: &BTreeMap<String, BTreeSet<String>>) ->
         ensure!(nodes.len() <= 1, "the pod {uid} ran {nodes:?}");
         // A pod may have run and gone while the watch moved.
         if let (Some(bound), Some(node)) = (bindings.get(uid), nodes.first()) {
-            ensure!(
-                bound.contains(node),
-                "the pod {uid} of {bound:?} ran on {node}"
-            );
+            ensure!(bound.contains(node), "the pod {uid} of {bound:?} ran on {node}");
         }
     }
     ensure!(!starts.is_empty(), "no pod ran");
@@ -231,11 +214,7 @@ fn verdict(args: &RolloutArgs, runs: &[Run]) -> Result<()> {
         summary("writes", &mut times(|run| run.writes), args.write_limit),
         summary("a pod bound", &mut times(|run| run.bound), args.bind_limit),
         summary("all rolled out", &mut times(|run| run.done), 0.0),
-        summary(
-            "the slowest request",
-            &mut times(|run| run.tally.slowest),
-            0.0,
-        ),
+        summary("the slowest request", &mut times(|run| run.tally.slowest), 0.0),
     ];
     let requests: usize = runs.iter().map(|run| run.tally.requests).sum();
     let lost: usize = runs.iter().map(|run| run.tally.lost).sum();
@@ -251,16 +230,11 @@ mod tests {
 
     /// Runs `check_pods` on test data, in which each pod is its uid, the nodes that it was bound to, and the nodes that it ran on.
     fn check(pods: &[(&str, &str, &str)]) -> Result<usize, String> {
-        let nodes = |text: &str| {
-            text.split_whitespace()
-                .map(str::to_owned)
-                .collect::<Vec<_>>()
-        };
+        let nodes = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         let starts = pods.iter();
         let starts = starts.map(|(uid, _, ran)| ((*uid).to_owned(), nodes(ran)));
         let bindings = pods.iter();
-        let bindings =
-            bindings.map(|(uid, bound, _)| ((*uid).to_owned(), nodes(bound).into_iter().collect()));
+        let bindings = bindings.map(|(uid, bound, _)| ((*uid).to_owned(), nodes(bound).into_iter().collect()));
         let found = check_pods(&starts.collect(), &bindings.collect());
         found.map_err(|error| error.to_string())
     }
@@ -269,12 +243,7 @@ mod tests {
     fn rollout_check_reports_pods_that_were_bound_or_started_twice() {
         assert_eq!(check(&[("1", "a0", "a0"), ("2", "a1", "")]), Ok(2));
         assert_eq!(check(&[]), Err("no pod ran".to_owned()));
-        for (bound, ran) in [
-            ("a0 a1", "a0"),
-            ("a0", "a0 a0"),
-            ("a0", "a0 a1"),
-            ("a0", "a1"),
-        ] {
+        for (bound, ran) in [("a0 a1", "a0"), ("a0", "a0 a0"), ("a0", "a0 a1"), ("a0", "a1")] {
             check(&[("1", bound, ran)]).expect_err("it was twice somewhere");
         }
     }

@@ -33,12 +33,7 @@ pub struct RunArgs {
     #[arg(long, value_enum, default_value_t = Level::Store)]
     pub level: Level,
     /// The faults to inject: names separated by commas, or `mixed` for all that this machine can inject.
-    #[arg(
-        long,
-        value_name = "LIST",
-        value_delimiter = ',',
-        default_value = "mixed"
-    )]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "mixed")]
     pub faults: Vec<String>,
     /// At the level `operations`, perform these procedures in this order, instead of random procedures for the duration of --minutes.
     #[arg(long, value_enum, value_name = "LIST", value_delimiter = ',')]
@@ -106,9 +101,7 @@ pub struct Run {
 
 impl Run {
     pub fn holds(&self) -> bool {
-        self.verdicts
-            .iter()
-            .all(|verdict| verdict.violations.is_empty())
+        self.verdicts.iter().all(|verdict| verdict.violations.is_empty())
     }
 }
 
@@ -118,9 +111,7 @@ pub fn run(args: &RunArgs) -> Result<()> {
 
 /// Runs `work` using only the calling thread, until it is done or interrupted.
 pub fn in_one_thread(work: impl Future<Output = Result<()>>) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let all = async {
         tokio::select! {
             done = work => done,
@@ -142,10 +133,7 @@ async fn run_and_verify(args: &RunArgs) -> Result<()> {
         let (setting, ..) = prepare(args)?;
         return operations::run(&setting, &args.procedures, args.length(), seed).await;
     }
-    ensure!(
-        args.procedures.is_empty(),
-        "--procedures needs --level operations"
-    );
+    ensure!(args.procedures.is_empty(), "--procedures needs --level operations");
     let run = perform(args, seed).await?;
     text::print(&run);
     if let Some(file) = &args.report {
@@ -156,10 +144,7 @@ async fn run_and_verify(args: &RunArgs) -> Result<()> {
         let file = args.data_dir.join("history.jsonl");
         end::save(&run.history, &file)?;
         let again = args.command(seed);
-        bail!(
-            "what was promised does not hold; the history is in {}; again: {again}",
-            file.display()
-        );
+        bail!("what was promised does not hold; the history is in {}; again: {again}", file.display());
     }
     Ok(())
 }
@@ -193,10 +178,7 @@ impl RunArgs {
             Level::Operations => "operations",
         };
         let programs = [("program", &self.program), ("upgrade-to", &self.upgrade_to)];
-        let programs = programs.map(|(flag, file)| {
-            file.as_ref()
-                .map(|file| format!(" --{flag} {}", file.display()))
-        });
+        let programs = programs.map(|(flag, file)| file.as_ref().map(|file| format!(" --{flag} {}", file.display())));
         let witness = if self.witness { " --witness" } else { "" };
         let distance = match self.round_trip_ms {
             0 => String::new(),
@@ -218,12 +200,7 @@ impl RunArgs {
             None => beside("xebec")?,
         };
         let found = program.canonicalize();
-        found.with_context(|| {
-            format!(
-                "{}: build it first, or name another by --program",
-                program.display()
-            )
-        })
+        found.with_context(|| format!("{}: build it first, or name another by --program", program.display()))
     }
 
     /// How many nodes run real containers.
@@ -252,10 +229,7 @@ impl RunArgs {
     fn kinds(&self, has: Needs) -> Result<(Vec<Kind>, Vec<String>)> {
         let mixed = self.faults == ["mixed"];
         let wanted: Vec<Kind> = if !mixed {
-            self.faults
-                .iter()
-                .map(|name| name.parse())
-                .collect::<Result<_>>()?
+            self.faults.iter().map(|name| name.parse()).collect::<Result<_>>()?
         } else if self.is_upgrade() || self.level == Level::Operations {
             Vec::new()
         } else {
@@ -282,13 +256,7 @@ enum Load {
 }
 
 impl Load {
-    async fn start(
-        level: Level,
-        cluster: &Cluster,
-        shared: &Rc<Shared>,
-        pace: Pace,
-        seed: u64,
-    ) -> Result<Self> {
+    async fn start(level: Level, cluster: &Cluster, shared: &Rc<Shared>, pace: Pace, seed: u64) -> Result<Self> {
         let random = Random::new(seed);
         match level {
             Level::Store => {
@@ -307,9 +275,7 @@ impl Load {
 
     async fn end(self, cluster: &mut Cluster, shared: &Rc<Shared>) -> Result<History> {
         match self {
-            Self::Store(clients, watchers) => {
-                end::collect(cluster, shared, clients, watchers).await
-            }
+            Self::Store(clients, watchers) => end::collect(cluster, shared, clients, watchers).await,
             Self::Cluster(kube, working) => kube::collect(cluster, &kube, working).await,
             Self::Nodes(working) => volumes::collect(cluster, working).await,
         }
@@ -363,18 +329,12 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
     let (setting, kinds, left_out) = prepare(args)?;
     let length = args.length();
     let mut cluster = Cluster::start(&setting).await?;
-    let containers = if args.is_upgrade() && args.nodes > 0 {
-        Some(upgrade::Containers::start(&cluster).await?)
-    } else {
-        None
-    };
+    let containers =
+        if args.is_upgrade() && args.nodes > 0 { Some(upgrade::Containers::start(&cluster).await?) } else { None };
     let shared = Rc::new(Shared::new(cluster.urls()));
     let observed = Rc::new(RefCell::new(Observed::default()));
     let begun = Instant::now();
-    let pace = Pace {
-        clients: args.clients,
-        rate: args.rate,
-    };
+    let pace = Pace { clients: args.clients, rate: args.rate };
     let load = Load::start(args.level, &cluster, &shared, pace, seed).await?;
     // The first pods of nodes take a while to start. Other clients' calls are timed from their own start.
     let start = match args.level {
@@ -383,17 +343,12 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
     };
     let observer = watch_leader(&cluster, start, observed.clone())?;
     let addresses = addresses::Observer::start(&cluster).await?;
-    let nemesis = Nemesis {
-        observed: observed.clone(),
-        start,
-    };
+    let nemesis = Nemesis { observed: observed.clone(), start };
     if args.is_upgrade() {
         upgrade::there_and_back(&nemesis, &mut cluster, length, seed).await?;
         tokio::time::sleep_until(start + length).await;
     } else {
-        nemesis
-            .run(&mut cluster, &schedule(seed, length, &kinds), length)
-            .await?;
+        nemesis.run(&mut cluster, &schedule(seed, length, &kinds), length).await?;
     }
     heal(&mut cluster).await?;
     let mut history = load.end(&mut cluster, &shared).await?;
@@ -417,13 +372,5 @@ pub async fn perform(args: &RunArgs, seed: u64) -> Result<Run> {
         let limit = Duration::from_secs_f64(args.leader_change_seconds);
         verdicts.push(check::available::verdict(&history, limit));
     }
-    Ok(Run {
-        seed,
-        members: args.members,
-        left_out,
-        observed,
-        history,
-        verdicts,
-        length: start.elapsed(),
-    })
+    Ok(Run { seed, members: args.members, left_out, observed, history, verdicts, length: start.elapsed() })
 }

@@ -32,11 +32,7 @@ pub struct SlowDiskArgs {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     members: u16,
     /// The library that delays fsync (package slow-fsync).
-    #[arg(
-        long,
-        value_name = "FILE",
-        default_value = "target/release/libslow_fsync.so"
-    )]
+    #[arg(long, value_name = "FILE", default_value = "target/release/libslow_fsync.so")]
     shim: PathBuf,
     #[arg(long, value_name = "DIR", default_value = "slow-disk")]
     data_dir: PathBuf,
@@ -62,9 +58,7 @@ struct Seen {
 }
 
 pub fn run(args: SlowDiskArgs) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     tokio::task::LocalSet::new().block_on(&runtime, prove(&args))
 }
 
@@ -72,13 +66,9 @@ async fn prove(args: &SlowDiskArgs) -> Result<()> {
     std::fs::create_dir_all(&args.data_dir)?;
     let disks = Preload::of(&std::path::absolute(&args.data_dir)?);
     let shim = args.shim.canonicalize();
-    let shim =
-        shim.with_context(|| format!("{}: build the package slow-fsync", args.shim.display()))?;
+    let shim = shim.with_context(|| format!("{}: build the package slow-fsync", args.shim.display()))?;
     let environment = disks.environment(Some(&shim), None)?;
-    let server = args
-        .start
-        .start(&args.data_dir, args.members, &[], &environment)
-        .await?;
+    let server = args.start.start(&args.data_dir, args.members, &[], &environment).await?;
     let seen = Rc::new(Seen::default());
     let mut tasks = JoinSet::new();
     let clients = server.connect(usize::from(args.members) * 2).await?;
@@ -152,13 +142,8 @@ async fn term(server: &Server) -> Result<u64> {
 
 async fn step(server: &Server, seen: &Seen, seconds: f64) -> Result<Step> {
     let refused = || seen.refused.borrow().values().sum::<u64>();
-    let before = (
-        seen.acknowledged.get(),
-        refused(),
-        seen.reads.get(),
-        seen.linearizable_reads.get(),
-        term(server).await?,
-    );
+    let before =
+        (seen.acknowledged.get(), refused(), seen.reads.get(), seen.linearizable_reads.get(), term(server).await?);
     seen.slowest_read.set(Duration::ZERO);
     seen.slowest_linearizable.set(Duration::ZERO);
     sleep_until(Instant::now() + Duration::from_secs_f64(seconds)).await;
@@ -187,11 +172,7 @@ async fn back(server: &Server) -> Result<Duration> {
 }
 
 fn put(key: &str, number: u64) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into(),
-        value: format!("{number:020}").into(),
-        ..Default::default()
-    }
+    pb::PutRequest { key: key.to_owned().into(), value: format!("{number:020}").into(), ..Default::default() }
 }
 
 fn key(client: usize) -> String {
@@ -209,11 +190,7 @@ async fn write(number: usize, client: Client, seen: Rc<Seen>) -> Result<()> {
                 seen.newest.borrow_mut().insert(number, value);
             }
             Err(error) => {
-                *seen
-                    .refused
-                    .borrow_mut()
-                    .entry(format!("{error:#}"))
-                    .or_default() += 1;
+                *seen.refused.borrow_mut().entry(format!("{error:#}")).or_default() += 1;
             }
         }
     }
@@ -221,11 +198,7 @@ async fn write(number: usize, client: Client, seen: Rc<Seen>) -> Result<()> {
 }
 
 async fn read(client: Client, seen: Rc<Seen>, serializable: bool) -> Result<()> {
-    let request = pb::RangeRequest {
-        key: key(0).into(),
-        serializable,
-        ..Default::default()
-    };
+    let request = pb::RangeRequest { key: key(0).into(), serializable, ..Default::default() };
     let (count, slowest) = if serializable {
         (&seen.reads, &seen.slowest_read)
     } else {
@@ -251,18 +224,11 @@ async fn check_all(server: &Server, seen: &Seen) -> Result<()> {
     let client = &server.connect(1).await?[0];
     let newest = seen.newest.borrow().clone();
     for (number, expect) in newest {
-        let request = pb::RangeRequest {
-            key: key(number).into(),
-            ..Default::default()
-        };
+        let request = pb::RangeRequest { key: key(number).into(), ..Default::default() };
         let reply = client.range(&request).await?;
         let kv = reply.kvs.first().context("an acknowledged put is lost")?;
         let found: u64 = std::str::from_utf8(&kv.value)?.parse()?;
-        ensure!(
-            found >= expect,
-            "{}: {found} is older than the acknowledged {expect}",
-            key(number)
-        );
+        ensure!(found >= expect, "{}: {found} is older than the acknowledged {expect}", key(number));
     }
     Ok(())
 }

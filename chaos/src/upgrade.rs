@@ -42,11 +42,7 @@ impl Containers {
         let pods = workload::await_gone(&mut api, PODS, LIMIT).await?;
         let hosts = rollout::clients(cluster)?;
         let clients = tokio::task::spawn_blocking(|| Clients::start(hosts)).await??;
-        Ok(Self {
-            starts,
-            pods,
-            clients,
-        })
+        Ok(Self { starts, pods, clients })
     }
 
     /// Ends the workload of the upgrade test. It checks that no container was restarted or replaced and that the Service's clients lost no
@@ -58,11 +54,7 @@ impl Containers {
         findings.looked_at = tally.requests;
         for (at, address, why) in tally.told {
             findings.add(|| {
-                format!(
-                    "{:.1?} before the end {address} lost a request, one of {}: {why}",
-                    at.elapsed(),
-                    tally.lost
-                )
+                format!("{:.1?} before the end {address} lost a request, one of {}: {why}", at.elapsed(), tally.lost)
             });
         }
         for (pod, starts) in rollout::read(&self.starts)? {
@@ -74,10 +66,7 @@ impl Containers {
         workload::change(&mut api, 0, None).await?;
         let removed = until(LIMIT, async || {
             workload::await_gone(&mut api, 0, Duration::ZERO).await?;
-            cluster
-                .agents
-                .iter()
-                .try_for_each(|agent| nothing_is_mounted(&agent.data()))
+            cluster.agents.iter().try_for_each(|agent| nothing_is_mounted(&agent.data()))
         });
         if let Err(error) = removed.await {
             findings.add(|| format!("the older agents do not remove the pods: {error:#}"));
@@ -90,12 +79,7 @@ impl Containers {
 }
 
 /// Repeatedly upgrades the cluster and rolls it back, until `length` has passed. It does so at least once.
-pub async fn there_and_back(
-    nemesis: &Nemesis,
-    cluster: &mut Cluster,
-    length: Duration,
-    seed: u64,
-) -> Result<()> {
+pub async fn there_and_back(nemesis: &Nemesis, cluster: &mut Cluster, length: Duration, seed: u64) -> Result<()> {
     let mut random = Random::new(seed);
     loop {
         change_all(nemesis, cluster, true, &mut random).await?;
@@ -130,32 +114,21 @@ async fn raise_and_lower(nemesis: &Nemesis, cluster: &Cluster) -> Result<()> {
     go_to(KubernetesVersion::V1_37).await?;
     let mut api = cluster.api(0)?;
     let map: Value = serde_json::from_slice(&api.get(ROOT_CA, LIMIT).await?)?;
-    let bundle =
-        json!({"metadata": {"name": "obstacle"}, "spec": {"trustBundle": map["data"]["ca.crt"]}});
-    api.ok(Method::POST, BUNDLES, &bundle.to_string(), LIMIT)
-        .await?;
+    let bundle = json!({"metadata": {"name": "obstacle"}, "spec": {"trustBundle": map["data"]["ca.crt"]}});
+    api.ok(Method::POST, BUNDLES, &bundle.to_string(), LIMIT).await?;
     let rejection = go_to(KubernetesVersion::V1_36).await.err();
     let rejection = rejection.context("a ClusterTrustBundle did not stop the lowering")?;
     let said = format!("{rejection:#}");
     ensure!(said.contains("ClusterTrustBundle obstacle"), "{said}");
-    api.ok(Method::DELETE, &format!("{BUNDLES}/obstacle"), "", LIMIT)
-        .await?;
+    api.ok(Method::DELETE, &format!("{BUNDLES}/obstacle"), "", LIMIT).await?;
     go_to(KubernetesVersion::V1_36).await
 }
 
-async fn change_all(
-    nemesis: &Nemesis,
-    cluster: &mut Cluster,
-    newer: bool,
-    random: &mut Random,
-) -> Result<()> {
+async fn change_all(nemesis: &Nemesis, cluster: &mut Cluster, newer: bool, random: &mut Random) -> Result<()> {
     let masters = cluster.members.len();
     let mut hosts: Vec<usize> = (0..masters + cluster.agents.len()).collect();
     random.shuffle(&mut hosts);
-    let kill_after = hosts
-        .iter()
-        .filter(|host| **host < masters)
-        .nth(random.index(masters.max(2) - 1));
+    let kill_after = hosts.iter().filter(|host| **host < masters).nth(random.index(masters.max(2) - 1));
     let way = if newer { "upgrade" } else { "way back" };
     for host in &hosts {
         let begin = nemesis.start.elapsed();

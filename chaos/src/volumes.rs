@@ -56,25 +56,14 @@ pub async fn start(cluster: &Cluster, random: &Random) -> Result<Working> {
     let driver = driver::start(cluster).await?;
     let host = HostProperty::create(cluster)?;
     baseline::record(cluster)?;
-    objects::create(
-        &mut cluster.api(0)?,
-        &journal,
-        &host.folder,
-        cluster.agents.len(),
-    )
-    .await?;
+    objects::create(&mut cluster.api(0)?, &journal, &host.folder, cluster.agents.len()).await?;
     recovery::start(cluster).await?;
     let masters = (0..cluster.members.len()).map(|number| cluster.kubeconfig(number));
     let stopping = Rc::new(Cell::new(false));
     let mut clients = JoinSet::new();
     let masters = masters.collect::<Result<_>>()?;
     clients.spawn_local(come_and_go(masters, random.fork(1), stopping.clone()));
-    Ok(Working {
-        _driver: driver,
-        host,
-        clients,
-        stopping,
-    })
+    Ok(Working { _driver: driver, host, clients, stopping })
 }
 
 /// Returns the folder in which the database pods of the volume test log what they do with their volumes.
@@ -98,9 +87,7 @@ async fn come_and_go(masters: Vec<Kubeconfig>, mut random: Random, stopping: Rc<
 pub async fn provisioned(cluster: &Cluster, master: usize, name: &str) -> Result<()> {
     let mut api = cluster.api(master)?;
     let list: Json = serde_json::from_slice(&api.get(VOLUMES, CALL_LIMIT).await?)?;
-    let version = list["metadata"]["resourceVersion"]
-        .as_str()
-        .context("a version")?;
+    let version = list["metadata"]["resourceVersion"].as_str().context("a version")?;
     let path = format!("{VOLUMES}?watch=1&resourceVersion={version}");
     let mut lines = cluster.api(master)?.watch(&path, CALL_LIMIT).await?;
     let pod = objects::scratch(name).to_string();
@@ -115,9 +102,7 @@ pub async fn provisioned(cluster: &Cluster, master: usize, name: &str) -> Result
             }
         }
     };
-    timeout(PROVISION_LIMIT, made)
-        .await
-        .context("no volume was made")?
+    timeout(PROVISION_LIMIT, made).await.context("no volume was made")?
 }
 
 /// Cordons the node and deletes its pods.
@@ -126,9 +111,7 @@ pub async fn drain(cluster: &Cluster, node: usize) -> Result<()> {
     let pods = format!("{PODS}?fieldSelector=spec.nodeName%3D{name}");
     asked(cluster, async |api| {
         cordon(api, name, true).await?;
-        api.ok(Method::DELETE, &pods, "", CALL_LIMIT)
-            .await
-            .map(drop)
+        api.ok(Method::DELETE, &pods, "", CALL_LIMIT).await.map(drop)
     })
     .await
 }
@@ -147,9 +130,7 @@ pub async fn uncordon(cluster: &Cluster) -> Result<()> {
 async fn cordon(api: &mut Api, node: &str, closed: bool) -> Result<()> {
     let patch = json!({"spec": {"unschedulable": closed}}).to_string();
     let path = format!("{NODES}/{node}");
-    api.ok(Method::PATCH, &path, &patch, CALL_LIMIT)
-        .await
-        .map(drop)
+    api.ok(Method::PATCH, &path, &patch, CALL_LIMIT).await.map(drop)
 }
 
 /// Calls `ask` with an API client for one master after the other, until a call succeeds or the timeout expires.
@@ -174,11 +155,7 @@ pub fn kill_databases(cluster: &Cluster, node: usize) -> Result<()> {
 /// Deletes the volume test's short-lived pods, because restoring a snapshot brings back pods whose volumes no longer exist.
 pub async fn delete_scratch(cluster: &Cluster) -> Result<()> {
     let pods = format!("{PODS}?labelSelector=app%3D{}", objects::SCRATCH);
-    let delete = async |api: &mut Api| {
-        api.ok(Method::DELETE, &pods, "", CALL_LIMIT)
-            .await
-            .map(drop)
-    };
+    let delete = async |api: &mut Api| api.ok(Method::DELETE, &pods, "", CALL_LIMIT).await.map(drop);
     asked(cluster, delete).await
 }
 
@@ -196,12 +173,7 @@ pub fn read(journal: &str) -> Result<Vec<VolumeUse>> {
             "wrote" => Did::Acknowledge(value.ok()?),
             _ => return None,
         };
-        Some(VolumeUse {
-            volume: volume.to_owned(),
-            node: node.to_owned(),
-            pod: pod.to_owned(),
-            did,
-        })
+        Some(VolumeUse { volume: volume.to_owned(), node: node.to_owned(), pod: pod.to_owned(), did })
     };
     let steps = journal.lines();
     let steps = steps.map(|line| step(line).with_context(|| format!("the journal says {line:?}")));

@@ -45,10 +45,7 @@ const LOCAL: [Row; 21] = [
 ];
 
 /// The local APIServices of the groups that are served only while a feature gate is on.
-const GATED: [(Gate, Row); 1] = [(
-    Gate::StorageVersionMigrator,
-    ("storagemigration.k8s.io", "v1", 15_800, 15),
-)];
+const GATED: [(Gate, Row); 1] = [(Gate::StorageVersionMigrator, ("storagemigration.k8s.io", "v1", 15_800, 15))];
 
 /// Creates the missing APIServices of the built-in API groups, and deletes those of groups whose feature gate is off. A failed write is
 /// only logged, because only tools that list APIServices would notice.
@@ -89,12 +86,7 @@ async fn ensure_one(client: &Client, row: Row) -> Result<(), Status> {
     let wanted = local(row, Timestamp::now());
     let name = wanted.metadata.name.clone().unwrap_or_default();
     let mut held = match client.get::<APIService>(None, &name).await {
-        Ok(found)
-            if found
-                .status
-                .as_ref()
-                .is_some_and(|s| s.conditions.is_some()) =>
-        {
+        Ok(found) if found.status.as_ref().is_some_and(|s| s.conditions.is_some()) => {
             return Ok(());
         }
         Ok(found) => found,
@@ -129,9 +121,7 @@ fn local((group, version, group_priority, priority): Row, now: Timestamp) -> API
                 status: "True".to_owned(),
                 reason: Some("Local".to_owned()),
                 message: Some("Local APIServices are always available".to_owned()),
-                last_transition_time: Some(Time(
-                    Timestamp::from_second(now.as_second()).unwrap_or(now),
-                )),
+                last_transition_time: Some(Time(Timestamp::from_second(now.as_second()).unwrap_or(now))),
             }]),
         }),
     }

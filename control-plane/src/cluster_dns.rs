@@ -36,9 +36,8 @@ pub async fn follow(client: &Client, config: &ControlPlaneConfig) {
         let RawEvent::Applied { json } = event else {
             continue;
         };
-        let is_it = PartialObject::from_json(&json).is_ok_and(|service| {
-            (&*service.metadata.namespace, &*service.metadata.name) == (NAMESPACE, NAME)
-        });
+        let is_it = PartialObject::from_json(&json)
+            .is_ok_and(|service| (&*service.metadata.namespace, &*service.metadata.name) == (NAMESPACE, NAME));
         if is_it && config.settings().dns {
             while let Err(status) = ensure(client, &config.settings()).await {
                 tracing::warn!(%status, "failed to label the Service kube-system/kube-dns; retrying");
@@ -73,16 +72,10 @@ pub async fn ensure(client: &Client, settings: &ClusterSettings) -> Result<(), S
     let kube_proxy = client.list_one::<DaemonSet>(Some(NAMESPACE), "kube-proxy");
     let has_other_proxy = !settings.service_proxy || kube_proxy.await?.is_some();
     let label = (settings.dns && has_other_proxy && !has_selector).then_some(OWN_PROXY);
-    own.metadata
-        .labels
-        .get_or_insert_default()
-        .extend(label.map(|name| (PROXY_NAME.into(), name.into())));
+    own.metadata.labels.get_or_insert_default().extend(label.map(|name| (PROXY_NAME.into(), name.into())));
     if held.spec.is_some() && has_label != label.is_some() {
         let patch = Patch::Merge(json!({"metadata": {"labels": {PROXY_NAME: label}}}));
-        match client
-            .patch::<Service>(Some(NAMESPACE), NAME, "", &patch)
-            .await
-        {
+        match client.patch::<Service>(Some(NAMESPACE), NAME, "", &patch).await {
             Err(status) if !status.is_not_found() => return Err(status),
             _ => {}
         }
@@ -93,9 +86,7 @@ pub async fn ensure(client: &Client, settings: &ClusterSettings) -> Result<(), S
         Some(_) if !is_own || has_selector => Ok(()),
         Some(_) if !settings.dns => {
             let options = DeleteOptions::default();
-            client
-                .delete::<Service>(Some(NAMESPACE), NAME, &options)
-                .await
+            client.delete::<Service>(Some(NAMESPACE), NAME, &options).await
         }
         Some(spec) if addresses.len() > spec.cluster_ips.as_ref().map_or(1, Vec::len) => {
             let spec = json!({"ipFamilyPolicy": DUAL_STACK, "clusterIPs": addresses});
@@ -125,11 +116,7 @@ fn service(addresses: Vec<String>) -> Service {
         target_port: Some(IntOrString::Int(53)),
         ..ServicePort::default()
     };
-    let labels = [
-        ("k8s-app", NAME),
-        ("kubernetes.io/cluster-service", "true"),
-        ("kubernetes.io/name", "CoreDNS"),
-    ];
+    let labels = [("k8s-app", NAME), ("kubernetes.io/cluster-service", "true"), ("kubernetes.io/name", "CoreDNS")];
     Service {
         metadata: ObjectMeta {
             name: Some(NAME.into()),

@@ -26,12 +26,7 @@ const COMPONENTS: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 
 /// Holds the leader election Leases of the scheduler and the controller manager, with `identity` as their holder, until `term` is
 /// cancelled.
-pub async fn keep(
-    backend: Arc<dyn Backend>,
-    identity: String,
-    fence: Option<Bytes>,
-    term: CancellationToken,
-) {
+pub async fn keep(backend: Arc<dyn Backend>, identity: String, fence: Option<Bytes>, term: CancellationToken) {
     let keep = COMPONENTS.map(|name| {
         let user = User::component(&format!("system:{name}"));
         let client = Client::new(backend.clone(), user).fenced(fence.clone());
@@ -57,19 +52,14 @@ async fn keep_one(client: Client, name: &str, identity: &str) {
 async fn renew(client: &Client, name: &str, identity: &str) -> Result<(), Status> {
     let now = Timestamp::now();
     match client.get::<Lease>(Some(NAMESPACE), name).await {
-        Ok(Lease {
-            spec: Some(spec), ..
-        }) if is_current(&spec, identity, now) => Ok(()),
+        Ok(Lease { spec: Some(spec), .. }) if is_current(&spec, identity, now) => Ok(()),
         Ok(mut lease) => {
             lease.spec = Some(renewed(lease.spec.unwrap_or_default(), identity, now));
             client.update(&lease).await.map(drop)
         }
         Err(status) if is_not_found(&status) => {
             let lease = Lease {
-                metadata: ObjectMeta {
-                    name: Some(name.to_owned()),
-                    ..Default::default()
-                },
+                metadata: ObjectMeta { name: Some(name.to_owned()), ..Default::default() },
                 spec: Some(renewed(LeaseSpec::default(), identity, now)),
             };
             client.create(Some(NAMESPACE), &lease).await.map(drop)
@@ -80,10 +70,7 @@ async fn renew(client: &Client, name: &str, identity: &str) -> Result<(), Status
 
 /// Whether `identity` holds the Lease, with more than half of its duration left.
 fn is_current(spec: &LeaseSpec, identity: &str, now: Timestamp) -> bool {
-    let age = spec
-        .renew_time
-        .as_ref()
-        .map(|at| now.duration_since(at.0).as_secs());
+    let age = spec.renew_time.as_ref().map(|at| now.duration_since(at.0).as_secs());
     spec.holder_identity.as_deref() == Some(identity)
         && spec.lease_duration_seconds == Some(DURATION_SECONDS)
         && age.is_some_and(|age| (0..i64::from(DURATION_SECONDS / 2)).contains(&age))
@@ -101,10 +88,7 @@ fn renewed(before: LeaseSpec, identity: &str, now: Timestamp) -> LeaseSpec {
     LeaseSpec {
         holder_identity: Some(identity.to_owned()),
         lease_duration_seconds: Some(DURATION_SECONDS),
-        acquire_time: before
-            .acquire_time
-            .filter(|_| same)
-            .or(Some(MicroTime(now))),
+        acquire_time: before.acquire_time.filter(|_| same).or(Some(MicroTime(now))),
         renew_time: Some(MicroTime(now)),
         lease_transitions: Some(transitions),
         ..before
@@ -121,10 +105,7 @@ mod tests {
         let spec = renewed(LeaseSpec::default(), "a", at(1000));
         assert!(is_current(&spec, "a", at(1299)));
         for (identity, second) in [("b", 1001), ("a", 1300), ("a", 900)] {
-            assert!(
-                !is_current(&spec, identity, at(second)),
-                "{identity} at {second}"
-            );
+            assert!(!is_current(&spec, identity, at(second)), "{identity} at {second}");
         }
     }
 

@@ -93,8 +93,7 @@ impl ControlPlaneConfig {
         use cluster_settings::ports::{PROBES, VXLAN, WIREGUARD};
         let components = self.component_ports.iter().map(|(_, port)| port);
         let tcp = components.chain(&self.own_ports).map(|port| ("TCP", *port));
-        tcp.chain([VXLAN, PROBES, WIREGUARD].map(|port| ("UDP", port)))
-            .collect()
+        tcp.chain([VXLAN, PROBES, WIREGUARD].map(|port| ("UDP", port))).collect()
     }
 
     /// The cluster's settings as they are now.

@@ -10,9 +10,8 @@ use std::time::Duration;
 use api_client::{Backend, Client, User};
 use api_machinery::Status;
 use api_server::{
-    ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, SecurityConfig, SecurityParts,
-    ServiceRanges, Settings, SharedServiceRanges, StartError, Store, TASK_FIX,
-    ensure_api_server_objects, ensure_security_objects,
+    ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, SecurityConfig, SecurityParts, ServiceRanges, Settings,
+    SharedServiceRanges, StartError, Store, TASK_FIX, ensure_api_server_objects, ensure_security_objects,
 };
 use auth::LegacyToken;
 use controllers::{AddressBlock, Options, SignAccountToken, SigningAuthority};
@@ -41,10 +40,7 @@ pub enum ControlPlaneError {
     #[error(transparent)]
     Pki(#[from] PkiError),
     #[error("cannot read {}: {source}", path.display())]
-    Read {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Read { path: PathBuf, source: std::io::Error },
     #[error(transparent)]
     Api(#[from] StartError),
     #[error("cannot create the cluster's bootstrap objects: {0}")]
@@ -76,12 +72,7 @@ pub fn certificates(config: &ControlPlaneConfig) -> Result<Pki, ControlPlaneErro
 
 /// Maintains the built-in APIServices, the local storage objects, and the control-plane role label of this master's node. Returns only if
 /// nodes cannot be watched.
-async fn keep_objects(
-    admin: Client,
-    backend: Arc<dyn Backend>,
-    node_name: String,
-    has_local_storage: bool,
-) {
+async fn keep_objects(admin: Client, backend: Arc<dyn Backend>, node_name: String, has_local_storage: bool) {
     let others = async {
         api_services::ensure(admin.clone()).await;
         own_node::keep_role(backend, admin.clone(), node_name).await;
@@ -97,33 +88,20 @@ async fn maintain(
     policies: Arc<NetworkPolicies>,
     stop: CancellationToken,
 ) {
-    let Rotation {
-        admin,
-        config,
-        reader,
-        ..
-    } = &rotation;
+    let Rotation { admin, config, reader, .. } = &rotation;
     network_policies::log_stored(reader.as_ref(), config.settings().network_policy);
     let check = |name: &'static str| config.health.check(name, TASK_FIX);
     tokio::join!(
-        check("ca-rotation").keep_running(stop.clone(), || {
-            rotation::run(&rotation, reloads.clone()).boxed()
-        }),
-        check("security-reload").keep_running(stop.clone(), || config
-            .security
-            .maintain(&config.health)
-            .boxed()),
-        check("network-policy-watch").keep_running(stop.clone(), || {
-            policies.run(backend.clone(), reader.clone()).boxed()
-        }),
-        check("dns-service")
-            .keep_running(stop.clone(), || cluster_dns::follow(admin, config).boxed()),
-        stop.run_until_cancelled(check("master-names").supervise(stop.clone(), || {
-            crate::master_names::keep(admin, reader.as_ref(), config).boxed()
-        })),
-        check("local-path-class")
-            .keep_running(stop.clone(), || local_storage::serve_local_path(admin)
-                .boxed()),
+        check("ca-rotation").keep_running(stop.clone(), || { rotation::run(&rotation, reloads.clone()).boxed() }),
+        check("security-reload").keep_running(stop.clone(), || config.security.maintain(&config.health).boxed()),
+        check("network-policy-watch")
+            .keep_running(stop.clone(), || { policies.run(backend.clone(), reader.clone()).boxed() }),
+        check("dns-service").keep_running(stop.clone(), || cluster_dns::follow(admin, config).boxed()),
+        stop.run_until_cancelled(
+            check("master-names")
+                .supervise(stop.clone(), || { crate::master_names::keep(admin, reader.as_ref(), config).boxed() })
+        ),
+        check("local-path-class").keep_running(stop.clone(), || local_storage::serve_local_path(admin).boxed()),
         check("default-objects").keep_running(stop.clone(), || {
             let name = config.node_name.clone();
             keep_objects(admin.clone(), backend.clone(), name, config.local_storage).boxed()
@@ -147,9 +125,7 @@ impl ControlPlane {
         living: LivingMasters,
         extensions: Vec<Arc<dyn Extension>>,
     ) -> LocalBoxFuture<'static, Result<Self, ControlPlaneError>> {
-        Box::pin(Self::start_parts(
-            config, pki, store, leadership, living, extensions,
-        ))
+        Box::pin(Self::start_parts(config, pki, store, leadership, living, extensions))
     }
 
     async fn start_parts(
@@ -168,12 +144,7 @@ impl ControlPlane {
         let listen = api.address().unwrap_or(config.listen);
         let url_of = |address| format!("https://{}", SocketAddr::new(address, listen.port()));
         // For other machines.
-        let url = url_of(
-            config
-                .settings()
-                .api_vip
-                .unwrap_or(config.advertise_address),
-        );
+        let url = url_of(config.settings().api_vip.unwrap_or(config.advertise_address));
         let admin = Client::new(api.backend(), User::api_server());
         first_objects(&admin, &api, &pki, &url, &config).await?;
         for listener in config.test.iter().flat_map(|test| &test.listeners) {
@@ -243,10 +214,7 @@ impl ControlPlane {
 
     /// Returns the object that maintains the Endpoints through which Prometheus finds the masters.
     pub fn scrape_targets(&self) -> ScrapeTargets {
-        ScrapeTargets {
-            client: self.admin(),
-            reader: self.api.reader(),
-        }
+        ScrapeTargets { client: self.admin(), reader: self.api.reader() }
     }
 
     /// Makes the API server reach pods over this machine's own network. Call it when a node runs on this machine.
@@ -267,23 +235,14 @@ impl ControlPlane {
 /// the loopback address.
 pub fn local_address(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
-        let loopback: IpAddr = if address.is_ipv4() {
-            [127, 0, 0, 1].into()
-        } else {
-            [0, 0, 0, 0, 0, 0, 0, 1].into()
-        };
+        let loopback: IpAddr = if address.is_ipv4() { [127, 0, 0, 1].into() } else { [0, 0, 0, 0, 0, 0, 0, 1].into() };
         address.set_ip(loopback);
     }
     address
 }
 
 /// Writes the administrator's kubeconfig, and a copy if one is configured. Returns the path of the original.
-fn write_kubeconfigs(
-    config: &ControlPlaneConfig,
-    pki: &Pki,
-    own_url: &str,
-    url: &str,
-) -> Result<PathBuf, PkiError> {
+fn write_kubeconfigs(config: &ControlPlaneConfig, pki: &Pki, own_url: &str, url: &str) -> Result<PathBuf, PkiError> {
     let kubeconfig = config.directory.join("admin.kubeconfig");
     pki.write_admin_kubeconfig(&kubeconfig, own_url)?;
     if let Some(copy) = &config.write_kubeconfig {
@@ -391,23 +350,14 @@ async fn start_api(
 pub(crate) fn pki_config(config: &ControlPlaneConfig) -> PkiConfig {
     let settings = config.settings();
     // Where this machine's own clients reach a listener on `::`.
-    let loopback = config
-        .listen
-        .is_ipv6()
-        .then(|| Ipv6Addr::LOCALHOST.to_string());
+    let loopback = config.listen.is_ipv6().then(|| Ipv6Addr::LOCALHOST.to_string());
     let api_vip = settings.api_vip.map(|vip| vip.to_string());
     PkiConfig {
         node_name: config.node_name.clone(),
         advertise_address: config.advertise_address,
         service_address: settings.api_address(),
         cluster_domain: settings.cluster_domain,
-        tls_sans: config
-            .tls_sans
-            .iter()
-            .cloned()
-            .chain(loopback)
-            .chain(api_vip)
-            .collect(),
+        tls_sans: config.tls_sans.iter().cloned().chain(loopback).chain(api_vip).collect(),
     }
 }
 
@@ -423,19 +373,13 @@ pub(crate) fn service_ranges(config: &ControlPlaneConfig) -> ServiceRanges {
 }
 
 /// Builds the controllers' options from the configuration and the current CA.
-pub(crate) fn options(
-    config: &ControlPlaneConfig,
-    pki: &Pki,
-    tls: &Path,
-) -> Result<Options, ControlPlaneError> {
+pub(crate) fn options(config: &ControlPlaneConfig, pki: &Pki, tls: &Path) -> Result<Options, ControlPlaneError> {
     let path = tls.join("ca.key");
     let key_pem = std::fs::read_to_string(&path);
     let key_pem = key_pem.map_err(|source| ControlPlaneError::Read { path, source })?;
     let settings = config.settings();
-    let blocks = settings.cluster_cidrs.iter().map(|cidr| AddressBlock {
-        address: cidr.addr(),
-        prefix: cidr.prefix_len(),
-    });
+    let blocks =
+        settings.cluster_cidrs.iter().map(|cidr| AddressBlock { address: cidr.addr(), prefix: cidr.prefix_len() });
     Ok(Options {
         controllers: config.controllers.clone(),
         health: config.health.clone(),

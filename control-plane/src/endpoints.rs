@@ -78,10 +78,7 @@ async fn write_endpoints(client: &Client, masters: &[SocketAddr]) -> Result<(), 
         }
         Err(status) if status.is_not_found() => {
             let label = ("endpointslice.kubernetes.io/skip-mirror", "true");
-            let made = Endpoints {
-                metadata: objects::metadata(NAME.to_owned(), &[label]),
-                subsets,
-            };
+            let made = Endpoints { metadata: objects::metadata(NAME.to_owned(), &[label]), subsets };
             client.create(Some(NAMESPACE), &made).await.map(drop)
         }
         Err(status) => Err(status),
@@ -89,16 +86,8 @@ async fn write_endpoints(client: &Client, masters: &[SocketAddr]) -> Result<(), 
 }
 
 async fn write_slices(client: &Client, masters: &[SocketAddr]) -> Result<(), Status> {
-    let listed = client
-        .raw(
-            Verb::Get,
-            SLICES.to_owned(),
-            "application/json",
-            Bytes::new(),
-        )
-        .await?;
-    let held: List<EndpointSlice> =
-        serde_json::from_slice(&listed).map_err(Status::internal_error)?;
+    let listed = client.raw(Verb::Get, SLICES.to_owned(), "application/json", Bytes::new()).await?;
+    let held: List<EndpointSlice> = serde_json::from_slice(&listed).map_err(Status::internal_error)?;
     let wanted = objects::slices(masters, &held.items);
     for slice in &wanted {
         let same_name = |held: &&EndpointSlice| held.metadata.name == slice.metadata.name;
@@ -126,10 +115,7 @@ async fn write_slices(client: &Client, masters: &[SocketAddr]) -> Result<(), Sta
 async fn delete(client: &Client, slice: &ObjectMeta) -> Result<(), Status> {
     let name = slice.name.as_deref().unwrap_or_default();
     let options = DeleteOptions::default();
-    match client
-        .delete::<EndpointSlice>(Some(NAMESPACE), name, &options)
-        .await
-    {
+    match client.delete::<EndpointSlice>(Some(NAMESPACE), name, &options).await {
         Err(status) if status.is_not_found() => Ok(()),
         response => response,
     }
@@ -148,13 +134,7 @@ mod tests {
             assert_eq!(advertised(masters.iter()), expect);
         };
         check(&["127.0.0.1:6443", "0.0.0.0:6443", "[::1]:6443"], &[]);
-        check(
-            &["10.0.0.2:6443", "10.0.0.1:6443", "10.0.0.2:6443"],
-            &["10.0.0.1:6443", "10.0.0.2:6443"],
-        );
-        check(
-            &["10.0.0.1:7443", "10.0.0.1:6443"],
-            &["10.0.0.1:6443", "10.0.0.1:7443"],
-        );
+        check(&["10.0.0.2:6443", "10.0.0.1:6443", "10.0.0.2:6443"], &["10.0.0.1:6443", "10.0.0.2:6443"]);
+        check(&["10.0.0.1:7443", "10.0.0.1:6443"], &["10.0.0.1:6443", "10.0.0.1:7443"]);
     }
 }

@@ -18,17 +18,10 @@ const NAMESPACE: &str = "kube-system";
 /// # Errors
 ///
 /// Returns the error of a rejected write.
-pub async fn ensure(
-    client: &Client,
-    config: &ControlPlaneConfig,
-    server_url: &str,
-) -> Result<(), Status> {
+pub async fn ensure(client: &Client, config: &ControlPlaneConfig, server_url: &str) -> Result<(), Status> {
     for (name, key, text) in config_maps(config, server_url) {
         let object = ConfigMap {
-            metadata: ObjectMeta {
-                name: Some(name.to_owned()),
-                ..ObjectMeta::default()
-            },
+            metadata: ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() },
             data: Some([(key.to_owned(), text)].into()),
             ..ConfigMap::default()
         };
@@ -41,21 +34,10 @@ pub async fn ensure(
 }
 
 /// Returns the name, data key and content of each of kubeadm's two ConfigMaps.
-fn config_maps(
-    config: &ControlPlaneConfig,
-    server_url: &str,
-) -> [(&'static str, &'static str, String); 2] {
+fn config_maps(config: &ControlPlaneConfig, server_url: &str) -> [(&'static str, &'static str, String); 2] {
     [
-        (
-            "kubeadm-config",
-            "ClusterConfiguration",
-            cluster_configuration(config, server_url),
-        ),
-        (
-            "kubelet-config",
-            "kubelet",
-            kubelet_configuration(&config.settings()),
-        ),
+        ("kubeadm-config", "ClusterConfiguration", cluster_configuration(config, server_url)),
+        ("kubelet-config", "kubelet", kubelet_configuration(&config.settings())),
     ]
 }
 

@@ -113,29 +113,21 @@ impl Leader {
             }),
             self.with_informers("controller-manager", term, &informers, |informers, stop| {
                 let options = options.clone();
-                controllers::run_all(backend.clone(), informers, options, fence.clone(), stop)
-                    .boxed()
+                controllers::run_all(backend.clone(), informers, options, fence.clone(), stop).boxed()
             }),
             self.task("master-endpoints", term, || {
-                endpoints::keep(itself.clone(), self.living.clone(), term.clone())
-                    .map(Ok)
-                    .boxed()
+                endpoints::keep(itself.clone(), self.living.clone(), term.clone()).map(Ok).boxed()
             }),
             self.task("api-service-availability", term, || {
                 let availability = self.availability.clone();
-                availability
-                    .keep(backend.clone(), itself.clone())
-                    .map(Ok)
-                    .boxed()
+                availability.keep(backend.clone(), itself.clone()).map(Ok).boxed()
             }),
             self.task("leader-leases", term, || {
                 if self.scheduler.is_none() {
                     return std::future::pending().boxed();
                 }
                 let identity = self.identity.clone();
-                component_leases::keep(backend.clone(), identity, fence.clone(), term.clone())
-                    .map(Ok)
-                    .boxed()
+                component_leases::keep(backend.clone(), identity, fence.clone(), term.clone()).map(Ok).boxed()
             }),
             self.task("resource-quota", term, || {
                 if chosen.runs("resourcequota-controller") {

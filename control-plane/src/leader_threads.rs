@@ -17,7 +17,8 @@ const PROBE_PERIOD: Duration = Duration::from_secs(5);
 /// How long a newly spawned task may wait to run before the threads of the scheduler and the controllers count as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) const STALL_FIX: &str = "check this machine's CPU and memory; if they suffice, restart this master and report the bug with the log";
+pub(crate) const STALL_FIX: &str =
+    "check this machine's CPU and memory; if they suffice, restart this master and report the bug with the log";
 
 /// The thread pool of the scheduler and the controllers. It must outlive the API server: an API call that runs on this pool may open a
 /// connection to a webhook, and other requests then share that connection.
@@ -39,23 +40,13 @@ impl LeaderThreads {
                 let _ = rustix::process::nice(NICENESS);
             })
             .build()?;
-        Ok(Self {
-            handle: runtime.handle().clone(),
-            runtime: Some(runtime),
-        })
+        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
     }
 
     /// Returns a future that monitors the threads of the scheduler and the controllers. It fails a health check while those threads are
     /// stalled and start no new task. The future itself must be run on other threads.
-    pub fn watch(
-        &self,
-        health: &Health,
-        stop: CancellationToken,
-    ) -> impl Future<Output = ()> + use<> {
-        let (check, threads) = (
-            health.check("controller-threads", STALL_FIX),
-            self.handle.clone(),
-        );
+    pub fn watch(&self, health: &Health, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
+        let (check, threads) = (health.check("controller-threads", STALL_FIX), self.handle.clone());
         async move {
             let probe = check.probe(PROBE_PERIOD, STALL_TIMEOUT, || threads.spawn(async {}));
             stop.run_until_cancelled(probe).await;
@@ -78,10 +69,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stalled_leader_threads_fail_the_health_check() {
         let idle = Builder::new_current_thread().build().expect("a runtime");
-        let threads = LeaderThreads {
-            handle: idle.handle().clone(),
-            runtime: Some(idle),
-        };
+        let threads = LeaderThreads { handle: idle.handle().clone(), runtime: Some(idle) };
         let health = Health::default();
         let watch = threads.watch(&health, CancellationToken::new());
         let _ = tokio::time::timeout(2 * STALL_TIMEOUT, watch).await;

@@ -35,19 +35,13 @@ pub async fn serve_local_path(client: &Client) {
         return;
     };
     // On a new cluster, the first claim may come before the class that is copied.
-    while drivers
-        .next()
-        .await
-        .is_some_and(|event| applied(event).name() != DRIVER)
-    {}
+    while drivers.next().await.is_some_and(|event| applied(event).name() != DRIVER) {}
     drop(drivers);
     let Ok(mut claims) = watch("", "persistentvolumeclaims") else {
         return;
     };
     while let Some(claim) = claims.next().await.map(applied) {
-        if claim["spec"]["storageClassName"] == K3S_CLASS
-            && claim.text(&["spec", "volumeName"]).is_empty()
-        {
+        if claim["spec"]["storageClassName"] == K3S_CLASS && claim.text(&["spec", "volumeName"]).is_empty() {
             while let Err(status) = copy_class(client).await {
                 tracing::warn!(%status, "failed to create the StorageClass {K3S_CLASS}; retrying");
                 tokio::time::sleep(RETRY).await;
@@ -67,8 +61,7 @@ fn applied(event: RawEvent) -> serde_json::Value {
 async fn copy_class(client: &Client) -> Result<(), Status> {
     let original = client.list_one::<StorageClass>(None, CLASS).await?;
     let copy = client.list_one::<StorageClass>(None, K3S_CLASS).await?;
-    let (Some(original), None) = (original.filter(|class| class.provisioner == DRIVER), copy)
-    else {
+    let (Some(original), None) = (original.filter(|class| class.provisioner == DRIVER), copy) else {
         return Ok(());
     };
     // A second name would let a tenant get around a quota on the first.
@@ -84,18 +77,8 @@ async fn copy_class(client: &Client) -> Result<(), Status> {
     }
     let mut annotations = original.metadata.annotations.clone().unwrap_or_default();
     annotations.retain(|name, _| name == KEEP_DELETED);
-    let metadata = ObjectMeta {
-        annotations: Some(annotations).filter(|all| !all.is_empty()),
-        ..named(K3S_CLASS)
-    };
-    create(
-        client,
-        &StorageClass {
-            metadata,
-            ..original
-        },
-    )
-    .await
+    let metadata = ObjectMeta { annotations: Some(annotations).filter(|all| !all.is_empty()), ..named(K3S_CLASS) };
+    create(client, &StorageClass { metadata, ..original }).await
 }
 
 /// Installs or removes the built-in local storage. If `is_wanted` is set and its CSIDriver is missing, creates that driver and the
@@ -131,9 +114,7 @@ async fn create<K: Kind>(client: &Client, object: &K) -> Result<(), Status> {
 async fn remove(client: &Client) -> Result<(), Status> {
     for name in [CLASS, K3S_CLASS] {
         match client.get::<StorageClass>(None, name).await {
-            Ok(class) if class.provisioner == DRIVER => {
-                delete::<StorageClass>(client, name).await?
-            }
+            Ok(class) if class.provisioner == DRIVER => delete::<StorageClass>(client, name).await?,
             Err(status) if !status.is_not_found() => return Err(status),
             _ => {}
         }
@@ -149,19 +130,13 @@ async fn delete<K: Kind>(client: &Client, name: &str) -> Result<(), Status> {
 }
 
 fn named(name: &str) -> ObjectMeta {
-    ObjectMeta {
-        name: Some(name.into()),
-        ..ObjectMeta::default()
-    }
+    ObjectMeta { name: Some(name.into()), ..ObjectMeta::default() }
 }
 
 fn class(is_default: bool) -> StorageClass {
     let mark = (IS_DEFAULT_CLASS.to_owned(), "true".to_owned());
     StorageClass {
-        metadata: ObjectMeta {
-            annotations: is_default.then(|| [mark].into()),
-            ..named(CLASS)
-        },
+        metadata: ObjectMeta { annotations: is_default.then(|| [mark].into()), ..named(CLASS) },
         provisioner: DRIVER.into(),
         reclaim_policy: Some("Delete".into()),
         volume_binding_mode: Some(WAIT_FOR_FIRST_CONSUMER.into()),

@@ -37,11 +37,7 @@ pub(crate) async fn keep(
 
 /// Writes the DNS names and IP addresses of this master's API certificate to the master's entry in the ConfigMap `MASTER_NAMES`, if they
 /// differ from the stored ones.
-async fn publish(
-    client: &Client,
-    reader: &dyn ObjectReader,
-    config: &ControlPlaneConfig,
-) -> Result<(), Status> {
+async fn publish(client: &Client, reader: &dyn ObjectReader, config: &ControlPlaneConfig) -> Result<(), Status> {
     if config.is_api_only() {
         return Ok(());
     }

@@ -60,10 +60,7 @@ impl Extension for NetworkPolicies {
 impl NetworkPolicies {
     pub(crate) fn new() -> Arc<Self> {
         let (subscribe, subscribers) = mpsc::channel(BACKLOG);
-        Arc::new(Self {
-            subscribe,
-            subscribers: Mutex::new(subscribers),
-        })
+        Arc::new(Self { subscribe, subscribers: Mutex::new(subscribers) })
     }
 
     /// Streams NetworkPolicy updates to the subscribed nodes until the future is dropped.
@@ -189,9 +186,8 @@ fn snapshot(state: &State) -> impl Iterator<Item = Message> {
 }
 
 fn stream(snapshot: Bytes, changes: broadcast::Receiver<Bytes>) -> impl Stream<Item = Bytes> {
-    let changes = futures::stream::unfold(changes, |mut changes| async move {
-        Some((changes.recv().await.ok()?, changes))
-    });
+    let changes =
+        futures::stream::unfold(changes, |mut changes| async move { Some((changes.recv().await.ok()?, changes)) });
     futures::stream::iter([snapshot]).chain(changes)
 }
 
@@ -222,9 +218,6 @@ pub(crate) fn log_stored(reader: &dyn ObjectReader, are_enforced: bool) {
             count,
             "stored NetworkPolicies are enforced, unlike in versions up to 0.2; see `xebec explain-connection`"
         ),
-        (_, false) => tracing::info!(
-            count,
-            "stored NetworkPolicies are left to another network plugin"
-        ),
+        (_, false) => tracing::info!(count, "stored NetworkPolicies are left to another network plugin"),
     }
 }

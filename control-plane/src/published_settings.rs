@@ -20,11 +20,7 @@ const NAME: &str = "xebec-config";
 /// # Errors
 ///
 /// Returns the error of a rejected write.
-pub async fn ensure(
-    client: &Client,
-    config: &ControlPlaneConfig,
-    ca_pem: &str,
-) -> Result<(), Status> {
+pub async fn ensure(client: &Client, config: &ControlPlaneConfig, ca_pem: &str) -> Result<(), Status> {
     let settings = config.settings();
     add_service_family(client, &settings).await?;
     if config.is_api_only() {
@@ -38,8 +34,7 @@ pub async fn ensure(
             found.data = wanted.data;
             client.update(&found).await.map(drop)
         }
-        Err(status) if status.is_not_found() => match client.create(Some(NAMESPACE), &wanted).await
-        {
+        Err(status) if status.is_not_found() => match client.create(Some(NAMESPACE), &wanted).await {
             // Another master was faster.
             Err(status) if status.is_already_exists() => Ok(()),
             response => response.map(drop),
@@ -53,11 +48,7 @@ async fn add_service_family(client: &Client, settings: &ClusterSettings) -> Resu
         return Ok(());
     };
     let held = client.get::<ServiceCIDR>(None, "kubernetes").await?;
-    if held
-        .spec
-        .and_then(|spec| spec.cidrs)
-        .is_some_and(|cidrs| cidrs.len() > 1)
-    {
+    if held.spec.and_then(|spec| spec.cidrs).is_some_and(|cidrs| cidrs.len() > 1) {
         return Ok(());
     }
     let cidrs = [primary.to_string(), secondary.to_string()];
@@ -76,10 +67,7 @@ fn config_map(settings: ClusterSettings, config: &ControlPlaneConfig, ca_pem: &s
     ];
     data.extend(further.map(|(key, value)| (key.to_owned(), value)));
     ConfigMap {
-        metadata: ObjectMeta {
-            name: Some(NAME.to_owned()),
-            ..ObjectMeta::default()
-        },
+        metadata: ObjectMeta { name: Some(NAME.to_owned()), ..ObjectMeta::default() },
         data: Some(data),
         ..ConfigMap::default()
     }

@@ -31,37 +31,26 @@ impl ScrapeTargets {
     /// Returns the error of a rejected write.
     pub async fn sync(&self, masters: impl FnOnce() -> Vec<IpAddr>) -> Result<(), Status> {
         let masters = masters();
-        if let Err(status) =
-            crate::master_names::forget_removed(&self.client, &*self.reader, &masters).await
-        {
+        if let Err(status) = crate::master_names::forget_removed(&self.client, &*self.reader, &masters).await {
             tracing::warn!(%status, "failed to remove the certificate names of a former master");
         }
         let get = |plural| self.reader.get("", plural, NAMESPACE, NAME);
         let is_ours = |service: &Arc<Value>| {
-            service["spec"]["selector"].is_null()
-                && service["metadata"]["deletionTimestamp"].is_null()
+            service["spec"]["selector"].is_null() && service["metadata"]["deletionTimestamp"].is_null()
         };
         let Some(service) = get("services").filter(is_ours) else {
             return Ok(());
         };
         let wanted = endpoints(&service, masters);
-        let same = |held: &Value, path| {
-            held.pointer(path) == wanted.pointer(path).filter(|part| !part.is_null())
-        };
+        let same = |held: &Value, path| held.pointer(path) == wanted.pointer(path).filter(|part| !part.is_null());
         match get("endpoints") {
-            Some(held) if same(&held, "/subsets") && same(&held, "/metadata/ownerReferences") => {
-                Ok(())
-            }
+            Some(held) if same(&held, "/subsets") && same(&held, "/metadata/ownerReferences") => Ok(()),
             Some(_) => {
                 let patch = Patch::Merge(wanted);
-                self.client
-                    .patch::<Endpoints>(Some(NAMESPACE), NAME, "", &patch)
-                    .await
-                    .map(drop)
+                self.client.patch::<Endpoints>(Some(NAMESPACE), NAME, "", &patch).await.map(drop)
             }
             None => {
-                let new: Endpoints =
-                    serde_json::from_value(wanted).map_err(Status::internal_error)?;
+                let new: Endpoints = serde_json::from_value(wanted).map_err(Status::internal_error)?;
                 self.client.create(Some(NAMESPACE), &new).await.map(drop)
             }
         }
@@ -76,9 +65,8 @@ fn endpoints(service: &Value, mut masters: Vec<IpAddr>) -> Value {
     let addresses: Vec<_> = masters.iter().map(|ip| json!({"ip": ip})).collect();
     let ports = service["spec"]["ports"].as_array().into_iter().flatten();
     let ports = ports.filter(|port| port["name"].is_string());
-    let ports: Vec<_> = ports
-        .map(|port| json!({"name": port["name"], "port": port["port"], "protocol": "TCP"}))
-        .collect();
+    let ports: Vec<_> =
+        ports.map(|port| json!({"name": port["name"], "port": port["port"], "protocol": "TCP"})).collect();
     let has_targets = !addresses.is_empty() && !ports.is_empty();
     let owner = json!({"apiVersion": "v1", "kind": "Service", "name": NAME, "uid": service["metadata"]["uid"]});
     json!({

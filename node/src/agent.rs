@@ -67,11 +67,7 @@ pub fn run(
 }
 
 /// Runs the agent once. Returns at `stop`, on an error, or when the agent must restart because its settings or its Node have changed.
-async fn run_once(
-    mut config: AgentConfig,
-    enrolled: Option<&Enrolled>,
-    stop: CancellationToken,
-) -> Outcome {
+async fn run_once(mut config: AgentConfig, enrolled: Option<&Enrolled>, stop: CancellationToken) -> Outcome {
     let (tasks, mut ended) = Tasks::new(config.health.clone(), stop.clone());
     let run = async {
         let mut joined = None;
@@ -142,23 +138,15 @@ impl Agent {
     ) -> Result<Agent, AgentError> {
         let config = Arc::new(config);
         let (ca, identity) = (config.server_ca.clone(), config.client_identity.clone());
-        let api::Clients {
-            general: client,
-            heartbeat: heartbeat_client,
-            servers,
-        } = api::Clients::new(&config.servers, ca, identity, &config.health)?;
+        let api::Clients { general: client, heartbeat: heartbeat_client, servers } =
+            api::Clients::new(&config.servers, ca, identity, &config.health)?;
         // Whoever writes there first reports a failure, and tries again.
         let _ = std::fs::create_dir_all(&config.data_dir);
         kernel_settings::apply();
         crate::halt::save_dns_address(&config);
         let machine = Machine::read(&config.data_dir);
         node_resources::enforcement::check(&config.kubelet, config.settings.is_some(), &machine)?;
-        let registrar = Registrar::new(
-            client.clone(),
-            config.clone(),
-            machine.architecture,
-            joined.is_none(),
-        );
+        let registrar = Registrar::new(client.clone(), config.clone(), machine.architecture, joined.is_none());
         let (host_ports, host_ports_now) = HostPorts::new();
         let own_driver = || Driver::for_own_runtime(&config.data_dir, config.kubelet.cgroup_driver);
         let runtime = Runtime::new(&config, own_driver)?;
@@ -190,20 +178,14 @@ impl Agent {
         let (tracker, stop) = (&agent.tasks.tracker, &agent.tasks.stop);
         agent.runtime.spawn_tasks(tracker, stop);
         node_runtime::log_rotation::start(&agent.tasks, &agent.runtime.cri, &agent.config.kubelet);
-        agent
-            .tasks
-            .keep_running("sysctls-task", (), |()| kernel_settings::keep_running());
+        agent.tasks.keep_running("sysctls-task", (), |()| kernel_settings::keep_running());
         network::start(&agent, host_ports_now);
         agent.start_node();
         let servers_path = joined.as_ref().map(|(enrolled, _)| enrolled.servers_file());
         let watch_state = (agent.services.clone(), agent.servers.clone(), servers_path);
-        agent.tasks.keep_running(
-            "servers-watch",
-            watch_state,
-            |(services, servers, servers_path)| {
-                known_servers::watch(services, servers, servers_path)
-            },
-        );
+        agent.tasks.keep_running("servers-watch", watch_state, |(services, servers, servers_path)| {
+            known_servers::watch(services, servers, servers_path)
+        });
         if let Some((enrolled, settings)) = joined {
             agent.start_enrolled(enrolled, settings);
         }
@@ -215,15 +197,9 @@ impl Agent {
         let (config, tasks) = (&self.config, &self.tasks);
         tasks.keep_running("disk-task", config.clone(), probe_disk);
         let registrar = (self.registrar.clone(), tasks.clone());
-        tasks.keep_running("node-watch", registrar, |(registrar, tasks)| {
-            registrar.run(tasks)
-        });
+        tasks.keep_running("node-watch", registrar, |(registrar, tasks)| registrar.run(tasks));
         if let Some(handlers) = self.runtime.handlers() {
-            let state = (
-                self.client.clone(),
-                self.registrar.seen.subscribe(),
-                handlers,
-            );
+            let state = (self.client.clone(), self.registrar.seen.subscribe(), handlers);
             tasks.keep_running("runtime-labels", state, crate::runtime_class::label_node);
         }
         let lease = LeaseHolder {
@@ -255,18 +231,12 @@ impl Agent {
         let tasks = &self.tasks;
         let state = (enrolled.clone(), self.client.clone(), tasks.clone());
         let (servers, registrar) = (self.servers.clone(), self.registrar.clone());
-        tasks.keep_running(
-            "join-task",
-            state.clone(),
-            move |(enrolled, client, tasks)| enrolled.keep_joined(client, servers.clone(), tasks),
-        );
-        tasks.keep_running(
-            "settings-watch",
-            state.clone(),
-            move |(enrolled, client, tasks)| {
-                enrolled.follow_settings(client, settings.clone(), tasks)
-            },
-        );
+        tasks.keep_running("join-task", state.clone(), move |(enrolled, client, tasks)| {
+            enrolled.keep_joined(client, servers.clone(), tasks)
+        });
+        tasks.keep_running("settings-watch", state.clone(), move |(enrolled, client, tasks)| {
+            enrolled.follow_settings(client, settings.clone(), tasks)
+        });
         tasks.keep_running("renewal-task", state, move |(enrolled, client, _)| {
             let registrar = registrar.clone();
             async move {

@@ -60,9 +60,7 @@ pub struct EnrollConfig {
 impl EnrollConfig {
     /// Returns the addresses that the serving certificate must be valid for.
     fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        [self.node_ip]
-            .into_iter()
-            .chain(self.further_ips.iter().copied())
+        [self.node_ip].into_iter().chain(self.further_ips.iter().copied())
     }
 }
 
@@ -100,20 +98,14 @@ impl std::fmt::Debug for EnrollToken {
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollError {
     /// The node has neither certificates nor a join token.
-    #[error(
-        "this node has no certificate of the cluster yet, so it needs a token: --token, from `xebec token create`"
-    )]
+    #[error("this node has no certificate of the cluster yet, so it needs a token: --token, from `xebec token create`")]
     NoToken,
     /// The agent's directory holds certificates that were issued to a node with another name.
     #[error(
         "{} belongs to the node {found:?}, not {expected:?}: use that --node-name, or remove the directory and give a token",
         directory.display()
     )]
-    OtherNode {
-        directory: PathBuf,
-        found: String,
-        expected: String,
-    },
+    OtherNode { directory: PathBuf, found: String, expected: String },
     /// The server cannot be reached.
     #[error("{server} does not respond: {message}")]
     Unreachable { server: String, message: String },
@@ -143,11 +135,7 @@ pub enum EnrollError {
         "{server} is not of the cluster that the token belongs to: its CA has the hash {found}, the token says {expected}; \
          nothing secret was sent"
     )]
-    WrongCa {
-        server: String,
-        found: String,
-        expected: String,
-    },
+    WrongCa { server: String, found: String, expected: String },
     /// The cluster's CA was completely rotated while the node was off, so the node and the cluster no longer trust each other's
     /// certificates.
     #[error(
@@ -172,10 +160,7 @@ pub enum EnrollError {
     Exchange(Box<dyn std::error::Error + Send + Sync>),
     /// A file cannot be read or written.
     #[error("{}: {source}", path.display())]
-    File {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    File { path: PathBuf, source: std::io::Error },
     /// A key or certificate could not be made or read.
     #[error("certificate: {0}")]
     Certificate(#[source] Box<dyn std::error::Error + Send + Sync>),
@@ -227,11 +212,7 @@ async fn enroll_node(config: EnrollConfig) -> Result<Enrolled, EnrollError> {
         return Err(EnrollError::ServerAddress(config.server));
     }
     let directory = config.agent_dir.join(PKI);
-    let enrolled = Enrolled {
-        files: Files::at(&directory),
-        config,
-        ca_changed: Arc::default(),
-    };
+    let enrolled = Enrolled { files: Files::at(&directory), config, ca_changed: Arc::default() };
     let Some(certificate) = enrolled.files.client_certificate()? else {
         enrolled.join_first().await?;
         return Ok(enrolled);
@@ -286,11 +267,7 @@ impl Enrolled {
     pub fn servers(&self) -> Vec<String> {
         let mut servers = vec![self.config.server.clone()];
         let saved = known_servers::read(&self.servers_file());
-        servers.extend(
-            saved
-                .into_iter()
-                .filter(|saved| *saved != self.config.server),
-        );
+        servers.extend(saved.into_iter().filter(|saved| *saved != self.config.server));
         servers
     }
 
@@ -301,8 +278,5 @@ impl Enrolled {
 }
 
 fn identity((certificate, key): &(PathBuf, PathBuf)) -> Identity {
-    Identity {
-        cert: Pem::Path(certificate.clone()),
-        key: Pem::Path(key.clone()),
-    }
+    Identity { cert: Pem::Path(certificate.clone()), key: Pem::Path(key.clone()) }
 }

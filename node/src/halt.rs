@@ -30,21 +30,16 @@ const UID_LENGTH: usize = 36;
 pub(crate) fn save_dns_address(config: &AgentConfig) {
     // One of each family, and a file for each.
     let mut files = DNS_ADDRESSES.iter().zip(&config.cluster_dns);
-    if let Err(error) = files.try_for_each(|(file, address)| {
-        std::fs::write(config.data_dir.join(file), address.to_string())
-    }) {
+    if let Err(error) =
+        files.try_for_each(|(file, address)| std::fs::write(config.data_dir.join(file), address.to_string()))
+    {
         tracing::warn!(%error, "failed to save the cluster DNS address");
     }
 }
 
 fn entries(folder: impl AsRef<Path>) -> impl Iterator<Item = (String, PathBuf)> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    entries.map(|entry| {
-        (
-            entry.file_name().to_string_lossy().into_owned(),
-            entry.path(),
-        )
-    })
+    entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()))
 }
 
 /// Returns the UIDs of the agent's pods, from the names of their directories below `kubelet/pods` and `pods`. The first release of Xebec
@@ -63,20 +58,12 @@ fn known(agent: &Path) -> impl Fn(&str) -> bool + use<> {
 /// The folders below which the agent, its containerd and CSI drivers mount and attach things. Any other mount in the data directory is
 /// the operator's, such as a disk for images.
 fn folders_with_own_mounts(agent: &Path) -> Vec<PathBuf> {
-    let whole = [
-        "kubelet/pods",
-        "pods",
-        "containerd/state",
-        "containerd/root/tmpmounts",
-    ];
+    let whole = ["kubelet/pods", "pods", "containerd/state", "containerd/root/tmpmounts"];
     let by_entry = ["kubelet/plugins", "storage"].map(|folder| entries(agent.join(folder)));
     let by_entry = by_entry.into_iter().flatten().map(|(_, path)| path);
     let all = whole.map(|folder| agent.join(folder)).into_iter();
-    let all = all
-        .chain(by_entry.filter(|path| !path.is_symlink()))
-        .chain(node_volumes::outside_volumes(agent));
-    all.filter_map(|folder| folder.canonicalize().ok())
-        .collect()
+    let all = all.chain(by_entry.filter(|path| !path.is_symlink())).chain(node_volumes::outside_volumes(agent));
+    all.filter_map(|folder| folder.canonicalize().ok()).collect()
 }
 
 /// Stops everything that the agent left running, so that the node is in the same state as after a reboot. `data_dir` is the directory that
@@ -106,8 +93,7 @@ pub async fn halt(data_dir: &Path) -> io::Result<()> {
     for uid in pods(&agent) {
         cgroups.remove_pod(&uid).await;
     }
-    let saved =
-        DNS_ADDRESSES.map(|file| std::fs::read_to_string(agent.join(file)).ok()?.parse().ok());
+    let saved = DNS_ADDRESSES.map(|file| std::fs::read_to_string(agent.join(file)).ok()?.parse().ok());
     let first = saved[0].unwrap_or(IpAddr::V4(DEFAULT_DNS_ADDRESS));
     let addresses: Vec<IpAddr> = [first].into_iter().chain(saved[1]).collect();
     let removed = node_network::cleanup(&agent, &addresses);
@@ -126,11 +112,8 @@ pub fn wipe(data_dir: &Path) -> io::Result<()> {
     let (is_known, pods) = (known(&agent), pods(&agent).collect::<Vec<_>>());
     let is_container = |word: &str| word.len() == ID_LENGTH && is_known(word);
     // A pod that has ended has no folder any more.
-    let is_pod =
-        |uid: &str| pods.iter().any(|pod| pod == uid) || uid.len() == UID_LENGTH && is_known(uid);
-    let folders = BY_CONTAINER
-        .into_iter()
-        .chain([logs::LINKS, logs::LOG_ROOT]);
+    let is_pod = |uid: &str| pods.iter().any(|pod| pod == uid) || uid.len() == UID_LENGTH && is_known(uid);
+    let folders = BY_CONTAINER.into_iter().chain([logs::LINKS, logs::LOG_ROOT]);
     for (name, path) in folders.flat_map(entries) {
         let of_pod = name.rsplit_once('_').is_some_and(|(_, uid)| is_pod(uid));
         if of_pod || name.split(['-', '.']).any(is_container) {

@@ -28,9 +28,7 @@ pub(crate) async fn watch(services: Arc<ServiceCache>, servers: Servers, file: O
         let found = endpoints(&services);
         unsaved |= !found.is_empty() && servers.learn(found);
         if unsaved {
-            unsaved = file
-                .as_ref()
-                .is_some_and(|file| !write(file, &servers.urls()));
+            unsaved = file.as_ref().is_some_and(|file| !write(file, &servers.urls()));
         }
         tokio::select! {
             changed = progress.changed() => if changed.is_err() { return },
@@ -42,10 +40,7 @@ pub(crate) async fn watch(services: Arc<ServiceCache>, servers: Servers, file: O
 /// Returns the current endpoints of the Service `kubernetes`.
 fn endpoints(services: &ServiceCache) -> Vec<(IpAddr, u16)> {
     let mut found = Vec::new();
-    for slice in services
-        .state()
-        .slices(&(NAMESPACE.to_owned(), NAME.to_owned()))
-    {
+    for slice in services.state().slices(&(NAMESPACE.to_owned(), NAME.to_owned())) {
         let mut ports = slice.ports.iter();
         let Some(port) = ports.find(|port| port.name == "https") else {
             continue;

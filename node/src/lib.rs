@@ -30,9 +30,8 @@ mod reconnect;
 mod runtime_class;
 
 pub use node_core::config::{
-    AgentConfig, CgroupDriver, CpuManagerPolicy, CpuManagerPolicyOptions, DEFAULT_HEALTHZ_PORT,
-    DEFAULT_KUBELET_PORT, DEFAULT_PROXY_HEALTHZ_PORT, Identity, KubeletConfig, NodeTaint, Pem,
-    PriorityGracePeriod, Reserved, RuntimeConfig,
+    AgentConfig, CgroupDriver, CpuManagerPolicy, CpuManagerPolicyOptions, DEFAULT_HEALTHZ_PORT, DEFAULT_KUBELET_PORT,
+    DEFAULT_PROXY_HEALTHZ_PORT, Identity, KubeletConfig, NodeTaint, Pem, PriorityGracePeriod, Reserved, RuntimeConfig,
 };
 pub use node_core::error::{AgentError, NameTaken};
 pub use node_core::removal::remove_tree;
@@ -46,16 +45,15 @@ pub use node_server::healthz::serve_healthz;
 
 pub use agent::run;
 pub use enroll::{
-    CertificateError, EnrollConfig, EnrollError, EnrollToken, Enrolled, TokenClient, TokenExchange,
-    TokenSource, cluster_ca, enroll, key_hash, pem_der, pem_key_hash, saved_settings,
+    CertificateError, EnrollConfig, EnrollError, EnrollToken, Enrolled, TokenClient, TokenExchange, TokenSource,
+    cluster_ca, enroll, key_hash, pem_der, pem_key_hash, saved_settings,
 };
 pub use halt::{halt, wipe};
 pub use master_client::{UNAVAILABLE_FIX, is_unavailable, master_client};
 pub use node_io::find_program;
 pub use node_key::NodeKey;
 pub use node_network::{
-    CLUSTER_DNS_COMMAND, DnsError, POOL_STANDBY_COMMAND, ProxyMode, VirtualIp, pool_standby,
-    serve_cluster_dns,
+    CLUSTER_DNS_COMMAND, DnsError, POOL_STANDBY_COMMAND, ProxyMode, VirtualIp, pool_standby, serve_cluster_dns,
 };
 pub use offline::has_stored_pods;
 pub use preflight::{PreflightFailure, check_kernel, check_programs, check_resources};

@@ -29,7 +29,8 @@ use tower::{BoxError, ServiceBuilder, ServiceExt};
 use crate::reconnect;
 
 /// The advice for an error that [`is_unavailable`] accepts. It is conditional, because a master whose disk is full sends the same status.
-pub const UNAVAILABLE_FIX: &str = "if the cluster has no quorum, start the other masters; `xebec status` on a master shows the cause";
+pub const UNAVAILABLE_FIX: &str =
+    "if the cluster has no quorum, start the other masters; `xebec status` on a master shows the cause";
 
 /// The default timeout for connecting to a master, including the DNS lookup and the TLS handshake. It is the same as in client-go, and is
 /// longer than the wait for a DNS server that does not respond.
@@ -55,11 +56,7 @@ pub fn master_client(config: &Config) -> kube::Result<Client> {
     // kube needs a default provider. This fails only if there is one already.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let client = with_tls(config, config.rustls_client_config()?, |_| false)?;
-    Ok(if config.default_retry {
-        retrying(client)
-    } else {
-        client
-    })
+    Ok(if config.default_retry { retrying(client) } else { client })
 }
 
 /// Builds a client of a master that uses `tls` in place of the certificates in `config`. The client never retries a request, but it repeats
@@ -121,9 +118,7 @@ impl Connector {
     }
 
     fn open(&self, uri: Uri, address: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
-        let mut https = HttpsConnectorBuilder::new()
-            .with_tls_config(ClientConfig::clone(&self.tls))
-            .https_or_http();
+        let mut https = HttpsConnectorBuilder::new().with_tls_config(ClientConfig::clone(&self.tls)).https_or_http();
         if let Some(name) = self.server_name.clone() {
             https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
         }
@@ -200,14 +195,9 @@ impl RetryBriefly {
 impl Policy<Request<Body>, Response<Body>, BoxError> for RetryBriefly {
     type Future = Sleep;
 
-    fn retry(
-        &mut self,
-        request: &mut Request<Body>,
-        outcome: &mut Result<Response<Body>, BoxError>,
-    ) -> Option<Sleep> {
+    fn retry(&mut self, request: &mut Request<Body>, outcome: &mut Result<Response<Body>, BoxError>) -> Option<Sleep> {
         let pause = self.policy.retry(request, outcome)?;
-        let is_busy =
-            matches!(outcome, Ok(response) if response.status() == StatusCode::TOO_MANY_REQUESTS);
+        let is_busy = matches!(outcome, Ok(response) if response.status() == StatusCode::TOO_MANY_REQUESTS);
         (is_busy || Instant::now() < self.until).then_some(pause)
     }
 

@@ -68,11 +68,6 @@ impl Offline {
 
     async fn goes_offline(&self) {
         // The sender lives in `self`.
-        let _ = self
-            .config
-            .offline
-            .subscribe()
-            .wait_for(|offline| *offline)
-            .await;
+        let _ = self.config.offline.subscribe().wait_for(|offline| *offline).await;
     }
 }

@@ -17,9 +17,7 @@ const PREFIX: &str = "runtime.xebec.io/";
 const RETRY: Duration = Duration::from_secs(10);
 
 /// Keeps the Node's runtime handler labels up to date, until the agent ends.
-pub(crate) async fn label_node(
-    (client, mut seen, mut handlers): (Client, watch::Receiver<Arc<Node>>, Handlers),
-) {
+pub(crate) async fn label_node((client, mut seen, mut handlers): (Client, watch::Receiver<Arc<Node>>, Handlers)) {
     let nodes: Api<Node> = Api::all(client);
     loop {
         let node = Some(seen.borrow_and_update().clone()).filter(|node| node.uid().is_some());
@@ -47,10 +45,7 @@ pub(crate) async fn label_node(
 
 /// Returns a merge patch for the Node's labels, so that each of the runtime `handlers` has a label. The handler `runc` gets no label, since
 /// every node has it. A handler whose name is not valid in a RuntimeClass gets none either.
-fn changes(
-    labels: &BTreeMap<String, String>,
-    handlers: &BTreeSet<String>,
-) -> BTreeMap<String, Option<&'static str>> {
+fn changes(labels: &BTreeMap<String, String>, handlers: &BTreeSet<String>) -> BTreeMap<String, Option<&'static str>> {
     let named = handlers.iter().filter(|h| *h != "runc" && is_dns_label(h));
     let wanted = named.map(|handler| (format!("{PREFIX}{handler}"), Some("true")));
     let present = labels.keys().filter(|key| key.starts_with(PREFIX));
@@ -71,8 +66,7 @@ mod tests {
 
     #[test]
     fn node_labels_are_added_for_new_runtime_handlers_and_removed_for_missing_ones() {
-        let labels =
-            json!({"zone": "a", "runtime.xebec.io/crun": "true", "runtime.xebec.io/kata": "true"});
+        let labels = json!({"zone": "a", "runtime.xebec.io/crun": "true", "runtime.xebec.io/kata": "true"});
         let labels = serde_json::from_value(labels).expect("labels");
         let handlers = ["runc", "crun", "nvidia", "no name"].map(String::from);
         assert_eq!(

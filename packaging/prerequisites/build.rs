@@ -5,18 +5,8 @@ use std::process::Command;
 
 /// For each required tool: its name, a shell command that succeeds if it is installed, and its packages on Debian and on Fedora.
 const TOOLS: [[&str; 4]; 2] = [
-    [
-        "a C++20 compiler",
-        "echo '#include <span>' | ${CXX:-c++} -std=c++20 -x c++ -E -",
-        "g++",
-        "gcc-c++",
-    ],
-    [
-        "protoc",
-        r#""${PROTOC:-protoc}" --version"#,
-        "protobuf-compiler",
-        "protobuf-compiler",
-    ],
+    ["a C++20 compiler", "echo '#include <span>' | ${CXX:-c++} -std=c++20 -x c++ -E -", "g++", "gcc-c++"],
+    ["protoc", r#""${PROTOC:-protoc}" --version"#, "protobuf-compiler", "protobuf-compiler"],
 ];
 
 fn main() {
@@ -35,12 +25,6 @@ fn main() {
     }
     let column = |at: usize| missing.iter().map(|tool| tool[at]).collect::<Vec<_>>();
     println!("cargo::error=building Xebec needs {}", column(0).join(", "));
-    println!(
-        "cargo::error=on Debian and Ubuntu: apt-get install {}",
-        column(2).join(" ")
-    );
-    println!(
-        "cargo::error=on Fedora: dnf install {}",
-        column(3).join(" ")
-    );
+    println!("cargo::error=on Debian and Ubuntu: apt-get install {}", column(2).join(" "));
+    println!("cargo::error=on Fedora: dnf install {}", column(3).join(" "));
 }

@@ -90,11 +90,7 @@ impl Batch {
         if reader.u8()? != FORMAT {
             return Err(DecodeError("unknown command batch format"));
         }
-        let origin = Origin {
-            member: fixed_u64(&mut reader)?,
-            boot: fixed_u64(&mut reader)?,
-            sequence: reader.u64()?,
-        };
+        let origin = Origin { member: fixed_u64(&mut reader)?, boot: fixed_u64(&mut reader)?, sequence: reader.u64()? };
         let count = reader.count()?;
         let mut commands = Vec::with_capacity(count);
         for _ in 0..count {
@@ -127,33 +123,24 @@ pub fn size_hint(command: &Command) -> usize {
     }
     fn txn(request: &TxnRequest) -> usize {
         let compares = request.compare.iter().map(|compare| {
-            let value = if let CompareTarget::Value(value) = &compare.target {
-                value.len()
-            } else {
-                0
-            };
+            let value = if let CompareTarget::Value(value) = &compare.target { value.len() } else { 0 };
             OVERHEAD + range(&compare.range) + value
         });
-        let ops = request
-            .success
-            .iter()
-            .chain(&request.failure)
-            .map(|op| match op {
-                RequestOp::Range(request) => OVERHEAD + range(&request.range),
-                RequestOp::Put(request) => OVERHEAD + request.key.len() + request.value.len(),
-                RequestOp::DeleteRange(request) => OVERHEAD + range(&request.range),
-                RequestOp::Txn(request) => OVERHEAD + txn(request),
-            });
+        let ops = request.success.iter().chain(&request.failure).map(|op| match op {
+            RequestOp::Range(request) => OVERHEAD + range(&request.range),
+            RequestOp::Put(request) => OVERHEAD + request.key.len() + request.value.len(),
+            RequestOp::DeleteRange(request) => OVERHEAD + range(&request.range),
+            RequestOp::Txn(request) => OVERHEAD + txn(request),
+        });
         compares.sum::<usize>() + ops.sum::<usize>()
     }
     match command {
         Command::Put(request) => OVERHEAD + request.key.len() + request.value.len(),
         Command::DeleteRange(request) => OVERHEAD + range(&request.range),
         Command::Txn(request) => OVERHEAD + txn(request),
-        Command::Compact { .. }
-        | Command::LeaseGrant { .. }
-        | Command::LeaseRevoke { .. }
-        | Command::Alarm { .. } => OVERHEAD,
+        Command::Compact { .. } | Command::LeaseGrant { .. } | Command::LeaseRevoke { .. } | Command::Alarm { .. } => {
+            OVERHEAD
+        }
         Command::AuthChange(change) => OVERHEAD + change.bytes(),
         Command::AuthToken(token) => OVERHEAD + token.digest.len() + token.claims.len(),
         Command::Authorized { command, .. } => OVERHEAD + size_hint(command),
@@ -187,11 +174,7 @@ fn encode_command(out: &mut Vec<u8>, command: &Command) {
             out.push(6);
             put_i64(out, *id);
         }
-        Command::Alarm {
-            alarm,
-            on,
-            automatic,
-        } => {
+        Command::Alarm { alarm, on, automatic } => {
             out.push(7);
             out.push(alarm.kind as u8);
             put_u64(out, alarm.member_id);
@@ -229,18 +212,12 @@ fn decode_plain_command(tag: u8, reader: &mut Reader) -> Result<Command, DecodeE
         1 => Command::Put(decode_put(reader)?),
         2 => Command::DeleteRange(decode_delete(reader)?),
         3 => Command::Txn(decode_txn(reader, 0)?),
-        4 => Command::Compact {
-            revision: reader.i64()?,
-        },
-        5 => Command::LeaseGrant {
-            id: reader.i64()?,
-            ttl: reader.i64()?,
-        },
+        4 => Command::Compact { revision: reader.i64()? },
+        5 => Command::LeaseGrant { id: reader.i64()?, ttl: reader.i64()? },
         6 => Command::LeaseRevoke { id: reader.i64()? },
         7 => Command::Alarm {
             alarm: Alarm {
-                kind: AlarmKind::from_number(reader.u8()?)
-                    .ok_or(DecodeError("unknown kind of alarm"))?,
+                kind: AlarmKind::from_number(reader.u8()?).ok_or(DecodeError("unknown kind of alarm"))?,
                 member_id: reader.u64()?,
             },
             on: reader.bool()?,
@@ -276,11 +253,7 @@ fn decode_range_of_keys(reader: &mut Reader) -> Result<KeyRange, DecodeError> {
 }
 
 fn encode_put(out: &mut Vec<u8>, request: &PutRequest) {
-    out.push(
-        u8::from(request.prev_kv)
-            | u8::from(request.ignore_value) << 1
-            | u8::from(request.ignore_lease) << 2,
-    );
+    out.push(u8::from(request.prev_kv) | u8::from(request.ignore_value) << 1 | u8::from(request.ignore_lease) << 2);
     put_i64(out, request.lease);
     put_bytes(out, &request.key);
     put_bytes(out, &request.value);
@@ -307,21 +280,14 @@ fn encode_delete(out: &mut Vec<u8>, request: &DeleteRangeRequest) {
 }
 
 fn decode_delete(reader: &mut Reader) -> Result<DeleteRangeRequest, DecodeError> {
-    Ok(DeleteRangeRequest {
-        prev_kv: reader.bool()?,
-        range: decode_range_of_keys(reader)?,
-    })
+    Ok(DeleteRangeRequest { prev_kv: reader.bool()?, range: decode_range_of_keys(reader)? })
 }
 
 fn encode_range(out: &mut Vec<u8>, request: &RangeRequest) {
     encode_range_of_keys(out, &request.range);
     out.push(request.sort_target as u8);
     out.push(request.sort_order as u8);
-    out.push(
-        u8::from(request.serializable)
-            | u8::from(request.keys_only) << 1
-            | u8::from(request.count_only) << 2,
-    );
+    out.push(u8::from(request.serializable) | u8::from(request.keys_only) << 1 | u8::from(request.count_only) << 2);
     for number in [
         request.limit,
         request.revision,
@@ -414,20 +380,14 @@ fn encode_txn(out: &mut Vec<u8>, request: &TxnRequest) {
             out.push(1);
             put_u64(out, *term);
         }
-        Some(FenceKind::Key {
-            key,
-            create_revision,
-        }) => {
+        Some(FenceKind::Key { key, create_revision }) => {
             out.push(2);
             put_bytes(out, key);
             put_i64(out, *create_revision);
         }
     }
     put_u64(out, request.compare.len() as u64);
-    request
-        .compare
-        .iter()
-        .for_each(|compare| encode_compare(out, compare));
+    request.compare.iter().for_each(|compare| encode_compare(out, compare));
     for branch in [&request.success, &request.failure] {
         put_u64(out, branch.len() as u64);
         branch.iter().for_each(|op| encode_op(out, op));
@@ -465,21 +425,11 @@ fn decode_txn(reader: &mut Reader, depth: usize) -> Result<TxnRequest, DecodeErr
         2 => Some(Fence::key(reader.bytes()?, reader.i64()?)),
         _ => return Err(DecodeError("unknown fence")),
     };
-    let compare = (0..reader.count()?)
-        .map(|_| decode_compare(reader))
-        .collect::<Result<_, _>>()?;
-    let mut branch = || -> Result<Vec<RequestOp>, DecodeError> {
-        (0..reader.count()?)
-            .map(|_| decode_op(reader, depth))
-            .collect()
-    };
+    let compare = (0..reader.count()?).map(|_| decode_compare(reader)).collect::<Result<_, _>>()?;
+    let mut branch =
+        || -> Result<Vec<RequestOp>, DecodeError> { (0..reader.count()?).map(|_| decode_op(reader, depth)).collect() };
     let (success, failure) = (branch()?, branch()?);
-    Ok(TxnRequest {
-        compare,
-        success,
-        failure,
-        fence,
-    })
+    Ok(TxnRequest { compare, success, failure, fence })
 }
 
 fn decode_op(reader: &mut Reader, depth: usize) -> Result<RequestOp, DecodeError> {

@@ -19,10 +19,7 @@ pub enum Bootstrap {
     #[default]
     Alone,
     /// Creates a new cluster together with other members. All of them must be given the same `members` and `token`.
-    Static {
-        members: Vec<(String, String)>,
-        token: String,
-    },
+    Static { members: Vec<(String, String)>, token: String },
     /// Joins an existing cluster to which this member has already been added. `members` holds pairs of name and peer URL. The member learns
     /// its id by fetching the member list from one of them, and finding the entry with its own peer URLs.
     Existing { members: Vec<(String, String)> },
@@ -136,9 +133,7 @@ pub struct Options {
 impl Options {
     pub(crate) fn advice(&self) -> &str {
         match self.recovery_advice.as_str() {
-            "" => {
-                "Restore a snapshot, or start the member that has the best data with --force-new-cluster"
-            }
+            "" => "Restore a snapshot, or start the member that has the best data with --force-new-cluster",
             advice => advice,
         }
     }
@@ -148,32 +143,17 @@ impl Options {
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("cannot use the data directory {}: {source}", .path.display())]
-    DataDir {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    DataDir { path: PathBuf, source: std::io::Error },
     #[error("the data directory {} is in use by another process", .path.display())]
     Locked { path: PathBuf },
     #[error("the data directory {} belongs to cluster {found:x}, not {expected:x}", .path.display())]
-    OtherCluster {
-        path: PathBuf,
-        found: u64,
-        expected: u64,
-    },
+    OtherCluster { path: PathBuf, found: u64, expected: u64 },
     #[error("the data directory {} does not belong to a store: it contains {entry:?}", .path.display())]
     NotAStore { path: PathBuf, entry: String },
     #[error("the data directory {} has format {found}, this program reads format {supported}", .path.display())]
-    Format {
-        path: PathBuf,
-        found: String,
-        supported: u32,
-    },
+    Format { path: PathBuf, found: String, supported: u32 },
     #[error("the log is damaged: {}: offset {offset}: {reason}", .file.display())]
-    LogCorrupt {
-        file: PathBuf,
-        offset: u64,
-        reason: String,
-    },
+    LogCorrupt { file: PathBuf, offset: u64, reason: String },
     #[error("reading or writing the log failed: {0}")]
     Log(#[source] std::io::Error),
     #[error("the state database failed: {0}")]

@@ -15,42 +15,28 @@ pub const BAD_BLOCK_ERRORS: [i32; 3] = [libc::EIO, libc::EBADMSG, libc::EUCLEAN]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     #[error("the log is damaged: {}: offset {offset}: {reason}", .file.display())]
-    Log {
-        file: PathBuf,
-        offset: u64,
-        reason: String,
-    },
+    Log { file: PathBuf, offset: u64, reason: String },
     #[error("the state database is damaged: {0}")]
     State(String),
 }
 
 impl Damage {
     pub fn log(file: &Path, offset: u64, reason: impl ToString) -> Self {
-        Self::Log {
-            file: file.to_owned(),
-            offset,
-            reason: reason.to_string(),
-        }
+        Self::Log { file: file.to_owned(), offset, reason: reason.to_string() }
     }
 }
 
 /// Whether a read failed because of the data, and not for lack of permissions, memory or descriptors.
 pub fn is_bad_block(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::UnexpectedEof
-        || error
-            .raw_os_error()
-            .is_some_and(|code| BAD_BLOCK_ERRORS.contains(&code))
+        || error.raw_os_error().is_some_and(|code| BAD_BLOCK_ERRORS.contains(&code))
 }
 
 /// Returns a function that converts an I/O error from reading the log file `file` into an [`OpenError`]. An error caused by a bad disk
 /// block is reported as damage at offset 0 of that file.
 pub fn log_read_failed(file: &Path) -> impl FnOnce(io::Error) -> OpenError {
     move |error| {
-        if is_bad_block(&error) {
-            Damage::log(file, 0, error).into()
-        } else {
-            OpenError::Log(error)
-        }
+        if is_bad_block(&error) { Damage::log(file, 0, error).into() } else { OpenError::Log(error) }
     }
 }
 
@@ -79,15 +65,7 @@ impl DataError {
 impl From<Damage> for OpenError {
     fn from(damage: Damage) -> Self {
         match damage {
-            Damage::Log {
-                file,
-                offset,
-                reason,
-            } => Self::LogCorrupt {
-                file,
-                offset,
-                reason,
-            },
+            Damage::Log { file, offset, reason } => Self::LogCorrupt { file, offset, reason },
             Damage::State(reason) => Self::State(reason),
         }
     }
@@ -96,14 +74,8 @@ impl From<Damage> for OpenError {
 impl From<OpenError> for DataError {
     fn from(error: OpenError) -> Self {
         match error {
-            OpenError::LogCorrupt {
-                file,
-                offset,
-                reason,
-            } => Self::Damaged(Damage::log(&file, offset, reason)),
-            OpenError::DataDir { ref source, .. } | OpenError::Log(ref source)
-                if source.is_disk_full() =>
-            {
+            OpenError::LogCorrupt { file, offset, reason } => Self::Damaged(Damage::log(&file, offset, reason)),
+            OpenError::DataDir { ref source, .. } | OpenError::Log(ref source) if source.is_disk_full() => {
                 Self::DiskFull(error)
             }
             other => Self::Other(other),

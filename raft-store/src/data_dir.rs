@@ -66,11 +66,7 @@ impl Identity {
     /// Returns this identity with its counts of log and state replacements reset to 0. It then describes a data directory whose
     /// subdirectories are named `log` and `state`, and not `log.N` and `state.N`.
     pub fn without_generations(self) -> Self {
-        Self {
-            state_generation: 0,
-            log_generation: 0,
-            ..self
-        }
+        Self { state_generation: 0, log_generation: 0, ..self }
     }
 
     pub fn new(cluster_id: u64, member_id: u64) -> Self {
@@ -122,25 +118,15 @@ impl DataDir {
         expected_cluster_id: Option<u64>,
         new_identity: impl FnOnce() -> Identity,
     ) -> Result<Self, OpenError> {
-        let failed = |source| OpenError::DataDir {
-            path: path.to_owned(),
-            source,
-        };
+        let failed = |source| OpenError::DataDir { path: path.to_owned(), source };
         // For its owner only, as etcd makes it; one that is there keeps its mode.
         create(path).map_err(failed)?;
         check_entries(path)?;
-        let lock = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(path.join(LOCK))
-            .map_err(failed)?;
+        let lock = OpenOptions::new().create(true).truncate(false).write(true).open(path.join(LOCK)).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                return Err(OpenError::Locked {
-                    path: path.to_owned(),
-                });
+                return Err(OpenError::Locked { path: path.to_owned() });
             }
             Err(TryLockError::Error(source)) => return Err(failed(source)),
         }
@@ -157,18 +143,9 @@ impl DataDir {
         if let Some(expected) = expected_cluster_id
             && expected != identity.cluster_id
         {
-            return Err(OpenError::OtherCluster {
-                path: path.to_owned(),
-                found: identity.cluster_id,
-                expected,
-            });
+            return Err(OpenError::OtherCluster { path: path.to_owned(), found: identity.cluster_id, expected });
         }
-        Ok(Self {
-            path: path.to_owned(),
-            identity,
-            current: Mutex::new(identity),
-            _lock: lock,
-        })
+        Ok(Self { path: path.to_owned(), identity, current: Mutex::new(identity), _lock: lock })
     }
 
     /// Opens the directory only if it holds a member's data.
@@ -183,10 +160,7 @@ impl DataDir {
     /// after the current data has been verified.
     pub fn sweep(&self) -> Result<(), OpenError> {
         let identity = *self.current.lock();
-        sweep(&self.path, &identity).map_err(|source| OpenError::DataDir {
-            path: self.path.clone(),
-            source,
-        })
+        sweep(&self.path, &identity).map_err(|source| OpenError::DataDir { path: self.path.clone(), source })
     }
 
     /// Returns whether the directory `path` holds a member's data, which its identity file shows.
@@ -219,20 +193,12 @@ impl DataDir {
 
     /// Returns the directory path for the next state database, which may later replace the current one. The path does not exist yet.
     pub fn next_state(&self) -> io::Result<PathBuf> {
-        absent(generation(
-            &self.path,
-            STATE,
-            self.current.lock().state_generation + 1,
-        ))
+        absent(generation(&self.path, STATE, self.current.lock().state_generation + 1))
     }
 
     /// Returns a path that does not exist yet, for the directory of a log that may replace the current one.
     pub fn next_log(&self) -> io::Result<PathBuf> {
-        absent(generation(
-            &self.path,
-            LOG,
-            self.current.lock().log_generation + 1,
-        ))
+        absent(generation(&self.path, LOG, self.current.lock().log_generation + 1))
     }
 
     /// Switches this member to the state in [`DataDir::next_state`], which must be durable. After an error, either the old state is still
@@ -250,10 +216,7 @@ impl DataDir {
     pub fn mark_joined(&self) -> io::Result<()> {
         let mut current = self.current.lock();
         if !current.joined {
-            let next = Identity {
-                joined: true,
-                ..*current
-            };
+            let next = Identity { joined: true, ..*current };
             write_identity(&self.path, &next)?;
             *current = next;
         }
@@ -287,10 +250,7 @@ impl DataDir {
     pub fn prepare_for(&self, auth: &AuthRows) -> Result<(), EngineError> {
         let mut current = self.current.lock();
         if auth.version > 0 && current.format < AUTH_FORMAT {
-            let next = Identity {
-                format: AUTH_FORMAT,
-                ..*current
-            };
+            let next = Identity { format: AUTH_FORMAT, ..*current };
             write_identity(&self.path, &next).map_err(EngineError::from)?;
             *current = next;
         }
@@ -310,10 +270,7 @@ impl DataDir {
     /// log and state database stay valid as they are.
     pub fn make_compact(&self) -> io::Result<()> {
         let mut current = self.current.lock();
-        let next = Identity {
-            format: COMPACT_FORMAT,
-            ..*current
-        };
+        let next = Identity { format: COMPACT_FORMAT, ..*current };
         write_identity(&self.path, &next)?;
         *current = next;
         Ok(())
@@ -326,11 +283,7 @@ impl DataDir {
     pub fn adopt_expanded(&self, auth: &AuthRows) -> io::Result<()> {
         let mut current = self.current.lock();
         let mut next = *current;
-        next.format = if auth.version > 0 {
-            AUTH_FORMAT
-        } else {
-            FORMAT
-        };
+        next.format = if auth.version > 0 { AUTH_FORMAT } else { FORMAT };
         next.state_generation += 1;
         next.log_generation += 1;
         write_identity(&self.path, &next)?;
@@ -361,10 +314,7 @@ impl DataDir {
 fn create(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let new: Vec<&Path> = path.ancestors().take_while(|path| !path.exists()).collect();
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&path)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
     // Where there is no identity yet, a start that was cut short may have made the last of them without coming this far.
     let unsure = (!DataDir::has_identity(&path)).then_some(path.as_path());
     for parent in new.into_iter().chain(unsure).filter_map(Path::parent) {
@@ -405,10 +355,7 @@ fn sweep(path: &Path, identity: &Identity) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        for (part, current) in [
-            (STATE, identity.state_generation),
-            (LOG, identity.log_generation),
-        ] {
+        for (part, current) in [(STATE, identity.state_generation), (LOG, identity.log_generation)] {
             if parse_generation(&name, part).is_none_or(|generation| generation == current) {
                 continue;
             }
@@ -429,34 +376,13 @@ fn sweep(path: &Path, identity: &Identity) -> io::Result<()> {
 /// Fails if the directory `path` has an entry that does not belong to a store's data directory. The check runs before anything is written
 /// into the directory.
 fn check_entries(path: &Path) -> Result<(), OpenError> {
-    let failed = |source| OpenError::DataDir {
-        path: path.to_owned(),
-        source,
-    };
+    let failed = |source| OpenError::DataDir { path: path.to_owned(), source };
     for entry in fs::read_dir(path).map_err(failed)? {
-        let name = entry
-            .map_err(failed)?
-            .file_name()
-            .to_string_lossy()
-            .into_owned();
-        let known = [
-            IDENTITY,
-            IDENTITY_NEW,
-            LOCK,
-            SNAPSHOTS,
-            BALLAST,
-            REPAIR,
-            LOST_AND_FOUND,
-        ]
-        .contains(&name.as_str());
-        let part = [LOG, STATE]
-            .iter()
-            .any(|part| parse_generation(&name, part).is_some());
+        let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
+        let known = [IDENTITY, IDENTITY_NEW, LOCK, SNAPSHOTS, BALLAST, REPAIR, LOST_AND_FOUND].contains(&name.as_str());
+        let part = [LOG, STATE].iter().any(|part| parse_generation(&name, part).is_some());
         if !known && !part {
-            return Err(OpenError::NotAStore {
-                path: path.to_owned(),
-                entry: name,
-            });
+            return Err(OpenError::NotAStore { path: path.to_owned(), entry: name });
         }
     }
     Ok(())
@@ -485,22 +411,13 @@ fn read_identity(path: &Path) -> Result<Option<Identity>, OpenError> {
         Ok(raw) => raw,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             // Without its identity, what is there must not be taken for a new member's.
-            return match parts(path).map_err(|source| OpenError::DataDir {
-                path: path.to_owned(),
-                source,
-            })? {
-                Some(entry) => Err(OpenError::NotAStore {
-                    path: path.to_owned(),
-                    entry,
-                }),
+            return match parts(path).map_err(|source| OpenError::DataDir { path: path.to_owned(), source })? {
+                Some(entry) => Err(OpenError::NotAStore { path: path.to_owned(), entry }),
                 None => Ok(None),
             };
         }
         Err(source) => {
-            return Err(OpenError::DataDir {
-                path: path.to_owned(),
-                source,
-            });
+            return Err(OpenError::DataDir { path: path.to_owned(), source });
         }
     };
     let identity = decode_identity(&raw).map_err(|found| OpenError::Format {
@@ -526,13 +443,9 @@ pub enum UnsupportedFormat {
 
 /// Decodes the identity file.
 pub fn decode_identity(raw: &[u8]) -> Result<Identity, UnsupportedFormat> {
-    let value: serde_json::Value =
-        serde_json::from_slice(raw).map_err(UnsupportedFormat::NotJson)?;
+    let value: serde_json::Value = serde_json::from_slice(raw).map_err(UnsupportedFormat::NotJson)?;
     let format = value.get("format").and_then(serde_json::Value::as_u64);
-    if ![FORMAT, AUTH_FORMAT, COMPACT_FORMAT]
-        .map(|known| Some(u64::from(known)))
-        .contains(&format)
-    {
+    if ![FORMAT, AUTH_FORMAT, COMPACT_FORMAT].map(|known| Some(u64::from(known))).contains(&format) {
         return Err(format.map_or(UnsupportedFormat::Missing, UnsupportedFormat::Other));
     }
     serde_json::from_value(value).map_err(UnsupportedFormat::Malformed)

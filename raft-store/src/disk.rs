@@ -109,9 +109,7 @@ impl DiskState {
     fn members(&self, own: u64, such: impl Fn(&DiskNotice) -> bool) -> BTreeSet<u64> {
         let others = self.notices.iter().map(|(id, (notice, _))| (*id, notice));
         let all = others.chain([(own, &self.own)]);
-        all.filter(|(_, notice)| such(notice))
-            .map(|(id, _)| id)
-            .collect()
+        all.filter(|(_, notice)| such(notice)).map(|(id, _)| id).collect()
     }
 }
 
@@ -185,13 +183,11 @@ impl Disk {
             }
         };
         let enough = self.enough();
-        let is_low =
-            self.is_waiting() || !free.covers(if was_low { enough } else { self.threshold });
+        let is_low = self.is_waiting() || !free.covers(if was_low { enough } else { self.threshold });
         if !is_low {
             self.reserve.fill(free.minus(enough));
         } else if Instant::now() < shared_until {
-            self.reserve
-                .release_if_needed(FOR_OTHERS, RESERVED_FOR_STORE);
+            self.reserve.release_if_needed(FOR_OTHERS, RESERVED_FOR_STORE);
         }
         match (was_low, is_low) {
             (false, true) => tracing::error!(free.bytes, free.inodes, "the disk is nearly full"),
@@ -223,8 +219,7 @@ impl Disk {
         let holds = |came: &Instant| came.elapsed() < limits::DISK_NOTICE_HOLDS;
         known.notices.retain(|_, (_, came)| holds(came));
         let blocking = known.members(self.member, |notice| notice.blocks_writes);
-        self.refuses_writes
-            .store(!blocking.is_empty(), Ordering::Relaxed);
+        self.refuses_writes.store(!blocking.is_empty(), Ordering::Relaxed);
     }
 
     /// Returns whether writes that need disk space are currently rejected, because a member has reported a low disk. Writes that may use
@@ -257,8 +252,7 @@ impl Disk {
     /// reserved space.
     pub fn has_space_for(&self, bytes: u64) -> bool {
         let needed = Amount::new(bytes, FOR_STATE.inodes);
-        self.threshold.bytes == 0
-            || Amount::free(&self.path).map_or(true, |free| free.covers(needed))
+        self.threshold.bytes == 0 || Amount::free(&self.path).map_or(true, |free| free.covers(needed))
     }
 
     /// Returns whether the disk has room to receive the leader's snapshot, whose size is `bytes`, according to [`Self::has_space_for`]. A
@@ -284,10 +278,7 @@ impl Disk {
     /// Returns how many more bytes of free disk space a recent call to [`Self::require_space`] needed, or 0 if there was no recent
     /// shortage.
     pub fn missing_bytes(&self) -> u64 {
-        let lately = self
-            .shortage
-            .lock()
-            .filter(|(_, at)| at.elapsed() < SHORTAGE_HOLDS);
+        let lately = self.shortage.lock().filter(|(_, at)| at.elapsed() < SHORTAGE_HOLDS);
         lately.map_or(0, |(bytes, _)| bytes)
     }
 
@@ -365,11 +356,7 @@ struct Wait<'a> {
 
 impl<'a> Wait<'a> {
     fn new(disk: &'a Disk, needed: Amount) -> Self {
-        Self {
-            disk,
-            needed,
-            released: None,
-        }
+        Self { disk, needed, released: None }
     }
 
     fn goes_on_after(&mut self, error: &dyn WriteError) -> bool {

@@ -19,9 +19,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{
-    BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
-    CompactOptions, DB, DBCompressionType, FlushOptions, Options, ReadOptions,
-    SnapshotWithThreadMode, WriteBatch, WriteOptions,
+    BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
+    DBCompressionType, FlushOptions, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteOptions,
 };
 use self_cell::self_cell;
 
@@ -113,10 +112,7 @@ impl Engine {
             block_cache: Some(cache),
             block_cache_bytes,
             collecting: Mutex::default(),
-            directory: Directory {
-                path: path.to_owned(),
-                retired: AtomicBool::new(false),
-            },
+            directory: Directory { path: path.to_owned(), retired: AtomicBool::new(false) },
         };
         engine.verify_blob_files()?;
         Ok(engine)
@@ -135,11 +131,7 @@ impl Engine {
         let db = match DB::open_cf_for_read_only(&options, path, families, false) {
             // The manifest lacks a family.
             Err(error) if error.kind() == rocksdb::ErrorKind::InvalidArgument => {
-                return if has_rows {
-                    Err(EngineError::Unreadable(error.into_string()))
-                } else {
-                    Ok(None)
-                };
+                return if has_rows { Err(EngineError::Unreadable(error.into_string())) } else { Ok(None) };
             }
             opened => opened.map_err(failed)?,
         };
@@ -150,10 +142,7 @@ impl Engine {
             block_cache_bytes: 0,
             collecting: Mutex::default(),
             damage: OnceLock::new(),
-            directory: Directory {
-                path: path.to_owned(),
-                retired: AtomicBool::new(false),
-            },
+            directory: Directory { path: path.to_owned(), retired: AtomicBool::new(false) },
         };
         engine.verify_blob_files()?;
         Ok(Some(engine))
@@ -196,9 +185,7 @@ impl Engine {
     }
 
     fn family(&self, family: Family) -> &ColumnFamily {
-        self.db
-            .cf_handle(family.name())
-            .expect("every family was opened")
+        self.db.cf_handle(family.name()).expect("every family was opened")
     }
 
     /// Writes a batch atomically.
@@ -209,9 +196,7 @@ impl Engine {
     /// Writes a batch like [`Self::commit`], but stores each large value only once: the row in the column family `current` holds a
     /// reference to the value in `rev` instead of a copy. The data directory's format must support such references.
     pub fn commit_with_references(&self, writes: &WriteSet) -> Result<(), EngineError> {
-        self.write(writes, |family, row| {
-            references::in_place_of(family, row, writes)
-        })
+        self.write(writes, |family, row| references::in_place_of(family, row, writes))
     }
 
     fn write(
@@ -232,9 +217,7 @@ impl Engine {
                 }
             }
         }
-        self.db
-            .write_opt(batch, &self.write_options)
-            .map_err(|error| self.failed(error))
+        self.db.write_opt(batch, &self.write_options).map_err(|error| self.failed(error))
     }
 
     /// Makes everything written so far durable.
@@ -242,15 +225,10 @@ impl Engine {
         // This fails while RocksDB waits for space. So would the flush, but it would also queue a job that takes a second, and
         // RocksDB resumes only once that queue is empty: a caller that retries would keep it stopped forever.
         self.commit(&WriteSet::default())?;
-        let handles: Vec<_> = Family::ALL
-            .iter()
-            .map(|family| self.family(*family))
-            .collect();
+        let handles: Vec<_> = Family::ALL.iter().map(|family| self.family(*family)).collect();
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        self.db
-            .flush_cfs_opt(&handles, &options)
-            .map_err(|error| self.failed(error))
+        self.db.flush_cfs_opt(&handles, &options).map_err(|error| self.failed(error))
     }
 
     /// Stops RocksDB's background threads, which must not be running when the process exits. Nothing can be flushed after this.
@@ -280,8 +258,7 @@ impl Engine {
     fn merge(&self, family: Family, last_level: BottommostLevelCompaction) {
         let mut options = CompactOptions::default();
         options.set_bottommost_level_compaction(last_level);
-        self.db
-            .compact_range_cf_opt(self.family(family), None::<&[u8]>, None::<&[u8]>, &options);
+        self.db.compact_range_cf_opt(self.family(family), None::<&[u8]>, None::<&[u8]>, &options);
     }
 
     /// Returns the sum of a numeric RocksDB property over `families`.
@@ -299,11 +276,8 @@ impl Engine {
     /// etcd's quota does, although the column family `current` holds copies of values that are also in the history.
     pub fn size(&self) -> (u64, u64) {
         let sum = |families: &[Family], name: &str| self.property(families, name);
-        let (memory, files, live) = (
-            "rocksdb.cur-size-all-mem-tables",
-            "rocksdb.total-sst-files-size",
-            "rocksdb.estimate-live-data-size",
-        );
+        let (memory, files, live) =
+            ("rocksdb.cur-size-all-mem-tables", "rocksdb.total-sst-files-size", "rocksdb.estimate-live-data-size");
         let blobs = sum(&Family::ALL, "rocksdb.total-blob-file-size");
         let disk = blobs + sum(&Family::ALL, files) + sum(&Family::ALL, memory);
         let once = [Family::Kv, Family::Rev, Family::Leases, Family::Meta];
@@ -319,10 +293,7 @@ pub struct Bulk<'a> {
 
 impl<'a> Bulk<'a> {
     pub fn new(engine: &'a Engine) -> Self {
-        Self {
-            engine,
-            batch: WriteBatch::default(),
-        }
+        Self { engine, batch: WriteBatch::default() }
     }
 
     pub fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<(), EngineError> {
@@ -361,11 +332,7 @@ fn family_options(family: Family, cache: &Cache) -> Options {
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_format_version(5);
     // Changes are mostly read in order, and neighbours are much alike: large blocks compress far better.
-    table.set_block_size(if family == Family::Rev {
-        32 << 10
-    } else {
-        8 << 10
-    });
+    table.set_block_size(if family == Family::Rev { 32 << 10 } else { 8 << 10 });
     let mut options = Options::default();
     if family == Family::Current {
         table.set_bloom_filter(10.0, false);
@@ -396,16 +363,9 @@ fn family_options(family: Family, cache: &Cache) -> Options {
     options
 }
 
-fn get(
-    engine: &Engine,
-    options: &ReadOptions,
-    family: Family,
-    key: &[u8],
-) -> Result<Option<Bytes>, EngineError> {
-    let found = engine
-        .db
-        .get_pinned_cf_opt(engine.family(family), key, options)
-        .map_err(|error| engine.failed(error))?;
+fn get(engine: &Engine, options: &ReadOptions, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    let found =
+        engine.db.get_pinned_cf_opt(engine.family(family), key, options).map_err(|error| engine.failed(error))?;
     let Some(stored) = found else {
         return Ok(None);
     };
@@ -413,10 +373,7 @@ fn get(
         Family::Current => engine.resolve(options, &stored)?,
         _ => None,
     };
-    Ok(Some(resolved.map_or_else(
-        || Bytes::copy_from_slice(&stored),
-        Bytes::from,
-    )))
+    Ok(Some(resolved.map_or_else(|| Bytes::copy_from_slice(&stored), Bytes::from)))
 }
 
 /// Visits the rows of a key range. A row that holds a reference to a large value is visited with that value. `options` may be called more
@@ -455,9 +412,7 @@ fn scan_stored(
         }
         options.set_iterate_upper_bound(end);
     }
-    let mut rows = engine
-        .db
-        .raw_iterator_cf_opt(engine.family(family), options);
+    let mut rows = engine.db.raw_iterator_cf_opt(engine.family(family), options);
     rows.seek(start);
     while let Some((key, value)) = rows.item() {
         match visit(key, value).map_err(|error| engine.note(error))? {
@@ -476,13 +431,7 @@ impl Read for Engine {
         get(self, &ReadOptions::default(), family, key)
     }
 
-    fn scan(
-        &self,
-        family: Family,
-        start: &[u8],
-        end: Option<&[u8]>,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), EngineError> {
+    fn scan(&self, family: Family, start: &[u8], end: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {
         scan(self, ReadOptions::default, family, start, end, visit)
     }
 }
@@ -521,20 +470,7 @@ impl Read for Snapshot {
         get(self.borrow_owner(), &self.options(), family, key)
     }
 
-    fn scan(
-        &self,
-        family: Family,
-        start: &[u8],
-        end: Option<&[u8]>,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), EngineError> {
-        scan(
-            self.borrow_owner(),
-            || self.options(),
-            family,
-            start,
-            end,
-            visit,
-        )
+    fn scan(&self, family: Family, start: &[u8], end: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {
+        scan(self.borrow_owner(), || self.options(), family, start, end, visit)
     }
 }

@@ -57,9 +57,7 @@ pub enum Error {
     #[error("etcdserver: request is too large")]
     RequestTooLarge,
     /// The transaction's response would be too large. Nothing was changed.
-    #[error(
-        "etcdserver: the transaction reads too much: its ranges may return 64 MiB in total; read them separately"
-    )]
+    #[error("etcdserver: the transaction reads too much: its ranges may return 64 MiB in total; read them separately")]
     AnswerTooLarge,
     /// The transaction took effect, but its response is too large, because the data that it reads has grown since it was proposed.
     #[error(
@@ -141,9 +139,7 @@ impl Error {
             | Error::EmptyWatchRange
             | Error::InvalidMemberUrls
             | Error::RequestTooLarge => Code::InvalidArgument,
-            Error::Compacted { .. } | Error::FutureRevision { .. } | Error::LeaseTtlTooLarge => {
-                Code::OutOfRange
-            }
+            Error::Compacted { .. } | Error::FutureRevision { .. } | Error::LeaseTtlTooLarge => Code::OutOfRange,
             Error::NoSpace | Error::TooManyRequests | Error::AnswerTooLarge | Error::AnswerLost => {
                 Code::ResourceExhausted
             }

@@ -33,6 +33,5 @@ fn exit(what: &str, error: &dyn Display, advice: &str) -> ! {
 
 /// Runs `work`, and exits the process if it panics, because other tasks would wait for it forever.
 pub fn ends_the_process<T>(what: &str, work: impl FnOnce() -> T) -> T {
-    catch_unwind(AssertUnwindSafe(work))
-        .unwrap_or_else(|_| end_process(what, &"panicked (see the message above)"))
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| end_process(what, &"panicked (see the message above)"))
 }

@@ -20,11 +20,7 @@ pub fn fail_cleaning() {
 
 /// A fault hook that is called before the cleanup after a compaction writes its deletions.
 pub(crate) fn before_cleaning() -> io::Result<()> {
-    if CLEANING_FAILS.load(Ordering::Relaxed) {
-        Err(io::Error::from_raw_os_error(libc::EIO))
-    } else {
-        Ok(())
-    }
+    if CLEANING_FAILS.load(Ordering::Relaxed) { Err(io::Error::from_raw_os_error(libc::EIO)) } else { Ok(()) }
 }
 
 /// A fault hook that is called before a sync of the log.
@@ -32,11 +28,8 @@ pub(crate) fn before_log_sync() -> io::Result<()> {
     if LOG_SYNCS_LEFT.load(Ordering::Relaxed) == u64::MAX {
         return Ok(());
     }
-    let left = LOG_SYNCS_LEFT.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
-        left.checked_sub(1)
-    });
-    left.map(drop)
-        .map_err(|_| io::Error::from_raw_os_error(libc::EIO))
+    let left = LOG_SYNCS_LEFT.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+    left.map(drop).map_err(|_| io::Error::from_raw_os_error(libc::EIO))
 }
 
 pub use crate::threads::{fail_writes, fill_disk, hang_disk, simulate, slow_disk};

@@ -27,26 +27,14 @@ pub struct Target {
 }
 
 impl Target {
-    pub const fn new(
-        name: &'static str,
-        samples: fn() -> Vec<Vec<u8>>,
-        decode: fn(&[u8]) -> bool,
-    ) -> Self {
-        Self {
-            name,
-            samples,
-            decode,
-            inputs: 4000,
-        }
+    pub const fn new(name: &'static str, samples: fn() -> Vec<Vec<u8>>, decode: fn(&[u8]) -> bool) -> Self {
+        Self { name, samples, decode, inputs: 4000 }
     }
 
     /// Returns this fuzz target with fewer inputs for the short fuzz run that the tests make. It is meant for slow decoders that work on
     /// files.
     const fn slow(self) -> Self {
-        Self {
-            inputs: 150,
-            ..self
-        }
+        Self { inputs: 150, ..self }
     }
 }
 

@@ -43,9 +43,7 @@ pub struct MemberHealth {
 impl MemberHealth {
     /// Returns whether the member is waiting for a repair or being repaired. Meanwhile it neither serves nor votes.
     pub fn is_repairing(&self) -> bool {
-        self.repairs
-            .iter()
-            .any(|repair| repair.finished_unix_seconds.is_none())
+        self.repairs.iter().any(|repair| repair.finished_unix_seconds.is_none())
     }
 
     /// Returns the paths at which repairs of this member have kept old data that [contradicted](Repair::diverged) the cluster's data. The

@@ -86,9 +86,8 @@ pub use mvcc::auth::AuthRows;
 pub use peer::{PeerListener, PeerNetwork, PeerStream, PeerTls, Tcp};
 pub use repair::restart_wanted;
 pub use restore::{
-    Loader, NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember, downgrade_data,
-    force_new_cluster, force_new_cluster_accepting_loss, restore, restore_and_advance,
-    restore_with, snapshot_status, upgrade_data,
+    Loader, NewCluster, Predecessor, RestoreError, RestoreOptions, StoppedMember, downgrade_data, force_new_cluster,
+    force_new_cluster_accepting_loss, restore, restore_and_advance, restore_with, snapshot_status, upgrade_data,
 };
 pub use snapshot::{SnapshotError, SnapshotStream};
 pub use store::{AutoCompaction, LongRange, ResponsePermit, Store};

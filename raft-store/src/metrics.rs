@@ -125,11 +125,7 @@ pub struct PeerMetrics {
 
 impl Default for PeerMetrics {
     fn default() -> Self {
-        Self {
-            sent: Counter::default(),
-            received: Counter::default(),
-            round_trips: seconds(),
-        }
+        Self { sent: Counter::default(), received: Counter::default(), round_trips: seconds() }
     }
 }
 
@@ -138,15 +134,9 @@ impl Metrics {
     pub fn of_peer(&self, member: u64) -> PeerMetrics {
         let (to, from) = (format!("{member:x}"), format!("{member:x}"));
         PeerMetrics {
-            sent: self
-                .peer_sent
-                .get_or_create_owned(&ToMember { To: to.clone() }),
-            received: self
-                .peer_received
-                .get_or_create_owned(&FromMember { From: from }),
-            round_trips: self
-                .peer_round_trips
-                .get_or_create_owned(&ToMember { To: to }),
+            sent: self.peer_sent.get_or_create_owned(&ToMember { To: to.clone() }),
+            received: self.peer_received.get_or_create_owned(&FromMember { From: from }),
+            round_trips: self.peer_round_trips.get_or_create_owned(&ToMember { To: to }),
         }
     }
 
@@ -230,8 +220,7 @@ impl Prefixed<'_> {
     }
 
     fn seconds(&mut self, name: &str, help: &str, metric: &(impl Metric + Clone)) -> &mut Self {
-        self.0
-            .register_with_unit(name, help, Unit::Seconds, metric.clone());
+        self.0.register_with_unit(name, help, Unit::Seconds, metric.clone());
         self
     }
 }
@@ -251,27 +240,11 @@ impl Metrics {
             &self.proposals_failed,
         );
         Prefixed(registry.sub_registry_with_prefix("etcd_disk"))
-            .seconds(
-                "wal_fsync_duration",
-                "Latency of the Raft log's fdatasync",
-                &self.fsync_seconds,
-            )
-            .seconds(
-                "backend_commit_duration",
-                "Latency of commits to the state database",
-                &self.commit_seconds,
-            );
+            .seconds("wal_fsync_duration", "Latency of the Raft log's fdatasync", &self.fsync_seconds)
+            .seconds("backend_commit_duration", "Latency of commits to the state database", &self.commit_seconds);
         Prefixed(registry.sub_registry_with_prefix("etcd_network_peer"))
-            .add(
-                "sent_bytes",
-                "Bytes sent to another member",
-                &self.peer_sent,
-            )
-            .add(
-                "received_bytes",
-                "Bytes received from another member",
-                &self.peer_received,
-            )
+            .add("sent_bytes", "Bytes sent to another member", &self.peer_sent)
+            .add("received_bytes", "Bytes received from another member", &self.peer_received)
             .seconds(
                 "round_trip_time",
                 "Round-trip time of this leader's heartbeats to a peer",
@@ -284,37 +257,17 @@ impl Metrics {
             .add("put", "Puts applied here", &self.puts)
             .add("delete", "Deletes of ranges applied here", &self.deletes)
             .add("range", "Ranges read here", &self.ranges)
-            .add(
-                "txn",
-                "Transactions of several operations seen here",
-                &self.txns,
-            );
+            .add("txn", "Transactions of several operations seen here", &self.txns);
         Prefixed(registry.sub_registry_with_prefix("etcd_debugging_mvcc"))
             .add("watcher_total", "Watchers", &self.watchers)
-            .add(
-                "slow_watcher_total",
-                "Slow watchers, which are catching up from history",
-                &self.slow_watchers,
-            )
-            .add(
-                "pending_events_total",
-                "Events pending delivery to watchers",
-                &self.pending_events,
-            )
+            .add("slow_watcher_total", "Slow watchers, which are catching up from history", &self.slow_watchers)
+            .add("pending_events_total", "Events pending delivery to watchers", &self.pending_events)
             .add("events", "Events handed to watchers", &self.watch_events)
             .add("current_revision", "Revision applied", &self.revision)
-            .add(
-                "compact_revision",
-                "Revision of the last compaction",
-                &self.compacted_revision,
-            );
+            .add("compact_revision", "Revision of the last compaction", &self.compacted_revision);
         Prefixed(registry.sub_registry_with_prefix("etcd_debugging_lease"))
             .add("granted", "Leases granted", &self.leases_granted)
-            .add(
-                "renewed",
-                "Leases renewed by this leader",
-                &self.leases_renewed,
-            )
+            .add("renewed", "Leases renewed by this leader", &self.leases_renewed)
             .add("revoked", "Leases revoked or expired", &self.leases_revoked);
         Prefixed(registry.sub_registry_with_prefix("etcd_debugging_server_lease")).add(
             "expired",
@@ -325,51 +278,19 @@ impl Metrics {
 
     fn register_own(&self, registry: &mut Registry) {
         Prefixed(registry.sub_registry_with_prefix("xebec_store"))
-            .add(
-                "commands_applied",
-                "Commands applied for callers of this member",
-                &self.proposals_applied,
-            )
-            .add(
-                "commands_refused",
-                "Proposals rejected because the queue was full",
-                &self.proposals_refused,
-            )
-            .add(
-                "queued_commands",
-                "Proposals queued for a log entry",
-                &self.queued_commands,
-            )
-            .add(
-                "queued_command_bytes",
-                "Bytes of proposals queued for a log entry",
-                &self.queued_command_bytes,
-            )
-            .add(
-                "queued_reads",
-                "Linearizable reads waiting for a ReadIndex round",
-                &self.queued_reads,
-            )
-            .add(
-                "commands_per_entry",
-                "Commands per log entry",
-                &self.commands_per_entry,
-            )
+            .add("commands_applied", "Commands applied for callers of this member", &self.proposals_applied)
+            .add("commands_refused", "Proposals rejected because the queue was full", &self.proposals_refused)
+            .add("queued_commands", "Proposals queued for a log entry", &self.queued_commands)
+            .add("queued_command_bytes", "Bytes of proposals queued for a log entry", &self.queued_command_bytes)
+            .add("queued_reads", "Linearizable reads waiting for a ReadIndex round", &self.queued_reads)
+            .add("commands_per_entry", "Commands per log entry", &self.commands_per_entry)
             .seconds(
                 "command_duration",
                 "Time from the arrival of an entry's first command to its response",
                 &self.command_seconds,
             )
-            .seconds(
-                "apply_duration",
-                "Time to apply a batch of entries",
-                &self.apply_seconds,
-            )
-            .add(
-                "watch_lag_revisions",
-                "Revisions by which the slowest watcher is behind",
-                &self.watch_lag,
-            )
+            .seconds("apply_duration", "Time to apply a batch of entries", &self.apply_seconds)
+            .add("watch_lag_revisions", "Revisions by which the slowest watcher is behind", &self.watch_lag)
             .add(
                 "watch_queue_overflows",
                 "Overflows of a watcher's queue, after which it reads history",
@@ -387,17 +308,11 @@ mod tests {
     #[test]
     fn operations_are_counted_by_kind_including_those_inside_transactions() {
         let metrics = Metrics::default();
-        let put = || PutResponse {
-            revision: 2,
-            prev_kv: None,
-        };
+        let put = || PutResponse { revision: 2, prev_kv: None };
         let nested = TxnResponse {
             revision: 3,
             succeeded: true,
-            responses: vec![
-                ResponseOp::Put(put()),
-                ResponseOp::Range(RangeResponse::default()),
-            ],
+            responses: vec![ResponseOp::Put(put()), ResponseOp::Range(RangeResponse::default())],
         };
         let txn = TxnResponse {
             revision: 3,
@@ -407,13 +322,7 @@ mod tests {
         let outcomes = [Ok(Outcome::Put(put())), Err(()), Ok(Outcome::Txn(txn))];
         metrics.note_outcomes(outcomes.iter());
         metrics.note_read_only(&[ResponseOp::Range(RangeResponse::default())]);
-        let counts = [
-            &metrics.puts,
-            &metrics.deletes,
-            &metrics.ranges,
-            &metrics.txns,
-        ]
-        .map(|counter| counter.get());
+        let counts = [&metrics.puts, &metrics.deletes, &metrics.ranges, &metrics.txns].map(|counter| counter.get());
         assert_eq!(counts, [3, 0, 2, 1]);
     }
 
@@ -427,13 +336,7 @@ mod tests {
         metrics.register(&mut registry);
         let mut page = String::new();
         prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
-        assert!(
-            page.contains("etcd_network_peer_sent_bytes_total{To=\"ab\"} 8\n"),
-            "{page}"
-        );
-        assert!(
-            page.contains("etcd_network_peer_received_bytes_total{From=\"cd\"} 5\n"),
-            "{page}"
-        );
+        assert!(page.contains("etcd_network_peer_sent_bytes_total{To=\"ab\"} 8\n"), "{page}");
+        assert!(page.contains("etcd_network_peer_received_bytes_total{From=\"cd\"} 5\n"), "{page}");
     }
 }

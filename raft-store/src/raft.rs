@@ -50,7 +50,4 @@ pub use service::{AboutLease, ClusterInfo, hash_kv};
 pub use state_machine::{Applied, Outputs, StateMachine, load_applied, load_removed, save_applied};
 pub use submit::{Verdict, submit_here, submit_there};
 pub use transfer::{End, Incoming};
-pub use types::{
-    Entry, LogId, MemberInfo, Membership, Payload, Proposal, StoredMembership, TypeConfig, Vote,
-    log_id,
-};
+pub use types::{Entry, LogId, MemberInfo, Membership, Payload, Proposal, StoredMembership, TypeConfig, Vote, log_id};

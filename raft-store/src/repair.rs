@@ -89,10 +89,7 @@ fn restore_alarms(directory: &Path, pending: Option<&Path>, repairs: &mut Vec<Re
             continue;
         }
         let old_data = Some(old_data);
-        match repairs
-            .iter_mut()
-            .find(|repair| repair.old_data == old_data)
-        {
+        match repairs.iter_mut().find(|repair| repair.old_data == old_data) {
             Some(listed) => listed.diverged = true,
             None => repairs.push(Repair {
                 finished_unix_seconds: Some(now()),
@@ -108,10 +105,7 @@ fn restore_alarms(directory: &Path, pending: Option<&Path>, repairs: &mut Vec<Re
 /// by such a repair.
 pub fn moved_aside(data_dir: &DataDir) -> Option<PathBuf> {
     let marker = read_marker(data_dir).ok()??;
-    marker
-        .repair
-        .old_data
-        .filter(|_| marker.member == data_dir.identity.member_id)
+    marker.repair.old_data.filter(|_| marker.member == data_dir.identity.member_id)
 }
 
 /// The repair records of one data directory. No lock is held while the disk is written, because probes are answered from these records.
@@ -133,18 +127,10 @@ impl Repairs {
             let name = repair.old_data.as_deref().and_then(Path::file_name);
             repair.old_data = name.map(|name| directory.join(name));
         }
-        let pending = marker
-            .as_ref()
-            .and_then(|marker| marker.repair.old_data.as_deref());
+        let pending = marker.as_ref().and_then(|marker| marker.repair.old_data.as_deref());
         restore_alarms(&directory, pending, &mut history.repairs);
-        let is_void = marker
-            .as_ref()
-            .is_some_and(|marker| marker.member != member);
-        let repairs = Self {
-            data_dir,
-            marker: Mutex::new(marker),
-            history: Mutex::new(history),
-        };
+        let is_void = marker.as_ref().is_some_and(|marker| marker.member != member);
+        let repairs = Self { data_dir, marker: Mutex::new(marker), history: Mutex::new(history) };
         if is_void {
             repairs.clear()?;
         }
@@ -164,12 +150,7 @@ impl Repairs {
     /// Returns the repairs, oldest first, including an unfinished one.
     pub fn list(&self) -> Vec<Repair> {
         let mut repairs = self.history.lock().repairs.clone();
-        repairs.extend(
-            self.marker
-                .lock()
-                .iter()
-                .map(|marker| marker.repair.clone()),
-        );
+        repairs.extend(self.marker.lock().iter().map(|marker| marker.repair.clone()));
         repairs
     }
 
@@ -209,32 +190,17 @@ impl Repairs {
                 marker.repair.diverged = order.diverged || marker.defect == Defect::Wrong;
             }
             marker.defect = Defect::Wrong;
-            marker
-                .repair
-                .old_data
-                .insert(self.old_data(marker.number))
-                .clone()
+            marker.repair.old_data.insert(self.old_data(marker.number)).clone()
         };
-        self.move_to(&aside).map_err(|source| OpenError::DataDir {
-            path: aside.clone(),
-            source,
-        })?;
+        self.move_to(&aside).map_err(|source| OpenError::DataDir { path: aside.clone(), source })?;
         tracing::warn!(old_data = %aside.display(), "moved this member's data aside; it takes the leader's state, and does not vote until then");
-        LogStorage::begin_with_vote(
-            &self.data_dir.log(),
-            self.data_dir.identity.member_id,
-            order.vote,
-        )
+        LogStorage::begin_with_vote(&self.data_dir.log(), self.data_dir.identity.member_id, order.vote)
     }
 
     fn move_to(&self, aside: &Path) -> io::Result<()> {
         fs::create_dir_all(aside)?;
         self.save_marker()?;
-        let is_diverged = self
-            .marker
-            .lock()
-            .as_ref()
-            .is_some_and(|marker| marker.repair.diverged);
+        let is_diverged = self.marker.lock().as_ref().is_some_and(|marker| marker.repair.diverged);
         let mark = aside.with_extension(DIVERGED);
         if is_diverged {
             File::create(mark)?;
@@ -247,10 +213,7 @@ impl Repairs {
         let mut identity = self.data_dir.identity.without_generations();
         identity.format = self.data_dir.format();
         self.data_dir.write(&aside.join("store.json"), &identity)?;
-        for (from, to) in [
-            (self.data_dir.log(), aside.join("log")),
-            (self.data_dir.state(), aside.join("state")),
-        ] {
+        for (from, to) in [(self.data_dir.log(), aside.join("log")), (self.data_dir.state(), aside.join("state"))] {
             fs::create_dir_all(&from)?;
             if to.exists() {
                 // An earlier attempt has moved the old data, and this is what it received.
@@ -259,10 +222,7 @@ impl Repairs {
                 fs::rename(from, to)?
             }
         }
-        aside
-            .ancestors()
-            .take(3)
-            .try_for_each(|directory| File::open(directory)?.sync_all())
+        aside.ancestors().take(3).try_for_each(|directory| File::open(directory)?.sync_all())
     }
 
     /// Marks the pending repair of this member's data as finished. Call it once the member again holds, durably, every log entry that it
@@ -283,23 +243,11 @@ impl Repairs {
     fn record(&self, repair: Repair) -> io::Result<()> {
         let mut history = self.history.lock().clone();
         // The same repair may have come this far before a crash. Of local repairs, the last is enough.
-        history
-            .repairs
-            .retain(|other| (&other.cause, &other.old_data) != (&repair.cause, &repair.old_data));
-        history.repairs.push(Repair {
-            finished_unix_seconds: Some(now()),
-            ..repair
-        });
+        history.repairs.retain(|other| (&other.cause, &other.old_data) != (&repair.cause, &repair.old_data));
+        history.repairs.push(Repair { finished_unix_seconds: Some(now()), ..repair });
         let directory = self.data_dir.path().join(LOST_AND_FOUND);
-        let with_data = history
-            .repairs
-            .iter_mut()
-            .rev()
-            .filter(|repair| repair.old_data.is_some() && !repair.diverged);
-        for outdated in with_data
-            .skip(limits::OLD_DATA_KEPT)
-            .filter_map(|repair| repair.old_data.take())
-        {
+        let with_data = history.repairs.iter_mut().rev().filter(|repair| repair.old_data.is_some() && !repair.diverged);
+        for outdated in with_data.skip(limits::OLD_DATA_KEPT).filter_map(|repair| repair.old_data.take()) {
             // An operator may have deleted it.
             let _ = fs::remove_dir_all(outdated);
         }
@@ -368,24 +316,16 @@ impl Repairs {
 
     fn save_marker(&self) -> io::Result<()> {
         let marker = self.marker.lock().clone();
-        self.data_dir
-            .write(&self.data_dir.path().join(REPAIR), &marker)
+        self.data_dir.write(&self.data_dir.path().join(REPAIR), &marker)
     }
 
     fn old_data(&self, number: u64) -> PathBuf {
-        self.data_dir
-            .path()
-            .join(LOST_AND_FOUND)
-            .join(format!("repair-{number}"))
+        self.data_dir.path().join(LOST_AND_FOUND).join(format!("repair-{number}"))
     }
 }
 
 fn starting(cause: &str) -> Repair {
-    Repair {
-        cause: cause.to_owned(),
-        started_unix_seconds: now(),
-        ..Repair::default()
-    }
+    Repair { cause: cause.to_owned(), started_unix_seconds: now(), ..Repair::default() }
 }
 
 fn now() -> u64 {

@@ -120,10 +120,7 @@ fn operation(op: &RequestOp) -> usize {
 fn txn(request: &TxnRequest) -> usize {
     let operations = request.success.iter().chain(&request.failure);
     let compares = request.compare.iter().map(compare);
-    compares
-        .chain(operations.map(operation))
-        .map(delimited)
-        .sum()
+    compares.chain(operations.map(operation)).map(delimited).sum()
 }
 
 #[cfg(test)]
@@ -143,20 +140,9 @@ mod tests {
 
     fn puts(value: usize) -> (PutRequest, pb::PutRequest) {
         let (key, value) = (Bytes::from_static(b"key"), Bytes::from(vec![1; value]));
-        let ours = PutRequest {
-            key: key.clone(),
-            value: value.clone(),
-            lease: -1,
-            prev_kv: true,
-            ..Default::default()
-        };
-        let theirs = pb::PutRequest {
-            key,
-            value,
-            lease: -1,
-            prev_kv: true,
-            ..Default::default()
-        };
+        let ours =
+            PutRequest { key: key.clone(), value: value.clone(), lease: -1, prev_kv: true, ..Default::default() };
+        let theirs = pb::PutRequest { key, value, lease: -1, prev_kv: true, ..Default::default() };
         (ours, theirs)
     }
 
@@ -184,9 +170,7 @@ mod tests {
     }
 
     fn op(request: pb::request_op::Request) -> pb::RequestOp {
-        pb::RequestOp {
-            request: Some(request),
-        }
+        pb::RequestOp { request: Some(request) }
     }
 
     fn compares() -> (Vec<Compare>, Vec<pb::Compare>) {
@@ -207,11 +191,7 @@ mod tests {
         (
             vec![
                 ours("", CompareOp::Equal, CompareTarget::Version(0)),
-                ours(
-                    "z",
-                    CompareOp::NotEqual,
-                    CompareTarget::Value(value.clone()),
-                ),
+                ours("z", CompareOp::NotEqual, CompareTarget::Value(value.clone())),
                 ours("", CompareOp::Less, CompareTarget::Lease(1 << 40)),
             ],
             vec![
@@ -228,20 +208,10 @@ mod tests {
             let (ours, theirs) = puts(value);
             check(&Command::Put(ours), &theirs);
         }
-        let ours = DeleteRangeRequest {
-            range: KeyRange::span("a", "b"),
-            prev_kv: true,
-        };
-        let theirs = pb::DeleteRangeRequest {
-            key: "a".into(),
-            range_end: "b".into(),
-            prev_kv: true,
-        };
+        let ours = DeleteRangeRequest { range: KeyRange::span("a", "b"), prev_kv: true };
+        let theirs = pb::DeleteRangeRequest { key: "a".into(), range_end: "b".into(), prev_kv: true };
         check(&Command::DeleteRange(ours), &theirs);
-        check(
-            &Command::DeleteRange(DeleteRangeRequest::default()),
-            &pb::DeleteRangeRequest::default(),
-        );
+        check(&Command::DeleteRange(DeleteRangeRequest::default()), &pb::DeleteRangeRequest::default());
     }
 
     #[test]
@@ -250,14 +220,9 @@ mod tests {
         let (put, their_put) = puts(500);
         let (range, their_range) = ranges();
         let (compare, their_compare) = compares();
-        let nested = TxnRequest {
-            success: vec![RequestOp::Put(put.clone())],
-            ..Default::default()
-        };
-        let their_nested = pb::TxnRequest {
-            success: vec![op(Request::RequestPut(their_put.clone()))],
-            ..Default::default()
-        };
+        let nested = TxnRequest { success: vec![RequestOp::Put(put.clone())], ..Default::default() };
+        let their_nested =
+            pb::TxnRequest { success: vec![op(Request::RequestPut(their_put.clone()))], ..Default::default() };
         let ours = TxnRequest {
             compare,
             success: vec![RequestOp::Put(put), RequestOp::Range(range)],
@@ -266,10 +231,7 @@ mod tests {
         };
         let theirs = pb::TxnRequest {
             compare: their_compare,
-            success: vec![
-                op(Request::RequestPut(their_put)),
-                op(Request::RequestRange(their_range)),
-            ],
+            success: vec![op(Request::RequestPut(their_put)), op(Request::RequestRange(their_range))],
             failure: vec![op(Request::RequestTxn(their_nested))],
         };
         check(&Command::Txn(ours), &theirs);

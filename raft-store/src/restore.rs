@@ -22,17 +22,13 @@ use crate::log::LogStorage;
 use crate::mvcc::alarm;
 use crate::mvcc::apply::Mvcc;
 use crate::mvcc::engine::{EngineError, WriteSet};
-use crate::raft::{
-    LogId, MemberInfo, Membership, StoredMembership, list_members, log_id, save_applied,
-};
+use crate::raft::{LogId, MemberInfo, Membership, StoredMembership, list_members, log_id, save_applied};
 use crate::snapshot::{self, SnapshotError};
 use crate::{SnapshotStatus, limits};
 
 pub use convert::{downgrade_data, upgrade_data};
 pub use loader::{Loader, restore_with};
-pub use stopped::{
-    NewCluster, Predecessor, StoppedMember, force_new_cluster, force_new_cluster_accepting_loss,
-};
+pub use stopped::{NewCluster, Predecessor, StoppedMember, force_new_cluster, force_new_cluster_accepting_loss};
 
 /// Why a restore or a forced new cluster failed.
 #[derive(Debug, thiserror::Error)]
@@ -45,14 +41,8 @@ pub enum RestoreError {
     DataDirInUse(PathBuf),
     #[error("couldn't find local name {0:?} in the initial cluster configuration")]
     NameNotInCluster(String),
-    #[error(
-        "--initial-cluster has {name}={found} but missing from --initial-advertise-peer-urls={advertised}"
-    )]
-    PeerUrlsDiffer {
-        name: String,
-        found: String,
-        advertised: String,
-    },
+    #[error("--initial-cluster has {name}={found} but missing from --initial-advertise-peer-urls={advertised}")]
+    PeerUrlsDiffer { name: String, found: String, advertised: String },
     #[error("cannot write {}: {source}", .path.display())]
     Io {
         path: PathBuf,
@@ -165,9 +155,7 @@ fn build_aside<E: From<RestoreError>>(
     fs::rename(&aside, data_dir).map_err(failed(data_dir))?;
     let parent = data_dir.parent().filter(|p| !p.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));
-    fs::File::open(parent)
-        .and_then(|parent| parent.sync_all())
-        .map_err(failed(parent))?;
+    fs::File::open(parent).and_then(|parent| parent.sync_all()).map_err(failed(parent))?;
     Ok(())
 }
 
@@ -204,10 +192,7 @@ impl NewIds {
     fn of(options: &RestoreOptions, old_cluster: u64, state_hash: u32) -> Self {
         let hash = |what: &str, parts: &[&[u8]]| {
             let mut sum = Sha256::new();
-            for part in [what.as_bytes(), options.initial_cluster_token.as_bytes()]
-                .iter()
-                .chain(parts)
-            {
+            for part in [what.as_bytes(), options.initial_cluster_token.as_bytes()].iter().chain(parts) {
                 sum.update((part.len() as u64).to_le_bytes());
                 sum.update(part);
             }
@@ -225,10 +210,7 @@ impl NewIds {
         });
         let members: BTreeMap<_, _> = members.collect();
         let ids: Vec<u8> = members.values().flat_map(|id| id.to_le_bytes()).collect();
-        Self {
-            cluster: hash("cluster", &[&old, &state, &ids]),
-            members,
-        }
+        Self { cluster: hash("cluster", &[&old, &state, &ids]), members }
     }
 }
 
@@ -242,8 +224,7 @@ fn build(
     let own = ids.members[&options.name];
     let data_dir = DataDir::open(aside, None, || (ids.cluster, own))?;
     let cache = limits::BLOCK_CACHE_BYTES;
-    let (engine, summary) =
-        snapshot::load(path, options.skip_hash_check, &data_dir.state(), cache)?;
+    let (engine, summary) = snapshot::load(path, options.skip_hash_check, &data_dir.state(), cache)?;
     let mut writes = WriteSet::default();
     let predecessor = Predecessor {
         cluster_id: summary.header.cluster_id,
@@ -266,20 +247,13 @@ fn init_new_cluster(
     ids: &NewIds,
 ) -> Result<(), RestoreError> {
     let members = options.initial_cluster.iter().map(|(name, urls)| {
-        let info = MemberInfo {
-            name: name.clone(),
-            peer_urls: urls.clone(),
-            ..Default::default()
-        };
+        let info = MemberInfo { name: name.clone(), peer_urls: urls.clone(), ..Default::default() };
         (ids.members[name], info)
     });
     let mut mvcc = Mvcc::load(engine)?;
     data_dir.prepare_for(&mvcc.auth)?;
-    mvcc.horizon.revision = mvcc
-        .horizon
-        .revision
-        .checked_add(options.bump_revision)
-        .ok_or(RestoreError::Bump(options.bump_revision))?;
+    mvcc.horizon.revision =
+        mvcc.horizon.revision.checked_add(options.bump_revision).ok_or(RestoreError::Bump(options.bump_revision))?;
     if options.mark_compacted {
         mvcc.horizon.compacted = mvcc.horizon.revision;
     }
@@ -297,13 +271,8 @@ fn adopt_members(
     members: BTreeMap<u64, MemberInfo>,
 ) -> Result<(), EngineError> {
     let voters = members.keys().copied().collect();
-    let membership = Membership::new(vec![voters], members)
-        .map_err(|error| EngineError::Io(error.to_string()))?;
-    save_applied(
-        writes,
-        applied,
-        &StoredMembership::new(Some(applied), membership),
-    );
+    let membership = Membership::new(vec![voters], members).map_err(|error| EngineError::Io(error.to_string()))?;
+    save_applied(writes, applied, &StoredMembership::new(Some(applied), membership));
     // They are of members that are no more.
     alarm::clear(engine, writes)?;
     engine.commit(writes)?;

@@ -33,23 +33,11 @@ pub enum SnapshotError {
         source: std::io::Error,
     },
     #[error("the snapshot {} is damaged: offset {offset}: {reason}", .path.display())]
-    Damaged {
-        path: PathBuf,
-        offset: u64,
-        reason: String,
-    },
+    Damaged { path: PathBuf, offset: u64, reason: String },
     #[error("the snapshot {} has format {found}, this program reads format {supported}", .path.display())]
-    Format {
-        path: PathBuf,
-        found: u32,
-        supported: u32,
-    },
+    Format { path: PathBuf, found: u32, supported: u32 },
     #[error("the snapshot {} is of cluster {found:x}, not {expected:x}", .path.display())]
-    OtherCluster {
-        path: PathBuf,
-        found: u64,
-        expected: u64,
-    },
+    OtherCluster { path: PathBuf, found: u64, expected: u64 },
     #[error(transparent)]
     State(#[from] EngineError),
 }

@@ -108,9 +108,7 @@ struct Inner {
 
 impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store")
-            .field("data_dir", &self.inner.config.data_dir)
-            .finish_non_exhaustive()
+        f.debug_struct("Store").field("data_dir", &self.inner.config.data_dir).finish_non_exhaustive()
     }
 }
 
@@ -134,10 +132,7 @@ impl Store {
 
     /// Opens the member like [`Store::open`], with further `options`.
     #[inline(never)]
-    pub fn open_with(
-        config: Config,
-        options: Options,
-    ) -> BoxFuture<'static, Result<Store, OpenError>> {
+    pub fn open_with(config: Config, options: Options) -> BoxFuture<'static, Result<Store, OpenError>> {
         Box::pin(startup::open(config, options))
     }
 
@@ -164,10 +159,7 @@ impl Store {
 
     /// Reads keys like [`Store::range`], but returns `None` if that may take long. The caller should then read on a thread where it blocks
     /// nothing else.
-    pub async fn short_range(
-        &self,
-        request: &RangeRequest,
-    ) -> Result<Option<RangeResponse>, Error> {
+    pub async fn short_range(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, Error> {
         validate::range(request)?;
         if !request.serializable {
             self.inner.read_index.wait().await?;
@@ -187,17 +179,12 @@ impl Store {
             few.keep(&mut rows, request);
         }
         drop(rows);
-        Ok(Some(
-            few.respond(view.horizon, request).map_err(Failure::from)?,
-        ))
+        Ok(Some(few.respond(view.horizon, request).map_err(Failure::from)?))
     }
 
     /// Tries to serve a range request from the in-memory row cache. Returns the current read view of the store, together with the response,
     /// which is `None` unless the cache has every row that the request needs.
-    fn known_range(
-        &self,
-        request: &RangeRequest,
-    ) -> Result<(Guard<Arc<Applied>>, Option<RangeResponse>), Error> {
+    fn known_range(&self, request: &RangeRequest) -> Result<(Guard<Arc<Applied>>, Option<RangeResponse>), Error> {
         // The view is replaced by whoever holds the rows.
         let mut rows = self.inner.rows.lock();
         let view = self.inner.view.load();
@@ -213,10 +200,7 @@ impl Store {
 
     /// Runs a transaction like [`Store::txn`], and also returns the permit that reserves memory for its response. The memory for responses
     /// is limited, so a transaction with a large response may wait until other callers have dropped their permits.
-    pub async fn txn_with_permit(
-        &self,
-        request: TxnRequest,
-    ) -> Result<(TxnResponse, ResponsePermit), Error> {
+    pub async fn txn_with_permit(&self, request: TxnRequest) -> Result<(TxnResponse, ResponsePermit), Error> {
         validate::txn(&request, self.inner.config.max_txn_ops)?;
         if request.fence.is_none() && txn::is_read_only(&request) {
             if !txn::is_serializable(&request) {
@@ -243,10 +227,7 @@ impl Store {
     ///
     /// Fails like [`Self::txn`].
     #[deprecated(note = "renamed to `txn_with_permit`")]
-    pub async fn txn_with_room(
-        &self,
-        request: TxnRequest,
-    ) -> Result<(TxnResponse, ResponsePermit), Error> {
+    pub async fn txn_with_room(&self, request: TxnRequest) -> Result<(TxnResponse, ResponsePermit), Error> {
         self.txn_with_permit(request).await
     }
 
@@ -275,16 +256,10 @@ impl Store {
     fn put_some_time(&self, request: PutRequest) -> PutResponse {
         let store = self.clone();
         tokio::spawn(async move { store.propose(Command::Put(request)).await });
-        PutResponse {
-            revision: self.revision() + 1,
-            prev_kv: None,
-        }
+        PutResponse { revision: self.revision() + 1, prev_kv: None }
     }
 
-    pub async fn delete_range(
-        &self,
-        request: DeleteRangeRequest,
-    ) -> Result<DeleteRangeResponse, Error> {
+    pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
         validate::delete_range(&request)?;
         match self.propose(Command::DeleteRange(request)).await? {
             Outcome::DeleteRange(response) => Ok(response),
@@ -313,34 +288,23 @@ impl Store {
     /// Returns a handle to the same member whose writes may exceed `max_request_bytes` by `bytes`. It is for a write to which the embedding
     /// program has added that many bytes of its own.
     pub fn with_extra_request_bytes(&self, bytes: usize) -> Store {
-        Store {
-            extra_request_bytes: bytes,
-            ..self.clone()
-        }
+        Store { extra_request_bytes: bytes, ..self.clone() }
     }
 
     /// Returns a handle to the same member through which writes may be delayed by up to `max_delay`, but at most a second. A delayed write
     /// waits for a later write of this member, so that both share one disk sync. As always, a write is acknowledged only once it is
     /// durable.
     pub fn with_max_delay(&self, max_delay: Duration) -> Store {
-        Store {
-            max_delay,
-            ..self.clone()
-        }
+        Store { max_delay, ..self.clone() }
     }
 
     async fn propose(&self, command: Command) -> Result<Outcome, Error> {
-        if request_size(&command).saturating_sub(self.extra_request_bytes)
-            > self.inner.config.max_request_bytes
-        {
+        if request_size(&command).saturating_sub(self.extra_request_bytes) > self.inner.config.max_request_bytes {
             return Err(Error::RequestTooLarge);
         }
         self.check_space(&command).await?;
         let command = self.with_auth_version(command);
-        self.inner
-            .proposals
-            .propose_within(command, self.max_delay)
-            .await
+        self.inner.proposals.propose_within(command, self.max_delay).await
     }
 
     /// Returns a revision that is at least as new as every write acknowledged before the call, using Raft's ReadIndex. It waits until this
@@ -401,11 +365,7 @@ impl Store {
         if request.start_revision < 0 || (1..compact_revision).contains(&request.start_revision) {
             return Err(Error::Compacted { compact_revision });
         }
-        Ok(Watcher::new(
-            self.inner.hub.clone(),
-            self.inner.view.clone(),
-            request,
-        ))
+        Ok(Watcher::new(self.inner.hub.clone(), self.inner.view.clone(), request))
     }
 
     /// Returns a hash of the keys and their history at `revision`. A `revision` of 0 means the newest one.
@@ -463,9 +423,7 @@ impl Store {
         let (commands, bytes) = self.inner.proposals.queued();
         metrics.queued_commands.set(gauge(commands));
         metrics.queued_command_bytes.set(gauge(bytes));
-        metrics
-            .queued_reads
-            .set(gauge(self.inner.read_index.queued()));
+        metrics.queued_reads.set(gauge(self.inner.read_index.queued()));
         metrics
     }
 
@@ -525,9 +483,7 @@ impl Store {
 
 #[cfg(test)]
 impl Store {
-    pub(crate) fn raft(
-        &self,
-    ) -> openraft::Raft<crate::raft::TypeConfig, crate::raft::StateMachine> {
+    pub(crate) fn raft(&self) -> openraft::Raft<crate::raft::TypeConfig, crate::raft::StateMachine> {
         self.inner.node.raft.clone()
     }
 }

@@ -51,11 +51,7 @@ pub fn fail_writes(fail: bool) {
 
 /// Fails if writes to the simulated disk are set to fail for lack of space, and succeeds otherwise.
 pub fn simulated_write() -> io::Result<()> {
-    if WRITES_FAIL.get() {
-        Err(io::Error::from_raw_os_error(libc::ENOSPC))
-    } else {
-        Ok(())
-    }
+    if WRITES_FAIL.get() { Err(io::Error::from_raw_os_error(libc::ENOSPC)) } else { Ok(()) }
 }
 
 /// Returns the free space of the simulated disk, or `None` outside a simulation. The same number is used as the free bytes and as the free
@@ -75,18 +71,12 @@ pub async fn wait_for_disk() {
 /// Returns a random duration for one operation of the simulated disk, which is usually short.
 fn disk_time() -> Duration {
     let mut random = rand::rng();
-    let most = if random.random_ratio(1, 20) {
-        50_000
-    } else {
-        4_000
-    };
+    let most = if random.random_ratio(1, 20) { 50_000 } else { 4_000 };
     SLOWNESS.get() * Duration::from_micros(random.random_range(100..most))
 }
 
 /// Runs blocking work where it does not block the caller's runtime.
-pub fn spawn_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> JoinHandle<T> {
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     if !simulated() {
         return tokio::task::spawn_blocking(work);
     }
@@ -111,9 +101,7 @@ impl Background {
         if simulated() {
             return Ok(Self::Task(tokio::spawn(make())));
         }
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new().name(name.to_owned());
         let thread = thread.spawn(move || {
             runtime.block_on(make());

@@ -46,10 +46,7 @@ pub enum RangeEnd {
 impl KeyRange {
     /// Returns the range that holds exactly one key.
     pub fn single(key: impl Into<Bytes>) -> Self {
-        Self {
-            key: key.into(),
-            end: RangeEnd::Single,
-        }
+        Self { key: key.into(), end: RangeEnd::Single }
     }
 
     /// All keys that start with `prefix`; an empty prefix means every key.
@@ -62,32 +59,20 @@ impl KeyRange {
         while let Some(last) = end.pop() {
             if last < 0xff {
                 end.push(last + 1);
-                return Self {
-                    key,
-                    end: RangeEnd::Before(end.into()),
-                };
+                return Self { key, end: RangeEnd::Before(end.into()) };
             }
         }
-        Self {
-            key,
-            end: RangeEnd::Unbounded,
-        }
+        Self { key, end: RangeEnd::Unbounded }
     }
 
     /// Returns the half-open range `[key, end)`.
     pub fn span(key: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
-        Self {
-            key: key.into(),
-            end: RangeEnd::Before(end.into()),
-        }
+        Self { key: key.into(), end: RangeEnd::Before(end.into()) }
     }
 
     /// Returns the range that holds every key.
     pub fn all() -> Self {
-        Self {
-            key: Bytes::from_static(b"\0"),
-            end: RangeEnd::Unbounded,
-        }
+        Self { key: Bytes::from_static(b"\0"), end: RangeEnd::Unbounded }
     }
 
     /// Converts etcd's `key` and `range_end` to a range. An empty end means a single key, and `"\0"` means every key from `key` on.
@@ -277,10 +262,7 @@ impl Fence {
     /// Returns a write condition that holds as long as `key` exists with this create revision. A write with such a fence has no effect once
     /// the key has been deleted or recreated.
     pub fn key(key: impl Into<Bytes>, create_revision: i64) -> Self {
-        Self(FenceKind::Key {
-            key: key.into(),
-            create_revision,
-        })
+        Self(FenceKind::Key { key: key.into(), create_revision })
     }
 }
 

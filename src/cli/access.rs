@@ -54,11 +54,7 @@ impl AccessArgs {
             name: self.name,
             server: self.server,
             namespace: self.namespace,
-            user: self.user.map(|name| User {
-                name,
-                role: self.role,
-                lifetime: self.expires,
-            }),
+            user: self.user.map(|name| User { name, role: self.role, lifetime: self.expires }),
         }
     }
 }
@@ -66,8 +62,7 @@ impl AccessArgs {
 fn https_url(text: &str) -> Result<String> {
     let url = text.parse::<http::Uri>().ok();
     let url = url.filter(|url| url.scheme_str() == Some("https"));
-    url.map(|_| text.to_owned())
-        .context("expected https://HOST:PORT")
+    url.map(|_| text.to_owned()).context("expected https://HOST:PORT")
 }
 
 fn lifetime(text: &str) -> Result<Duration> {

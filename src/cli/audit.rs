@@ -54,21 +54,11 @@ pub struct AuditArgs {
 impl AuditArgs {
     /// Builds the audit configuration, or returns `None` if audit events have no destination. `server` is `DATA_DIR/server`.
     pub fn config(&self, server: &Path) -> Result<Option<AuditConfig>> {
-        let path = self
-            .audit_log_path
-            .clone()
-            .unwrap_or_else(|| server.join("audit.log"));
-        let webhook = webhook(
-            "--audit-webhook-config-file",
-            self.audit_webhook_config_file.as_deref(),
-        )?;
+        let path = self.audit_log_path.clone().unwrap_or_else(|| server.join("audit.log"));
+        let webhook = webhook("--audit-webhook-config-file", self.audit_webhook_config_file.as_deref())?;
         // The start creates the folders that are missing.
         if let Some(existing) = path.ancestors().skip(1).find(|folder| folder.exists()) {
-            ensure!(
-                existing.is_dir(),
-                "--audit-log-path: {} is not a directory",
-                existing.display()
-            );
+            ensure!(existing.is_dir(), "--audit-log-path: {} is not a directory", existing.display());
         }
         let is_on = webhook.is_some() || !path.as_os_str().is_empty();
         Ok(is_on.then(|| AuditConfig {

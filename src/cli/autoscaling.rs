@@ -51,9 +51,7 @@ fn period(text: &str) -> Result<Duration, &'static str> {
 
 fn share(text: &str) -> Result<f64, &'static str> {
     let share = text.parse().ok().filter(|share: &f64| share.is_finite());
-    share
-        .filter(|share| *share >= 0.0)
-        .ok_or("expected a fraction such as 0.1")
+    share.filter(|share| *share >= 0.0).ok_or("expected a fraction such as 0.1")
 }
 
 #[cfg(test)]
@@ -85,12 +83,7 @@ mod tests {
         assert_eq!(options.cpu_initialization_period, seconds(9));
         let options = told_well("initial-readiness-delay=0s");
         assert_eq!(options.initial_readiness_delay, seconds(0));
-        for wrong in [
-            "sync-period=0s",
-            "tolerance=-1",
-            "tolerance=NaN",
-            "sync-period=often",
-        ] {
+        for wrong in ["sync-period=0s", "tolerance=-1", "tolerance=NaN", "sync-period=often"] {
             assert!(told(wrong).is_err(), "{wrong}");
         }
     }

@@ -28,18 +28,10 @@ impl ContinuousArgs {
     }
 
     pub fn options(&self, bucket: Option<Bucket>) -> Option<Options> {
-        let bucket = bucket
-            .filter(|_| self.continuous_backup)
-            .map(Archive::Bucket);
+        let bucket = bucket.filter(|_| self.continuous_backup).map(Archive::Bucket);
         Some(Options {
-            archive: self
-                .continuous_backup_dir
-                .clone()
-                .map(Archive::Folder)
-                .or(bucket)?,
-            retention: self
-                .continuous_backup_retention
-                .unwrap_or(DEFAULT_RETENTION),
+            archive: self.continuous_backup_dir.clone().map(Archive::Folder).or(bucket)?,
+            retention: self.continuous_backup_retention.unwrap_or(DEFAULT_RETENTION),
         })
     }
 }
@@ -55,8 +47,7 @@ pub struct MomentArgs {
 }
 
 fn retention(text: &str) -> Result<Duration, &'static str> {
-    let retention =
-        super::state::parse_duration_with_days(text).filter(|retention| retention.as_secs() >= 60);
+    let retention = super::state::parse_duration_with_days(text).filter(|retention| retention.as_secs() >= 60);
     retention.ok_or("expected a duration of at least a minute, such as 30m or 7d")
 }
 

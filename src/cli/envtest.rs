@@ -100,13 +100,7 @@ pub struct ApiServerArgs {
     #[arg(long, value_name = "BOOL", value_parser = boolean, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub allow_privileged: Option<bool>,
     /// Controllers to run, by kube-controller-manager's names [default: none, or those of `xebec envtest --garbage-collection`].
-    #[arg(
-        long,
-        value_name = "NAMES",
-        default_value = "",
-        hide_default_value = true,
-        allow_hyphen_values = true
-    )]
+    #[arg(long, value_name = "NAMES", default_value = "", hide_default_value = true, allow_hyphen_values = true)]
     pub controllers: ControllerList,
     /// Version of Kubernetes, as MAJOR.MINOR. The default is that of `xebec envtest --kubernetes-version`.
     #[arg(long, value_name = "VERSION")]
@@ -132,13 +126,10 @@ pub(super) fn parse(arguments: &[OsString]) -> Option<Command> {
     flags.first().filter(|word| is_flag(word))?;
     match Path::new(program).file_name()?.to_str()? {
         assets::ETCD => {
-            let flags = retain(flags, |name| {
-                ["listen-client-urls", "data-dir", "help", "h", "version"].contains(&name)
-            });
+            let flags =
+                retain(flags, |name| ["listen-client-urls", "data-dir", "help", "h", "version"].contains(&name));
             let flags = flags.into_iter().map(with_two_dashes);
-            Some(Command::EnvtestEtcd(EtcdArgs::parse_from(
-                [program.clone()].into_iter().chain(flags),
-            )))
+            Some(Command::EnvtestEtcd(EtcdArgs::parse_from([program.clone()].into_iter().chain(flags))))
         }
         assets::API_SERVER => {
             let mut notices = Vec::new();
@@ -147,10 +138,7 @@ pub(super) fn parse(arguments: &[OsString]) -> Option<Command> {
                 notices.extend(reason.map(|reason| format!("--{name} has no effect: {reason}")));
                 reason.is_none()
             });
-            let controllers = OsString::from(format!(
-                "--controllers={}",
-                assets::controllers(Path::new(program))
-            ));
+            let controllers = OsString::from(format!("--controllers={}", assets::controllers(Path::new(program))));
             let version = assets::version(Path::new(program));
             let emulated = OsString::from(format!("--emulated-version={version}"));
             let lists = LISTS.map(|prefix| joined(prefix, &flags));
@@ -158,8 +146,7 @@ pub(super) fn parse(arguments: &[OsString]) -> Option<Command> {
             let shown = version.parse().unwrap_or(KubernetesVersion::NEWEST);
             let command = ApiServerArgs::command().version(&*shown.git_version().leak());
             let matches = command.get_matches_from(words.chain(lists.iter().flatten()));
-            let mut args =
-                ApiServerArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+            let mut args = ApiServerArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
             args.log.notices = notices;
             Some(Command::EnvtestApiServer(Box::new(args)))
         }
@@ -169,10 +156,7 @@ pub(super) fn parse(arguments: &[OsString]) -> Option<Command> {
 
 /// Joins the values of all flags with this prefix into one comma-separated flag. Returns `None` unless there are several.
 fn joined(prefix: &str, flags: &[&OsString]) -> Option<OsString> {
-    let values: Vec<&str> = flags
-        .iter()
-        .filter_map(|flag| flag.to_str()?.strip_prefix(prefix))
-        .collect();
+    let values: Vec<&str> = flags.iter().filter_map(|flag| flag.to_str()?.strip_prefix(prefix)).collect();
     (values.len() > 1).then(|| OsString::from(format!("{prefix}{}", values.join(","))))
 }
 
@@ -193,13 +177,7 @@ fn retain(words: &[OsString], mut keep: impl FnMut(&str) -> bool) -> Vec<&OsStri
     let mut is_kept = true;
     let kept = words.iter().filter(|word| {
         if is_flag(word) {
-            is_kept = keep(
-                word.to_string_lossy()
-                    .trim_start_matches('-')
-                    .split('=')
-                    .next()
-                    .unwrap_or_default(),
-            );
+            is_kept = keep(word.to_string_lossy().trim_start_matches('-').split('=').next().unwrap_or_default());
         }
         is_kept && !word.is_empty()
     });
@@ -208,10 +186,7 @@ fn retain(words: &[OsString], mut keep: impl FnMut(&str) -> bool) -> Vec<&OsStri
 
 fn why_without_effect(flag: &str) -> Option<&'static str> {
     let matches = |name: &str| name == flag || name.ends_with('-') && flag.starts_with(name);
-    WITHOUT_EFFECT
-        .iter()
-        .find(|(names, _)| names.split(' ').any(matches))
-        .map(|(_, reason)| *reason)
+    WITHOUT_EFFECT.iter().find(|(names, _)| names.split(' ').any(matches)).map(|(_, reason)| *reason)
 }
 
 #[cfg(test)]
@@ -221,25 +196,17 @@ mod tests {
     #[test]
     fn envtest_stand_in_for_etcd_accepts_flags_with_a_single_dash() {
         let line = "etcd -data-dir d -wal-dir w -listen-client-urls=http://a";
-        let Some(Command::EnvtestEtcd(args)) =
-            parse(&Vec::from_iter(line.split(' ').map(OsString::from)))
-        else {
+        let Some(Command::EnvtestEtcd(args)) = parse(&Vec::from_iter(line.split(' ').map(OsString::from))) else {
             panic!("it is etcd's command line");
         };
-        assert_eq!(
-            (args.data_dir, &*args.listen_client_urls),
-            ("d".into(), "http://a")
-        );
+        assert_eq!((args.data_dir, &*args.listen_client_urls), ("d".into(), "http://a"));
     }
 
     #[test]
     fn envtest_flag_definitions_are_valid_and_no_implemented_flag_is_listed_as_ignored() {
         EtcdArgs::command().debug_assert();
         ApiServerArgs::command().debug_assert();
-        for name in ApiServerArgs::command()
-            .get_arguments()
-            .filter_map(|flag| flag.get_long())
-        {
+        for name in ApiServerArgs::command().get_arguments().filter_map(|flag| flag.get_long()) {
             assert_eq!(why_without_effect(name), None, "{name}");
         }
     }

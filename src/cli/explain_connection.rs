@@ -56,6 +56,5 @@ fn target(text: &str) -> anyhow::Result<Target> {
 }
 
 fn protocol(text: &str) -> anyhow::Result<Protocol> {
-    Protocol::named(Some(&text.to_uppercase()))
-        .ok_or_else(|| anyhow::anyhow!("expected TCP, UDP or SCTP"))
+    Protocol::named(Some(&text.to_uppercase())).ok_or_else(|| anyhow::anyhow!("expected TCP, UDP or SCTP"))
 }

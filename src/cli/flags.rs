@@ -87,16 +87,10 @@ mod tests {
         let command = crate::cli::subcommand("server");
         let server = describe(&command);
         for flag in command.get_arguments() {
-            if flag
-                .get_value_names()
-                .is_some_and(|names| names[0] == "BOOL")
-            {
+            if flag.get_value_names().is_some_and(|names| names[0] == "BOOL") {
                 let name = flag.get_long().unwrap();
                 let entries = parse(&format!("{name}: false"), &server).unwrap();
-                assert_eq!(
-                    flags_of(entries, &server).unwrap(),
-                    [format!("--{name}=false")]
-                );
+                assert_eq!(flags_of(entries, &server).unwrap(), [format!("--{name}=false")]);
             }
         }
     }

@@ -6,18 +6,9 @@ use super::Cli;
 
 /// The groups in which the help lists the commands. Commands that are not named here are listed last.
 const GROUPS: [(&str, &str); 6] = [
-    (
-        "Set up",
-        "check install kubeconfig token upgrade import migrate uninstall",
-    ),
-    (
-        "Diagnose",
-        "status history ui report explain-connection ctr crictl",
-    ),
-    (
-        "Maintain",
-        "undo member snapshot cluster certificate secrets-encrypt convert-data halt",
-    ),
+    ("Set up", "check install kubeconfig token upgrade import migrate uninstall"),
+    ("Diagnose", "status history ui report explain-connection ctr crictl"),
+    ("Maintain", "undo member snapshot cluster certificate secrets-encrypt convert-data halt"),
     ("Run in the foreground", "server agent witness store"),
     ("Test", "run envtest"),
     ("Other", "completion version"),
@@ -105,19 +96,11 @@ xebec version";
 pub fn command() -> Command {
     let root = Cli::command().mut_subcommands(|command| shape("xebec", command));
     let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
-    let mut commands = Vec::from_iter(
-        root.get_subcommands()
-            .filter(|command| !command.is_hide_set()),
-    );
+    let mut commands = Vec::from_iter(root.get_subcommands().filter(|command| !command.is_hide_set()));
     for (title, names) in GROUPS {
         template += &format!("\n{title}:\n");
-        for command in commands.extract_if(.., |command| {
-            title == "Other" || has(names, command.get_name())
-        }) {
-            let about = command
-                .get_about()
-                .map(ToString::to_string)
-                .unwrap_or_default();
+        for command in commands.extract_if(.., |command| title == "Other" || has(names, command.get_name())) {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
             let summary = about.split(['.', ':']).next().unwrap_or_default();
             template += &format!("  {:<20}{summary}\n", command.get_name());
         }
@@ -131,24 +114,18 @@ fn has(names: &str, name: &str) -> bool {
 
 fn shape(parent: &str, mut command: Command) -> Command {
     let path = format!("{parent} {}", command.get_name());
-    let own = EXAMPLES.lines().filter(|line| {
-        line.strip_prefix(&path)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
-    });
+    let own = EXAMPLES
+        .lines()
+        .filter(|line| line.strip_prefix(&path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' ')));
     let own = Vec::from_iter(own);
     let examples = format!("Examples:\n  {}", own.join("\n  "));
-    if let Some((_, common)) = COMMON_FLAGS
-        .iter()
-        .find(|(name, _)| *name == command.get_name())
-    {
+    if let Some((_, common)) = COMMON_FLAGS.iter().find(|(name, _)| *name == command.get_name()) {
         command = command
             .mut_args(|flag| {
                 let is_common = flag.get_long().is_none_or(|name| has(common, name));
                 flag.hide_short_help(!is_common)
             })
-            .after_help(format!(
-                "{examples}\n\nThese are the common flags. `{path} --help` shows all."
-            ))
+            .after_help(format!("{examples}\n\nThese are the common flags. `{path} --help` shows all."))
             .after_long_help(examples);
     } else if !own.is_empty() {
         command = command.after_help(examples);
@@ -166,25 +143,11 @@ mod tests {
             let parsed = command().try_get_matches_from(example.split(' '));
             parsed.unwrap_or_else(|error| panic!("{example}: {error}"));
         }
-        for command in command()
-            .get_subcommands_mut()
-            .filter(|command| !command.is_hide_set())
-        {
+        for command in command().get_subcommands_mut().filter(|command| !command.is_hide_set()) {
             let help = command.render_help().to_string();
-            assert!(
-                help.contains("Examples:") && help.lines().count() <= 70,
-                "{help}"
-            );
-            for (_, flags) in COMMON_FLAGS
-                .iter()
-                .filter(|(name, _)| *name == command.get_name())
-            {
-                assert_eq!(
-                    flags
-                        .split(' ')
-                        .find(|flag| !help.contains(&format!("  --{flag}"))),
-                    None
-                );
+            assert!(help.contains("Examples:") && help.lines().count() <= 70, "{help}");
+            for (_, flags) in COMMON_FLAGS.iter().filter(|(name, _)| *name == command.get_name()) {
+                assert_eq!(flags.split(' ').find(|flag| !help.contains(&format!("  --{flag}"))), None);
             }
         }
     }

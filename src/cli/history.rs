@@ -31,11 +31,7 @@ pub struct JournalArgs {
 impl JournalArgs {
     /// Returns the journal's limits of age and size. `quota` is the datastore's quota in bytes, or 0 if it has none.
     pub fn limits(&self, quota: u64) -> Limits {
-        let default = if quota == 0 {
-            DEFAULT_BYTES
-        } else {
-            DEFAULT_BYTES.min(quota / QUOTA_FRACTION)
-        };
+        let default = if quota == 0 { DEFAULT_BYTES } else { DEFAULT_BYTES.min(quota / QUOTA_FRACTION) };
         Limits {
             age: self.history_retention.unwrap_or(DEFAULT_RETENTION),
             bytes: self.history_max_size.unwrap_or(default),
@@ -93,18 +89,13 @@ fn object_filters(words: &[String]) -> Result<Vec<ObjectFilter>> {
         "name objects either as TYPE/NAME TYPE/NAME, or as TYPE NAME NAME"
     );
     let filters = match words {
-        [types, names @ ..] if with_slash == 0 && !names.is_empty() => Vec::from_iter(
-            names
-                .iter()
-                .map(|name| ObjectFilter::parse(&format!("{types}/{name}"))),
-        ),
+        [types, names @ ..] if with_slash == 0 && !names.is_empty() => {
+            Vec::from_iter(names.iter().map(|name| ObjectFilter::parse(&format!("{types}/{name}"))))
+        }
         _ => Vec::from_iter(words.iter().map(|word| ObjectFilter::parse(word))),
     };
     let is_whole = |one: &ObjectFilter| !one.types.is_empty() && one.name.as_deref() != Some("");
-    ensure!(
-        filters.iter().all(is_whole),
-        "an object needs a type and a name, as in deployment/web"
-    );
+    ensure!(filters.iter().all(is_whole), "an object needs a type and a name, as in deployment/web");
     Ok(filters)
 }
 
@@ -211,27 +202,17 @@ mod tests {
             ("/web", None),
         ] {
             let filters = object_filters(&Vec::from_iter(line.split(' ').map(str::to_owned))).ok();
-            let shown =
-                filters.map(|all| Vec::from_iter(all.iter().map(ToString::to_string)).join(" "));
+            let shown = filters.map(|all| Vec::from_iter(all.iter().map(ToString::to_string)).join(" "));
             assert_eq!(shown.as_deref(), expect, "{line}");
         }
     }
 
     #[test]
     fn history_duration_flags_accept_days_as_a_unit() {
-        for (text, hours) in [
-            ("7d", Some(168)),
-            ("1d12h", Some(36)),
-            ("0", Some(0)),
-            ("d", None),
-            ("1d5", None),
-            ("-1d", None),
-        ] {
-            assert_eq!(
-                duration(text).ok().map(|time| time.as_secs() / 3600),
-                hours,
-                "{text}"
-            );
+        for (text, hours) in
+            [("7d", Some(168)), ("1d12h", Some(36)), ("0", Some(0)), ("d", None), ("1d5", None), ("-1d", None)]
+        {
+            assert_eq!(duration(text).ok().map(|time| time.as_secs() / 3600), hours, "{text}");
         }
     }
 }

@@ -63,8 +63,6 @@ impl ImportArgs {
             ("cluster-dns", &self.cluster_dns),
             ("cluster-domain", &self.cluster_domain),
         ];
-        all.into_iter()
-            .filter_map(|(flag, value)| Some((flag.to_owned(), value.clone()?)))
-            .collect()
+        all.into_iter().filter_map(|(flag, value)| Some((flag.to_owned(), value.clone()?))).collect()
     }
 }

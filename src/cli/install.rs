@@ -27,27 +27,9 @@ impl Role {
     /// The settings that the installation and the checks depend on.
     pub fn options(&self) -> installer::Role {
         let (service, data_dir, node_name, master, token) = match self {
-            Role::Server(args) => (
-                Service::SERVER,
-                &args.data_dir,
-                &args.node_name,
-                args.join.as_ref(),
-                &args.token,
-            ),
-            Role::Agent(args) => (
-                Service::AGENT,
-                &args.data_dir,
-                &args.node_name,
-                Some(&args.server),
-                &args.token,
-            ),
-            Role::Witness(args) => (
-                Service::WITNESS,
-                &args.data_dir,
-                &args.node_name,
-                args.join.as_ref(),
-                &args.token,
-            ),
+            Role::Server(args) => (Service::SERVER, &args.data_dir, &args.node_name, args.join.as_ref(), &args.token),
+            Role::Agent(args) => (Service::AGENT, &args.data_dir, &args.node_name, Some(&args.server), &args.token),
+            Role::Witness(args) => (Service::WITNESS, &args.data_dir, &args.node_name, args.join.as_ref(), &args.token),
         };
         installer::Role {
             service,
@@ -137,14 +119,10 @@ pub fn settings(command: &Command, matches: &ArgMatches) -> Result<Map<String, V
     let mut settings = Map::new();
     for flag in command.get_arguments() {
         let (id, name) = (flag.get_id().as_str(), flag.get_long().unwrap_or_default());
-        if matches!(name, "config" | "token")
-            || matches.value_source(id) != Some(ValueSource::CommandLine)
-        {
+        if matches!(name, "config" | "token") || matches.value_source(id) != Some(ValueSource::CommandLine) {
             continue;
         }
-        let is_path = flag
-            .get_value_names()
-            .is_some_and(|names| names[0] == "FILE" || names[0] == "DIR");
+        let is_path = flag.get_value_names().is_some_and(|names| names[0] == "FILE" || names[0] == "DIR");
         let mut values = Vec::new();
         for given in matches.get_raw(id).into_iter().flatten() {
             let is_inline = super::s3::inline_ca(given).is_some();
@@ -153,11 +131,7 @@ pub fn settings(command: &Command, matches: &ArgMatches) -> Result<Map<String, V
             } else {
                 given.to_owned()
             };
-            let value = Value::from(
-                given
-                    .to_str()
-                    .with_context(|| format!("--{name} is not UTF-8"))?,
-            );
+            let value = Value::from(given.to_str().with_context(|| format!("--{name} is not UTF-8"))?);
             add(&mut values, value);
         }
         let value = match flag.get_action() {

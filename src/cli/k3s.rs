@@ -20,13 +20,8 @@ use super::subcommand;
 
 /// The flags whose values clap accepts as plain text, because the code for the cluster's settings parses them. They hold addresses, or
 /// ranges of addresses or ports.
-const RANGES: [&str; 5] = [
-    "cluster-cidr",
-    "cluster-dns",
-    "load-balancer-pool",
-    "service-cidr",
-    "service-node-port-range",
-];
+const RANGES: [&str; 5] =
+    ["cluster-cidr", "cluster-dns", "load-balancer-pool", "service-cidr", "service-node-port-range"];
 
 /// Returns a description of the flags of the subcommand `name`, which is `server`, `agent` or `witness`. It is needed to translate k3s
 /// settings into those flags.
@@ -45,9 +40,7 @@ fn invalid(command: &Command, line: &Line) -> Vec<String> {
     let problem = |argument: &str| {
         let (name, value) = split(argument.strip_prefix("--")?);
         let (main, value) = (flags.find(name)?.name.as_str(), value?);
-        let flag = command
-            .get_arguments()
-            .find(|flag| flag.get_long() == Some(main))?;
+        let flag = command.get_arguments().find(|flag| flag.get_long() == Some(main))?;
         let (what, why) = if name == "kubelet-arg" {
             let (setting, text) = kubelet_config::split_argument(value);
             let error = kubelet_config::check_argument(&setting, text, &LABEL_RULES).err()?;
@@ -69,14 +62,10 @@ fn invalid(command: &Command, line: &Line) -> Vec<String> {
 /// Returns why `value` is malformed for the cluster setting `name`, or `None` if it is well-formed. Its consistency with the other settings
 /// is checked later, when the server starts.
 fn syntax_error(name: &str, value: &str) -> Option<String> {
-    let mut values = ClusterSettings::new(&Values::new(), false)
-        .ok()?
-        .all_values();
+    let mut values = ClusterSettings::new(&Values::new(), false).ok()?.all_values();
     values.insert(name.to_owned(), value.to_owned());
     let error = ClusterSettings::try_from(values).err()?.to_string();
-    error
-        .strip_prefix(&format!("--{name}: "))
-        .map(str::to_owned)
+    error.strip_prefix(&format!("--{name}: ")).map(str::to_owned)
 }
 
 /// Returns the reason why `value` is invalid for `flag`, if it is. It builds a one-flag command, because clap runs a value parser only as
@@ -87,9 +76,7 @@ fn rejection(flag: &Arg, value: &str) -> Option<String> {
         .value_parser(flag.get_value_parser().clone())
         .value_delimiter(flag.get_value_delimiter())
         .ignore_case(flag.is_ignore_case_set());
-    let parsed = Command::new("xebec")
-        .arg(alone)
-        .try_get_matches_from(["xebec", &format!("--value={value}")]);
+    let parsed = Command::new("xebec").arg(alone).try_get_matches_from(["xebec", &format!("--value={value}")]);
     let error = parsed.err()?;
     let choices = flag.get_possible_values();
     let choices = Vec::from_iter(choices.iter().map(|choice| choice.get_name()));

@@ -27,30 +27,18 @@ pub struct KubeconfigArgs {
 
 impl KubeconfigArgs {
     pub fn file(&self) -> Option<KubeconfigFile> {
-        let mode = self
-            .write_kubeconfig_mode
-            .as_deref()
-            .and_then(|text| mode(text).ok());
+        let mode = self.write_kubeconfig_mode.as_deref().and_then(|text| mode(text).ok());
         let group = self.write_kubeconfig_group;
         let server = self.write_kubeconfig_server.clone();
         let is_wanted = mode.is_some() || group.is_some() || server.is_some();
-        let path = self
-            .write_kubeconfig
-            .clone()
-            .or(is_wanted.then(|| SHARED.into()))?;
-        Some(KubeconfigFile {
-            path,
-            mode,
-            group,
-            server,
-        })
+        let path = self.write_kubeconfig.clone().or(is_wanted.then(|| SHARED.into()))?;
+        Some(KubeconfigFile { path, mode, group, server })
     }
 }
 
 fn mode(text: &str) -> Result<u32> {
     let mode = u32::from_str_radix(text.trim_start_matches("0o"), 8).ok();
-    mode.filter(|mode| *mode <= 0o777)
-        .context("expected an octal mode such as 644")
+    mode.filter(|mode| *mode <= 0o777).context("expected an octal mode such as 644")
 }
 
 fn group(text: &str) -> Result<u32> {
@@ -61,10 +49,6 @@ fn group(text: &str) -> Result<u32> {
 }
 
 fn server(text: &str) -> Result<String> {
-    let is_url = text
-        .parse::<http::Uri>()
-        .is_ok_and(|url| url.scheme_str() == Some("https"));
-    is_url
-        .then(|| text.to_owned())
-        .context("expected https://HOST:PORT")
+    let is_url = text.parse::<http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
+    is_url.then(|| text.to_owned()).context("expected https://HOST:PORT")
 }

@@ -52,10 +52,7 @@ fn argument(flag: Flag) -> Arg {
             .num_args(0..=1)
             .require_equals(true)
             .default_missing_value("true"),
-        Syntax::Labels | Syntax::Taints => argument
-            .value_parser(check)
-            .action(ArgAction::Append)
-            .value_delimiter(','),
+        Syntax::Labels | Syntax::Taints => argument.value_parser(check).action(ArgAction::Append).value_delimiter(','),
         // Not text, so that the configuration file's `10_250` is a number.
         Syntax::Number => argument
             .value_parser(move |text: &str| check(text).map(drop))
@@ -140,10 +137,7 @@ mod tests {
         let parse = |line: &str| Line::try_parse_from(line.split(' ')).map(|line| line.flags.0);
         let line = "xebec --pod-max-pids -1 --seccomp-default=false --node-label a=1,b=2 --kubelet-arg --v=2 --selinux";
         let sources = parse(line).unwrap();
-        let own = sources
-            .own
-            .iter()
-            .map(|(flag, text)| format!("{}={text}", flag.name));
+        let own = sources.own.iter().map(|(flag, text)| format!("{}={text}", flag.name));
         assert_eq!(
             Vec::from_iter(own).join(" "),
             "node-label=a=1 node-label=b=2 seccomp-default=false pod-max-pids=-1 selinux=true"

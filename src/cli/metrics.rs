@@ -19,10 +19,7 @@ impl MetricsArgs {
     pub fn ports(&self) -> Vec<(ComponentPort, u16)> {
         let all = [
             (ComponentPort::Scheduler, self.scheduler_port),
-            (
-                ComponentPort::ControllerManager,
-                self.controller_manager_port,
-            ),
+            (ComponentPort::ControllerManager, self.controller_manager_port),
         ];
         all.into_iter().filter(|(_, port)| *port != 0).collect()
     }

@@ -70,10 +70,7 @@ impl AgentArgs {
 impl ServerArgs {
     /// Returns the master's options for joining and for the cluster's settings, as given by the flags.
     pub fn master_options(&self) -> masters::Options {
-        let given = [
-            ("node-ip", &self.node_ip),
-            ("node-external-ip", &self.agent.node_external_ip),
-        ];
+        let given = [("node-ip", &self.node_ip), ("node-external-ip", &self.agent.node_external_ip)];
         let node_addresses = given.into_iter().flat_map(|(flag, addresses)| {
             let all = addresses.iter().flat_map(|addresses| &addresses.0);
             all.map(move |address| (flag, *address))
@@ -95,10 +92,7 @@ impl ServerArgs {
     pub fn expected_settings(&self) -> anyhow::Result<ClusterSettings> {
         // Only a new cluster is made from these values. An existing one keeps its zone.
         let mut options = self.master_options();
-        options
-            .settings
-            .entry(CRON_TIME_ZONE.into())
-            .or_insert_with(machine::time_zone);
+        options.settings.entry(CRON_TIME_ZONE.into()).or_insert_with(machine::time_zone);
         Ok(settings::expected(&options)?)
     }
 
@@ -125,10 +119,7 @@ impl ServerArgs {
         let flags = self.network.clone();
         let switch = |is_set: bool| is_set.then(|| true.to_string());
         let number = |bits: Option<u8>| bits.map(|bits| bits.to_string());
-        let parts = [
-            (Component::Coredns, "coredns"),
-            (Component::Servicelb, "servicelb"),
-        ];
+        let parts = [(Component::Coredns, "coredns"), (Component::Servicelb, "servicelb")];
         let disabled = parts.iter().filter(|part| self.disable.contains(&part.0));
         let disabled = joined(disabled.map(|part| part.1));
         #[rustfmt::skip]
@@ -149,9 +140,7 @@ impl ServerArgs {
             (CRON_TIME_ZONE, flags.cronjob_time_zone),
         ];
         let values = values.into_iter().chain(self.kubernetes.values());
-        values
-            .filter_map(|(flag, value)| Some((flag.to_owned(), value?)))
-            .collect()
+        values.filter_map(|(flag, value)| Some((flag.to_owned(), value?))).collect()
     }
 }
 
@@ -202,11 +191,8 @@ mod tests {
     fn network_flags_set_the_cluster_settings_at_the_first_start_and_must_match_them_later() {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = format!("--data-dir={}", directory.path().display());
-        let start = |flags: &[&str]| {
-            Flags::parse_from([&["server", &data_dir], flags].concat())
-                .server
-                .expected_settings()
-        };
+        let start =
+            |flags: &[&str]| Flags::parse_from([&["server", &data_dir], flags].concat()).server.expected_settings();
         assert!(!start(&[]).unwrap().prefers_ipv6());
         assert!(start(&["--node-ip=fd01::1"]).unwrap().prefers_ipv6());
         let chosen = start(&["--cluster-cidr=10.9.0.0/16", "--disable=coredns"]).unwrap();
@@ -215,12 +201,7 @@ mod tests {
         settings::save(&chosen, &directory.path().join("server")).unwrap();
         assert_eq!(start(&[]).unwrap(), chosen);
         assert_eq!(start(&["--cluster-cidr=10.9.0.0/16"]).unwrap(), chosen);
-        let error = start(&["--cluster-dns=10.43.0.11"])
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.starts_with("--cluster-dns: the cluster has 10.43.0.10"),
-            "{error}"
-        );
+        let error = start(&["--cluster-dns=10.43.0.11"]).unwrap_err().to_string();
+        assert!(error.starts_with("--cluster-dns: the cluster has 10.43.0.10"), "{error}");
     }
 }

@@ -73,8 +73,7 @@ impl NodeArgs {
         self.configure_kubelet(config);
         config.node_external_ips = self.node_external_ip.clone().map_or_else(Vec::new, |a| a.0);
         config.interface.clone_from(&self.network_interface);
-        config.proxy_metrics_address =
-            Some(self.proxy_metrics_address).filter(|address| address.port() != 0);
+        config.proxy_metrics_address = Some(self.proxy_metrics_address).filter(|address| address.port() != 0);
         config.second_address = machine::second_address;
         config.read_static_pod = crate::static_pods::read;
         config.encode_pod = |pod| {

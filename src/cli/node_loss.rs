@@ -69,10 +69,7 @@ pub(super) fn time(text: &str) -> Result<Duration, &'static str> {
 }
 
 fn not_negative(text: &str) -> Result<f64, &'static str> {
-    let number = text
-        .parse::<f64>()
-        .ok()
-        .filter(|number| number.is_finite() && *number >= 0.0);
+    let number = text.parse::<f64>().ok().filter(|number| number.is_finite() && *number >= 0.0);
     number.ok_or("expected a number that is not negative, such as 0.5")
 }
 

@@ -24,10 +24,7 @@ const K3S_REGISTRIES: &str = "/etc/rancher/k3s/registries.yaml";
 /// # Errors
 ///
 /// A configuration file cannot be read, or a flag of etcd or k3s or a setting of the kubelet is rejected.
-pub fn parse(
-    arguments: Vec<OsString>,
-    environment: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Result<Cli> {
+pub fn parse(arguments: Vec<OsString>, environment: impl IntoIterator<Item = (OsString, OsString)>) -> Result<Cli> {
     if let Some(command) = super::envtest::parse(&arguments) {
         return Ok(Cli { command });
     }
@@ -35,13 +32,11 @@ pub fn parse(
     let node = match &mut cli.command {
         Command::Server(args) => Some(&mut args.agent),
         Command::Agent(args) => Some(&mut args.agent),
-        Command::Install(InstallArgs { role, .. }) | Command::Check(CheckArgs { role }) => {
-            match role {
-                Role::Server(args) => Some(&mut args.agent),
-                Role::Agent(args) => Some(&mut args.agent),
-                Role::Witness(_) => None,
-            }
-        }
+        Command::Install(InstallArgs { role, .. }) | Command::Check(CheckArgs { role }) => match role {
+            Role::Server(args) => Some(&mut args.agent),
+            Role::Agent(args) => Some(&mut args.agent),
+            Role::Witness(_) => None,
+        },
         _ => None,
     };
     if let Some(node) = node {
@@ -66,92 +61,46 @@ pub fn parse_flags(
     if name == "install" || name == "check" {
         return parse_with_role(arguments, file, &environment);
     }
-    let Some(service) = Service::ALL
-        .into_iter()
-        .find(|service| name == service.role)
-    else {
-        return Ok(Cli::from_arg_matches(
-            &help::command().get_matches_from(arguments),
-        )?);
+    let Some(service) = Service::ALL.into_iter().find(|service| name == service.role) else {
+        return Ok(Cli::from_arg_matches(&help::command().get_matches_from(arguments))?);
     };
     let file = file.as_deref().map(Configuration::WithDropIns);
-    parse_line(
-        &arguments[..2],
-        gather(service, &environment, file, &arguments[2..])?,
-    )
+    parse_line(&arguments[..2], gather(service, &environment, file, &arguments[2..])?)
 }
 
 /// Parses the command line of a subcommand that takes a role, such as `server` or `agent`. `install` and `check` start from the installed
 /// configuration file, unless `named` gives another file.
-fn parse_with_role(
-    mut arguments: Vec<OsString>,
-    named: Option<PathBuf>,
-    environment: &Environment,
-) -> Result<Cli> {
+fn parse_with_role(mut arguments: Vec<OsString>, named: Option<PathBuf>, environment: &Environment) -> Result<Cli> {
     if arguments.len() == 2 && arguments[1] == "check" {
-        arguments.push(
-            Service::configured()
-                .next()
-                .unwrap_or(Service::SERVER)
-                .role
-                .into(),
-        );
+        arguments.push(Service::configured().next().unwrap_or(Service::SERVER).role.into());
     }
     let role = arguments
         .iter()
         .enumerate()
         .skip(2)
-        .find_map(|(place, word)| {
-            Some((
-                place,
-                Service::ALL
-                    .into_iter()
-                    .find(|service| word == service.role)?,
-            ))
-        });
-    let asks_for_help = arguments
-        .iter()
-        .any(|word| word == "--help" || word == "-h");
+        .find_map(|(place, word)| Some((place, Service::ALL.into_iter().find(|service| word == service.role)?)));
+    let asks_for_help = arguments.iter().any(|word| word == "--help" || word == "-h");
     let Some((place, service)) = role.filter(|_| !asks_for_help) else {
-        return Ok(Cli::from_arg_matches(
-            &help::command().get_matches_from(arguments),
-        )?);
+        return Ok(Cli::from_arg_matches(&help::command().get_matches_from(arguments))?);
     };
     let installed = Some(service.config_file()).filter(|file| file.exists());
     let (head, rest) = arguments.split_at(place + 1);
     let file = named.as_deref().or(installed.as_deref());
-    let mut cli = parse_line(
-        head,
-        gather(
-            service,
-            environment,
-            file.map(Configuration::WithDropIns),
-            rest,
-        )?,
-    )?;
+    let mut cli = parse_line(head, gather(service, environment, file.map(Configuration::WithDropIns), rest)?)?;
     if let Command::Install(args) = &mut cli.command {
         let saved = |environment, file, rest| {
             let line = gather(service, environment, file, rest)?;
             // A drop-in file may have a flag that is required.
-            let all = Cli::command()
-                .ignore_errors(true)
-                .try_get_matches_from(head.iter().chain(&line.arguments))?;
-            let given = all
-                .subcommand()
-                .and_then(|(_, of)| of.subcommand_matches(service.role));
+            let all = Cli::command().ignore_errors(true).try_get_matches_from(head.iter().chain(&line.arguments))?;
+            let given = all.subcommand().and_then(|(_, of)| of.subcommand_matches(service.role));
             settings(&subcommand(service.role), given.context("expected a role")?)
         };
         // The service reads its own drop-in files at each start.
         let own = installed.as_deref().map(Configuration::Alone);
-        let source = if file == installed.as_deref() {
-            own
-        } else {
-            file.map(Configuration::WithDropIns)
-        };
+        let source = if file == installed.as_deref() { own } else { file.map(Configuration::WithDropIns) };
         let no_variables = Environment::new();
         let before = own.and_then(|own| saved(&no_variables, Some(own), &[]).ok());
-        args.settings =
-            Some(saved(environment, source, rest)?).filter(|now| Some(now) != before.as_ref());
+        args.settings = Some(saved(environment, source, rest)?).filter(|now| Some(now) != before.as_ref());
     }
     Ok(cli)
 }
@@ -193,25 +142,18 @@ fn gather(
     translation.add(arguments, None);
     let mut line = translation.finish()?;
     if file.is_none() && Path::new(K3S_CONFIG).exists() {
-        line.notices.push(format!(
-            "{K3S_CONFIG} has no effect unless --config names it"
-        ));
+        line.notices.push(format!("{K3S_CONFIG} has no effect unless --config names it"));
     }
-    let is_of_k3s =
-        matches!(file, Some(Configuration::WithDropIns(file)) if file == Path::new(K3S_CONFIG));
-    let mut words = line
-        .arguments
-        .iter()
-        .filter_map(|word| word.to_str())
-        .chain(line.notices.iter().map(String::as_str));
+    let is_of_k3s = matches!(file, Some(Configuration::WithDropIns(file)) if file == Path::new(K3S_CONFIG));
+    let mut words =
+        line.arguments.iter().filter_map(|word| word.to_str()).chain(line.notices.iter().map(String::as_str));
     if is_of_k3s && service == Service::SERVER && !words.any(|word| word.contains("traefik")) {
-        line.notices.push("k3s would install Traefik; a new cluster of Xebec gets it only with --ingress-controller traefik".into());
+        line.notices.push(
+            "k3s would install Traefik; a new cluster of Xebec gets it only with --ingress-controller traefik".into(),
+        );
     }
     let mut flags = line.arguments.iter().filter_map(|word| word.to_str());
-    if is_of_k3s
-        && Path::new(K3S_REGISTRIES).exists()
-        && !flags.any(|flag| flag.starts_with("--private-registry"))
-    {
+    if is_of_k3s && Path::new(K3S_REGISTRIES).exists() && !flags.any(|flag| flag.starts_with("--private-registry")) {
         line.notices.push(format!(
             "{K3S_REGISTRIES} has no effect unless --private-registry names it; Xebec's own is /etc/xebec/registries.yaml"
         ));
@@ -223,33 +165,23 @@ fn gather(
 /// the flags that follow, already translated from k3s's flags to Xebec's.
 fn parse_line(head: &[OsString], line: k3s::Line) -> Result<Cli> {
     let matches = help::command().try_get_matches_from(head.iter().chain(&line.arguments));
-    let matches =
-        matches.unwrap_or_else(|error| refuse(&error, |name| line.sources.get(name).cloned()));
+    let matches = matches.unwrap_or_else(|error| refuse(&error, |name| line.sources.get(name).cloned()));
     let mut cli = Cli::from_arg_matches(&matches)?;
     match &mut cli.command {
         Command::Server(args) => args.log.notices = line.notices,
         Command::Agent(args) => args.log.notices = line.notices,
-        _ => line
-            .notices
-            .iter()
-            .for_each(|notice| eprintln!("note: {notice}")),
+        _ => line.notices.iter().for_each(|notice| eprintln!("note: {notice}")),
     }
     Ok(cli)
 }
 
-fn parse_store(
-    arguments: Vec<OsString>,
-    environment: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Result<Cli> {
+fn parse_store(arguments: Vec<OsString>, environment: impl IntoIterator<Item = (OsString, OsString)>) -> Result<Cli> {
     let known = KnownFlags::of(describe(&subcommand(STORE)));
     let mut arguments = arguments.into_iter();
     let mut expanded: Vec<OsString> = arguments.by_ref().take(2).collect();
     let line = Line::read(&known, arguments, environment)?;
     expanded.extend(line.arguments(&known));
-    match help::command()
-        .try_get_matches_from(expanded)
-        .and_then(|matches| Cli::from_arg_matches(&matches))
-    {
+    match help::command().try_get_matches_from(expanded).and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(mut cli) => {
             if let Command::Store(args) = &mut cli.command {
                 args.notices = line.notices;

@@ -10,12 +10,7 @@ pub struct PeerArgs {
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
     pub listen_peer_urls: Vec<String>,
     /// Peer URLs to advertise to other members.
-    #[arg(
-        long,
-        value_name = "URLS",
-        value_delimiter = ',',
-        default_value = "http://localhost:2380"
-    )]
+    #[arg(long, value_name = "URLS", value_delimiter = ',', default_value = "http://localhost:2380")]
     pub initial_advertise_peer_urls: Vec<String>,
     /// Initial members of the cluster, each as NAME=URL [default: this one].
     #[arg(long, value_name = "NAME=URL,…", value_delimiter = ',')]

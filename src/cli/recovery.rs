@@ -97,8 +97,6 @@ pub struct SettingsArgs {
 }
 
 fn assignment(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text
-        .split_once('=')
-        .ok_or("expected NAME=VALUE, such as network-backend=vxlan")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as network-backend=vxlan")?;
     Ok((name.to_owned(), value.to_owned()))
 }

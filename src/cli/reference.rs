@@ -29,13 +29,7 @@ fn cell(text: &str) -> String {
     let words: Vec<&str> = text.split_whitespace().collect();
     let parts = words.join(" ").replace('|', "\\|");
     let parts = parts.split('`').zip([false, true].into_iter().cycle());
-    let escaped = parts.map(|(part, is_code)| {
-        if is_code {
-            part.to_owned()
-        } else {
-            part.replace('<', "&lt;")
-        }
-    });
+    let escaped = parts.map(|(part, is_code)| if is_code { part.to_owned() } else { part.replace('<', "&lt;") });
     escaped.collect::<Vec<_>>().join("`")
 }
 
@@ -58,9 +52,7 @@ fn row(flag: &Arg) -> String {
     }
     let defaults = flag.get_default_values().iter();
     let defaults = defaults.filter(|value| takes_value && !value.is_empty());
-    let defaults: Vec<String> = defaults
-        .map(|value| format!("`{}`", value.display()))
-        .collect();
+    let defaults: Vec<String> = defaults.map(|value| format!("`{}`", value.display())).collect();
     format!("| {usage} | {} | {help} |\n", defaults.join(", "))
 }
 
@@ -69,17 +61,11 @@ fn section(page: &mut String, parent: &str, command: &Command) {
     let about = command.get_long_about().or(command.get_about());
     let about = about.map(ToString::to_string).unwrap_or_default();
     let level = "#".repeat(name.split(' ').count());
-    *page += &format!(
-        "\n{level} {name}\n\n{}.\n",
-        about.trim_end().trim_end_matches('.')
-    );
+    *page += &format!("\n{level} {name}\n\n{}.\n", about.trim_end().trim_end_matches('.'));
     // `install server` and its like have the flags of the command that they name.
     let is_role = parent != "xebec" && matches!(command.get_name(), "server" | "agent" | "witness");
     if is_role {
-        *page += &format!(
-            "\nIt takes the flags of [xebec {0}](#xebec-{0}).\n",
-            command.get_name()
-        );
+        *page += &format!("\nIt takes the flags of [xebec {0}](#xebec-{0}).\n", command.get_name());
         return;
     }
     let mut headings: Vec<Option<&str>> = Vec::new();
@@ -89,10 +75,7 @@ fn section(page: &mut String, parent: &str, command: &Command) {
         }
     }
     for heading in headings {
-        *page += &format!(
-            "\n| {} | Default | Description |\n|---|---|---|\n",
-            heading.unwrap_or("Flag")
-        );
+        *page += &format!("\n| {} | Default | Description |\n|---|---|---|\n", heading.unwrap_or("Flag"));
         let flags = visible_flags(command).filter(|flag| flag.get_help_heading() == heading);
         page.extend(flags.map(row));
     }
@@ -100,10 +83,7 @@ fn section(page: &mut String, parent: &str, command: &Command) {
 }
 
 fn sections(page: &mut String, name: &str, command: &Command) {
-    for below in command
-        .get_subcommands()
-        .filter(|below| !below.is_hide_set())
-    {
+    for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {
         section(page, name, below);
     }
 }

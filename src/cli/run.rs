@@ -32,12 +32,7 @@ pub struct RunArgs {
     #[arg(long, requires = "node")]
     pub offline: bool,
     /// Flag of `xebec agent` for the real node, such as --agent-arg=--max-pods=250. May be repeated.
-    #[arg(
-        long,
-        value_name = "FLAG",
-        requires = "node",
-        allow_hyphen_values = true
-    )]
+    #[arg(long, value_name = "FLAG", requires = "node", allow_hyphen_values = true)]
     pub agent_arg: Vec<OsString>,
     /// Start with the objects in a file of --save, or in a master's snapshot. The file is only read.
     #[arg(long, value_name = "FILE")]
@@ -49,12 +44,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "FILE")]
     pub save: Option<PathBuf>,
     /// Controllers to run, by kube-controller-manager's names: `*` for all, NAME to enable one, -NAME to disable one.
-    #[arg(
-        long,
-        value_name = "NAMES",
-        default_value = "*",
-        allow_hyphen_values = true
-    )]
+    #[arg(long, value_name = "NAMES", default_value = "*", allow_hyphen_values = true)]
     pub controllers: ControllerList,
     /// How long the cluster and its nodes may take to become ready.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = time)]

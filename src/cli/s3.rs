@@ -28,31 +28,13 @@ pub struct S3Args {
     #[arg(long, alias = "s3-insecure")]
     pub etcd_s3_insecure: bool,
     /// Access key.
-    #[arg(
-        long,
-        alias = "s3-access-key",
-        value_name = "KEY",
-        env = "AWS_ACCESS_KEY_ID",
-        hide_env_values = true
-    )]
+    #[arg(long, alias = "s3-access-key", value_name = "KEY", env = "AWS_ACCESS_KEY_ID", hide_env_values = true)]
     pub etcd_s3_access_key: Option<String>,
     /// Secret key. Prefer the configuration file or the environment variable to the flag.
-    #[arg(
-        long,
-        alias = "s3-secret-key",
-        value_name = "KEY",
-        env = "AWS_SECRET_ACCESS_KEY",
-        hide_env_values = true
-    )]
+    #[arg(long, alias = "s3-secret-key", value_name = "KEY", env = "AWS_SECRET_ACCESS_KEY", hide_env_values = true)]
     pub etcd_s3_secret_key: Option<String>,
     /// Session token of temporary credentials.
-    #[arg(
-        long,
-        alias = "s3-session-token",
-        value_name = "TOKEN",
-        env = "AWS_SESSION_TOKEN",
-        hide_env_values = true
-    )]
+    #[arg(long, alias = "s3-session-token", value_name = "TOKEN", env = "AWS_SESSION_TOKEN", hide_env_values = true)]
     pub etcd_s3_session_token: Option<String>,
     /// Bucket; it must exist.
     #[arg(long, alias = "s3-bucket", value_name = "NAME")]
@@ -61,12 +43,7 @@ pub struct S3Args {
     #[arg(long, alias = "s3-bucket-lookup-type", value_name = "TYPE", value_enum, ignore_case = true, default_value_t = BucketLookup::Auto)]
     pub etcd_s3_bucket_lookup_type: BucketLookup,
     /// Region of the bucket.
-    #[arg(
-        long,
-        alias = "s3-region",
-        value_name = "NAME",
-        default_value = "us-east-1"
-    )]
+    #[arg(long, alias = "s3-region", value_name = "NAME", default_value = "us-east-1")]
     pub etcd_s3_region: String,
     /// Folder in the bucket; give each cluster its own.
     #[arg(long, alias = "s3-folder", value_name = "NAME")]
@@ -116,13 +93,7 @@ impl S3Args {
 
     /// Returns whether a flag names an S3 endpoint, bucket or folder.
     pub fn names_storage(&self) -> bool {
-        [
-            &self.etcd_s3_endpoint,
-            &self.etcd_s3_bucket,
-            &self.etcd_s3_folder,
-        ]
-        .iter()
-        .any(|flag| flag.is_some())
+        [&self.etcd_s3_endpoint, &self.etcd_s3_bucket, &self.etcd_s3_folder].iter().any(|flag| flag.is_some())
     }
 
     /// Returns whether the flags ask the command to use S3 storage.

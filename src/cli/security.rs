@@ -37,20 +37,10 @@ pub struct AdmissionArgs {
     /// Admission plugins to run beside the default ones: AlwaysPullImages, DenyServiceExternalIPs, EventRateLimit,
     /// ExtendedResourceToleration, ImagePolicyWebhook, LimitPodHardAntiAffinityTopology, OwnerReferencesPermissionEnforcement,
     /// PodNodeSelector, PodTolerationRestriction.
-    #[arg(
-        long,
-        value_name = "NAMES",
-        value_delimiter = ',',
-        help_heading = "Admission"
-    )]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = "Admission")]
     enable_admission_plugins: Vec<String>,
     /// Default admission plugins not to run.
-    #[arg(
-        long,
-        value_name = "NAMES",
-        value_delimiter = ',',
-        help_heading = "Admission"
-    )]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = "Admission")]
     disable_admission_plugins: Vec<String>,
     /// AdmissionConfiguration file: the default Pod Security level and its exemptions, and the settings of other plugins.
     #[arg(long, value_name = "FILE", help_heading = "Admission")]
@@ -68,16 +58,10 @@ impl AdmissionArgs {
 }
 
 impl SecurityArgs {
-    fn load(
-        &self,
-        of_modes: authorization::OfModes,
-        fingerprints: &mut Fingerprints,
-    ) -> Result<SecurityOptions> {
+    fn load(&self, of_modes: authorization::OfModes, fingerprints: &mut Fingerprints) -> Result<SecurityOptions> {
         let service_accounts = self.service_accounts.load()?;
         Ok(SecurityOptions {
-            authentication: self
-                .authentication
-                .load(&service_accounts.issuers, fingerprints)?,
+            authentication: self.authentication.load(&service_accounts.issuers, fingerprints)?,
             authorization: self.authorization.load(of_modes, fingerprints)?,
             service_accounts,
             admission: self.admission.load()?,
@@ -90,10 +74,7 @@ impl SecurityArgs {
         if !args.admission.enable_admission_plugins.contains(&plugin) {
             args.admission.disable_admission_plugins.push(plugin);
         }
-        args.load(
-            AuthorizationConfiguration::of_test_flags,
-            &mut Fingerprints::default(),
-        )
+        args.load(AuthorizationConfiguration::of_test_flags, &mut Fingerprints::default())
     }
 }
 
@@ -103,15 +84,11 @@ struct Fingerprints(BTreeMap<&'static str, String>);
 
 impl Fingerprints {
     fn add(&mut self, flag: &'static str, setting: Option<impl Debug>) {
-        self.0
-            .extend(setting.map(|setting| (flag, fingerprint(&format!("{setting:?}")))));
+        self.0.extend(setting.map(|setting| (flag, fingerprint(&format!("{setting:?}")))));
     }
 
     fn add_unless_default<T: Debug + Default>(&mut self, flag: &'static str, setting: &T) {
-        self.add(
-            flag,
-            (format!("{setting:?}") != format!("{:?}", T::default())).then_some(setting),
-        );
+        self.add(flag, (format!("{setting:?}") != format!("{:?}", T::default())).then_some(setting));
     }
 }
 
@@ -129,57 +106,29 @@ impl Security {
     /// Loads and validates the security and audit settings and their files, without opening a connection.
     pub fn load(server: &ServerArgs) -> Result<Self> {
         let mut at_start = Fingerprints::default();
-        let options = server
-            .security
-            .load(AuthorizationConfiguration::of_flags, &mut at_start)?;
+        let options = server.security.load(AuthorizationConfiguration::of_flags, &mut at_start)?;
         let audit = server.audit.config(&server.data_dir.join("server"))?;
-        let policy = audit
-            .as_ref()
-            .and_then(|audit| audit.policy_file.as_deref());
-        let policy = policy
-            .map(config_files::read)
-            .transpose()
-            .context("--audit-policy-file")?;
+        let policy = audit.as_ref().and_then(|audit| audit.policy_file.as_deref());
+        let policy = policy.map(config_files::read).transpose().context("--audit-policy-file")?;
         let ignored = audit.as_ref().map(AuditConfig::check_policy).transpose()?;
         let warning = |field| format!("--audit-policy-file: the unknown field {field} is ignored");
         let warnings = ignored.into_iter().flatten().map(warning).collect();
         at_start.add("--audit-policy-file", policy.as_deref().map(fingerprint));
         at_start.add(
             "--audit-webhook-*",
-            audit
-                .as_ref()
-                .and_then(|audit| Some(audit.webhook.as_ref()?.webhook.to_string())),
+            audit.as_ref().and_then(|audit| Some(audit.webhook.as_ref()?.webhook.to_string())),
         );
-        at_start.add_unless_default(
-            "--service-account-* or --api-audiences",
-            &options.service_accounts,
-        );
-        at_start.add_unless_default(
-            "--*-admission-plugins or --admission-control-config-file",
-            &options.admission,
-        );
+        at_start.add_unless_default("--service-account-* or --api-audiences", &options.service_accounts);
+        at_start.add_unless_default("--*-admission-plugins or --admission-control-config-file", &options.admission);
         at_start.add_unless_default("--history-*", &server.journal);
-        Ok(Self {
-            options,
-            audit,
-            warnings,
-            at_start,
-        })
+        Ok(Self { options, audit, warnings, at_start })
     }
 
     /// Returns fingerprints of the security settings that are in effect now. The paths of files are not part of a fingerprint.
     pub fn fingerprints(&self) -> BTreeMap<&'static str, String> {
-        let SecurityOptions {
-            authentication,
-            authorization,
-            admission,
-            ..
-        } = &self.options;
+        let SecurityOptions { authentication, authorization, admission, .. } = &self.options;
         let mut all = self.at_start.clone();
-        all.add(
-            "--authentication-config",
-            authentication.configuration.fingerprint(),
-        );
+        all.add("--authentication-config", authentication.configuration.fingerprint());
         all.add("--token-auth-file", authentication.token_file.fingerprint());
         all.add("--authorization-config", authorization.fingerprint());
         all.add("staticManifestsDir", admission.manifest_hashes());

@@ -48,15 +48,11 @@ impl ScheduleArgs {
                 "--continuous-backup needs --etcd-s3, or --continuous-backup-dir"
             );
         } else if self.continuous.continuous_backup_retention.is_some() {
-            tracing::warn!(
-                "--continuous-backup-retention has no effect without --continuous-backup"
-            );
+            tracing::warn!("--continuous-backup-retention has no effect without --continuous-backup");
         }
         let is_on = self.s3.etcd_s3 && !self.etcd_disable_snapshots;
         if self.s3.is_given() && !is_on {
-            tracing::warn!(
-                "no snapshot is uploaded: that needs --etcd-s3, and no --etcd-disable-snapshots"
-            );
+            tracing::warn!("no snapshot is uploaded: that needs --etcd-s3, and no --etcd-disable-snapshots");
         }
         is_on.then(|| self.s3.bucket()).transpose()
     }
@@ -69,19 +65,14 @@ impl ScheduleArgs {
             retention: self.etcd_snapshot_retention,
             continuous: self.continuous.options(bucket.clone()),
             bucket,
-            bucket_retention: self
-                .etcd_s3_retention
-                .unwrap_or(self.etcd_snapshot_retention),
+            bucket_retention: self.etcd_s3_retention.unwrap_or(self.etcd_snapshot_retention),
         }
     }
 }
 
 fn schedule(text: &str) -> anyhow::Result<Schedule> {
     let schedule = Schedule::parse(text.trim(), TimeZone::try_system().unwrap_or(TimeZone::UTC))?;
-    anyhow::ensure!(
-        schedule.after(Timestamp::now()).is_some(),
-        "this schedule never fires"
-    );
+    anyhow::ensure!(schedule.after(Timestamp::now()).is_some(), "this schedule never fires");
     Ok(schedule)
 }
 
@@ -184,33 +175,19 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Members of the new cluster and their peer URLs: NAME=URL,NAME=URL.
-    #[arg(
-        long,
-        value_name = "MEMBERS",
-        default_value = "default=http://localhost:2380"
-    )]
+    #[arg(long, value_name = "MEMBERS", default_value = "default=http://localhost:2380")]
     pub initial_cluster: String,
     /// Token that distinguishes clusters restored from the same file.
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     pub initial_cluster_token: String,
     /// Peer URLs of this member.
-    #[arg(
-        long,
-        value_name = "URLS",
-        value_delimiter = ',',
-        default_value = "http://localhost:2380"
-    )]
+    #[arg(long, value_name = "URLS", value_delimiter = ',', default_value = "http://localhost:2380")]
     pub initial_advertise_peer_urls: Vec<String>,
     /// Do not verify the checksum at the end of the file (block checksums are still verified).
     #[arg(long)]
     pub skip_hash_check: bool,
     /// How much to increase the revision, so that no client has seen a newer one.
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = 0,
-        requires = "mark_compacted"
-    )]
+    #[arg(long, value_name = "N", default_value_t = 0, requires = "mark_compacted")]
     pub bump_revision: u64,
     /// Mark all history as compacted, so that watchers and caches start over.
     #[arg(long, requires = "bump_revision")]

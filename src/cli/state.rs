@@ -10,12 +10,7 @@ use raft_store::AutoCompaction;
 pub struct QuotaArgs {
     /// Database size in bytes above which writes are rejected and the NOSPACE alarm is raised; 0 means the default of 2 GiB, a
     /// negative number disables the quota.
-    #[arg(
-        long,
-        value_name = "BYTES",
-        default_value_t = 0,
-        allow_negative_numbers = true
-    )]
+    #[arg(long, value_name = "BYTES", default_value_t = 0, allow_negative_numbers = true)]
     pub quota_backend_bytes: i64,
 }
 
@@ -41,12 +36,7 @@ pub struct StateArgs {
     pub auto_compaction_retention: String,
     /// Interval between the leader's corruption checks, such as 1h; a member whose hash differs raises the CORRUPT alarm. 0
     /// disables them.
-    #[arg(
-        long,
-        visible_alias = "experimental-corrupt-check-time",
-        value_name = "DURATION",
-        default_value = "0s"
-    )]
+    #[arg(long, visible_alias = "experimental-corrupt-check-time", value_name = "DURATION", default_value = "0s")]
     pub corrupt_check_time: String,
     /// Compare this member's hash with the other members' before serving clients.
     #[arg(
@@ -122,16 +112,12 @@ impl StateArgs {
 
 /// Parses the value of `flag` as a duration. The error names the flag.
 pub fn duration(flag: &str, text: &str) -> anyhow::Result<Duration> {
-    parse_duration(text)
-        .ok_or_else(|| anyhow::anyhow!("--{flag}: {text:?} is not a duration such as 10m"))
+    parse_duration(text).ok_or_else(|| anyhow::anyhow!("--{flag}: {text:?} is not a duration such as 10m"))
 }
 
 /// Parses a duration in Go's syntax (`1h30m`, `300ms`). Returns `None` if it is malformed or negative.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    component_helpers::parse_duration(text)
-        .ok()?
-        .try_into()
-        .ok()
+    component_helpers::parse_duration(text).ok()?.try_into().ok()
 }
 
 /// Parses a duration like [`parse_duration`], and also accepts days (`7d`). It is for the flags that no upstream program has.
@@ -148,9 +134,7 @@ mod tests {
     fn auto_compaction_retention_flag_is_parsed_as_etcd_parses_it() {
         let check = |mode, retention: &str, expect: Result<Option<AutoCompaction>, ()>| {
             let args = StateArgs {
-                quota: QuotaArgs {
-                    quota_backend_bytes: 0,
-                },
+                quota: QuotaArgs { quota_backend_bytes: 0 },
                 auto_compaction_mode: mode,
                 auto_compaction_retention: retention.to_owned(),
                 corrupt_check_time: "0s".to_owned(),
@@ -172,11 +156,7 @@ mod tests {
         check(CompactionMode::Periodic, "5x", Err(()));
         check(CompactionMode::Periodic, "", Err(()));
         check(CompactionMode::Revision, "0", Ok(None));
-        check(
-            CompactionMode::Revision,
-            "1000",
-            Ok(Some(AutoCompaction::Revision(1000))),
-        );
+        check(CompactionMode::Revision, "1000", Ok(Some(AutoCompaction::Revision(1000))));
         check(CompactionMode::Revision, "1h", Err(()));
         check(CompactionMode::Revision, "-5", Err(()));
     }

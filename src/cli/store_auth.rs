@@ -27,49 +27,37 @@ pub struct StoreAuthArgs {
 impl StoreAuthArgs {
     pub fn options(&self, client_cert_auth: bool) -> Result<AuthOptions> {
         let mut options = AuthOptions {
-            tokens: self
-                .tokens()
-                .with_context(|| format!("cannot use --auth-token={}", self.auth_token))?,
+            tokens: self.tokens().with_context(|| format!("cannot use --auth-token={}", self.auth_token))?,
             common_names: client_cert_auth,
             ..AuthOptions::default()
         };
         match self.bcrypt_cost {
             4..=31 => options.bcrypt_cost = self.bcrypt_cost,
-            cost => tracing::warn!(
-                "--bcrypt-cost={cost} is not from 4 to 31: using {}",
-                options.bcrypt_cost
-            ),
+            cost => tracing::warn!("--bcrypt-cost={cost} is not from 4 to 31: using {}", options.bcrypt_cost),
         }
         Ok(options)
     }
 
     fn tokens(&self) -> Result<TokenProvider> {
         let mut parts = self.auth_token.split(',');
-        Ok(
-            match (parts.next().unwrap_or_default(), self.auth_token_ttl) {
-                ("", _) => TokenProvider::None,
-                ("simple", 0) => TokenProvider::Simple(AuthOptions::DEFAULT_TOKEN_TTL),
-                ("simple", seconds) => TokenProvider::Simple(Duration::from_secs(seconds)),
-                ("jwt", _) => TokenProvider::Jwt(Arc::new(jwt(parts)?)),
-                _ => bail!("it must begin with simple or jwt"),
-            },
-        )
+        Ok(match (parts.next().unwrap_or_default(), self.auth_token_ttl) {
+            ("", _) => TokenProvider::None,
+            ("simple", 0) => TokenProvider::Simple(AuthOptions::DEFAULT_TOKEN_TTL),
+            ("simple", seconds) => TokenProvider::Simple(Duration::from_secs(seconds)),
+            ("jwt", _) => TokenProvider::Jwt(Arc::new(jwt(parts)?)),
+            _ => bail!("it must begin with simple or jwt"),
+        })
     }
 }
 
 fn jwt<'a>(parts: impl Iterator<Item = &'a str>) -> Result<Jwt> {
     let mut options = BTreeMap::new();
     for part in parts {
-        let (name, value) = part
-            .split_once('=')
-            .with_context(|| format!("write {part:?} as NAME=VALUE"))?;
-        ensure!(
-            options.insert(name, value).is_none(),
-            "{name} is given twice"
-        );
+        let (name, value) = part.split_once('=').with_context(|| format!("write {part:?} as NAME=VALUE"))?;
+        ensure!(options.insert(name, value).is_none(), "{name} is given twice");
     }
-    let [method, private, public, ttl] = ["sign-method", "priv-key", "pub-key", "ttl"]
-        .map(|name| options.remove(name).unwrap_or_default());
+    let [method, private, public, ttl] =
+        ["sign-method", "priv-key", "pub-key", "ttl"].map(|name| options.remove(name).unwrap_or_default());
     for name in options.keys() {
         tracing::warn!("ignoring the unknown option {name} of --auth-token");
     }

@@ -28,9 +28,7 @@ impl TimerArgs {
     pub fn fixed(&self) -> Result<Option<Timers>> {
         let (heartbeat, election) = match (self.heartbeat_interval, self.election_timeout) {
             (None, None) => return Ok(None),
-            (Some(heartbeat), None) => {
-                (heartbeat, heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION))
-            }
+            (Some(heartbeat), None) => (heartbeat, heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION)),
             (None, Some(election)) => ((election / HEARTBEATS_PER_ELECTION).max(1), election),
             (Some(heartbeat), Some(election)) => (heartbeat, election),
         };
@@ -44,14 +42,8 @@ impl TimerArgs {
 
 /// Validates the heartbeat interval and the election timeout, both in milliseconds, with etcd's limits and error messages.
 pub fn check_times(heartbeat: u64, election: u64) -> Result<()> {
-    ensure!(
-        heartbeat > 0,
-        "--heartbeat-interval must be >0 (set to {heartbeat}ms)"
-    );
-    ensure!(
-        election > 0,
-        "--election-timeout must be >0 (set to {election}ms)"
-    );
+    ensure!(heartbeat > 0, "--heartbeat-interval must be >0 (set to {heartbeat}ms)");
+    ensure!(election > 0, "--election-timeout must be >0 (set to {election}ms)");
     ensure!(
         election / 5 >= heartbeat,
         "--election-timeout[{election}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat}ms]"
@@ -78,20 +70,12 @@ mod tests {
         check(10_000, 50_000, "");
         check(0, 1000, "--heartbeat-interval must be >0 (set to 0ms)");
         check(100, 0, "--election-timeout must be >0 (set to 0ms)");
-        check(
-            100,
-            499,
-            "--election-timeout[499ms] should be at least as 5 times as --heartbeat-interval[100ms]",
-        );
+        check(100, 499, "--election-timeout[499ms] should be at least as 5 times as --heartbeat-interval[100ms]");
         check(
             u64::MAX,
             1000,
             "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[18446744073709551615ms]",
         );
-        check(
-            100,
-            50_001,
-            "--election-timeout[50001ms] is too long, and should be set less than 50000ms",
-        );
+        check(100, 50_001, "--election-timeout[50001ms] is too long, and should be set less than 50000ms");
     }
 }

@@ -22,11 +22,7 @@ pub struct UpgradeArgs {
     #[arg(long)]
     pub dry_run: bool,
     /// Command to connect to a machine, as root or as a user with sudo, e.g. `ssh -l admin -i KEY`.
-    #[arg(
-        long,
-        value_name = "COMMAND",
-        default_value = "ssh -o BatchMode=yes -o ConnectTimeout=10"
-    )]
+    #[arg(long, value_name = "COMMAND", default_value = "ssh -o BatchMode=yes -o ConnectTimeout=10")]
     pub ssh: String,
     /// Skip this machine; a skipped node may be down. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]

@@ -17,9 +17,7 @@ pub async fn run(args: CertificateArgs) -> Result<()> {
         CertificateCommand::Status => return show(&cluster, &client).await,
         CertificateCommand::Rotate => return rotate(&cluster, &client).await,
         CertificateCommand::RotateCa(flags) => ("ca", flags, AFTER_CA),
-        CertificateCommand::RotateServiceAccountKey(flags) => {
-            ("service-account-key", flags, AFTER_KEY)
-        }
+        CertificateCommand::RotateServiceAccountKey(flags) => ("service-account-key", flags, AFTER_KEY),
     };
     let step = match (flags.finish, flags.revert) {
         (true, _) => Step::Finish { force: flags.force },

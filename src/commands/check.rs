@@ -18,11 +18,7 @@ pub fn options(role: &Role) -> Options {
             args.node_ip.as_ref(),
             args.expected_settings().ok(),
         ),
-        Role::Agent(args) => (
-            None,
-            args.node_ip.as_ref(),
-            node::saved_settings(&args.data_dir.join("agent")),
-        ),
+        Role::Agent(args) => (None, args.node_ip.as_ref(), node::saved_settings(&args.data_dir.join("agent"))),
         Role::Witness(args) => (args.advertise_address, None, None),
     };
     let (optional_listeners, address_error) = match role {
@@ -58,9 +54,7 @@ pub fn options(role: &Role) -> Options {
 fn flag_error(role: &Role) -> Option<anyhow::Error> {
     match role {
         Role::Server(args) => parse_filter(&args.log).err(),
-        Role::Agent(args) => parse_filter(&args.log)
-            .err()
-            .or_else(|| super::agent::token(args).err()),
+        Role::Agent(args) => parse_filter(&args.log).err().or_else(|| super::agent::token(args).err()),
         Role::Witness(_) => None,
     }
 }
@@ -70,9 +64,7 @@ fn addons(role: &Role) -> Option<Vec<PreflightFailure>> {
         return None;
     };
     let error = args.gateway_crds()?.err();
-    Some(Vec::from_iter(error.map(|error| {
-        PreflightFailure::warning(format!("--gateway-api: {error}"), error.fix())
-    })))
+    Some(Vec::from_iter(error.map(|error| PreflightFailure::warning(format!("--gateway-api: {error}"), error.fix()))))
 }
 
 /// Returns the TCP listeners that a machine opens in the given role (server, agent or witness). Each has its address, its port and the flag
@@ -90,19 +82,13 @@ fn listeners(role: &Role) -> Vec<Listener> {
         ]);
     }
     if let Role::Witness(args) = role {
-        let own = args
-            .advertise_address
-            .or_else(|| args.address_search().find());
+        let own = args.advertise_address.or_else(|| args.address_search().find());
         ports.push(("store-peer-port", own.unwrap_or(any), args.store_peer_port));
     }
     if let Some(node) = role.node() {
         ports.extend([
             ("kubelet-port", any, node.kubelet.port),
-            (
-                "healthz-port",
-                Ipv4Addr::LOCALHOST.into(),
-                node.kubelet.healthz_port,
-            ),
+            ("healthz-port", Ipv4Addr::LOCALHOST.into(), node.kubelet.healthz_port),
             ("read-only-port", any, node.kubelet.read_only_port),
             ("cadvisor-port", any, node.cadvisor_port),
             ("proxy-healthz-port", any, node.proxy_healthz_port),
@@ -117,17 +103,15 @@ fn security(role: &Role) -> Vec<PreflightFailure> {
         return Vec::new();
     };
     let failure = |error: anyhow::Error| {
-        PreflightFailure::fatal(describe(&error), "correct the flag or its file")
-            .caused_by(error.as_ref())
+        PreflightFailure::fatal(describe(&error), "correct the flag or its file").caused_by(error.as_ref())
     };
     let warning = |text| PreflightFailure::warning(text, "correct or remove it");
     let (mut args, mut found) = (args.clone(), Vec::new());
     let s3 = &mut args.snapshots.s3;
     // The service may have variables that this shell lacks.
-    for (key, variable) in [
-        (&mut s3.etcd_s3_access_key, "AWS_ACCESS_KEY_ID"),
-        (&mut s3.etcd_s3_secret_key, "AWS_SECRET_ACCESS_KEY"),
-    ] {
+    for (key, variable) in
+        [(&mut s3.etcd_s3_access_key, "AWS_ACCESS_KEY_ID"), (&mut s3.etcd_s3_secret_key, "AWS_SECRET_ACCESS_KEY")]
+    {
         if s3.etcd_s3 && key.is_none() {
             *key = Some(variable.to_owned());
             found.push(PreflightFailure::warning(

@@ -55,12 +55,7 @@ pub fn script(shell: Shell) -> Result<()> {
     let shown = all.get_subcommands().filter(|one| !one.is_hide_set());
     let root = clap::Command::new("xebec").version(env!("CARGO_PKG_VERSION"));
     let mut script = Vec::new();
-    clap_complete::generate(
-        shell,
-        &mut root.subcommands(shown.cloned()),
-        "xebec",
-        &mut script,
-    );
+    clap_complete::generate(shell, &mut root.subcommands(shown.cloned()), "xebec", &mut script);
     let script = String::from_utf8(script)?;
     let script = match shell {
         Shell::Bash => script.replacen(FUNCTION, &[FUNCTION, BASH].concat(), 1),
@@ -82,8 +77,7 @@ pub async fn names(words: &[String]) -> Result<()> {
     let found = found.into_iter().flatten().flatten();
     // A shell puts these on the command line, and the names of some kinds may have any character.
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:/@".contains(c);
-    for name in found.filter(|name| name.starts_with(&question.begun) && name.chars().all(is_plain))
-    {
+    for name in found.filter(|name| name.starts_with(&question.begun) && name.chars().all(is_plain)) {
         println!("{name}");
     }
     Ok(())
@@ -97,24 +91,12 @@ async fn candidates(question: &Question) -> Result<Vec<String>> {
             let members = member::list(&client).await?.members;
             members.into_iter().map(|member| member.name).collect()
         }
-        Wanted::Type => types(&client)
-            .await?
-            .into_iter()
-            .map(|one| one.plural)
-            .collect(),
+        Wanted::Type => types(&client).await?.into_iter().map(|one| one.plural).collect(),
         Wanted::Object { of, prefix } => {
             let mut all = types(&client).await?.into_iter();
             let found = all.find(|one| one.names.contains(&of.to_lowercase()));
-            let Type {
-                path,
-                plural,
-                is_namespaced,
-                ..
-            } = found.context("no such type")?;
-            let namespace = question
-                .namespace
-                .as_deref()
-                .unwrap_or(client.default_namespace());
+            let Type { path, plural, is_namespaced, .. } = found.context("no such type")?;
+            let namespace = question.namespace.as_deref().unwrap_or(client.default_namespace());
             let path = if is_namespaced {
                 format!("{path}/namespaces/{namespace}/{plural}")
             } else {
@@ -146,18 +128,9 @@ async fn types(client: &Client) -> Result<Vec<Type>> {
             all.extend(items(&version["resources"]).map(|resource| {
                 let plural = text(&resource["resource"]);
                 let mut names = Vec::from_iter(items(&resource["shortNames"]).map(text));
-                names.extend([
-                    plural.clone(),
-                    text(&resource["singularResource"]),
-                    format!("{plural}.{name}"),
-                ]);
+                names.extend([plural.clone(), text(&resource["singularResource"]), format!("{plural}.{name}")]);
                 let is_namespaced = resource["scope"] == "Namespaced";
-                Type {
-                    path: path.clone(),
-                    plural,
-                    names,
-                    is_namespaced,
-                }
+                Type { path: path.clone(), plural, names, is_namespaced }
             }));
         }
     }
@@ -166,9 +139,7 @@ async fn types(client: &Client) -> Result<Vec<Type>> {
 
 async fn list(client: &Client, path: &str) -> Result<Vec<String>> {
     let list = get(client, &format!("{path}?limit={MAX_NAMES}"), METADATA_ONLY).await?;
-    Ok(items(&list["items"])
-        .map(|item| text(&item["metadata"]["name"]))
-        .collect())
+    Ok(items(&list["items"]).map(|item| text(&item["metadata"]["name"])).collect())
 }
 
 async fn get(client: &Client, path: &str, accept: &str) -> Result<Value> {

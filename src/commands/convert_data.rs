@@ -12,10 +12,8 @@ use crate::cli::convert_data::{ConvertDataArgs, Release};
 const STORES: [&str; 3] = ["server/store", "witness/store", ""];
 
 pub fn run(args: &ConvertDataArgs) -> Result<()> {
-    let store = STORES
-        .map(|below| args.data_dir.join(below))
-        .into_iter()
-        .find(|store| store.join("store.json").exists());
+    let store =
+        STORES.map(|below| args.data_dir.join(below)).into_iter().find(|store| store.join("store.json").exists());
     let store = store.with_context(|| {
         format!(
             "{} has no datastore: give the --data-dir of a master, a witness or `xebec store`",

@@ -17,14 +17,8 @@ use crate::cli::envtest::{ApiServerArgs, EnvtestArgs, EtcdArgs};
 use crate::{allocator, logging};
 
 pub fn print_folder(args: &EnvtestArgs) -> Result<()> {
-    let variant = assets::Variant {
-        collects_garbage: args.garbage_collection,
-        version: args.kubernetes_version,
-    };
-    println!(
-        "{}",
-        assets::create(args.dir.as_deref(), variant)?.display()
-    );
+    let variant = assets::Variant { collects_garbage: args.garbage_collection, version: args.kubernetes_version };
+    println!("{}", assets::create(args.dir.as_deref(), variant)?.display());
     Ok(())
 }
 
@@ -50,9 +44,7 @@ pub async fn run_api_server(args: ApiServerArgs) -> Result<()> {
     let settings = settings(&args)?;
     features::set(settings.features());
     let options = options(&args, &settings)?;
-    let data_dir = DataDir::of(&args.etcd_servers)
-        .await
-        .context("--etcd-servers")?;
+    let data_dir = DataDir::of(&args.etcd_servers).await.context("--etcd-servers")?;
     let state = match &data_dir {
         Some(data_dir) => data_dir.load(settings)?,
         None => {
@@ -64,10 +56,7 @@ pub async fn run_api_server(args: ApiServerArgs) -> Result<()> {
     };
     let start = async {
         let mut cluster = Cluster::start(options, state).await?;
-        cluster
-            .finish_start(&[], &mut String::new())
-            .await
-            .map(|()| cluster)
+        cluster.finish_start(&[], &mut String::new()).await.map(|()| cluster)
     };
     let cluster = tokio::select! {
         cluster = start => cluster?,
@@ -85,26 +74,15 @@ fn settings(args: &ApiServerArgs) -> Result<ClusterSettings> {
     let mut values = Values::from(ClusterSettings::new(&Values::new(), false)?);
     values.insert("service-cidr".into(), args.service_cluster_ip_range.clone());
     ClusterSettings::try_from(values.clone()).context("--service-cluster-ip-range")?;
-    values.insert(
-        "service-node-port-range".into(),
-        args.service_node_port_range.clone(),
-    );
+    values.insert("service-node-port-range".into(), args.service_node_port_range.clone());
     let version = args.emulated_version;
-    let items = args
-        .feature_gates
-        .iter()
-        .flat_map(|list| Switch::list(list));
+    let items = args.feature_gates.iter().flat_map(|list| Switch::list(list));
     // Suites name gates that only some of their tests need (ADR 0115).
     let obeyed = items.filter_map(|item| {
         let item = item.and_then(|item| item.check(version).map(|()| item));
-        item.inspect_err(|why| tracing::warn!("--feature-gates has no effect: {why}"))
-            .ok()
+        item.inspect_err(|why| tracing::warn!("--feature-gates has no effect: {why}")).ok()
     });
-    Ok(ClusterSettings {
-        kubernetes_version: version,
-        feature_gates: obeyed.collect(),
-        ..values.try_into()?
-    })
+    Ok(ClusterSettings { kubernetes_version: version, feature_gates: obeyed.collect(), ..values.try_into()? })
 }
 
 fn options(args: &ApiServerArgs, settings: &ClusterSettings) -> Result<Options> {
@@ -114,19 +92,12 @@ fn options(args: &ApiServerArgs, settings: &ClusterSettings) -> Result<Options> 
     );
     args.inflight.check()?;
     let address = SocketAddr::new(args.bind_address, args.secure_port);
-    let listener = TcpListener::bind(address)
-        .with_context(|| format!("--secure-port: cannot listen on {address}"))?;
-    let search = machine::Search {
-        is_ipv6: settings.prefers_ipv6(),
-        interface: None,
-    };
+    let listener = TcpListener::bind(address).with_context(|| format!("--secure-port: cannot listen on {address}"))?;
+    let search = machine::Search { is_ipv6: settings.prefers_ipv6(), interface: None };
     let cert_dir = args.cert_dir.as_deref().unwrap_or(Path::new(""));
     Ok(Options {
         listeners: vec![listener],
-        advertise_address: args
-            .advertise_address
-            .or_else(|| search.find())
-            .unwrap_or(args.bind_address),
+        advertise_address: args.advertise_address.or_else(|| search.find()).unwrap_or(args.bind_address),
         is_api_only: true,
         is_isolated: false,
         local_storage: false,
@@ -137,14 +108,8 @@ fn options(args: &ApiServerArgs, settings: &ClusterSettings) -> Result<Options> 
         default_tolerations: args.node_loss.default_tolerations(),
         node_lifecycle: args.node_loss.node_lifecycle(),
         serving_certificate: Some(KeyPairFiles {
-            certificate: args
-                .tls_cert_file
-                .clone()
-                .unwrap_or_else(|| cert_dir.join("apiserver.crt")),
-            key: args
-                .tls_private_key_file
-                .clone()
-                .unwrap_or_else(|| cert_dir.join("apiserver.key")),
+            certificate: args.tls_cert_file.clone().unwrap_or_else(|| cert_dir.join("apiserver.crt")),
+            key: args.tls_private_key_file.clone().unwrap_or_else(|| cert_dir.join("apiserver.key")),
         }),
         client_ca: args.client_ca_file.clone(),
     })

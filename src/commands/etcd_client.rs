@@ -13,15 +13,8 @@ use crate::pem_file;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn connect(url: &str, args: &ClientTlsArgs) -> Result<Channel> {
-    ensure!(
-        !url.contains(','),
-        "snapshot must be requested to one selected node, not multiple {url}"
-    );
-    let url = if url.contains("://") {
-        url.to_owned()
-    } else {
-        format!("http://{url}")
-    };
+    ensure!(!url.contains(','), "snapshot must be requested to one selected node, not multiple {url}");
+    let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
     let mut endpoint = Channel::from_shared(url.clone()).context("--endpoints")?;
     if url.starts_with("https://") {
         endpoint = endpoint.tls_config(tls(args)?)?;
@@ -33,11 +26,7 @@ pub async fn connect(url: &str, args: &ClientTlsArgs) -> Result<Channel> {
 fn tls(args: &ClientTlsArgs) -> Result<ClientTlsConfig> {
     let mut tls = ClientTlsConfig::new();
     match &args.cacert {
-        Some(ca) => {
-            tls = tls.ca_certificate(Certificate::from_pem(pem_file::authorities((
-                "cacert", ca,
-            ))?))
-        }
+        Some(ca) => tls = tls.ca_certificate(Certificate::from_pem(pem_file::authorities(("cacert", ca))?)),
         None => bail!("an https endpoint needs --cacert"),
     }
     if let (Some(cert), Some(key)) = (&args.cert, &args.key) {

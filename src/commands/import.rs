@@ -37,24 +37,14 @@ fn import(args: &ImportArgs) -> Result<()> {
         })?;
         drop(progress);
         let (allocations, survey) = converter.finish();
-        allocations
-            .into_iter()
-            .chain(survey.local_class())
-            .try_for_each(put)?;
+        allocations.into_iter().chain(survey.local_class()).try_for_each(put)?;
         let mut given = args.settings();
         // k3s runs its controllers on the host, and kubeadm in a pod, whose zone is UTC.
         if credentials.is_k3s {
-            given.insert(
-                cluster_settings::CRON_TIME_ZONE.into(),
-                machine::time_zone(),
-            );
+            given.insert(cluster_settings::CRON_TIME_ZONE.into(), machine::time_zone());
         }
         let settings = survey.conclude(&credentials, &given)?;
-        let report = Report {
-            survey: &survey,
-            credentials: &credentials,
-            settings: &settings,
-        };
+        let report = Report { survey: &survey, credentials: &credentials, settings: &settings };
         // Whoever reads it may have gone.
         let _ = write!(std::io::stdout().lock(), "{report}");
         ensure!(
@@ -84,10 +74,7 @@ fn pki_dir(args: &ImportArgs) -> PathBuf {
         let db = file.ancestors().find(|folder| folder.ends_with("db"))?;
         Some(db.with_file_name("tls")).filter(|tls| tls.is_dir())
     };
-    args.pki_dir
-        .clone()
-        .or_else(of_k3s)
-        .unwrap_or_else(|| KUBEADM_PKI.into())
+    args.pki_dir.clone().or_else(of_k3s).unwrap_or_else(|| KUBEADM_PKI.into())
 }
 
 fn encryption(args: &ImportArgs, pki_dir: &Path) -> Result<EncryptionConfig> {

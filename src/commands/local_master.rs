@@ -29,17 +29,12 @@ impl LocalMaster {
             found => found?,
         };
         // A service runs in the root directory.
-        let its_dir = installed
-            .as_ref()
-            .map(|args| Path::new("/").join(&args.data_dir));
+        let its_dir = installed.as_ref().map(|args| Path::new("/").join(&args.data_dir));
         let data_dir = named.map(Path::to_owned).or(its_dir.clone());
         let data_dir = data_dir.unwrap_or_else(|| DATA_DIR.into());
         let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let is_it = its_dir.is_some_and(|its| real(&its) == real(&data_dir));
-        Ok(Self {
-            data_dir,
-            installed: installed.filter(|_| is_it),
-        })
+        Ok(Self { data_dir, installed: installed.filter(|_| is_it) })
     }
 
     pub fn server(&self) -> PathBuf {
@@ -65,8 +60,7 @@ impl LocalMaster {
     /// Returns the continuous backup that the command's flags name, or else the one that the installed service uses.
     pub fn archive(&self, folder: Option<PathBuf>, s3: &S3Args) -> Result<Option<Archive>> {
         let installed = self.installed.as_ref().filter(|_| !s3.is_given());
-        let installed =
-            installed.and_then(|args| args.snapshots.continuous.continuous_backup_dir.as_ref());
+        let installed = installed.and_then(|args| args.snapshots.continuous.continuous_backup_dir.as_ref());
         match folder.or(installed.map(|folder| Path::new("/").join(folder))) {
             Some(folder) => Ok(Some(Archive::Folder(folder))),
             None => Ok(self.bucket(s3)?.map(Archive::Bucket)),
@@ -94,11 +88,7 @@ impl LocalMaster {
             return tokio::task::spawn_blocking(work).await?;
         }
         let service = Service::SERVER;
-        ensure!(
-            machine::is_root(),
-            "stopping {} needs root: use sudo",
-            service.name()
-        );
+        ensure!(machine::is_root(), "stopping {} needs root: use sudo", service.name());
         let ran = service.init().state()?.1 != State::Stopped;
         println!("Stopping {}.", service.name());
         service.init().stop()?;
@@ -117,12 +107,7 @@ fn installed() -> Result<Option<Box<ServerArgs>>> {
     if !file.exists() {
         return Ok(None);
     }
-    let line = vec![
-        "xebec".into(),
-        "server".into(),
-        "--config".into(),
-        file.into(),
-    ];
+    let line = vec!["xebec".into(), "server".into(), "--config".into(), file.into()];
     Ok(match cli::parse_flags(line, [])?.command {
         Command::Server(args) => Some(args),
         _ => None,

@@ -13,22 +13,13 @@ use crate::cli::migrate::{MachineArgs, MigrateArgs, Step};
 
 /// The preflight checks that `xebec migrate` can run while the Kubernetes installation that it replaces still exists. The other checks
 /// examine the ports and the network that this installation still holds.
-const CHECKS_BESIDE_THE_OLD: [&str; 6] =
-    ["programs", "kernel", "disk", "security", "master", "token"];
-const OWN_FLAGS: OwnFlags = OwnFlags {
-    role: cli::k3s::role,
-    label_rules: &LABEL_RULES,
-};
+const CHECKS_BESIDE_THE_OLD: [&str; 6] = ["programs", "kernel", "disk", "security", "master", "token"];
+const OWN_FLAGS: OwnFlags = OwnFlags { role: cli::k3s::role, label_rules: &LABEL_RULES };
 
 pub async fn run(args: MigrateArgs) -> Result<()> {
-    let options = Options {
-        apply: args.apply,
-        skip_unsupported: args.skip_unsupported,
-    };
+    let options = Options { apply: args.apply, skip_unsupported: args.skip_unsupported };
     match &args.step {
-        Step::ControlPlane { join, machine } => {
-            replace(options, Part::ControlPlane, machine, join.as_deref()).await
-        }
+        Step::ControlPlane { join, machine } => replace(options, Part::ControlPlane, machine, join.as_deref()).await,
         Step::Node(machine) => replace(options, Part::Node, machine, None).await,
         Step::Addons { names, cluster } => {
             let names = Vec::from_iter(names.iter().copied().map(Into::into));
@@ -37,16 +28,9 @@ pub async fn run(args: MigrateArgs) -> Result<()> {
     }
 }
 
-async fn replace(
-    options: Options,
-    part: Part,
-    given: &MachineArgs,
-    join: Option<&str>,
-) -> Result<()> {
+async fn replace(options: Options, part: Part, given: &MachineArgs, join: Option<&str>) -> Result<()> {
     let mut plan = migrate::plan(part, join, given.token.as_deref(), OWN_FLAGS)?;
-    let Command::Install(installation) =
-        cli::parse(plan.install_command(&given.flags), [])?.command
-    else {
+    let Command::Install(installation) = cli::parse(plan.install_command(&given.flags), [])?.command else {
         unreachable!("the line is that of `xebec install`");
     };
     let role = installation.role.options();

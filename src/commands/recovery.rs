@@ -35,16 +35,9 @@ pub async fn run(args: RecoveryArgs) -> Result<()> {
         RecoveryCommand::Promote => {
             return settings::promote(&ClusterAccess::at(&find()?.data_dir)).await;
         }
-        RecoveryCommand::Restore {
-            file,
-            moment,
-            token,
-            accept_data_loss,
-            s3,
-        } => {
+        RecoveryCommand::Restore { file, moment, token, accept_data_loss, s3 } => {
             let master = find()?;
-            let prepared =
-                prepare(&master, file, moment, parse(token)?, &s3, accept_data_loss).await;
+            let prepared = prepare(&master, file, moment, parse(token)?, &s3, accept_data_loss).await;
             restore(&master, prepared.context("nothing was restored")?).await?;
         }
         RecoveryCommand::Reset { accept_data_loss } => reset(&find()?, accept_data_loss).await?,
@@ -88,19 +81,14 @@ async fn prepare(
     {
         let name = file.to_string_lossy();
         let mut all = bucket.list().await?.into_iter();
-        let saved =
-            all.rfind(|saved| saved.name == name || name == "latest" && saved.is_snapshot());
-        let saved = saved.with_context(|| {
-            format!("{bucket} has no snapshot {name:?}: see `xebec snapshot list`")
-        })?;
+        let saved = all.rfind(|saved| saved.name == name || name == "latest" && saved.is_snapshot());
+        let saved = saved.with_context(|| format!("{bucket} has no snapshot {name:?}: see `xebec snapshot list`"))?;
         println!("Downloading {bucket}/{}.", saved.name);
         atomic_file::private_folder(&server)?;
         bucket.download(&saved.name, &downloaded).await?;
         file.clone_from(&downloaded);
     }
-    let prepared =
-        spawn_blocking(move || Restore::prepare(&server, &file, token.as_ref(), accepts_loss))
-            .await?;
+    let prepared = spawn_blocking(move || Restore::prepare(&server, &file, token.as_ref(), accepts_loss)).await?;
     if s3.is_given() {
         atomic_file::remove(&downloaded)?;
     }
@@ -133,15 +121,10 @@ async fn reset(master: &LocalMaster, accepts_loss: bool) -> Result<()> {
 
 fn print_next_steps(aside: Option<&Path>) {
     if let Some(aside) = aside {
-        println!(
-            "Its old data is in {}; delete it once the cluster is healthy.",
-            aside.display()
-        );
+        println!("Its old data is in {}; delete it once the cluster is healthy.", aside.display());
     }
     println!("Run `xebec cluster rejoin` on each other master, once this one is ready.");
-    println!(
-        "A witness is left out too: delete its DATA_DIR/witness, and join it with a new token."
-    );
+    println!("A witness is left out too: delete its DATA_DIR/witness, and join it with a new token.");
 }
 
 /// Tells the operator that the restored master replaces the original cluster if it has the name or address of one of the `former` members,
@@ -151,15 +134,11 @@ fn explain_copy(former: &[raft_store::Member]) {
     if former.is_empty() {
         return;
     }
-    println!(
-        "This master replaces the original cluster if it has one of these names or addresses:"
-    );
+    println!("This master replaces the original cluster if it has one of these names or addresses:");
     for member in former {
         println!("  {} {}", member.name, member.peer_urls.join(","));
     }
-    println!(
-        "Otherwise it runs a copy, which leaves the original's masters, nodes, --api-vip, pool and bucket alone."
-    );
+    println!("Otherwise it runs a copy, which leaves the original's masters, nodes, --api-vip, pool and bucket alone.");
 }
 
 async fn rejoin(master: &LocalMaster, url: Option<String>, token: Option<Token>) -> Result<()> {
@@ -184,14 +163,7 @@ Some(Token::PreShared(token)) => masters::pre_shared::exchange(&url, Role::Serve
 async fn make_token(data_dir: &Path, url: &str) -> Result<JoinToken> {
     let cluster = ClusterAccess::at(data_dir);
     let client = cluster.client_of(url).await?;
-    token::create(
-        &cluster,
-        client,
-        Role::Server,
-        TOKEN_TTL,
-        "xebec cluster rejoin",
-    )
-    .await
+    token::create(&cluster, client, Role::Server, TOKEN_TTL, "xebec cluster rejoin").await
 }
 
 fn existing(master: &LocalMaster) -> Result<PathBuf> {

@@ -31,18 +31,10 @@ pub struct ExitStatus(pub u8);
 
 pub async fn run(args: RunArgs) -> Result<()> {
     logging::init(&args.log)?;
-    ensure!(
-        !args.node || machine::is_root(),
-        "--node needs root: use sudo, or --simulated-nodes=1"
-    );
+    ensure!(!args.node || machine::is_root(), "--node needs root: use sudo, or --simulated-nodes=1");
     allocator::trim_periodically();
     let mut signals = Signals::install()?;
-    let file = args
-        .save
-        .as_deref()
-        .map(State::create_file)
-        .transpose()
-        .context("--save")?;
+    let file = args.save.as_deref().map(State::create_file).transpose().context("--save")?;
     let (mut cluster, mut node) = (None, None);
     let mut awaited = "the API server has not started".to_owned();
     let started = tokio::select! {
@@ -86,8 +78,7 @@ async fn start(
     features::set(features);
     let mut options = options(args, &state)?;
     if args.node {
-        let (created, listener) =
-            create_node(args, options.listeners[0].local_addr()?.port()).await?;
+        let (created, listener) = create_node(args, options.listeners[0].local_addr()?.port()).await?;
         *node = Some(created);
         options.listeners.push(listener);
         options.advertise_address = real_node::ADDRESS.into();
@@ -98,20 +89,8 @@ async fn start(
         cluster.finish_start(&names, awaited).await?;
         return Ok(cluster.kubeconfig());
     };
-    let access = ClusterAccess {
-        kubeconfig: Some(cluster.kubeconfig()),
-        is_pinned: true,
-        ..ClusterAccess::default()
-    };
-    let token = token::create(
-        &access,
-        access.client().await?,
-        Role::Agent,
-        "1h",
-        "xebec run",
-    )
-    .await?
-    .to_string();
+    let access = ClusterAccess { kubeconfig: Some(cluster.kubeconfig()), is_pinned: true, ..ClusterAccess::default() };
+    let token = token::create(&access, access.client().await?, Role::Agent, "1h", "xebec run").await?.to_string();
     *awaited = "the node has not imported its images".into();
     node.join(&token).await?;
     let names = [real_node::NAME.to_owned()];
@@ -129,13 +108,8 @@ fn first_state(args: &RunArgs) -> Result<State> {
         settings.kubernetes_version = KubernetesVersion::NEWEST;
         return Ok(State::new(settings));
     };
-    let token = args
-        .token
-        .as_deref()
-        .map(str::trim)
-        .filter(|token| !token.is_empty());
-    let (state, notes) = State::load(file, token, args.node)
-        .with_context(|| format!("--from {}", file.display()))?;
+    let token = args.token.as_deref().map(str::trim).filter(|token| !token.is_empty());
+    let (state, notes) = State::load(file, token, args.node).with_context(|| format!("--from {}", file.display()))?;
     for note in notes {
         eprintln!("note: {note}");
     }
@@ -144,18 +118,13 @@ fn first_state(args: &RunArgs) -> Result<State> {
 
 fn options(args: &RunArgs, state: &State) -> Result<Options> {
     Ok(Options {
-        listeners: vec![
-            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot listen on 127.0.0.1")?,
-        ],
+        listeners: vec![TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot listen on 127.0.0.1")?],
         advertise_address: Ipv4Addr::LOCALHOST.into(),
         is_api_only: false,
         is_isolated: args.from.is_some(),
         local_storage: args.node || state.has_local_storage(),
         controllers: args.controllers.clone(),
-        security: SecurityOptions {
-            admission: args.admission.load()?,
-            ..SecurityOptions::default()
-        },
+        security: SecurityOptions { admission: args.admission.load()?, ..SecurityOptions::default() },
         audit: None,
         inflight: InflightLimits::default(),
         default_tolerations: args.node_loss.default_tolerations(),
@@ -173,10 +142,7 @@ async fn create_node(args: &RunArgs, api_port: u16) -> Result<(RealNode, TcpList
             real_node::SLIRP
         );
     }
-    let mut flags = vec![OsString::from(format!(
-        "--log-level={}",
-        args.log.log_level
-    ))];
+    let mut flags = vec![OsString::from(format!("--log-level={}", args.log.log_level))];
     flags.extend((args.log.log_format == LogFormat::Json).then(|| "--log-format=json".into()));
     flags.extend_from_slice(&args.agent_arg);
     RealNode::create(api_port, &args.image_archive, &flags, slirp).await
@@ -185,11 +151,7 @@ async fn create_node(args: &RunArgs, api_port: u16) -> Result<(RealNode, TcpList
 /// Runs one of the two helper processes of a test cluster's node that runs real containers: either the node's supervisor or its init
 /// process.
 pub fn test_node(args: &TestNodeArgs) -> Result<()> {
-    logging::init(&LogArgs {
-        log_level: "error".into(),
-        log_format: LogFormat::Text,
-        notices: Vec::new(),
-    })?;
+    logging::init(&LogArgs { log_level: "error".into(), log_format: LogFormat::Text, notices: Vec::new() })?;
     match &args.init {
         Some(directory) => real_node::init(directory, &args.agent_flags, node_problems),
         None => real_node::supervise(&args.image_archive, &args.agent_flags),
@@ -197,8 +159,5 @@ pub fn test_node(args: &TestNodeArgs) -> Result<()> {
 }
 
 async fn node_problems(data_dir: &Path) -> Vec<health::Problem> {
-    health_socket::ask(data_dir)
-        .await
-        .and_then(|report| report.node)
-        .unwrap_or_default()
+    health_socket::ask(data_dir).await.and_then(|report| report.node).unwrap_or_default()
 }

@@ -14,10 +14,7 @@ const PLAIN: &str = "identity";
 pub async fn run(args: SecretsEncryptArgs) -> Result<()> {
     let client = args.cluster.access().client().await?;
     let (request, failed) = match args.command {
-        SecretsEncryptCommand::Status => (
-            http::Request::get(PATH),
-            "failed to get the encryption status",
-        ),
+        SecretsEncryptCommand::Status => (http::Request::get(PATH), "failed to get the encryption status"),
         SecretsEncryptCommand::RotateKeys => (http::Request::post(PATH), "the key was not rotated"),
     };
     let text = client.request_text(request.body(Vec::new())?).await;
@@ -28,9 +25,7 @@ pub async fn run(args: SecretsEncryptArgs) -> Result<()> {
 
 fn table(encryption: &Value) -> Table {
     let mut table = Table::new();
-    table
-        .load_preset(NOTHING)
-        .set_header(["KEY", "STATE", "SECRETS"]);
+    table.load_preset(NOTHING).set_header(["KEY", "STATE", "SECRETS"]);
     let count = |name: &str| encryption["values"][name].as_u64().unwrap_or(0);
     for key in encryption["keys"].as_array().into_iter().flatten() {
         let (name, state) = (key["name"].as_str(), key["state"].as_str());

@@ -68,9 +68,7 @@ enum End {
 pub async fn run(args: ServerArgs) -> Result<()> {
     logging::init(&args.log)?;
     if !args.disable_agent && !machine::is_root() {
-        bail!(
-            "running containers needs root: run as root, or with --disable-agent as a master without a node"
-        );
+        bail!("running containers needs root: run as root, or with --disable-agent as a master without a node");
     }
     let mut signals = StopSignals::install()?;
     let name = args.node_name.clone().map_or_else(machine::node_name, Ok)?;
@@ -106,10 +104,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let resolved = ResolvedConfig {
         node_name: name,
         advertise_address,
-        node_ip: args
-            .node_ip
-            .as_ref()
-            .map_or(advertise_address, |a| a.primary()),
+        node_ip: args.node_ip.as_ref().map_or(advertise_address, |a| a.primary()),
         health,
         node_health,
         fenced: masters::Fenced::default(),
@@ -149,11 +144,7 @@ pub(super) fn check_addresses(args: &ServerArgs) -> Result<()> {
     // A master that joins learns the cluster's ranges only then.
     match args.join {
         Some(_) => Ok(()),
-        None => Ok(settings::check_address(
-            &args.master_options(),
-            &settings,
-            own,
-        )?),
+        None => Ok(settings::check_address(&args.master_options(), &settings, own)?),
     }
 }
 
@@ -181,15 +172,7 @@ async fn serve(
         () = &mut moved => Err(Ok(End::Restart)),
         () = signals.received() => Err(Ok(End::Signal)),
     };
-    let Running {
-        control_plane,
-        agent,
-        node_shutdown,
-        heartbeat,
-        api_vip,
-        flush_backup,
-        follower,
-    } = match begun {
+    let Running { control_plane, agent, node_shutdown, heartbeat, api_vip, flush_backup, follower } = match begun {
         Ok(running) => running,
         Err(outcome) => {
             lifetime.stop_early_pods().await;
@@ -266,12 +249,7 @@ async fn open(args: &ServerArgs, resolved: &ResolvedConfig, server: &Path) -> Re
     let pki = control_plane::certificates(&config)?;
     let tls = pki.store_tls()?;
     let store = masters::open(server, &member, &tls, bootstrap).await?;
-    Ok(Opened {
-        store,
-        pki,
-        tls,
-        settings,
-    })
+    Ok(Opened { store, pki, tls, settings })
 }
 
 /// The running parts of a server other than its store: the control plane, the agent and the background tasks.
@@ -322,14 +300,12 @@ async fn start(
         store: store.clone(),
         server: server.to_owned(),
     };
-    let mut extensions =
-        extension.into_extensions(settings.clone(), args.agent.network_interface.clone());
+    let mut extensions = extension.into_extensions(settings.clone(), args.agent.network_interface.clone());
     let history = journal::prepare(args, &store, &versions, &mut extensions);
     let issuer = pre_shared::prepare(&store, &options, &mut extensions).await?;
     let embedded = EmbeddedStore::new(store.clone(), server.to_owned(), versions);
     let (embedded, terms, peers) = (Arc::new(embedded), leadership(&store), living.clone());
-    let control_plane =
-        ControlPlane::start(config, pki.clone(), embedded, terms, peers, extensions).await?;
+    let control_plane = ControlPlane::start(config, pki.clone(), embedded, terms, peers, extensions).await?;
     let (port, stop) = (control_plane.local_address().port(), &lifetime.shutdown);
     let agent = async {
         settings::save(&settings.borrow().clone(), server)?;
@@ -367,9 +343,7 @@ async fn start(
 
 fn start_backups(tasks: backups::Tasks, lifetime: &Lifetime) -> BoxFuture<'static, ()> {
     let stop = lifetime.shutdown.clone();
-    lifetime
-        .tasks
-        .spawn(stop.run_until_cancelled_owned(tasks.run));
+    lifetime.tasks.spawn(stop.run_until_cancelled_owned(tasks.run));
     tasks.flush
 }
 
@@ -400,9 +374,7 @@ fn watch_masters(
 ) -> control_plane::LivingMasters {
     let living = masters::watch_heartbeats(store.clone(), health);
     let record = admin::cluster::record_masters(args.data_dir.clone(), living.clone());
-    lifetime
-        .tasks
-        .spawn(lifetime.shutdown.clone().run_until_cancelled_owned(record));
+    lifetime.tasks.spawn(lifetime.shutdown.clone().run_until_cancelled_owned(record));
     living
 }
 
@@ -424,24 +396,14 @@ fn show_metrics(
     let targets = control_plane.scrape_targets();
     let run = move || metrics.clone().run(targets.clone());
     let check = resolved.health.check("metrics", TASK_FIX);
-    lifetime
-        .tasks
-        .spawn(check.keep_running(lifetime.shutdown.clone(), run));
+    lifetime.tasks.spawn(check.keep_running(lifetime.shutdown.clone(), run));
 }
 
-fn notify_of_reset(
-    args: &ServerArgs,
-    resolved: &ResolvedConfig,
-    store: &Store,
-    tls: &StoreTls,
-    lifetime: &Lifetime,
-) {
+fn notify_of_reset(args: &ServerArgs, resolved: &ResolvedConfig, store: &Store, tls: &StoreTls, lifetime: &Lifetime) {
     let api = SocketAddr::new(resolved.advertise_address, args.https_port);
     let check = resolved.health.check("reset-notice", TASK_FIX);
     let (server, stop) = (args.data_dir.join("server"), lifetime.shutdown.clone());
-    lifetime.tasks.spawn(masters::notify_of_reset(
-        store, server, tls, api, check, stop,
-    ));
+    lifetime.tasks.spawn(masters::notify_of_reset(store, server, tls, api, check, stop));
 }
 
 /// Starts the task that renews certificates. It must start before the store has a quorum: if a clock jump has made this member's
@@ -449,34 +411,23 @@ fn notify_of_reset(
 fn keep_certificates(pki: Pki, health: Health, lifetime: &Lifetime) {
     let check = health.check("certificate-renewal", TASK_FIX);
     let renew = move || pki.clone().keep_renewed(health.clone());
-    lifetime
-        .tasks
-        .spawn(check.keep_running(lifetime.shutdown.clone(), renew));
+    lifetime.tasks.spawn(check.keep_running(lifetime.shutdown.clone(), renew));
 }
 
 fn monitor_disk(store: &Store, args: &ServerArgs, health: &Health, lifetime: &Lifetime) {
     let stop = lifetime.shutdown.clone();
-    let monitor = masters::monitor_disk(
-        store.clone(),
-        args.data_dir.join("server"),
-        args.quota.bytes(),
-        health.clone(),
-        stop,
-    );
+    let monitor =
+        masters::monitor_disk(store.clone(), args.data_dir.join("server"), args.quota.bytes(), health.clone(), stop);
     lifetime.tasks.spawn(monitor);
 }
 
 fn watch_keys(store: &Store, server: &Path, pki: Pki, health: &Health, lifetime: &Lifetime) {
     let signer = masters::witness::keep_signing(store.clone(), pki.clone(), health.clone());
-    lifetime
-        .tasks
-        .spawn(lifetime.shutdown.clone().run_until_cancelled_owned(signer));
+    lifetime.tasks.spawn(lifetime.shutdown.clone().run_until_cancelled_owned(signer));
     let (store, server) = (store.clone(), server.to_owned());
     let watch_keys = move || masters::watch_keys(store.clone(), server.clone(), pki.clone());
     let check = health.check("master-keys", TASK_FIX);
-    lifetime
-        .tasks
-        .spawn(check.keep_running(lifetime.shutdown.clone(), watch_keys));
+    lifetime.tasks.spawn(check.keep_running(lifetime.shutdown.clone(), watch_keys));
 }
 
 fn follow_settings(
@@ -489,25 +440,14 @@ fn follow_settings(
     let (sender, current) = watch::channel(settings);
     let (store, server) = (store.clone(), server.to_owned());
     let copy = health.check("restored-copy", "");
-    let follow =
-        move || settings::follow(store.clone(), server.clone(), sender.clone(), copy.clone());
+    let follow = move || settings::follow(store.clone(), server.clone(), sender.clone(), copy.clone());
     let check = health.check("master-settings", TASK_FIX);
-    lifetime
-        .tasks
-        .spawn(check.keep_running(lifetime.shutdown.clone(), follow));
+    lifetime.tasks.spawn(check.keep_running(lifetime.shutdown.clone(), follow));
     current
 }
 
-fn keep_heartbeat(
-    store: Store,
-    resolved: &ResolvedConfig,
-    api: SocketAddr,
-    stop: CancellationToken,
-) -> JoinHandle<()> {
-    let (name, check) = (
-        resolved.node_name.clone(),
-        resolved.health.check("master-lease", TASK_FIX),
-    );
+fn keep_heartbeat(store: Store, resolved: &ResolvedConfig, api: SocketAddr, stop: CancellationToken) -> JoinHandle<()> {
+    let (name, check) = (resolved.node_name.clone(), resolved.health.check("master-lease", TASK_FIX));
     tokio::spawn(check.supervise(stop.clone(), move || {
         masters::keep_heartbeat(store.clone(), name.clone(), api, stop.clone()).map(anyhow::Ok)
     }))
@@ -527,9 +467,7 @@ async fn catch_up(
     masters::clear_obsolete_alarms(store, args.quota.bytes()).await;
     let versions = masters::Versions::negotiate(store, name, health).await?;
     if masters::adopt(store, server).await? {
-        tracing::info!(
-            "the cluster's CA or keys were rotated while this master was down: loading them"
-        );
+        tracing::info!("the cluster's CA or keys were rotated while this master was down: loading them");
         pki.reload()?;
     }
     Ok(versions)
@@ -562,8 +500,6 @@ async fn serve_store(
         }
     };
     let check = resolved.health.check("etcd-listener", TASK_FIX);
-    lifetime
-        .tasks
-        .spawn(check.supervise(lifetime.shutdown.clone(), serve));
+    lifetime.tasks.spawn(check.supervise(lifetime.shutdown.clone(), serve));
     Ok(())
 }

@@ -48,18 +48,10 @@ pub async fn run(args: SnapshotArgs) -> Result<()> {
 
 async fn save(given: SaveArgs) -> Result<()> {
     let args = of_master::fill_in(given.clone()).await?;
-    let file = args
-        .file
-        .as_deref()
-        .context("specify the FILE to save to")?;
+    let file = args.file.as_deref().context("specify the FILE to save to")?;
     let url = args.endpoints.as_deref().unwrap_or(DEFAULT_ENDPOINT);
     let status = download(url, &args.tls, file).await?;
-    eprintln!(
-        "Snapshot saved at {}: revision {}, {}",
-        file.display(),
-        status.revision,
-        human(status.total_size)
-    );
+    eprintln!("Snapshot saved at {}: revision {}, {}", file.display(), status.revision, human(status.total_size));
     if given.file.is_none() {
         println!("{}", file.display());
     }
@@ -80,20 +72,12 @@ async fn save(given: SaveArgs) -> Result<()> {
 async fn download(url: &str, tls: &ClientTlsArgs, file: &Path) -> Result<SnapshotStatus> {
     let mut client = MaintenanceClient::new(etcd_client::connect(url, tls).await?);
     let response = client.snapshot(pb::SnapshotRequest {}).await;
-    let stream = response
-        .context("the snapshot request failed")?
-        .into_inner();
+    let stream = response.context("the snapshot request failed")?.into_inner();
     backups::save(file, stream.map_ok(|part| part.blob).err_into()).await
 }
 
 fn show(args: &FileStatusArgs, status: SnapshotStatus) -> String {
-    let SnapshotStatus {
-        hash,
-        revision,
-        total_key,
-        total_size,
-        ..
-    } = status;
+    let SnapshotStatus { hash, revision, total_key, total_size, .. } = status;
     match args.write_out {
         WriteOut::Simple => format!("{hash:x}, {revision}, {total_key}, {}", human(total_size)),
         WriteOut::Json => serde_json::json!({
@@ -103,9 +87,9 @@ fn show(args: &FileStatusArgs, status: SnapshotStatus) -> String {
             "totalSize": total_size,
         })
         .to_string(),
-        WriteOut::Fields => format!(
-            "\"Hash\" : {hash}\n\"Revision\" : {revision}\n\"Keys\" : {total_key}\n\"Size\" : {total_size}"
-        ),
+        WriteOut::Fields => {
+            format!("\"Hash\" : {hash}\n\"Revision\" : {revision}\n\"Keys\" : {total_key}\n\"Size\" : {total_size}")
+        }
         WriteOut::Table => table([
             ("HASH", format!("{hash:x}")),
             ("REVISION", revision.to_string()),
@@ -139,24 +123,16 @@ fn human(bytes: u64) -> String {
         value /= 1000.0;
         unit += 1;
     }
-    if unit > 0 && value < 10.0 {
-        format!("{value:.1} {}", UNITS[unit])
-    } else {
-        format!("{value:.0} {}", UNITS[unit])
-    }
+    if unit > 0 && value < 10.0 { format!("{value:.1} {}", UNITS[unit]) } else { format!("{value:.0} {}", UNITS[unit]) }
 }
 
 async fn restore(args: RestoreArgs) -> Result<()> {
     let options = restore_options(args.clone())?;
     let data_dir = options.data_dir.clone();
     if let Some(target) = args.moment.to_time {
-        let archive =
-            LocalMaster::find(None)?.archive(args.moment.continuous_backup_dir, &args.s3)?;
+        let archive = LocalMaster::find(None)?.archive(args.moment.continuous_backup_dir, &args.s3)?;
         let download = data_dir.with_extension("downloaded.snapshot");
-        restore_moment(archive, target, &download, move |moment| {
-            Ok(moment.restore(&options)?)
-        })
-        .await?;
+        restore_moment(archive, target, &download, move |moment| Ok(moment.restore(&options)?)).await?;
         eprintln!("Restored it to {}", data_dir.display());
     } else {
         ensure!(
@@ -175,10 +151,7 @@ async fn restore(args: RestoreArgs) -> Result<()> {
 }
 
 fn restore_options(mut args: RestoreArgs) -> Result<RestoreOptions> {
-    let data_dir = args
-        .data_dir
-        .clone()
-        .unwrap_or_else(|| format!("{}.etcd", args.name).into());
+    let data_dir = args.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", args.name).into());
     ensure!(
         !data_dir.join("server").is_dir(),
         "{} is the data directory of a master: restore it with `xebec cluster restore`",
@@ -209,10 +182,7 @@ fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>> {
     for part in text.split(',') {
         match part.split_once('=') {
             Some((name, url)) if !name.is_empty() && url.contains("://") => {
-                members
-                    .entry(name.to_owned())
-                    .or_default()
-                    .push(url.to_owned());
+                members.entry(name.to_owned()).or_default().push(url.to_owned());
             }
             _ => bail!("--initial-cluster: {part:?} is not of the form NAME=URL"),
         }
@@ -249,10 +219,7 @@ mod tests {
             assert_eq!(show(&FileStatusArgs { file, write_out }, status), expect);
         };
         check(WriteOut::Simple, "7ef846e, 485261, 11642, 94 MB");
-        check(
-            WriteOut::Json,
-            r#"{"hash":133137518,"revision":485261,"totalKey":11642,"totalSize":94000000}"#,
-        );
+        check(WriteOut::Json, r#"{"hash":133137518,"revision":485261,"totalKey":11642,"totalSize":94000000}"#);
         check(
             WriteOut::Table,
             "+---------+----------+------------+------------+\n\

@@ -127,10 +127,7 @@ fn log_notices(notices: &FlagNotices) {
 /// Rejects numeric flags with which the store would not work.
 fn check_numbers(args: &StoreArgs) -> Result<()> {
     ensure!(args.max_txn_ops > 0, "--max-txn-ops must be above 0");
-    ensure!(
-        args.max_concurrent_streams > 0,
-        "--max-concurrent-streams must be above 0"
-    );
+    ensure!(args.max_concurrent_streams > 0, "--max-concurrent-streams must be above 0");
     ensure!(
         (1..=LARGEST_MAX_REQUEST_BYTES).contains(&args.max_request_bytes),
         "--max-request-bytes[{}] must be above 0 and at most {LARGEST_MAX_REQUEST_BYTES}: \
@@ -143,10 +140,7 @@ fn check_numbers(args: &StoreArgs) -> Result<()> {
 /// Builds the configuration of the member and the options of its API from the flags.
 fn configure(args: &StoreArgs) -> Result<(raft_store::Config, Options)> {
     check_numbers(args)?;
-    let data_dir = args
-        .data_dir
-        .clone()
-        .unwrap_or_else(|| format!("{}.etcd", args.name).into());
+    let data_dir = args.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", args.name).into());
     let mut config = raft_store::Config::new(data_dir);
     config.name = args.name.clone();
     config.client_urls = args.advertise_client_urls.clone();
@@ -192,10 +186,7 @@ async fn serve(
     let mut servers = JoinSet::new();
     for (listener, metrics_only) in listeners {
         let tls = if listener.tls {
-            Some(
-                tls.clone()
-                    .context("an https URL needs --cert-file and --key-file")?,
-            )
+            Some(tls.clone().context("an https URL needs --cert-file and --key-file")?)
         } else {
             None
         };
@@ -204,11 +195,7 @@ async fn serve(
         let bound = bound.with_context(|| format!("cannot listen on {address}"))?;
         tracing::info!(%address, tls = listener.tls, metrics_only, "serving etcd's v3 API");
         servers.spawn(async move {
-            if metrics_only {
-                front.serve_metrics(bound, tls).await
-            } else {
-                front.serve(bound, tls).await
-            }
+            if metrics_only { front.serve_metrics(bound, tls).await } else { front.serve(bound, tls).await }
         });
     }
     Ok(servers)
@@ -229,10 +216,7 @@ impl Listener {
             _ => bail!(wrong(url)),
         };
         let address = rest.trim_end_matches('/').replace("localhost", "127.0.0.1");
-        Ok(Self {
-            address: address.parse().with_context(|| wrong(url))?,
-            tls,
-        })
+        Ok(Self { address: address.parse().with_context(|| wrong(url))?, tls })
     }
 }
 
@@ -282,14 +266,8 @@ mod tests {
     #[test]
     fn client_urls_are_accepted_only_with_an_http_or_https_scheme() {
         let check = |url: &str, expect: Option<(&str, bool)>| {
-            let found = Listener::parse(url)
-                .ok()
-                .map(|l| (l.address.to_string(), l.tls));
-            assert_eq!(
-                found,
-                expect.map(|(address, tls)| (address.to_owned(), tls)),
-                "{url}"
-            );
+            let found = Listener::parse(url).ok().map(|l| (l.address.to_string(), l.tls));
+            assert_eq!(found, expect.map(|(address, tls)| (address.to_owned(), tls)), "{url}");
         };
         check("http://127.0.0.1:2379", Some(("127.0.0.1:2379", false)));
         check("https://0.0.0.0:2379/", Some(("0.0.0.0:2379", true)));

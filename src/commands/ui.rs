@@ -22,12 +22,8 @@ pub async fn run(args: UiArgs) -> Result<()> {
     let cluster = args.scope.cluster.access();
     let mut connection = Connection::open(&cluster).await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
-    let listener = listener.with_context(|| {
-        format!(
-            "cannot listen on 127.0.0.1:{}: choose another --port",
-            args.port
-        )
-    })?;
+    let listener =
+        listener.with_context(|| format!("cannot listen on 127.0.0.1:{}: choose another --port", args.port))?;
     let port = listener.local_addr()?.port();
     let sources = Sources::new(connection.client.clone(), args.scope.namespace).await;
     let is_first = AtomicBool::new(true);
@@ -37,18 +33,12 @@ pub async fn run(args: UiArgs) -> Result<()> {
             announce(&link, port, args.no_browser);
         } else {
             // Whoever read the first link may have closed the pipe.
-            let _ = writeln!(
-                std::io::stdout(),
-                "The link was used. For another browser: {link}"
-            );
+            let _ = writeln!(std::io::stdout(), "The link was used. For another browser: {link}");
         }
     };
     let poll = async {
         loop {
-            sources.set(
-                "masters",
-                status::rows(&cluster, &connection, sources.namespace()).await,
-            );
+            sources.set("masters", status::rows(&cluster, &connection, sources.namespace()).await);
             tokio::time::sleep(POLL_INTERVAL).await;
             if connection.refresh().await {
                 sources.switch_to(connection.client.clone());
@@ -69,16 +59,11 @@ fn announce(link: &str, port: u16, no_browser: bool) {
     eprintln!("The link works once. Ctrl-C stops the page.");
     if is_set("DISPLAY") || is_set("WAYLAND_DISPLAY") {
         let mut open = tokio::process::Command::new("xdg-open");
-        open.arg(link)
-            .process_group(0)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
+        open.arg(link).process_group(0).stdout(Stdio::null()).stderr(Stdio::null());
         if !no_browser && let Err(error) = open.spawn() {
             eprintln!("warning: cannot start a browser with xdg-open: {error}");
         }
     } else {
-        eprintln!(
-            "From another machine, first run there: ssh -N -L {port}:127.0.0.1:{port} THIS-MACHINE"
-        );
+        eprintln!("From another machine, first run there: ssh -N -L {port}:127.0.0.1:{port} THIS-MACHINE");
     }
 }

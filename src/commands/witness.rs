@@ -19,19 +19,11 @@ use crate::logging;
 pub fn run(args: &WitnessArgs) -> Result<()> {
     logging::init(&args.log)?;
     for other in ["server", "agent"].map(|part| args.data_dir.join(part)) {
-        ensure!(
-            !other.exists(),
-            "{} exists: a witness needs a --data-dir of its own",
-            other.display()
-        );
+        ensure!(!other.exists(), "{} exists: a witness needs a --data-dir of its own", other.display());
     }
     // The store has threads of its own.
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime
-        .context("cannot start the runtime")?
-        .block_on(serve(args))
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.context("cannot start the runtime")?.block_on(serve(args))
 }
 
 async fn serve(args: &WitnessArgs) -> Result<()> {

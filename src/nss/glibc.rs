@@ -20,12 +20,9 @@ unsafe extern "C" {
 }
 
 pub fn use_built_in_modules() {
-    for (database, modules) in [
-        (c"hosts", c"files dns"),
-        (c"passwd", c"files"),
-        (c"group", c"files"),
-        (c"services", c"files"),
-    ] {
+    for (database, modules) in
+        [(c"hosts", c"files dns"), (c"passwd", c"files"), (c"group", c"files"), (c"services", c"files")]
+    {
         // SAFETY: both are C strings, and no lookup is running.
         unsafe { __nss_configure_lookup(database.as_ptr(), modules.as_ptr()) };
     }
@@ -53,11 +50,7 @@ unsafe extern "C" fn __wrap_getaddrinfo(
     // SAFETY: the caller's arguments are passed on.
     let by_host = || unsafe { make_list(host_addresses(&text), service, hints, list) };
     // Hosts ask mDNS before DNS.
-    if text
-        .trim_end_matches('.')
-        .to_lowercase()
-        .ends_with(".local")
-    {
+    if text.trim_end_matches('.').to_lowercase().ends_with(".local") {
         return if by_host() { 0 } else { built_in() };
     }
     match built_in() {

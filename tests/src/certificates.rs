@@ -29,16 +29,12 @@ impl Certificates {
             let key = rcgen::KeyPair::generate()?;
             let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
             let mut params = rcgen::CertificateParams::new(names)?;
-            params
-                .distinguished_name
-                .push(rcgen::DnType::CommonName, name);
+            params.distinguished_name.push(rcgen::DnType::CommonName, name);
             let certificate = params.signed_by(&key, &issuer)?;
             write(&format!("{name}.crt"), certificate.pem())?;
             write(&format!("{name}.key"), key.serialize_pem())?;
         }
-        Ok(Self {
-            folder: folder.to_owned(),
-        })
+        Ok(Self { folder: folder.to_owned() })
     }
 
     /// Returns the path of the certificate or key file `name`.

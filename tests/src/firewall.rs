@@ -31,10 +31,7 @@ impl Ufw {
     /// Runs a script on the host, in which `ufw` refers to this installation.
     pub fn sh(&self, host: &Host, script: &str) -> Result<String> {
         let package = cache().context("no cache directory")?.join("ufw");
-        ensure!(
-            package.exists(),
-            "ufw is missing: run scripts/setup-tests.sh"
-        );
+        ensure!(package.exists(), "ufw is missing: run scripts/setup-tests.sh");
         let mut command = host.command("sh");
         command.args(["-ec", &format!("{UFW}\n{script}"), "sh"]);
         run(command.arg(self.root.path()).arg(package), "")?.ok()
@@ -42,12 +39,7 @@ impl Ufw {
 }
 
 /// Returns a block of the manual's firewall commands as one shell line, with this network's range in place of the example's.
-pub fn firewall_commands(
-    network: &Network,
-    page: &str,
-    heading: &str,
-    number: usize,
-) -> Result<String> {
+pub fn firewall_commands(network: &Network, page: &str, heading: &str, number: usize) -> Result<String> {
     let range = format!("{}/24", network.address(0));
     let commands = block(page, heading, number)?.join(" && ");
     Ok(commands.replace(EXAMPLE_RANGE, &range))

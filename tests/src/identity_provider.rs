@@ -57,16 +57,9 @@ impl IdentityProvider {
             received: Vec::new(),
         }));
         let serving = serve(listener, tls(&certificates)?, state.clone());
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         std::thread::spawn(move || runtime.block_on(serving));
-        Ok(Self {
-            url,
-            certificates,
-            state,
-            _folder: folder,
-        })
+        Ok(Self { url, certificates, state, _folder: folder })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -85,12 +78,7 @@ impl IdentityProvider {
 
     /// The bodies that were posted to a path.
     pub fn received(&self, path: &str) -> Vec<Value> {
-        self.state()
-            .received
-            .iter()
-            .filter(|(to, _)| to == path)
-            .map(|(_, body)| body.clone())
-            .collect()
+        self.state().received.iter().filter(|(to, _)| to == path).map(|(_, body)| body.clone()).collect()
     }
 
     /// Returns a token of the user `jane` for the audience `xebec`. `claims` add to or replace the default claims.
@@ -121,9 +109,9 @@ impl IdentityProvider {
     /// of the issuer's entry.
     pub fn authentication_config(&self, mut jwt: Value) -> Result<String> {
         let ca = std::fs::read_to_string(self.certificates.path("ca.crt"))?;
-        jwt["issuer"] =
-            json!({"url": self.url, "audiences": ["xebec"], "certificateAuthority": ca});
-        let document = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [jwt]});
+        jwt["issuer"] = json!({"url": self.url, "audiences": ["xebec"], "certificateAuthority": ca});
+        let document =
+            json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [jwt]});
         self.flag("authentication-config", document)
     }
 
@@ -149,37 +137,22 @@ fn encode(bytes: impl AsRef<[u8]>) -> String {
 impl State {
     fn token(&self, algorithm: &str, mut claims: Value) -> Result<String> {
         let in_an_hour = UNIX_EPOCH.elapsed()?.as_secs() + 3600;
-        for (name, value) in [
-            ("iss", json!(self.url)),
-            ("aud", json!("xebec")),
-            ("sub", json!("jane")),
-            ("exp", json!(in_an_hour)),
-        ] {
+        for (name, value) in
+            [("iss", json!(self.url)), ("aud", json!("xebec")), ("sub", json!("jane")), ("exp", json!(in_an_hour))]
+        {
             claims[name] = claims.get(name).cloned().unwrap_or(value);
         }
-        let header =
-            json!({"alg": algorithm, "kid": if algorithm == "ES256" { "ec" } else { "rsa" }});
-        let signed = format!(
-            "{}.{}",
-            encode(header.to_string()),
-            encode(claims.to_string())
-        );
+        let header = json!({"alg": algorithm, "kid": if algorithm == "ES256" { "ec" } else { "rsa" }});
+        let signed = format!("{}.{}", encode(header.to_string()), encode(claims.to_string()));
         let (message, random, mut bytes) = (signed.as_bytes(), SystemRandom::new(), vec![0; 256]);
         match algorithm {
-            "RS256" => self
-                .rsa
-                .sign(&signature::RSA_PKCS1_SHA256, &random, message, &mut bytes)?,
-            "PS512" => self
-                .rsa
-                .sign(&signature::RSA_PSS_SHA512, &random, message, &mut bytes)?,
+            "RS256" => self.rsa.sign(&signature::RSA_PKCS1_SHA256, &random, message, &mut bytes)?,
+            "PS512" => self.rsa.sign(&signature::RSA_PSS_SHA512, &random, message, &mut bytes)?,
             "ES256" => bytes = self.ec.sign(&random, message)?.as_ref().into(),
             "HS256" => {
-                bytes = hmac::sign(
-                    &hmac::Key::new(hmac::HMAC_SHA256, self.rsa.public_key().as_ref()),
-                    message,
-                )
-                .as_ref()
-                .into()
+                bytes = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.rsa.public_key().as_ref()), message)
+                    .as_ref()
+                    .into()
             }
             _ => bytes.clear(),
         }
@@ -195,57 +168,33 @@ impl State {
         ]})
     }
 
-    fn respond(
-        &mut self,
-        path: &str,
-        mut body: Value,
-        has_certificate: bool,
-    ) -> Result<(u16, String)> {
+    fn respond(&mut self, path: &str, mut body: Value, has_certificate: bool) -> Result<(u16, String)> {
         Ok(match path {
             _ if self.is_down => (503, String::new()),
-            "/.well-known/openid-configuration" => (
-                200,
-                json!({"issuer": self.url, "jwks_uri": format!("{}/keys", self.url)}).to_string(),
-            ),
+            "/.well-known/openid-configuration" => {
+                (200, json!({"issuer": self.url, "jwks_uri": format!("{}/keys", self.url)}).to_string())
+            }
             "/keys" => (200, self.keys().to_string()),
-            "/groups" => (
-                200,
-                self.token("RS256", json!({"groups": ["distributed"]}))?,
-            ),
+            "/groups" => (200, self.token("RS256", json!({"groups": ["distributed"]}))?),
             _ if !has_certificate => (401, String::new()),
             _ => {
                 self.received.push((path.into(), body.clone()));
                 body["status"] = review(path, &body["spec"]);
-                (
-                    200,
-                    if path == "/audit" {
-                        String::new()
-                    } else {
-                        body.to_string()
-                    },
-                )
+                (200, if path == "/audit" { String::new() } else { body.to_string() })
             }
         })
     }
 }
 
 fn review(path: &str, spec: &Value) -> Value {
-    let text = |pointer: &str| {
-        spec.pointer(pointer)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-    };
-    match (
-        path,
-        text("/token").strip_prefix("hook:"),
-        text("/user").strip_prefix("asked:"),
-    ) {
+    let text = |pointer: &str| spec.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
+    match (path, text("/token").strip_prefix("hook:"), text("/user").strip_prefix("asked:")) {
         ("/tokens", Some(group), _) => {
             json!({"authenticated": true, "user": {"username": "hooked", "groups": [group]}})
         }
         ("/access", _, Some(permission)) => {
-            let [verb, resource, subresource, group] = ["verb", "resource", "subresource", "group"]
-                .map(|field| text(&format!("/resourceAttributes/{field}")));
+            let [verb, resource, subresource, group] =
+                ["verb", "resource", "subresource", "group"].map(|field| text(&format!("/resourceAttributes/{field}")));
             let needed = format!("{verb}:{resource}/{subresource}.{group}").replace("/.", ".");
             let allowed = permission == "*" || permission == needed;
             json!({"allowed": allowed, "denied": !allowed, "reason": "the webhook says so"})
@@ -261,43 +210,26 @@ fn tls(certificates: &Certificates) -> Result<TlsAcceptor> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(certificates.path("ca.crt"))?)?;
-    let clients = rustls::server::WebPkiClientVerifier::builder(roots.into())
-        .allow_unauthenticated()
-        .build()?;
-    let config = rustls::ServerConfig::builder()
-        .with_client_cert_verifier(clients)
-        .with_single_cert(
-            vec![CertificateDer::from_pem_file(
-                certificates.path("server.crt"),
-            )?],
-            PrivateKeyDer::from_pem_file(certificates.path("server.key"))?,
-        )?;
+    let clients = rustls::server::WebPkiClientVerifier::builder(roots.into()).allow_unauthenticated().build()?;
+    let config = rustls::ServerConfig::builder().with_client_cert_verifier(clients).with_single_cert(
+        vec![CertificateDer::from_pem_file(certificates.path("server.crt"))?],
+        PrivateKeyDer::from_pem_file(certificates.path("server.key"))?,
+    )?;
     Ok(Arc::new(config).into())
 }
 
-async fn serve(
-    listener: std::net::TcpListener,
-    tls: TlsAcceptor,
-    state: Arc<Mutex<State>>,
-) -> Result<()> {
+async fn serve(listener: std::net::TcpListener, tls: TlsAcceptor, state: Arc<Mutex<State>>) -> Result<()> {
     let listener = TcpListener::from_std(listener)?;
     loop {
-        tokio::spawn(connection(
-            listener.accept().await?.0,
-            tls.clone(),
-            state.clone(),
-        ));
+        tokio::spawn(connection(listener.accept().await?.0, tls.clone(), state.clone()));
     }
 }
 
 async fn connection(stream: TcpStream, tls: TlsAcceptor, state: Arc<Mutex<State>>) -> Result<()> {
     let stream = tls.accept(stream).await?;
     let has_certificate = stream.get_ref().1.peer_certificates().is_some();
-    let service =
-        hyper::service::service_fn(|request| respond(request, has_certificate, state.clone()));
-    Ok(hyper::server::conn::http1::Builder::new()
-        .serve_connection(TokioIo::new(stream), service)
-        .await?)
+    let service = hyper::service::service_fn(|request| respond(request, has_certificate, state.clone()));
+    Ok(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await?)
 }
 
 async fn respond(
@@ -307,13 +239,6 @@ async fn respond(
 ) -> Result<Response<String>> {
     let (head, body) = request.into_parts();
     let body = serde_json::from_slice(&body.collect().await?.to_bytes()).unwrap_or_default();
-    let (code, body) =
-        state
-            .lock()
-            .expect("no holder panics")
-            .respond(head.uri.path(), body, has_certificate)?;
-    Ok(Response::builder()
-        .status(code)
-        .header("content-type", "application/json")
-        .body(body)?)
+    let (code, body) = state.lock().expect("no holder panics").respond(head.uri.path(), body, has_certificate)?;
+    Ok(Response::builder().status(code).header("content-type", "application/json").body(body)?)
 }

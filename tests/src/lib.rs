@@ -13,9 +13,7 @@ mod websocket;
 pub use certificates::Certificates;
 pub use firewall::{Ufw, firewall_commands};
 pub use identity_provider::IdentityProvider;
-pub use pages::{
-    bare, block, no_procedure_left_out, no_witness_command_left_out, nothing_left_out,
-};
+pub use pages::{bare, block, no_procedure_left_out, no_witness_command_left_out, nothing_left_out};
 pub use testbed::*;
 pub use web::{WEB, across_nodes};
 pub use websocket::{messages_of, over_websocket, websocket_messages};

@@ -19,10 +19,7 @@ const PROCEDURES: [(&str, &str); 7] = [
 
 /// The sections of the manual whose commands need an installed witness, each as its page and heading. `long/install/witness.rs` runs these
 /// commands.
-const WITNESS: [(&str, &str); 2] = [
-    ("docs/ha.md", "Add a witness"),
-    ("docs/ha.md", "Remove or replace the witness"),
-];
+const WITNESS: [(&str, &str); 2] = [("docs/ha.md", "Add a witness"), ("docs/ha.md", "Remove or replace the witness")];
 
 /// Returns the `sh` blocks of a page of the manual, each with the heading that it is under.
 fn blocks(page: &str) -> Result<Vec<(String, Vec<String>)>> {
@@ -90,10 +87,7 @@ fn all_run(page: &str, is_meant: impl Fn(&str) -> bool, run: &BTreeSet<String>) 
     for (heading, lines) in blocks(page)? {
         for line in lines.iter().filter(|_| is_meant(&heading)) {
             let command = bare(line);
-            ensure!(
-                command.is_empty() || run.contains(&command),
-                "{page}, {heading}: no test runs {command:?}"
-            );
+            ensure!(command.is_empty() || run.contains(&command), "{page}, {heading}: no test runs {command:?}");
         }
     }
     Ok(())

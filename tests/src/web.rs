@@ -37,8 +37,7 @@ spec:
 /// Checks that the pods of all these nodes reach each other through the Service, and that logs and exec reach every node.
 pub fn across_nodes(kubectl: &Kubectl, nodes: &[&str]) -> Result<()> {
     kubectl.run("rollout status daemonset/web --timeout=90s")?;
-    let list = kubectl
-        .run("get pods -l app=web -o jsonpath={range.items[*]}{.metadata.name}{\"\\n\"}{end}")?;
+    let list = kubectl.run("get pods -l app=web -o jsonpath={range.items[*]}{.metadata.name}{\"\\n\"}{end}")?;
     let pods: Vec<&str> = list.lines().collect();
     ensure!(pods.len() == nodes.len(), "{list}");
     for pod in pods {

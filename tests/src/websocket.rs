@@ -19,11 +19,7 @@ const CLOSE: u8 = 8;
 /// # Errors
 ///
 /// Fails if the server does not accept the WebSocket upgrade, or chooses another protocol.
-pub async fn websocket_messages(
-    client: &Client,
-    path: &str,
-    protocol: Option<&str>,
-) -> Result<Vec<Vec<u8>>> {
+pub async fn websocket_messages(client: &Client, path: &str, protocol: Option<&str>) -> Result<Vec<Vec<u8>>> {
     let mut request = over_websocket(http::Request::get(path));
     if let Some(protocol) = protocol {
         request = request.header("sec-websocket-protocol", protocol);
@@ -31,10 +27,7 @@ pub async fn websocket_messages(
     let response = client.send(request.body(Body::empty())?).await?;
     let agreed = response.headers().get("sec-websocket-protocol");
     let agreed = agreed.and_then(|value| value.to_str().ok());
-    ensure!(
-        response.status() == 101 && agreed == protocol,
-        "{response:?}"
-    );
+    ensure!(response.status() == 101 && agreed == protocol, "{response:?}");
     messages_of(response).await
 }
 

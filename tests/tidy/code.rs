@@ -78,9 +78,8 @@ fn source_code_branches_on_booleans_with_if_and_never_with_match() {
 #[test]
 fn all_system_tests_are_modules_of_one_test_binary() {
     let all = files(&[".rs"]).into_iter();
-    let apart = all.filter(|file| {
-        file.path.starts_with("tests/tests/") && !file.path.starts_with("tests/tests/system/")
-    });
+    let apart =
+        all.filter(|file| file.path.starts_with("tests/tests/") && !file.path.starts_with("tests/tests/system/"));
     report(apart.map(|file| format!("{}: make it a module of tests/tests/system", file.path)));
 }
 
@@ -88,10 +87,7 @@ fn all_system_tests_are_modules_of_one_test_binary() {
 fn product_code_uses_typed_errors_instead_of_strings() {
     let mut findings = Vec::new();
     for file in files(&[".rs"]) {
-        if UPSTREAM_TEXTS
-            .iter()
-            .any(|path| file.path.starts_with(path))
-        {
+        if UPSTREAM_TEXTS.iter().any(|path| file.path.starts_with(path)) {
             continue;
         }
         for (number, line) in file.product_lines() {
@@ -139,16 +135,11 @@ fn public_functions_have_a_caller() {
     let anywhere = count_identifiers(sources.iter().flat_map(|file| file.lines()));
     let in_product = count_identifiers(sources.iter().flat_map(|file| file.product_lines()));
     // The store's public API is released, and third-party code calls the stand-ins.
-    let ours = sources.iter().filter(|file| {
-        !file.path.starts_with("raft-store/src") && !file.path.contains("/third-party/")
-    });
+    let ours =
+        sources.iter().filter(|file| !file.path.starts_with("raft-store/src") && !file.path.contains("/third-party/"));
     let mut findings = Vec::new();
     for file in ours {
-        let product_lines = if file.path.ends_with("/testbed.rs") {
-            0
-        } else {
-            file.product_lines().count()
-        };
+        let product_lines = if file.path.ends_with("/testbed.rs") { 0 } else { file.product_lines().count() };
         for (number, line) in file.lines() {
             let has_no_caller = |name: &&str| {
                 let is_product = number <= product_lines && !CALLED_BY_TESTS.contains(name);
@@ -170,19 +161,11 @@ fn public_functions_have_a_caller() {
 /// crates. Comments and tests may name a version.
 #[test]
 fn kubernetes_version_numbers_are_hard_coded_only_in_the_features_crate() {
-    const EXEMPT: [&str; 5] = [
-        "lib/features/",
-        "raft-store/",
-        "chaos/",
-        "/model_test",
-        "/k3s/frequent.rs",
-    ];
+    const EXEMPT: [&str; 5] = ["lib/features/", "raft-store/", "chaos/", "/model_test", "/k3s/frequent.rs"];
     let names_a_version = |line: &str| {
         let parts = line.split(|c: char| !c.is_ascii_digit() && c != '.');
         parts.map(|part| part.trim_end_matches('.')).any(|part| {
-            let minor = part
-                .strip_prefix("1.")
-                .map(|rest| rest.trim_end_matches(".0"));
+            let minor = part.strip_prefix("1.").map(|rest| rest.trim_end_matches(".0"));
             minor.is_some_and(|minor| minor.len() == 2 && ("36".."50").contains(&minor))
         })
     };

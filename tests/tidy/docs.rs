@@ -8,10 +8,7 @@ use crate::{File, files, report, root};
 fn anchors(text: &str) -> Vec<String> {
     let headings = text.lines().filter(|line| line.starts_with('#'));
     let anchors = headings.map(|line| {
-        let title = line
-            .trim_start_matches(['#', ' '])
-            .to_lowercase()
-            .replace(' ', "-");
+        let title = line.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-");
         title.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
     });
     anchors.collect()
@@ -25,8 +22,7 @@ fn leads_somewhere(page: &File, link: &str) -> bool {
     };
     match anchor {
         "" => target.exists(),
-        _ => std::fs::read_to_string(target)
-            .is_ok_and(|text| anchors(&text).iter().any(|one| one == anchor)),
+        _ => std::fs::read_to_string(target).is_ok_and(|text| anchors(&text).iter().any(|one| one == anchor)),
     }
 }
 
@@ -34,11 +30,7 @@ fn leads_somewhere(page: &File, link: &str) -> bool {
 fn every_link_in_the_docs_resolves() {
     let mut findings = Vec::new();
     for page in files(&[".md"]) {
-        let links = page
-            .text
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split(')').next());
+        let links = page.text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         let broken = links.filter(|link| !link.contains("://") && !leads_somewhere(&page, link));
         findings.extend(broken.map(|link| format!("{}: broken link {link}", page.path)));
     }
@@ -48,20 +40,13 @@ fn every_link_in_the_docs_resolves() {
 #[test]
 fn source_files_that_the_docs_name_exist() {
     let sources = files(&[".rs"]);
-    let exists = |name: &str| {
-        sources
-            .iter()
-            .any(|file| format!("/{}", file.path).ends_with(&format!("/{name}")))
-    };
+    let exists = |name: &str| sources.iter().any(|file| format!("/{}", file.path).ends_with(&format!("/{name}")));
     let mut findings = Vec::new();
     for page in files(&[".md"]) {
         for (number, line) in page.lines() {
             let names = line.split('`').skip(1).step_by(2);
-            let missing = names.filter(|name| {
-                name.ends_with(".rs") && !name.contains([' ', '*']) && !exists(name)
-            });
-            findings
-                .extend(missing.map(|name| format!("{}:{number}: there is no {name}", page.path)));
+            let missing = names.filter(|name| name.ends_with(".rs") && !name.contains([' ', '*']) && !exists(name));
+            findings.extend(missing.map(|name| format!("{}:{number}: there is no {name}", page.path)));
         }
     }
     report(findings);
@@ -72,11 +57,8 @@ fn architecture_document_names_every_product_crate() {
     let map = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("ARCHITECTURE.md");
     let manifests = files(&["Cargo.toml"]).into_iter();
     let folders = manifests.map(|file| file.path.replace("Cargo.toml", ""));
-    let product = folders.filter(|folder| {
-        ["control-plane/", "node/", "lib/"]
-            .iter()
-            .any(|part| folder.starts_with(part))
-    });
+    let product =
+        folders.filter(|folder| ["control-plane/", "node/", "lib/"].iter().any(|part| folder.starts_with(part)));
     let missing = product.filter(|folder| !map.contains(&format!("`{folder}`")));
     report(missing.map(|folder| format!("ARCHITECTURE.md lacks `{folder}`")));
 }

@@ -24,8 +24,7 @@ impl File {
     fn product_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         let mut parts = self.path.split(['/', '_', '.', '-']);
         let is_product = !parts.any(|part| ["tests", "testing", "examples"].contains(&part));
-        self.lines()
-            .take_while(move |(_, line)| is_product && *line != "mod tests {")
+        self.lines().take_while(move |(_, line)| is_product && *line != "mod tests {")
     }
 }
 
@@ -59,8 +58,7 @@ fn files(endings: &[&str]) -> Vec<File> {
 }
 
 fn identifiers(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c: char| !c.is_alphanumeric() && c != '_')
-        .filter(|word| !word.is_empty())
+    text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
 }
 
 fn report(findings: impl IntoIterator<Item = String>) {

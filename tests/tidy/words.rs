@@ -15,10 +15,7 @@ const WORDS: &[(&[&str], &str)] = &[
     (&["judge", "judges", "judged"], "verify, evaluate or assert"),
     (&["figure", "figures"], "metrics or results"),
     (&["take up", "takes up", "taken up"], "sync or process"),
-    (
-        &["take back", "takes back", "taken back"],
-        "unpublish, undo or roll back",
-    ),
+    (&["take back", "takes back", "taken back"], "unpublish, undo or roll back"),
     (&["lie", "lies"], "is stored"),
     (&["abilities"], "features"),
     (&["remark", "remarks"], "warning or comment"),
@@ -43,9 +40,7 @@ fn spaced(line: &str) -> String {
 
 #[test]
 fn code_and_docs_use_no_banned_words() {
-    let all = WORDS
-        .iter()
-        .flat_map(|(words, instead)| words.iter().map(move |word| (format!(" {word} "), instead)));
+    let all = WORDS.iter().flat_map(|(words, instead)| words.iter().map(move |word| (format!(" {word} "), instead)));
     let all: Vec<_> = all.collect();
     let mut findings = Vec::new();
     for file in files(&[".rs", ".md", ".sh", ".toml"]) {

@@ -108,10 +108,7 @@ pub struct Kind {
     pub object: fn(&str) -> Value,
 }
 
-pub const CONFIG_MAPS: Kind = Kind {
-    path: MAPS,
-    object: |name| config_map(name, 0),
-};
+pub const CONFIG_MAPS: Kind = Kind { path: MAPS, object: |name| config_map(name, 0) };
 
 pub async fn run(args: ApiArgs) -> Result<()> {
     match &args.kubeconfig {
@@ -126,21 +123,10 @@ pub async fn measure(masters: &[Kubeconfig], args: ApiArgs) -> Result<Vec<Row>> 
     for master in masters.iter().cycle().take(args.connections.max(1)) {
         connections.push(Connection::open(master).await?);
     }
-    let setting = Setting {
-        args,
-        config: masters[0].clone(),
-        connections,
-    };
-    let namespace =
-        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
-    if setting.connections[0]
-        .get("/api/v1/namespaces/bench")
-        .await
-        .is_err()
-    {
-        setting.connections[0]
-            .post("/api/v1/namespaces", namespace.to_string().into())
-            .await?;
+    let setting = Setting { args, config: masters[0].clone(), connections };
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}});
+    if setting.connections[0].get("/api/v1/namespaces/bench").await.is_err() {
+        setting.connections[0].post("/api/v1/namespaces", namespace.to_string().into()).await?;
     }
     let idle = resident(&setting.args.pid)?;
     let mut rows = Vec::new();
@@ -213,14 +199,7 @@ impl Setting {
     {
         let work = run_all(&self.connections, self.args.workers, operations, operation);
         let (latency, elapsed, used) = timed(&self.args.pid, work).await?;
-        Ok(Row {
-            name,
-            operations,
-            elapsed,
-            used,
-            latency: Some(latency),
-            reference,
-        })
+        Ok(Row { name, operations, elapsed, used, latency: Some(latency), reference })
     }
 }
 
@@ -238,43 +217,21 @@ async fn verbs(setting: &Setting) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     let path = |number: usize| format!("{MAPS}/m{number}");
     let create = move |c: Connection, n: usize| async move {
-        c.post(MAPS, config_map(&format!("m{n}"), 0).to_string().into())
-            .await
-            .map(drop)
+        c.post(MAPS, config_map(&format!("m{n}"), 0).to_string().into()).await.map(drop)
     };
-    rows.push(
-        setting
-            .measure("create", operations, (1700.0, 1.1), create)
-            .await?,
-    );
+    rows.push(setting.measure("create", operations, (1700.0, 1.1), create).await?);
     let get = move |c: Connection, n: usize| async move { c.get(&path(n)).await.map(drop) };
-    rows.push(
-        setting
-            .measure("get", operations, (3900.0, 0.46), get)
-            .await?,
-    );
+    rows.push(setting.measure("get", operations, (3900.0, 0.46), get).await?);
     let update = move |c: Connection, n: usize| async move {
         let body: Bytes = config_map(&format!("m{n}"), 1).to_string().into();
-        c.call(Method::PUT, &path(n), "application/json", body)
-            .await
-            .map(drop)
+        c.call(Method::PUT, &path(n), "application/json", body).await.map(drop)
     };
-    rows.push(
-        setting
-            .measure("update", operations, (1630.0, 1.4), update)
-            .await?,
-    );
+    rows.push(setting.measure("update", operations, (1630.0, 1.4), update).await?);
     let patch = move |c: Connection, n: usize| async move {
         let body = Bytes::from_static(br#"{"data":{"marker":"2"}}"#);
-        c.call(Method::PATCH, &path(n), MERGE_PATCH, body)
-            .await
-            .map(drop)
+        c.call(Method::PATCH, &path(n), MERGE_PATCH, body).await.map(drop)
     };
-    rows.push(
-        setting
-            .measure("patch", operations, (1480.0, 1.2), patch)
-            .await?,
-    );
+    rows.push(setting.measure("patch", operations, (1480.0, 1.2), patch).await?);
     if setting.wants("list") {
         rows.push(list(setting, "list", (13.0, 95.0)).await?);
     }
@@ -283,15 +240,9 @@ async fn verbs(setting: &Setting) -> Result<Vec<Row>> {
         others = protobuf::run(setting).await?;
     }
     let delete = move |c: Connection, n: usize| async move {
-        c.call(Method::DELETE, &path(n), "", Bytes::new())
-            .await
-            .map(drop)
+        c.call(Method::DELETE, &path(n), "", Bytes::new()).await.map(drop)
     };
-    rows.push(
-        setting
-            .measure("delete", operations, (0.0, 0.8), delete)
-            .await?,
-    );
+    rows.push(setting.measure("delete", operations, (0.0, 0.8), delete).await?);
     rows.retain(|row| setting.wants(row.name));
     rows.extend(others);
     Ok(rows)
@@ -301,8 +252,7 @@ async fn verbs(setting: &Setting) -> Result<Vec<Row>> {
 async fn list(setting: &Setting, name: &'static str, reference: (f64, f64)) -> Result<Row> {
     let size = setting.connections[0].length(MAPS).await?;
     println!("{name}: {:.1} MB each", size as f64 / 1e6);
-    let operation =
-        |c: Connection, _| async move { c.accepting_gzip().length(MAPS).await.map(drop) };
+    let operation = |c: Connection, _| async move { c.accepting_gzip().length(MAPS).await.map(drop) };
     setting.measure(name, 100, reference, operation).await
 }
 
@@ -312,13 +262,10 @@ async fn bare_list(setting: &Setting) -> Result<Row> {
     let count = setting.args.operations;
     let make = |c: Connection, n: usize| async move {
         let name = format!("b{n}");
-        c.post(MAPS, config_map(&name, 0).to_string().into())
-            .await?;
+        c.post(MAPS, config_map(&name, 0).to_string().into()).await?;
         let forget = Bytes::from_static(br#"{"metadata":{"managedFields":[{}]}}"#);
         let path = format!("{MAPS}/{name}");
-        c.call(Method::PATCH, &path, MERGE_PATCH, forget)
-            .await
-            .map(drop)
+        c.call(Method::PATCH, &path, MERGE_PATCH, forget).await.map(drop)
     };
     run_all(&setting.connections, setting.args.workers, count, make).await?;
     let row = list(setting, "bare-list", (0.0, 0.0)).await?;
@@ -331,13 +278,7 @@ pub async fn delete_all(setting: &Setting, path: &'static str, count: usize) -> 
     let path: Arc<str> = path.into();
     let operation = move |c: Connection, n: usize| {
         let path = format!("{path}/b{n}?gracePeriodSeconds=0");
-        async move {
-            c.call(Method::DELETE, &path, "", Bytes::new())
-                .await
-                .map(drop)
-        }
+        async move { c.call(Method::DELETE, &path, "", Bytes::new()).await.map(drop) }
     };
-    run_all(&setting.connections, setting.args.workers, count, operation)
-        .await
-        .map(drop)
+    run_all(&setting.connections, setting.args.workers, count, operation).await.map(drop)
 }

@@ -37,13 +37,10 @@ const WINDOW: u32 = 16 << 20;
 impl Connection {
     pub async fn open(config: &Kubeconfig) -> Result<Self> {
         let stream = TcpStream::connect((config.host.as_str(), config.port)).await;
-        let stream =
-            stream.with_context(|| format!("cannot connect to {}:{}", config.host, config.port))?;
+        let stream = stream.with_context(|| format!("cannot connect to {}:{}", config.host, config.port))?;
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(config.host.clone())?;
-        let stream = TlsConnector::from(Arc::new(tls(config)?))
-            .connect(name, stream)
-            .await?;
+        let stream = TlsConnector::from(Arc::new(tls(config)?)).connect(name, stream).await?;
         let (sender, connection) = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(WINDOW)
             .initial_connection_window_size(WINDOW)
@@ -65,36 +62,21 @@ impl Connection {
 
     /// Returns a handle to the same connection whose requests accept `media_type`.
     pub fn accepting(&self, media_type: &'static str) -> Self {
-        Self {
-            accept: media_type,
-            ..self.clone()
-        }
+        Self { accept: media_type, ..self.clone() }
     }
 
     /// Returns a handle to the same connection that accepts gzip, as client-go does. Responses are not decompressed.
     pub fn accepting_gzip(&self) -> Self {
-        Self {
-            accepts_gzip: true,
-            ..self.clone()
-        }
+        Self { accepts_gzip: true, ..self.clone() }
     }
 
     /// Returns a handle to the same connection whose requests name this program as their `User-Agent`.
     pub(crate) fn named(&self, program: &'static str) -> Self {
-        Self {
-            user_agent: Some(program),
-            ..self.clone()
-        }
+        Self { user_agent: Some(program), ..self.clone() }
     }
 
     /// Sends a request; the response's body is still to be read.
-    pub async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        kind: &str,
-        body: Bytes,
-    ) -> Result<Response<Incoming>> {
+    pub async fn send(&self, method: Method, path: &str, kind: &str, body: Bytes) -> Result<Response<Incoming>> {
         let mut request = Request::builder()
             .method(method)
             .uri(format!("https://{}{path}", self.authority))
@@ -117,21 +99,12 @@ impl Connection {
     }
 
     /// Sends a request with the content type `kind`, and returns the response's body. Any status other than 2xx is an error.
-    async fn succeed(
-        &self,
-        method: Method,
-        path: &str,
-        kind: &str,
-        body: Bytes,
-    ) -> Result<Incoming> {
+    async fn succeed(&self, method: Method, path: &str, kind: &str, body: Bytes) -> Result<Incoming> {
         let response = self.send(method.clone(), path, kind, body).await?;
         let status = response.status();
         if !status.is_success() {
             let body = response.into_body().collect().await?.to_bytes();
-            bail!(
-                "{method} {path}: {status}: {}",
-                String::from_utf8_lossy(&body[..body.len().min(300)])
-            );
+            bail!("{method} {path}: {status}: {}", String::from_utf8_lossy(&body[..body.len().min(300)]));
         }
         Ok(response.into_body())
     }
@@ -157,8 +130,7 @@ impl Connection {
     }
 
     pub async fn post(&self, path: &str, body: Bytes) -> Result<Bytes> {
-        self.call(Method::POST, path, "application/json", body)
-            .await
+        self.call(Method::POST, path, "application/json", body).await
     }
 }
 

@@ -7,9 +7,7 @@ use anyhow::{Context, Result};
 /// User and system time that the processes have used since they started.
 pub fn cpu_time(pids: &[u32]) -> Result<Duration> {
     let ticks: u64 = pids.iter().map(|pid| ticks_of(*pid)).sum::<Result<u64>>()?;
-    Ok(Duration::from_secs_f64(
-        ticks as f64 / ticks_per_second() as f64,
-    ))
+    Ok(Duration::from_secs_f64(ticks as f64 / ticks_per_second() as f64))
 }
 
 /// Returns the resident memory of the processes, in bytes.
@@ -31,9 +29,7 @@ pub fn written(pids: &[u32]) -> Result<u64> {
 pub fn wakeups(pids: &[u32]) -> Result<u64> {
     let mut count = 0;
     for pid in pids {
-        for thread in
-            std::fs::read_dir(format!("/proc/{pid}/task")).context("the server has ended")?
-        {
+        for thread in std::fs::read_dir(format!("/proc/{pid}/task")).context("the server has ended")? {
             let file = format!("task/{}/status", thread?.file_name().display());
             // The thread may have ended since.
             count += sum(&[*pid], &file, "voluntary_ctxt_switches:").unwrap_or(0);
@@ -68,18 +64,11 @@ pub async fn at_rest(pids: &[u32]) -> Result<()> {
 }
 
 fn ticks_of(pid: u32) -> Result<u64> {
-    let stat =
-        std::fs::read_to_string(format!("/proc/{pid}/stat")).context("the server has ended")?;
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).context("the server has ended")?;
     // The name in parentheses may hold blanks: count from its end.
     let rest = stat.rsplit_once(')').context("/proc/PID/stat")?.1;
     let fields: Vec<&str> = rest.split_whitespace().collect();
-    let field = |at: usize| {
-        fields
-            .get(at)
-            .context("/proc/PID/stat")?
-            .parse::<u64>()
-            .context("/proc/PID/stat")
-    };
+    let field = |at: usize| fields.get(at).context("/proc/PID/stat")?.parse::<u64>().context("/proc/PID/stat");
     Ok(field(11)? + field(12)?)
 }
 

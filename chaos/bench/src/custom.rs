@@ -9,10 +9,7 @@ use super::definitions::Crd;
 use super::measure::{Row, print};
 use super::watch;
 
-const THINGS: Kind = Kind {
-    path: "/apis/bench.example.com/v1/namespaces/bench/things",
-    object: thing,
-};
+const THINGS: Kind = Kind { path: "/apis/bench.example.com/v1/namespaces/bench/things", object: thing };
 /// The number of benchmark rounds. Custom resources and ConfigMaps are measured alternately, because a machine's speed varies over time.
 const ROUNDS: usize = 4;
 const LISTS: usize = 25;
@@ -33,32 +30,20 @@ pub async fn run(setting: &Setting) -> Result<()> {
         setting.measure("create", operations, NOTHING, create).await
     };
     let get = async |kind: Kind, _: usize| {
-        let get = move |c: Connection, n: usize| async move {
-            c.get(&format!("{}/b{n}", kind.path)).await.map(drop)
-        };
+        let get = move |c: Connection, n: usize| async move { c.get(&format!("{}/b{n}", kind.path)).await.map(drop) };
         setting.measure("get", operations, NOTHING, get).await
     };
     let list = async |kind: Kind, _: usize| {
-        let list = move |c: Connection, _| async move {
-            c.accepting_gzip().length(kind.path).await.map(drop)
-        };
+        let list = move |c: Connection, _| async move { c.accepting_gzip().length(kind.path).await.map(drop) };
         setting.measure("list", LISTS, NOTHING, list).await
     };
-    let mut rows = vec![
-        beside(create).await?,
-        beside(get).await?,
-        beside(list).await?,
-    ];
+    let mut rows = vec![beside(create).await?, beside(get).await?, beside(list).await?];
     for kind in [THINGS, CONFIG_MAPS] {
         delete_all(setting, kind.path, operations * ROUNDS).await?;
     }
     rows.push(beside(async |kind, _| watch::run(setting, "watch", kind).await).await?);
     crd.remove(connection).await?;
-    print(
-        "Custom resources of 0.5 KB beside ConfigMaps; the goal is a rate of 0.70x",
-        "ConfigMaps",
-        &rows,
-    );
+    print("Custom resources of 0.5 KB beside ConfigMaps; the goal is a rate of 0.70x", "ConfigMaps", &rows);
     Ok(())
 }
 
@@ -121,8 +106,7 @@ mod tests {
 
     #[test]
     fn custom_resources_and_config_maps_have_the_same_size() {
-        let [custom, built_in] =
-            [THINGS, CONFIG_MAPS].map(|kind| (kind.object)("b1").to_string().len());
+        let [custom, built_in] = [THINGS, CONFIG_MAPS].map(|kind| (kind.object)("b1").to_string().len());
         assert!(custom.abs_diff(built_in) < 25, "{custom} and {built_in}");
     }
 }

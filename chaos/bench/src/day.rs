@@ -23,15 +23,6 @@ pub struct DayArgs {
 
 pub async fn run(args: DayArgs) -> Result<()> {
     let crds = args.source.read(Size::FULL)?.into_iter();
-    let crds: Vec<_> = crds
-        .map(|crd| Manifest {
-            path: crd.path,
-            body: crd.object.to_string().into(),
-        })
-        .collect();
-    args.comparison
-        .run(Size::FULL, async |session| {
-            steps::run(session, &crds, args.secrets).await
-        })
-        .await
+    let crds: Vec<_> = crds.map(|crd| Manifest { path: crd.path, body: crd.object.to_string().into() }).collect();
+    args.comparison.run(Size::FULL, async |session| steps::run(session, &crds, args.secrets).await).await
 }

@@ -102,9 +102,7 @@ async fn remove(setting: &Setting, definitions: &Arc<[Crd]>) -> Result<()> {
         let all = all.clone();
         async move { all[n].remove(&c).await }
     };
-    run_all(&setting.connections, 10, definitions.len(), remove)
-        .await
-        .map(drop)
+    run_all(&setting.connections, 10, definitions.len(), remove).await.map(drop)
 }
 
 impl Crd {
@@ -137,9 +135,7 @@ impl Crd {
     /// Deletes the CRD and waits until it is gone.
     pub async fn remove(&self, connection: &Connection) -> Result<()> {
         // It may not be there.
-        let _ = connection
-            .call(Method::DELETE, &self.path, "", Bytes::new())
-            .await;
+        let _ = connection.call(Method::DELETE, &self.path, "", Bytes::new()).await;
         replies(connection, &self.path, StatusCode::NOT_FOUND).await
     }
 }
@@ -162,7 +158,5 @@ async fn replies(connection: &Connection, path: &str, wanted: StatusCode) -> Res
             tokio::time::sleep(PAUSE).await;
         }
     };
-    tokio::time::timeout(LIMIT, ask)
-        .await
-        .with_context(|| format!("{path} was not answered with {wanted} in time"))?
+    tokio::time::timeout(LIMIT, ask).await.with_context(|| format!("{path} was not answered with {wanted} in time"))?
 }

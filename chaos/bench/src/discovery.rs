@@ -9,17 +9,12 @@ use crate::Connection;
 pub async fn watchable(connection: &Connection) -> Result<Vec<String>> {
     let list = async |path: &str, field: &str| {
         let mut document: Value = serde_json::from_slice(&connection.get(path).await?)?;
-        anyhow::Ok(serde_json::from_value::<Vec<Value>>(
-            document[field].take(),
-        )?)
+        anyhow::Ok(serde_json::from_value::<Vec<Value>>(document[field].take())?)
     };
     let mut roots = vec!["/api/v1".to_owned()];
     for group in list("/apis", "groups").await? {
         let version = group["preferredVersion"]["groupVersion"].as_str();
-        roots.push(format!(
-            "/apis/{}",
-            version.context("a group has no version")?
-        ));
+        roots.push(format!("/apis/{}", version.context("a group has no version")?));
     }
     let mut paths = Vec::new();
     for root in roots {

@@ -39,9 +39,7 @@ impl Client {
     ///
     /// Fails if nothing listens there, or if the server does not speak HTTP/2.
     pub async fn connect(url: &str) -> Result<Self> {
-        let address = url
-            .strip_prefix("http://")
-            .with_context(|| format!("{url}: only http:// can be measured"))?;
+        let address = url.strip_prefix("http://").with_context(|| format!("{url}: only http:// can be measured"))?;
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (sender, connection) = h2::client::Builder::new()
@@ -54,21 +52,14 @@ impl Client {
         tokio::spawn(async move { drop(connection.await) });
         let base = format!("http://{address}");
         let uri = |method: &str| format!("{base}/etcdserverpb.KV/{method}").parse::<Uri>();
-        let uris = Uris {
-            put: uri("Put")?,
-            range: uri("Range")?,
-            txn: uri("Txn")?,
-        };
+        let uris = Uris { put: uri("Put")?, range: uri("Range")?, txn: uri("Txn")? };
         Ok(Self { sender, base, uris })
     }
 
     /// Connects to a server that is still starting and waits until it answers a linearizable read.
     pub async fn wait_ready(url: &str, limit: Duration) -> Result<()> {
         let deadline = Instant::now() + limit;
-        let probe = pb::RangeRequest {
-            key: Bytes::from_static(b"ready"),
-            ..Default::default()
-        };
+        let probe = pb::RangeRequest { key: Bytes::from_static(b"ready"), ..Default::default() };
         loop {
             let error = match Self::connect(url).await {
                 Ok(client) => match client.range(&probe).await {
@@ -103,21 +94,14 @@ impl Client {
     }
 
     /// Calls any unary method, such as `KV/Compact`.
-    pub async fn unary<A: Message + Default>(
-        &self,
-        method: &str,
-        request: &impl Message,
-    ) -> Result<A> {
+    pub async fn unary<A: Message + Default>(&self, method: &str, request: &impl Message) -> Result<A> {
         let uri = format!("{}/etcdserverpb.{method}", self.base).parse()?;
         self.call(&uri, request).await
     }
 
     async fn call<A: Message + Default>(&self, uri: &Uri, request: &impl Message) -> Result<A> {
         let mut stream = self.open(uri, request, true).await?;
-        let reply: A = stream
-            .next()
-            .await?
-            .context("a response without a message")?;
+        let reply: A = stream.next().await?.context("a response without a message")?;
         stream.finish().await?;
         Ok(reply)
     }
@@ -135,10 +119,7 @@ impl Client {
         *request.uri_mut() = uri.clone();
         *request.version_mut() = Version::HTTP_2;
         let headers = request.headers_mut();
-        headers.insert(
-            "content-type",
-            http::HeaderValue::from_static("application/grpc"),
-        );
+        headers.insert("content-type", http::HeaderValue::from_static("application/grpc"));
         headers.insert("te", http::HeaderValue::from_static("trailers"));
         let mut sender = self.sender.clone().ready().await?;
         let (response, mut requests) = sender.send_request(request, false)?;
@@ -147,11 +128,7 @@ impl Client {
         if let Some(error) = failure(response.headers()) {
             return Err(error);
         }
-        Ok(Stream {
-            body: response.into_body(),
-            buffer: Bytes::new(),
-            _requests: requests,
-        })
+        Ok(Stream { body: response.into_body(), buffer: Bytes::new(), _requests: requests })
     }
 }
 

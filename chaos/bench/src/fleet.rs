@@ -32,12 +32,7 @@ pub struct FleetArgs {
     #[command(flatten)]
     servers: Servers,
     /// The cluster sizes to benchmark, each as its numbers of nodes and pods.
-    #[arg(
-        long,
-        value_name = "NODES:PODS",
-        value_delimiter = ',',
-        default_value = "250:3000"
-    )]
+    #[arg(long, value_name = "NODES:PODS", value_delimiter = ',', default_value = "250:3000")]
     size: Vec<Size>,
     /// Give the workloads anti-affinity, a spread over zones, disruption budgets, NetworkPolicies and a quota, as production charts do.
     #[arg(long)]
@@ -66,19 +61,11 @@ impl FromStr for Size {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let (nodes, pods) = text
-            .split_once(':')
-            .context("write NODES:PODS, such as 250:3000")?;
+        let (nodes, pods) = text.split_once(':').context("write NODES:PODS, such as 250:3000")?;
         let nodes = nodes.parse::<NonZeroUsize>()?.get();
         let pods = pods.parse::<NonZeroUsize>()?.get();
-        ensure!(
-            pods.is_multiple_of(REPLICAS),
-            "the pods must be a multiple of {REPLICAS}"
-        );
-        ensure!(
-            pods.div_ceil(nodes) <= PODS_PER_NODE,
-            "a node takes {PODS_PER_NODE} pods at most"
-        );
+        ensure!(pods.is_multiple_of(REPLICAS), "the pods must be a multiple of {REPLICAS}");
+        ensure!(pods.div_ceil(nodes) <= PODS_PER_NODE, "a node takes {PODS_PER_NODE} pods at most");
         Ok(Self { nodes, pods })
     }
 }
@@ -99,10 +86,7 @@ pub async fn run(args: FleetArgs) -> Result<()> {
         report::save(args.results.as_deref(), &runs)
     };
     if args.servers.start.is_empty() {
-        ensure!(
-            args.size.len() == 1,
-            "--kubeconfig takes one --size: each needs a new cluster"
-        );
+        ensure!(args.size.len() == 1, "--kubeconfig takes one --size: each needs a new cluster");
         let configs = args.servers.running().await?;
         let steps = life::run(&args, args.size[0], &configs, &args.servers.pid).await?;
         record(&configs[0].host, configs.len(), args.size[0], steps)?;
@@ -129,13 +113,7 @@ mod tests {
 
     #[test]
     fn fleet_benchmark_rejects_invalid_numbers_of_nodes_and_pods() {
-        assert_eq!(
-            "2:220".parse().ok(),
-            Some(Size {
-                nodes: 2,
-                pods: 220
-            })
-        );
+        assert_eq!("2:220".parse().ok(), Some(Size { nodes: 2, pods: 220 }));
         for text in ["3000", "0:20", "1:0", "1:30", "2:240", "a:20"] {
             assert!(text.parse::<Size>().is_err(), "{text}");
         }

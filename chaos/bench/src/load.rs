@@ -46,12 +46,7 @@ pub struct Comparison {
     compare: Vec<Cost>,
     /// An increase in a benchmark step's disk writes of up to this many MB never counts as a regression, because a flush to disk may happen
     /// in either of two steps.
-    #[arg(
-        long,
-        value_name = "MB",
-        default_value_t = 32.0,
-        requires = "tolerance"
-    )]
+    #[arg(long, value_name = "MB", default_value_t = 32.0, requires = "tolerance")]
     noise_mb: f64,
 }
 
@@ -67,10 +62,7 @@ pub struct Size {
 }
 
 impl Size {
-    pub const FULL: Self = Self {
-        scale: 1.0,
-        pace: 1.0,
-    };
+    pub const FULL: Self = Self { scale: 1.0, pace: 1.0 };
 
     /// Scales a number of objects or requests. The result is at least one.
     pub fn of(self, count: usize) -> usize {
@@ -80,10 +72,7 @@ impl Size {
 
 fn factor(text: &str) -> Result<f64> {
     let factor = text.parse()?;
-    ensure!(
-        (0.001..=1000.0).contains(&factor),
-        "give a number from 0.001 to 1000"
-    );
+    ensure!((0.001..=1000.0).contains(&factor), "give a number from 0.001 to 1000");
     Ok(factor)
 }
 
@@ -101,22 +90,14 @@ impl Comparison {
             load(&session).await?;
             anyhow::Ok(session.into_steps())
         };
-        let mut runs: Vec<_> = servers
-            .start
-            .iter()
-            .map(|start| Run::new(&start.name))
-            .collect();
+        let mut runs: Vec<_> = servers.start.iter().map(|start| Run::new(&start.name)).collect();
         if servers.start.is_empty() {
             let configs = servers.running().await?;
             let mut run = Run::new(&configs[0].host);
             run.add(measure(configs, servers.pid.clone()).await?);
             runs.push(run);
         }
-        let wrapper = if self.instructions {
-            instructions::valgrind(&servers.data_dir)?
-        } else {
-            Vec::new()
-        };
+        let wrapper = if self.instructions { instructions::valgrind(&servers.data_dir)? } else { Vec::new() };
         for round in 1..=self.rounds {
             for (start, run) in servers.start.iter().zip(&mut runs) {
                 println!("round {round}: {}", start.name);
@@ -139,10 +120,7 @@ impl Comparison {
             &self.compare[..]
         };
         if let Some(percent) = self.tolerance {
-            let tolerance = Tolerance {
-                percent,
-                noise_mb: self.noise_mb,
-            };
+            let tolerance = Tolerance { percent, noise_mb: self.noise_mb };
             let worse = report::regressions(runs, compared, tolerance);
             ensure!(worse.is_empty(), "these got worse:\n{}", worse.join("\n"));
         }

@@ -35,12 +35,7 @@ impl Masters {
         let cluster = Loopback::masters(&start.program, &folder, &log, count, wait).await;
         let cluster = cluster.with_context(|| format!("see {}", log.display()))?;
         cpu::at_rest(&pids).await?;
-        Ok(Self {
-            configs,
-            pids,
-            cluster,
-            folder,
-        })
+        Ok(Self { configs, pids, cluster, folder })
     }
 
     /// Stops the masters and removes their data.
@@ -63,8 +58,5 @@ async fn wait_until_ready(master: &LoopbackMember) -> Result<Kubeconfig> {
 fn with_children(pid: u32) -> Result<Vec<u32>> {
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
     let children = children.split_whitespace().map(str::parse);
-    Ok([Ok(pid)]
-        .into_iter()
-        .chain(children)
-        .collect::<Result<_, _>>()?)
+    Ok([Ok(pid)].into_iter().chain(children).collect::<Result<_, _>>()?)
 }

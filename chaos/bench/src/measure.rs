@@ -56,10 +56,10 @@ impl Row {
     pub fn include(&mut self, other: Row) -> Result<()> {
         self.operations += other.operations;
         self.elapsed += other.elapsed;
-        self.used = self.used.zip(other.used).map(|(ours, more)| Used {
-            cpu: ours.cpu + more.cpu,
-            written: ours.written + more.written,
-        });
+        self.used = self
+            .used
+            .zip(other.used)
+            .map(|(ours, more)| Used { cpu: ours.cpu + more.cpu, written: ours.written + more.written });
         if let (Some(latency), Some(more)) = (&mut self.latency, other.latency) {
             latency.add(more)?;
         }
@@ -107,18 +107,12 @@ where
 }
 
 /// Runs `work`, and returns its result, its duration and the resources that the server consumed meanwhile.
-pub async fn timed<T>(
-    pids: &[u32],
-    work: impl Future<Output = Result<T>>,
-) -> Result<(T, Duration, Option<Used>)> {
+pub async fn timed<T>(pids: &[u32], work: impl Future<Output = Result<T>>) -> Result<(T, Duration, Option<Used>)> {
     let (cpu, written) = (cpu::cpu_time(pids)?, cpu::written(pids)?);
     let start = Instant::now();
     let value = work.await?;
     let elapsed = start.elapsed();
-    let used = Used {
-        cpu: cpu::cpu_time(pids)?.saturating_sub(cpu),
-        written: cpu::written(pids)? - written,
-    };
+    let used = Used { cpu: cpu::cpu_time(pids)?.saturating_sub(cpu), written: cpu::written(pids)? - written };
     Ok((value, elapsed, (!pids.is_empty()).then_some(used)))
 }
 
@@ -145,32 +139,18 @@ pub fn print(setting: &str, reference: &str, rows: &[Row]) {
         "ops per CPU",
     ]);
     for row in rows {
-        let percentile = |q: f64| {
-            row.latency_ms(q)
-                .map(|ms| format!("{ms:.2}"))
-                .unwrap_or_default()
-        };
+        let percentile = |q: f64| row.latency_ms(q).map(|ms| format!("{ms:.2}")).unwrap_or_default();
         let ratio = |ours: Option<f64>| ours.map(|r| format!("{r:.2}x")).unwrap_or_default();
         let cells = [
             row.operations.to_string(),
             format!("{:.0}", row.rate()),
             percentile(0.5),
             percentile(0.99),
-            row.cpu_ms()
-                .map(|ms| format!("{ms:.3}"))
-                .unwrap_or_default(),
-            row.written_kb()
-                .map(|kb| format!("{kb:.1}"))
-                .unwrap_or_default(),
-            known(row.reference.0)
-                .map(|rate| format!("{rate:.0}"))
-                .unwrap_or_default(),
+            row.cpu_ms().map(|ms| format!("{ms:.3}")).unwrap_or_default(),
+            row.written_kb().map(|kb| format!("{kb:.1}")).unwrap_or_default(),
+            known(row.reference.0).map(|rate| format!("{rate:.0}")).unwrap_or_default(),
             ratio(known(row.reference.0).map(|rate| row.rate() / rate)),
-            ratio(
-                known(row.reference.1)
-                    .zip(row.cpu_ms())
-                    .map(|(theirs, ours)| theirs / ours),
-            ),
+            ratio(known(row.reference.1).zip(row.cpu_ms()).map(|(theirs, ours)| theirs / ours)),
         ];
         let cells = cells.map(|text| Cell::new(text).set_alignment(CellAlignment::Right));
         table.add_row([Cell::new(row.name)].into_iter().chain(cells));

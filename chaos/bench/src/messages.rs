@@ -59,10 +59,7 @@ pub struct ObjectMeta {
 
 impl ObjectMeta {
     pub fn named(name: &str) -> Self {
-        Self {
-            name: name.into(),
-            ..Self::default()
-        }
+        Self { name: name.into(), ..Self::default() }
     }
 }
 
@@ -80,11 +77,7 @@ pub struct Object {
 
 impl Object {
     pub fn new(metadata: Vec<u8>, spec: &impl Message) -> Self {
-        Self {
-            metadata,
-            spec: spec.encode_to_vec(),
-            status: Vec::new(),
-        }
+        Self { metadata, spec: spec.encode_to_vec(), status: Vec::new() }
     }
 }
 
@@ -166,10 +159,7 @@ impl Time {
     /// Returns the time in whole microseconds.
     pub fn now() -> Self {
         let now = Timestamp::now();
-        Self {
-            seconds: now.as_second(),
-            nanos: now.subsec_microsecond() * 1000,
-        }
+        Self { seconds: now.as_second(), nanos: now.subsec_microsecond() * 1000 }
     }
 }
 
@@ -193,21 +183,13 @@ const MAGIC: &[u8] = b"k8s\0";
 
 /// Encodes the body of a request.
 pub fn encode(api_version: &str, kind: &str, object: &impl Message) -> Vec<u8> {
-    let type_meta = TypeMeta {
-        api_version: api_version.into(),
-        kind: kind.into(),
-    };
-    let envelope = Envelope {
-        type_meta,
-        raw: object.encode_to_vec(),
-    };
+    let type_meta = TypeMeta { api_version: api_version.into(), kind: kind.into() };
+    let envelope = Envelope { type_meta, raw: object.encode_to_vec() };
     [MAGIC, &envelope.encode_to_vec()].concat()
 }
 
 /// Decodes a response, or the object of an event.
 pub fn decode<T: Message + Default>(bytes: &[u8]) -> Result<T> {
-    let envelope = bytes
-        .strip_prefix(MAGIC)
-        .context("the server did not respond in protobuf")?;
+    let envelope = bytes.strip_prefix(MAGIC).context("the server did not respond in protobuf")?;
     Ok(T::decode(Envelope::decode(envelope)?.raw.as_slice())?)
 }

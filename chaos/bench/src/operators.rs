@@ -11,9 +11,7 @@ use serde_json::json;
 
 use crate::discovery::watchable;
 use crate::load::crds::{self, Crd, CrdSource};
-use crate::load::kinds::{
-    self, APPLICATION, CERTIFICATE, DATABASE, KUSTOMIZATION, PROMETHEUS, SHARDS,
-};
+use crate::load::kinds::{self, APPLICATION, CERTIFICATE, DATABASE, KUSTOMIZATION, PROMETHEUS, SHARDS};
 use crate::load::objects::{Leases, core, hash, new_time, record_event};
 use crate::load::{Comparison, Format, Informer, Role, Session, Size};
 
@@ -39,19 +37,13 @@ struct Operators<'a> {
 
 pub async fn run(args: OperatorsArgs) -> Result<()> {
     let crds = args.source.read(args.size)?;
-    args.comparison
-        .run(args.size, async |session| load(session, &crds).await)
-        .await
+    args.comparison.run(args.size, async |session| load(session, &crds).await).await
 }
 
 async fn load(session: &Session, crds: &[Crd]) -> Result<()> {
     let size = session.size;
     // Ten objects have every size, and two requests that overlap never change the same one.
-    let operators = Operators {
-        session,
-        many: size.of(100).max(10),
-        few: size.of(10),
-    };
+    let operators = Operators { session, many: size.of(100).max(10), few: size.of(10) };
     session.create_namespace().await?;
     let nodes = jobs::Nodes::join(session).await?;
     crds::install(session, crds).await?;
@@ -61,61 +53,36 @@ async fn load(session: &Session, crds: &[Crd]) -> Result<()> {
     session.settle().await?;
 
     let reports = session.paced(size.of(400), 40.0, async |n| operators.report(n).await);
-    session
-        .step("status patches of Applications", reports)
-        .await?;
+    session.step("status patches of Applications", reports).await?;
     let refreshes = session.paced(size.of(50), 15.0, async |n| operators.refresh(n).await);
-    session
-        .step("refreshes by an annotation", refreshes)
-        .await?;
+    session.step("refreshes by an annotation", refreshes).await?;
     let reconciliations = session.paced(size.of(600), 60.0, async |n| operators.reconcile(n).await);
-    session
-        .step("reconciliations of four operators", reconciliations)
-        .await?;
+    session.step("reconciliations of four operators", reconciliations).await?;
     let events = session.paced(size.of(400), 80.0, async |n| {
         let path = record_event(session, n).await?;
         let repeated = json!({"count": 2, "lastTimestamp": new_time()});
-        session
-            .typed("kustomize-controller", n)
-            .strategic_patch(&path, &repeated)
-            .await
+        session.typed("kustomize-controller", n).strategic_patch(&path, &repeated).await
     });
     session.step("Events, each repeated once", events).await?;
-    let renewals = session.paced(size.of(1000), 150.0, async |n| {
-        leases.renew(session, n).await
-    });
+    let renewals = session.paced(size.of(1000), 150.0, async |n| leases.renew(session, n).await);
     session.step("renewals of Leases", renewals).await?;
-    let tokens = session.paced(size.of(300), 60.0, async |n| {
-        tokens::issue_and_review(session, n).await
-    });
+    let tokens = session.paced(size.of(300), 60.0, async |n| tokens::issue_and_review(session, n).await);
     session.step("tokens and their reviews", tokens).await?;
     let jobs = nodes.run_jobs(session, size.of(60));
-    session
-        .step_as(Role::Varying, "Jobs, until their removal", jobs)
-        .await
+    session.step_as(Role::Varying, "Jobs, until their removal", jobs).await
 }
 
 async fn informers(session: &Session, crds: &[Crd]) -> Result<Vec<Informer>> {
     // Argo CD watches everything that it might deploy.
     let mut deployable = watchable(session.connection(0)).await?;
-    deployable.retain(|path| {
-        !["/events", "/leases", "/endpoints"]
-            .iter()
-            .any(|end| path.ends_with(end))
-    });
-    let mut all: Vec<_> = deployable
-        .iter()
-        .map(|path| Informer::new(path, Format::Json))
-        .collect();
+    deployable.retain(|path| !["/events", "/leases", "/endpoints"].iter().any(|end| path.ends_with(end)));
+    let mut all: Vec<_> = deployable.iter().map(|path| Informer::new(path, Format::Json)).collect();
     // An operator watches its own kinds, and a third program watches their metadata.
     for crd in crds {
-        all.extend(
-            [Format::Json, Format::Metadata].map(|format| Informer::new(&crd.objects, format)),
-        );
+        all.extend([Format::Json, Format::Metadata].map(|format| Informer::new(&crd.objects, format)));
     }
     for shard in 0..SHARDS {
-        let of_shard =
-            |path: &str, format| Informer::new(path, format).selecting(&format!("shard=s{shard}"));
+        let of_shard = |path: &str, format| Informer::new(path, format).selecting(&format!("shard=s{shard}"));
         all.extend([
             of_shard(&APPLICATION.collection(), Format::Json),
             of_shard(&KUSTOMIZATION.collection(), Format::Json),
@@ -126,27 +93,17 @@ async fn informers(session: &Session, crds: &[Crd]) -> Result<Vec<Informer>> {
             Informer::new("/api/v1/configmaps", Format::Metadata),
         ]);
     }
-    all.extend(
-        [Leases::collection(), core("events")].map(|path| Informer::new(&path, Format::Protobuf)),
-    );
+    all.extend([Leases::collection(), core("events")].map(|path| Informer::new(&path, Format::Protobuf)));
     Ok(all)
 }
 
 impl Operators<'_> {
     async fn install(&self) -> Result<()> {
         let (session, many, few) = (self.session, self.many, self.few);
-        for (kind, count) in [
-            (APPLICATION, many),
-            (KUSTOMIZATION, many),
-            (CERTIFICATE, many),
-            (DATABASE, few),
-            (PROMETHEUS, few),
-        ] {
-            session
-                .each(count, async |n| {
-                    kind.install(&session.dynamic(ARGO_CD, n), n).await
-                })
-                .await?;
+        for (kind, count) in
+            [(APPLICATION, many), (KUSTOMIZATION, many), (CERTIFICATE, many), (DATABASE, few), (PROMETHEUS, few)]
+        {
+            session.each(count, async |n| kind.install(&session.dynamic(ARGO_CD, n), n).await).await?;
         }
         Ok(())
     }
@@ -159,27 +116,17 @@ impl Operators<'_> {
             status["resources"] = kinds::resources(number, Some(round % 12));
         }
         let argo_cd = self.session.dynamic(ARGO_CD, number);
-        argo_cd
-            .merge_patch(&APPLICATION.path(number), &json!({"status": status}))
-            .await
+        argo_cd.merge_patch(&APPLICATION.path(number), &json!({"status": status})).await
     }
 
     /// Simulates the refresh of an Application: Argo CD's server sets an annotation, and its controller removes it.
     async fn refresh(&self, turn: usize) -> Result<()> {
         let number = turn % self.many;
         let path = APPLICATION.path(number);
-        let request =
-            json!({"metadata": {"annotations": {"argocd.argoproj.io/refresh": "normal"}}});
-        self.session
-            .dynamic("argocd-server", number)
-            .merge_patch(&path, &request)
-            .await?;
-        let done =
-            json!({"metadata": {"annotations": null}, "status": {"reconciledAt": new_time()}});
-        self.session
-            .dynamic(ARGO_CD, number)
-            .merge_patch(&path, &done)
-            .await
+        let request = json!({"metadata": {"annotations": {"argocd.argoproj.io/refresh": "normal"}}});
+        self.session.dynamic("argocd-server", number).merge_patch(&path, &request).await?;
+        let done = json!({"metadata": {"annotations": null}, "status": {"reconciledAt": new_time()}});
+        self.session.dynamic(ARGO_CD, number).merge_patch(&path, &done).await
     }
 
     /// Simulates one reconciliation. The operators take turns, and each writes a status in its own way.
@@ -191,24 +138,18 @@ impl Operators<'_> {
                 let cert_manager = self.session.dynamic("cert-manager", one_of_many);
                 let mut certificate = cert_manager.get(&CERTIFICATE.path(one_of_many)).await?;
                 certificate["status"] = (CERTIFICATE.status)(one_of_many);
-                cert_manager
-                    .update(&CERTIFICATE.status_path(one_of_many), &certificate)
-                    .await
+                cert_manager.update(&CERTIFICATE.status_path(one_of_many), &certificate).await
             }
             2 => {
                 let patch = json!({"status": (DATABASE.status)(one_of_few)});
                 let operator = self.session.dynamic("cloudnative-pg", one_of_few);
-                operator
-                    .merge_patch(&DATABASE.status_path(one_of_few), &patch)
-                    .await
+                operator.merge_patch(&DATABASE.status_path(one_of_few), &patch).await
             }
             _ => {
                 let mut prometheus = PROMETHEUS.bare(one_of_few);
                 prometheus["status"] = (PROMETHEUS.status)(one_of_few);
                 let operator = self.session.dynamic("prometheus-operator", one_of_few);
-                operator
-                    .apply(&PROMETHEUS.status_path(one_of_few), &prometheus)
-                    .await
+                operator.apply(&PROMETHEUS.status_path(one_of_few), &prometheus).await
             }
         }
     }
@@ -216,16 +157,12 @@ impl Operators<'_> {
     /// Simulates Flux, which patches the conditions before and after its work, each time with the resourceVersion that it has just read.
     async fn patch_under_lock(&self, number: usize, turn: usize) -> Result<()> {
         let flux = self.session.dynamic("kustomize-controller", number);
-        let ready = kinds::condition(
-            "Ready",
-            &format!("Applied revision: main@sha1:{}", hash(number, turn)),
-        );
+        let ready = kinds::condition("Ready", &format!("Applied revision: main@sha1:{}", hash(number, turn)));
         let busy = kinds::condition("Reconciling", "The objects are compared with the source");
         for conditions in [json!([busy, ready]), json!([ready])] {
             let read = flux.get(&KUSTOMIZATION.path(number)).await?;
             let patch = json!({"metadata": {"resourceVersion": read["metadata"]["resourceVersion"]}, "status": {"conditions": conditions}});
-            flux.merge_patch(&KUSTOMIZATION.status_path(number), &patch)
-                .await?;
+            flux.merge_patch(&KUSTOMIZATION.status_path(number), &patch).await?;
         }
         Ok(())
     }

@@ -28,10 +28,9 @@ pub async fn run(setting: &Setting) -> Result<[Row; 2]> {
             "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicyBinding",
             "metadata": metadata, "spec": {"policyName": name(number), "validationActions": ["Deny"]},
         });
-        for (plural, object) in [
-            ("validatingadmissionpolicies", policy),
-            ("validatingadmissionpolicybindings", binding),
-        ] {
+        for (plural, object) in
+            [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)]
+        {
             let path = format!("{GROUP}/{plural}");
             connection.post(&path, object.to_string().into()).await?;
         }
@@ -60,15 +59,10 @@ fn spec() -> Value {
 
 async fn remove(connection: &Connection) {
     for number in 0..POLICIES {
-        for plural in [
-            "validatingadmissionpolicybindings",
-            "validatingadmissionpolicies",
-        ] {
+        for plural in ["validatingadmissionpolicybindings", "validatingadmissionpolicies"] {
             let path = format!("{GROUP}/{plural}/{}", name(number));
             // It may not be there.
-            let _ = connection
-                .call(Method::DELETE, &path, "", Bytes::new())
-                .await;
+            let _ = connection.call(Method::DELETE, &path, "", Bytes::new()).await;
         }
     }
 }

@@ -32,16 +32,11 @@ pub async fn run(json: &Setting) -> Result<Vec<Row>> {
         first.len() as f64 / 1e6,
         start.elapsed().as_millis()
     );
-    let get =
-        |c: Connection, n: usize| async move { c.get(&format!("{MAPS}/m{n}")).await.map(drop) };
+    let get = |c: Connection, n: usize| async move { c.get(&format!("{MAPS}/m{n}")).await.map(drop) };
     let list = |c: Connection, _| async move { c.accepting_gzip().length(MAPS).await.map(drop) };
     let operations = setting.args.operations;
     Ok(vec![
-        setting
-            .measure("get as protobuf", operations, (0.0, 0.0), get)
-            .await?,
-        setting
-            .measure("list as protobuf", 100, (0.0, 0.0), list)
-            .await?,
+        setting.measure("get as protobuf", operations, (0.0, 0.0), get).await?,
+        setting.measure("list as protobuf", 100, (0.0, 0.0), list).await?,
     ])
 }

@@ -31,12 +31,7 @@ async fn load(session: &Session) -> Result<()> {
     session.settle().await?;
     session.idle(seconds).await?;
     let count = seconds * RENEWALS_A_SECOND;
-    let renewals = session.paced(count, RENEWALS_A_SECOND as f64, async |n| {
-        leases.renew(session, n).await
-    });
-    let role = Role::Writes {
-        count,
-        daily: RENEWALS_A_DAY,
-    };
+    let renewals = session.paced(count, RENEWALS_A_SECOND as f64, async |n| leases.renew(session, n).await);
+    let role = Role::Writes { count, daily: RENEWALS_A_DAY };
     session.step_as(role, "renew a Lease", renewals).await
 }

@@ -22,52 +22,27 @@ const BASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn run(setting: &Setting) -> Result<Row> {
     let (nodes, pods) = (setting.args.nodes, setting.args.pods);
-    run_all(
-        &setting.connections,
-        setting.args.workers,
-        nodes,
-        |c, n| async move { make_node(&c, n).await },
-    )
-    .await?;
+    run_all(&setting.connections, setting.args.workers, nodes, |c, n| async move { make_node(&c, n).await }).await?;
     // Controllers write to new nodes.
     super::cpu::at_rest(&setting.args.pid).await?;
-    let list: Value = serde_json::from_slice(
-        &setting.connections[0]
-            .get(&format!("{PODS}?limit=1"))
-            .await?,
-    )?;
-    let version = list["metadata"]["resourceVersion"]
-        .as_str()
-        .context("a list has a resourceVersion")?;
+    let list: Value = serde_json::from_slice(&setting.connections[0].get(&format!("{PODS}?limit=1")).await?)?;
+    let version = list["metadata"]["resourceVersion"].as_str().context("a list has a resourceVersion")?;
     let watcher = Connection::open(&setting.config).await?;
     let path = format!("{PODS}?watch=1&resourceVersion={version}");
     let response = watcher.send(Method::GET, &path, "", Bytes::new()).await?;
     let work = async {
-        let create = run_all(
-            &setting.connections,
-            setting.args.workers,
-            pods,
-            |c, n| async move { c.post(PODS, pod(n).to_string().into()).await.map(drop) },
-        );
+        let create = run_all(&setting.connections, setting.args.workers, pods, |c, n| async move {
+            c.post(PODS, pod(n).to_string().into()).await.map(drop)
+        });
         let bound = count_bound(response, pods);
         let both = async { tokio::try_join!(create, bound) };
         let limit = BASE_TIMEOUT + Duration::from_secs((pods / SLOWEST) as u64);
-        tokio::time::timeout(limit, both)
-            .await
-            .context("pods were not bound in time")?
-            .map(drop)
+        tokio::time::timeout(limit, both).await.context("pods were not bound in time")?.map(drop)
     };
     let ((), elapsed, used) = timed(&setting.args.pid, work).await?;
     delete_all(setting, PODS, pods).await?;
     delete_all(setting, NODES, nodes).await?;
-    Ok(Row {
-        name: "schedule",
-        operations: pods,
-        elapsed,
-        used,
-        latency: None,
-        reference: (430.0, 0.0),
-    })
+    Ok(Row { name: "schedule", operations: pods, elapsed, used, latency: None, reference: (430.0, 0.0) })
 }
 
 /// The few fields of a watch event that the benchmark reads. Parsing the whole event would cost the client a tenth of the machine's CPU.
@@ -121,15 +96,7 @@ async fn make_node(connection: &Connection, number: usize) -> Result<()> {
     connection.post(NODES, node.to_string().into()).await?;
     let path = format!("{NODES}/b{number}/status");
     // Without a resourceVersion, so that controllers may write to the node meanwhile.
-    connection
-        .call(
-            Method::PUT,
-            &path,
-            "application/json",
-            node.to_string().into(),
-        )
-        .await
-        .map(drop)
+    connection.call(Method::PUT, &path, "application/json", node.to_string().into()).await.map(drop)
 }
 
 fn pod(number: usize) -> Value {

@@ -61,23 +61,12 @@ impl Servers {
         fs::create_dir_all(&self.data_dir)?;
         let mut command = Vec::new();
         if self.sync_ms.is_some() {
-            let variables = self
-                .preload()?
-                .environment(Some(&built(SLOW_FSYNC)?), None)?;
+            let variables = self.preload()?.environment(Some(&built(SLOW_FSYNC)?), None)?;
             command.push("env".to_owned());
-            command.extend(
-                variables
-                    .iter()
-                    .map(|(name, value)| format!("{name}={value}")),
-            );
+            command.extend(variables.iter().map(|(name, value)| format!("{name}={value}")));
         }
         command.extend_from_slice(wrapper);
-        let masters = Masters::start(
-            &self.wrapped(start, &command)?,
-            self.masters,
-            &self.data_dir,
-        )
-        .await?;
+        let masters = Masters::start(&self.wrapped(start, &command)?, self.masters, &self.data_dir).await?;
         if let Err(error) = self.prepare(&masters.configs[0], &masters.pids).await {
             masters.stop().await?;
             return Err(error);
@@ -98,9 +87,8 @@ impl Servers {
             let command: Vec<_> = command.iter().map(|word| quoted(word)).collect();
             let command = command.join(" ");
             program = self.data_dir.join(format!("{name}.sh"));
-            let script = format!(
-                "#!/bin/sh\n[ \"$1\" = server ] || exec {xebec} \"$@\"\nexec {command} {xebec} \"$@\"\n"
-            );
+            let script =
+                format!("#!/bin/sh\n[ \"$1\" = server ] || exec {xebec} \"$@\"\nexec {command} {xebec} \"$@\"\n");
             fs::write(&program, script)?;
             fs::set_permissions(&program, Permissions::from_mode(0o755))?;
         }

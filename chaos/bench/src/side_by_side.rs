@@ -33,17 +33,8 @@ async fn one_round(start: &Start, mut args: ApiArgs) -> Result<Vec<Row>> {
 
 /// Prints the comparison of the servers. `all` holds the rows of each round of each server.
 fn print(servers: &[Start], all: &[Vec<Vec<Row>>]) {
-    let mut table = table([
-        "",
-        "server",
-        "ops/s",
-        "slowest",
-        "fastest",
-        "p99 ms",
-        "CPU µs/op",
-        "written KB/op",
-        "rate",
-    ]);
+    let mut table =
+        table(["", "server", "ops/s", "slowest", "fastest", "p99 ms", "CPU µs/op", "written KB/op", "rate"]);
     for (part, first) in all[0][0].iter().enumerate() {
         let reference = median(all[0].iter().map(|round| round[part].rate()));
         for (server, rounds) in servers.iter().zip(all) {

@@ -83,9 +83,7 @@ fn parse_pid(text: &str) -> Result<(String, u32)> {
 
 /// Runs the store benchmark, using only the calling thread.
 pub fn run(args: StoreArgs) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let all = async {
         tokio::select! {
             done = measure(&args) => done,
@@ -97,11 +95,7 @@ pub fn run(args: StoreArgs) -> Result<()> {
 }
 
 async fn servers(args: &StoreArgs) -> Result<Vec<Server>> {
-    let mut servers: Vec<Server> = args
-        .peer
-        .iter()
-        .map(|peer| peer.clone().server(&args.pid))
-        .collect();
+    let mut servers: Vec<Server> = args.peer.iter().map(|peer| peer.clone().server(&args.pid)).collect();
     std::fs::create_dir_all(&args.data_dir)?;
     for start in &args.start {
         let server = start.start(&args.data_dir, args.members, &args.flag, &[]);
@@ -135,16 +129,11 @@ async fn measure(args: &StoreArgs) -> Result<()> {
     let mut highest = None;
     for case in CASES.iter().filter(|case| args.wants(case.name)) {
         if case.kind == Kind::OpenLoop && highest.is_none() {
-            let base = Case {
-                kind: Kind::Put,
-                ..*case
-            };
+            let base = Case { kind: Kind::Put, ..*case };
             let found = rounds(&base, &servers[..1], args, None).await?;
             highest = Some(found[0].1.rate);
         }
-        let rate = highest
-            .filter(|_| case.kind == Kind::OpenLoop)
-            .map(|rate| rate * OPEN_LOOP_SHARE);
+        let rate = highest.filter(|_| case.kind == Kind::OpenLoop).map(|rate| rate * OPEN_LOOP_SHARE);
         let found = rounds(case, &servers, args, rate).await?;
         if case.name == "put-100" {
             highest = Some(found[0].1.rate);
@@ -156,20 +145,14 @@ async fn measure(args: &StoreArgs) -> Result<()> {
         report::print_cases(&results);
     }
     if args.wants("idle") && !results.is_empty() {
-        report::print_footprints(
-            "at rest, after the load",
-            &rest(&servers, args.idle_seconds).await?,
-        );
+        report::print_footprints("at rest, after the load", &rest(&servers, args.idle_seconds).await?);
     }
     if args.wants("churn") {
         let mut found = Vec::new();
         for server in &servers {
             let every = Duration::from_secs_f64(args.churn_compact_seconds);
             let churn = churn::run(server, args.churn_updates, every).await;
-            found.push((
-                server.name.clone(),
-                churn.with_context(|| server.name.clone())?,
-            ));
+            found.push((server.name.clone(), churn.with_context(|| server.name.clone())?));
         }
         report::print_churn(&found);
     }
@@ -186,10 +169,7 @@ async fn rounds(
     args: &StoreArgs,
     rate: Option<f64>,
 ) -> Result<Vec<(String, Summary)>> {
-    let pace = Pace {
-        duration: Duration::from_secs_f64(args.seconds),
-        rate,
-    };
+    let pace = Pace { duration: Duration::from_secs_f64(args.seconds), rate };
     let mut samples = vec![Vec::new(); servers.len()];
     for _ in 0..args.rounds.max(1) {
         for (server, samples) in servers.iter().zip(&mut samples) {
@@ -198,17 +178,12 @@ async fn rounds(
         }
     }
     let names = servers.iter().map(|server| server.name.clone());
-    Ok(names
-        .zip(samples.iter().map(|samples| Summary::of(samples)))
-        .collect())
+    Ok(names.zip(samples.iter().map(|samples| Summary::of(samples))).collect())
 }
 
 async fn rest(servers: &[Server], seconds: f64) -> Result<Vec<(String, Footprint)>> {
     sleep(SETTLE).await;
-    let before: Vec<Duration> = servers
-        .iter()
-        .map(|server| cpu::cpu_time(&server.pids))
-        .collect::<Result<_>>()?;
+    let before: Vec<Duration> = servers.iter().map(|server| cpu::cpu_time(&server.pids)).collect::<Result<_>>()?;
     let start = Instant::now();
     sleep(Duration::from_secs_f64(seconds)).await;
     let mut found = Vec::new();

@@ -61,15 +61,9 @@ pub async fn run(setting: &Setting, name: &'static str, kind: Kind) -> Result<Ro
     let all_seen = Arc::new(Notify::new());
     let accept = setting.connections[0].accept;
     let is_protobuf = accept.ends_with("protobuf");
-    let list = setting.connections[0]
-        .accepting("application/json")
-        .get(&format!("{}?limit=1", kind.path))
-        .await?;
+    let list = setting.connections[0].accepting("application/json").get(&format!("{}?limit=1", kind.path)).await?;
     let list: serde_json::Value = serde_json::from_slice(&list)?;
-    let version = list["metadata"]["resourceVersion"]
-        .as_str()
-        .context("a list has a resourceVersion")?
-        .to_owned();
+    let version = list["metadata"]["resourceVersion"].as_str().context("a list has a resourceVersion")?.to_owned();
     let mut tasks = Vec::new();
     let mut connection = None;
     for number in 0..watchers {
@@ -79,9 +73,7 @@ pub async fn run(setting: &Setting, name: &'static str, kind: Kind) -> Result<Ro
         }
         let connection = connection.clone().context("opened above")?;
         let path = format!("{}?watch=1&resourceVersion={version}", kind.path);
-        let mut response = connection
-            .send(Method::GET, &path, "", Bytes::new())
-            .await?;
+        let mut response = connection.send(Method::GET, &path, "", Bytes::new()).await?;
         let (seen, all_seen) = (seen.clone(), all_seen.clone());
         let mut stream = Events::default();
         tasks.push(tokio::spawn(async move {
@@ -99,9 +91,7 @@ pub async fn run(setting: &Setting, name: &'static str, kind: Kind) -> Result<Ro
     let work = async {
         for number in 0..CHANGES {
             let object = (kind.object)(&format!("b{number}"));
-            setting.connections[number % setting.connections.len()]
-                .post(kind.path, object.to_string().into())
-                .await?;
+            setting.connections[number % setting.connections.len()].post(kind.path, object.to_string().into()).await?;
         }
         all_seen.notified().await;
         Ok(())
@@ -115,11 +105,7 @@ pub async fn run(setting: &Setting, name: &'static str, kind: Kind) -> Result<Ro
         elapsed,
         used,
         latency: None,
-        reference: if is_protobuf {
-            (0.0, 0.0)
-        } else {
-            (57_000.0, 0.04)
-        },
+        reference: if is_protobuf { (0.0, 0.0) } else { (57_000.0, 0.04) },
     })
 }
 

@@ -14,39 +14,26 @@ pub struct WatchEvents {
 
 impl WatchEvents {
     pub fn new(response: Response<Incoming>) -> Self {
-        Self {
-            body: response.into_body(),
-            buffer: BytesMut::new(),
-        }
+        Self { body: response.into_body(), buffer: BytesMut::new() }
     }
 
     /// The next event of a watch in JSON. `None` once the server has ended the watch.
     pub async fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
-        let line = self
-            .take(|buffer| Some(memchr::memchr(b'\n', buffer)? + 1))
-            .await?;
-        line.map(|line| serde_json::from_slice(&line))
-            .transpose()
-            .context("unexpected watch event")
+        let line = self.take(|buffer| Some(memchr::memchr(b'\n', buffer)? + 1)).await?;
+        line.map(|line| serde_json::from_slice(&line)).transpose().context("unexpected watch event")
     }
 
     /// Returns the next event of a protobuf watch, where a four-byte length precedes each event, or `None` once the server has ended the
     /// watch.
     pub async fn next_protobuf<T: prost::Message + Default>(&mut self) -> Result<Option<T>> {
-        let frame = self
-            .take(|buffer| Some(4 + u32::from_be_bytes(*buffer.first_chunk()?) as usize))
-            .await?;
-        frame
-            .map(|frame| T::decode(frame.slice(4..)))
-            .transpose()
-            .context("unexpected watch event")
+        let frame = self.take(|buffer| Some(4 + u32::from_be_bytes(*buffer.first_chunk()?) as usize)).await?;
+        frame.map(|frame| T::decode(frame.slice(4..))).transpose().context("unexpected watch event")
     }
 
     /// Returns the bytes of the next event. `length` returns the length of the buffer's first event, once enough of it has arrived.
     async fn take(&mut self, length: fn(&[u8]) -> Option<usize>) -> Result<Option<Bytes>> {
         loop {
-            if let Some(length) = length(&self.buffer).filter(|length| *length <= self.buffer.len())
-            {
+            if let Some(length) = length(&self.buffer).filter(|length| *length <= self.buffer.len()) {
                 return Ok(Some(self.buffer.split_to(length).freeze()));
             }
             let Some(frame) = self.body.frame().await else {

@@ -10,8 +10,7 @@ use super::connection::Connection;
 use super::measure::{Row, run_all, timed};
 use super::webhook_server::WebhookServer;
 
-const CONFIGURATIONS: &str =
-    "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 const NAME: &str = "bench";
 /// The label key that says what a benchmark object is for.
 pub(super) const LABEL: &str = "bench";
@@ -24,9 +23,7 @@ pub async fn run(setting: &Setting) -> Result<[Row; 2]> {
     let connection = &setting.connections[0];
     remove(connection).await;
     let configuration = configuration(&server).to_string();
-    connection
-        .post(CONFIGURATIONS, configuration.into())
-        .await?;
+    connection.post(CONFIGURATIONS, configuration.into()).await?;
     let rows = [
         creates(setting, "create, 1 client", "w", "free").await?,
         creates(setting, "the same, webhook", "x", MATCHED).await?,
@@ -38,9 +35,7 @@ pub async fn run(setting: &Setting) -> Result<[Row; 2]> {
 async fn remove(connection: &Connection) {
     let path = format!("{CONFIGURATIONS}/{NAME}");
     // It may not be there.
-    let _ = connection
-        .call(Method::DELETE, &path, "", Bytes::new())
-        .await;
+    let _ = connection.call(Method::DELETE, &path, "", Bytes::new()).await;
 }
 
 /// Measures one client that creates objects with the given label.
@@ -64,19 +59,10 @@ pub(super) async fn creates(
     let (latency, elapsed, used) = timed(&setting.args.pid, work).await?;
     let delete = move |c: Connection, number: usize| async move {
         let path = format!("{MAPS}/{prefix}{number}");
-        c.call(Method::DELETE, &path, "", Bytes::new())
-            .await
-            .map(drop)
+        c.call(Method::DELETE, &path, "", Bytes::new()).await.map(drop)
     };
     run_all(&setting.connections, 10, operations, delete).await?;
-    Ok(Row {
-        name,
-        operations,
-        elapsed,
-        used,
-        latency: Some(latency),
-        reference: (0.0, 0.0),
-    })
+    Ok(Row { name, operations, elapsed, used, latency: Some(latency), reference: (0.0, 0.0) })
 }
 
 fn configuration(server: &WebhookServer) -> Value {

@@ -24,8 +24,7 @@ use tokio_rustls::TlsAcceptor;
 
 /// The URL path of the mutating webhook, which admits each new object and adds an annotation to it.
 pub const MUTATE: &str = "mutate";
-const PATCH: &str =
-    r#"[{"op":"add","path":"/metadata/annotations","value":{"example.com/admitted":"true"}}]"#;
+const PATCH: &str = r#"[{"op":"add","path":"/metadata/annotations","value":{"example.com/admitted":"true"}}]"#;
 
 /// A running admission webhook server, which accepts connections until this value is dropped.
 pub struct WebhookServer {
@@ -87,9 +86,7 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, calls: Arc<AtomicUsize>)
             let _ = stream.set_nodelay(true);
             if let Ok(stream) = tls.accept(stream).await {
                 // Its end shows in the writes.
-                let _ = http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), service)
-                    .await;
+                let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
             }
         });
     }
@@ -117,7 +114,5 @@ async fn allow(request: Request<Incoming>) -> Result<Response<Full<Bytes>>> {
     }
     let reply = json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
     let reply = Full::new(Bytes::from(reply.to_string()));
-    Ok(Response::builder()
-        .header("content-type", "application/json")
-        .body(reply)?)
+    Ok(Response::builder().header("content-type", "application/json").body(reply)?)
 }

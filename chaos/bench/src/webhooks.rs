@@ -16,14 +16,8 @@ const WRITES_A_SECOND: f64 = 80.0;
 /// The mutating and the validating webhook configuration. Each entry holds the API path at which the configuration is created, and the URL
 /// paths of its webhooks.
 const CONFIGURATIONS: [(&str, &[&str]); 2] = [
-    (
-        "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
-        &[MUTATE],
-    ),
-    (
-        "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
-        &["policies", "signatures"],
-    ),
+    ("/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations", &[MUTATE]),
+    ("/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", &["policies", "signatures"]),
 ];
 const WEBHOOKS: usize = 3;
 const WAIT_LIMIT: Duration = Duration::from_secs(120);
@@ -51,15 +45,9 @@ async fn load(session: &Session) -> Result<()> {
     let writes = write_pods(session, "checked", "3 webhooks").await?;
     let calls = server.calls() - before;
     println!("  {calls} calls of webhooks");
-    ensure!(
-        calls >= writes * WEBHOOKS,
-        "{writes} writes caused only {calls} calls of {WEBHOOKS} webhooks"
-    );
+    ensure!(calls >= writes * WEBHOOKS, "{writes} writes caused only {calls} calls of {WEBHOOKS} webhooks");
     for (resource, _) in CONFIGURATIONS {
-        session
-            .typed("kubectl", 0)
-            .delete(&format!("{resource}/{NAMESPACE}"))
-            .await?;
+        session.typed("kubectl", 0).delete(&format!("{resource}/{NAMESPACE}")).await?;
     }
     Ok(())
 }
@@ -70,33 +58,19 @@ async fn write_pods(session: &Session, prefix: &str, setting: &str) -> Result<us
     let operator = |n| session.typed("operator", n);
     let path = |n: usize| core(&format!("pods/{prefix}-{n}"));
     let creations = session.paced(count, WRITES_A_SECOND, async |n| {
-        operator(n)
-            .create(&core("pods"), &pod(&format!("{prefix}-{n}"), n % 20))
-            .await
+        operator(n).create(&core("pods"), &pod(&format!("{prefix}-{n}"), n % 20)).await
     });
-    session
-        .step(&format!("create pods, {setting}"), creations)
-        .await?;
+    session.step(&format!("create pods, {setting}"), creations).await?;
     let statuses = session.paced(count, WRITES_A_SECOND, async |n| {
         let gate = json!({"type": "example.com/registered", "status": "True", "lastTransitionTime": new_time()});
         operator(n).strategic_patch(&format!("{}/status", path(n)), &json!({"status": {"conditions": [gate]}})).await
     });
-    session
-        .step(&format!("patch their status, {setting}"), statuses)
-        .await?;
+    session.step(&format!("patch their status, {setting}"), statuses).await?;
     let label = json!({"metadata": {"labels": {"role": "primary"}}});
-    let labels = session.paced(count, WRITES_A_SECOND, async |n| {
-        operator(n).merge_patch(&path(n), &label).await
-    });
-    session
-        .step(&format!("patch a label, {setting}"), labels)
-        .await?;
-    let deletions = session.paced(count, WRITES_A_SECOND, async |n| {
-        operator(n).delete(&path(n)).await
-    });
-    session
-        .step(&format!("delete them, {setting}"), deletions)
-        .await?;
+    let labels = session.paced(count, WRITES_A_SECOND, async |n| operator(n).merge_patch(&path(n), &label).await);
+    session.step(&format!("patch a label, {setting}"), labels).await?;
+    let deletions = session.paced(count, WRITES_A_SECOND, async |n| operator(n).delete(&path(n)).await);
+    session.step(&format!("delete them, {setting}"), deletions).await?;
     Ok(4 * count)
 }
 
@@ -105,22 +79,13 @@ async fn register(session: &Session, server: &WebhookServer) -> Result<()> {
     for (resource, paths) in CONFIGURATIONS {
         let webhooks: Value = paths.iter().map(|path| webhook(server, path)).collect();
         let configuration = json!({"metadata": {"name": NAMESPACE}, "webhooks": webhooks});
-        session
-            .typed("kubectl", 0)
-            .create(resource, &configuration)
-            .await?;
+        session.typed("kubectl", 0).create(resource, &configuration).await?;
     }
     for master in 0..session.masters.len() {
         until(WAIT_LIMIT, async || {
             let before = server.calls();
-            session
-                .typed("kubectl", master)
-                .create(&core("pods?dryRun=All"), &pod("probe", 0))
-                .await?;
-            ensure!(
-                server.calls() - before >= WEBHOOKS,
-                "a master does not call all webhooks"
-            );
+            session.typed("kubectl", master).create(&core("pods?dryRun=All"), &pod("probe", 0)).await?;
+            ensure!(server.calls() - before >= WEBHOOKS, "a master does not call all webhooks");
             Ok(())
         })
         .await?;

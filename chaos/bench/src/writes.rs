@@ -49,9 +49,7 @@ pub async fn run(mut args: WritesArgs) -> Result<()> {
     if !args.comparison.instructions {
         args.comparison.servers.warm_up_mb.get_or_insert(WARM_UP_MB);
     }
-    args.comparison
-        .run(args.size, async |session| load(session, &crds).await)
-        .await
+    args.comparison.run(args.size, async |session| load(session, &crds).await).await
 }
 
 async fn load(session: &Session, crds: &[Crd]) -> Result<()> {
@@ -59,11 +57,7 @@ async fn load(session: &Session, crds: &[Crd]) -> Result<()> {
     let argo_cd = |number| session.dynamic("argocd-application-controller", number);
     session.create_namespace().await?;
     crds::install(session, crds).await?;
-    session
-        .each(applications, async |n| {
-            APPLICATION.install(&argo_cd(n), n).await
-        })
-        .await?;
+    session.each(applications, async |n| APPLICATION.install(&argo_cd(n), n).await).await?;
     let leases = Leases::acquire(session, 10).await?;
     let built_in = [core("configmaps"), core("events"), Leases::collection()];
     let mut informers = Vec::from(built_in.map(|path| Informer::new(&path, Format::Protobuf)));
@@ -80,46 +74,25 @@ async fn load(session: &Session, crds: &[Crd]) -> Result<()> {
     let named = (0..count).map(|n| Mutex::new(ObjectMeta::named(&format!("m{n}")).encode_to_vec()));
     let metadata: Vec<_> = named.collect();
     let path = |n: usize| core(&format!("configmaps/m{n}"));
-    let create = async |n: usize| {
-        write_config_map(session, Method::POST, &core("configmaps"), n, &metadata[n]).await
-    };
+    let create = async |n: usize| write_config_map(session, Method::POST, &core("configmaps"), n, &metadata[n]).await;
     measure(session, "create a ConfigMap", CREATIONS_A_DAY, create).await?;
-    let update =
-        async |n: usize| write_config_map(session, Method::PUT, &path(n), n, &metadata[n]).await;
+    let update = async |n: usize| write_config_map(session, Method::PUT, &path(n), n, &metadata[n]).await;
     measure(session, "update a ConfigMap", UPDATES_A_DAY, update).await?;
     let delete = async |n| session.typed("operator", n).delete(&path(n)).await;
     measure(session, "delete a ConfigMap", CREATIONS_A_DAY, delete).await?;
 
     // This step is the last, because the flushes of its large values would be counted for the next one.
     let patch = async |turn: usize| {
-        let (number, patch) = (
-            turn % applications,
-            json!({"status": {"reconciledAt": new_time()}}),
-        );
-        argo_cd(number)
-            .merge_patch(&APPLICATION.path(number), &patch)
-            .await
+        let (number, patch) = (turn % applications, json!({"status": {"reconciledAt": new_time()}}));
+        argo_cd(number).merge_patch(&APPLICATION.path(number), &patch).await
     };
-    measure(
-        session,
-        "patch an Application's status",
-        STATUS_PATCHES_A_DAY,
-        patch,
-    )
-    .await
+    measure(session, "patch an Application's status", STATUS_PATCHES_A_DAY, patch).await
 }
 
-async fn measure(
-    session: &Session,
-    name: &str,
-    daily: usize,
-    write: impl AsyncFn(usize) -> Result<()>,
-) -> Result<()> {
+async fn measure(session: &Session, name: &str, daily: usize, write: impl AsyncFn(usize) -> Result<()>) -> Result<()> {
     let count = session.size.of(COUNT);
     let writes = session.alone(count, WRITES_A_SECOND, write);
-    session
-        .step_as(Role::Writes { count, daily }, name, writes)
-        .await
+    session.step_as(Role::Writes { count, daily }, name, writes).await
 }
 
 /// Writes a ConfigMap of 1 KB, with the `metadata` that the server returned for its previous write. Successive writes differ in one small
@@ -131,21 +104,10 @@ async fn write_config_map(
     number: usize,
     metadata: &Mutex<Vec<u8>>,
 ) -> Result<()> {
-    let lines: Vec<_> = (0..20)
-        .map(|at| format!("option{at}: {}", hash(number, at)))
-        .collect();
-    let data = BTreeMap::from([
-        ("config.yaml".into(), lines.join("\n")),
-        ("generated".into(), new_time()),
-    ]);
-    let map = ConfigMap {
-        metadata: metadata.lock().clone(),
-        data,
-    };
-    let stored = session
-        .typed("operator", number)
-        .protobuf(method, path, ("v1", "ConfigMap"), &map)
-        .await?;
+    let lines: Vec<_> = (0..20).map(|at| format!("option{at}: {}", hash(number, at))).collect();
+    let data = BTreeMap::from([("config.yaml".into(), lines.join("\n")), ("generated".into(), new_time())]);
+    let map = ConfigMap { metadata: metadata.lock().clone(), data };
+    let stored = session.typed("operator", number).protobuf(method, path, ("v1", "ConfigMap"), &map).await?;
     *metadata.lock() = stored.metadata;
     Ok(())
 }

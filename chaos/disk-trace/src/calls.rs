@@ -93,11 +93,7 @@ fn open_at(at: c_int, given: &CStr, flags: c_int, mode: c_uint) -> c_int {
     if let Some((folder, name)) = place {
         set_traced(fd, inode);
         if before.is_none() {
-            trace.write(&Record::File {
-                folder,
-                inode,
-                name,
-            });
+            trace.write(&Record::File { folder, inode, name });
         } else if flags & libc::O_TRUNC != 0 {
             trace.write(&Record::Size { inode, size: 0 });
         }
@@ -133,12 +129,7 @@ pub unsafe extern "C" fn open64(given: *const c_char, flags: c_int, mode: c_uint
 ///
 /// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn openat(
-    at: c_int,
-    given: *const c_char,
-    flags: c_int,
-    mode: c_uint,
-) -> c_int {
+pub unsafe extern "C" fn openat(at: c_int, given: *const c_char, flags: c_int, mode: c_uint) -> c_int {
     // SAFETY: the caller's promise.
     open_at(at, unsafe { path(given) }, flags, mode)
 }
@@ -149,12 +140,7 @@ pub unsafe extern "C" fn openat(
 ///
 /// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn openat64(
-    at: c_int,
-    given: *const c_char,
-    flags: c_int,
-    mode: c_uint,
-) -> c_int {
+pub unsafe extern "C" fn openat64(at: c_int, given: *const c_char, flags: c_int, mode: c_uint) -> c_int {
     // SAFETY: the caller's promise.
     open_at(at, unsafe { path(given) }, flags, mode)
 }
@@ -177,11 +163,7 @@ fn record_write(trace: &Trace, inode: u64, offset: u64, bytes: &[u8]) {
         let len = bytes.len() as u64;
         return trace.write(&Record::Zeros { inode, offset, len });
     }
-    trace.write(&Record::Write {
-        inode,
-        offset,
-        bytes,
-    });
+    trace.write(&Record::Write { inode, offset, bytes });
 }
 
 /// Returns the file offset at which the next `write` to the descriptor will store its bytes.
@@ -224,12 +206,7 @@ pub unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, count: usize) ->
 ///
 /// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn pwrite64(
-    fd: c_int,
-    bytes: *const c_void,
-    count: usize,
-    offset: i64,
-) -> isize {
+pub unsafe extern "C" fn pwrite64(fd: c_int, bytes: *const c_void, count: usize, offset: i64) -> isize {
     // SAFETY: the caller's promise.
     let ask = || unsafe { libc::syscall(libc::SYS_pwrite64, fd, bytes, count, offset) } as isize;
     let (Some(inode), Some(trace)) = (traced(fd), trace()) else {
@@ -250,12 +227,7 @@ pub unsafe extern "C" fn pwrite64(
 ///
 /// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn pwrite(
-    fd: c_int,
-    bytes: *const c_void,
-    count: usize,
-    offset: i64,
-) -> isize {
+pub unsafe extern "C" fn pwrite(fd: c_int, bytes: *const c_void, count: usize, offset: i64) -> isize {
     // SAFETY: the caller's promise.
     unsafe { pwrite64(fd, bytes, count, offset) }
 }
@@ -272,8 +244,7 @@ pub unsafe extern "C" fn writev(fd: c_int, buffers: *const libc::iovec, count: c
         return unsafe { libc::syscall(libc::SYS_writev, fd, buffers, count) } as isize;
     }
     // SAFETY: the caller's promise; empty ones are passed over.
-    let buffers =
-        unsafe { std::slice::from_raw_parts(buffers, usize::try_from(count).unwrap_or(0)) };
+    let buffers = unsafe { std::slice::from_raw_parts(buffers, usize::try_from(count).unwrap_or(0)) };
     match buffers.iter().find(|buffer| buffer.iov_len > 0) {
         // SAFETY: likewise.
         Some(buffer) => unsafe { write(fd, buffer.iov_base, buffer.iov_len) },
@@ -332,10 +303,7 @@ pub unsafe extern "C" fn fallocate64(fd: c_int, mode: c_int, offset: i64, len: i
     }
     if done == 0 && mode & (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) != 0 {
         let number = |number: i64| u64::try_from(number).unwrap_or(0);
-        let (offset, len) = (
-            number(offset),
-            number(len).min(after.saturating_sub(number(offset))),
-        );
+        let (offset, len) = (number(offset), number(len).min(after.saturating_sub(number(offset))));
         trace.write(&Record::Zeros { inode, offset, len });
     }
     done
@@ -426,14 +394,7 @@ fn rename_at(from_at: c_int, from: &CStr, to_at: c_int, to: &CStr, flags: c_uint
     // SAFETY: both paths end with a zero.
     let ask = || unsafe {
         let (from, to) = (from.as_ptr(), to.as_ptr());
-        int(libc::syscall(
-            libc::SYS_renameat2,
-            from_at,
-            from,
-            to_at,
-            to,
-            flags,
-        ))
+        int(libc::syscall(libc::SYS_renameat2, from_at, from, to_at, to, flags))
     };
     let Some(trace) = trace() else {
         return ask();
@@ -468,12 +429,7 @@ pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int
 ///
 /// The caller must meet the requirements of the system call.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn renameat(
-    from_at: c_int,
-    from: *const c_char,
-    to_at: c_int,
-    to: *const c_char,
-) -> c_int {
+pub unsafe extern "C" fn renameat(from_at: c_int, from: *const c_char, to_at: c_int, to: *const c_char) -> c_int {
     // SAFETY: the caller's promise.
     let (from, to) = unsafe { (path(from), path(to)) };
     rename_at(from_at, from, to_at, to, 0)
@@ -537,11 +493,7 @@ fn mkdir_at(at: c_int, given: &CStr, mode: c_uint) -> c_int {
     let place = place.as_ref().and_then(|path| trace.place(path));
     let done = ask();
     if let (0, Some((folder, name)), Some(inode)) = (done, place, inode(at, given)) {
-        trace.write(&Record::Folder {
-            folder,
-            inode,
-            name,
-        });
+        trace.write(&Record::Folder { folder, inode, name });
     }
     done
 }

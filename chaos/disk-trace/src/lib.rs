@@ -66,12 +66,7 @@ impl Trace {
         if file < 0 {
             return None;
         }
-        let trace = Self {
-            folder: folder.into_bytes(),
-            file,
-            end,
-            syncs: 0,
-        };
+        let trace = Self { folder: folder.into_bytes(), file, end, syncs: 0 };
         trace.write(&Record::Root { folder: root });
         Some(Mutex::new(trace))
     }

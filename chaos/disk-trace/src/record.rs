@@ -8,23 +8,11 @@ pub enum Record<'a> {
     /// A trace record of kind 0: a process has started, and traces the changes in `folder`.
     Root { folder: u64 },
     /// A trace record of kind 1: an empty file called `name` was created in `folder`.
-    File {
-        folder: u64,
-        inode: u64,
-        name: &'a [u8],
-    },
+    File { folder: u64, inode: u64, name: &'a [u8] },
     /// A trace record of kind 2: an empty folder called `name` was created in `folder`.
-    Folder {
-        folder: u64,
-        inode: u64,
-        name: &'a [u8],
-    },
+    Folder { folder: u64, inode: u64, name: &'a [u8] },
     /// A trace record of kind 3: bytes were written at an offset in a file.
-    Write {
-        inode: u64,
-        offset: u64,
-        bytes: &'a [u8],
-    },
+    Write { inode: u64, offset: u64, bytes: &'a [u8] },
     /// A trace record of kind 4: `len` zero bytes were written at an offset in a file.
     Zeros { inode: u64, offset: u64, len: u64 },
     /// A trace record of kind 5: a file was resized to `size`. Added bytes are zero.
@@ -32,11 +20,7 @@ pub enum Record<'a> {
     /// A trace record of kind 6: the entry `name` was removed from `folder`.
     Remove { folder: u64, name: &'a [u8] },
     /// A trace record of kind 7: a file or folder was renamed, replacing any entry that had the new name. The old name is NUL-terminated.
-    Rename {
-        from: u64,
-        to: u64,
-        names: (&'a [u8], &'a [u8]),
-    },
+    Rename { from: u64, to: u64, names: (&'a [u8], &'a [u8]) },
     /// A trace record of kind 8: a sync of the file `inode` has started. Syncs are numbered from 1 in each process.
     SyncBegins { inode: u64, number: u64 },
     /// A trace record of kind 9: the sync of the file `inode` has succeeded. `number` identifies that sync call in the trace.
@@ -47,21 +31,9 @@ impl Record<'_> {
     pub fn encode(&self) -> Vec<u8> {
         let (kind, numbers, parts): (u8, &[u64], [&[u8]; 3]) = match self {
             Record::Root { folder } => (0, &[*folder], [b"", b"", b""]),
-            Record::File {
-                folder,
-                inode,
-                name,
-            } => (1, &[*folder, *inode], [name, b"", b""]),
-            Record::Folder {
-                folder,
-                inode,
-                name,
-            } => (2, &[*folder, *inode], [name, b"", b""]),
-            Record::Write {
-                inode,
-                offset,
-                bytes,
-            } => (3, &[*inode, *offset], [bytes, b"", b""]),
+            Record::File { folder, inode, name } => (1, &[*folder, *inode], [name, b"", b""]),
+            Record::Folder { folder, inode, name } => (2, &[*folder, *inode], [name, b"", b""]),
+            Record::Write { inode, offset, bytes } => (3, &[*inode, *offset], [bytes, b"", b""]),
             Record::Zeros { inode, offset, len } => (4, &[*inode, *offset, *len], [b"", b"", b""]),
             Record::Size { inode, size } => (5, &[*inode, *size], [b"", b"", b""]),
             Record::Remove { folder, name } => (6, &[*folder], [name, b"", b""]),

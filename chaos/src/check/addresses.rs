@@ -12,8 +12,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// Checks that no announced IP address was held by two nodes at once for too long, and that each has a holder at the end of the run.
 /// Returns `None` if the cluster announced no addresses.
 pub fn verdict(history: &History) -> Option<Verdict> {
-    let promise =
-        "no address has two holders for longer than 5 s, and each has a holder at the end";
+    let promise = "no address has two holders for longer than 5 s, and each has a holder at the end";
     (!history.holders.is_empty()).then(|| check(history).finish("addresses", promise))
 }
 
@@ -66,10 +65,7 @@ mod tests {
                 address: [192, 0, 2, 1].into(),
                 macs: macs.matches(char::is_alphabetic).map(Into::into).collect(),
             };
-            let history = History {
-                holders: (0..).zip(rounds.split(' ')).map(round).collect(),
-                ..Default::default()
-            };
+            let history = History { holders: (0..).zip(rounds.split(' ')).map(round).collect(), ..Default::default() };
             expect(&check(&history), want);
         }
     }

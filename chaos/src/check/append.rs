@@ -30,10 +30,7 @@ pub fn check(history: &History) -> Findings {
         for (key, value) in &transaction.writes {
             if let (Space::List, Some(value)) = (key.space, value) {
                 let list = lists.entry(*key).or_default();
-                let append = Append {
-                    operation,
-                    acknowledged: operation.wrote().then_some(operation.done),
-                };
+                let append = Append { operation, acknowledged: operation.wrote().then_some(operation.done) };
                 list.appends.insert(last(value), append);
             }
         }
@@ -100,28 +97,17 @@ fn check_list(key: Key, list: &List, findings: &mut Findings) {
         if let (Some(place), Some(before)) = (places.get(element), before(append.operation.invoke))
             && *place <= before
         {
-            findings.add(|| {
-                format!(
-                    "{key}: {element} was appended before what was there: {:?}",
-                    append.operation
-                )
-            });
+            findings.add(|| format!("{key}: {element} was appended before what was there: {:?}", append.operation));
         }
     }
     for (operation, value) in &list.reads {
         let starts = list.end.strip_prefix(value);
         let rest_fits = |rest: &str| value.is_empty() || rest.is_empty() || rest.starts_with(',');
         if !starts.is_some_and(rest_fits) {
-            findings.add(|| {
-                format!(
-                    "{key}: {value:?} is no beginning of {:?}: {operation:?}",
-                    list.end
-                )
-            });
+            findings.add(|| format!("{key}: {value:?} is no beginning of {:?}: {operation:?}", list.end));
         }
         let (_, _, succeeded, _) = operation.answered().expect("only answered calls are here");
-        let may_be_old =
-            matches!(&operation.call, Call::Transaction(t) if t.serializable) && succeeded;
+        let may_be_old = matches!(&operation.call, Call::Transaction(t) if t.serializable) && succeeded;
         let len = elements(value).count();
         if !may_be_old && before(operation.invoke).is_some_and(|before| len <= before) {
             findings.add(|| format!("{key}: a read misses what was acknowledged: {operation:?}"));
@@ -143,22 +129,13 @@ mod tests {
             story.put("a", "1,2", 3).event("a", "1,2", 3)
         };
         check(&start().read("a", Some("1,2"), 3), "");
-        check(
-            &start().read("a", Some("1"), 3),
-            "misses what was acknowledged",
-        );
+        check(&start().read("a", Some("1"), 3), "misses what was acknowledged");
         check(&start().old_read("a", Some("1"), 3), "");
         check(&start().read("a", Some("2"), 3), "no beginning");
         check(&start().put("a", "1,2,3", 4), "3 is lost");
         check(&start().lost_put("a", "1,2,3"), "");
         check(&start().lost_put("a", "1,2,3").event("a", "1,2,3", 4), "");
-        check(
-            &start().put("a", "1,2,2", 4).event("a", "1,2,2", 4),
-            "twice",
-        );
-        check(
-            &start().put("a", "1,3", 4).event("a", "3,1,2", 4),
-            "before what was there",
-        );
+        check(&start().put("a", "1,2,2", 4).event("a", "1,2,2", 4), "twice");
+        check(&start().put("a", "1,3", 4).event("a", "3,1,2", 4), "before what was there");
     }
 }

@@ -37,7 +37,10 @@ pub fn check(history: &History) -> Findings {
         let found = states.at(*leader, event.revision);
         if found.map(|found| found.create_revision) != Some(*created) {
             findings.add(|| {
-                format!("whoever led from revision {created} wrote at {}, when {found:?} led: {event:?}", event.revision)
+                format!(
+                    "whoever led from revision {created} wrote at {}, when {found:?} led: {event:?}",
+                    event.revision
+                )
             });
         }
     }
@@ -57,9 +60,7 @@ mod tests {
         let start = || {
             let mut story = Story::of(Space::Leader).event("l", "first", 2);
             story.space = Some(Space::Fenced);
-            story
-                .fenced("f", "1", (leader, 2), true, 3)
-                .event("f", "1", 3)
+            story.fenced("f", "1", (leader, 2), true, 3).event("f", "1", 3)
         };
         let deposed = || {
             let mut story = start();
@@ -70,25 +71,9 @@ mod tests {
         };
         check(&start(), "");
         let bad = "wrote at 6";
-        check(
-            &deposed()
-                .fenced("f", "2", (leader, 5), true, 6)
-                .event("f", "2", 6),
-            "",
-        );
-        check(
-            &deposed()
-                .fenced("f", "2", (leader, 2), true, 6)
-                .event("f", "2", 6),
-            bad,
-        );
-        check(
-            &deposed()
-                .fenced("f", "2", (leader, 2), true, 6)
-                .unknown()
-                .event("f", "2", 6),
-            bad,
-        );
+        check(&deposed().fenced("f", "2", (leader, 5), true, 6).event("f", "2", 6), "");
+        check(&deposed().fenced("f", "2", (leader, 2), true, 6).event("f", "2", 6), bad);
+        check(&deposed().fenced("f", "2", (leader, 2), true, 6).unknown().event("f", "2", 6), bad);
         check(&deposed().fenced("f", "2", (leader, 2), false, 5), "");
     }
 }

@@ -24,13 +24,8 @@ struct Lease {
 impl Lease {
     /// Returns the earliest time at which the lease may expire, given the grants and renewals that were acknowledged before `time`.
     fn due(&self, time: Nanos) -> Nanos {
-        let made = self
-            .promises
-            .iter()
-            .filter(|(_, answered, _)| *answered < time);
-        made.map(|(asked, _, lasts)| asked + lasts)
-            .max()
-            .unwrap_or(0)
+        let made = self.promises.iter().filter(|(_, answered, _)| *answered < time);
+        made.map(|(asked, _, lasts)| asked + lasts).max().unwrap_or(0)
     }
 
     fn may_end(&self, time: Nanos) -> bool {
@@ -58,12 +53,7 @@ pub fn check(history: &History) -> Findings {
             && !known.may_end(gone.at)
         {
             let early = (known.due(gone.at) - gone.at) / 1_000_000;
-            findings.add(|| {
-                format!(
-                    "{} was gone {early} ms before lease {lease:x} was due",
-                    gone.key
-                )
-            });
+            findings.add(|| format!("{} was gone {early} ms before lease {lease:x} was due", gone.key));
         }
     }
     stays(history, &leases, &mut findings);
@@ -73,13 +63,7 @@ pub fn check(history: &History) -> Findings {
 fn leases(history: &History) -> BTreeMap<i64, Lease> {
     let mut leases: BTreeMap<i64, Lease> = BTreeMap::new();
     for operation in &history.operations {
-        let Operation {
-            invoke,
-            done,
-            call,
-            outcome,
-            ..
-        } = operation;
+        let Operation { invoke, done, call, outcome, .. } = operation;
         let answered = match outcome {
             Outcome::Lease { lease, ttl_seconds } => Some((*lease, *ttl_seconds)),
             _ => None,
@@ -117,9 +101,7 @@ fn together(history: &History, findings: &mut Findings) -> HashMap<(Key, i64), i
         for lease in std::mem::take(ending) {
             let left = keys.get(&lease).filter(|left| !left.is_empty());
             if let Some(left) = left {
-                findings.add(|| {
-                    format!("lease {lease:x} ended at revision {at} without taking {left:?}")
-                });
+                findings.add(|| format!("lease {lease:x} ended at revision {at} without taking {left:?}"));
             }
         }
     };
@@ -194,14 +176,8 @@ mod tests {
         let ended = || bound().gone("a", 4).gone("b", 4);
         check(&seen(ended(), "a", 4, 6 * SECOND), "");
         check(&seen(ended(), "a", 4, 5 * SECOND), "before lease 7 was due");
-        check(
-            &seen(renewed(ended(), 5, 3 * SECOND), "a", 4, 7 * SECOND),
-            "before lease 7 was due",
-        );
-        check(
-            &seen(renewed(ended(), 5, 3 * SECOND), "a", 4, 8 * SECOND),
-            "",
-        );
+        check(&seen(renewed(ended(), 5, 3 * SECOND), "a", 4, 7 * SECOND), "before lease 7 was due");
+        check(&seen(renewed(ended(), 5, 3 * SECOND), "a", 4, 8 * SECOND), "");
         let revoked = ended().lease(Call::Revoke { lease: 7 }, 0, 2 * SECOND);
         check(&seen(revoked, "a", 4, 3 * SECOND), "");
         check(&renewed(bound(), 0, 3 * SECOND), "had ended before");
@@ -217,13 +193,7 @@ mod tests {
         fn lease(self, call: Call, ttl_seconds: i64, at: Nanos) -> Self {
             let mut story = self.put("z", "any", 0).at(at, at + 1);
             let last = story.history.operations.last_mut().expect("just made");
-            (last.call, last.outcome) = (
-                call,
-                Outcome::Lease {
-                    lease: 7,
-                    ttl_seconds,
-                },
-            );
+            (last.call, last.outcome) = (call, Outcome::Lease { lease: 7, ttl_seconds });
             story
         }
 

@@ -67,18 +67,11 @@ impl Values {
 /// steps, and for each step the index of the operation that it came from.
 fn steps(operations: &[&Operation]) -> (Vec<Step>, Vec<usize>) {
     let mut values = Values::default();
-    let mut all: Vec<Step> = operations
-        .iter()
-        .filter_map(|operation| step(operation, &mut values))
-        .collect();
+    let mut all: Vec<Step> = operations.iter().filter_map(|operation| step(operation, &mut values)).collect();
     let mut seen: HashMap<u32, Nanos> = HashMap::new();
     for step in &all {
         let Some(done) = step.done else { continue };
-        let held = if step.succeeded {
-            step.conditions.as_slice()
-        } else {
-            &[]
-        };
+        let held = if step.succeeded { step.conditions.as_slice() } else { &[] };
         for (_, value) in step.reads.iter().chain(held) {
             let first = seen.entry(*value).or_insert(done);
             *first = done.min(*first);
@@ -89,12 +82,7 @@ fn steps(operations: &[&Operation]) -> (Vec<Step>, Vec<usize>) {
     for (source, mut step) in all.drain(..).enumerate() {
         if step.done.is_none() {
             // A deletion leaves nothing by which it could be told.
-            let values = || {
-                step.writes
-                    .iter()
-                    .map(|(_, value)| value)
-                    .filter(|value| **value != 0)
-            };
+            let values = || step.writes.iter().map(|(_, value)| value).filter(|value| **value != 0);
             let first = values().filter_map(|value| seen.get(value)).min().copied();
             match first {
                 // Before its call began? Then the search shall say so.
@@ -131,10 +119,7 @@ fn step(operation: &Operation, values: &mut Values) -> Option<Step> {
         (usize::from(condition.key.slot), value)
     });
     let conditions = conditions.collect();
-    let writes = transaction
-        .writes
-        .iter()
-        .map(|(key, value)| (usize::from(key.slot), values.number(value.as_ref())));
+    let writes = transaction.writes.iter().map(|(key, value)| (usize::from(key.slot), values.number(value.as_ref())));
     Some(Step {
         invoke: operation.invoke,
         done: reply.map(|_| operation.done),
@@ -159,22 +144,8 @@ mod tests {
         check(&start().read("a", Some("1"), 2), "");
         check(&start().read("a", None, 1), BAD);
         check(&start().put("a", "2", 3).read("a", Some("1"), 3), BAD);
-        check(
-            &start()
-                .put("a", "2", 3)
-                .at(100, 200)
-                .read("a", Some("1"), 3)
-                .at(150, 160),
-            "",
-        );
-        check(
-            &start()
-                .put("a", "2", 3)
-                .at(100, 200)
-                .read("a", Some("1"), 3)
-                .at(250, 260),
-            BAD,
-        );
+        check(&start().put("a", "2", 3).at(100, 200).read("a", Some("1"), 3).at(150, 160), "");
+        check(&start().put("a", "2", 3).at(100, 200).read("a", Some("1"), 3).at(250, 260), BAD);
         // Two reads may not go back.
         let both = |first: &str, second: &str| {
             let story = start().put("a", "2", 3).at(100, 200);
@@ -191,14 +162,8 @@ mod tests {
         let start = || Story::new().put("a", "1", 2).lost_put("a", "2");
         check(&start().read("a", Some("1"), 2), "");
         check(&start().read("a", Some("1"), 2).read("a", Some("2"), 3), "");
-        check(
-            &start().read("a", Some("2"), 2).read("a", Some("1"), 3),
-            BAD,
-        );
-        check(
-            &Story::new().read("a", Some("2"), 2).lost_put("a", "2"),
-            BAD,
-        );
+        check(&start().read("a", Some("2"), 2).read("a", Some("1"), 3), BAD);
+        check(&Story::new().read("a", Some("2"), 2).lost_put("a", "2"), BAD);
     }
 
     #[test]
@@ -218,12 +183,7 @@ mod tests {
     fn checker_rejects_compare_and_swap_results_that_no_linearization_explains() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || Story::new().put("a", "1", 2);
-        check(
-            &start()
-                .cas("a", Some("1"), "2", true, 3)
-                .read("a", Some("2"), 3),
-            "",
-        );
+        check(&start().cas("a", Some("1"), "2", true, 3).read("a", Some("2"), 3), "");
         check(&start().cas("a", Some("0"), "2", true, 3), BAD);
         check(&start().cas("a", Some("1"), "2", false, 2), BAD);
         let twice = start().cas("a", Some("1"), "2", true, 3).at(100, 200);
@@ -235,21 +195,10 @@ mod tests {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
         let start = || {
             let story = Story::of(crate::history::Space::Pair);
-            story
-                .put_all(&[("a", "1"), ("A", "x")], 2)
-                .put_all(&[("a", "2"), ("A", "y")], 3)
+            story.put_all(&[("a", "1"), ("A", "x")], 2).put_all(&[("a", "2"), ("A", "y")], 3)
         };
-        check(
-            &start().read_all(&[("a", Some("2")), ("A", Some("y"))], 3),
-            "",
-        );
-        check(
-            &start()
-                .at(1, 99)
-                .read_all(&[("a", Some("1")), ("A", Some("y"))], 3)
-                .at(50, 60),
-            BAD,
-        );
+        check(&start().read_all(&[("a", Some("2")), ("A", Some("y"))], 3), "");
+        check(&start().at(1, 99).read_all(&[("a", Some("1")), ("A", Some("y"))], 3).at(50, 60), BAD);
     }
 
     /// With many concurrent calls, most orders are wrong, so the search finishes only if it memoizes failed states.

@@ -41,9 +41,7 @@ mod tests {
     #[test]
     fn checker_reports_a_fault_that_the_cluster_detected_or_recovered_from_too_late() {
         let (at, seconds) = (Duration::ZERO, Duration::from_secs);
-        let healthy = Noticed::Not {
-            health: "ok".into(),
-        };
+        let healthy = Noticed::Not { health: "ok".into() };
         for (took, failure, noticed, want) in [
             (60, None, Noticed::Shown(seconds(10)), ""),
             (1, None, Noticed::Repaired(seconds(1)), ""),
@@ -57,12 +55,7 @@ mod tests {
             let (fault, machine) = ("link-flap".to_owned(), "a0".to_owned());
             let history = History {
                 recoveries: vec![Recovery { at, took, failure }],
-                symptoms: vec![Symptom {
-                    at,
-                    fault,
-                    machine,
-                    noticed,
-                }],
+                symptoms: vec![Symptom { at, fault, machine, noticed }],
                 ..Default::default()
             };
             expect(&check(&history), want);

@@ -22,15 +22,16 @@ pub fn check(history: &History) -> Findings {
             let keys = acknowledged.entry(revision).or_default();
             let twice = transaction.writes.iter().any(|(key, _)| !keys.insert(*key));
             if twice {
-                findings
-                    .add(|| format!("two writes were given revision {revision}: {operation:?}"));
+                findings.add(|| format!("two writes were given revision {revision}: {operation:?}"));
             }
         } else if !succeeded || transaction.writes.is_empty() {
             for (key, seen) in transaction.reads.iter().zip(seen) {
                 let expect = states.at(*key, revision);
                 if expect != seen.as_ref() {
                     findings.add(|| {
-                        format!("{key} at revision {revision} was read as {seen:?}, history has {expect:?}: {operation:?}")
+                        format!(
+                            "{key} at revision {revision} was read as {seen:?}, history has {expect:?}: {operation:?}"
+                        )
                     });
                 }
             }
@@ -52,27 +53,16 @@ fn shape(events: &[Event], findings: &mut Findings) {
         let (version, created) = before.get(&event.key).copied().unwrap_or((0, 0));
         let wrong = match &event.put {
             Some(put) => {
-                let created = if version == 0 {
-                    event.revision
-                } else {
-                    created
-                };
-                put.mod_revision != event.revision
-                    || put.version != version + 1
-                    || put.create_revision != created
+                let created = if version == 0 { event.revision } else { created };
+                put.mod_revision != event.revision || put.version != version + 1 || put.create_revision != created
             }
             None => version == 0,
         };
         if wrong {
-            findings.add(|| {
-                format!("{event:?} does not follow version {version}, created at {created}")
-            });
+            findings.add(|| format!("{event:?} does not follow version {version}, created at {created}"));
         }
         let now = event.put.as_ref();
-        before.insert(
-            event.key,
-            now.map_or((0, 0), |put| (put.version, put.create_revision)),
-        );
+        before.insert(event.key, now.map_or((0, 0), |put| (put.version, put.create_revision)));
     }
 }
 
@@ -89,7 +79,9 @@ fn written(operation: &Operation, revision: i64, states: &States, findings: &mut
         });
         if !as_asked {
             findings.add(|| {
-                format!("an acknowledged write is lost: {key} at revision {revision} is {found:?} in history: {operation:?}")
+                format!(
+                    "an acknowledged write is lost: {key} at revision {revision} is {found:?} in history: {operation:?}"
+                )
             });
         }
     }
@@ -114,11 +106,7 @@ fn asked_for(history: &History, findings: &mut Findings) {
         match calls.get(&(event.key, &*put.value)) {
             None => findings.add(|| format!("nobody asked for {event:?}")),
             Some(operation) if refused(operation) => {
-                findings.add(|| {
-                    format!(
-                        "a write that was said to be refused is there: {event:?}: {operation:?}"
-                    )
-                });
+                findings.add(|| format!("a write that was said to be refused is there: {event:?}: {operation:?}"));
             }
             Some(operation) if !taken.insert((event.key, &*put.value)) => {
                 findings.add(|| format!("a write happened twice: {event:?}: {operation:?}"));
@@ -129,9 +117,7 @@ fn asked_for(history: &History, findings: &mut Findings) {
 }
 
 fn refused(operation: &Operation) -> bool {
-    operation
-        .answered()
-        .is_some_and(|(_, _, succeeded, _)| !succeeded)
+    operation.answered().is_some_and(|(_, _, succeeded, _)| !succeeded)
 }
 
 #[cfg(test)]
@@ -142,48 +128,15 @@ mod tests {
     #[test]
     fn acknowledged_write_that_is_missing_from_the_stores_history_is_reported() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
-        let good = Story::new()
-            .put("a", "1", 2)
-            .event("a", "1", 2)
-            .read("a", Some("1"), 2);
+        let good = Story::new().put("a", "1", 2).event("a", "1", 2).read("a", Some("1"), 2);
         check(&good, "");
-        check(
-            &Story::new().put("a", "1", 2),
-            "an acknowledged write is lost",
-        );
-        check(
-            &Story::new().put("a", "1", 3).event("a", "1", 2),
-            "an acknowledged write is lost",
-        );
+        check(&Story::new().put("a", "1", 2), "an acknowledged write is lost");
+        check(&Story::new().put("a", "1", 3).event("a", "1", 2), "an acknowledged write is lost");
         check(&Story::new().event("a", "1", 2), "nobody asked for");
-        check(
-            &Story::new()
-                .put("a", "1", 2)
-                .event("a", "1", 2)
-                .event("a", "1", 3),
-            "happened twice",
-        );
-        check(
-            &Story::new()
-                .put("a", "1", 2)
-                .event("a", "1", 2)
-                .put("b", "1", 4)
-                .event("b", "1", 4),
-            "history jumps",
-        );
-        check(
-            &Story::new()
-                .cas("a", None, "1", false, 2)
-                .event("a", "1", 2),
-            "said to be refused",
-        );
-        check(
-            &Story::new()
-                .put("a", "1", 2)
-                .event("a", "1", 2)
-                .read("a", None, 2),
-            "was read as",
-        );
+        check(&Story::new().put("a", "1", 2).event("a", "1", 2).event("a", "1", 3), "happened twice");
+        check(&Story::new().put("a", "1", 2).event("a", "1", 2).put("b", "1", 4).event("b", "1", 4), "history jumps");
+        check(&Story::new().cas("a", None, "1", false, 2).event("a", "1", 2), "said to be refused");
+        check(&Story::new().put("a", "1", 2).event("a", "1", 2).read("a", None, 2), "was read as");
         check(&Story::new().lost_put("a", "1").event("a", "1", 2), "");
         check(&Story::new().lost_put("a", "1"), "");
     }

@@ -29,14 +29,10 @@ pub fn check(history: &History) -> Findings {
         }
         if revision < newest {
             let operation = &history.operations[number];
-            findings.add(|| {
-                format!("revision {newest} had been answered before, now {revision}: {operation:?}")
-            });
+            findings.add(|| format!("revision {newest} had been answered before, now {revision}: {operation:?}"));
         } else if revision == newest && history.operations[number].wrote() {
             let operation = &history.operations[number];
-            findings.add(|| {
-                format!("a write got revision {revision}, known before it began: {operation:?}")
-            });
+            findings.add(|| format!("a write got revision {revision}, known before it began: {operation:?}"));
         }
     }
     findings
@@ -50,30 +46,11 @@ mod tests {
     #[test]
     fn revision_check_reports_a_response_older_than_one_that_arrived_before_its_call_began() {
         let check = |story: &Story, want: &str| expect(&check(&story.history), want);
-        check(
-            &Story::new()
-                .put("a", "1", 2)
-                .read("a", Some("1"), 2)
-                .put("a", "2", 3),
-            "",
-        );
-        check(
-            &Story::new().put("a", "1", 2).read("a", None, 1),
-            "answered before, now 1",
-        );
-        check(
-            &Story::new().put("a", "1", 2).put("b", "1", 2),
-            "known before it began",
-        );
+        check(&Story::new().put("a", "1", 2).read("a", Some("1"), 2).put("a", "2", 3), "");
+        check(&Story::new().put("a", "1", 2).read("a", None, 1), "answered before, now 1");
+        check(&Story::new().put("a", "1", 2).put("b", "1", 2), "known before it began");
         // At the same time, any order is right; an old read was asked for.
-        check(
-            &Story::new()
-                .put("a", "1", 2)
-                .at(10, 30)
-                .read("a", None, 1)
-                .at(20, 40),
-            "",
-        );
+        check(&Story::new().put("a", "1", 2).at(10, 30).read("a", None, 1).at(20, 40), "");
         check(&Story::new().put("a", "1", 2).old_read("a", None, 1), "");
     }
 }

@@ -28,14 +28,8 @@ pub struct Step {
 impl Step {
     /// Returns the state after this step, or `None` if the step cannot have happened in `state`.
     fn apply(&self, state: State) -> Option<State> {
-        let holds = self
-            .conditions
-            .iter()
-            .all(|(slot, value)| state[*slot] == *value);
-        let reads = self
-            .reads
-            .iter()
-            .all(|(slot, value)| state[*slot] == *value);
+        let holds = self.conditions.iter().all(|(slot, value)| state[*slot] == *value);
+        let reads = self.reads.iter().all(|(slot, value)| state[*slot] == *value);
         let mut after = state;
         if holds {
             for (slot, value) in &self.writes {
@@ -91,12 +85,7 @@ impl Timeline {
             entries.push((step, is_return));
         }
         let len = entries.len();
-        Self {
-            entries,
-            returns,
-            next: (1..=len).collect(),
-            prev: (0..=len).map(|at| at.saturating_sub(1)).collect(),
-        }
+        Self { entries, returns, next: (1..=len).collect(), prev: (0..=len).map(|at| at.saturating_sub(1)).collect() }
     }
 
     fn unlink(&mut self, at: usize) {
@@ -133,10 +122,7 @@ pub fn search(steps: &[Step], limit: usize) -> Linearizability {
     let mut timeline = Timeline::of(steps);
     let mut random = Random::new(0);
     // A set of steps is known by the sum of its members' random numbers.
-    let names: Vec<(u64, u64)> = steps
-        .iter()
-        .map(|_| (random.next_u64(), random.next_u64()))
-        .collect();
+    let names: Vec<(u64, u64)> = steps.iter().map(|_| (random.next_u64(), random.next_u64())).collect();
     let mut open = steps.iter().filter(|step| step.done.is_some()).count();
     let mut placed = (0u64, 0u64);
     let mut state: State = [0, 0];
@@ -146,11 +132,7 @@ pub fn search(steps: &[Step], limit: usize) -> Linearizability {
     let end = timeline.entries.len();
     let mut at = timeline.next[0];
     while open > 0 {
-        let (step, is_return) = if at == end {
-            (usize::MAX, true)
-        } else {
-            timeline.entries[at]
-        };
+        let (step, is_return) = if at == end { (usize::MAX, true) } else { timeline.entries[at] };
         if !is_return {
             let after = steps[step].apply(state);
             let (a, b) = (placed.0 ^ names[step].0, placed.1 ^ names[step].1);

@@ -13,12 +13,7 @@ pub const STEADY: Duration = Duration::from_secs(15);
 
 pub fn check(history: &History) -> Findings {
     let mut findings = Findings::default();
-    for PartialFailure {
-        fault,
-        must_stay,
-        samples,
-    } in &history.partial_failures
-    {
+    for PartialFailure { fault, must_stay, samples } in &history.partial_failures {
         findings.looked_at += samples.len();
         let wrong = samples.iter().find_map(|sample| {
             let what = match sample {
@@ -61,18 +56,9 @@ mod tests {
                 holder: Some(usize::from(c == '1')),
                 is_ready: Some(c != '!'),
             };
-            let (fault, samples) = (
-                String::new(),
-                (0..).zip(samples.chars()).map(sample).collect(),
-            );
-            let history = History {
-                partial_failures: vec![PartialFailure {
-                    fault,
-                    must_stay,
-                    samples,
-                }],
-                ..Default::default()
-            };
+            let (fault, samples) = (String::new(), (0..).zip(samples.chars()).map(sample).collect());
+            let history =
+                History { partial_failures: vec![PartialFailure { fault, must_stay, samples }], ..Default::default() };
             expect(&check(&history), want);
         }
     }

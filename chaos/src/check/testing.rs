@@ -2,8 +2,7 @@
 
 use super::Findings;
 use crate::history::{
-    By, Call, Condition, Event, History, Key, Nanos, Operation, Outcome, Seen, Space, Transaction,
-    Value,
+    By, Call, Condition, Event, History, Key, Nanos, Operation, Outcome, Seen, Space, Transaction, Value,
 };
 
 #[derive(Default)]
@@ -19,10 +18,7 @@ pub fn expect(findings: &Findings, want: &str) {
     if want.is_empty() {
         assert!(texts.is_empty(), "{texts:#?}");
     } else {
-        assert!(
-            texts.iter().any(|text| text.contains(want)),
-            "{want}: {texts:#?}"
-        );
+        assert!(texts.iter().any(|text| text.contains(want)), "{want}: {texts:#?}");
     }
 }
 
@@ -36,10 +32,7 @@ impl Story {
     }
 
     pub fn of(space: Space) -> Self {
-        Self {
-            space: Some(space),
-            ..Self::default()
-        }
+        Self { space: Some(space), ..Self::default() }
     }
 
     /// Returns the test key that the letter `name` stands for. A test object can consist of two keys: a lower-case letter names an object's
@@ -72,30 +65,18 @@ impl Story {
     }
 
     fn wrote(revision: i64, succeeded: bool) -> Outcome {
-        Outcome::Done {
-            revision,
-            succeeded,
-            seen: Vec::new(),
-        }
+        Outcome::Done { revision, succeeded, seen: Vec::new() }
     }
 
     pub fn put(self, key: &str, to: &str, revision: i64) -> Self {
         let writes = vec![(self.key(key), value(Some(to)))];
-        let transaction = Transaction {
-            writes,
-            ..Default::default()
-        };
+        let transaction = Transaction { writes, ..Default::default() };
         self.call(transaction, Self::wrote(revision, true))
     }
 
     pub fn put_all(self, writes: &[(&str, &str)], revision: i64) -> Self {
-        let writes = writes
-            .iter()
-            .map(|(key, to)| (self.key(key), value(Some(to))));
-        let transaction = Transaction {
-            writes: writes.collect(),
-            ..Default::default()
-        };
+        let writes = writes.iter().map(|(key, to)| (self.key(key), value(Some(to))));
+        let transaction = Transaction { writes: writes.collect(), ..Default::default() };
         self.call(transaction, Self::wrote(revision, true))
     }
 
@@ -107,27 +88,14 @@ impl Story {
     /// Marks the last call as unanswered.
     pub fn unknown(mut self) -> Self {
         let last = self.history.operations.last_mut().expect("a call");
-        last.outcome = Outcome::Unknown {
-            error: "no response".to_owned(),
-        };
+        last.outcome = Outcome::Unknown { error: "no response".to_owned() };
         self
     }
 
-    pub fn cas(
-        self,
-        key: &str,
-        from: Option<&str>,
-        to: &str,
-        succeeded: bool,
-        revision: i64,
-    ) -> Self {
+    pub fn cas(self, key: &str, from: Option<&str>, to: &str, succeeded: bool, revision: i64) -> Self {
         let key = self.key(key);
         let transaction = Transaction {
-            conditions: vec![Condition {
-                key,
-                value: value(from),
-                by: By::Value,
-            }],
+            conditions: vec![Condition { key, value: value(from), by: By::Value }],
             writes: vec![(key, value(Some(to)))],
             ..Default::default()
         };
@@ -145,20 +113,9 @@ impl Story {
 
     /// Adds a transaction to the test history that sets `key` to `to` if another key has a certain create revision. `by` holds that other
     /// key and its expected create revision. `succeeded` and `revision` are the transaction's recorded result.
-    pub fn fenced(
-        self,
-        key: &str,
-        to: &str,
-        by: (Key, i64),
-        succeeded: bool,
-        revision: i64,
-    ) -> Self {
+    pub fn fenced(self, key: &str, to: &str, by: (Key, i64), succeeded: bool, revision: i64) -> Self {
         let transaction = Transaction {
-            conditions: vec![Condition {
-                key: by.0,
-                value: value(Some("any")),
-                by: By::Created(by.1),
-            }],
+            conditions: vec![Condition { key: by.0, value: value(Some("any")), by: By::Created(by.1) }],
             writes: vec![(self.key(key), value(Some(to)))],
             ..Default::default()
         };
@@ -179,27 +136,15 @@ impl Story {
     }
 
     pub fn read_all(self, found: &[(&str, Option<&str>)], revision: i64) -> Self {
-        let transaction = Transaction {
-            reads: found.iter().map(|(key, _)| self.key(key)).collect(),
-            ..Default::default()
-        };
+        let transaction =
+            Transaction { reads: found.iter().map(|(key, _)| self.key(key)).collect(), ..Default::default() };
         let seen = found.iter().map(|(_, found)| Self::seen(*found, revision));
-        let outcome = Outcome::Done {
-            revision,
-            succeeded: true,
-            seen: seen.collect(),
-        };
+        let outcome = Outcome::Done { revision, succeeded: true, seen: seen.collect() };
         self.call(transaction, outcome)
     }
 
     fn seen(found: Option<&str>, revision: i64) -> Option<Seen> {
-        Some(Seen {
-            value: value(found)?,
-            create_revision: revision,
-            mod_revision: revision,
-            version: 1,
-            lease: 0,
-        })
+        Some(Seen { value: value(found)?, create_revision: revision, mod_revision: revision, version: 1, lease: 0 })
     }
 
     /// Appends a put to the store's history, with the version and create revision that follow from the earlier events.
@@ -215,21 +160,13 @@ impl Story {
             version: before.map_or(1, |seen| seen.version + 1),
             lease: 0,
         };
-        self.history.events.push(Event {
-            revision,
-            key,
-            put: Some(put),
-        });
+        self.history.events.push(Event { revision, key, put: Some(put) });
         self
     }
 
     pub fn gone(mut self, key: &str, revision: i64) -> Self {
         let key = self.key(key);
-        self.history.events.push(Event {
-            revision,
-            key,
-            put: None,
-        });
+        self.history.events.push(Event { revision, key, put: None });
         self
     }
 }

@@ -58,30 +58,16 @@ mod tests {
         for (journal, want) in [
             ("open a0 x db-0 0|wrote a0 x db-0 1|open a0 y db-0 1", ""),
             // Written, but killed before it was acknowledged.
-            (
-                "open a0 x db-0 0|wrote a0 x db-0 1|open a1 y db-0 2|wrote a1 y db-0 3",
-                "",
-            ),
+            ("open a0 x db-0 0|wrote a0 x db-0 1|open a1 y db-0 2|wrote a1 y db-0 3", ""),
             ("open a0 x db-0 0|open a1 y db-1 0|wrote a0 x db-0 1", ""),
-            (
-                "open a0 x db-0 0|wrote a0 x db-0 1|open a0 y db-0 0",
-                "1 was acknowledged",
-            ),
+            ("open a0 x db-0 0|wrote a0 x db-0 1|open a0 y db-0 0", "1 was acknowledged"),
             ("open a0 x db-0 -", "values between are missing"),
-            (
-                "open a0 x db-0 0|open a1 y db-0 0|wrote a0 x db-0 1",
-                "a1 has it",
-            ),
-            (
-                "open a0 x db-0 0|open a0 y db-0 0|wrote a0 x db-0 1",
-                "the pod y has it",
-            ),
+            ("open a0 x db-0 0|open a1 y db-0 0|wrote a0 x db-0 1", "a1 has it"),
+            ("open a0 x db-0 0|open a0 y db-0 0|wrote a0 x db-0 1", "the pod y has it"),
             ("wrote a0 x db-0 1", "nobody has opened it"),
         ] {
-            let history = History {
-                volumes: read(&journal.replace('|', "\n")).expect("a journal"),
-                ..Default::default()
-            };
+            let history =
+                History { volumes: read(&journal.replace('|', "\n")).expect("a journal"), ..Default::default() };
             expect(&check(&history), want);
         }
     }

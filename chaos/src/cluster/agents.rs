@@ -27,10 +27,7 @@ impl Cluster {
         if self.setting.agents == 0 {
             return Ok(());
         }
-        ensure!(
-            self.network.has_links(),
-            "nodes with containers need root and network namespaces"
-        );
+        ensure!(self.network.has_links(), "nodes with containers need root and network namespaces");
         let images = self.setting.folder.join("images.tar");
         output(Command::new(script("build-example-image.sh")).arg(&images))?;
         let token = self.token(0, "agent").await?;
@@ -47,10 +44,7 @@ impl Cluster {
             let (host, master) = (self.agent_host(number), self.address(0));
             let address = self.address(host);
             member.arguments = flags::agent(&member.name, &member.data(), address, master);
-            let further = [
-                format!("--token={token}"),
-                flags::NO_DISK_EVICTION.to_owned(),
-            ];
+            let further = [format!("--token={token}"), flags::NO_DISK_EVICTION.to_owned()];
             member.arguments.extend(further);
             self.agents.push(member);
             self.start_agent(number)?;
@@ -136,12 +130,9 @@ impl Cluster {
     /// Ends the agents and their containers.
     pub(super) fn remove_agents(&mut self) {
         for (number, agent) in self.agents.iter().enumerate() {
-            let removed = agent.signal(Signal::SIGKILL).and_then(|()| {
-                output(
-                    self.halt_command(self.agent_host(number), agent)
-                        .arg("--purge"),
-                )
-            });
+            let removed = agent
+                .signal(Signal::SIGKILL)
+                .and_then(|()| output(self.halt_command(self.agent_host(number), agent).arg("--purge")));
             if let Err(error) = removed {
                 eprintln!("clearing away {}: {error:#}", agent.name);
             }
@@ -173,8 +164,5 @@ fn install_containerd(agent: &Member) -> Result<PathBuf> {
 
 pub fn is_ready(node: &serde_json::Value) -> bool {
     let conditions = node["status"]["conditions"].as_array();
-    conditions
-        .into_iter()
-        .flatten()
-        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    conditions.into_iter().flatten().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }

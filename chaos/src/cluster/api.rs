@@ -16,10 +16,7 @@ pub struct Api {
 
 impl Api {
     pub fn new(config: Kubeconfig) -> Self {
-        Self {
-            config,
-            connection: None,
-        }
+        Self { config, connection: None }
     }
 
     async fn connection(&mut self) -> Result<Connection> {
@@ -30,13 +27,7 @@ impl Api {
     }
 
     /// Sends a request, and returns the status and body of the response. After an error, the outcome of the request is unknown.
-    pub async fn call(
-        &mut self,
-        method: Method,
-        path: &str,
-        body: &str,
-        limit: Duration,
-    ) -> Result<(u16, Bytes)> {
+    pub async fn call(&mut self, method: Method, path: &str, body: &str, limit: Duration) -> Result<(u16, Bytes)> {
         let kind = match method {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
@@ -48,9 +39,7 @@ impl Api {
             let status = response.status().as_u16();
             Ok((status, response.into_body().collect().await?.to_bytes()))
         };
-        let reply = timeout(limit, reply)
-            .await
-            .unwrap_or_else(|_| bail!("no response in time"));
+        let reply = timeout(limit, reply).await.unwrap_or_else(|_| bail!("no response in time"));
         if reply.is_err() {
             self.connection = None;
         }
@@ -58,13 +47,7 @@ impl Api {
     }
 
     /// Sends a request, and returns the response body if the status is a success.
-    pub async fn ok(
-        &mut self,
-        method: Method,
-        path: &str,
-        body: &str,
-        limit: Duration,
-    ) -> Result<Bytes> {
+    pub async fn ok(&mut self, method: Method, path: &str, body: &str, limit: Duration) -> Result<Bytes> {
         let (status, body) = self.call(method, path, body, limit).await?;
         if !(200..300).contains(&status) {
             let said = String::from_utf8_lossy(&body[..body.len().min(300)]).into_owned();
@@ -85,9 +68,7 @@ impl Api {
             anyhow::ensure!(status.is_success(), "{path}: {status}");
             Ok(WatchEvents::new(response))
         };
-        let opened = timeout(limit, opened)
-            .await
-            .unwrap_or_else(|_| bail!("no response in time"));
+        let opened = timeout(limit, opened).await.unwrap_or_else(|_| bail!("no response in time"));
         if opened.is_err() {
             self.connection = None;
         }

@@ -16,8 +16,7 @@ const MEMORY_BYTES: u64 = 1 << 30;
 const PROCESSES: u64 = 2000;
 /// A script that bind-mounts the directory `$0` on `/var/log/pods` and then runs the agent, so that pod logs are written to the node's own
 /// test disk.
-const WITH_LOGS: &str =
-    r#"mkdir -p "$0" /var/log/pods && mount --bind "$0" /var/log/pods && exec "$@""#;
+const WITH_LOGS: &str = r#"mkdir -p "$0" /var/log/pods && mount --bind "$0" /var/log/pods && exec "$@""#;
 const FLAGS: [&str; 8] = [
     "--eviction-hard=memory.available<100Mi,nodefs.available<200Mi,nodefs.inodesFree<20%,pid.available<10%",
     "--eviction-pressure-transition-period=2s",
@@ -48,10 +47,7 @@ impl Cluster {
     pub async fn start_capped_node(&self, node: &mut Member) -> Result<()> {
         let imported = node.data().join("agent/images");
         std::fs::create_dir_all(&imported)?;
-        std::fs::copy(
-            self.folder().join("images.tar"),
-            imported.join("example.tar"),
-        )?;
+        std::fs::copy(self.folder().join("images.tar"), imported.join("example.tar"))?;
         let (host, program) = (self.capped_host(), &self.setting.program);
         let (address, master) = (self.address(host), self.address(0));
         node.arguments = flags::agent(&node.name, &node.data(), address, master);

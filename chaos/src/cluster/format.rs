@@ -27,17 +27,14 @@ impl Cluster {
     /// Waits until the new member `number` has upgraded its data to format 3. A member that is restarted before that would delay the
     /// upgrade by an hour.
     pub async fn await_compact_format(&self, number: usize) -> Result<()> {
-        self.await_evidence(number, "data format 3", Member::has_compact_data)
-            .await
+        self.await_evidence(number, "data format 3", Member::has_compact_data).await
     }
 
     /// Waits until the member's log holds a compressed record.
     pub async fn await_compressed_record(&self, number: usize) -> Result<()> {
         self.await_evidence(number, "a compressed record", |member| {
             let segments = files(&member.data(), "log", "log").into_iter();
-            segments
-                .flat_map(fs::read)
-                .any(|segment| has_compressed_record(&segment))
+            segments.flat_map(fs::read).any(|segment| has_compressed_record(&segment))
         })
         .await
     }
@@ -56,12 +53,7 @@ impl Cluster {
         Ok(())
     }
 
-    async fn await_evidence(
-        &self,
-        number: usize,
-        what: &str,
-        has: fn(&Member) -> bool,
-    ) -> Result<()> {
+    async fn await_evidence(&self, number: usize, what: &str, has: fn(&Member) -> bool) -> Result<()> {
         let (member, deadline) = (&self.members[number], Instant::now() + WAIT_TIMEOUT);
         let is_expected = self.has_compact_format().await;
         while is_expected && !has(member) {
@@ -94,10 +86,9 @@ fn files(store: &Path, part: &str, extension: &str) -> Vec<PathBuf> {
 }
 
 fn has_compressed_record(segment: &[u8]) -> bool {
-    (0..segment.len()).step_by(8).any(|at| {
-        segment[at..].starts_with(RECORD_MAGIC)
-            && segment.get(at + RECORD_FORMAT_AT) == Some(&COMPRESSED)
-    })
+    (0..segment.len())
+        .step_by(8)
+        .any(|at| segment[at..].starts_with(RECORD_MAGIC) && segment.get(at + RECORD_FORMAT_AT) == Some(&COMPRESSED))
 }
 
 /// Returns the column family of a blob file, which RocksDB writes after a magic number and a version. A file that was just created has none.

@@ -58,9 +58,7 @@ impl Cluster {
     }
 
     pub async fn xebec(&self, number: usize, arguments: &[&str]) -> Result<String> {
-        let mut command = self
-            .network
-            .command(number, self.program(&self.members[number]));
+        let mut command = self.network.command(number, self.program(&self.members[number]));
         let data = self.members[number].data();
         let printed = output_async(command.args(arguments).arg("--data-dir").arg(data)).await?;
         Ok(printed.trim().to_owned())
@@ -68,9 +66,7 @@ impl Cluster {
 
     /// Creates a join token for `role` on the given master.
     pub(super) async fn token(&self, number: usize, role: &str) -> Result<String> {
-        let said = self
-            .xebec(number, &["token", "create", "--role", role])
-            .await?;
+        let said = self.xebec(number, &["token", "create", "--role", role]).await?;
         Ok(said.lines().last().context("a token")?.to_owned())
     }
 

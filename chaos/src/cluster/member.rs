@@ -25,14 +25,7 @@ pub struct Member {
 
 impl Member {
     pub fn new(name: String, folder: PathBuf) -> Self {
-        Self {
-            name,
-            folder,
-            arguments: Vec::new(),
-            environment: Vec::new(),
-            upgraded: false,
-            process: None,
-        }
+        Self { name, folder, arguments: Vec::new(), environment: Vec::new(), upgraded: false, process: None }
     }
 
     pub fn data(&self) -> PathBuf {

@@ -30,8 +30,7 @@ impl Cluster {
 
     /// Runs `xebec cluster ARGUMENTS` on a stopped master, and starts it.
     pub async fn recover(&mut self, master: usize, arguments: &[&str]) -> Result<()> {
-        self.xebec(master, &[&["cluster"], arguments].concat())
-            .await?;
+        self.xebec(master, &[&["cluster"], arguments].concat()).await?;
         self.start_member(master)?;
         self.await_response(master, START_LIMIT).await
     }
@@ -71,14 +70,8 @@ impl Cluster {
     /// Restores a snapshot and starts it as a copy of the cluster, on a master with a name and an address that no existing master has.
     /// Returns the number of the copy's host, and its process.
     pub async fn start_copy(&self, snapshot: &Path) -> Result<(usize, Member)> {
-        let (host, program) = (
-            self.agent_host(self.agents.len()),
-            self.program(&self.members[0]),
-        );
-        let mut copy = Member::new(
-            "copy".to_owned(),
-            std::path::absolute(self.folder().join("copy"))?,
-        );
+        let (host, program) = (self.agent_host(self.agents.len()), self.program(&self.members[0]));
+        let mut copy = Member::new("copy".to_owned(), std::path::absolute(self.folder().join("copy"))?);
         std::fs::create_dir_all(&copy.folder)?;
         let mut restore = self.network.command(host, program);
         restore.args(["cluster", "restore", &self.server_token_flag()?]);

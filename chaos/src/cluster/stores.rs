@@ -12,9 +12,7 @@ const PEER_PORT: u16 = 2380;
 impl Cluster {
     /// Returns the members' client URLs for the etcd API.
     pub fn urls(&self) -> Vec<String> {
-        self.serving()
-            .map(|number| self.url(number, CLIENT_PORT))
-            .collect()
+        self.serving().map(|number| self.url(number, CLIENT_PORT)).collect()
     }
 
     fn url(&self, number: usize, port: u16) -> String {
@@ -34,8 +32,7 @@ impl Cluster {
 
     fn set_arguments(&mut self, number: usize, state: &str) {
         let named = self.members.iter().enumerate();
-        let named =
-            named.map(|(at, member)| format!("{}={}", member.name, self.url(at, PEER_PORT)));
+        let named = named.map(|(at, member)| format!("{}={}", member.name, self.url(at, PEER_PORT)));
         let initial = named.collect::<Vec<_>>().join(",");
         let (client, peer) = (self.url(number, CLIENT_PORT), self.url(number, PEER_PORT));
         let member = &mut self.members[number];
@@ -54,14 +51,9 @@ impl Cluster {
     }
 
     pub(super) async fn store_responds(&self, number: usize) -> Result<()> {
-        let read = pb::RangeRequest {
-            key: "ready".into(),
-            ..Default::default()
-        };
+        let read = pb::RangeRequest { key: "ready".into(), ..Default::default() };
         let url = self.url(number, CLIENT_PORT);
-        ask::<pb::RangeResponse>(&url, "KV/Range", &read)
-            .await
-            .map(drop)
+        ask::<pb::RangeResponse>(&url, "KV/Range", &read).await.map(drop)
     }
 
     pub(super) async fn replace_store(&mut self, number: usize) -> Result<()> {
@@ -76,10 +68,7 @@ impl Cluster {
             ask::<pb::MemberRemoveResponse>(&helper, "Cluster/MemberRemove", &remove).await?;
         }
         self.wipe(number).await?;
-        let add = pb::MemberAddRequest {
-            peer_ur_ls: vec![peer_url],
-            ..Default::default()
-        };
+        let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url], ..Default::default() };
         ask::<pb::MemberAddResponse>(&helper, "Cluster/MemberAdd", &add).await?;
         self.additions += 1;
         self.members[number].name = format!("m{number}-{}", self.additions);

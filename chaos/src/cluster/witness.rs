@@ -22,11 +22,7 @@ impl Cluster {
         self.replace_master(self.members.len() - 1).await
     }
 
-    pub(super) async fn set_witness_arguments(
-        &mut self,
-        number: usize,
-        master: usize,
-    ) -> Result<()> {
+    pub(super) async fn set_witness_arguments(&mut self, number: usize, master: usize) -> Result<()> {
         let token = self.token(master, "witness").await?;
         self.members[number].arguments = vec![
             "witness".to_owned(),

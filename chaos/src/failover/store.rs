@@ -19,10 +19,7 @@ use crate::run::end;
 
 /// The client load during failover tests. It is high enough that a write is always in flight, and low enough that the consistency checkers
 /// can still verify the recorded history of requests.
-const PACE: Pace = Pace {
-    clients: 16,
-    rate: 600.0,
-};
+const PACE: Pace = Pace { clients: 16, rate: 600.0 };
 /// A fixed seed, so that the clients behave the same in every run.
 const SEED: u64 = 1;
 
@@ -67,10 +64,7 @@ fn verify(args: &FailoverArgs, history: &History) -> Result<()> {
     let mut holds = true;
     for verdict in &verdicts {
         let (checker, looked_at) = (verdict.checker, verdict.looked_at);
-        println!(
-            "{checker:14} {} ({looked_at} looked at)",
-            verdict.in_words()
-        );
+        println!("{checker:14} {} ({looked_at} looked at)", verdict.in_words());
         for violation in &verdict.violations {
             holds = false;
             println!("    {violation}");
@@ -79,10 +73,7 @@ fn verify(args: &FailoverArgs, history: &History) -> Result<()> {
     if !holds {
         let file = args.data_dir.join("history.jsonl");
         end::save(history, &file)?;
-        bail!(
-            "what was promised does not hold; the history is in {}",
-            file.display()
-        );
+        bail!("what was promised does not hold; the history is in {}", file.display());
     }
     Ok(())
 }
@@ -117,10 +108,7 @@ async fn await_write(shared: &Shared, killed: Nanos) -> Result<()> {
             }
             looked_at = operations.len();
         }
-        ensure!(
-            Instant::now() < deadline,
-            "no write is acknowledged any more"
-        );
+        ensure!(Instant::now() < deadline, "no write is acknowledged any more");
         sleep(RETRY).await;
     }
 }
@@ -147,15 +135,9 @@ mod tests {
 
     fn write(done: Nanos, answered: bool) -> Operation {
         let outcome = if answered {
-            Outcome::Done {
-                revision: 1,
-                succeeded: true,
-                seen: Vec::new(),
-            }
+            Outcome::Done { revision: 1, succeeded: true, seen: Vec::new() }
         } else {
-            Outcome::Unknown {
-                error: "lost".to_owned(),
-            }
+            Outcome::Unknown { error: "lost".to_owned() }
         };
         Operation {
             client: 0,
@@ -173,20 +155,10 @@ mod tests {
     #[test]
     fn failover_pause_is_measured_between_the_acknowledged_writes_around_a_kill() {
         let history = History {
-            operations: vec![
-                write(100, true),
-                write(110, true),
-                write(150, false),
-                write(190, true),
-                write(300, true),
-            ],
+            operations: vec![write(100, true), write(110, true), write(150, false), write(190, true), write(300, true)],
             ..Default::default()
         };
-        let kill = |from, to| Kill {
-            member: 0,
-            from,
-            to,
-        };
+        let kill = |from, to| Kill { member: 0, from, to };
         let nanos = |kills: &[Kill]| -> Vec<u128> {
             let pauses = pauses(&history, kills).unwrap();
             pauses.iter().map(Duration::as_nanos).collect()

@@ -48,23 +48,18 @@ impl Kind {
     /// Returns the reason why this fault cannot be injected on this machine, if there is one.
     pub fn missing(self, has: Needs) -> Option<&'static str> {
         let (there, what) = match self {
-            Self::Isolate
-            | Self::CutOff
-            | Self::OneWay
-            | Self::Bridge
-            | Self::Flap
-            | Self::Loss => (has.links, "needs network namespaces (root)"),
+            Self::Isolate | Self::CutOff | Self::OneWay | Self::Bridge | Self::Flap | Self::Loss => {
+                (has.links, "needs network namespaces (root)")
+            }
             Self::WitnessAhead => (has.witness, "needs a witness (--witness)"),
             Self::Delay => (has.delay, "needs network namespaces and TUN devices (root)"),
-            Self::SlowFsync => (
-                has.slow_fsync,
-                "needs the library slow-fsync beside this program (cargo build -p slow-fsync)",
-            ),
+            Self::SlowFsync => {
+                (has.slow_fsync, "needs the library slow-fsync beside this program (cargo build -p slow-fsync)")
+            }
             _ if self.needs_nodes() && !has.nodes => (false, "needs nodes (--level nodes)"),
-            Self::Clock | Self::NodeClock => (
-                has.clock_offset,
-                "needs the library clock-offset beside this program (cargo build -p clock-offset)",
-            ),
+            Self::Clock | Self::NodeClock => {
+                (has.clock_offset, "needs the library clock-offset beside this program (cargo build -p clock-offset)")
+            }
             Self::FullDisk => (has.small_disk, "needs to mount small disks (root)"),
             _ => (true, ""),
         };
@@ -72,8 +67,7 @@ impl Kind {
     }
 
     fn needs_nodes(self) -> bool {
-        matches!(self, Self::Provision | Self::FullInodes | Self::Restore)
-            || self.target() == Some(Target::Node)
+        matches!(self, Self::Provision | Self::FullInodes | Self::Restore) || self.target() == Some(Target::Node)
     }
 }
 
@@ -91,8 +85,7 @@ impl Nemesis {
             let planned = self.start + step.at + late;
             // A restore undoes all that is under way, which no node could be blamed for. The node of a hog has to join.
             let mut kinds = step.strikes.iter().map(|one| one.kind);
-            let needs_calm =
-                kinds.any(|kind| kind == Kind::Restore || kind.is_hog() || kind.is_partial());
+            let needs_calm = kinds.any(|kind| kind == Kind::Restore || kind.is_hog() || kind.is_partial());
             if unchecked == STEPS_BETWEEN_RECOVERIES || needs_calm && unchecked > 0 {
                 unchecked = 0;
                 if !self.recovers(cluster).await? {
@@ -134,10 +127,7 @@ impl Nemesis {
     pub fn note(&self, from: Duration, text: String) {
         println!("{:6.1} s: {text}", from.as_secs_f64());
         let to = self.start.elapsed();
-        self.observed
-            .borrow_mut()
-            .notes
-            .push(FaultRecord { from, to, text });
+        self.observed.borrow_mut().notes.push(FaultRecord { from, to, text });
     }
 
     /// Injects the faults of one step, and returns a description of the faults and their targets.
@@ -155,10 +145,7 @@ impl Nemesis {
             struck.await.with_context(|| texts.join(", "))?;
             if let Some(expected) = expected {
                 let seen = expected.observe(cluster, self.start.elapsed()).await?;
-                texts.extend(
-                    seen.iter()
-                        .map(|one| format!("{}: {}", one.machine, one.noticed)),
-                );
+                texts.extend(seen.iter().map(|one| format!("{}: {}", one.machine, one.noticed)));
                 self.observed.borrow_mut().symptoms.extend(seen);
             }
         }
@@ -171,10 +158,7 @@ impl Nemesis {
     async fn fail_partly(&self, cluster: &mut Cluster, kind: Kind) -> Result<()> {
         let seen = partial::strike(cluster, kind).await?;
         if let Some(last) = seen.samples.iter().rfind(|sample| !sample.is_served) {
-            println!(
-                "        the last request that failed began after {:.1?}",
-                last.after
-            );
+            println!("        the last request that failed began after {:.1?}", last.after);
         }
         self.observed.borrow_mut().partial_failures.push(seen);
         Ok(())
@@ -183,11 +167,7 @@ impl Nemesis {
     fn targets(&self, cluster: &Cluster, strike: &Strike) -> Vec<usize> {
         let count = cluster.members.len();
         let mut random = Random::new(strike.random);
-        let leader = self
-            .observed
-            .borrow()
-            .leader
-            .unwrap_or_else(|| random.index(count));
+        let leader = self.observed.borrow().leader.unwrap_or_else(|| random.index(count));
         let mut others: Vec<usize> = (0..count).filter(|number| *number != leader).collect();
         random.shuffle(&mut others);
         match strike.target {
@@ -214,23 +194,17 @@ impl Nemesis {
         match strike.kind {
             Kind::Kill => kill(cluster, targets).await,
             Kind::All => kill(cluster, &(0..cluster.members.len()).collect::<Vec<_>>()).await,
-            Kind::Pause => targets
-                .iter()
-                .try_for_each(|target| cluster.members[*target].signal(Signal::SIGSTOP)),
+            Kind::Pause => targets.iter().try_for_each(|target| cluster.members[*target].signal(Signal::SIGSTOP)),
             Kind::SlowFsync => {
                 let delay = Duration::from_millis(*random.clone().pick(&DELAYS_MS));
-                targets.iter().try_for_each(|target| {
-                    cluster.members[*target].preload().set_fsync_delay(delay)
-                })
+                targets.iter().try_for_each(|target| cluster.members[*target].preload().set_fsync_delay(delay))
             }
             Kind::Clock => {
                 let offset = *random.clone().pick(match cluster.level() {
                     Level::Nodes => &LARGE_CLOCK_STEPS,
                     _ => &CLOCK_SECONDS,
                 });
-                targets
-                    .iter()
-                    .try_for_each(|target| cluster.members[*target].preload().set_clock(offset))
+                targets.iter().try_for_each(|target| cluster.members[*target].preload().set_clock(offset))
             }
             Kind::FullDisk => fill(cluster, targets, Resource::Bytes),
             Kind::FullInodes => fill(cluster, targets, Resource::Inodes),
@@ -274,16 +248,9 @@ async fn kill(cluster: &mut Cluster, targets: &[usize]) -> Result<()> {
 }
 
 /// Adds the packet drop rules of a network fault to those that other faults of the same step have set, and applies them.
-fn cut(
-    cluster: &Cluster,
-    kind: Kind,
-    targets: &[usize],
-    drops: &mut [Vec<PacketLoss>],
-) -> Result<()> {
+fn cut(cluster: &Cluster, kind: Kind, targets: &[usize], drops: &mut [Vec<PacketLoss>]) -> Result<()> {
     let links = Links {
-        hosts: (0..cluster.members.len())
-            .map(|number| cluster.address(number))
-            .collect(),
+        hosts: (0..cluster.members.len()).map(|number| cluster.address(number)).collect(),
         clients: cluster.network.gateway(),
     };
     for (host, more) in links.drops(kind, targets).into_iter().enumerate() {
@@ -293,12 +260,7 @@ fn cut(
     Ok(())
 }
 
-async fn flap(
-    cluster: &Cluster,
-    targets: &[usize],
-    until: Instant,
-    drops: &mut [Vec<PacketLoss>],
-) -> Result<()> {
+async fn flap(cluster: &Cluster, targets: &[usize], until: Instant, drops: &mut [Vec<PacketLoss>]) -> Result<()> {
     let steady: Vec<Vec<PacketLoss>> = drops.to_vec();
     while Instant::now() < until {
         cut(cluster, Kind::Flap, targets, drops)?;

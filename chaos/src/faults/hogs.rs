@@ -22,28 +22,19 @@ const LOW: &str = "low";
 
 /// The script that the resource-hogging pod runs for each fault. None uses more than a few GB, even if the node's limits fail.
 const SCRIPTS: [(Kind, &str); 6] = [
-    (
-        Kind::HogEmptyDir,
-        "dd if=/dev/zero bs=1M count=1000 of=/scratch/zeros",
-    ),
+    (Kind::HogEmptyDir, "dd if=/dev/zero bs=1M count=1000 of=/scratch/zeros"),
     (Kind::HogLayer, "dd if=/dev/zero bs=1M count=1000 of=/zeros"),
     (Kind::HogLogs, "dd if=/dev/zero bs=1M count=600"),
-    (
-        Kind::HogInodes,
-        "cd /scratch && seq 20000 | xargs touch 2>/dev/null",
-    ),
+    (Kind::HogInodes, "cd /scratch && seq 20000 | xargs touch 2>/dev/null"),
     (Kind::HogPids, "for i in $(seq 3000); do sleep 600 & done"),
-    (
-        Kind::HogMemory,
-        "dd if=/dev/zero of=/dev/null bs=2000M count=1000",
-    ),
+    (Kind::HogMemory, "dd if=/dev/zero of=/dev/null bs=2000M count=1000"),
 ];
 /// A script that consumes memory slowly enough for the node to evict another pod first: 20 MB at a time, held by a pipe that is never read.
-const SLOW_MEMORY: &str =
-    "for i in $(seq 100); do dd if=/dev/zero bs=20M count=1 | sleep 600 & sleep 0.5; done";
+const SLOW_MEMORY: &str = "for i in $(seq 100); do dd if=/dev/zero bs=20M count=1 | sleep 600 & sleep 0.5; done";
 /// A script that fills the disk at 30 MB a second, slowly enough for the node to evict another pod first. If the disk ever becomes full,
 /// the script exits before its pod is evicted, which the test reports as a violation.
-const SLOW_DISK: &str = "for i in $(seq 200); do dd if=/dev/zero bs=6M count=1 of=/scratch/$i || exit 137; sleep 0.2; done";
+const SLOW_DISK: &str =
+    "for i in $(seq 200); do dd if=/dev/zero bs=6M count=1 of=/scratch/$i || exit 137; sleep 0.2; done";
 /// A script that writes the archive `$0` of an image `$1` with one layer of 25 MB.
 const BUILD_IMAGE: &str = r#"set -e; mkdir -p "$0.d"; cd "$0.d"
 head -c 25000000 /dev/urandom >data; tar cf layer.tar data
@@ -82,15 +73,11 @@ impl Scene<'_> {
     async fn play(&self, node: &mut Member, kind: Kind, with_low: bool) -> Result<Exhaustion> {
         self.cluster.start_capped_node(node).await?;
         let class = json!({"metadata": {"name": LOW}, "value": -10});
-        self.create("/apis/scheduling.k8s.io/v1/priorityclasses", &class)
-            .await?;
+        self.create("/apis/scheduling.k8s.io/v1/priorityclasses", &class).await?;
         let namespace = json!({"metadata": {"name": self.name}});
         self.create("/api/v1/namespaces", &namespace).await?;
         until(STEP_LIMIT, async || self.is_well().await).await?;
-        let mut idle = vec![
-            ("idle", json!({}), json!({})),
-            ("critical", json!("system-node-critical"), json!({})),
-        ];
+        let mut idle = vec![("idle", json!({}), json!({})), ("critical", json!("system-node-critical"), json!({}))];
         // For these, requests count before priority.
         if !matches!(kind, Kind::HogInodes | Kind::HogPids) {
             let requests = json!({"memory": "32Mi", "ephemeral-storage": "10Mi"});
@@ -98,16 +85,12 @@ impl Scene<'_> {
         }
         idle.extend(with_low.then(|| (LOW, json!(LOW), json!({}))));
         for (name, class, requests) in &idle {
-            self.start_pod(name, "true", class.as_str(), requests)
-                .await?;
+            self.start_pod(name, "true", class.as_str(), requests).await?;
         }
         for (name, ..) in &idle {
             self.await_phase(name, "Running").await?;
         }
-        let mut seen = Exhaustion {
-            fault: kind.to_string(),
-            ..Default::default()
-        };
+        let mut seen = Exhaustion { fault: kind.to_string(), ..Default::default() };
         let script = SCRIPTS.iter().find(|(of, _)| *of == kind);
         let script = script.map(|(_, script)| match kind {
             Kind::HogMemory if with_low => SLOW_MEMORY,
@@ -178,14 +161,7 @@ impl Scene<'_> {
                 seen.harmed.push(name);
             }
         }
-        if self
-            .events("default", "NodeReady")
-            .await?
-            .iter()
-            .filter(|node| **node == self.name)
-            .count()
-            > 1
-        {
+        if self.events("default", "NodeReady").await?.iter().filter(|node| **node == self.name).count() > 1 {
             seen.harmed.push("the node".into());
         }
         Ok(())
@@ -221,13 +197,7 @@ impl Scene<'_> {
     }
 
     /// Starts a pod that runs `script`. The container keeps running after the script, unless the kernel kills one of its processes.
-    async fn start_pod(
-        &self,
-        name: &str,
-        script: &str,
-        class: Option<&str>,
-        requests: &Json,
-    ) -> Result<()> {
+    async fn start_pod(&self, name: &str, script: &str, class: Option<&str>, requests: &Json) -> Result<()> {
         let script = format!("({script}); [ $? != 137 ] && exec sleep 3600");
         let pod = json!({
             "metadata": {"name": name},
@@ -274,10 +244,7 @@ impl Scene<'_> {
     }
 
     async fn create(&self, path: &str, object: &Json) -> Result<()> {
-        asked(self.cluster, async |api: &mut Api| {
-            create(api, path, object).await
-        })
-        .await
+        asked(self.cluster, async |api: &mut Api| create(api, path, object).await).await
     }
 
     async fn get(&self, path: &str) -> Result<Json> {

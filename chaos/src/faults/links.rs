@@ -32,10 +32,7 @@ impl Links {
                 }
                 if kind == Kind::CutOff {
                     for target in targets {
-                        drops[*target].push(PacketLoss {
-                            from: self.clients,
-                            percent: 100,
-                        });
+                        drops[*target].push(PacketLoss { from: self.clients, percent: 100 });
                     }
                 }
             }
@@ -67,10 +64,7 @@ impl Links {
     }
 
     fn from(&self, host: usize, percent: u64) -> PacketLoss {
-        PacketLoss {
-            from: self.hosts[host],
-            percent,
-        }
+        PacketLoss { from: self.hosts[host], percent }
     }
 }
 
@@ -81,16 +75,11 @@ mod tests {
     #[test]
     fn each_kind_of_network_partition_drops_packets_between_the_expected_hosts() {
         let address = |last| Ipv4Addr::new(10, 0, 0, last);
-        let links = Links {
-            hosts: vec![address(10), address(11), address(12)],
-            clients: address(1),
-        };
+        let links = Links { hosts: vec![address(10), address(11), address(12)], clients: address(1) };
         let check = |kind, targets: &[usize], expect: [&[u8]; 3]| {
             let drops = links.drops(kind, targets);
-            let found: Vec<Vec<u8>> = drops
-                .iter()
-                .map(|drops| drops.iter().map(|drop| drop.from.octets()[3]).collect())
-                .collect();
+            let found: Vec<Vec<u8>> =
+                drops.iter().map(|drops| drops.iter().map(|drop| drop.from.octets()[3]).collect()).collect();
             assert_eq!(found, expect, "{kind} {targets:?}");
         };
         check(Kind::Isolate, &[0], [&[11, 12], &[10], &[10]]);

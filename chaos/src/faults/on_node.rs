@@ -16,18 +16,9 @@ use crate::volumes;
 pub const CONTAINERD: &str = "containerd";
 pub const DNS: &str = "xebec-dns";
 
-pub async fn strike(
-    cluster: &mut Cluster,
-    kind: Kind,
-    node: usize,
-    mut random: Random,
-) -> Result<()> {
+pub async fn strike(cluster: &mut Cluster, kind: Kind, node: usize, mut random: Random) -> Result<()> {
     let host = cluster.agent_host(node);
-    let signal = |name, signal| {
-        named(cluster, node, name)
-            .iter()
-            .for_each(|one| one.signal(signal))
-    };
+    let signal = |name, signal| named(cluster, node, name).iter().for_each(|one| one.signal(signal));
     match kind {
         Kind::Agent => cluster.agents[node].kill().await?,
         Kind::Containers => volumes::kill_databases(cluster, node)?,
@@ -54,9 +45,7 @@ pub async fn strike(
         Kind::ReplaceContainerd => cluster.replace_containerd(node)?,
         Kind::NodeFullDisk => cluster.agents[node].disk().fill(Resource::Bytes),
         Kind::NodeFullInodes => cluster.agents[node].disk().fill(Resource::Inodes),
-        Kind::NodeClock => cluster.agents[node]
-            .preload()
-            .set_clock(*random.pick(&LARGE_CLOCK_STEPS))?,
+        Kind::NodeClock => cluster.agents[node].preload().set_clock(*random.pick(&LARGE_CLOCK_STEPS))?,
         other => bail!("{other} is no fault of a node"),
     }
     Ok(())
@@ -71,11 +60,7 @@ pub fn heal(cluster: &Cluster, node: usize) -> Result<()> {
 }
 
 async fn flap(cluster: &Cluster, host: usize, times: u64) -> Result<()> {
-    let down = || {
-        cluster.network.hosts[host]
-            .ip("link set eth0 down")
-            .map(drop)
-    };
+    let down = || cluster.network.hosts[host].ip("link set eth0 down").map(drop);
     for _ in 0..times {
         down()?;
         sleep(FLAP_EVERY).await;

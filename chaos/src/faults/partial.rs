@@ -44,21 +44,13 @@ pub async fn strike(cluster: &mut Cluster, kind: Kind) -> Result<PartialFailure>
     if kind.needs_cable() {
         set_cable(cluster, true).await?;
     }
-    let victim = until(SETUP_LIMIT, async || {
-        sample(cluster, 0)
-            .await
-            .holder
-            .context("no node holds the address")
-    })
-    .await?;
+    let victim =
+        until(SETUP_LIMIT, async || sample(cluster, 0).await.holder.context("no node holds the address")).await?;
     let healthy = usize::from(victim == 0);
     replace_pod(cluster, healthy).await?;
     until(SETUP_LIMIT, async || {
         let now = sample(cluster, healthy).await;
-        ensure!(
-            now.is_served && now.is_ready == Some(true),
-            "before the fault: {now:?}"
-        );
+        ensure!(now.is_served && now.is_ready == Some(true), "before the fault: {now:?}");
         Ok(())
     })
     .await?;
@@ -71,11 +63,7 @@ pub async fn strike(cluster: &mut Cluster, kind: Kind) -> Result<PartialFailure>
         set_cable(cluster, false).await?;
     }
     remove_pod(cluster).await?;
-    Ok(PartialFailure {
-        fault: kind.to_string(),
-        must_stay,
-        samples,
-    })
+    Ok(PartialFailure { fault: kind.to_string(), must_stay, samples })
 }
 
 async fn harm(cluster: &mut Cluster, kind: Kind, victim: usize, healthy: usize) -> Result<()> {
@@ -87,9 +75,7 @@ async fn harm(cluster: &mut Cluster, kind: Kind, victim: usize, healthy: usize) 
     }
     if kind == Kind::NodeIsolate {
         let masters = (0..cluster.members.len()).map(|master| cluster.address(master));
-        let drops = masters
-            .chain([cluster.network.api_vip()])
-            .map(|from| PacketLoss { from, percent: 100 });
+        let drops = masters.chain([cluster.network.api_vip()]).map(|from| PacketLoss { from, percent: 100 });
         cluster.network.hosts[host].set_losses(&drops.collect::<Vec<_>>())?;
         // A rollout of which the holder does not hear.
         replace_pod(cluster, healthy).await?;
@@ -111,9 +97,7 @@ async fn set_cable(cluster: &mut Cluster, is_plugged: bool) -> Result<()> {
     for agent in &mut cluster.agents[..2] {
         agent.kill().await?;
         agent.arguments.retain(|argument| argument != INTERFACE);
-        agent
-            .arguments
-            .extend(is_plugged.then(|| INTERFACE.to_owned()));
+        agent.arguments.extend(is_plugged.then(|| INTERFACE.to_owned()));
     }
     let network = &cluster.network;
     if !is_plugged {
@@ -121,10 +105,7 @@ async fn set_cable(cluster: &mut Cluster, is_plugged: bool) -> Result<()> {
         return cluster.start_all();
     }
     let other = network.hosts[hosts[1]].namespace().context("a namespace")?;
-    network.hosts[hosts[0]].ip(&format!(
-        "link add eth1 type veth peer name eth1 netns {}",
-        other.display()
-    ))?;
+    network.hosts[hosts[0]].ip(&format!("link add eth1 type veth peer name eth1 netns {}", other.display()))?;
     for host in hosts {
         network.hosts[host].ip(&format!("addr add 192.0.2.{host}/24 dev eth1"))?;
         network.hosts[host].ip("link set eth1 up")?;
@@ -133,16 +114,11 @@ async fn set_cable(cluster: &mut Cluster, is_plugged: bool) -> Result<()> {
     until(SETUP_LIMIT, async || {
         for host in hosts {
             let routes = cluster.network.hosts[host].ip("route")?;
-            ensure!(
-                routes.contains("via 192.0.2."),
-                "the cable is not used: {routes}"
-            );
+            ensure!(routes.contains("via 192.0.2."), "the cable is not used: {routes}");
         }
         // The client's cache still has the holder of before the restart.
         let address = cluster.network.pool_address().to_string();
-        output_async(Command::new("ip").args(["neigh", "flush", "to", &address]))
-            .await
-            .map(drop)
+        output_async(Command::new("ip").args(["neigh", "flush", "to", &address])).await.map(drop)
     })
     .await
 }
@@ -162,10 +138,7 @@ async fn replace_pod(cluster: &Cluster, node: usize) -> Result<()> {
     let mut pod = recovery::pod(addresses::SERVICE);
     pod["metadata"]["name"] = json!(addresses::SERVICE);
     pod["spec"]["nodeName"] = json!(cluster.agents[node].name);
-    asked(cluster, async |api: &mut Api| {
-        recovery::create(api, PODS, &pod).await
-    })
-    .await
+    asked(cluster, async |api: &mut Api| recovery::create(api, PODS, &pod).await).await
 }
 
 /// Sends requests to the load balancer's address until they have succeeded without a failure for long enough, or until they still fail
@@ -174,10 +147,7 @@ async fn watch(cluster: &Cluster, healthy: usize, must_stay: bool) -> Vec<Sample
     let (struck, mut failed, mut samples) = (Instant::now(), Duration::ZERO, Vec::new());
     loop {
         let after = struck.elapsed();
-        let now = Sample {
-            after,
-            ..sample(cluster, healthy).await
-        };
+        let now = Sample { after, ..sample(cluster, healthy).await };
         if !now.is_served {
             failed = after;
         }
@@ -192,36 +162,17 @@ async fn watch(cluster: &Cluster, healthy: usize, must_stay: bool) -> Vec<Sample
 
 async fn sample(cluster: &Cluster, healthy: usize) -> Sample {
     let address = cluster.network.pool_address().to_string();
-    let arguments = [
-        "--silent",
-        "--fail",
-        "--noproxy",
-        "*",
-        "--max-time",
-        "4",
-        &address,
-    ];
-    let is_served = output_async(Command::new("curl").args(arguments))
-        .await
-        .is_ok();
-    let cached = output_async(Command::new("ip").args(["neigh", "show", &address]))
-        .await
-        .unwrap_or_default();
-    let mac = cached
-        .split(' ')
-        .skip_while(|word| *word != "lladdr")
-        .nth(1);
+    let arguments = ["--silent", "--fail", "--noproxy", "*", "--max-time", "4", &address];
+    let is_served = output_async(Command::new("curl").args(arguments)).await.is_ok();
+    let cached = output_async(Command::new("ip").args(["neigh", "show", &address])).await.unwrap_or_default();
+    let mac = cached.split(' ').skip_while(|word| *word != "lladdr").nth(1);
     let has_mac = |node: &usize| {
         let link = cluster.network.hosts[cluster.agent_host(*node)].ip("link show eth0");
-        link.ok()
-            .zip(mac)
-            .is_some_and(|(link, mac)| link.contains(mac))
+        link.ok().zip(mac).is_some_and(|(link, mac)| link.contains(mac))
     };
     let node = async {
         let path = format!("/api/v1/nodes/{}", cluster.agents[healthy].name);
-        anyhow::Ok(serde_json::from_slice(
-            &cluster.api(0)?.get(&path, CALL_LIMIT).await?,
-        )?)
+        anyhow::Ok(serde_json::from_slice(&cluster.api(0)?.get(&path, CALL_LIMIT).await?)?)
     };
     Sample {
         after: Duration::ZERO,

@@ -31,12 +31,7 @@ const QUIET: Duration = Duration::from_secs(3);
 /// The probability, in percent, that a step of the fault schedule injects a second fault together with its first.
 const SECOND_PERCENT: u64 = 20;
 
-const TARGETS: [Target; 4] = [
-    Target::Leader,
-    Target::Follower,
-    Target::Random,
-    Target::Majority,
-];
+const TARGETS: [Target; 4] = [Target::Leader, Target::Follower, Target::Random, Target::Majority];
 
 /// Derives a schedule from the seed. Every kind of fault occurs once, in random order, before any kind repeats.
 pub fn schedule(seed: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
@@ -73,23 +68,14 @@ pub fn schedule(seed: u64, length: Duration, kinds: &[Kind]) -> Vec<Step> {
 fn changes_processes(kind: Kind) -> bool {
     matches!(
         kind,
-        Kind::Members
-            | Kind::RollingRestart
-            | Kind::All
-            | Kind::Provision
-            | Kind::Restore
-            | Kind::WitnessAhead
+        Kind::Members | Kind::RollingRestart | Kind::All | Kind::Provision | Kind::Restore | Kind::WitnessAhead
     ) || kind.is_hog()
         || kind.is_partial()
 }
 
 fn strike(kind: Kind, random: &mut Random) -> Strike {
     let target = *random.pick(&TARGETS);
-    Strike {
-        kind,
-        target: kind.target().unwrap_or(target),
-        random: random.next_u64(),
-    }
+    Strike { kind, target: kind.target().unwrap_or(target), random: random.next_u64() }
 }
 
 #[cfg(test)]
@@ -104,13 +90,7 @@ mod tests {
         assert_eq!(steps, schedule(7, length, &kinds));
         assert_ne!(steps, schedule(8, length, &kinds));
         for kind in kinds {
-            assert!(
-                steps
-                    .iter()
-                    .flat_map(|step| &step.strikes)
-                    .any(|strike| strike.kind == kind),
-                "{kind}"
-            );
+            assert!(steps.iter().flat_map(|step| &step.strikes).any(|strike| strike.kind == kind), "{kind}");
         }
         for (step, next) in steps.iter().zip(&steps[1..]) {
             assert!(step.at + step.lasts < next.at);

@@ -44,18 +44,11 @@ pub async fn expect(cluster: &Cluster, kind: Kind, targets: &[usize]) -> Result<
         Kind::FlushRules => (node(), &["proxy", "pod-network"]),
         Kind::DeleteBridge => (node(), &["pod-network"]),
         Kind::KillDns => (node(), &["dns"]),
-        Kind::KillContainerd | Kind::PauseContainerd | Kind::ReplaceContainerd => {
-            (node(), &["runtime"])
-        }
+        Kind::KillContainerd | Kind::PauseContainerd | Kind::ReplaceContainerd => (node(), &["runtime"]),
         _ => return Ok(None),
     };
     let before = state(cluster, kind, targets[0]).await?;
-    Ok(Some(Expected {
-        kind,
-        checks,
-        hosts,
-        before,
-    }))
+    Ok(Some(Expected { kind, checks, hosts, before }))
 }
 
 /// Returns the name of the process that a fault targets, if it targets one.
@@ -142,10 +135,7 @@ impl Expected {
 /// Returns the response of a master's `/readyz` or an agent's `/healthz`, or `None` if the host does not respond.
 async fn health(cluster: &Cluster, host: usize) -> Option<String> {
     let url = if host < cluster.members.len() {
-        format!(
-            "https://{}:{API_PORT}/readyz?verbose",
-            cluster.address(host)
-        )
+        format!("https://{}:{API_PORT}/readyz?verbose", cluster.address(host))
     } else {
         AGENT_HEALTH.to_owned()
     };

@@ -24,8 +24,5 @@ pub async fn leave_ahead(cluster: &mut Cluster, unique: u64) -> Result<()> {
         ensure!(leads.as_ref() == Some(name), "{leads:?} leads");
         api.get(&format!("{CONFIG_MAPS}/{missed}"), LIMIT).await
     });
-    taken_over
-        .await
-        .map(drop)
-        .with_context(|| format!("{name} did not take over from the witness"))
+    taken_over.await.map(drop).with_context(|| format!("{name} did not take over from the witness"))
 }

@@ -52,12 +52,8 @@ pub fn list(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
         let (name, path) = entry.map(|entry| (PathBuf::from(entry.file_name()), entry.path()))?;
-        let is_filler = ["ballast", "reserved-inodes"]
-            .iter()
-            .any(|filler| name.ends_with(filler))
-            || name
-                .extension()
-                .is_some_and(|end| end == "spare" || end == "making");
+        let is_filler = ["ballast", "reserved-inodes"].iter().any(|filler| name.ends_with(filler))
+            || name.extension().is_some_and(|end| end == "spare" || end == "making");
         if is_filler {
             continue;
         }
@@ -76,9 +72,7 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     if to.exists() {
         fs::remove_dir_all(to)?;
     }
-    list(from)?
-        .iter()
-        .try_for_each(|file| copy_file(&from.join(file), &to.join(file)))
+    list(from)?.iter().try_for_each(|file| copy_file(&from.join(file), &to.join(file)))
 }
 
 pub fn copy_file(from: &Path, to: &Path) -> Result<()> {
@@ -87,10 +81,7 @@ pub fn copy_file(from: &Path, to: &Path) -> Result<()> {
         fs::remove_file(to)?;
     }
     // RocksDB never changes such a file.
-    if from
-        .extension()
-        .is_some_and(|end| end == "sst" || end == "blob")
-    {
+    if from.extension().is_some_and(|end| end == "sst" || end == "blob") {
         fs::hard_link(from, to)?;
     } else {
         fs::copy(from, to)?;

@@ -16,11 +16,7 @@ use crate::history::{History, MemberEnd};
 /// The time after the last fault within which the cluster must converge.
 const CONVERGE_LIMIT: Duration = Duration::from_secs(60);
 
-pub async fn collect(
-    cluster: &mut Cluster,
-    kube: &Rc<Kube>,
-    mut working: Working,
-) -> Result<History> {
+pub async fn collect(cluster: &mut Cluster, kube: &Rc<Kube>, mut working: Working) -> Result<History> {
     let mut members = Vec::new();
     let mut end = |name: String, result: Result<()>| {
         members.push(MemberEnd::of(name, result));
@@ -34,34 +30,19 @@ pub async fn collect(
         ended?;
     }
     for (kind, resource, name) in WORKLOADS {
-        end(
-            format!("the {kind}"),
-            until(CONVERGE_LIMIT, async || {
-                is_as_asked(kube, resource, name).await
-            })
-            .await,
-        );
+        end(format!("the {kind}"), until(CONVERGE_LIMIT, async || is_as_asked(kube, resource, name).await).await);
     }
-    end(
-        "the Jobs".to_owned(),
-        until(CONVERGE_LIMIT, async || jobs::are_complete(kube).await).await,
-    );
+    end("the Jobs".to_owned(), until(CONVERGE_LIMIT, async || jobs::are_complete(kube).await).await);
     kube.stopping_pods.set(true);
     let last = last_revision(kube).await?;
     kube.shared.last_revision.set(Some(last));
     let all_watchers = async { while working.watchers.join_next().await.is_some() {} };
     let watched = timeout(CONVERGE_LIMIT, all_watchers).await;
-    end(
-        "every watcher".to_owned(),
-        watched.context("did not see the last revision"),
-    );
+    end("every watcher".to_owned(), watched.context("did not see the last revision"));
     working.node.shutdown().await;
     for (pod, nodes) in kube.bindings.take() {
         if nodes.len() > 1 {
-            end(
-                format!("pod {pod}"),
-                Err(anyhow::anyhow!("was bound to {nodes:?}")),
-            );
+            end(format!("pod {pod}"), Err(anyhow::anyhow!("was bound to {nodes:?}")));
         }
     }
     for name in kube.twice.take() {
@@ -86,10 +67,7 @@ async fn last_revision(kube: &Kube) -> Result<i64> {
     let path = format!("{}?labelSelector=chaos%3Dregister", objects::PATH);
     let list: Json = serde_json::from_slice(&kube.api(0).get(&path, CALL_LIMIT).await?)?;
     let items = list["items"].as_array().context("items")?;
-    let revisions = items
-        .iter()
-        .map(objects::revision)
-        .collect::<Result<Vec<_>>>()?;
+    let revisions = items.iter().map(objects::revision).collect::<Result<Vec<_>>>()?;
     Ok(revisions.into_iter().max().unwrap_or(0))
 }
 
@@ -105,9 +83,6 @@ async fn is_as_asked(kube: &Kube, resource: &str, name: &str) -> Result<()> {
     let path = format!("{PODS}?labelSelector=app%3D{name}");
     let pods: Json = serde_json::from_slice(&api.get(&path, CALL_LIMIT).await?)?;
     let count = pods["items"].as_array().map_or(0, Vec::len);
-    ensure!(
-        Some(count as u64) == wanted.as_u64(),
-        "{count} pods, {wanted} are wanted"
-    );
+    ensure!(Some(count as u64) == wanted.as_u64(), "{count} pods, {wanted} are wanted");
     Ok(())
 }

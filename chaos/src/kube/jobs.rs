@@ -61,21 +61,11 @@ pub async fn are_complete(kube: &Kube) -> Result<()> {
         let conditions = status["conditions"].as_array();
         let complete = conditions.is_some_and(|conditions| {
             let mut conditions = conditions.iter();
-            conditions
-                .any(|condition| condition["type"] == "Complete" && condition["status"] == "True")
+            conditions.any(|condition| condition["type"] == "Complete" && condition["status"] == "True")
         });
-        ensure!(
-            complete && status["succeeded"] == *wanted,
-            "{name}: {wanted} are wanted: {status}"
-        );
-        let ran = pods
-            .iter()
-            .filter(|pod| pod["metadata"]["labels"][LABEL] == *name)
-            .count();
-        ensure!(
-            Some(ran as u64) == wanted.as_u64(),
-            "{name}: {ran} pods ran, {wanted} were wanted"
-        );
+        ensure!(complete && status["succeeded"] == *wanted, "{name}: {wanted} are wanted: {status}");
+        let ran = pods.iter().filter(|pod| pod["metadata"]["labels"][LABEL] == *name).count();
+        ensure!(Some(ran as u64) == wanted.as_u64(), "{name}: {ran} pods ran, {wanted} were wanted");
     }
     Ok(())
 }

@@ -30,13 +30,7 @@ impl Masters {
     pub fn new(kube: Rc<Kube>, number: u32, mut random: Random) -> Self {
         let member = random.index(kube.masters.len());
         let api = kube.api(member);
-        Self {
-            kube,
-            random,
-            member,
-            number,
-            api,
-        }
+        Self { kube, random, member, number, api }
     }
 
     pub fn stopping(&self) -> bool {
@@ -79,12 +73,9 @@ impl Masters {
         let reply = self.api.call(method, path, body, CALL_LIMIT).await;
         let done = self.kube.shared.now();
         let outcome = match &reply {
-            Ok((status, body)) => outcome(*status, body).unwrap_or_else(|| Outcome::Unknown {
-                error: format!("{status}: {}", String::from_utf8_lossy(body)),
-            }),
-            Err(error) => Outcome::Unknown {
-                error: format!("{error:#}"),
-            },
+            Ok((status, body)) => outcome(*status, body)
+                .unwrap_or_else(|| Outcome::Unknown { error: format!("{status}: {}", String::from_utf8_lossy(body)) }),
+            Err(error) => Outcome::Unknown { error: format!("{error:#}") },
         };
         let is_known = !matches!(outcome, Outcome::Unknown { .. });
         self.kube.shared.operations.borrow_mut().push(Operation {

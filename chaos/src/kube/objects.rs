@@ -56,28 +56,18 @@ async fn one(masters: &mut Masters, key: Key) {
     };
     // A replacement without a version needs the object to be there, and never goes away.
     let conditional = create || masters.random.percent(60);
-    let version = seen
-        .as_ref()
-        .filter(|_| conditional)
-        .map_or(String::new(), |seen| seen.mod_revision.to_string());
+    let version = seen.as_ref().filter(|_| conditional).map_or(String::new(), |seen| seen.mod_revision.to_string());
     let transaction = Transaction {
         conditions: if conditional {
-            vec![Condition {
-                key,
-                value: seen.map(|seen| seen.value),
-                by: By::Value,
-            }]
+            vec![Condition { key, value: seen.map(|seen| seen.value), by: By::Value }]
         } else {
             Vec::new()
         },
         writes: vec![(key, Some(value.clone()))],
         ..Default::default()
     };
-    let (method, path) = if create {
-        (Method::POST, PATH.to_owned())
-    } else {
-        (Method::PUT, format!("{PATH}/{}", name(key)))
-    };
+    let (method, path) =
+        if create { (Method::POST, PATH.to_owned()) } else { (Method::PUT, format!("{PATH}/{}", name(key))) };
     let body = object(&version).to_string();
     let request = (method, path.as_str(), body.as_str());
     masters.record(request, transaction, written).await;
@@ -90,24 +80,15 @@ fn written(status: u16, body: &[u8]) -> Option<Outcome> {
         409 => (0, false),
         _ => return None,
     };
-    Some(Outcome::Done {
-        revision,
-        succeeded,
-        seen: Vec::new(),
-    })
+    Some(Outcome::Done { revision, succeeded, seen: Vec::new() })
 }
 
 /// Reads one object through a consistent list, whose resourceVersion is the store's revision. Returns `None` if the read did not succeed,
 /// and `Some(None)` if the object does not exist.
 async fn read(masters: &mut Masters, key: Key) -> Option<Option<Seen>> {
     let path = format!("{PATH}?fieldSelector=metadata.name%3D{}", name(key));
-    let transaction = Transaction {
-        reads: vec![key],
-        ..Default::default()
-    };
-    let outcome = masters
-        .record((Method::GET, &path, ""), transaction, listed)
-        .await;
+    let transaction = Transaction { reads: vec![key], ..Default::default() };
+    let outcome = masters.record((Method::GET, &path, ""), transaction, listed).await;
     match outcome? {
         Outcome::Done { seen, .. } => seen.into_iter().next(),
         _ => None,
@@ -115,9 +96,7 @@ async fn read(masters: &mut Masters, key: Key) -> Option<Option<Seen>> {
 }
 
 fn listed(status: u16, body: &[u8]) -> Option<Outcome> {
-    let list: Json = serde_json::from_slice(body)
-        .ok()
-        .filter(|_| status == 200)?;
+    let list: Json = serde_json::from_slice(body).ok().filter(|_| status == 200)?;
     let item = list["items"].as_array()?.first().map(event);
     Some(Outcome::Done {
         revision: revision(&list).ok()?,
@@ -141,12 +120,6 @@ pub fn event(object: &Json) -> Result<Event> {
     Ok(Event {
         revision,
         key: Key::new(Space::Register, number, 0),
-        put: Some(Seen {
-            value,
-            create_revision: 0,
-            mod_revision: revision,
-            version: 0,
-            lease: 0,
-        }),
+        put: Some(Seen { value, create_revision: 0, mod_revision: revision, version: 0, lease: 0 }),
     })
 }

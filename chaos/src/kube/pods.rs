@@ -16,10 +16,8 @@ use crate::load::pause;
 
 /// The kind, the plural resource name and the object name of each test workload. The object name is also the `app` label of the workload's
 /// pods.
-pub const WORKLOADS: [(&str, &str, &str); 2] = [
-    ("Deployment", "deployments", "front"),
-    ("StatefulSet", "statefulsets", "db"),
-];
+pub const WORKLOADS: [(&str, &str, &str); 2] =
+    [("Deployment", "deployments", "front"), ("StatefulSet", "statefulsets", "db")];
 const APPS: &str = "/apis/apps/v1/namespaces/default";
 pub const PODS: &str = "/api/v1/namespaces/default/pods";
 const LIMIT: Duration = Duration::from_secs(10);
@@ -50,8 +48,7 @@ pub async fn create(api: &mut Api) -> Result<()> {
             object["spec"]["serviceName"] = name.into();
         }
         let body = object.to_string();
-        api.ok(Method::POST, &format!("{APPS}/{resource}"), &body, LIMIT)
-            .await?;
+        api.ok(Method::POST, &format!("{APPS}/{resource}"), &body, LIMIT).await?;
     }
     Ok(())
 }
@@ -67,9 +64,7 @@ pub async fn change(mut masters: Masters) {
             json!({"spec": {"template": {"metadata": {"annotations": {"revision": &*revision}}}}})
         };
         // Whether it was taken shows in the end.
-        let _ = masters
-            .call(Method::PATCH, &path(resource, name), &patch.to_string())
-            .await;
+        let _ = masters.call(Method::PATCH, &path(resource, name), &patch.to_string()).await;
         pause(&mut masters.random, CHANGE_EVERY).await;
     }
 }
@@ -78,16 +73,12 @@ pub async fn change(mut masters: Masters) {
 pub async fn beat(mut masters: Masters) {
     while !masters.kube.stopping_pods.get() {
         for name in NODES {
-            let now = jiff::Timestamp::now()
-                .strftime("%Y-%m-%dT%H:%M:%SZ")
-                .to_string();
+            let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
             let ready = json!({"type": "Ready", "status": "True", "reason": "KubeletReady", "lastHeartbeatTime": now});
             let status = json!({"status": {"conditions": [ready]}});
             let path = format!("/api/v1/nodes/{name}/status");
             // One that is lost is followed by the next.
-            let _ = masters
-                .call(Method::PATCH, &path, &status.to_string())
-                .await;
+            let _ = masters.call(Method::PATCH, &path, &status.to_string()).await;
         }
         pause(&mut masters.random, BEAT_EVERY).await;
     }
@@ -109,16 +100,10 @@ async fn serve_pods(masters: &mut Masters) -> Result<()> {
     for pod in list["items"].as_array().context("items")? {
         serve_pod(masters, pod).await?;
     }
-    let version = list["metadata"]["resourceVersion"]
-        .as_str()
-        .context("a version")?;
-    let mut lines = masters
-        .watch(&format!("{PODS}?watch=1&resourceVersion={version}"))
-        .await?;
+    let version = list["metadata"]["resourceVersion"].as_str().context("a version")?;
+    let mut lines = masters.watch(&format!("{PODS}?watch=1&resourceVersion={version}")).await?;
     while !masters.kube.stopping_pods.get() {
-        let line: Json = timeout(SILENCE, lines.next())
-            .await??
-            .context("the stream ended")?;
+        let line: Json = timeout(SILENCE, lines.next()).await??.context("the stream ended")?;
         match line["type"].as_str() {
             Some("ADDED" | "MODIFIED") => serve_pod(masters, &line["object"]).await?,
             Some("DELETED") => note_binding(masters, &line["object"]),
@@ -129,10 +114,7 @@ async fn serve_pods(masters: &mut Masters) -> Result<()> {
 }
 
 fn note_binding(masters: &Masters, pod: &Json) {
-    let (uid, node) = (
-        pod["metadata"]["uid"].as_str(),
-        pod["spec"]["nodeName"].as_str(),
-    );
+    let (uid, node) = (pod["metadata"]["uid"].as_str(), pod["spec"]["nodeName"].as_str());
     if let (Some(uid), Some(node)) = (uid, node) {
         let mut bindings = masters.kube.bindings.borrow_mut();
         let nodes = bindings.entry(uid.to_owned()).or_default();
@@ -151,16 +133,8 @@ async fn serve_pod(masters: &mut Masters, pod: &Json) -> Result<()> {
     let uid = pod["metadata"]["uid"].as_str().context("a uid")?;
     if pod["metadata"]["deletionTimestamp"].is_string() {
         masters.kube.running.borrow_mut().remove(name);
-        let options =
-            json!({"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}});
-        return masters
-            .call(
-                Method::DELETE,
-                &format!("{PODS}/{name}"),
-                &options.to_string(),
-            )
-            .await
-            .map(drop);
+        let options = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}});
+        return masters.call(Method::DELETE, &format!("{PODS}/{name}"), &options.to_string()).await.map(drop);
     }
     if pod["status"]["phase"] == "Succeeded" {
         return Ok(());
@@ -168,11 +142,7 @@ async fn serve_pod(masters: &mut Masters, pod: &Json) -> Result<()> {
     if pod["metadata"]["labels"][jobs::LABEL].is_string() {
         return finish(masters, name).await;
     }
-    let before = masters
-        .kube
-        .running
-        .borrow_mut()
-        .insert(name.to_owned(), uid.to_owned());
+    let before = masters.kube.running.borrow_mut().insert(name.to_owned(), uid.to_owned());
     if before.as_ref().is_some_and(|before| before != uid) {
         masters.kube.twice.borrow_mut().push(name.to_owned());
     }
@@ -183,32 +153,17 @@ async fn serve_pod(masters: &mut Masters, pod: &Json) -> Result<()> {
         return Ok(());
     }
     let since = &pod["metadata"]["creationTimestamp"];
-    let condition =
-        |kind: &str| json!({"type": kind, "status": "True", "lastTransitionTime": since});
+    let condition = |kind: &str| json!({"type": kind, "status": "True", "lastTransitionTime": since});
     let conditions = ["PodScheduled", "Initialized", "ContainersReady", "Ready"].map(condition);
     let status = json!({"status": {
         "phase": "Running", "podIP": "10.42.0.9",
         "conditions": conditions,
     }});
-    masters
-        .call(
-            Method::PATCH,
-            &format!("{PODS}/{name}/status"),
-            &status.to_string(),
-        )
-        .await
-        .map(drop)
+    masters.call(Method::PATCH, &format!("{PODS}/{name}/status"), &status.to_string()).await.map(drop)
 }
 
 /// Reports a Job's pod as Succeeded, as if its containers had exited at once.
 async fn finish(masters: &mut Masters, name: &str) -> Result<()> {
     let status = json!({"status": {"phase": "Succeeded"}});
-    masters
-        .call(
-            Method::PATCH,
-            &format!("{PODS}/{name}/status"),
-            &status.to_string(),
-        )
-        .await
-        .map(drop)
+    masters.call(Method::PATCH, &format!("{PODS}/{name}/status"), &status.to_string()).await.map(drop)
 }

@@ -31,11 +31,7 @@ pub async fn run(mut masters: Masters, number: u32) {
         };
         // Its error says no more than that it ended.
         let _ = follow(&mut masters, &mut session).await;
-        let last = session
-            .responses
-            .iter()
-            .rev()
-            .find_map(|response| response.events.last());
+        let last = session.responses.iter().rev().find_map(|response| response.events.last());
         next = last.map_or(next, |mark| mark.revision + 1);
         let ended = session.to_the_end;
         masters.kube.shared.sessions.borrow_mut().push(session);
@@ -49,9 +45,8 @@ pub async fn run(mut masters: Masters, number: u32) {
 async fn follow(masters: &mut Masters, session: &mut Session) -> Result<()> {
     // A watch begins after the version that it names.
     let after = (session.start_revision - 1).max(1);
-    let path = format!(
-        "{PATH}?watch=1&allowWatchBookmarks=true&labelSelector=chaos%3Dregister&resourceVersion={after}"
-    );
+    let path =
+        format!("{PATH}?watch=1&allowWatchBookmarks=true&labelSelector=chaos%3Dregister&resourceVersion={after}");
     let mut lines = masters.watch(&path).await?;
     let mut seen = session.start_revision - 1;
     loop {
@@ -60,9 +55,7 @@ async fn follow(masters: &mut Masters, session: &mut Session) -> Result<()> {
             session.to_the_end = true;
             return Ok(());
         }
-        let line: serde_json::Value = timeout(SILENCE, lines.next())
-            .await??
-            .context("the stream ended")?;
+        let line: serde_json::Value = timeout(SILENCE, lines.next()).await??.context("the stream ended")?;
         let object = &line["object"];
         let kind = line["type"].as_str().unwrap_or_default();
         let found = revision(object);
@@ -72,20 +65,12 @@ async fn follow(masters: &mut Masters, session: &mut Session) -> Result<()> {
                 let event = event(object)?;
                 events.push(Mark::of(&event, None));
                 seen = event.revision;
-                masters
-                    .kube
-                    .events
-                    .borrow_mut()
-                    .insert(event.revision, event);
+                masters.kube.events.borrow_mut().insert(event.revision, event);
             }
             "BOOKMARK" => seen = found?,
             other => anyhow::bail!("{other}: {object}"),
         }
-        session.responses.push(Response {
-            at,
-            header_revision: seen,
-            events,
-        });
+        session.responses.push(Response { at, header_revision: seen, events });
         if masters.random.below(LEAVE_EVERY) == 0 {
             return Ok(());
         }

@@ -29,13 +29,7 @@ pub struct Caller {
 impl Caller {
     pub fn new(shared: Rc<Shared>, number: u32, mut random: Random) -> Self {
         let member = random.index(shared.urls.len());
-        Self {
-            shared,
-            random,
-            number,
-            member,
-            client: None,
-        }
+        Self { shared, random, number, member, client: None }
     }
 
     pub fn stopping(&self) -> bool {
@@ -102,47 +96,24 @@ impl Caller {
     }
 
     /// Runs a transaction, and returns whether it succeeded and what it read, or `None` without a response.
-    pub async fn transact(
-        &mut self,
-        transaction: Transaction,
-    ) -> Option<(bool, Vec<Option<Seen>>)> {
+    pub async fn transact(&mut self, transaction: Transaction) -> Option<(bool, Vec<Option<Seen>>)> {
         match self.call(Call::Transaction(transaction)).await? {
-            Outcome::Done {
-                succeeded, seen, ..
-            } => Some((succeeded, seen)),
+            Outcome::Done { succeeded, seen, .. } => Some((succeeded, seen)),
             _ => None,
         }
     }
 
     pub async fn read(&mut self, keys: &[Key]) -> Option<Vec<Option<Seen>>> {
-        let transaction = Transaction {
-            reads: keys.to_vec(),
-            ..Default::default()
-        };
+        let transaction = Transaction { reads: keys.to_vec(), ..Default::default() };
         self.transact(transaction).await.map(|(_, seen)| seen)
     }
 
     /// Makes a conditional write, and returns whether it succeeded. If the conditions fail, the transaction reads the current values
     /// instead.
-    pub async fn write(
-        &mut self,
-        conditions: Vec<Condition>,
-        writes: Vec<(Key, Option<Value>)>,
-    ) -> Option<bool> {
-        let reads = if conditions.is_empty() {
-            Vec::new()
-        } else {
-            writes.iter().map(|(key, _)| *key).collect()
-        };
-        let transaction = Transaction {
-            conditions,
-            writes,
-            reads,
-            ..Default::default()
-        };
-        self.transact(transaction)
-            .await
-            .map(|(succeeded, _)| succeeded)
+    pub async fn write(&mut self, conditions: Vec<Condition>, writes: Vec<(Key, Option<Value>)>) -> Option<bool> {
+        let reads = if conditions.is_empty() { Vec::new() } else { writes.iter().map(|(key, _)| *key).collect() };
+        let transaction = Transaction { conditions, writes, reads, ..Default::default() };
+        self.transact(transaction).await.map(|(succeeded, _)| succeeded)
     }
 
     /// Makes a lease call, and returns the lease ID and its granted TTL in seconds.

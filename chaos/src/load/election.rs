@@ -16,12 +16,7 @@ const WRITES_PER_KEEPALIVE: u64 = 3;
 
 pub async fn run(mut caller: Caller) {
     while !caller.stopping() {
-        if let Some((lease, _)) = caller
-            .lease(Call::Grant {
-                ttl_seconds: TTL_SECONDS,
-            })
-            .await
-        {
+        if let Some((lease, _)) = caller.lease(Call::Grant { ttl_seconds: TTL_SECONDS }).await {
             campaign(&mut caller, lease).await;
         }
         pause(&mut caller.random, CAMPAIGN_EVERY).await;
@@ -32,11 +27,7 @@ async fn campaign(caller: &mut Caller, lease: i64) {
     let leader = Key::new(Space::Leader, 0, 0);
     let name = caller.value();
     let transaction = Transaction {
-        conditions: vec![Condition {
-            key: leader,
-            value: None,
-            by: By::Value,
-        }],
+        conditions: vec![Condition { key: leader, value: None, by: By::Value }],
         writes: vec![(leader, Some(name.clone()))],
         lease,
         reads: vec![leader],
@@ -63,17 +54,9 @@ async fn lead(caller: &mut Caller, lease: i64, leader: Key, name: Value, since: 
         if write < alive_for && write % WRITES_PER_KEEPALIVE == 0 {
             caller.lease(Call::KeepAlive { lease }).await;
         }
-        let condition = Condition {
-            key: leader,
-            value: Some(name.clone()),
-            by: By::Created(since),
-        };
+        let condition = Condition { key: leader, value: Some(name.clone()), by: By::Created(since) };
         let value = caller.value();
-        if caller
-            .write(vec![condition], vec![(fenced, Some(value))])
-            .await
-            == Some(false)
-        {
+        if caller.write(vec![condition], vec![(fenced, Some(value))]).await == Some(false) {
             return;
         }
         pause(&mut caller.random, WRITE_EVERY).await;

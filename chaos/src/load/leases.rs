@@ -28,11 +28,7 @@ async fn one(caller: &mut Caller, leases: &Cell<u32>) {
     leases.set(leases.get() + 1);
     for slot in 0..caller.random.between(1, 3) as u8 {
         let key = Key::new(Space::Lease, leases.get(), slot);
-        let transaction = Transaction {
-            writes: vec![(key, Some(caller.value()))],
-            lease,
-            ..Default::default()
-        };
+        let transaction = Transaction { writes: vec![(key, Some(caller.value()))], lease, ..Default::default() };
         caller.transact(transaction).await;
     }
     for _ in 0..caller.random.below(6) {

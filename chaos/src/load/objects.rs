@@ -55,11 +55,7 @@ async fn register(caller: &mut Caller, number: u32) {
         0..40 => drop(caller.write(Vec::new(), vec![(key, Some(value))]).await),
         40..65 => drop(caller.read(&[key]).await),
         65..72 => {
-            let transaction = Transaction {
-                reads: vec![key],
-                serializable: true,
-                ..Default::default()
-            };
+            let transaction = Transaction { reads: vec![key], serializable: true, ..Default::default() };
             caller.transact(transaction).await;
         }
         kind => {
@@ -69,9 +65,7 @@ async fn register(caller: &mut Caller, number: u32) {
             let seen = seen.into_iter().next().flatten();
             let deletes = kind >= 95 && seen.is_some();
             let condition = condition(caller, key, seen.as_ref());
-            caller
-                .write(vec![condition], vec![(key, (!deletes).then_some(value))])
-                .await;
+            caller.write(vec![condition], vec![(key, (!deletes).then_some(value))]).await;
         }
     }
 }
@@ -82,11 +76,7 @@ fn condition(caller: &mut Caller, key: Key, seen: Option<&Seen>) -> Condition {
     Condition {
         key,
         value: seen.map(|seen| seen.value.clone()),
-        by: if caller.random.percent(50) {
-            By::Value
-        } else {
-            By::Modified(modified)
-        },
+        by: if caller.random.percent(50) { By::Value } else { By::Modified(modified) },
     }
 }
 
@@ -105,16 +95,11 @@ async fn list(caller: &mut Caller, number: u32) {
         None => element,
     };
     let condition = condition(caller, key, seen.as_ref());
-    caller
-        .write(vec![condition], vec![(key, Some(longer))])
-        .await;
+    caller.write(vec![condition], vec![(key, Some(longer))]).await;
 }
 
 async fn pair(caller: &mut Caller, number: u32) {
-    let keys = [
-        Key::new(Space::Pair, number, 0),
-        Key::new(Space::Pair, number, 1),
-    ];
+    let keys = [Key::new(Space::Pair, number, 0), Key::new(Space::Pair, number, 1)];
     let values = [caller.value(), caller.value()];
     let writes: Vec<_> = keys.into_iter().zip(values.map(Some)).collect();
     match caller.random.below(100) {

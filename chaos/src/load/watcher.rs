@@ -44,11 +44,7 @@ pub async fn run(shared: Rc<Shared>, number: u32, mut random: Random) {
         };
         // Its error says no more than that it ended.
         let followed = follow(&shared, &mut session, &mut random).await;
-        let last = session
-            .responses
-            .iter()
-            .rev()
-            .find_map(|response| response.events.last());
+        let last = session.responses.iter().rev().find_map(|response| response.events.last());
         next = last.map_or(next, |mark| mark.revision + 1);
         if let Some(compacted) = session.compacted {
             next = next.max(compacted);
@@ -71,11 +67,7 @@ pub async fn run(shared: Rc<Shared>, number: u32, mut random: Random) {
 async fn follow(shared: &Shared, session: &mut Session, random: &mut Random) -> Result<()> {
     let url = &shared.urls[session.member];
     let prefix = session.space.map_or(PREFIX.to_owned(), Space::prefix);
-    let mut stream = timeout(
-        OPEN_LIMIT,
-        open(url, &prefix, session.start_revision, session.prev_kv),
-    )
-    .await??;
+    let mut stream = timeout(OPEN_LIMIT, open(url, &prefix, session.start_revision, session.prev_kv)).await??;
     let mut seen = session.start_revision - 1;
     loop {
         if shared.last_revision.get().is_some_and(|last| seen >= last) {
@@ -98,11 +90,8 @@ async fn follow(shared: &Shared, session: &mut Session, random: &mut Random) -> 
         if message.created {
             continue;
         }
-        let mut response = Response {
-            at,
-            header_revision: message.header.context("a header")?.revision,
-            events: Vec::new(),
-        };
+        let mut response =
+            Response { at, header_revision: message.header.context("a header")?.revision, events: Vec::new() };
         for event in &message.events {
             let (event, before) = wire::event(event)?;
             let before = before.filter(|_| session.prev_kv);
@@ -120,10 +109,7 @@ async fn follow(shared: &Shared, session: &mut Session, random: &mut Random) -> 
 /// Marks an idle watch session as complete at the end of the run, if the store member that it watches has reached the revision `last`.
 async fn end(shared: &Shared, session: &mut Session, last: i64) -> Result<()> {
     let url = &shared.urls[session.member];
-    let read = pb::RangeRequest {
-        key: PREFIX.into(),
-        ..Default::default()
-    };
+    let read = pb::RangeRequest { key: PREFIX.into(), ..Default::default() };
     let reply: pb::RangeResponse = crate::cluster::ask(url, "KV/Range", &read).await?;
     session.to_the_end = reply.header.is_some_and(|header| header.revision >= last);
     Ok(())
@@ -131,11 +117,7 @@ async fn end(shared: &Shared, session: &mut Session, last: i64) -> Result<()> {
 
 fn note_gone(shared: &Shared, event: &Event, at: u64) {
     if event.put.is_none() && matches!(event.key.space, Space::Lease | Space::Leader) {
-        shared.gone.borrow_mut().push(Gone {
-            key: event.key,
-            revision: event.revision,
-            at,
-        });
+        shared.gone.borrow_mut().push(Gone { key: event.key, revision: event.revision, at });
     }
 }
 
@@ -151,9 +133,7 @@ pub async fn open(url: &str, prefix: &str, start_revision: i64, prev_kv: bool) -
         progress_notify: true,
         ..Default::default()
     };
-    let first = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
+    let first = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
     connect(url).await?.stream("Watch/Watch", &first).await
 }
 

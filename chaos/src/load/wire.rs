@@ -12,46 +12,27 @@ pub async fn call(client: &Client, call: &Call) -> Result<Outcome> {
     match call {
         Call::Transaction(transaction) => transact(client, transaction).await,
         Call::Grant { ttl_seconds } => {
-            let request = pb::LeaseGrantRequest {
-                ttl: *ttl_seconds,
-                id: 0,
-            };
+            let request = pb::LeaseGrantRequest { ttl: *ttl_seconds, id: 0 };
             let reply: pb::LeaseGrantResponse = client.unary("Lease/LeaseGrant", &request).await?;
-            Ok(Outcome::Lease {
-                lease: reply.id,
-                ttl_seconds: reply.ttl,
-            })
+            Ok(Outcome::Lease { lease: reply.id, ttl_seconds: reply.ttl })
         }
         Call::KeepAlive { lease } => {
             let request = pb::LeaseKeepAliveRequest { id: *lease };
             let mut stream = client.stream("Lease/LeaseKeepAlive", &request).await?;
             let reply: Option<pb::LeaseKeepAliveResponse> = stream.next().await?;
             let reply = reply.context("no response")?;
-            Ok(Outcome::Lease {
-                lease: reply.id,
-                ttl_seconds: reply.ttl,
-            })
+            Ok(Outcome::Lease { lease: reply.id, ttl_seconds: reply.ttl })
         }
         Call::Revoke { lease } => {
             let request = pb::LeaseRevokeRequest { id: *lease };
-            client
-                .unary::<pb::LeaseRevokeResponse>("Lease/LeaseRevoke", &request)
-                .await?;
-            Ok(Outcome::Lease {
-                lease: *lease,
-                ttl_seconds: 0,
-            })
+            client.unary::<pb::LeaseRevokeResponse>("Lease/LeaseRevoke", &request).await?;
+            Ok(Outcome::Lease { lease: *lease, ttl_seconds: 0 })
         }
     }
 }
 
 async fn transact(client: &Client, transaction: &Transaction) -> Result<Outcome> {
-    let Transaction {
-        conditions,
-        writes,
-        reads,
-        ..
-    } = transaction;
+    let Transaction { conditions, writes, reads, .. } = transaction;
     match (&conditions[..], &writes[..], &reads[..]) {
         ([], [(key, Some(value))], []) => {
             let reply = client.put(&put(*key, value, transaction.lease)).await?;
@@ -65,46 +46,25 @@ async fn transact(client: &Client, transaction: &Transaction) -> Result<Outcome>
         _ => {
             let request = pb::TxnRequest {
                 compare: conditions.iter().map(compare).collect(),
-                success: if writes.is_empty() {
-                    range_ops(transaction)
-                } else {
-                    write_ops(transaction)
-                },
+                success: if writes.is_empty() { range_ops(transaction) } else { write_ops(transaction) },
                 failure: range_ops(transaction),
             };
             let reply = client.txn(&request).await?;
-            let ranges = reply
-                .responses
-                .iter()
-                .filter_map(|response| match &response.response {
-                    Some(pb::response_op::Response::ResponseRange(range)) => {
-                        Some(range.kvs.first().map(seen))
-                    }
-                    _ => None,
-                });
+            let ranges = reply.responses.iter().filter_map(|response| match &response.response {
+                Some(pb::response_op::Response::ResponseRange(range)) => Some(range.kvs.first().map(seen)),
+                _ => None,
+            });
             done(reply.header, reply.succeeded, ranges.collect())
         }
     }
 }
 
-fn done(
-    header: Option<pb::ResponseHeader>,
-    succeeded: bool,
-    seen: Vec<Option<Seen>>,
-) -> Result<Outcome> {
-    Ok(Outcome::Done {
-        revision: header.context("a response without a header")?.revision,
-        succeeded,
-        seen,
-    })
+fn done(header: Option<pb::ResponseHeader>, succeeded: bool, seen: Vec<Option<Seen>>) -> Result<Outcome> {
+    Ok(Outcome::Done { revision: header.context("a response without a header")?.revision, succeeded, seen })
 }
 
 fn range(key: Key, serializable: bool) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.to_string().into(),
-        serializable,
-        ..Default::default()
-    }
+    pb::RangeRequest { key: key.to_string().into(), serializable, ..Default::default() }
 }
 
 fn put(key: Key, value: &Value, lease: i64) -> pb::PutRequest {
@@ -118,10 +78,7 @@ fn put(key: Key, value: &Value, lease: i64) -> pb::PutRequest {
 
 fn range_ops(transaction: &Transaction) -> Vec<pb::RequestOp> {
     let ops = transaction.reads.iter().map(|key| pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestRange(range(
-            *key,
-            transaction.serializable,
-        ))),
+        request: Some(pb::request_op::Request::RequestRange(range(*key, transaction.serializable))),
     });
     ops.collect()
 }
@@ -135,9 +92,7 @@ fn write_ops(transaction: &Transaction) -> Vec<pb::RequestOp> {
                 ..Default::default()
             }),
         };
-        pb::RequestOp {
-            request: Some(request),
-        }
+        pb::RequestOp { request: Some(request) }
     });
     ops.collect()
 }
@@ -145,13 +100,9 @@ fn write_ops(transaction: &Transaction) -> Vec<pb::RequestOp> {
 fn compare(condition: &Condition) -> pb::Compare {
     use pb::compare::{CompareTarget, TargetUnion};
     let (target, union) = match (&condition.value, condition.by) {
-        (_, By::Created(revision)) => {
-            (CompareTarget::Create, TargetUnion::CreateRevision(revision))
-        }
+        (_, By::Created(revision)) => (CompareTarget::Create, TargetUnion::CreateRevision(revision)),
         (None, _) => (CompareTarget::Create, TargetUnion::CreateRevision(0)),
-        (Some(_), By::Modified(revision)) => {
-            (CompareTarget::Mod, TargetUnion::ModRevision(revision))
-        }
+        (Some(_), By::Modified(revision)) => (CompareTarget::Mod, TargetUnion::ModRevision(revision)),
         (Some(value), By::Value) => {
             let value = bytes::Bytes::copy_from_slice(value.as_bytes());
             (CompareTarget::Value, TargetUnion::Value(value))
@@ -183,10 +134,6 @@ pub fn event(event: &mvccpb::Event) -> Result<(Event, Option<Seen>)> {
         bail!("a key that is none of ours: {:?}", kv.key);
     };
     let is_put = event.r#type() == mvccpb::event::EventType::Put;
-    let found = Event {
-        revision: kv.mod_revision,
-        key,
-        put: is_put.then(|| seen(kv)),
-    };
+    let found = Event { revision: kv.mod_revision, key, put: is_put.then(|| seen(kv)) };
     Ok((found, event.prev_kv.as_ref().map(seen)))
 }

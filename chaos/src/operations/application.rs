@@ -15,8 +15,7 @@ use crate::volumes::IMAGE;
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 /// The pod's script, which stores a random ID in the volume once and serves it. A volume that was replaced by an empty one gets a different
 /// ID.
-const SERVE: &str =
-    "[ -s /data/id ] || cat /proc/sys/kernel/random/uuid >/data/id; exec httpd -f -p 8080 -h /data";
+const SERVE: &str = "[ -s /data/id ] || cat /proc/sys/kernel/random/uuid >/data/id; exec httpd -f -p 8080 -h /data";
 
 fn manifest() -> Json {
     let metadata = json!({"name": "shop", "namespace": "shop"});
@@ -44,17 +43,13 @@ fn manifest() -> Json {
 /// until the application responds.
 pub async fn install(cluster: &Cluster) -> Result<()> {
     for master in cluster.serving() {
-        let file = cluster.members[master]
-            .data()
-            .join("server/manifests/shop.json");
+        let file = cluster.members[master].data().join("server/manifests/shop.json");
         if !file.exists() {
             std::fs::write(&file, manifest().to_string())
                 .with_context(|| format!("cannot write {}", file.display()))?;
         }
     }
-    until(SETTLE_LIMIT, async || volume_data(cluster).await)
-        .await
-        .map(drop)
+    until(SETTLE_LIMIT, async || volume_data(cluster).await).await.map(drop)
 }
 
 /// Returns the volume's data, as a client outside the cluster reads it from the application.
@@ -69,8 +64,7 @@ pub async fn volume_data(cluster: &Cluster) -> Result<String> {
         Ok(body.to_owned())
     };
     let read = tokio::time::timeout(CALL_LIMIT, read).await;
-    read.unwrap_or_else(|elapsed| Err(elapsed.into()))
-        .context("the application does not respond at the pool's address")
+    read.unwrap_or_else(|elapsed| Err(elapsed.into())).context("the application does not respond at the pool's address")
 }
 
 /// Runs a Job that calls the application by name. It needs controllers, scheduler, node, tokens, DNS and the service proxy.
@@ -81,19 +75,13 @@ pub async fn run_job(cluster: &Cluster) -> Result<()> {
         "containers": [{"name": "probe", "image": IMAGE, "command": ["sh", "-c", script]}],
     }}}});
     let mut api = cluster.api(0)?;
-    let create = async || {
-        api.ok(Method::POST, JOBS, &job.to_string(), CALL_LIMIT)
-            .await
-    };
+    let create = async || api.ok(Method::POST, JOBS, &job.to_string(), CALL_LIMIT).await;
     let job: Json = serde_json::from_slice(&until(SETTLE_LIMIT, create).await?)?;
     let name = job["metadata"]["name"].as_str().context("a name")?;
     let path = format!("{JOBS}/{name}");
     until(SETTLE_LIMIT, async || {
         let status = &get(&mut api, &path).await?["status"];
-        ensure!(
-            status["succeeded"] == 1,
-            "a new Job does not complete: {status}"
-        );
+        ensure!(status["succeeded"] == 1, "a new Job does not complete: {status}");
         Ok(())
     })
     .await?;

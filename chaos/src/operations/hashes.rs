@@ -19,10 +19,7 @@ pub async fn check(cluster: &Cluster) -> Result<()> {
     let ask = async || tokio::time::timeout(CALL_LIMIT, comparable(cluster)).await?;
     let (revision, hashes) = until(SETTLE_LIMIT, ask).await?;
     let are_equal = hashes.iter().all(|hash| *hash == hashes[0]);
-    ensure!(
-        are_equal,
-        "the masters' hashes differ at revision {revision}: {hashes:?}"
-    );
+    ensure!(are_equal, "the masters' hashes differ at revision {revision}: {hashes:?}");
     Ok(())
 }
 
@@ -33,10 +30,7 @@ async fn comparable(cluster: &Cluster) -> Result<(i64, Vec<u32>)> {
     for master in cluster.serving() {
         let response = hash(cluster, master, revision).await?;
         let is_comparable = response.compact_revision == newest.compact_revision;
-        ensure!(
-            is_comparable,
-            "the masters have compacted different revisions"
-        );
+        ensure!(is_comparable, "the masters have compacted different revisions");
         hashes.push(response.hash);
     }
     Ok((revision, hashes))
@@ -53,15 +47,9 @@ async fn hash(cluster: &Cluster, master: usize, revision: i64) -> Result<HashKvR
         token: None,
     })
     .await?;
-    let (path, request) = (
-        "/etcdserverpb.Maintenance/HashKV",
-        frame(&HashKvRequest { revision }),
-    );
-    let response = connection
-        .call(Method::POST, path, "application/grpc", request)
-        .await?;
+    let (path, request) = ("/etcdserverpb.Maintenance/HashKV", frame(&HashKvRequest { revision }));
+    let response = connection.call(Method::POST, path, "application/grpc", request).await?;
     let message = response.get(FRAME_HEADER_BYTES..);
-    let message =
-        message.with_context(|| format!("master {master} has no hash of revision {revision}"))?;
+    let message = message.with_context(|| format!("master {master} has no hash of revision {revision}"))?;
     Ok(HashKvResponse::decode(message)?)
 }

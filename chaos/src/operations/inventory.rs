@@ -43,11 +43,7 @@ const FIELDS: &[&str] = &[
 /// one of these keys could hide a change to the settings.
 const BESIDE_SETTINGS: [&str; 2] = ["cluster-ca", "store-cluster-id"];
 /// The ConfigMaps that publish the cluster's CA certificate, each as `/NAME`.
-const WITH_CA: &[&str] = &[
-    "/cluster-ca",
-    "/kube-root-ca.crt",
-    "/extension-apiserver-authentication",
-];
+const WITH_CA: &[&str] = &["/cluster-ca", "/kube-root-ca.crt", "/extension-apiserver-authentication"];
 /// The ConfigMaps whose data mentions masters or join tokens, and may therefore change. Each is given as `/NAME`.
 const WITH_MASTERS: &[&str] = &["/cluster-info", "/kubeadm-config", "/xebec-master-names"];
 
@@ -71,11 +67,9 @@ impl Inventory {
                         all.insert(format!("settings/{key}"), [("/data", value)].into());
                     }
                 }
-                let [namespace, name] = ["namespace", "name"]
-                    .map(|field| object["metadata"][field].as_str().unwrap_or_default());
-                let fields = FIELDS
-                    .iter()
-                    .filter_map(|field| Some((*field, object.pointer(field)?.clone())));
+                let [namespace, name] =
+                    ["namespace", "name"].map(|field| object["metadata"][field].as_str().unwrap_or_default());
+                let fields = FIELDS.iter().filter_map(|field| Some((*field, object.pointer(field)?.clone())));
                 all.insert(format!("{resource}/{namespace}/{name}"), fields.collect());
             }
         }
@@ -93,20 +87,15 @@ impl Inventory {
         for name in self.0.keys().chain(after.0.keys()).collect::<BTreeSet<_>>() {
             match (self.0.get(name), after.0.get(name)) {
                 (Some(old), Some(new)) => {
-                    for field in FIELDS
-                        .iter()
-                        .filter(|field| !may_change(procedure, name, field))
-                    {
-                        let [old, new] =
-                            [old, new].map(|fields| fields.get(field).unwrap_or(&Json::Null));
+                    for field in FIELDS.iter().filter(|field| !may_change(procedure, name, field)) {
+                        let [old, new] = [old, new].map(|fields| fields.get(field).unwrap_or(&Json::Null));
                         if old != new {
                             wrong.push(format!("{name}: {field} was {old}, and is {new}"));
                         }
                     }
                 }
                 // The older version does not publish it.
-                (Some(_), None)
-                    if procedure == Procedure::RollBack && name == "settings/store-cluster-id" => {}
+                (Some(_), None) if procedure == Procedure::RollBack && name == "settings/store-cluster-id" => {}
                 (Some(_), None) => wrong.push(format!("{name} is gone")),
                 (None, _) if procedure == Procedure::Upgrade => {}
                 (None, _) => wrong.push(format!("{name} is new")),
@@ -118,19 +107,13 @@ impl Inventory {
 }
 
 fn may_change(procedure: Procedure, name: &str, field: &str) -> bool {
-    let is_data_of =
-        |names: &[&str]| field == "/data" && names.iter().any(|end| name.ends_with(end));
+    let is_data_of = |names: &[&str]| field == "/data" && names.iter().any(|end| name.ends_with(end));
     let changes_ca = matches!(procedure, Procedure::RotateCa | Procedure::FinishCa);
     let changes_id = matches!(
         procedure,
-        Procedure::Restore
-            | Procedure::RestoreToTime
-            | Procedure::Reset
-            | Procedure::RecoverFromWitness
+        Procedure::Restore | Procedure::RestoreToTime | Procedure::Reset | Procedure::RecoverFromWitness
     );
-    is_data_of(WITH_MASTERS)
-        || changes_id && is_data_of(&["/store-cluster-id"])
-        || changes_ca && is_data_of(WITH_CA)
+    is_data_of(WITH_MASTERS) || changes_id && is_data_of(&["/store-cluster-id"]) || changes_ca && is_data_of(WITH_CA)
 }
 
 #[cfg(test)]
@@ -139,17 +122,10 @@ mod tests {
 
     #[test]
     fn object_comparison_accepts_only_the_changes_that_the_operator_procedure_declares() {
-        let (settings, ca) = (
-            "configmaps/kube-system/xebec-config",
-            "configmaps/shop/kube-root-ca.crt",
-        );
+        let (settings, ca) = ("configmaps/kube-system/xebec-config", "configmaps/shop/kube-root-ca.crt");
         let inventory = |objects: &[(&str, u8)]| {
-            let objects = objects.iter().map(|(name, data)| {
-                (
-                    (*name).to_owned(),
-                    Fields::from([("/data", (*data).into())]),
-                )
-            });
+            let objects =
+                objects.iter().map(|(name, data)| ((*name).to_owned(), Fields::from([("/data", (*data).into())])));
             Inventory(objects.collect())
         };
         let before = inventory(&[(settings, 1), (ca, 1)]);
@@ -159,11 +135,7 @@ mod tests {
             (&[(settings, 1), (ca, 2)], Procedure::Restore, false),
             (&[(settings, 2), (ca, 1)], Procedure::RotateCa, false),
             (&[(ca, 1)], Procedure::Upgrade, false),
-            (
-                &[(settings, 1), (ca, 1), ("nodes//copy", 1)],
-                Procedure::TestBackup,
-                false,
-            ),
+            (&[(settings, 1), (ca, 1), ("nodes//copy", 1)], Procedure::TestBackup, false),
         ] {
             let checked = before.check(&inventory(after), procedure);
             assert_eq!(checked.is_ok(), passes, "{after:?} after {procedure}");

@@ -54,18 +54,11 @@ impl Ledger {
     }
 
     pub fn check(&self, found: &BTreeSet<u64>) -> Result<()> {
-        let wrong = self
-            .exists
-            .iter()
-            .filter(|(write, exists)| found.contains(write) != **exists);
-        let (undone, lost): (Vec<u64>, Vec<u64>) = wrong
-            .map(|(write, _)| *write)
-            .partition(|write| found.contains(write));
+        let wrong = self.exists.iter().filter(|(write, exists)| found.contains(write) != **exists);
+        let (undone, lost): (Vec<u64>, Vec<u64>) =
+            wrong.map(|(write, _)| *write).partition(|write| found.contains(write));
         ensure!(lost.is_empty(), "acknowledged writes are lost: {lost:?}");
-        ensure!(
-            undone.is_empty(),
-            "writes from after the snapshot survived its restore: {undone:?}"
-        );
+        ensure!(undone.is_empty(), "writes from after the snapshot survived its restore: {undone:?}");
         Ok(())
     }
 }
@@ -84,22 +77,15 @@ mod tests {
         write(&mut ledger);
         let before = ledger.clone();
         write(&mut ledger);
-        let snapshot = Checkpoint {
-            before,
-            last_possible: Some(ledger.last()),
-        };
+        let snapshot = Checkpoint { before, last_possible: Some(ledger.last()) };
         write(&mut ledger);
         let in_flight = ledger.send();
         ledger.go_back(&snapshot, in_flight);
         ledger.acknowledge(in_flight);
         write(&mut ledger);
-        for (found, is_right) in [
-            (&[1, 5][..], true),
-            (&[1, 2, 4, 5], true),
-            (&[5], false),
-            (&[1], false),
-            (&[1, 3, 5], false),
-        ] {
+        for (found, is_right) in
+            [(&[1, 5][..], true), (&[1, 2, 4, 5], true), (&[5], false), (&[1], false), (&[1, 3, 5], false)]
+        {
             let checked = ledger.check(&found.iter().copied().collect());
             assert_eq!(checked.is_ok(), is_right, "{found:?}");
         }

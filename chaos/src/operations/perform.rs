@@ -29,13 +29,10 @@ impl Operator {
             }
             Procedure::AddWitness => cluster.replace_last_member(true).await,
             Procedure::RemoveWitness => cluster.replace_last_member(false).await,
-            Procedure::RotateEncryptionKey => {
-                self.xebec(master, "secrets-encrypt rotate-keys").await
-            }
+            Procedure::RotateEncryptionKey => self.xebec(master, "secrets-encrypt rotate-keys").await,
             Procedure::RotateCertificates => self.xebec(master, "certificate rotate").await,
             Procedure::RotateServiceAccountKey => {
-                self.xebec(master, "certificate rotate-service-account-key")
-                    .await?;
+                self.xebec(master, "certificate rotate-service-account-key").await?;
                 self.finish(master, "rotate-service-account-key").await
             }
             Procedure::RotateCa => self.xebec(master, "certificate rotate-ca").await,
@@ -72,10 +69,7 @@ impl Operator {
         let before = self.writer.ledger().clone();
         let file = self.cluster.save_snapshot(master).await?;
         let last_possible = Some(self.writer.ledger().last());
-        let writes = Checkpoint {
-            before,
-            last_possible,
-        };
+        let writes = Checkpoint { before, last_possible };
         self.backup = Some(Backup { file, writes });
         Ok(())
     }
@@ -83,8 +77,7 @@ impl Operator {
     async fn restore(&mut self, master: usize) -> Result<()> {
         let backup = self.backup.clone().context("no snapshot")?;
         let file = backup.file.display().to_string();
-        self.go_back(master, &["restore", &file], &backup.writes)
-            .await
+        self.go_back(master, &["restore", &file], &backup.writes).await
     }
 
     async fn restore_to_time(&mut self, master: usize) -> Result<()> {
@@ -97,44 +90,22 @@ impl Operator {
         self.xebec(master, "secrets-encrypt rotate-keys").await?;
         self.await_backup(master).await?;
         let folder = self.cluster.backup_flag()?;
-        self.go_back(
-            master,
-            &["restore", &moment, &folder],
-            &Checkpoint {
-                before,
-                last_possible,
-            },
-        )
-        .await
+        self.go_back(master, &["restore", &moment, &folder], &Checkpoint { before, last_possible }).await
     }
 
     /// Waits until the continuous backup covers the current time.
     async fn await_backup(&self, master: usize) -> Result<()> {
         let (now, folder) = (Timestamp::now(), self.cluster.backup_flag()?);
         until(SETTLE_LIMIT, async || {
-            let listed = self
-                .cluster
-                .xebec(master, &["snapshot", "list", &folder])
-                .await?;
-            let end = listed
-                .split_whitespace()
-                .last()
-                .and_then(|time| time.parse().ok());
-            ensure!(
-                end > Some(now),
-                "the continuous backup ends before {now}:\n{listed}"
-            );
+            let listed = self.cluster.xebec(master, &["snapshot", "list", &folder]).await?;
+            let end = listed.split_whitespace().last().and_then(|time| time.parse().ok());
+            ensure!(end > Some(now), "the continuous backup ends before {now}:\n{listed}");
             Ok(())
         })
         .await
     }
 
-    async fn go_back(
-        &mut self,
-        master: usize,
-        command: &[&str],
-        writes: &Checkpoint,
-    ) -> Result<()> {
+    async fn go_back(&mut self, master: usize, command: &[&str], writes: &Checkpoint) -> Result<()> {
         let cluster = &mut self.cluster;
         cluster.members[master].stop(SETTLE_LIMIT).await?;
         let first_new = self.writer.ledger().last();
@@ -160,14 +131,10 @@ impl Operator {
         for lost in cluster.serving() {
             cluster.wipe(lost).await?;
         }
-        let witness = cluster.members[cluster.serving().end]
-            .data()
-            .join("witness");
+        let witness = cluster.members[cluster.serving().end].data().join("witness");
         let witness = witness.display().to_string();
         cluster.set_master_arguments(master, None);
-        cluster
-            .recover(master, &["restore", &witness, &token])
-            .await?;
+        cluster.recover(master, &["restore", &witness, &token]).await?;
         cluster.rejoin_all(master).await
     }
 
@@ -179,10 +146,7 @@ impl Operator {
         for member in &mut self.cluster.members {
             member.kill().await?;
         }
-        let replicated = Checkpoint {
-            before,
-            last_possible: None,
-        };
+        let replicated = Checkpoint { before, last_possible: None };
         self.writer.ledger().go_back(&replicated, 0);
         Ok(())
     }
@@ -195,19 +159,12 @@ impl Operator {
             kubeconfig.host = self.cluster.address(host).to_string();
             writer::stored(&mut Api::new(kubeconfig)).await
         });
-        backup
-            .writes
-            .before
-            .check(&stored.await?)
-            .context("in the copy")?;
+        backup.writes.before.check(&stored.await?).context("in the copy")?;
         self.await_writes(WRITES_BESIDE_A_COPY).await?;
         let network = &self.cluster.network;
         let addresses = network.hosts[host].ip("-brief address")?;
         let holds_address = addresses.contains(&format!("{}/", network.api_vip()));
-        ensure!(
-            !holds_address,
-            "the copy holds the cluster's address:\n{addresses}"
-        );
+        ensure!(!holds_address, "the copy holds the cluster's address:\n{addresses}");
         self.verify(Procedure::TestBackup).await?;
         copy.stop(SETTLE_LIMIT).await?;
         Ok(std::fs::remove_dir_all(copy.data())?)

@@ -100,11 +100,7 @@ pub struct Plan {
 impl Plan {
     pub fn new(seed: u64, given: &[Procedure], has_two_versions: bool) -> Self {
         Self {
-            state: State {
-                has_two_versions,
-                runs_older_version: has_two_versions,
-                ..State::default()
-            },
+            state: State { has_two_versions, runs_older_version: has_two_versions, ..State::default() },
             given: (!given.is_empty()).then(|| given.iter().copied().collect()),
             deck: Vec::new(),
             random: Random::new(seed),
@@ -118,10 +114,7 @@ impl Plan {
         };
         if let Some(next) = next {
             let state = &mut self.state;
-            ensure!(
-                state.allows(next),
-                "--procedures: {next} is impossible in {state:?}"
-            );
+            ensure!(state.allows(next), "--procedures: {next} is impossible in {state:?}");
             state.apply(next);
         }
         Ok(next)
@@ -157,10 +150,6 @@ mod tests {
 
     #[test]
     fn plan_of_admin_procedures_rejects_a_restore_before_any_snapshot_was_taken() {
-        assert!(
-            Plan::new(0, &[Procedure::Restore], false)
-                .next(true)
-                .is_err()
-        );
+        assert!(Plan::new(0, &[Procedure::Restore], false).next(true).is_err());
     }
 }

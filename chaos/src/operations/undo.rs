@@ -24,10 +24,7 @@ fn objects() -> [(&'static str, Json); 4] {
     }});
     [
         (NAMESPACES, json!({"metadata": metadata})),
-        (
-            "/api/v1/namespaces/mistake/secrets",
-            json!({"metadata": metadata, "stringData": labels}),
-        ),
+        ("/api/v1/namespaces/mistake/secrets", json!({"metadata": metadata, "stringData": labels})),
         (
             "/api/v1/namespaces/mistake/services",
             json!({"metadata": metadata, "spec": {"selector": labels, "ports": [{"port": 80}]}}),
@@ -43,22 +40,16 @@ impl Operator {
     pub(super) async fn undo(&mut self, master: usize) -> Result<()> {
         let mut api = self.cluster.api(master)?;
         for (path, object) in objects() {
-            api.ok(Method::POST, path, &object.to_string(), CALL_LIMIT)
-                .await?;
+            api.ok(Method::POST, path, &object.to_string(), CALL_LIMIT).await?;
         }
         let before = until(SETTLE_LIMIT, async || read_running(&mut api).await).await?;
         delete(&mut api).await?;
         self.cluster.members[master].kill().await?;
         self.cluster.start_member(master)?;
         self.cluster.await_voters().await?;
-        self.cluster
-            .xebec(master, &["undo", "namespace/mistake", "--yes"])
-            .await?;
+        self.cluster.xebec(master, &["undo", "namespace/mistake", "--yes"]).await?;
         let after = until(SETTLE_LIMIT, async || read_running(&mut api).await).await?;
-        ensure!(
-            before == after,
-            "the objects were {before}, and are {after}"
-        );
+        ensure!(before == after, "the objects were {before}, and are {after}");
         delete(&mut api).await
     }
 }
@@ -67,36 +58,20 @@ impl Operator {
 /// has exactly one pod, and that pod is running.
 async fn read_running(api: &mut Api) -> Result<Json> {
     let pods = list(api, "/api/v1/namespaces/mistake/pods").await?;
-    ensure!(
-        matches!(&pods[..], [pod] if pod["status"]["phase"] == "Running"),
-        "the pods are {pods:?}"
-    );
+    ensure!(matches!(&pods[..], [pod] if pod["status"]["phase"] == "Running"), "the pods are {pods:?}");
     let mut all = Vec::new();
     for (path, _) in objects() {
         let object = get(api, &format!("{path}/{NAME}")).await?;
-        all.push(json!([
-            object["metadata"]["uid"],
-            object["spec"],
-            object["data"]
-        ]));
+        all.push(json!([object["metadata"]["uid"], object["spec"], object["data"]]));
     }
     Ok(all.into())
 }
 
 async fn delete(api: &mut Api) -> Result<()> {
-    api.ok(
-        Method::DELETE,
-        &format!("{NAMESPACES}/{NAME}"),
-        "",
-        CALL_LIMIT,
-    )
-    .await?;
+    api.ok(Method::DELETE, &format!("{NAMESPACES}/{NAME}"), "", CALL_LIMIT).await?;
     until(SETTLE_LIMIT, async || {
         let all = list(api, NAMESPACES).await?;
-        ensure!(
-            all.iter().all(|one| one["metadata"]["name"] != NAME),
-            "the namespace is not deleted"
-        );
+        ensure!(all.iter().all(|one| one["metadata"]["name"] != NAME), "the namespace is not deleted");
         Ok(())
     })
     .await

@@ -58,10 +58,7 @@ impl Writer {
 }
 
 fn at_virtual_ip(cluster: &Cluster) -> Result<Kubeconfig> {
-    Ok(Kubeconfig {
-        host: cluster.network.api_vip().to_string(),
-        ..cluster.kubeconfig(0)?
-    })
+    Ok(Kubeconfig { host: cluster.network.api_vip().to_string(), ..cluster.kubeconfig(0)? })
 }
 
 async fn write(state: Rc<State>) {
@@ -71,11 +68,7 @@ async fn write(state: Rc<State>) {
         let secret = json!({"metadata": {"name": name}, "stringData": {"name": name}}).to_string();
         // A new connection each time, so that whoever else claims the address gets writes.
         let mut api = Api::new(state.kubeconfig.borrow().clone());
-        if api
-            .ok(Method::POST, SECRETS, &secret, WRITE_LIMIT)
-            .await
-            .is_ok()
-        {
+        if api.ok(Method::POST, SECRETS, &secret, WRITE_LIMIT).await.is_ok() {
             state.ledger.borrow_mut().acknowledge(number);
             state.acknowledged.update(|count| count + 1);
         }

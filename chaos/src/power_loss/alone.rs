@@ -14,10 +14,7 @@ use crate::cluster::Cluster;
 
 pub async fn prove(args: &PowerLossArgs) -> Result<()> {
     let mut setting = setting(args, 1, "alone")?;
-    let (folder, file) = (
-        setting.folder.join("m0/data"),
-        setting.folder.with_extension("trace"),
-    );
+    let (folder, file) = (setting.folder.join("m0/data"), setting.folder.with_extension("trace"));
     let trace = Trace::new(args.shim()?, folder, file)?;
     setting.environment = trace.environment();
     let mut cluster = Cluster::start(&setting).await?;
@@ -43,11 +40,7 @@ pub async fn prove(args: &PowerLossArgs) -> Result<()> {
     }
     cluster.check_references(0).await?;
     let records = trace.read()?;
-    println!(
-        "recorded: {} changes and syncs of files, {} writes acknowledged",
-        records.len(),
-        clients.replies()
-    );
+    println!("recorded: {} changes and syncs of files, {} writes acknowledged", records.len(), clients.replies());
     let mut random = Random::new(args.seed);
     let points = choose(&records, 0, args.points, &mut random);
     let mut replay = Replay::new(&records, random);

@@ -80,11 +80,7 @@ impl Clients {
         let mut acknowledged = self.bytes.subscribe();
         let until = *acknowledged.borrow() + bytes;
         // Those of an earlier call write on, and no key has two writers.
-        let started = if self.tasks.borrow().is_empty() {
-            CLIENTS
-        } else {
-            0
-        };
+        let started = if self.tasks.borrow().is_empty() { CLIENTS } else { 0 };
         for number in 0..started {
             let clients = self.clone();
             self.tasks.borrow_mut().spawn_local(async move {
@@ -114,20 +110,12 @@ impl Clients {
             self.begin(&key, value.clone())?;
             let revision = match value {
                 Some(value) => {
-                    let request = pb::PutRequest {
-                        key: key.clone().into(),
-                        value,
-                        ..Default::default()
-                    };
+                    let request = pb::PutRequest { key: key.clone().into(), value, ..Default::default() };
                     client.put(&request).await?.header
                 }
                 None => {
-                    let request = pb::DeleteRangeRequest {
-                        key: key.clone().into(),
-                        ..Default::default()
-                    };
-                    let reply: pb::DeleteRangeResponse =
-                        client.unary("KV/DeleteRange", &request).await?;
+                    let request = pb::DeleteRangeRequest { key: key.clone().into(), ..Default::default() };
+                    let reply: pb::DeleteRangeResponse = client.unary("KV/DeleteRange", &request).await?;
                     reply.header
                 }
             };
@@ -138,8 +126,7 @@ impl Clients {
                     ..Default::default()
                 };
                 // Another client may have compacted further.
-                let done: Result<pb::CompactionResponse> =
-                    client.unary("KV/Compact", &request).await;
+                let done: Result<pb::CompactionResponse> = client.unary("KV/Compact", &request).await;
                 drop(done);
             }
         }
@@ -160,8 +147,8 @@ impl Clients {
         let len = random.between(8, bytes);
         // The log compresses a value whose words repeat.
         let repeats = if random.percent(30) { 4 } else { 1 };
-        let words = (0..len.div_ceil(8 * repeats))
-            .flat_map(|_| random.next_u64().to_le_bytes().repeat(repeats as usize));
+        let words =
+            (0..len.div_ceil(8 * repeats)).flat_map(|_| random.next_u64().to_le_bytes().repeat(repeats as usize));
         (key, Some(words.collect()))
     }
 
@@ -170,11 +157,7 @@ impl Clients {
     }
 
     fn begin(&self, key: &str, value: Option<Bytes>) -> Result<()> {
-        let attempt = Attempt {
-            value,
-            asked: self.recorded()?,
-            acknowledged: None,
-        };
+        let attempt = Attempt { value, asked: self.recorded()?, acknowledged: None };
         let mut attempts = self.attempts.borrow_mut();
         attempts.entry(key.to_owned()).or_default().push(attempt);
         Ok(())
@@ -183,9 +166,7 @@ impl Clients {
     fn acknowledge(&self, key: &str) -> Result<()> {
         let now = self.recorded()?;
         let mut attempts = self.attempts.borrow_mut();
-        let last = attempts
-            .get_mut(key)
-            .and_then(|attempts| attempts.last_mut());
+        let last = attempts.get_mut(key).and_then(|attempts| attempts.last_mut());
         if let Some(attempt) = last {
             attempt.acknowledged = Some(now);
             let bytes = attempt.value.as_ref().map_or(0, Bytes::len) as u64;
@@ -201,8 +182,7 @@ impl Clients {
         let found = everything(url).await?;
         let attempts = self.attempts.borrow();
         for (key, attempts) in attempts.iter() {
-            check_key(attempts, moment, found.get(key.as_bytes()))
-                .map_err(|error| error.context(key.clone()))?;
+            check_key(attempts, moment, found.get(key.as_bytes())).map_err(|error| error.context(key.clone()))?;
         }
         for key in found.keys() {
             let known = std::str::from_utf8(key).is_ok_and(|key| attempts.contains_key(key));
@@ -213,11 +193,8 @@ impl Clients {
 }
 
 async fn everything(url: &str) -> Result<BTreeMap<Bytes, Bytes>> {
-    let all = pb::RangeRequest {
-        key: Bytes::from_static(b"\0"),
-        range_end: Bytes::from_static(b"\0"),
-        ..Default::default()
-    };
+    let all =
+        pb::RangeRequest { key: Bytes::from_static(b"\0"), range_end: Bytes::from_static(b"\0"), ..Default::default() };
     let reply = Client::connect(url).await?.range(&all).await?;
     let found = reply.kvs.into_iter().map(|kv| (kv.key, kv.value));
     Ok(found.collect())
@@ -226,9 +203,7 @@ async fn everything(url: &str) -> Result<BTreeMap<Bytes, Bytes>> {
 fn check_key(attempts: &[Attempt], moment: u64, found: Option<&Bytes>) -> Result<()> {
     let acknowledged = |attempt: &Attempt| attempt.acknowledged.is_some_and(|at| at <= moment);
     let newest = attempts.iter().rposition(acknowledged);
-    let mut may_be = attempts[newest.unwrap_or(0)..]
-        .iter()
-        .filter(|attempt| attempt.asked <= moment);
+    let mut may_be = attempts[newest.unwrap_or(0)..].iter().filter(|attempt| attempt.asked <= moment);
     if newest.is_none() && found.is_none() {
         return Ok(());
     }
@@ -236,10 +211,7 @@ fn check_key(attempts: &[Attempt], moment: u64, found: Option<&Bytes>) -> Result
         return Ok(());
     }
     let len = found.map(Bytes::len);
-    match attempts
-        .iter()
-        .rposition(|attempt| attempt.value.as_ref() == found)
-    {
+    match attempts.iter().rposition(|attempt| attempt.value.as_ref() == found) {
         Some(which) => {
             bail!("write {which} of {len:?} bytes is there, {newest:?} was acknowledged")
         }
@@ -252,20 +224,12 @@ mod tests {
     use super::*;
 
     fn attempt(value: Option<&'static str>, asked: u64, acknowledged: Option<u64>) -> Attempt {
-        Attempt {
-            value: value.map(|text| Bytes::from_static(text.as_bytes())),
-            asked,
-            acknowledged,
-        }
+        Attempt { value: value.map(|text| Bytes::from_static(text.as_bytes())), asked, acknowledged }
     }
 
     #[test]
     fn power_loss_check_requires_acknowledged_writes_and_allows_unacknowledged_ones() {
-        let attempts = [
-            attempt(Some("a"), 10, Some(20)),
-            attempt(None, 30, Some(40)),
-            attempt(Some("b"), 50, None),
-        ];
+        let attempts = [attempt(Some("a"), 10, Some(20)), attempt(None, 30, Some(40)), attempt(Some("b"), 50, None)];
         let check = |moment, found: Option<&'static str>| {
             let found = found.map(|text| Bytes::from_static(text.as_bytes()));
             check_key(&attempts, moment, found.as_ref()).is_ok()

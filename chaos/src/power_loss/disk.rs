@@ -80,30 +80,15 @@ impl Disk {
                 if self.nodes.is_empty() {
                     self.root = self.add(*folder, Node::Folder(Pending::empty()));
                 }
-                ensure!(
-                    self.inodes.get(folder) == Some(&self.root),
-                    "another folder"
-                );
+                ensure!(self.inodes.get(folder) == Some(&self.root), "another folder");
             }
-            Record::File {
-                folder,
-                inode,
-                name,
-            } => {
+            Record::File { folder, inode, name } => {
                 self.make(*folder, *inode, name, Node::File(Pending::empty()))?;
             }
-            Record::Folder {
-                folder,
-                inode,
-                name,
-            } => {
+            Record::Folder { folder, inode, name } => {
                 self.make(*folder, *inode, name, Node::Folder(Pending::empty()))?;
             }
-            Record::Write {
-                inode,
-                offset,
-                bytes,
-            } => {
+            Record::Write { inode, offset, bytes } => {
                 let (offset, bytes) = (usize::try_from(*offset)?, bytes.clone());
                 self.change(*inode, Bytewise::Write { offset, bytes })?;
             }
@@ -201,10 +186,7 @@ impl Node {
 
 impl<S: Default, C> Pending<S, C> {
     fn empty() -> Self {
-        Self {
-            synced: S::default(),
-            changes: Vec::new(),
-        }
+        Self { synced: S::default(), changes: Vec::new() }
     }
 
     fn sync(&mut self, begun: usize, apply: impl Fn(&C, &mut S)) {
@@ -299,10 +281,7 @@ impl Bytewise {
         let Self::Write { offset, bytes } = self else {
             return self.apply(content);
         };
-        let part = |from: usize, to: usize| Self::Write {
-            offset: offset + from,
-            bytes: bytes.slice(from..to),
-        };
+        let part = |from: usize, to: usize| Self::Write { offset: offset + from, bytes: bytes.slice(from..to) };
         if self.end() > content.len() || random.percent(50) {
             return part(0, random.index(bytes.len() + 1)).apply(content);
         }
@@ -341,21 +320,13 @@ mod tests {
 
     fn file(disk: &mut Disk, inode: u64, name: &str) {
         let name = name.as_bytes().to_vec();
-        let record = Record::File {
-            folder: 1,
-            inode,
-            name,
-        };
+        let record = Record::File { folder: 1, inode, name };
         disk.take(&record).unwrap();
     }
 
     fn write(disk: &mut Disk, inode: u64, offset: u64, bytes: &'static str) {
         let bytes = Bytes::from_static(bytes.as_bytes());
-        let record = Record::Write {
-            inode,
-            offset,
-            bytes,
-        };
+        let record = Record::Write { inode, offset, bytes };
         disk.take(&record).unwrap();
     }
 
@@ -378,10 +349,7 @@ mod tests {
 
     fn expect(found: &BTreeMap<String, String>, names: &[(&str, &str)]) {
         let names: Vec<_> = names.iter().map(|(a, b)| (*a, *b)).collect();
-        let found: Vec<_> = found
-            .iter()
-            .map(|(name, text)| (name.as_str(), text.as_str()))
-            .collect();
+        let found: Vec<_> = found.iter().map(|(name, text)| (name.as_str(), text.as_str())).collect();
         assert_eq!(found, names);
     }
 
@@ -426,11 +394,7 @@ mod tests {
         write(&mut disk, 3, 0, "new");
         sync(&mut disk, 3, 3);
         let names = (b"a.new".to_vec(), b"a".to_vec());
-        let record = Record::Rename {
-            from: 1,
-            to: 1,
-            names,
-        };
+        let record = Record::Rename { from: 1, to: 1, names };
         disk.take(&record).unwrap();
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..50 {

@@ -19,9 +19,7 @@ pub struct Point {
 /// Chooses `count` positions in a trace of disk operations at which to simulate a power loss. They are in ascending order, and none is
 /// before the index `first`. Half of them are at or soon after an operation that creates, renames or removes a file or directory.
 pub fn choose(records: &[Traced], first: usize, count: usize, random: &mut Random) -> Vec<Point> {
-    let names: Vec<usize> = (first..records.len())
-        .filter(|at| records[*at].record.is_of_names())
-        .collect();
+    let names: Vec<usize> = (first..records.len()).filter(|at| records[*at].record.is_of_names()).collect();
     let mut points: Vec<usize> = (0..count)
         .map(|number| match number % 2 {
             1 if !names.is_empty() => (random.pick(&names) + random.index(4)).min(records.len()),
@@ -31,12 +29,7 @@ pub fn choose(records: &[Traced], first: usize, count: usize, random: &mut Rando
     points.sort_unstable();
     let kept = KEPT.iter().cycle();
     let points = points.into_iter().zip(kept);
-    points
-        .map(|(records, kept)| Point {
-            records,
-            kept: *kept,
-        })
-        .collect()
+    points.map(|(records, kept)| Point { records, kept: *kept }).collect()
 }
 
 /// Replays a recorded trace of file system calls on a simulated disk. It advances from one simulated power loss to the next.
@@ -51,14 +44,7 @@ pub struct Replay<'a> {
 
 impl<'a> Replay<'a> {
     pub fn new(records: &'a [Traced], random: Random) -> Self {
-        Self {
-            records,
-            taken: 0,
-            disk: Disk::default(),
-            random,
-            lost: 0,
-            failures: 0,
-        }
+        Self { records, taken: 0, disk: Disk::default(), random, lost: 0, failures: 0 }
     }
 
     /// Writes the disk's state after a power loss at `point` to `folder`, and returns the length of the trace at that point.
@@ -85,12 +71,7 @@ impl<'a> Replay<'a> {
 
     /// Returns the number of simulated power losses, or an error if the check of any of them failed.
     pub fn end(self) -> Result<usize> {
-        ensure!(
-            self.failures == 0,
-            "{} of {} losses of power",
-            self.failures,
-            self.lost
-        );
+        ensure!(self.failures == 0, "{} of {} losses of power", self.failures, self.lost);
         Ok(self.lost)
     }
 }

@@ -10,50 +10,16 @@ pub type Name = Vec<u8>;
 /// One operation in a disk trace. Inode numbers identify files and folders.
 #[derive(Debug)]
 pub enum Record {
-    Root {
-        folder: u64,
-    },
-    File {
-        folder: u64,
-        inode: u64,
-        name: Name,
-    },
-    Folder {
-        folder: u64,
-        inode: u64,
-        name: Name,
-    },
-    Write {
-        inode: u64,
-        offset: u64,
-        bytes: Bytes,
-    },
-    Zeros {
-        inode: u64,
-        offset: u64,
-        len: u64,
-    },
-    Size {
-        inode: u64,
-        size: u64,
-    },
-    Remove {
-        folder: u64,
-        name: Name,
-    },
-    Rename {
-        from: u64,
-        to: u64,
-        names: (Name, Name),
-    },
-    SyncBegins {
-        inode: u64,
-        number: u64,
-    },
-    SyncEnds {
-        inode: u64,
-        number: u64,
-    },
+    Root { folder: u64 },
+    File { folder: u64, inode: u64, name: Name },
+    Folder { folder: u64, inode: u64, name: Name },
+    Write { inode: u64, offset: u64, bytes: Bytes },
+    Zeros { inode: u64, offset: u64, len: u64 },
+    Size { inode: u64, size: u64 },
+    Remove { folder: u64, name: Name },
+    Rename { from: u64, to: u64, names: (Name, Name) },
+    SyncBegins { inode: u64, number: u64 },
+    SyncEnds { inode: u64, number: u64 },
 }
 
 impl Record {
@@ -87,8 +53,8 @@ pub fn read(file: &Path) -> Result<Vec<Traced>> {
             break;
         }
         end += 4 + len as u64;
-        let record = decode(rest.split_to(len))
-            .with_context(|| format!("{}: the record that ends at {end}", file.display()))?;
+        let record =
+            decode(rest.split_to(len)).with_context(|| format!("{}: the record that ends at {end}", file.display()))?;
         records.push(Traced { record, end });
     }
     Ok(records)
@@ -103,36 +69,14 @@ fn decode(mut bytes: Bytes) -> Result<Record> {
         1 | 2 => {
             let (folder, inode, name) = (number()?, number()?, bytes.to_vec());
             match kind {
-                1 => Record::File {
-                    folder,
-                    inode,
-                    name,
-                },
-                _ => Record::Folder {
-                    folder,
-                    inode,
-                    name,
-                },
+                1 => Record::File { folder, inode, name },
+                _ => Record::Folder { folder, inode, name },
             }
         }
-        3 => Record::Write {
-            inode: number()?,
-            offset: number()?,
-            bytes,
-        },
-        4 => Record::Zeros {
-            inode: number()?,
-            offset: number()?,
-            len: number()?,
-        },
-        5 => Record::Size {
-            inode: number()?,
-            size: number()?,
-        },
-        6 => Record::Remove {
-            folder: number()?,
-            name: bytes.to_vec(),
-        },
+        3 => Record::Write { inode: number()?, offset: number()?, bytes },
+        4 => Record::Zeros { inode: number()?, offset: number()?, len: number()? },
+        5 => Record::Size { inode: number()?, size: number()? },
+        6 => Record::Remove { folder: number()?, name: bytes.to_vec() },
         7 => {
             let (from, to) = (number()?, number()?);
             let mut names = bytes.splitn(2, |byte| *byte == 0).map(<[u8]>::to_vec);
@@ -140,14 +84,8 @@ fn decode(mut bytes: Bytes) -> Result<Record> {
             let names = (old, names.next().context("no new name")?);
             Record::Rename { from, to, names }
         }
-        8 => Record::SyncBegins {
-            inode: number()?,
-            number: number()?,
-        },
-        9 => Record::SyncEnds {
-            inode: number()?,
-            number: number()?,
-        },
+        8 => Record::SyncBegins { inode: number()?, number: number()? },
+        9 => Record::SyncEnds { inode: number()?, number: number()? },
         kind => bail!("kind {kind}"),
     })
 }

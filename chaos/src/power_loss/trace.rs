@@ -80,10 +80,7 @@ fn check_same(folder: &Path, made: &Path) -> Result<()> {
     };
     let (found, recorded) = (names(folder)?, names(made)?);
     let shown = folder.display();
-    ensure!(
-        found == recorded,
-        "{shown} has {found:?}, its record says {recorded:?}"
-    );
+    ensure!(found == recorded, "{shown} has {found:?}, its record says {recorded:?}");
     for name in found {
         let (file, made) = (folder.join(&name), made.join(&name));
         if file.is_dir() {

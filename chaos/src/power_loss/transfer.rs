@@ -51,9 +51,7 @@ pub async fn prove(args: &PowerLossArgs) -> Result<()> {
         store.cluster.members[LOSER].kill().await?;
     }
     let lost = replay.end()?;
-    println!(
-        "{lost} losses of power of a member that takes over a state: it has all that the others have"
-    );
+    println!("{lost} losses of power of a member that takes over a state: it has all that the others have");
     store.cluster.stop().await
 }
 
@@ -66,9 +64,7 @@ fn named(records: &[Traced]) -> Option<usize> {
         _ => None,
     })?;
     let is = |record: &Record| matches!(record, Record::SyncEnds { inode, .. } if *inode == folder);
-    records
-        .find(|(_, traced)| is(&traced.record))
-        .map(|(at, _)| at + 1)
+    records.find(|(_, traced)| is(&traced.record)).map(|(at, _)| at + 1)
 }
 
 struct Store {

@@ -25,11 +25,8 @@ code,pre{font:13px/1.4 ui-monospace,monospace;overflow-wrap:anywhere;white-space
 /// Renders the HTML report of a run. `command` is the command line that reproduces its schedule.
 pub fn page(run: &Run, command: &str) -> String {
     let statistics = Statistics::of(run);
-    let (class, verdict) = if run.holds() {
-        ("good", "Everything holds")
-    } else {
-        ("bad", "What was promised does not hold")
-    };
+    let (class, verdict) =
+        if run.holds() { ("good", "Everything holds") } else { ("bad", "What was promised does not hold") };
     let mut out = format!(
         "<!doctype html><html lang=en><meta charset=utf-8>\
          <meta name=viewport content=\"width=device-width,initial-scale=1\">\
@@ -45,11 +42,7 @@ pub fn page(run: &Run, command: &str) -> String {
     out += "</div>";
     verdicts(&mut out, run);
     faults(&mut out, run);
-    let _ = write!(
-        out,
-        "<h2>Run it again</h2><pre>{}</pre></html>",
-        escape(command)
-    );
+    let _ = write!(out, "<h2>Run it again</h2><pre>{}</pre></html>", escape(command));
     out
 }
 
@@ -57,10 +50,7 @@ fn numbers(out: &mut String, statistics: &Statistics) {
     let pause = statistics.longest_pause.as_secs_f64();
     let shown = [
         ("longest pause of writes", format!("{pause:.1} s")),
-        (
-            "it began at",
-            format!("{:.1} s", statistics.pause_from.as_secs_f64()),
-        ),
+        ("it began at", format!("{:.1} s", statistics.pause_from.as_secs_f64())),
         ("calls", statistics.calls.to_string()),
         ("acknowledged writes", statistics.writes.to_string()),
         ("without a response", statistics.unknown.to_string()),
@@ -70,10 +60,7 @@ fn numbers(out: &mut String, statistics: &Statistics) {
     ];
     *out += "<div class=summary>";
     for (name, value) in shown {
-        let _ = write!(
-            out,
-            "<div><b>{value}</b><span class=soft>{name}</span></div>"
-        );
+        let _ = write!(out, "<div><b>{value}</b><span class=soft>{name}</span></div>");
     }
     *out += "</div>";
 }
@@ -81,11 +68,7 @@ fn numbers(out: &mut String, statistics: &Statistics) {
 fn verdicts(out: &mut String, run: &Run) {
     *out += "<h2>Verdict</h2><table>";
     for verdict in &run.verdicts {
-        let class = if verdict.violations.is_empty() {
-            "good"
-        } else {
-            "bad"
-        };
+        let class = if verdict.violations.is_empty() { "good" } else { "bad" };
         let _ = write!(
             out,
             "<tr><td><b>{}</b><td class={class}>{}<td>{}<span class=soft> · {} looked at</span>",
@@ -105,11 +88,7 @@ fn faults(out: &mut String, run: &Run) {
     *out += "<h2>What was done</h2><table><tr><th>from<th>to<th>fault, target, members";
     for note in &run.observed.notes {
         let (from, to) = (note.from.as_secs_f64(), note.to.as_secs_f64());
-        let _ = write!(
-            out,
-            "<tr><td>{from:.1} s<td>{to:.1} s<td>{}",
-            escape(&note.text)
-        );
+        let _ = write!(out, "<tr><td>{from:.1} s<td>{to:.1} s<td>{}", escape(&note.text));
     }
     *out += "</table>";
     for why in &run.left_out {

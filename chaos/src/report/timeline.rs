@@ -55,11 +55,7 @@ impl Drawing<'_> {
     fn chart(&mut self, name: &str, values: &[f64], fill: &str, unit: &str) {
         let top = values.iter().copied().fold(1.0, f64::max);
         self.y += GAP;
-        self.text(
-            0.0,
-            self.y - 8.0,
-            &format!("{name} (up to {top:.0} {unit})"),
-        );
+        self.text(0.0, self.y - 8.0, &format!("{name} (up to {top:.0} {unit})"));
         let base = self.y + CHART;
         for (second, value) in values.iter().enumerate() {
             let height = CHART * value / top;
@@ -75,21 +71,10 @@ pub fn draw(out: &mut String, run: &Run, statistics: &Statistics) {
     let seconds = run.length.as_secs_f64().max(1.0);
     let width = (seconds * PER_SECOND).clamp(MIN_WIDTH, MAX_WIDTH);
     let height = 2.0 * (CHART + GAP) + 3.0 * (STRIP + GAP) + GAP;
-    let _ = write!(
-        out,
-        "<svg width={width:.0} height={height:.0} role=img aria-label=\"timeline\">"
-    );
-    let mut drawing = Drawing {
-        out,
-        seconds,
-        width,
-        y: 0.0,
-    };
+    let _ = write!(out, "<svg width={width:.0} height={height:.0} role=img aria-label=\"timeline\">");
+    let mut drawing = Drawing { out, seconds, width, y: 0.0 };
     let by_second = by_second(run);
-    let rates: Vec<f64> = by_second
-        .iter()
-        .map(|second| second.answered as f64)
-        .collect();
+    let rates: Vec<f64> = by_second.iter().map(|second| second.answered as f64).collect();
     let tails: Vec<f64> = by_second.iter().map(tail).collect();
     let from = statistics.pause_from.as_secs_f64();
     let to = from + statistics.longest_pause.as_secs_f64();
@@ -120,10 +105,7 @@ fn by_second(run: &Run) -> Vec<Second> {
 
 fn tail(second: &Second) -> f64 {
     let place = second.latencies.len() * 99 / 100;
-    second
-        .latencies
-        .get(place)
-        .map_or(0.0, |nanos| *nanos as f64 / MS)
+    second.latencies.get(place).map_or(0.0, |nanos| *nanos as f64 / MS)
 }
 
 fn leaders(drawing: &mut Drawing, run: &Run) {
@@ -136,14 +118,7 @@ fn leaders(drawing: &mut Drawing, run: &Run) {
         let Some(leader) = look.leader else { continue };
         let title = format!("m{leader} in term {}", look.term);
         let colour = COLOURS[leader % COLOURS.len()];
-        drawing.bar(
-            look.at.as_secs_f64(),
-            end.as_secs_f64(),
-            y,
-            STRIP,
-            colour,
-            &title,
-        );
+        drawing.bar(look.at.as_secs_f64(), end.as_secs_f64(), y, STRIP, colour, &title);
     }
     for member in 0..run.members {
         let x = LEFT + 60.0 * member as f64;
@@ -172,10 +147,8 @@ fn faults(drawing: &mut Drawing, run: &Run) {
 fn axis(drawing: &mut Drawing) {
     // About one mark per hundred pixels, at round seconds.
     let marks = (drawing.width / 100.0).max(1.0);
-    let step = [5.0, 10.0, 30.0, 60.0, 120.0, 300.0]
-        .into_iter()
-        .find(|step| drawing.seconds / step <= marks)
-        .unwrap_or(600.0);
+    let step =
+        [5.0, 10.0, 30.0, 60.0, 120.0, 300.0].into_iter().find(|step| drawing.seconds / step <= marks).unwrap_or(600.0);
     let y = drawing.y + 18.0;
     let mut second = 0.0;
     while second <= drawing.seconds {

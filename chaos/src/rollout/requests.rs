@@ -44,11 +44,7 @@ impl Clients {
     /// Starts one client in each network namespace of `hosts`. Each client waits until all of its target addresses respond, and then calls
     /// them in turn and counts the outcomes.
     pub fn start(hosts: Vec<(PathBuf, Vec<SocketAddr>)>) -> Result<Self> {
-        let mut clients = Self {
-            stopping: Arc::default(),
-            tally: Arc::default(),
-            threads: Vec::new(),
-        };
+        let mut clients = Self { stopping: Arc::default(), tally: Arc::default(), threads: Vec::new() };
         let (ready, all_ready) = std::sync::mpsc::channel();
         for (namespace, addresses) in hosts {
             let (stopping, tally) = (clients.stopping.clone(), clients.tally.clone());

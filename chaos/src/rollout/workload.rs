@@ -58,8 +58,7 @@ pub async fn create(api: &mut Api, starts: &Path, replicas: usize) -> Result<()>
         },
     });
     for (path, object) in [(SERVICES, service), (DEPLOYMENTS, deployment)] {
-        api.ok(Method::POST, path, &object.to_string(), CALL_LIMIT)
-            .await?;
+        api.ok(Method::POST, path, &object.to_string(), CALL_LIMIT).await?;
     }
     Ok(())
 }
@@ -77,9 +76,7 @@ pub fn pod(name: &str) -> Json {
 
 pub async fn delete_pod(api: &mut Api, name: &str) -> Result<()> {
     let path = format!("{PODS}/{name}");
-    api.ok(Method::DELETE, &path, "", CALL_LIMIT)
-        .await
-        .map(drop)
+    api.ok(Method::DELETE, &path, "", CALL_LIMIT).await.map(drop)
 }
 
 /// Scales the Deployment to `replicas`, and rolls out another revision if `revision` is given.
@@ -90,9 +87,7 @@ pub async fn change(api: &mut Api, replicas: usize, revision: Option<usize>) -> 
         patch["spec"]["template"] = json!({"metadata": {"annotations": annotations}});
     }
     let patch = patch.to_string();
-    api.ok(Method::PATCH, DEPLOYMENT, &patch, CALL_LIMIT)
-        .await
-        .map(drop)
+    api.ok(Method::PATCH, DEPLOYMENT, &patch, CALL_LIMIT).await.map(drop)
 }
 
 /// Waits until `wanted` pods have the newest revision.

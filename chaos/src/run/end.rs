@@ -105,15 +105,8 @@ async fn range(url: &str, request: &pb::RangeRequest) -> Result<pb::RangeRespons
 }
 
 async fn revision(url: &str) -> Result<i64> {
-    let read = pb::RangeRequest {
-        key: PREFIX.into(),
-        ..Default::default()
-    };
-    Ok(range(url, &read)
-        .await?
-        .header
-        .context("a header")?
-        .revision)
+    let read = pb::RangeRequest { key: PREFIX.into(), ..Default::default() };
+    Ok(range(url, &read).await?.header.context("a header")?.revision)
 }
 
 /// Waits until no key with a lease is left, or until the timeout. The checkers report any key that remains.

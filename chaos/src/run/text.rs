@@ -11,12 +11,7 @@ pub fn print(run: &Run) {
         println!("left out: {why}");
     }
     for verdict in &run.verdicts {
-        println!(
-            "{:14} {} ({} looked at)",
-            verdict.checker,
-            verdict.in_words(),
-            verdict.looked_at
-        );
+        println!("{:14} {} ({} looked at)", verdict.checker, verdict.in_words(), verdict.looked_at);
         for violation in &verdict.violations {
             println!("    {violation}");
         }

@@ -26,9 +26,7 @@ pub struct Driver {
 }
 
 fn socket(agent: &Member) -> PathBuf {
-    agent
-        .data()
-        .join(format!("agent/kubelet/plugins/{NAME}/csi.sock"))
+    agent.data().join(format!("agent/kubelet/plugins/{NAME}/csi.sock"))
 }
 
 /// Runs a driver process as a DaemonSet would: it is restarted when it exits, or when a power cut of its node has removed its socket.
@@ -66,18 +64,13 @@ pub async fn start(cluster: &Cluster) -> Result<Driver> {
         let mut plugin = command(&program, &data.join(format!("{}.log", agent.name)))?;
         let registration = format!("agent/kubelet/plugins_registry/{NAME}-reg.sock");
         plugin.args(["plugin", NAME, &agent.name]).arg(&data);
-        plugin
-            .arg(socket(agent))
-            .arg(agent.data().join(registration));
+        plugin.arg(socket(agent)).arg(agent.data().join(registration));
         kept.spawn(keep(plugin, socket(agent)));
     }
     let first = cluster.agents.first().context("a node")?;
     // A copy: the first master's own goes when that master is replaced.
     let kubeconfig = data.join("kubeconfig");
-    std::fs::copy(
-        cluster.members[0].data().join("server/admin.kubeconfig"),
-        &kubeconfig,
-    )?;
+    std::fs::copy(cluster.members[0].data().join("server/admin.kubeconfig"), &kubeconfig)?;
     let mut controller = command(&program, &data.join("controller.log"))?;
     controller.args(["controller", NAME]).arg(socket(first));
     controller.arg(&kubeconfig);
@@ -107,8 +100,7 @@ async fn create_class(api: &mut Api) -> Result<()> {
     for (resource, object) in [("csidrivers", driver), ("storageclasses", class)] {
         let path = format!("/apis/storage.k8s.io/v1/{resource}");
         let body = object.to_string();
-        api.ok(hyper::Method::POST, &path, &body, CALL_LIMIT)
-            .await?;
+        api.ok(hyper::Method::POST, &path, &body, CALL_LIMIT).await?;
     }
     Ok(())
 }

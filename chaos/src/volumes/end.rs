@@ -44,22 +44,12 @@ pub async fn collect(cluster: &mut Cluster, mut working: Working) -> Result<Hist
     members.push(MemberEnd::of("the end of every claim and volume", gone));
     for agent in &cluster.agents {
         let left = until(CONVERGE_LIMIT, async || nothing_is_mounted(&agent.data())).await;
-        members.push(MemberEnd::of(
-            format!("{} without mounts", agent.name),
-            left,
-        ));
+        members.push(MemberEnd::of(format!("{} without mounts", agent.name), left));
     }
     let restored = until(CONVERGE_LIMIT, async || baseline::is_restored(cluster)).await;
     members.push(MemberEnd::of("the machine's baseline", restored));
-    members.push(MemberEnd::of(
-        "what is the host's",
-        working.host.is_intact(),
-    ));
-    Ok(History {
-        members,
-        volumes: read(&told)?,
-        ..History::default()
-    })
+    members.push(MemberEnd::of("what is the host's", working.host.is_intact()));
+    Ok(History { members, volumes: read(&told)?, ..History::default() })
 }
 
 async fn items(api: &mut Api, path: &str) -> Result<Vec<Json>> {
@@ -74,22 +64,14 @@ async fn all_run(api: &mut Api) -> Result<()> {
             let wanted = object["spec"]["replicas"].as_u64();
             let ready = object["status"]["readyReplicas"].as_u64();
             let name = &object["metadata"]["name"];
-            ensure!(
-                ready.unwrap_or(0) == wanted.unwrap_or(1),
-                "{name}: {}",
-                object["status"]
-            );
+            ensure!(ready.unwrap_or(0) == wanted.unwrap_or(1), "{name}: {}", object["status"]);
         }
     }
     for (path, phase) in [(PODS, "Running"), (CLAIMS, "Bound"), (VOLUMES, "Bound")] {
         for object in items(api, path).await? {
             let (meta, status) = (&object["metadata"], &object["status"]);
             let stays = meta["deletionTimestamp"].is_null();
-            ensure!(
-                stays && status["phase"] == phase,
-                "{}: {status}",
-                meta["name"]
-            );
+            ensure!(stays && status["phase"] == phase, "{}: {status}", meta["name"]);
         }
     }
     Ok(())
@@ -109,9 +91,7 @@ pub fn nothing_is_mounted(data: &Path) -> Result<()> {
     let data = data.display().to_string();
     let mounts = std::fs::read_to_string("/proc/self/mounts")?;
     let places = mounts.lines().filter_map(|line| line.split(' ').nth(1));
-    let left: Vec<&str> = places
-        .filter(|place| place.starts_with(&data) && place.contains("/volumes/"))
-        .collect();
+    let left: Vec<&str> = places.filter(|place| place.starts_with(&data) && place.contains("/volumes/")).collect();
     ensure!(left.is_empty(), "mounted: {left:?}");
     for device in std::fs::read_dir("/sys/block")? {
         let file = device?.path().join("loop/backing_file");

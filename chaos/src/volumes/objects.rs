@@ -29,10 +29,7 @@ while n=$((n + 1)) && echo "$n" >> /data/values && sync /data/values; do say wro
 
 /// Returns the environment variables by which to find the processes of this test run's database pods on `node`.
 pub fn marks(journal: &Path, node: &str) -> [String; 2] {
-    [
-        format!("JOURNAL={}", journal.display()),
-        format!("NODE={node}"),
-    ]
+    [format!("JOURNAL={}", journal.display()), format!("NODE={node}")]
 }
 
 /// Builds a PersistentVolumeClaim of the given storage class, or of the cluster's default class. The claim has no name, because it is used
@@ -48,13 +45,7 @@ fn claim(labels: &Json, class: Option<&str>) -> Json {
     claim
 }
 
-fn stateful_set(
-    name: &str,
-    journal: &Path,
-    host: &Path,
-    replicas: usize,
-    class: Option<&str>,
-) -> Json {
+fn stateful_set(name: &str, journal: &Path, host: &Path, replicas: usize, class: Option<&str>) -> Json {
     let labels = json!({"app": name});
     let mut claim = claim(&labels, class);
     claim["metadata"]["name"] = "data".into();
@@ -103,14 +94,9 @@ pub async fn create(api: &mut Api, journal: &Path, host: &Path, nodes: usize) ->
             "template": {"metadata": {"labels": labels}, "spec": pod["spec"]},
         },
     });
-    let all = [
-        (STATEFUL_SETS, near),
-        (STATEFUL_SETS, far),
-        (DEPLOYMENTS, others),
-    ];
+    let all = [(STATEFUL_SETS, near), (STATEFUL_SETS, far), (DEPLOYMENTS, others)];
     for (path, object) in all {
-        api.ok(Method::POST, path, &object.to_string(), CALL_LIMIT)
-            .await?;
+        api.ok(Method::POST, path, &object.to_string(), CALL_LIMIT).await?;
     }
     Ok(())
 }
@@ -137,11 +123,6 @@ pub fn claim_of(pod: &str) -> String {
 }
 
 pub async fn scale_scratch(api: &mut Api, replicas: u64) -> Result<()> {
-    let (path, patch) = (
-        format!("{DEPLOYMENTS}/{SCRATCH}"),
-        json!({"spec": {"replicas": replicas}}).to_string(),
-    );
-    api.ok(Method::PATCH, &path, &patch, CALL_LIMIT)
-        .await
-        .map(drop)
+    let (path, patch) = (format!("{DEPLOYMENTS}/{SCRATCH}"), json!({"spec": {"replicas": replicas}}).to_string());
+    api.ok(Method::PATCH, &path, &patch, CALL_LIMIT).await.map(drop)
 }

@@ -74,27 +74,16 @@ impl Addon {
     /// Records the state of this add-on's `file` in one master's manifests folder. The most recently edited file becomes the add-on's
     /// manifest. A master's copy that differs from the manifest in effect but was not edited does not replace it.
     pub fn observe(&mut self, observer: &Observer<'_>, file: Option<&File>) {
-        let &Observer {
-            master,
-            folder,
-            cluster_id,
-            masters,
-        } = observer;
+        let &Observer { master, folder, cluster_id, masters } = observer;
         if file == Some(&File::Changing) {
             return;
         }
-        self.sources
-            .retain(|name, _| name == master || masters.contains(name));
-        let before = self
-            .sources
-            .remove(master)
-            .filter(|source| source.folder == folder);
+        self.sources.retain(|name, _| name == master || masters.contains(name));
+        let before = self.sources.remove(master).filter(|source| source.folder == folder);
         let Some(file) = file else {
             self.withdrawn |= before.is_some() && self.sources.is_empty();
             // A flag can only be dropped by a restart.
-            if is_bundled(&self.file)
-                && before.is_some_and(|source| source.cluster_id == cluster_id)
-            {
+            if is_bundled(&self.file) && before.is_some_and(|source| source.cluster_id == cluster_id) {
                 self.confirm_removal(&self.inventory.clone(), cluster_id);
             }
             return;
@@ -136,18 +125,10 @@ impl Addon {
             self.removed.clear();
         }
         // The leader may have seen the edit long before the folder settled.
-        let unconfirmed = self
-            .held
-            .iter()
-            .filter(|(id, reason)| *reason == Reason::Unconfirmed && id.is_in(written));
+        let unconfirmed = self.held.iter().filter(|(id, reason)| *reason == Reason::Unconfirmed && id.is_in(written));
         self.inventory.extend(unconfirmed.map(|(id, _)| id.clone()));
         self.held.retain(|(id, _)| !self.inventory.contains(id));
-        self.removed.extend(
-            self.inventory
-                .iter()
-                .filter(|id| id.is_in(written))
-                .cloned(),
-        );
+        self.removed.extend(self.inventory.iter().filter(|id| id.is_in(written)).cloned());
         if self.sources.is_empty() {
             (self.digest, self.manifest) = Default::default();
         }
@@ -170,13 +151,8 @@ impl Addon {
     /// Returns the name of a master whose copy of the add-on's manifest file has the same content as the version that the cluster currently
     /// applies, if there is such a master.
     fn in_effect_on(&self) -> Option<&str> {
-        let found = self
-            .sources
-            .iter()
-            .find(|(_, source)| source.digest == self.digest);
-        found
-            .filter(|_| !self.digest.is_empty())
-            .map(|(master, _)| master.as_str())
+        let found = self.sources.iter().find(|(_, source)| source.digest == self.digest);
+        found.filter(|_| !self.digest.is_empty()).map(|(master, _)| master.as_str())
     }
 
     pub fn is_skipped(&self) -> bool {
@@ -209,14 +185,11 @@ impl Addon {
         }
         let problems = self.sources.iter().filter_map(|(master, source)| {
             if let Some(error) = &source.error {
-                return Some(format!(
-                    "cannot be read on {master}, so nothing is pruned: {error}"
-                ));
+                return Some(format!("cannot be read on {master}, so nothing is pruned: {error}"));
             }
             let applied = self.in_effect_on().filter(|_| !self.is_skipped())?;
-            (source.digest != self.digest).then(|| {
-                format!("differs on {master} from the copy on {applied}, which is applied")
-            })
+            (source.digest != self.digest)
+                .then(|| format!("differs on {master} from the copy on {applied}, which is applied"))
         });
         problems.collect()
     }
@@ -237,18 +210,10 @@ mod tests {
             "-" => None,
             "!" => Some(File::Broken("cut".into())),
             "s" => Some(File::Skipped),
-            digest => Some(File::Read(Manifest {
-                digest: digest.into(),
-                ..Manifest::default()
-            })),
+            digest => Some(File::Read(Manifest { digest: digest.into(), ..Manifest::default() })),
         };
         let masters = ["a", "b", "c"].map(String::from).into();
-        let observer = Observer {
-            master: &folder.to_lowercase(),
-            folder,
-            cluster_id: 1,
-            masters: &masters,
-        };
+        let observer = Observer { master: &folder.to_lowercase(), folder, cluster_id: 1, masters: &masters };
         addon.observe(&observer, file.as_ref());
     }
 
@@ -271,11 +236,7 @@ mod tests {
         ] {
             let mut addon = Addon::default();
             steps.split(' ').for_each(|step| observe(&mut addon, step));
-            assert_eq!(
-                (&*addon.digest, addon.problems().len()),
-                (in_effect, problems),
-                "{steps}"
-            );
+            assert_eq!((&*addon.digest, addon.problems().len()), (in_effect, problems), "{steps}");
         }
     }
 

@@ -33,9 +33,7 @@ impl From<Result<Manifest, ManifestError>> for File {
     fn from(read: Result<Manifest, ManifestError>) -> Self {
         match read {
             Ok(manifest) => Self::Read(manifest),
-            Err(error @ (ManifestError::Io(_) | ManifestError::BeingWritten)) => {
-                Self::Unreadable(error.to_string())
-            }
+            Err(error @ (ManifestError::Io(_) | ManifestError::BeingWritten)) => Self::Unreadable(error.to_string()),
             Err(error) => Self::Broken(error.to_string()),
         }
     }
@@ -72,28 +70,16 @@ impl Folder {
             atomic_file::write(&id_file, api_machinery::new_uid(), 0o600).map_err(|e| e.source)?;
             atomic_file::private_folder(path).map_err(|e| e.source)?;
         }
-        Ok(Self {
-            path: path.to_owned(),
-            id: fs::read_to_string(id_file)?,
-            files: BTreeMap::new(),
-        })
+        Ok(Self { path: path.to_owned(), id: fs::read_to_string(id_file)?, files: BTreeMap::new() })
     }
 
     /// Scans the folder again, and returns its current state.
     pub fn scan(mut self) -> io::Result<Self> {
         let mut before = std::mem::take(&mut self.files);
         for path in list(&self.path, MAX_DEPTH)? {
-            let name = path
-                .strip_prefix(&self.path)
-                .unwrap_or(&path)
-                .display()
-                .to_string();
+            let name = path.strip_prefix(&self.path).unwrap_or(&path).display().to_string();
             let stamp = stamp_of(&path);
-            let file = match before
-                .remove(&name)
-                .filter(|known| known.stamp == stamp)
-                .map(|known| known.file)
-            {
+            let file = match before.remove(&name).filter(|known| known.stamp == stamp).map(|known| known.file) {
                 _ if self.path.join(format!("{name}.skip")).exists() => File::Skipped,
                 None => File::Changing,
                 Some(file @ (File::Read(_) | File::Broken(_))) => file,
@@ -102,18 +88,9 @@ impl Folder {
                     _ => File::Changing,
                 },
             };
-            let directory = path
-                .parent()
-                .and_then(|directory| fs::metadata(directory).ok());
+            let directory = path.parent().and_then(|directory| fs::metadata(directory).ok());
             let directory = directory.map(|found| (found.dev(), found.ino(), found.created().ok()));
-            self.files.insert(
-                name,
-                Entry {
-                    file,
-                    stamp,
-                    directory,
-                },
-            );
+            self.files.insert(name, Entry { file, stamp, directory });
         }
         Ok(self)
     }
@@ -132,10 +109,7 @@ fn list(folder: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
         if path.is_dir() {
             let too_deep = || io::Error::other(format!("{} is nested too deeply", path.display()));
             files.extend(list(&path, depth.checked_sub(1).ok_or_else(too_deep)?)?);
-        } else if path
-            .extension()
-            .is_some_and(|extension| extension == "skip")
-        {
+        } else if path.extension().is_some_and(|extension| extension == "skip") {
             files.extend(Some(path.with_extension("")).filter(|skipped| is_manifest(skipped)));
         } else if is_manifest(&path)
             // It may have led to a folder of manifests, which were not deleted.
@@ -149,9 +123,7 @@ fn list(folder: &Path, depth: usize) -> io::Result<Vec<PathBuf>> {
 
 fn is_manifest(path: &Path) -> bool {
     let extension = path.extension().unwrap_or_default();
-    EXTENSIONS
-        .iter()
-        .any(|known| extension.eq_ignore_ascii_case(known))
+    EXTENSIONS.iter().any(|known| extension.eq_ignore_ascii_case(known))
 }
 
 fn stamp_of(path: &Path) -> Stamp {
@@ -168,11 +140,7 @@ fn read(path: &Path) -> Result<Manifest, ManifestError> {
         return Err(ManifestError::TooLarge);
     }
     let manifest = Manifest::parse(&text_file::read(path)?)?;
-    if has_writer(&path.canonicalize()?) {
-        Err(ManifestError::BeingWritten)
-    } else {
-        Ok(manifest)
-    }
+    if has_writer(&path.canonicalize()?) { Err(ManifestError::BeingWritten) } else { Ok(manifest) }
 }
 
 /// Returns whether a process has the file open for writing. This matters because the first half of a stalled download is often valid YAML.
@@ -181,8 +149,6 @@ fn has_writer(path: &Path) -> bool {
     let mut open = entries("/proc".into()).flat_map(|process| entries(process.path().join("fd")));
     open.any(|link| {
         fs::read_link(link.path()).is_ok_and(|target| target == path)
-            && link
-                .metadata()
-                .is_ok_and(|link| !link.permissions().readonly())
+            && link.metadata().is_ok_and(|link| !link.permissions().readonly())
     })
 }

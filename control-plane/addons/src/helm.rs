@@ -76,10 +76,7 @@ pub async fn run(config: &Config, client: &Client) {
 async fn lead(helm: &HelmConfig, client: Client, check: &Check) {
     let (queue, charts) = (WorkQueue::new(), Charts::new(helm, client.clone(), check));
     let workers = [(); WORKERS].map(|()| work(&queue, &charts));
-    tokio::join!(
-        futures::future::join_all(workers),
-        feed(helm, &client, &queue, &charts)
-    );
+    tokio::join!(futures::future::join_all(workers), feed(helm, &client, &queue, &charts));
 }
 
 async fn work(queue: &WorkQueue<Key>, charts: &Charts<'_>) {
@@ -128,8 +125,6 @@ async fn write(client: &Client, verb: Verb, path: String, body: Value) -> Result
         Verb::Patch => "application/merge-patch+json",
         _ => "application/json",
     };
-    let response = client
-        .raw(verb, path, content_type, body.to_string().into())
-        .await?;
+    let response = client.raw(verb, path, content_type, body.to_string().into()).await?;
     serde_json::from_slice(&response).map_err(Status::internal_error)
 }

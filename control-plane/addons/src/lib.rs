@@ -79,10 +79,7 @@ pub fn run(config: Config, stop: CancellationToken) -> BoxFuture<'static, ()> {
 async fn run_once(config: Arc<Config>) {
     // A manifest may grant any role.
     let client_of = |name: &str| {
-        let user = User {
-            name: name.into(),
-            groups: vec!["system:masters".into(), "system:authenticated".into()],
-        };
+        let user = User { name: name.into(), groups: vec!["system:masters".into(), "system:authenticated".into()] };
         Client::new(config.backend.clone(), Arc::new(user))
     };
     // The journal records the patches of manifests, but not those with which the Helm controller notes its progress.

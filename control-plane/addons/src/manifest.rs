@@ -19,14 +19,8 @@ pub const MAX_BYTES: u64 = 32 << 20;
 /// The maximum size of a compressed manifest. A Secret holds 1 MiB, and the list of objects needs part of that.
 const MAX_COMPRESSED_BYTES: usize = 800 << 10;
 /// The server-set metadata fields that `kubectl get -o yaml` prints and that an apply must not send.
-const SERVER_METADATA: [&str; 6] = [
-    "creationTimestamp",
-    "generation",
-    "managedFields",
-    "resourceVersion",
-    "selfLink",
-    "uid",
-];
+const SERVER_METADATA: [&str; 6] =
+    ["creationTimestamp", "generation", "managedFields", "resourceVersion", "selfLink", "uid"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
@@ -65,10 +59,7 @@ impl Manifest {
     }
 
     /// Parses the file, and keeps only the objects that are wanted.
-    pub fn parse_some(
-        text: &str,
-        is_wanted: impl Fn(&Value) -> bool,
-    ) -> Result<Self, ManifestError> {
+    pub fn parse_some(text: &str, is_wanted: impl Fn(&Value) -> bool) -> Result<Self, ManifestError> {
         let mut objects = Vec::new();
         for (line, document) in documents(text) {
             for value in values(line, document)? {
@@ -117,9 +108,7 @@ pub fn decompress(compressed: &[u8]) -> io::Result<Vec<Value>> {
         return Ok(Vec::new());
     }
     let mut json = Vec::new();
-    GzDecoder::new(compressed)
-        .take(MAX_BYTES)
-        .read_to_end(&mut json)?;
+    GzDecoder::new(compressed).take(MAX_BYTES).read_to_end(&mut json)?;
     Ok(serde_json::from_slice(&json)?)
 }
 
@@ -142,10 +131,7 @@ fn documents(text: &str) -> Vec<(usize, &str)> {
 
 /// Parses a document as one YAML value, or as a sequence of JSON values.
 fn values(line: usize, document: &str) -> Result<Vec<Value>, ManifestError> {
-    if let Ok(values) = serde_json::Deserializer::from_str(document)
-        .into_iter()
-        .collect()
-    {
+    if let Ok(values) = serde_json::Deserializer::from_str(document).into_iter().collect() {
         return Ok(values);
     }
     // Once more at its place in the file, for the line numbers of the error.
@@ -168,11 +154,7 @@ fn yaml(document: &str) -> Result<Value, ManifestError> {
 /// Returns only the first line of a parser error. The other lines quote the file, which may contain passwords.
 fn first_line(error: impl fmt::Display) -> String {
     let text = error.to_string();
-    text.lines()
-        .next()
-        .unwrap_or_default()
-        .trim_start_matches("error: ")
-        .to_owned()
+    text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()
 }
 
 fn collect(line: usize, mut value: Value, objects: &mut Vec<Value>) -> Result<(), ManifestError> {
@@ -191,9 +173,7 @@ fn collect(line: usize, mut value: Value, objects: &mut Vec<Value>) -> Result<()
     }
     match value {
         Value::Null => Ok(()),
-        Value::Array(items) => items
-            .into_iter()
-            .try_for_each(|item| collect(line, item, objects)),
+        Value::Array(items) => items.into_iter().try_for_each(|item| collect(line, item, objects)),
         object => normalize(line, object).map(|object| objects.push(object)),
     }
 }
@@ -204,17 +184,12 @@ fn normalize(line: usize, mut object: Value) -> Result<Value, ManifestError> {
         ("apiVersion", object.api_version().is_empty()),
         ("kind", object.kind().is_empty()),
         ("metadata.name", object.name().is_empty()),
-        (
-            "metadata.namespace",
-            !namespace.is_null() && !namespace.is_string(),
-        ),
+        ("metadata.namespace", !namespace.is_null() && !namespace.is_string()),
     ];
     if let Some((field, _)) = missing.into_iter().find(|(_, is_missing)| *is_missing) {
         return Err(ManifestError::Missing { line, field });
     }
-    object
-        .map_mut(&["metadata"])
-        .retain(|field, _| !SERVER_METADATA.contains(&field.as_str()));
+    object.map_mut(&["metadata"]).retain(|field, _| !SERVER_METADATA.contains(&field.as_str()));
     // A controller fills them in: healing them would revoke the role's permissions each time.
     if object.kind() == "ClusterRole" && object["aggregationRule"].is_object() {
         object.remove_field(&["rules"]);
@@ -230,8 +205,7 @@ mod tests {
     use super::*;
 
     const YAML: &str = "apiVersion: v1\nkind: Secret\nmetadata:\n  name: a\n";
-    const JSON: &str =
-        r#"{"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "a", "uid": "1"}}"#;
+    const JSON: &str = r#"{"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "a", "uid": "1"}}"#;
 
     #[test]
     fn addon_manifest_parses_to_the_same_objects_whether_written_as_yaml_json_or_a_list() {
@@ -246,11 +220,7 @@ mod tests {
             format!("apiVersion: v1\nkind: SecretList\nitems:\n- metadata: {{name: a}}\n- {JSON}"),
             format!("{YAML}---\nkind: List\nitems:\n---\n{YAML}"),
         ] {
-            assert_eq!(
-                Manifest::parse(&text).unwrap().digest,
-                plain.digest,
-                "{text}"
-            );
+            assert_eq!(Manifest::parse(&text).unwrap().digest, plain.digest, "{text}");
         }
     }
 
@@ -259,18 +229,12 @@ mod tests {
         for (text, expect) in [
             (format!("{YAML}---\nkey: hunter2: x"), "line 6"),
             (format!("{YAML}{YAML}"), "is a `---` missing"),
-            (
-                format!("{YAML}---\nhunter2"),
-                "line 5 needs a string in apiVersion",
-            ),
+            (format!("{YAML}---\nhunter2"), "line 5 needs a string in apiVersion"),
             (format!("{YAML}  namespace: 7"), "metadata.namespace"),
             ("# hunter2".to_owned(), "no objects"),
         ] {
             let error = Manifest::parse(&text).unwrap_err().to_string();
-            assert!(
-                error.contains(expect) && !error.contains("hunter2"),
-                "{error}"
-            );
+            assert!(error.contains(expect) && !error.contains("hunter2"), "{error}");
         }
     }
 

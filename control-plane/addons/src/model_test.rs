@@ -64,24 +64,16 @@ fn config_map(name: &str) -> Value {
 }
 
 fn owned_by(owner: &Value, name: &str) -> Value {
-    let reference =
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "name": owner.name(), "uid": owner.uid()});
+    let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": owner.name(), "uid": owner.uid()});
     json!({"metadata": {"name": name, "ownerReferences": [reference]}})
 }
 
 impl World {
     async fn new(seed: u64, directory: PathBuf) -> Self {
         let cluster = Cluster::restore(&directory, Txn::default()).await;
-        let marked =
-            json!({"metadata": {"name": "marked", "annotations": {"xebec.io/addon": FILES[0]}}});
+        let marked = json!({"metadata": {"name": "marked", "annotations": {"xebec.io/addon": FILES[0]}}});
         cluster.call(Verb::Post, MAPS, config_map("adopted")).await;
-        cluster
-            .call(
-                Verb::Post,
-                &format!("{MAPS}?fieldManager=xebec-addons"),
-                marked,
-            )
-            .await;
+        cluster.call(Verb::Post, &format!("{MAPS}?fieldManager=xebec-addons"), marked).await;
         let mut world = Self {
             random: StdRng::seed_from_u64(seed),
             directory,
@@ -95,25 +87,13 @@ impl World {
         world.write(FILES[0], PROTECTED.into(), "\n");
         world.restart();
         world.settle().await;
-        for mut owner in world
-            .cluster
-            .list(MAPS)
-            .await
-            .into_iter()
-            .filter(|map| map.name().ends_with("owner"))
-        {
+        for mut owner in world.cluster.list(MAPS).await.into_iter().filter(|map| map.name().ends_with("owner")) {
             if owner.name() == "indirect-owner" {
-                owner = world
-                    .cluster
-                    .call(Verb::Post, MAPS, owned_by(&owner, "between"))
-                    .await;
+                owner = world.cluster.call(Verb::Post, MAPS, owned_by(&owner, "between")).await;
             }
             let mut claim = owned_by(&owner, owner.name());
             claim["spec"] = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
-            world
-                .cluster
-                .call(Verb::Post, "default/persistentvolumeclaims", claim)
-                .await;
+            world.cluster.call(Verb::Post, "default/persistentvolumeclaims", claim).await;
         }
         world.snapshot = (world.cluster.snapshot().await, world.applied.clone());
         world
@@ -131,21 +111,14 @@ impl World {
         // A file's times are real ones, and two writes may have the same. Their sizes differ.
         self.writes += 1;
         let mut text = "#".repeat(self.writes * 7);
-        text.extend(
-            objects
-                .iter()
-                .map(|name| format!("\n---\n{}", config_map(name))),
-        );
+        text.extend(objects.iter().map(|name| format!("\n---\n{}", config_map(name))));
         fs::write(self.path(file), text + end).unwrap();
         self.files.insert(file, objects);
     }
 
     fn write_any(&mut self, file: &'static str, end: &str) {
         let count = self.random.random_range(1..5);
-        let objects = PLAIN
-            .into_iter()
-            .chain(PROTECTED)
-            .choose_multiple(&mut self.random, count);
+        let objects = PLAIN.into_iter().chain(PROTECTED).choose_multiple(&mut self.random, count);
         self.write(file, Names::from_iter(objects), end);
     }
 
@@ -156,18 +129,13 @@ impl World {
 
     fn empty_folder(&mut self) -> Vec<&'static str> {
         let files = Vec::from_iter(std::mem::take(&mut self.files).into_keys());
-        files
-            .iter()
-            .for_each(|file| fs::remove_file(self.path(file)).unwrap());
+        files.iter().for_each(|file| fs::remove_file(self.path(file)).unwrap());
         files
     }
 
     /// Replaces the manifests folder with an empty one, as a mount or an unmount does.
     fn replace_folder(&mut self) {
-        let _ = fs::rename(
-            self.path(""),
-            self.directory.join(rand::random::<u64>().to_string()),
-        );
+        let _ = fs::rename(self.path(""), self.directory.join(rand::random::<u64>().to_string()));
         fs::create_dir(self.path("")).unwrap();
         self.files.clear();
     }
@@ -195,10 +163,7 @@ impl World {
             }
             Step::Delete => drop(self.rename(file, &format!("{file}.bak"))),
             Step::Rename => {
-                let free = FILES
-                    .into_iter()
-                    .find(|name| !self.files.contains_key(name))
-                    .unwrap_or(file);
+                let free = FILES.into_iter().find(|name| !self.files.contains_key(name)).unwrap_or(file);
                 let objects = self.rename(file, free);
                 self.files.insert(free, objects);
             }
@@ -217,11 +182,7 @@ impl World {
             }
             Step::Empty => drop(self.empty_folder()),
             Step::CopyHalf => {
-                for other in self
-                    .empty_folder()
-                    .into_iter()
-                    .filter(|other| *other != file)
-                {
+                for other in self.empty_folder().into_iter().filter(|other| *other != file) {
                     sleep(Duration::from_secs(self.random.random_range(0..12))).await;
                     self.write_any(other, "\n");
                 }
@@ -229,9 +190,7 @@ impl World {
             Step::ReplaceFolder => {
                 let files = self.files.clone();
                 self.replace_folder();
-                files
-                    .into_keys()
-                    .for_each(|file| self.write_any(file, "\n"));
+                files.into_keys().for_each(|file| self.write_any(file, "\n"));
             }
             Step::DeleteWhileDown => {
                 self.rename(file, ".deleted");
@@ -248,10 +207,7 @@ impl World {
                 self.restore(self.cluster.snapshot().await).await;
             }
         }
-        matches!(
-            step,
-            Step::Write | Step::WriteAfterSyntaxError | Step::Delete
-        ) && !self.files.is_empty()
+        matches!(step, Step::Write | Step::WriteAfterSyntaxError | Step::Delete) && !self.files.is_empty()
     }
 
     /// Lets time pass, holds a leader election at a random moment, and then compares the cluster's objects with the model.
@@ -261,27 +217,13 @@ impl World {
         sleep(SETTLE).await;
         self.applied.extend(self.wanted());
         let maps = self.cluster.list(MAPS).await;
-        let found: BTreeSet<_> = maps
-            .iter()
-            .map(ObjectExt::name)
-            .filter(|name| *name != "between")
-            .collect();
+        let found: BTreeSet<_> = maps.iter().map(ObjectExt::name).filter(|name| *name != "between").collect();
         assert_eq!(found, self.applied, "the objects, with {:?}", self.files);
         let secrets = self.cluster.list("kube-system/secrets").await;
-        let held = secrets
-            .iter()
-            .flat_map(|secret| crate::held_back(secret.to_string().as_bytes()));
+        let held = secrets.iter().flat_map(|secret| crate::held_back(secret.to_string().as_bytes()));
         let command = |name| format!("kubectl delete -n default ConfigMap/{name}");
-        let expected: BTreeSet<_> = (&self.applied - &self.wanted())
-            .into_iter()
-            .map(command)
-            .collect();
-        assert_eq!(
-            BTreeSet::from_iter(held.map(|held| held.command)),
-            expected,
-            "with {:?}",
-            self.files
-        );
+        let expected: BTreeSet<_> = (&self.applied - &self.wanted()).into_iter().map(command).collect();
+        assert_eq!(BTreeSet::from_iter(held.map(|held| held.command)), expected, "with {:?}", self.files);
     }
 }
 
@@ -297,15 +239,8 @@ async fn only_deliberately_removed_objects_that_are_safe_to_delete_are_pruned() 
     for seed in 0..std::env::var("ADDON_SEEDS").map_or(3, |seeds| seeds.parse().unwrap()) {
         let mut world = World::new(seed, directory.path().to_owned()).await;
         for _ in 0..STEPS {
-            let (file, step) = (
-                *FILES.choose(&mut world.random).unwrap(),
-                *steps.choose(&mut world.random).unwrap(),
-            );
-            let step = if world.files.contains_key(file) {
-                step
-            } else {
-                Write
-            };
+            let (file, step) = (*FILES.choose(&mut world.random).unwrap(), *steps.choose(&mut world.random).unwrap());
+            let step = if world.files.contains_key(file) { step } else { Write };
             println!("seed {seed}: {step:?} {file} of {:?}", world.files);
             let before = world.wanted();
             if world.take(step, file).await {

@@ -43,9 +43,7 @@ pub enum ObjectError {
     InvalidSecret,
     #[error("{0}")]
     Rejected(String),
-    #[error(
-        "it belongs to another installation, and was left alone; remove that installation or this flag"
-    )]
+    #[error("it belongs to another installation, and was left alone; remove that installation or this flag")]
     Foreign,
 }
 
@@ -83,10 +81,7 @@ impl ObjectId {
         written.iter().any(|other| {
             (&self.name, &self.kind, &self.group) == (&other.name, &other.kind, &other.group)
                 && (self.namespace == other.namespace
-                    || matches!(
-                        (&*self.namespace, &*other.namespace),
-                        ("", _) | ("default", "")
-                    ))
+                    || matches!((&*self.namespace, &*other.namespace), ("", _) | ("default", "")))
         })
     }
 
@@ -94,8 +89,7 @@ impl ObjectId {
     pub fn rank(&self) -> u8 {
         match self.kind.as_str() {
             CRD | "Namespace" => 0,
-            "ServiceAccount" | "Secret" | "ConfigMap" | "Service" | "LimitRange"
-            | "ResourceQuota" => 1,
+            "ServiceAccount" | "Secret" | "ConfigMap" | "Service" | "LimitRange" | "ResourceQuota" => 1,
             kind if kind.ends_with("Class") || self.group == "rbac.authorization.k8s.io" => 1,
             // They would block the workloads that serve them.
             "APIService" | "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" => 3,
@@ -129,17 +123,10 @@ impl Object {
         value.remove_field(&["metadata", "namespace"]);
         // The file may be the output of `kubectl get`.
         for annotation in [ANNOTATION, CREATED] {
-            value
-                .map_mut(&["metadata", "annotations"])
-                .shift_remove(annotation);
+            value.map_mut(&["metadata", "annotations"]).shift_remove(annotation);
         }
         value.sort_all_objects();
-        Self {
-            id,
-            api_version,
-            body: value.to_string().into(),
-            applied: None,
-        }
+        Self { id, api_version, body: value.to_string().into(), applied: None }
     }
 
     /// Returns whether two definitions of an object have the same content.
@@ -198,10 +185,7 @@ impl Resource {
         if id.namespace.is_empty() {
             id.namespace = "default".into();
         }
-        format!(
-            "{prefix}/namespaces/{}/{plural}/{name}",
-            escape(&id.namespace)
-        )
+        format!("{prefix}/namespaces/{}/{plural}/{name}", escape(&id.namespace))
     }
 }
 
@@ -213,16 +197,11 @@ pub struct Api {
 
 impl Api {
     pub fn new(client: Client) -> Self {
-        Self {
-            client,
-            discovery: HashMap::new(),
-        }
+        Self { client, discovery: HashMap::new() }
     }
 
     async fn get(&self, path: &str) -> Result<Bytes, Status> {
-        self.client
-            .raw(Verb::Get, path.to_owned(), "", Bytes::new())
-            .await
+        self.client.raw(Verb::Get, path.to_owned(), "", Bytes::new()).await
     }
 
     /// Reads the JSON at `path`, and returns null if it is not found.
@@ -242,11 +221,7 @@ impl Api {
     }
 
     /// Looks up the resource of a kind in discovery. Returns `None` if the kind is not served.
-    async fn resource(
-        &mut self,
-        api_version: &str,
-        kind: &str,
-    ) -> Result<Option<Resource>, Status> {
+    async fn resource(&mut self, api_version: &str, kind: &str) -> Result<Option<Resource>, Status> {
         let prefix = prefix(api_version);
         let mut resources = self.discover(&prefix).await?.list(&["resources"]).iter();
         let found = resources.find(|r| r.kind() == kind && !r.text(&["name"]).contains('/'));
@@ -257,18 +232,11 @@ impl Api {
         }))
     }
 
-    async fn resource_in_any_version(
-        &mut self,
-        group: &str,
-        kind: &str,
-    ) -> Result<Option<Resource>, Status> {
+    async fn resource_in_any_version(&mut self, group: &str, kind: &str) -> Result<Option<Resource>, Status> {
         if group.is_empty() {
             return self.resource("v1", kind).await;
         }
-        let group = self
-            .discover(&format!("/apis/{}", escape(group)))
-            .await?
-            .clone();
+        let group = self.discover(&format!("/apis/{}", escape(group))).await?.clone();
         for version in group.list(&["versions"]) {
             if let Some(resource) = self.resource(version.text(&["groupVersion"]), kind).await? {
                 return Ok(Some(resource));
@@ -294,12 +262,7 @@ impl Api {
     }
 
     /// Applies the object, unless it is unchanged since the last apply. Returns whether the apply changed it.
-    pub async fn apply(
-        &self,
-        file: &str,
-        path: &str,
-        object: &mut Object,
-    ) -> Result<bool, ObjectError> {
+    pub async fn apply(&self, file: &str, path: &str, object: &mut Object) -> Result<bool, ObjectError> {
         let live: Value = match self.get(path).await {
             Ok(live) if Some(resource_version(&live)?) == object.applied => return Ok(false),
             Err(status) if status.code == 404 => Value::Null,
@@ -312,14 +275,9 @@ impl Api {
             return Ok(false);
         }
         if is_bundled(file) && is_foreign {
-            return if object.id.kind == "Namespace" {
-                Ok(false)
-            } else {
-                Err(ObjectError::Foreign)
-            };
+            return if object.id.kind == "Namespace" { Ok(false) } else { Err(ObjectError::Foreign) };
         }
-        let mut body: Value =
-            serde_json::from_slice(&object.body).map_err(Status::internal_error)?;
+        let mut body: Value = serde_json::from_slice(&object.body).map_err(Status::internal_error)?;
         if !is_new {
             // The apply fails if somebody has replaced the object since it was read.
             body.set(&["metadata", "uid"], live.uid());
@@ -328,15 +286,9 @@ impl Api {
                 body.set(&["metadata", "resourceVersion"], live.resource_version());
             }
         }
-        let mut applied = self
-            .patch(file, path, &body, is_new || is_created(&live))
-            .await?;
+        let mut applied = self.patch(file, path, &body, is_new || is_created(&live)).await?;
         let managers = applied.list(&["metadata", "managedFields"]);
-        if is_new
-            && managers
-                .iter()
-                .any(|entry| entry["manager"] != FIELD_MANAGER)
-        {
+        if is_new && managers.iter().any(|entry| entry["manager"] != FIELD_MANAGER) {
             // Somebody else has created it since it was read.
             applied = self.patch(file, path, &body, false).await?;
         }
@@ -344,29 +296,14 @@ impl Api {
         Ok(applied.resource_version() != live.resource_version())
     }
 
-    async fn patch(
-        &self,
-        file: &str,
-        path: &str,
-        written: &Value,
-        is_created: bool,
-    ) -> Result<Value, ObjectError> {
+    async fn patch(&self, file: &str, path: &str, written: &Value, is_created: bool) -> Result<Value, ObjectError> {
         let mut body = written.clone();
         body.set(&["metadata", "annotations", ANNOTATION], file);
         if is_created {
             body.set(&["metadata", "annotations", CREATED], "true");
         }
         let path = format!("{path}?fieldManager={FIELD_MANAGER}&force=true&fieldValidation=Strict");
-        match self
-            .client
-            .raw(
-                Verb::Patch,
-                path,
-                "application/apply-patch+yaml",
-                body.to_string().into(),
-            )
-            .await
-        {
+        match self.client.raw(Verb::Patch, path, "application/apply-patch+yaml", body.to_string().into()).await {
             Ok(applied) => Ok(serde_json::from_slice(&applied).map_err(Status::internal_error)?),
             Err(status) if written.kind() == "Secret" && [400, 422, 500].contains(&status.code) => {
                 Err(ObjectError::InvalidSecret)
@@ -390,22 +327,13 @@ impl Api {
     }
 
     /// Visits the objects of a kind in all namespaces.
-    pub async fn for_each(
-        &mut self,
-        group: &str,
-        kind: &str,
-        mut visit: impl FnMut(&Value),
-    ) -> Result<(), Status> {
-        let Some(Resource { prefix, plural, .. }) =
-            self.resource_in_any_version(group, kind).await?
-        else {
+    pub async fn for_each(&mut self, group: &str, kind: &str, mut visit: impl FnMut(&Value)) -> Result<(), Status> {
+        let Some(Resource { prefix, plural, .. }) = self.resource_in_any_version(group, kind).await? else {
             return Ok(());
         };
         let mut token = String::new();
         loop {
-            let page = self
-                .get_json(&format!("{prefix}/{plural}?limit={PAGE}&continue={token}"))
-                .await?;
+            let page = self.get_json(&format!("{prefix}/{plural}?limit={PAGE}&continue={token}")).await?;
             page.list(&["items"]).iter().for_each(&mut visit);
             token = escape(page.text(&["metadata", "continue"])).into_owned();
             if token.is_empty() {
@@ -416,14 +344,6 @@ impl Api {
 
     pub async fn delete(&self, path: String, uid: &str) -> Result<(), Status> {
         let options = json!({"propagationPolicy": "Background", "preconditions": {"uid": uid}});
-        self.client
-            .raw(
-                Verb::Delete,
-                path,
-                "application/json",
-                options.to_string().into(),
-            )
-            .await
-            .map(drop)
+        self.client.raw(Verb::Delete, path, "application/json", options.to_string().into()).await.map(drop)
     }
 }

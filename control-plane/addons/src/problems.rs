@@ -41,20 +41,11 @@ impl Problems {
     pub fn report(&mut self, events: &EventRecorder, check: &Check) -> bool {
         let found = std::mem::take(&mut self.found);
         let since = |file: &String| self.since.get(file).copied().unwrap_or_else(Instant::now);
-        self.since = found
-            .iter()
-            .map(|(file, _)| (file.clone(), since(file)))
-            .collect();
-        let (lasting, new): (BTreeSet<_>, _) = found
-            .into_iter()
-            .partition(|(file, _)| self.since[file].elapsed() >= RETRY);
+        self.since = found.iter().map(|(file, _)| (file.clone(), since(file))).collect();
+        let (lasting, new): (BTreeSet<_>, _) =
+            found.into_iter().partition(|(file, _)| self.since[file].elapsed() >= RETRY);
         for (file, message) in lasting.difference(&self.reported) {
-            events.record_about(
-                secrets::reference(file),
-                EventType::Warning,
-                "ApplyFailed",
-                message,
-            );
+            events.record_about(secrets::reference(file), EventType::Warning, "ApplyFailed", message);
         }
         let messages: Vec<_> = lasting.iter().map(|(_, message)| message.clone()).collect();
         if messages.is_empty() {
@@ -70,10 +61,6 @@ impl Problems {
 pub fn abridged(all: &[String], separator: &str) -> String {
     match all.split_at(all.len().min(MAX_SHOWN)) {
         (shown, []) => shown.join(separator),
-        (shown, rest) => format!(
-            "{}{separator}and {} more",
-            shown.join(separator),
-            rest.len()
-        ),
+        (shown, rest) => format!("{}{separator}and {} more", shown.join(separator), rest.len()),
     }
 }

@@ -41,11 +41,7 @@ impl<'a> Pruner<'a> {
     /// Deletes an object that is no longer in its add-on's manifest, if that is safe. `is_confirmed` says whether a master saw the object
     /// being removed from the manifest file; without that, the object is kept.
     pub async fn prune(&mut self, id: &ObjectId, is_confirmed: bool) -> Result<Pruned, Status> {
-        let Some((path, live)) = self
-            .api
-            .find(id)
-            .await?
-            .filter(|(_, live)| is_managed(live) && !is_gateway_crd(live))
+        let Some((path, live)) = self.api.find(id).await?.filter(|(_, live)| is_managed(live) && !is_gateway_crd(live))
         else {
             return Ok(Pruned::Nothing);
         };
@@ -64,13 +60,8 @@ impl<'a> Pruner<'a> {
     }
 
     /// Returns the reason why deleting this object may lose data, if there is one.
-    pub async fn risk_to_data(
-        &mut self,
-        id: &ObjectId,
-        live: &Value,
-    ) -> Result<Option<Reason>, Status> {
-        if DATA.contains(&(&id.group, &id.kind)) || id.kind == CRD && self.has_objects(live).await?
-        {
+    pub async fn risk_to_data(&mut self, id: &ObjectId, live: &Value) -> Result<Option<Reason>, Status> {
+        if DATA.contains(&(&id.group, &id.kind)) || id.kind == CRD && self.has_objects(live).await? {
             return Ok(Some(Reason::HoldsData));
         }
         if deletes_its_claims(live) || self.owns_data(live).await? {
@@ -93,9 +84,7 @@ impl<'a> Pruner<'a> {
     async fn owners_of_data(&mut self) -> Result<BTreeSet<String>, Status> {
         let (mut open, mut found) = (Vec::new(), BTreeSet::new());
         for (group, kind) in DATA.into_iter().chain([("apiextensions.k8s.io", CRD)]) {
-            self.api
-                .for_each(group, kind, |object| open.extend(owners(object)))
-                .await?;
+            self.api.for_each(group, kind, |object| open.extend(owners(object))).await?;
         }
         // A reference with the right uid and a wrong name must not hide the real owner's own owners.
         let mut visited = BTreeSet::new();
@@ -117,10 +106,7 @@ impl<'a> Pruner<'a> {
             return Ok(true);
         };
         let api_version = group_version(crd.text(&["spec", "group"]), version.text(&["name"]));
-        let path = format!(
-            "/apis/{api_version}/{}?limit=1",
-            crd.text(&["spec", "names", "plural"])
-        );
+        let path = format!("/apis/{api_version}/{}?limit=1", crd.text(&["spec", "names", "plural"]));
         let list = self.api.get_json(&path).await?;
         Ok(list.is_null() || !list.list(&["items"]).is_empty())
     }
@@ -129,11 +115,7 @@ impl<'a> Pruner<'a> {
 /// Returns whether the object is a StatefulSet whose PersistentVolumeClaims are deleted with it. This is read from its retention policy,
 /// because the StatefulSet controller may add the ownerReferences to the claims at any moment.
 fn deletes_its_claims(object: &Value) -> bool {
-    object.text(&[
-        "spec",
-        "persistentVolumeClaimRetentionPolicy",
-        "whenDeleted",
-    ]) == "Delete"
+    object.text(&["spec", "persistentVolumeClaimRetentionPolicy", "whenDeleted"]) == "Delete"
 }
 
 /// Returns the UID and the `ObjectId` of each owner in the object's `ownerReferences`.

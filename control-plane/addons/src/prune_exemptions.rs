@@ -81,15 +81,7 @@ mod tests {
     ];
         for (parts, expected) in cases {
             let [group, kind, namespace, name] = parts.map(String::from);
-            assert_eq!(
-                delete_command(&ObjectId {
-                    group,
-                    kind,
-                    namespace,
-                    name
-                }),
-                expected
-            );
+            assert_eq!(delete_command(&ObjectId { group, kind, namespace, name }), expected);
         }
     }
 }

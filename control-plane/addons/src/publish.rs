@@ -28,10 +28,7 @@ struct SaveError {
 }
 
 pub async fn run(config: &Config, client: &Client, stored: Stored) {
-    let check = config.health.check(
-        "addon-folder",
-        "fix the cause; the add-ons stay as they are meanwhile",
-    );
+    let check = config.health.check("addon-folder", "fix the cause; the add-ons stay as they are meanwhile");
     let texts = config.bundled.clone();
     let Ok(bundled) = spawn_blocking(move || parse_bundled(texts)).await else {
         return;
@@ -41,17 +38,12 @@ pub async fn run(config: &Config, client: &Client, stored: Stored) {
         match scan(config, last.clone()).await {
             Ok(folder) => {
                 removals.observe(&folder.files);
-                let mut files: BTreeMap<_, _> = folder
-                    .files
-                    .iter()
-                    .map(|(name, entry)| (name.as_str(), &entry.file))
-                    .collect();
+                let mut files: BTreeMap<_, _> =
+                    folder.files.iter().map(|(name, entry)| (name.as_str(), &entry.file)).collect();
                 files.extend(bundled.iter().map(|(name, file)| (*name, file)));
                 let addons = stored.borrow().clone();
                 if let Some(addons) = addons {
-                    check.record(
-                        &publish(config, client, &folder.id, &files, &mut removals, addons).await,
-                    );
+                    check.record(&publish(config, client, &folder.id, &files, &mut removals, addons).await);
                 }
                 last = Some(folder);
             }
@@ -96,12 +88,7 @@ async fn publish(
     let Some(masters) = (config.masters)().await else {
         return Ok(());
     };
-    let observer = Observer {
-        master: &config.name,
-        folder,
-        cluster_id: config.cluster_id,
-        masters: &masters,
-    };
+    let observer = Observer { master: &config.name, folder, cluster_id: config.cluster_id, masters: &masters };
     // A file that is gone may have been renamed, so deletions wait until all others are stored.
     let mut addons: Vec<Addon> = addons.into_values().collect();
     addons.sort_by_key(|addon| !files.contains_key(addon.file.as_str()));
@@ -121,10 +108,7 @@ async fn publish(
         {
             is_complete = false;
             if !status.is_conflict() {
-                outcome = Err(SaveError {
-                    file: addon.file,
-                    status,
-                });
+                outcome = Err(SaveError { file: addon.file, status });
             }
         } else {
             removals.confirmed.remove(&addon.file);

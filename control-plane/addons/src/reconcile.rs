@@ -51,14 +51,8 @@ async fn lead(client: Client, cluster_id: u64, stored: &mut Stored, check: &Chec
             reconciler.reconcile(addons, stored).await;
         }
         let has_new = reconciler.problems.report(&reconciler.events, check);
-        let until_settled = PRUNE_DELAY
-            .checked_sub(reconciler.changed.elapsed())
-            .filter(|left| !left.is_zero());
-        let pause = if has_new {
-            RETRY
-        } else {
-            until_settled.unwrap_or(HEAL_INTERVAL)
-        };
+        let until_settled = PRUNE_DELAY.checked_sub(reconciler.changed.elapsed()).filter(|left| !left.is_zero());
+        let pause = if has_new { RETRY } else { until_settled.unwrap_or(HEAL_INTERVAL) };
         let _ = timeout(pause, stored.changed()).await;
     }
 }
@@ -107,21 +101,15 @@ impl Reconciler {
                 }
             }
             // First, so that the next leader knows all that it may have to prune.
-            if self
-                .update(addon, |addon| addon.inventory.extend(ids))
-                .await
-            {
+            if self.update(addon, |addon| addon.inventory.extend(ids)).await {
                 located.extend(own);
             }
         }
         self.apply(&api, located).await;
         self.forget_released(&mut api, &mut addons, &wanted).await;
-        let is_settled =
-            self.changed.elapsed() >= PRUNE_DELAY && !stored.has_changed().unwrap_or(true);
+        let is_settled = self.changed.elapsed() >= PRUNE_DELAY && !stored.has_changed().unwrap_or(true);
         if is_settled && !addons.iter().any(Addon::is_broken) {
-            let is_wanted = |id: &ObjectId| {
-                wanted.contains(id) || unknown.iter().any(|object| object.may_be(id))
-            };
+            let is_wanted = |id: &ObjectId| wanted.contains(id) || unknown.iter().any(|object| object.may_be(id));
             self.prune(&mut api, &mut addons, &is_wanted).await;
             self.forget_moved(&mut addons, &files).await;
         }
@@ -136,31 +124,16 @@ impl Reconciler {
     /// Returns the digest and objects of each add-on. Only manifests that have changed are decompressed.
     fn load(&mut self, addons: &[Addon]) -> Files {
         let mut files = BTreeMap::new();
-        for Addon {
-            file,
-            digest,
-            manifest,
-            withdrawn,
-            ..
-        } in addons
-        {
-            let (digest, manifest) = if *withdrawn {
-                ("", &[][..])
-            } else {
-                (&**digest, &**manifest)
-            };
+        for Addon { file, digest, manifest, withdrawn, .. } in addons {
+            let (digest, manifest) = if *withdrawn { ("", &[][..]) } else { (&**digest, &**manifest) };
             let known = self.files.remove(file).filter(|(known, _)| known == digest);
             let loaded = known.unwrap_or_else(|| {
                 self.changed = Instant::now();
                 match manifest::decompress(manifest) {
-                    Ok(values) => (
-                        digest.to_owned(),
-                        values.into_iter().map(Object::new).collect(),
-                    ),
+                    Ok(values) => (digest.to_owned(), values.into_iter().map(Object::new).collect()),
                     Err(error) => {
                         let secret = secrets::name(file);
-                        self.problems
-                            .add(file, format!("delete the damaged Secret {secret}: {error}"));
+                        self.problems.add(file, format!("delete the damaged Secret {secret}: {error}"));
                         Default::default()
                     }
                 }
@@ -178,10 +151,7 @@ impl Reconciler {
             let id = object.id.clone();
             if let Some((first, other)) = done.get(&id) {
                 if !object.equals(other) {
-                    self.problems.add(
-                        file,
-                        format!("{id}: {first} already defines it differently"),
-                    );
+                    self.problems.add(file, format!("{id}: {first} already defines it differently"));
                 }
                 continue;
             }
@@ -193,34 +163,19 @@ impl Reconciler {
             done.insert(id, (file, object));
         }
         for (file, objects) in changed {
-            self.record(
-                file,
-                "Applied",
-                format!("applied {}", abridged(&objects, ", ")),
-            );
+            self.record(file, "Applied", format!("applied {}", abridged(&objects, ", ")));
         }
     }
 
     /// Deletes the objects that were applied from add-on manifest files and for which `is_wanted` now returns false. It skips the objects
     /// of files that were not applied completely, because such a file may be truncated.
-    async fn prune(
-        &mut self,
-        api: &mut Api,
-        addons: &mut [Addon],
-        is_wanted: &(dyn Fn(&ObjectId) -> bool + Sync),
-    ) {
+    async fn prune(&mut self, api: &mut Api, addons: &mut [Addon], is_wanted: &(dyn Fn(&ObjectId) -> bool + Sync)) {
         let mut unwanted = Vec::new();
-        for (at, addon) in addons
-            .iter()
-            .enumerate()
-            .filter(|(_, addon)| !self.problems.has(&addon.file))
-        {
+        for (at, addon) in addons.iter().enumerate().filter(|(_, addon)| !self.problems.has(&addon.file)) {
             for id in addon.inventory.iter().filter(|id| !is_wanted(id)) {
                 // An object that several files had must have been removed from each.
                 let is_confirmed = addons.iter().all(|other| {
-                    !other.has(id)
-                        || other.is_removal_confirmed(id, self.cluster_id)
-                            && !self.problems.has(&other.file)
+                    !other.has(id) || other.is_removal_confirmed(id, self.cluster_id) && !self.problems.has(&other.file)
                 });
                 unwanted.push((id.rank(), id.clone(), at, is_confirmed));
             }
@@ -228,26 +183,16 @@ impl Reconciler {
         unwanted.sort();
         let (mut pruner, mut updated) = (Pruner::new(api), addons.to_vec());
         while let Some((_, id, at, is_confirmed)) = unwanted.pop() {
-            let Addon {
-                file,
-                held,
-                inventory,
-                ..
-            } = &mut updated[at];
+            let Addon { file, held, inventory, .. } = &mut updated[at];
             match pruner.prune(&id, is_confirmed).await {
                 Ok(Pruned::Deleted) => self.record(file, "Pruned", format!("deleted {id}")),
                 Ok(Pruned::Held(reason)) => {
-                    self.record(
-                        file,
-                        "PruneSkipped",
-                        format!("kept {id}: {}; see `xebec status`", reason.text()),
-                    );
+                    self.record(file, "PruneSkipped", format!("kept {id}: {}; see `xebec status`", reason.text()));
                     held.insert((id.clone(), reason));
                 }
                 Ok(Pruned::Nothing) => {}
                 Err(status) => {
-                    self.problems
-                        .add(file, format!("cannot delete {id}: {}", status.message));
+                    self.problems.add(file, format!("cannot delete {id}: {}", status.message));
                     continue;
                 }
             }
@@ -263,19 +208,12 @@ impl Reconciler {
 
     /// Updates each add-on's list of held objects, which are those that were not pruned although no manifest has them any more. An object
     /// leaves the list if it was deleted, has lost the annotation that marks it as managed, or is in a manifest file again.
-    async fn forget_released(
-        &mut self,
-        api: &mut Api,
-        addons: &mut [Addon],
-        wanted: &BTreeSet<ObjectId>,
-    ) {
+    async fn forget_released(&mut self, api: &mut Api, addons: &mut [Addon], wanted: &BTreeSet<ObjectId>) {
         for addon in addons {
             let mut held = BTreeSet::new();
             for (id, reason) in addon.held.iter().filter(|(id, _)| !wanted.contains(id)) {
                 let found = api.find(id).await;
-                if found.map_or(true, |found| {
-                    found.is_some_and(|(_, live)| is_managed(&live))
-                }) {
+                if found.map_or(true, |found| found.is_some_and(|(_, live)| is_managed(&live))) {
                     held.insert((id.clone(), *reason));
                 }
             }
@@ -287,21 +225,11 @@ impl Reconciler {
     /// responsible for pruning them.
     async fn forget_moved(&mut self, addons: &mut [Addon], files: &Files) {
         for at in 0..addons.len() {
-            let own: BTreeSet<_> = files[&addons[at].file]
-                .1
-                .iter()
-                .map(|object| &object.id)
-                .collect();
-            let count = |id: &ObjectId| {
-                addons
-                    .iter()
-                    .filter(|addon| addon.inventory.contains(id))
-                    .count()
-            };
+            let own: BTreeSet<_> = files[&addons[at].file].1.iter().map(|object| &object.id).collect();
+            let count = |id: &ObjectId| addons.iter().filter(|addon| addon.inventory.contains(id)).count();
             let mut inventory = addons[at].inventory.clone();
             inventory.retain(|id| own.contains(id) || count(id) == 1);
-            self.update(&mut addons[at], |addon| addon.inventory = inventory)
-                .await;
+            self.update(&mut addons[at], |addon| addon.inventory = inventory).await;
         }
     }
 
@@ -313,18 +241,11 @@ impl Reconciler {
             return true;
         }
         let saved = secrets::save(&self.client, addon).await;
-        saved
-            .map_err(|status| self.problems.add(&addon.file, status.message))
-            .is_ok()
+        saved.map_err(|status| self.problems.add(&addon.file, status.message)).is_ok()
     }
 
     fn record(&self, file: &str, reason: &str, message: String) {
         tracing::info!("add-on {file}: {message}");
-        self.events.record_about(
-            secrets::reference(file),
-            EventType::Normal,
-            reason,
-            format!("{file}: {message}"),
-        );
+        self.events.record_about(secrets::reference(file), EventType::Normal, reason, format!("{file}: {message}"));
     }
 }

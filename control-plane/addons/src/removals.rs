@@ -44,14 +44,9 @@ impl Removals {
             (self.latest, self.quiet_scans) = (now.clone(), 0);
             self.confirmed.clear();
             // A file that was complete before the first one went missing counts as untouched.
-            let complete = now
-                .iter()
-                .filter(|(_, entry)| matches!(entry.file, File::Read(_)));
+            let complete = now.iter().filter(|(_, entry)| matches!(entry.file, File::Read(_)));
             for (name, entry) in complete.filter(|_| self.missed.is_empty()) {
-                self.settled
-                    .entry(name.clone())
-                    .or_insert_with(|| entry.clone())
-                    .stamp = entry.stamp;
+                self.settled.entry(name.clone()).or_insert_with(|| entry.clone()).stamp = entry.stamp;
             }
         } else if !self.is_settled() {
             self.quiet_scans += 1;
@@ -64,10 +59,7 @@ impl Removals {
     fn settle(&mut self) {
         let before = std::mem::replace(&mut self.settled, self.latest.clone());
         let missed = std::mem::take(&mut self.missed);
-        if !missed
-            .iter()
-            .all(|name| self.most_files_stayed(name, &before, &missed))
-        {
+        if !missed.iter().all(|name| self.most_files_stayed(name, &before, &missed)) {
             return;
         }
         for (name, before) in before {
@@ -134,14 +126,7 @@ mod tests {
                 }),
             };
             let stamp = Some((0, content.len() as u64, 0, 0));
-            (
-                name.to_owned(),
-                Entry {
-                    file,
-                    stamp,
-                    directory: None,
-                },
-            )
+            (name.to_owned(), Entry { file, stamp, directory: None })
         };
         text.split_whitespace().map(entry).collect()
     }
@@ -166,11 +151,7 @@ mod tests {
                 assert!(removals.is_settled());
             }
             let objects = removals.confirmed.values().flatten();
-            assert_eq!(
-                String::from_iter(objects.map(|id| id.name.as_str())),
-                expected,
-                "{states}"
-            );
+            assert_eq!(String::from_iter(objects.map(|id| id.name.as_str())), expected, "{states}");
         }
     }
 }

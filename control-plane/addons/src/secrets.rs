@@ -26,14 +26,8 @@ pub type Addons = BTreeMap<String, Addon>;
 pub type Stored = watch::Receiver<Option<Addons>>;
 
 pub fn name(file: &str) -> String {
-    let plain = file
-        .to_lowercase()
-        .replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-    format!(
-        "{PREFIX}{:.MAX_NAME$}-{}",
-        plain.trim_matches('-'),
-        digest(file)
-    )
+    let plain = file.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    format!("{PREFIX}{:.MAX_NAME$}-{}", plain.trim_matches('-'), digest(file))
 }
 
 /// Returns a reference to the Secret in which the add-on manifest `file` is stored. Events about the file are recorded on that Secret.
@@ -89,13 +83,9 @@ pub fn decode(secret: &[u8]) -> Option<Addon> {
 pub async fn save(client: &Client, addon: &mut Addon) -> Result<(), Status> {
     let name = name(&addon.file);
     if addon.is_gone() {
-        let options = DeleteOptions {
-            resource_version: Some(addon.resource_version.clone()),
-            ..DeleteOptions::default()
-        };
-        return client
-            .delete::<Secret>(Some(NAMESPACE), &name, &options)
-            .await;
+        let options =
+            DeleteOptions { resource_version: Some(addon.resource_version.clone()), ..DeleteOptions::default() };
+        return client.delete::<Secret>(Some(NAMESPACE), &name, &options).await;
     }
     let secret = json!({
         "apiVersion": "v1",
@@ -108,14 +98,9 @@ pub async fn save(client: &Client, addon: &mut Addon) -> Result<(), Status> {
         },
     });
     let all = format!("/api/v1/namespaces/{NAMESPACE}/secrets");
-    let (verb, path) = if addon.resource_version.is_empty() {
-        (Verb::Post, all)
-    } else {
-        (Verb::Put, format!("{all}/{name}"))
-    };
-    let saved = client
-        .raw(verb, path, "application/json", secret.to_string().into())
-        .await?;
+    let (verb, path) =
+        if addon.resource_version.is_empty() { (Verb::Post, all) } else { (Verb::Put, format!("{all}/{name}")) };
+    let saved = client.raw(verb, path, "application/json", secret.to_string().into()).await?;
     addon.resource_version = crate::objects::resource_version(&saved)?;
     Ok(())
 }

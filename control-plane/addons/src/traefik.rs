@@ -12,10 +12,6 @@ pub const TRAEFIK_GATEWAY: &str = include_str!("../traefik-gateway.yaml");
 pub static TRAEFIK_WITH_GATEWAY: LazyLock<String> = LazyLock::new(|| {
     let argument = |flag: &str| format!("            - --{flag}\n");
     let service = "providers.kubernetesgateway.statusaddress.service";
-    let flags = [
-        &format!("{service}.namespace=traefik"),
-        &format!("{service}.name=traefik"),
-        "ping",
-    ];
+    let flags = [&format!("{service}.namespace=traefik"), &format!("{service}.name=traefik"), "ping"];
     TRAEFIK.replace(&argument("ping"), &flags.map(argument).concat())
 });

@@ -90,12 +90,7 @@ pub trait ObjectInterfaces: Send + Sync + 'static {
     fn equivalents(&self, group: &str, resource: &str, subresource: &str) -> Vec<ResourceMapping>;
 
     /// Converts an object between two equivalent resources.
-    async fn convert(
-        &self,
-        object: Value,
-        from: &ResourceMapping,
-        to: &ResourceMapping,
-    ) -> Result<Value, Status>;
+    async fn convert(&self, object: Value, from: &ResourceMapping, to: &ResourceMapping) -> Result<Value, Status>;
 
     /// Normalizes an object that a webhook or policy returned as if it were decoded from a client: it checks the object against its type,
     /// drops unknown fields and sets all defaults. Returns the dropped fields.
@@ -103,11 +98,7 @@ pub trait ObjectInterfaces: Send + Sync + 'static {
     /// # Errors
     ///
     /// Returns 500 if the object does not fit its type, because that is not the client's fault.
-    fn complete(
-        &self,
-        mapping: &ResourceMapping,
-        object: &mut Value,
-    ) -> Result<Vec<StrictError>, Status>;
+    fn complete(&self, mapping: &ResourceMapping, object: &mut Value) -> Result<Vec<StrictError>, Status>;
 
     /// Merges an apply configuration into the object, as server-side apply does. The result always has the object's `apiVersion` and
     /// `kind`.
@@ -115,12 +106,7 @@ pub trait ObjectInterfaces: Send + Sync + 'static {
     /// # Errors
     ///
     /// Fails if the configuration does not fit the type.
-    fn merge(
-        &self,
-        mapping: &ResourceMapping,
-        object: &Value,
-        config: Value,
-    ) -> Result<Value, String>;
+    fn merge(&self, mapping: &ResourceMapping, object: &Value, config: Value) -> Result<Value, String>;
 
     /// Returns the resource that serves a kind, and whether its objects are namespaced.
     fn resource_of(&self, kind: &GroupVersionKind) -> Option<(ResourceMapping, bool)>;

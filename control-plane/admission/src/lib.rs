@@ -14,13 +14,11 @@ mod testing;
 mod webhook;
 
 pub use interfaces::{
-    Admission, Attributes, CommitPlan, CompanionWrite, DeleteOptions, GroupVersionKind,
-    ObjectInterfaces, Operation, OperationOptions, ResourceMapping,
+    Admission, Attributes, CommitPlan, CompanionWrite, DeleteOptions, GroupVersionKind, ObjectInterfaces, Operation,
+    OperationOptions, ResourceMapping,
 };
 pub use plugins::is_forbidden_node_label;
-pub use plugins::{
-    AdmissionContext, AdmissionOptions, DefaultTolerations, admission_plugins, run_quota_controller,
-};
+pub use plugins::{AdmissionContext, AdmissionOptions, DefaultTolerations, admission_plugins, run_quota_controller};
 #[doc(hidden)]
 pub use plugins::{pod_api_reference, resource_quota};
 pub use recorder::{AuditLevel, RequestRecorder};

@@ -36,12 +36,7 @@ static FAILED_OPEN: CounterVec<2> = ApiServer.counter(
 static CHECKS: CounterVec<4> = ApiServer.counter(
     "apiserver_validating_admission_policy_check_total",
     "What bindings of validating admission policies did about failed validations",
-    [
-        "policy",
-        "policy_binding",
-        "error_type",
-        "enforcement_action",
-    ],
+    ["policy", "policy_binding", "error_type", "enforcement_action"],
 );
 /// The label names of the metrics for reloads of admission manifests. The label `apiserver_id_hash` is always empty, because Xebec's API
 /// servers have no identity.
@@ -86,19 +81,13 @@ pub(crate) struct WebhookCall<'a> {
 
 pub(crate) fn called(call: WebhookCall<'_>, took: Duration, code: u16, rejected: bool) {
     let (code, rejected) = (code.min(CODE_LIMIT).to_string(), rejected.to_string());
-    DURATIONS
-        .with([call.name, call.step, call.operation, &rejected])
-        .observe(took.as_secs_f64());
-    REQUESTS
-        .with([call.name, call.step, call.operation, &code, &rejected])
-        .inc();
+    DURATIONS.with([call.name, call.step, call.operation, &rejected]).observe(took.as_secs_f64());
+    REQUESTS.with([call.name, call.step, call.operation, &code, &rejected]).inc();
 }
 
 pub(crate) fn rejected(call: WebhookCall<'_>, error_type: &str, code: u16) {
     let code = code.min(CODE_LIMIT).to_string();
-    REJECTIONS
-        .with([call.name, call.step, call.operation, error_type, &code])
-        .inc();
+    REJECTIONS.with([call.name, call.step, call.operation, error_type, &code]).inc();
 }
 
 pub(crate) fn failed_open(call: WebhookCall<'_>) {

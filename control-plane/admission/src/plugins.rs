@@ -75,52 +75,24 @@ type Row = fn(&AdmissionContext) -> Arc<dyn Admission>;
 
 /// All admission plugins, in the order in which they run.
 const PLUGINS: [Row; 38] = [
-    |c| {
-        Arc::new(namespace_lifecycle::NamespaceLifecycle::new(
-            c.reader.clone(),
-        ))
-    },
+    |c| Arc::new(namespace_lifecycle::NamespaceLifecycle::new(c.reader.clone())),
     |_| Arc::new(anti_affinity::LimitPodHardAntiAffinityTopology),
+    |c| Arc::new(limit_ranger::LimitRanger { reader: c.reader.clone() }),
+    |c| Arc::new(service_account::ServiceAccount { reader: c.reader.clone() }),
     |c| {
-        Arc::new(limit_ranger::LimitRanger {
-            reader: c.reader.clone(),
-        })
-    },
-    |c| {
-        Arc::new(service_account::ServiceAccount {
-            reader: c.reader.clone(),
-        })
-    },
-    |c| {
-        Arc::new(node_restriction::NodeRestriction {
-            reader: c.reader.clone(),
-            authorization: c.authorization.clone(),
-        })
+        Arc::new(node_restriction::NodeRestriction { reader: c.reader.clone(), authorization: c.authorization.clone() })
     },
     |_| Arc::new(taint_nodes::TaintNodesByCondition),
     |_| Arc::new(always_pull_images::AlwaysPullImages),
-    |c| {
-        Arc::new(image_policy::ImagePolicyWebhook::new(
-            c.options.image_policy.clone(),
-        ))
-    },
-    |c| {
-        Arc::new(pod_security::PodSecurity {
-            configuration: c.options.pod_security.clone(),
-            reader: c.reader.clone(),
-        })
-    },
+    |c| Arc::new(image_policy::ImagePolicyWebhook::new(c.options.image_policy.clone())),
+    |c| Arc::new(pod_security::PodSecurity { configuration: c.options.pod_security.clone(), reader: c.reader.clone() }),
     |c| {
         Arc::new(pod_node_selector::PodNodeSelector {
             reader: c.reader.clone(),
             configuration: c.options.node_selectors.clone(),
         })
     },
-    |c| {
-        Arc::new(priority::Priority {
-            reader: c.reader.clone(),
-        })
-    },
+    |c| Arc::new(priority::Priority { reader: c.reader.clone() }),
     |c| {
         let defaults = c.default_tolerations;
         Arc::new(default_tolerations::DefaultTolerationSeconds(defaults))
@@ -131,17 +103,9 @@ const PLUGINS: [Row; 38] = [
             configuration: c.options.tolerations.clone(),
         })
     },
-    |c| {
-        Arc::new(event_rate_limit::EventRateLimit::new(
-            &c.options.event_limits,
-        ))
-    },
+    |c| Arc::new(event_rate_limit::EventRateLimit::new(&c.options.event_limits)),
     |_| Arc::new(extended_resource_toleration::ExtendedResourceToleration),
-    |c| {
-        Arc::new(default_storage_class::DefaultStorageClass {
-            reader: c.reader.clone(),
-        })
-    },
+    |c| Arc::new(default_storage_class::DefaultStorageClass { reader: c.reader.clone() }),
     |_| Arc::new(storage_protection::StorageObjectInUseProtection),
     |c| {
         Arc::new(owner_references::OwnerReferencesPermissionEnforcement {
@@ -149,65 +113,26 @@ const PLUGINS: [Row; 38] = [
             interfaces: c.interfaces.clone(),
         })
     },
-    |c| {
-        Arc::new(claim_resize::PersistentVolumeClaimResize {
-            reader: c.reader.clone(),
-        })
-    },
-    |c| {
-        Arc::new(runtime_class::RuntimeClass {
-            reader: c.reader.clone(),
-        })
-    },
-    |c| {
-        Arc::new(certificates::CertificateApproval {
-            authorization: c.authorization.clone(),
-        })
-    },
-    |c| {
-        Arc::new(certificates::CertificateSigning {
-            authorization: c.authorization.clone(),
-        })
-    },
-    |c| {
-        Arc::new(certificates::ClusterTrustBundleAttest {
-            authorization: c.authorization.clone(),
-        })
-    },
+    |c| Arc::new(claim_resize::PersistentVolumeClaimResize { reader: c.reader.clone() }),
+    |c| Arc::new(runtime_class::RuntimeClass { reader: c.reader.clone() }),
+    |c| Arc::new(certificates::CertificateApproval { authorization: c.authorization.clone() }),
+    |c| Arc::new(certificates::CertificateSigning { authorization: c.authorization.clone() }),
+    |c| Arc::new(certificates::ClusterTrustBundleAttest { authorization: c.authorization.clone() }),
     |_| Arc::new(certificates::CertificateSubjectRestriction),
-    |c| {
-        Arc::new(default_ingress_class::DefaultIngressClass {
-            reader: c.reader.clone(),
-        })
-    },
+    |c| Arc::new(default_ingress_class::DefaultIngressClass { reader: c.reader.clone() }),
     |_| Arc::new(external_ips::DenyServiceExternalIps),
-    |c| {
-        Arc::new(pod_topology_labels::PodTopologyLabels {
-            reader: c.reader.clone(),
-        })
-    },
-    |c| {
-        Arc::new(pod_resize::PodResizeValidator {
-            reader: c.reader.clone(),
-        })
-    },
+    |c| Arc::new(pod_topology_labels::PodTopologyLabels { reader: c.reader.clone() }),
+    |c| Arc::new(pod_resize::PodResizeValidator { reader: c.reader.clone() }),
     |c| Arc::new(policies::MutatingPolicies::new(c)),
     |c| Arc::new(webhooks::MutatingWebhooks::new(c)),
     // Who asks is what the server knows, whatever a webhook made of it.
     |_| Arc::new(certificates::CertificateRequester),
-    |c| {
-        Arc::new(certificates::PodCertificateSigning {
-            authorization: c.authorization.clone(),
-        })
-    },
+    |c| Arc::new(certificates::PodCertificateSigning { authorization: c.authorization.clone() }),
     |c| Arc::new(policies::ValidatingPolicies::new(c)),
     |c| Arc::new(webhooks::ValidatingWebhooks::new(c)),
     |c| {
         let (authorization, rbac) = (c.authorization.clone(), c.authorization.rbac().clone());
-        Arc::new(rbac_escalation::RbacEscalation {
-            authorization,
-            rbac,
-        })
+        Arc::new(rbac_escalation::RbacEscalation { authorization, rbac })
     },
     |c| {
         Arc::new(param_permissions::ParamPermissions {
@@ -233,29 +158,22 @@ pub fn resource_quota(reader: Arc<dyn ObjectReader>) -> Arc<dyn Admission> {
 /// The plugins that are enabled, in order.
 pub fn admission_plugins(context: &AdmissionContext) -> Vec<Arc<dyn Admission>> {
     let all = PLUGINS.iter().map(|row| row(context));
-    all.filter(|plugin| context.options.is_enabled(plugin.name()))
-        .collect()
+    all.filter(|plugin| context.options.is_enabled(plugin.name())).collect()
 }
 
 /// Whether a request creates or updates this resource of the core group.
 fn writes(attributes: &Attributes, resource: &str) -> bool {
-    attributes.is("", resource)
-        && matches!(attributes.operation, Operation::Create | Operation::Update)
+    attributes.is("", resource) && matches!(attributes.operation, Operation::Create | Operation::Update)
 }
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    CONTAINER_LISTS
-        .into_iter()
-        .flat_map(|list| pod.list(&["spec", list]))
+    CONTAINER_LISTS.into_iter().flat_map(|list| pod.list(&["spec", list]))
 }
 
 /// Returns the request's Namespace object. On a cache miss it reads the latest state, in case the namespace was just created.
-async fn namespace_of(
-    reader: &dyn ObjectReader,
-    attributes: &Attributes,
-) -> Result<Arc<Value>, Status> {
+async fn namespace_of(reader: &dyn ObjectReader, attributes: &Attributes) -> Result<Arc<Value>, Status> {
     let name = &attributes.namespace;
     let found = match reader.get("", "namespaces", "", name) {
         None => reader.get_latest("", "namespaces", "", name).await?,
@@ -267,11 +185,7 @@ async fn namespace_of(
 /// Builds a plugin's 403 Forbidden status for the request's object.
 fn forbid(attributes: &Attributes, reason: impl std::fmt::Display) -> Status {
     let object = attributes.object.as_ref();
-    let text = |path: &[&str]| {
-        object
-            .map(|o| o.text(path).to_owned())
-            .filter(|t| !t.is_empty())
-    };
+    let text = |path: &[&str]| object.map(|o| o.text(path).to_owned()).filter(|t| !t.is_empty());
     let name = Some(attributes.name.clone())
         .filter(|n| !n.is_empty())
         .or_else(|| text(&["metadata", "generateName"]))

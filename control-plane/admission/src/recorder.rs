@@ -61,8 +61,7 @@ impl RequestRecorder {
     pub fn decoded(&self, object: &Value) {
         let recorded = &mut *self.0.lock();
         if recorded.audited > AuditLevel::Nothing {
-            recorded.identity =
-                Self::IDENTITY.map(|field| object.text(&["metadata", field]).to_owned());
+            recorded.identity = Self::IDENTITY.map(|field| object.text(&["metadata", field]).to_owned());
         }
     }
 

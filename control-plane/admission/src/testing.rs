@@ -9,9 +9,7 @@ use dialer::Dialer;
 use dyn_async::dyn_async;
 use serde_json::Value;
 
-use crate::{
-    AdmissionContext, GroupVersionKind, ObjectInterfaces, ResourceMapping, WebhookServers,
-};
+use crate::{AdmissionContext, GroupVersionKind, ObjectInterfaces, ResourceMapping, WebhookServers};
 
 /// Builds the context for admission plugins in tests, backed by an in-memory map of objects.
 pub(crate) fn admission_context(objects: &Arc<Objects>) -> AdmissionContext {
@@ -34,12 +32,7 @@ impl ObjectInterfaces for NoResources {
         Vec::new()
     }
 
-    async fn convert(
-        &self,
-        _: Value,
-        _: &ResourceMapping,
-        _: &ResourceMapping,
-    ) -> Result<Value, Status> {
+    async fn convert(&self, _: Value, _: &ResourceMapping, _: &ResourceMapping) -> Result<Value, Status> {
         Err(Status::no_such_path())
     }
 

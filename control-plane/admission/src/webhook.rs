@@ -64,10 +64,7 @@ impl WebhookServers {
 
     fn behind(proxy: ProxySettings, dialer: Arc<Dialer>) -> Self {
         let proxy = Arc::new(proxy);
-        Self {
-            clients: ClientFactory { dialer, proxy },
-            servers: Mutex::default(),
-        }
+        Self { clients: ClientFactory { dialer, proxy }, servers: Mutex::default() }
     }
 
     /// Returns the server for a `clientConfig`. An invalid configuration causes an error only when the server is called.
@@ -123,10 +120,7 @@ impl WebhookServer {
         let exchange = async {
             for _ in 0..REQUESTS_LIMIT {
                 let response = self.send(&hop, &body).await?;
-                let target = response
-                    .headers()
-                    .get(LOCATION)
-                    .and_then(|v| v.to_str().ok());
+                let target = response.headers().get(LOCATION).and_then(|v| v.to_str().ok());
                 let next = target.map_or(Ok(None), |target| hop.next(response.status(), target));
                 match next.map_err(|error| transport(&error.to_string()))? {
                     Some(next) => hop = next,
@@ -144,14 +138,9 @@ impl WebhookServer {
         let transport = |reason: String| WebhookError::transport(&url, &reason);
         let is_own = self.config.location.as_ref() == Some(&hop.location);
         let client = match self.pools.as_ref().filter(|_| is_own) {
-            Some(pools) => pools
-                .as_ref()
-                .map_err(|e| transport(e.to_string()))?
-                .client(),
+            Some(pools) => pools.as_ref().map_err(|e| transport(e.to_string()))?.client(),
             None => {
-                let pools = self
-                    .clients
-                    .pools(hop.location.clone(), &self.config.ca_bundle);
+                let pools = self.clients.pools(hop.location.clone(), &self.config.ca_bundle);
                 pools.map_err(|e| transport(e.to_string()))?.client()
             }
         };
@@ -164,10 +153,7 @@ impl WebhookServer {
         }
         request.headers_mut().insert(ACCEPT, ACCEPTED);
         request.headers_mut().insert(USER_AGENT, AGENT);
-        client
-            .request(request)
-            .await
-            .map_err(|error| transport(cause(&error)))
+        client.request(request).await.map_err(|error| transport(cause(&error)))
     }
 }
 

@@ -10,12 +10,8 @@ use std::time::{Duration, Instant};
 use admission::DefaultTolerations;
 use api_client::{Backend, Call, RawEvent, User, Verb};
 use api_machinery::Status;
-use api_server::{
-    ApiServer, Config, MemoryStore, Security, SecurityConfig, SecurityParts, Settings,
-};
-use auth::{
-    Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo,
-};
+use api_server::{ApiServer, Config, MemoryStore, Security, SecurityConfig, SecurityParts, Settings};
+use auth::{Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo};
 use bytes::Bytes;
 use dyn_async::dyn_async;
 use futures::StreamExt;
@@ -54,12 +50,7 @@ impl Authorizer for Everyone {
 
 #[dyn_async]
 impl Impersonation for Everyone {
-    async fn impersonate(
-        &self,
-        _: &UserInfo,
-        _: &HeaderMap,
-        _: &RequestInfo,
-    ) -> Result<Option<UserInfo>, Status> {
+    async fn impersonate(&self, _: &UserInfo, _: &HeaderMap, _: &RequestInfo) -> Result<Option<UserInfo>, Status> {
         Ok(None)
     }
 }
@@ -67,36 +58,15 @@ impl Impersonation for Everyone {
 /// CPU time of this process, user and system.
 fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let fields: Vec<&str> = stat
-        .rsplit(") ")
-        .next()
-        .unwrap_or_default()
-        .split(' ')
-        .collect();
-    let ticks: u64 = [11, 12]
-        .iter()
-        .filter_map(|i| fields.get(*i)?.parse::<u64>().ok())
-        .sum();
+    let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
+    let ticks: u64 = [11, 12].iter().filter_map(|i| fields.get(*i)?.parse::<u64>().ok()).sum();
     // The kernel's unit for user space is a hundredth of a second.
     Duration::from_millis(ticks * 10)
 }
 
-async fn call(
-    backend: &Arc<dyn Backend>,
-    verb: Verb,
-    path: String,
-    content_type: &'static str,
-    body: String,
-) {
+async fn call(backend: &Arc<dyn Backend>, verb: Verb, path: String, content_type: &'static str, body: String) {
     let user = User::component("bench");
-    let call = Call {
-        user,
-        verb,
-        path,
-        content_type,
-        body: Bytes::from(body),
-        fence: None,
-    };
+    let call = Call { user, verb, path, content_type, body: Bytes::from(body), fence: None };
     if let Err(status) = backend.call(call).await {
         eprintln!("{}", status.message);
     }
@@ -112,9 +82,7 @@ where
         return;
     }
     let (start, cpu) = (Instant::now(), cpu_time());
-    futures::stream::iter(0..count)
-        .for_each_concurrent(CALLERS, operation)
-        .await;
+    futures::stream::iter(0..count).for_each_concurrent(CALLERS, operation).await;
     let (took, cpu) = (start.elapsed(), cpu_time() - cpu);
     let rate = count as f64 / took.as_secs_f64();
     let each = cpu.as_secs_f64() * 1e6 / count as f64;
@@ -189,16 +157,8 @@ async fn fan_out(
             }
         }));
     }
-    measure("update, 100 watchers", 1000, |i| {
-        call(
-            backend,
-            Verb::Put,
-            format!("{MAPS}/m{i}"),
-            JSON,
-            object(i, "4"),
-        )
-    })
-    .await;
+    measure("update, 100 watchers", 1000, |i| call(backend, Verb::Put, format!("{MAPS}/m{i}"), JSON, object(i, "4")))
+        .await;
     for watch in watches {
         watch.await?;
     }
@@ -247,58 +207,20 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"m{i}"}},"data":{{"k":"{data}","n":"{text}"}}}}"#
         )
     };
-    measure("create", OBJECTS, |i| {
-        call(backend, Verb::Post, MAPS.into(), JSON, object(i, "1"))
-    })
-    .await;
-    measure("get", OBJECTS * 5, |i| {
-        call(
-            backend,
-            Verb::Get,
-            format!("{MAPS}/m{}", i % OBJECTS),
-            JSON,
-            String::new(),
-        )
-    })
-    .await;
-    measure("update", OBJECTS, |i| {
-        call(
-            backend,
-            Verb::Put,
-            format!("{MAPS}/m{i}"),
-            JSON,
-            object(i, "2"),
-        )
-    })
-    .await;
+    measure("create", OBJECTS, |i| call(backend, Verb::Post, MAPS.into(), JSON, object(i, "1"))).await;
+    measure("get", OBJECTS * 5, |i| call(backend, Verb::Get, format!("{MAPS}/m{}", i % OBJECTS), JSON, String::new()))
+        .await;
+    measure("update", OBJECTS, |i| call(backend, Verb::Put, format!("{MAPS}/m{i}"), JSON, object(i, "2"))).await;
     measure("merge patch", OBJECTS, |i| {
-        call(
-            backend,
-            Verb::Patch,
-            format!("{MAPS}/m{i}"),
-            MERGE,
-            r#"{"data":{"n":"3"}}"#.into(),
-        )
+        call(backend, Verb::Patch, format!("{MAPS}/m{i}"), MERGE, r#"{"data":{"n":"3"}}"#.into())
     })
     .await;
-    measure("list of 10,000", 50, |_| {
-        call(backend, Verb::Get, MAPS.into(), JSON, String::new())
-    })
-    .await;
+    measure("list of 10,000", 50, |_| call(backend, Verb::Get, MAPS.into(), JSON, String::new())).await;
     if std::env::args().len() == 1 {
         select(backend).await;
         fan_out(backend, &object).await?;
     }
-    measure("delete", OBJECTS, |i| {
-        call(
-            backend,
-            Verb::Delete,
-            format!("{MAPS}/m{i}"),
-            JSON,
-            String::new(),
-        )
-    })
-    .await;
+    measure("delete", OBJECTS, |i| call(backend, Verb::Delete, format!("{MAPS}/m{i}"), JSON, String::new())).await;
     server.shutdown().await;
     Ok(())
 }

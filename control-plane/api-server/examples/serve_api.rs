@@ -7,9 +7,7 @@ use std::sync::Arc;
 
 use api_machinery::Status;
 use api_server::{ApiServer, Config, MemoryStore, Security, Settings};
-use auth::{
-    Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo,
-};
+use auth::{Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo};
 use dyn_async::dyn_async;
 use http::HeaderMap;
 
@@ -23,11 +21,7 @@ impl Authenticator for Everyone {
         _peer: Option<&PeerCertificates>,
         _: &RequestInfo,
     ) -> Result<Option<UserInfo>, Status> {
-        Ok(Some(UserInfo {
-            name: "admin".into(),
-            groups: vec!["system:masters".into()],
-            ..UserInfo::default()
-        }))
+        Ok(Some(UserInfo { name: "admin".into(), groups: vec!["system:masters".into()], ..UserInfo::default() }))
     }
 }
 
@@ -51,10 +45,7 @@ impl Impersonation for Everyone {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let listen: SocketAddr = std::env::args()
-        .nth(1)
-        .unwrap_or("127.0.0.1:8080".into())
-        .parse()?;
+    let listen: SocketAddr = std::env::args().nth(1).unwrap_or("127.0.0.1:8080".into()).parse()?;
     let config = Config {
         listen: Some(listen),
         tls: None,

@@ -178,10 +178,7 @@ impl Aggregator {
             let text = |field: &str| service.text(&["spec", field]).to_owned();
             let number = |field: &str| service.number(&["spec", field]).unwrap_or_default();
             let (group, version) = (text("group"), text("version"));
-            let priority = Priority {
-                group: number("groupPriorityMinimum"),
-                version: number("versionPriority"),
-            };
+            let priority = Priority { group: number("groupPriorityMinimum"), version: number("versionPriority") };
             let priorities = snapshot.priorities.entry(group.clone()).or_default();
             priorities.insert(version.clone(), priority);
             self.metrics.record(service.name(), unavailable(&service));
@@ -199,8 +196,7 @@ impl Aggregator {
         }
         let left = snapshot.names();
         let gone = before.names();
-        gone.difference(&left)
-            .for_each(|name| self.metrics.forget(name));
+        gone.difference(&left).for_each(|name| self.metrics.forget(name));
         let concerns_documents = !before.remote.is_empty() || !snapshot.remote.is_empty();
         self.now.store(Arc::new(snapshot));
         if concerns_documents {

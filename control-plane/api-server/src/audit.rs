@@ -59,9 +59,7 @@ impl AuditConfig {
     }
 
     fn policy(&self) -> Result<Policy, AuditError> {
-        self.policy_file
-            .as_deref()
-            .map_or_else(|| Ok(Policy::standard()), Policy::load)
+        self.policy_file.as_deref().map_or_else(|| Ok(Policy::standard()), Policy::load)
     }
 }
 
@@ -69,26 +67,16 @@ impl AuditConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum AuditError {
     #[error("failed to read audit policy {}: {source}", path.display())]
-    Read {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Read { path: PathBuf, source: std::io::Error },
     #[error("invalid audit policy {}: {source}", path.display())]
     Policy { path: PathBuf, source: PolicyError },
     #[error("failed to write audit log {}: {source}", path.display())]
-    Write {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Write { path: PathBuf, source: std::io::Error },
 }
 
-static EVENTS: CounterVec<0> =
-    ApiServer.counter("apiserver_audit_event_total", "Events of the audit log", []);
-static ERRORS: CounterVec<0> = ApiServer.counter(
-    "apiserver_audit_error_total",
-    "Events of the audit log that were lost",
-    [],
-);
+static EVENTS: CounterVec<0> = ApiServer.counter("apiserver_audit_event_total", "Events of the audit log", []);
+static ERRORS: CounterVec<0> =
+    ApiServer.counter("apiserver_audit_error_total", "Events of the audit log that were lost", []);
 
 /// Registers the audit counters, so that they are exported before the first event.
 pub(crate) fn register_metrics() {
@@ -116,11 +104,7 @@ impl Auditor {
     pub fn open(config: &AuditConfig) -> Result<(Self, LogWriter), AuditError> {
         let policy = config.policy()?;
         let (log, writer) = Log::open(config)?;
-        let shared = Shared {
-            policy,
-            in_process: config.policy_file.is_some(),
-            log,
-        };
+        let shared = Shared { policy, in_process: config.policy_file.is_some(), log };
         Ok((Self(Arc::new(shared)), writer))
     }
 
@@ -136,13 +120,7 @@ impl Auditor {
             return None;
         }
         let audit_config = self.0.policy.evaluate(user.map(Arc::as_ref), info)?;
-        Some(Box::new(Record::new(
-            self.0.log.clone(),
-            audit_config,
-            user,
-            info,
-            received,
-        )))
+        Some(Box::new(Record::new(self.0.log.clone(), audit_config, user, info, received)))
     }
 
     /// Returns the audit webhook's backend, if one is configured. It sends nothing until the caller runs it.

@@ -47,16 +47,13 @@ pub use endpoints::origin::{Origin, Undo};
 pub use endpoints::yaml::{YamlError, parse as parse_yaml};
 pub use flow_control::InflightLimits;
 pub use handlers::allocation::allocations_of;
-pub use handlers::extension::{
-    Extension, ExtensionRequest, Host, VirtualRequest, VirtualResource, Write,
-};
+pub use handlers::extension::{Extension, ExtensionRequest, Host, VirtualRequest, VirtualResource, Write};
 pub use handlers::{Document, ServiceRanges, Settings, SharedServiceRanges};
 pub use registry::conversion::to_storage_version;
 pub use server::component_port::ComponentPort;
 pub use server::config::{Config, Inside, Security};
 pub use server::security::{
-    SecurityConfig, SecurityOptions, SecurityParts, ensure_api_server_objects,
-    ensure_security_objects,
+    SecurityConfig, SecurityOptions, SecurityParts, ensure_api_server_objects, ensure_security_objects,
 };
 pub use server::{ApiServer, StartError, TASK_FIX};
 pub use storage::encryption::{
@@ -66,6 +63,6 @@ pub use storage::errors::from_store;
 pub use storage::memory::MemoryStore;
 pub use storage::readiness::quorum_check;
 pub use storage::store::{
-    Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch,
-    Txn, TxnResult, WatchBatch,
+    Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch, Txn, TxnResult,
+    WatchBatch,
 };

@@ -37,9 +37,7 @@ impl Loopback {
     }
 
     pub(crate) fn core(&self) -> Result<&Arc<Core>, Status> {
-        self.0
-            .get()
-            .ok_or_else(|| Status::service_unavailable("the API server is not started yet"))
+        self.0.get().ok_or_else(|| Status::service_unavailable("the API server is not started yet"))
     }
 
     /// Watches the objects of a resource that are in `scope`. For an aggregated API, `scope` is ignored, and the stream has every update.
@@ -48,21 +46,11 @@ impl Loopback {
         if core.aggregator.serves(group, plural).is_some() {
             return Ok(aggregated_watch::watch(core.clone(), group, plural));
         }
-        let resource = core
-            .registry
-            .preferred(group, plural)
-            .ok_or_else(Status::no_such_path)?;
+        let resource = core.registry.preferred(group, plural).ok_or_else(Status::no_such_path)?;
         resource.stored("watch")?;
         let cache = resource.source().ok_or_else(Status::no_such_path)?.clone();
-        let feed = Feed {
-            caches: core.caches.clone(),
-            cache,
-            scope: Arc::new(scope),
-            watch: None,
-        };
-        Ok(Box::pin(
-            futures::stream::unfold(feed, Feed::step).flat_map(futures::stream::iter),
-        ))
+        let feed = Feed { caches: core.caches.clone(), cache, scope: Arc::new(scope), watch: None };
+        Ok(Box::pin(futures::stream::unfold(feed, Feed::step).flat_map(futures::stream::iter)))
     }
 }
 
@@ -145,12 +133,7 @@ impl Feed {
     /// Waits for the next batch of events. The events are produced lazily, because the cache holds some objects in a compact form, and
     /// their full JSON may not all fit into memory at once.
     async fn step(self) -> Option<(impl Iterator<Item = RawEvent> + Send, Self)> {
-        let Self {
-            caches,
-            cache,
-            scope,
-            watch,
-        } = self;
+        let Self { caches, cache, scope, watch } = self;
         let mut restarted = None;
         let mut watch = match watch {
             Some(mut watch) => {
@@ -164,19 +147,9 @@ impl Feed {
             None => everything(&caches, &cache, &scope).await?,
         };
         let changes: Vec<_> = std::iter::from_fn(|| watch.next_change()).collect();
-        let events = restarted
-            .into_iter()
-            .chain(changes.into_iter().filter_map(raw));
+        let events = restarted.into_iter().chain(changes.into_iter().filter_map(raw));
         let watch = Some(watch);
-        Some((
-            events,
-            Self {
-                caches,
-                cache,
-                scope,
-                watch,
-            },
-        ))
+        Some((events, Self { caches, cache, scope, watch }))
     }
 }
 
@@ -189,9 +162,7 @@ async fn everything(caches: &Caches, cache: &KindCache, scope: &Arc<Scope>) -> O
 fn raw(change: Change) -> Option<RawEvent> {
     let (event, event_type) = match change {
         Change::Exists(object) => {
-            return Some(RawEvent::Applied {
-                json: object.json().into_owned(),
-            });
+            return Some(RawEvent::Applied { json: object.json().into_owned() });
         }
         Change::Complete(_) => return Some(RawEvent::Synced),
         Change::Event(event, event_type) => (event, event_type),

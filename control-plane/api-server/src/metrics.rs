@@ -23,9 +23,6 @@ impl Default for Metrics {
     fn default() -> Self {
         requests::register();
         crate::audit::register_metrics();
-        Self {
-            runtime: Handle::current(),
-            health_checks: HealthChecks::default(),
-        }
+        Self { runtime: Handle::current(), health_checks: HealthChecks::default() }
     }
 }

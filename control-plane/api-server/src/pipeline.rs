@@ -111,22 +111,15 @@ impl Core {
         mut outcome: Result<Response, Status>,
         is_stream: bool,
     ) -> Result<Response, Status> {
-        let is_list = outcome.as_ref().is_ok_and(|response| {
-            matches!(
-                response.body,
-                ResponseBody::List(_) | ResponseBody::Pieces(_)
-            )
-        });
+        let is_list = outcome
+            .as_ref()
+            .is_ok_and(|response| matches!(response.body, ResponseBody::List(_) | ResponseBody::Pieces(_)));
         let is_heavy = is_list && record.wants_response();
         let conclude = async move {
             record.conclude(&mut outcome, is_stream);
             outcome
         };
-        if is_heavy {
-            self.heavy.run(conclude).await
-        } else {
-            conclude.await
-        }
+        if is_heavy { self.heavy.run(conclude).await } else { conclude.await }
     }
 
     async fn run(
@@ -147,9 +140,7 @@ impl Core {
             in_process: request.user.is_some() && request.remote.is_none(),
         };
         let known = request.user.clone();
-        let (user, impersonator) = self
-            .identify(known, &received, request.peer.as_ref(), &info, record)
-            .await?;
+        let (user, impersonator) = self.identify(known, &received, request.peer.as_ref(), &info, record).await?;
         *classified = self.classify(&user, &info, received.in_process);
         let classified = classified.as_ref();
         span.record("user", user.name.as_str());
@@ -172,11 +163,7 @@ impl Core {
             raw_query: request.query,
             query,
             user,
-            origin: Origin {
-                remote: request.remote,
-                impersonator,
-                undo: request.undo,
-            },
+            origin: Origin { remote: request.remote, impersonator, undo: request.undo },
             accepted: Accepted::default(),
             headers: request.headers,
             fence: request.fence,
@@ -193,10 +180,7 @@ impl Core {
             let work = pin!(self.with_seat(cx, classified, request.body, record));
             deadline::within(deadline, work).await?
         };
-        response
-            .headers
-            .entry(http::header::CACHE_CONTROL)
-            .or_insert(NO_CACHE);
+        response.headers.entry(http::header::CACHE_CONTROL).or_insert(NO_CACHE);
         Ok(response)
     }
 
@@ -227,29 +211,19 @@ impl Core {
         let body = RequestBody::Ready(body);
         if !is_heavy && self.heavy.costs.is_costly(sort) {
             let (core, work) = (self.clone(), self.clone().owned(cx, body));
-            return self
-                .heavy
-                .run(async move { core.heavy.costs.measure(sort, work).await })
-                .await;
+            return self.heavy.run(async move { core.heavy.costs.measure(sort, work).await }).await;
         }
         if is_heavy {
             self.heavy.run(self.clone().owned(cx, body)).await
         } else if cx.info.is_resource {
-            self.heavy
-                .costs
-                .measure(sort, pin!(verbs::run(self, cx, body)))
-                .await
+            self.heavy.costs.measure(sort, pin!(verbs::run(self, cx, body))).await
         } else {
             Box::pin(nonresource::run(self, cx, body)).await
         }
     }
 
     /// Returns a future that owns everything needed to run the request, so that it can move to another thread.
-    fn owned(
-        self: Arc<Self>,
-        cx: Context,
-        body: RequestBody,
-    ) -> BoxFuture<'static, Result<Response, Status>> {
+    fn owned(self: Arc<Self>, cx: Context, body: RequestBody) -> BoxFuture<'static, Result<Response, Status>> {
         let work = async move {
             if cx.info.is_resource {
                 verbs::run(&self, cx, body).await
@@ -286,11 +260,7 @@ impl Core {
         }
         response.body = match response.body {
             ResponseBody::Stream(stream) => {
-                let stream = if is_heavy {
-                    self.heavy.stream(stream)
-                } else {
-                    stream
-                };
+                let stream = if is_heavy { self.heavy.stream(stream) } else { stream };
                 let counted = stream.inspect(move |_| {
                     let _ends_with_the_stream = &seat;
                 });
@@ -319,15 +289,9 @@ impl Core {
             Some(user) => Ok(user),
             None => {
                 let started = Instant::now();
-                let found = self
-                    .authenticator
-                    .authenticate(received.headers, peer, info)
-                    .await;
+                let found = self.authenticator.authenticate(received.headers, peer, info).await;
                 authentication::authenticated(&found, started);
-                found.and_then(|user| {
-                    user.map(Arc::new)
-                        .ok_or_else(|| Status::unauthorized("Unauthorized"))
-                })
+                found.and_then(|user| user.map(Arc::new).ok_or_else(|| Status::unauthorized("Unauthorized")))
             }
         };
         *record = begin(found.as_ref().ok());
@@ -335,10 +299,7 @@ impl Core {
         if received.in_process {
             return Ok((user, None));
         }
-        let other = self
-            .impersonation
-            .impersonate(&user, received.headers, info)
-            .await?;
+        let other = self.impersonation.impersonate(&user, received.headers, info).await?;
         if let (Some(record), Some(other)) = (record, &other) {
             record.set_impersonated_user(other);
         }
@@ -351,14 +312,10 @@ impl Core {
     fn body_as_json(&self, cx: &Context, body: &[u8]) -> Option<Value> {
         let info = &cx.info;
         if let Ok(BodyFormat::Protobuf) = body_format(cx.content_type()) {
-            let resource = self
-                .registry
-                .resource(&info.group, &info.version, &info.resource)?;
+            let resource = self.registry.resource(&info.group, &info.version, &info.resource)?;
             return protobuf::decode(body, &resource.api_version, &resource.kind.kind).ok();
         }
-        let mut json = api_machinery::parse_json(body)
-            .ok()
-            .map(|parsed| parsed.value);
+        let mut json = api_machinery::parse_json(body).ok().map(|parsed| parsed.value);
         if cx.lacks_spec()
             && let Some(Value::Object(object)) = &mut json
         {
@@ -369,9 +326,7 @@ impl Core {
 
     /// Returns the `spec` of the object that a request names, in the request's version.
     fn cached_spec(&self, info: &RequestInfo) -> Option<Value> {
-        let resource = self
-            .registry
-            .resource(&info.group, &info.version, &info.resource)?;
+        let resource = self.registry.resource(&info.group, &info.version, &info.resource)?;
         let key = resource.key(&info.namespace, &info.name);
         let cached = resource.cache.as_ref()?.get(&key)?;
         let mut object = render::served(&resource, &cached.json()).ok()?;

@@ -143,9 +143,7 @@ async fn send(
         let asked = asked.unwrap_or_default().to_owned();
         proxy_prefix.adapt(&mut response.headers, &server, &asked);
         if cx.method != Method::HEAD {
-            links::adapt(&mut response, move |link| {
-                proxy_prefix.location(link, &server, &asked)
-            });
+            links::adapt(&mut response, move |link| proxy_prefix.location(link, &server, &asked));
         }
     }
     Ok(response)
@@ -196,10 +194,6 @@ fn error_status(status: StatusCode, text: &[u8]) -> Status {
         503 => Reason::ServiceUnavailable,
         _ => Reason::InternalError,
     };
-    let message = if text.is_empty() {
-        status.to_string()
-    } else {
-        text
-    };
+    let message = if text.is_empty() { status.to_string() } else { text };
     Status::new(status.as_u16(), reason, message)
 }

@@ -50,17 +50,13 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The advice for the operator that is reported when a supervised background task has ended although it should run forever.
-pub const TASK_FIX: &str =
-    "it restarts by itself; if it keeps failing, report a bug with the master's log";
+pub const TASK_FIX: &str = "it restarts by itself; if it keeps failing, report a bug with the master's log";
 
 /// Why an API server did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("cannot listen on {address}: {source}")]
-    Listen {
-        address: SocketAddr,
-        source: std::io::Error,
-    },
+    Listen { address: SocketAddr, source: std::io::Error },
     #[error("failed to start the API server's worker threads: {0}")]
     Threads(std::io::Error),
     #[error("failed to read from the store: {0}")]
@@ -92,10 +88,7 @@ impl ApiServer {
     ///
     /// Fails if the address is in use or the store does not respond.
     #[inline(never)] // Boxed, so that this crate compiles it (docs/adr/0002).
-    pub fn start(
-        config: Config,
-        store: Arc<dyn Store>,
-    ) -> LocalBoxFuture<'static, Result<Self, StartError>> {
+    pub fn start(config: Config, store: Arc<dyn Store>) -> LocalBoxFuture<'static, Result<Self, StartError>> {
         Box::pin(Self::start_parts(config, store))
     }
 
@@ -118,12 +111,7 @@ impl ApiServer {
             interfaces: backend.clone(),
             dialer: dialer.clone(),
         });
-        let aggregator = Aggregator::new(
-            dialer.clone(),
-            reader.clone(),
-            registry.clone(),
-            security.front_proxy,
-        );
+        let aggregator = Aggregator::new(dialer.clone(), reader.clone(), registry.clone(), security.front_proxy);
         let core = Arc::new(Core {
             store,
             caches,
@@ -217,10 +205,7 @@ impl ApiServer {
     /// Stops accepting connections, ends all watches, and waits a limited time for running requests.
     pub async fn shutdown(&self) {
         let deadline = tokio::time::Instant::now() + DRAIN_TIMEOUT;
-        for (signal, tasks) in [
-            (&self.core.stop, &self.connections),
-            (&self.core.drained, &self.tasks),
-        ] {
+        for (signal, tasks) in [(&self.core.stop, &self.connections), (&self.core.drained, &self.tasks)] {
             signal.cancel();
             tasks.close();
             let _ = tokio::time::timeout_at(deadline, tasks.wait()).await;
@@ -235,11 +220,7 @@ impl ApiServer {
 /// the server, so they could not get that reference earlier.
 fn connect(core: &Arc<Core>, backend: &Arc<Loopback>, reader: &Arc<CacheReader>) {
     backend.fill(core.clone());
-    let host = Arc::new(ExtensionHost {
-        core: core.clone(),
-        backend: backend.clone(),
-        reader: reader.clone(),
-    });
+    let host = Arc::new(ExtensionHost { core: core.clone(), backend: backend.clone(), reader: reader.clone() });
     for extension in &core.extensions {
         extension.start(host.clone());
     }
@@ -305,17 +286,11 @@ fn accept(
 }
 
 /// Configures flow control from the stored objects, and reconfigures it when they change.
-async fn start_flow_control(
-    core: &Arc<Core>,
-    backend: &Arc<Loopback>,
-    reader: &Arc<CacheReader>,
-    tasks: &TaskTracker,
-) {
+async fn start_flow_control(core: &Arc<Core>, backend: &Arc<Loopback>, reader: &Arc<CacheReader>, tasks: &TaskTracker) {
     if !core.settings.inflight.priority_and_fairness {
         return;
     }
-    let controller =
-        priority_and_fairness::Controller::new(core.clone(), backend.clone(), reader.clone());
+    let controller = priority_and_fairness::Controller::new(core.clone(), backend.clone(), reader.clone());
     controller.start().await;
     let check = core.health.check("priority-and-fairness", TASK_FIX);
     tasks.spawn(check.keep_running(core.stop.clone(), move || controller.clone().run()));
@@ -361,15 +336,9 @@ fn start_audit(
     // Started here, so that a shutdown right after the start finds a thread to flush to.
     let mut first = Some(writer.clone().spawn());
     let check = health.check("audit-log", TASK_FIX);
-    tasks.spawn(check.keep_running(stop.clone(), move || {
-        first.take().unwrap_or_else(|| writer.clone().spawn())
-    }));
+    tasks.spawn(check.keep_running(stop.clone(), move || first.take().unwrap_or_else(|| writer.clone().spawn())));
     if let Some(webhook) = auditor.webhook() {
-        tasks.spawn(webhook.run(
-            health.clone(),
-            health.check("audit-webhook-sender", TASK_FIX),
-            stop.clone(),
-        ));
+        tasks.spawn(webhook.run(health.clone(), health.check("audit-webhook-sender", TASK_FIX), stop.clone()));
     }
     Ok(Some(auditor))
 }
@@ -387,17 +356,10 @@ async fn watch_extensions(
     first.sync().await;
     let (mut first, stop) = (Some(first), core.drained.clone());
     let check = core.health.check("custom-resources", TASK_FIX);
-    tasks.spawn(check.keep_running(stop.clone(), move || {
-        first.take().unwrap_or_else(&controller).run(stop.clone())
-    }));
+    tasks.spawn(check.keep_running(stop.clone(), move || first.take().unwrap_or_else(&controller).run(stop.clone())));
     let (aggregator, backend) = (core.aggregator.clone(), backend.clone());
-    let (check, stop) = (
-        core.health.check("api-aggregation", TASK_FIX),
-        core.drained.clone(),
-    );
-    tasks.spawn(check.keep_running(stop.clone(), move || {
-        aggregator.clone().run(backend.clone(), stop.clone())
-    }));
+    let (check, stop) = (core.health.check("api-aggregation", TASK_FIX), core.drained.clone());
+    tasks.spawn(check.keep_running(stop.clone(), move || aggregator.clone().run(backend.clone(), stop.clone())));
 }
 
 /// Waits until the caches have caught up with the store.
@@ -432,9 +394,7 @@ impl StartError {
 }
 
 /// Runs a startup step and retries it for as long as the store has no quorum. There is no deadline: quorum returns, or the caller gives up.
-async fn retry_while_unavailable<T>(
-    mut step: impl AsyncFnMut() -> Result<T, StartError>,
-) -> Result<T, StartError> {
+async fn retry_while_unavailable<T>(mut step: impl AsyncFnMut() -> Result<T, StartError>) -> Result<T, StartError> {
     loop {
         match step().await {
             Err(error) if error.is_transient() => {

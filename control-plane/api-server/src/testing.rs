@@ -16,10 +16,5 @@ pub(crate) fn authentication(reader: Arc<Objects>) -> Authentication {
     let key = pki.token_keys();
     let config = TokenConfig::new("https://i", "", Default::default());
     let tokens = ServiceAccountTokens::new(config, key, reader.clone());
-    Authentication::new(
-        pki.client_trust().expect("trust"),
-        tokens,
-        reader,
-        Default::default(),
-    )
+    Authentication::new(pki.client_trust().expect("trust"), tokens, reader, Default::default())
 }

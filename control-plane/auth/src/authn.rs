@@ -60,12 +60,7 @@ impl Authentication {
         reader: Arc<dyn ObjectReader>,
         options: AuthenticationOptions,
     ) -> Self {
-        Self(Arc::new(Shared {
-            peers: VerifiedPeers::new(trust),
-            tokens,
-            reader,
-            options,
-        }))
+        Self(Arc::new(Shared { peers: VerifiedPeers::new(trust), tokens, reader, options }))
     }
 
     /// Authenticates a bearer token. Returns its user, and those of `audiences` for which it is valid. Empty `audiences` means the API
@@ -78,9 +73,7 @@ impl Authentication {
     ) -> Result<(UserInfo, Vec<String>), TokenError> {
         let (mut user, audiences) = match self.0.tokens.authenticate(token, audiences, now) {
             // Other clusters may have the same issuer, and a webhook may know their tokens.
-            None | Some(Err(TokenError::Invalid)) => {
-                Box::pin(self.other_token(token, audiences, now)).await?
-            }
+            None | Some(Err(TokenError::Invalid)) => Box::pin(self.other_token(token, audiences, now)).await?,
             Some(response) => response?,
         };
         if user.name != ANONYMOUS && !user.is_in_group(UNAUTHENTICATED) {
@@ -103,38 +96,25 @@ impl Authentication {
             (Err(_), Some(webhook)) => webhook.authenticate(token, target).await?,
             (user, _) => (user?, Vec::new()),
         };
-        Ok((
-            user,
-            common_audiences(if named.is_empty() { own } else { &named }, target)?,
-        ))
+        Ok((user, common_audiences(if named.is_empty() { own } else { &named }, target)?))
     }
 
     async fn local_user(&self, token: &str, now: Timestamp) -> Result<UserInfo, TokenError> {
-        let Shared {
-            options, reader, ..
-        } = &*self.0;
+        let Shared { options, reader, .. } = &*self.0;
         let listed = options.token_file.get().user(token);
         match listed.or_else(|| bootstrap_user(&**reader, token, now)) {
             Some(user) => Ok(user),
-            None => oidc::authenticate(&options.configuration.get().jwt, token, now)
-                .await?
-                .ok_or(TokenError::Invalid),
+            None => oidc::authenticate(&options.configuration.get().jwt, token, now).await?.ok_or(TokenError::Invalid),
         }
     }
 
-    async fn find(
-        &self,
-        headers: &HeaderMap,
-        peer: Option<&PeerCertificates>,
-    ) -> Result<Option<UserInfo>, Status> {
+    async fn find(&self, headers: &HeaderMap, peer: Option<&PeerCertificates>) -> Result<Option<UserInfo>, Status> {
         let now = Timestamp::now();
         let peer = peer.map_or(PeerCertificate::None, |p| self.0.peers.verify(p, now));
         let mut rejected = None;
         match &peer {
             PeerCertificate::FrontProxy(proxy) => {
-                match peer::forwarded_user(headers)
-                    .filter(|_| proxy.common_name == FRONT_PROXY_NAME)
-                {
+                match peer::forwarded_user(headers).filter(|_| proxy.common_name == FRONT_PROXY_NAME) {
                     Some(user) => return Ok(Some(user)),
                     // It is no client's certificate either.
                     None => rejected = Some("the front proxy sent no user name".to_owned()),
@@ -176,10 +156,7 @@ fn bearer_token(headers: &HeaderMap) -> Result<Option<String>, &'static str> {
         let token = token.trim();
         (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then(|| token.to_owned())
     });
-    bearer.map_or_else(
-        || websocket::protocol_token(headers),
-        |token| Ok(Some(token)),
-    )
+    bearer.map_or_else(|| websocket::protocol_token(headers), |token| Ok(Some(token)))
 }
 
 fn add_group(user: &mut UserInfo, group: &str) {
@@ -190,11 +167,7 @@ fn add_group(user: &mut UserInfo, group: &str) {
 
 /// The user of requests without credentials.
 pub(crate) fn anonymous() -> UserInfo {
-    UserInfo {
-        name: ANONYMOUS.into(),
-        groups: vec![UNAUTHENTICATED.into()],
-        ..UserInfo::default()
-    }
+    UserInfo { name: ANONYMOUS.into(), groups: vec![UNAUTHENTICATED.into()], ..UserInfo::default() }
 }
 
 #[dyn_async]
@@ -207,9 +180,7 @@ impl Authenticator for Authentication {
     ) -> Result<Option<UserInfo>, Status> {
         match self.find(headers, peer).await? {
             Some(user) => Ok(Some(user)),
-            None if self.0.options.configuration.get().allows_anonymous(info) => {
-                Ok(Some(anonymous()))
-            }
+            None if self.0.options.configuration.get().allows_anonymous(info) => Ok(Some(anonymous())),
             None => Err(Status::unauthorized("Unauthorized")),
         }
     }

@@ -97,10 +97,7 @@ impl Authorization {
     }
 
     pub fn with_configuration(self, configuration: Reloadable<AuthorizationConfiguration>) -> Self {
-        Self {
-            configuration,
-            ..self
-        }
+        Self { configuration, ..self }
     }
 
     pub fn rbac(&self) -> &Rbac {
@@ -140,11 +137,7 @@ impl Authorization {
     }
 
     /// Returns `Ok` if all queries are allowed, and otherwise the 403 of the first that is not.
-    pub(crate) async fn require_all(
-        &self,
-        user: &UserInfo,
-        queries: &[AccessQuery<'_>],
-    ) -> Result<(), Status> {
+    pub(crate) async fn require_all(&self, user: &UserInfo, queries: &[AccessQuery<'_>]) -> Result<(), Status> {
         for query in queries {
             outcome(user, query, &self.decide_async(user, query).await)?;
         }
@@ -158,10 +151,7 @@ impl Authorization {
             rules.extend(PolicyRule::everything());
         }
         if node_name(user).is_some() {
-            errors.insert(
-                0,
-                "node authorizer does not support user rule resolution".into(),
-            );
+            errors.insert(0, "node authorizer does not support user rule resolution".into());
         }
         if self.configuration.get().has_webhook() {
             errors.push("webhook authorizer does not support user rule resolution".into());
@@ -182,11 +172,7 @@ impl Authorizer for Authorization {
 }
 
 fn outcome(user: &UserInfo, query: &AccessQuery<'_>, decision: &Decision) -> Result<(), Status> {
-    if decision.is_allowed() {
-        Ok(())
-    } else {
-        Err(denied(user, query, &decision.reason))
-    }
+    if decision.is_allowed() { Ok(()) } else { Err(denied(user, query, &decision.reason)) }
 }
 
 /// Returns the 403 Status for a request that the authorizer has denied.
@@ -195,11 +181,7 @@ pub fn denied(user: &UserInfo, query: &AccessQuery<'_>, reason: &str) -> Status 
         user: &user.name,
         verb: query.verb,
         group: query.group,
-        resource: if query.is_resource {
-            query.resource
-        } else {
-            ""
-        },
+        resource: if query.is_resource { query.resource } else { "" },
         subresource: query.subresource,
         namespace: query.namespace,
         name: query.name,

@@ -67,24 +67,15 @@ pub struct Decision {
 
 impl Decision {
     pub fn allow(reason: impl Into<String>) -> Self {
-        Self {
-            verdict: Verdict::Allow,
-            reason: reason.into(),
-        }
+        Self { verdict: Verdict::Allow, reason: reason.into() }
     }
 
     pub fn deny(reason: impl Into<String>) -> Self {
-        Self {
-            verdict: Verdict::Deny,
-            reason: reason.into(),
-        }
+        Self { verdict: Verdict::Deny, reason: reason.into() }
     }
 
     pub fn no_opinion(reason: impl Into<String>) -> Self {
-        Self {
-            verdict: Verdict::NoOpinion,
-            reason: reason.into(),
-        }
+        Self { verdict: Verdict::NoOpinion, reason: reason.into() }
     }
 
     pub fn is_allowed(&self) -> bool {

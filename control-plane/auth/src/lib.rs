@@ -13,17 +13,10 @@ mod request_info;
 mod tokens;
 
 pub use authn::{
-    Authentication, AuthenticationConfiguration, AuthenticationFlags, AuthenticationOptions,
-    TokenFile, TokenWebhook, signing_algorithms, without_token,
+    Authentication, AuthenticationConfiguration, AuthenticationFlags, AuthenticationOptions, TokenFile, TokenWebhook,
+    signing_algorithms, without_token,
 };
-pub use authz::{
-    AccessQuery, Authorization, AuthorizationConfiguration, SUPERUSERS, WebhookAuthorizer,
-    node_name,
-};
-pub use identity::{
-    Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, UserInfo, Verdict,
-};
+pub use authz::{AccessQuery, Authorization, AuthorizationConfiguration, SUPERUSERS, WebhookAuthorizer, node_name};
+pub use identity::{Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, UserInfo, Verdict};
 pub use request_info::{RequestInfo, decode, query_pairs};
-pub use tokens::{
-    LegacyToken, ServiceAccountOptions, ServiceAccountTokens, TokenConfig, TokenError,
-};
+pub use tokens::{LegacyToken, ServiceAccountOptions, ServiceAccountTokens, TokenConfig, TokenError};

@@ -48,15 +48,8 @@ impl RequestInfo {
     /// Parses a request's method and path. Only the parameters `watch`, `fieldSelector` and `labelSelector` are read from the raw `query`
     /// string.
     pub fn parse(method: &Method, path: &str, query: &str) -> Self {
-        let mut info = Self {
-            path: path.to_owned(),
-            verb: path_verb(method),
-            ..Self::default()
-        };
-        let mut parts = path
-            .trim_start_matches('/')
-            .split('/')
-            .filter(|p| !p.is_empty());
+        let mut info = Self { path: path.to_owned(), verb: path_verb(method), ..Self::default() };
+        let mut parts = path.trim_start_matches('/').split('/').filter(|p| !p.is_empty());
         match parts.next() {
             Some("api") => {}
             Some("apis") => match parts.next() {
@@ -94,11 +87,7 @@ impl RequestInfo {
     fn parse_resource_path(&mut self, parts: &[Cow<'_, str>]) {
         let rest = if parts[0] == "namespaces" && parts.len() > 1 {
             self.namespace = parts[1].to_string();
-            if parts.len() > 2 && !NAMESPACE_SUBRESOURCES.contains(&parts[2].as_ref()) {
-                &parts[2..]
-            } else {
-                parts
-            }
+            if parts.len() > 2 && !NAMESPACE_SUBRESOURCES.contains(&parts[2].as_ref()) { &parts[2..] } else { parts }
         } else {
             parts
         };
@@ -125,12 +114,7 @@ impl RequestInfo {
                 self.name = selected_name(query).unwrap_or_default();
             }
             if matches!(self.verb, "list" | "watch" | "deletecollection") {
-                let first = |name| {
-                    query_values(query, name)
-                        .next()
-                        .unwrap_or_default()
-                        .into_owned()
-                };
+                let first = |name| query_values(query, name).next().unwrap_or_default().into_owned();
                 self.field_selector = first("fieldSelector");
                 self.label_selector = first("labelSelector");
             }
@@ -168,9 +152,7 @@ fn resource_verb(method: &Method) -> &'static str {
 }
 
 fn wants_watch(query: &str) -> bool {
-    query_values(query, "watch")
-        .next()
-        .is_some_and(|v| api_machinery::query_bool(&v))
+    query_values(query, "watch").next().is_some_and(|v| api_machinery::query_bool(&v))
 }
 
 /// Returns the name to which the query's field selector `metadata.name=NAME` restricts a list. Authorization treats it as the name of the
@@ -186,9 +168,7 @@ fn selected_name(query: &str) -> Option<String> {
 
 /// Returns the decoded values of the parameter `key` in a URL's query string, in order.
 pub(crate) fn query_values<'a>(query: &'a str, key: &'a str) -> impl Iterator<Item = Cow<'a, str>> {
-    query_pairs(query)
-        .filter(move |(k, _)| k == key)
-        .map(|(_, v)| v)
+    query_pairs(query).filter(move |(k, _)| k == key).map(|(_, v)| v)
 }
 
 /// Returns the decoded key and value of each parameter in a query string, in order.
@@ -200,11 +180,7 @@ pub fn query_pairs(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, s
 }
 
 fn decode_form(text: &str) -> Cow<'_, str> {
-    if text.contains('+') {
-        Cow::Owned(decode(&text.replace('+', " ")).into_owned())
-    } else {
-        decode(text)
-    }
+    if text.contains('+') { Cow::Owned(decode(&text.replace('+', " ")).into_owned()) } else { decode(text) }
 }
 
 /// Percent-decodes `text`. Invalid escapes are left unchanged.
@@ -217,10 +193,7 @@ pub fn decode(text: &str) -> Cow<'_, str> {
     let mut i = 0;
     while i < bytes.len() {
         let escaped = (bytes[i] == b'%')
-            .then(|| {
-                text.get(i + 1..i + 3)
-                    .and_then(|hex| u8::from_str_radix(hex, 16).ok())
-            })
+            .then(|| text.get(i + 1..i + 3).and_then(|hex| u8::from_str_radix(hex, 16).ok()))
             .flatten();
         match escaped {
             Some(byte) => {
@@ -243,88 +216,30 @@ mod tests {
     fn check(method: &str, url: &str, expect: &str) {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
         let i = RequestInfo::parse(&method.parse().expect("method"), path, query);
-        let got = [
-            i.verb,
-            &i.group,
-            &i.version,
-            &i.namespace,
-            &i.resource,
-            &i.name,
-            &i.subresource,
-            &i.rest,
-        ]
-        .join("|");
+        let got = [i.verb, &i.group, &i.version, &i.namespace, &i.resource, &i.name, &i.subresource, &i.rest].join("|");
         assert_eq!(got, expect, "{method} {url}");
     }
 
     #[test]
     fn urls_are_parsed_into_request_attributes() {
-        check(
-            "GET",
-            "/api/v1/namespaces/a/pods/b/status",
-            "get||v1|a|pods|b|status|",
-        );
+        check("GET", "/api/v1/namespaces/a/pods/b/status", "get||v1|a|pods|b|status|");
         check("GET", "/api/v1/namespaces/a/pods", "list||v1|a|pods|||");
         check("GET", "/api/v1/pods?watch=1", "watch||v1||pods|||");
-        check(
-            "GET",
-            "/api/v1/watch/namespaces/a/pods",
-            "watch||v1|a|pods|||",
-        );
+        check("GET", "/api/v1/watch/namespaces/a/pods", "watch||v1|a|pods|||");
         check("GET", "/api/v1/namespaces/a", "get||v1|a|namespaces|a||");
-        check(
-            "PUT",
-            "/api/v1/namespaces/a/finalize",
-            "update||v1|a|namespaces|a|finalize|",
-        );
+        check("PUT", "/api/v1/namespaces/a/finalize", "update||v1|a|namespaces|a|finalize|");
         check("GET", "/api/v1/namespaces", "list||v1||namespaces|||");
-        check(
-            "DELETE",
-            "/apis/apps/v1/namespaces/a/deployments",
-            "deletecollection|apps|v1|a|deployments|||",
-        );
-        check(
-            "POST",
-            "/apis/apps/v1/namespaces/a/deployments",
-            "create|apps|v1|a|deployments|||",
-        );
-        check(
-            "GET",
-            "/api/v1/nodes/n/proxy/a/b",
-            "get||v1||nodes|n|proxy|/a/b",
-        );
-        check(
-            "GET",
-            "/api/v1/pods?fieldSelector=metadata.name%3Dx",
-            "list||v1||pods|x||",
-        );
+        check("DELETE", "/apis/apps/v1/namespaces/a/deployments", "deletecollection|apps|v1|a|deployments|||");
+        check("POST", "/apis/apps/v1/namespaces/a/deployments", "create|apps|v1|a|deployments|||");
+        check("GET", "/api/v1/nodes/n/proxy/a/b", "get||v1||nodes|n|proxy|/a/b");
+        check("GET", "/api/v1/pods?fieldSelector=metadata.name%3Dx", "list||v1||pods|x||");
         // A named object is read, never watched; what a comma in a value hides is no condition.
-        check(
-            "GET",
-            "/api/v1/namespaces/a/pods/b?watch=1",
-            "get||v1|a|pods|b||",
-        );
-        check(
-            "GET",
-            "/api/v1/watch/namespaces/a/pods/b",
-            "watch||v1|a|pods|b||",
-        );
-        check(
-            "GET",
-            "/api/v1/pods?fieldSelector=status.phase!%3Da%5C%2Cmetadata.name%3Dx",
-            "list||v1||pods|||",
-        );
+        check("GET", "/api/v1/namespaces/a/pods/b?watch=1", "get||v1|a|pods|b||");
+        check("GET", "/api/v1/watch/namespaces/a/pods/b", "watch||v1|a|pods|b||");
+        check("GET", "/api/v1/pods?fieldSelector=status.phase!%3Da%5C%2Cmetadata.name%3Dx", "list||v1||pods|||");
         // Who may delete one object by its name may not empty a collection.
-        check(
-            "DELETE",
-            "/api/v1/namespaces/a/pods?fieldSelector=metadata.name%3Dx",
-            "deletecollection||v1|a|pods|||",
-        );
-        check(
-            "GET",
-            "/api/v1/watch/pods?fieldSelector=metadata.name%3Dx",
-            "watch||v1||pods|||",
-        );
+        check("DELETE", "/api/v1/namespaces/a/pods?fieldSelector=metadata.name%3Dx", "deletecollection||v1|a|pods|||");
+        check("GET", "/api/v1/watch/pods?fieldSelector=metadata.name%3Dx", "watch||v1||pods|||");
         check("GET", "/apis/apps/v1", "get|||||||");
         check("GET", "/healthz", "get|||||||");
     }

@@ -35,12 +35,7 @@ struct Shared {
 
 impl ServiceAccountTokens {
     pub fn new(config: TokenConfig, keys: TokenKeys, reader: Arc<dyn ObjectReader>) -> Self {
-        Self(Arc::new(Shared {
-            config,
-            keys,
-            reader,
-            usage: legacy::UsageTracker::default(),
-        }))
+        Self(Arc::new(Shared { config, keys, reader, usage: legacy::UsageTracker::default() }))
     }
 
     /// The audiences that the API server accepts.

@@ -31,10 +31,7 @@ pub struct Budget {
 
 impl Budget {
     pub fn new(limit: u64) -> Budget {
-        Budget {
-            left: limit,
-            steps: 0,
-        }
+        Budget { left: limit, steps: 0 }
     }
 
     pub fn left(&self) -> u64 {
@@ -48,11 +45,7 @@ impl Budget {
 
     pub(crate) fn take(&mut self, cost: u64, steps: u64) -> Result<(), Error> {
         self.steps += steps;
-        match self
-            .left
-            .checked_sub(cost)
-            .filter(|_| self.steps <= STEPS_PER_BUDGET)
-        {
+        match self.left.checked_sub(cost).filter(|_| self.steps <= STEPS_PER_BUDGET) {
             Some(left) => {
                 self.left = left;
                 Ok(())
@@ -108,38 +101,20 @@ impl<'v> Activation<'v> {
 
     /// Adds the variable `authorizer`, and `authorizer.requestResource` for the request's resource.
     #[must_use]
-    pub fn authorizer(
-        mut self,
-        authorizer: &'v dyn Authorizer,
-        resource: ResourceTarget,
-    ) -> Activation<'v> {
-        let value = |question| {
-            Ok(Value::Library(Library::Authorization(std::sync::Arc::new(
-                question,
-            ))))
-        };
+    pub fn authorizer(mut self, authorizer: &'v dyn Authorizer, resource: ResourceTarget) -> Activation<'v> {
+        let value = |question| Ok(Value::Library(Library::Authorization(std::sync::Arc::new(question))));
         let resource = Authorization::of_resource(authorizer, resource);
-        self.bindings
-            .push(("authorizer", value(Authorization::new(authorizer))));
-        self.bindings
-            .push(("authorizer.requestResource", value(resource)));
+        self.bindings.push(("authorizer", value(Authorization::new(authorizer))));
+        self.bindings.push(("authorizer.requestResource", value(resource)));
         self
     }
 
     /// Adds a policy's `variables`. Each is evaluated on first use, with the variables of this activation.
     #[must_use]
-    pub fn variables(
-        mut self,
-        programs: impl IntoIterator<Item = (&'v str, &'v Program)>,
-    ) -> Activation<'v> {
+    pub fn variables(mut self, programs: impl IntoIterator<Item = (&'v str, &'v Program)>) -> Activation<'v> {
         self.composed = programs
             .into_iter()
-            .map(|(name, program)| Composed {
-                name,
-                program,
-                value: OnceCell::new(),
-                running: Cell::new(false),
-            })
+            .map(|(name, program)| Composed { name, program, value: OnceCell::new(), running: Cell::new(false) })
             .collect();
         self.bindings.push(("variables", Ok(Value::Variables)));
         self
@@ -158,12 +133,7 @@ impl<'v> Activation<'v> {
 
     /// Returns the value of a policy's variable, evaluating it on first use. `base` is the stack address at which the outermost evaluation
     /// began.
-    pub(crate) fn composed(
-        &self,
-        name: &str,
-        base: usize,
-        budget: &mut Budget,
-    ) -> Result<Value<'v>, Error> {
+    pub(crate) fn composed(&self, name: &str, base: usize, budget: &mut Budget) -> Result<Value<'v>, Error> {
         let found = self.composed.iter().find(|variable| variable.name == name);
         let Some(variable) = found.filter(|variable| !variable.running.get()) else {
             return Err(format!("no such key: {name}").into());

@@ -29,33 +29,16 @@ fn texts<const COUNT: usize>(names: [&'static str; COUNT]) -> [Declared; COUNT] 
 }
 
 fn request() -> Type<'static> {
-    let kind = || {
-        object(
-            "kubernetes.GroupVersionKind",
-            texts(["group", "version", "kind"]),
-        )
-    };
-    let resource = || {
-        object(
-            "kubernetes.GroupVersionResource",
-            texts(["group", "version", "resource"]),
-        )
-    };
+    let kind = || object("kubernetes.GroupVersionKind", texts(["group", "version", "kind"]));
+    let resource = || object("kubernetes.GroupVersionResource", texts(["group", "version", "resource"]));
     let groups = || Type::list(Type::String);
     let user = object(
         "kubernetes.UserInfo",
-        texts(["username", "uid"]).into_iter().chain([
-            ("groups", groups()),
-            ("extra", Type::map(Type::String, groups())),
-        ]),
+        texts(["username", "uid"])
+            .into_iter()
+            .chain([("groups", groups()), ("extra", Type::map(Type::String, groups()))]),
     );
-    let names = [
-        "subResource",
-        "requestSubResource",
-        "name",
-        "namespace",
-        "operation",
-    ];
+    let names = ["subResource", "requestSubResource", "name", "namespace", "operation"];
     object(
         "kubernetes.AdmissionRequest",
         texts(names).into_iter().chain([
@@ -73,13 +56,7 @@ fn request() -> Type<'static> {
 /// Returns the type of `namespaceObject`, which omits fields that policies should not depend on, such as the managed fields.
 fn namespace() -> Type<'static> {
     let labels = || Type::map(Type::String, Type::String);
-    let names = [
-        "name",
-        "generateName",
-        "namespace",
-        "UID",
-        "resourceVersion",
-    ];
+    let names = ["name", "generateName", "namespace", "UID", "resourceVersion"];
     let metadata = texts(names).into_iter().chain([
         ("labels", labels()),
         ("annotations", labels()),
@@ -89,9 +66,8 @@ fn namespace() -> Type<'static> {
         ("generation", Type::Int),
         ("finalizers", Type::list(Type::String)),
     ]);
-    let condition = texts(["status", "type", "message", "reason"])
-        .into_iter()
-        .chain([("lastTransitionTime", Type::Timestamp)]);
+    let condition =
+        texts(["status", "type", "message", "reason"]).into_iter().chain([("lastTransitionTime", Type::Timestamp)]);
     let conditions = Type::list(object("kubernetes.NamespaceCondition", condition));
     let spec = [("finalizers", Type::list(Type::String))];
     let status = [("conditions", conditions), ("phase", Type::String)];

@@ -72,26 +72,16 @@ impl fmt::Debug for Authorization<'_> {
 impl<'v> Authorization<'v> {
     /// Creates the value of the variable `authorizer`.
     pub(crate) fn new(authorizer: &'v dyn Authorizer) -> Authorization<'v> {
-        Authorization {
-            authorizer,
-            service_account: None,
-            step: Step::Authorizer,
-        }
+        Authorization { authorizer, service_account: None, step: Step::Authorizer }
     }
 
     /// Creates the value of `authorizer.requestResource`.
-    pub(crate) fn of_resource(
-        authorizer: &'v dyn Authorizer,
-        resource: ResourceTarget,
-    ) -> Authorization<'v> {
+    pub(crate) fn of_resource(authorizer: &'v dyn Authorizer, resource: ResourceTarget) -> Authorization<'v> {
         Authorization::new(authorizer).with(Step::Resource(Box::new(resource)))
     }
 
     pub(crate) fn with(&self, step: Step) -> Authorization<'v> {
-        Authorization {
-            step,
-            ..self.clone()
-        }
+        Authorization { step, ..self.clone() }
     }
 
     pub(crate) fn type_name(&self) -> &'static str {

@@ -66,11 +66,7 @@ struct Checker<'e, 's, 'i, 't> {
 }
 
 /// Type-checks an expression, and reports errors to `source`.
-pub(crate) fn check<'s>(
-    parsed: Parsed,
-    environment: &Environment<'s>,
-    source: &mut Source<'_>,
-) -> Checked<'s> {
+pub(crate) fn check<'s>(parsed: Parsed, environment: &Environment<'s>, source: &mut Source<'_>) -> Checked<'s> {
     let count = parsed.positions.len();
     let mut checker = Checker {
         environment,
@@ -85,15 +81,10 @@ pub(crate) fn check<'s>(
     let mut expression = parsed.expression;
     checker.visit(&mut expression);
     let types = std::mem::take(&mut checker.types);
-    let types = types
-        .iter()
-        .map(|kind| checker.unifier.settled(kind, true))
-        .collect();
+    let types = types.iter().map(|kind| checker.unifier.settled(kind, true)).collect();
     checker.types = types;
     if checker.unifier.is_exhausted() {
-        checker
-            .source
-            .report(None, "the types of the expression are too complex");
+        checker.source.report(None, "the types of the expression are too complex");
     }
     if checker.source.is_fine() {
         checker.check_literals(&expression, false);
@@ -112,11 +103,7 @@ pub(crate) fn check<'s>(
 fn dotted(expression: &Expression) -> Option<String> {
     match &expression.kind {
         Kind::Name(name) => Some(name.clone()),
-        Kind::Select {
-            operand,
-            field,
-            optional: false,
-        } => {
+        Kind::Select { operand, field, optional: false } => {
             let mut name = dotted(operand)?;
             name.push('.');
             name.push_str(field);
@@ -128,24 +115,17 @@ fn dotted(expression: &Expression) -> Option<String> {
 
 impl<'s> Checker<'_, 's, '_, '_> {
     fn report(&mut self, id: Id, message: String) {
-        self.source
-            .report(Some(self.positions[id as usize]), message);
+        self.source.report(Some(self.positions[id as usize]), message);
     }
 
     fn undeclared(&mut self, id: Id, name: &str) -> Type<'s> {
-        self.report(
-            id,
-            format!("undeclared reference to '{name}' (in container '')"),
-        );
+        self.report(id, format!("undeclared reference to '{name}' (in container '')"));
         Type::Error
     }
 
     fn mismatch(&mut self, id: Id, expected: &Type<'s>, found: &Type<'s>) {
         let (expected, found) = (expected.in_messages(), found.in_messages());
-        self.report(
-            id,
-            format!("expected type '{expected}' but found '{found}'"),
-        );
+        self.report(id, format!("expected type '{expected}' but found '{found}'"));
     }
 
     fn visit(&mut self, expression: &mut Expression) -> Type<'s> {
@@ -168,10 +148,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
             }
             Kind::Call { .. } => self.call(expression),
             Kind::Logic { terms, .. } => {
-                let terms: Vec<_> = terms
-                    .iter_mut()
-                    .map(|term| (term.id, self.visit(term)))
-                    .collect();
+                let terms: Vec<_> = terms.iter_mut().map(|term| (term.id, self.visit(term))).collect();
                 for (term, kind) in terms {
                     self.require_bool(term, &kind);
                 }
@@ -216,12 +193,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
             return kind;
         }
         let id = expression.id;
-        let Kind::Select {
-            operand,
-            field,
-            optional,
-        } = &mut expression.kind
-        else {
+        let Kind::Select { operand, field, optional } = &mut expression.kind else {
             return Type::Error;
         };
         let operand = self.visit(operand);
@@ -246,10 +218,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
                 Type::Error
             }),
             Type::Library(library) if library.is_message() => {
-                self.report(
-                    id,
-                    format!("unexpected failed resolution of '{}'", library.name()),
-                );
+                self.report(id, format!("unexpected failed resolution of '{}'", library.name()));
                 Type::Error
             }
             Type::Parameter(_) => {
@@ -258,29 +227,17 @@ impl<'s> Checker<'_, 's, '_, '_> {
             }
             Type::Dyn | Type::Error => Type::Dyn,
             other => {
-                let message = format!(
-                    "type '{}' does not support field selection",
-                    other.in_messages()
-                );
+                let message = format!("type '{}' does not support field selection", other.in_messages());
                 self.report(id, message);
                 Type::Dyn
             }
         };
-        if optional {
-            Type::optional(found)
-        } else {
-            found
-        }
+        if optional { Type::optional(found) } else { found }
     }
 
     fn call(&mut self, expression: &mut Expression) -> Type<'s> {
         let id = expression.id;
-        let Kind::Call {
-            function: name,
-            target,
-            arguments,
-        } = &mut expression.kind
-        else {
+        let Kind::Call { function: name, target, arguments } = &mut expression.kind else {
             return Type::Error;
         };
         let mut types: Vec<_> = arguments.iter_mut().map(|part| self.visit(part)).collect();
@@ -318,43 +275,27 @@ impl<'s> Checker<'_, 's, '_, '_> {
     }
 
     fn no_overload(&mut self, id: Id, name: &str, member: bool, types: &[Type<'s>]) -> Type<'s> {
-        let shown = types
-            .iter()
-            .map(|kind| self.unifier.settled(kind, true).in_messages().to_string());
+        let shown = types.iter().map(|kind| self.unifier.settled(kind, true).in_messages().to_string());
         let shown: Vec<String> = shown.collect();
         let (target, arguments) = match (member, shown.split_first()) {
             (true, Some((target, arguments))) => (format!("{target}."), arguments),
             _ => (String::new(), &shown[..]),
         };
         let applied = format!("{target}({})", arguments.join(", "));
-        self.report(
-            id,
-            format!("found no matching overload for '{name}' applied to '{applied}'"),
-        );
+        self.report(id, format!("found no matching overload for '{name}' applied to '{applied}'"));
         Type::Error
     }
 
     /// Resolves the candidate overloads of a call and returns its result type, which is `dyn` if the candidates' types differ.
-    fn resolve(
-        &mut self,
-        id: Id,
-        function: &'static Function,
-        member: bool,
-        types: &[Type<'s>],
-    ) -> Type<'s> {
+    fn resolve(&mut self, id: Id, function: &'static Function, member: bool, types: &[Type<'s>]) -> Type<'s> {
         let mut result: Option<Type<'s>> = None;
         for (index, overload) in function.overloads.iter().enumerate() {
             if overload.is_member != member || overload.arguments.len() != types.len() {
                 continue;
             }
-            let letters: Vec<_> = (0..overload.parameters)
-                .map(|_| self.unifier.fresh())
-                .collect();
-            let expected: Vec<_> = overload
-                .arguments
-                .iter()
-                .map(|kind| self.unifier.instance(kind, &letters))
-                .collect();
+            let letters: Vec<_> = (0..overload.parameters).map(|_| self.unifier.fresh()).collect();
+            let expected: Vec<_> =
+                overload.arguments.iter().map(|kind| self.unifier.instance(kind, &letters)).collect();
             if !self.unifier.all_fit(types.iter().zip(&expected)) {
                 continue;
             }
@@ -393,11 +334,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         if !self.unifier.fits(&one, &other) {
             return Some(Type::Dyn);
         }
-        Some(if is_as_general(&one, &other) {
-            one
-        } else {
-            other
-        })
+        Some(if is_as_general(&one, &other) { one } else { other })
     }
 
     fn list(&mut self, items: &mut [Item]) -> Type<'s> {
@@ -439,12 +376,9 @@ impl<'s> Checker<'_, 's, '_, '_> {
                 continue;
             };
             let expected = object.field(&field.name);
-            let fits = expected
-                .as_ref()
-                .is_some_and(|expected| self.unifier.fits(expected, &value));
+            let fits = expected.as_ref().is_some_and(|expected| self.unifier.fits(expected, &value));
             if !fits {
-                let expected = expected
-                    .map_or_else(String::new, |expected| expected.in_messages().to_string());
+                let expected = expected.map_or_else(String::new, |expected| expected.in_messages().to_string());
                 let value = self.unifier.settled(&value, false);
                 let message = format!(
                     "expected type of field '{}' is '{expected}' but provided type is '{}'",
@@ -495,11 +429,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         let filter = fold.filter.as_mut().map(|filter| self.visit(filter));
         let step = self.visit(&mut fold.step);
         self.locals.truncate(before);
-        let single = if is_list || fold.second.is_some() {
-            value
-        } else {
-            key.clone()
-        };
+        let single = if is_list || fold.second.is_some() { value } else { key.clone() };
         let (result, condition) = match fold.kind {
             FoldKind::All | FoldKind::Exists => {
                 self.require_bool(fold.step.id, &step);
@@ -524,11 +454,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
             let types = [condition, result.clone(), result];
             return self.no_overload(id, "_?_:_", false, &types);
         }
-        if fold.kind == FoldKind::ExistsOne {
-            Type::Bool
-        } else {
-            result
-        }
+        if fold.kind == FoldKind::ExistsOne { Type::Bool } else { result }
     }
 
     fn bind(&mut self, id: Id, bind: &mut Bind) -> Type<'s> {

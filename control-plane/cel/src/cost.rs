@@ -112,18 +112,14 @@ pub(crate) fn cost_rule(
         CostRule::Join => read(result.size(), 2.0 * READ),
         CostRule::Contains => read(size(0), READ).saturating_mul(read(size(1), READ)),
         CostRule::Match => matching(size(0), size(1)),
-        CostRule::Elements => arguments
-            .first()
-            .map_or(Ok(0), |value| traversal(value, tracker))?,
+        CostRule::Elements => arguments.first().map_or(Ok(0), |value| traversal(value, tracker))?,
         CostRule::Selector => 10 + read(size(1), READ) + read(read(size(1), 0.5), 50.0),
         CostRule::Address if matches!(arguments, [Value::Library(_)]) => 1,
         CostRule::Address => read(size(0), READ),
         CostRule::HoldsAddress => holding(arguments),
         CostRule::HoldsNetwork => holding(arguments) + read(size(0), READ) + 1,
         CostRule::Validate => match arguments.first() {
-            Some(Value::Library(Library::Format(format))) => {
-                matching(size(1), format.pattern_length)
-            }
+            Some(Value::Library(Library::Format(format))) => matching(size(1), format.pattern_length),
             _ => 1,
         },
         CostRule::NewList => result.size() + 1 + NEW_LIST,
@@ -161,11 +157,7 @@ fn pairs(list: &Value<'_>) -> Result<u64, Error> {
         Value::List(list) => list.get(0).transpose()?,
         _ => None,
     };
-    let factor = if first.as_ref().is_some_and(is_text) {
-        2.0 + READ
-    } else {
-        2.0
-    };
+    let factor = if first.as_ref().is_some_and(is_text) { 2.0 + READ } else { 2.0 };
     let pairs = list.size().saturating_pow(2);
     Ok(((pairs as f64 * factor) as u64).saturating_add(1 + NEW_LIST))
 }

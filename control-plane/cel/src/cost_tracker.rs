@@ -24,11 +24,7 @@ pub(crate) struct CostTracker {
 
 impl CostTracker {
     pub(crate) fn new(limit: u64) -> CostTracker {
-        CostTracker {
-            cost: 0,
-            limit,
-            steps: 0,
-        }
+        CostTracker { cost: 0, limit, steps: 0 }
     }
 
     pub(crate) fn steps(&self) -> u64 {
@@ -81,8 +77,5 @@ impl CostTracker {
 }
 
 fn exceeded() -> Error {
-    Error::new(
-        ErrorKind::Cost,
-        "operation cancelled: actual cost limit exceeded",
-    )
+    Error::new(ErrorKind::Cost, "operation cancelled: actual cost limit exceeded")
 }

@@ -62,10 +62,7 @@ pub fn device_value<'v>(
 ) -> Result<Value<'v>, Error> {
     let fields = [
         ("driver", Value::text(driver)),
-        (
-            "allowMultipleAllocations",
-            Value::Bool(allow_multiple_allocations),
-        ),
+        ("allowMultipleAllocations", Value::Bool(allow_multiple_allocations)),
         ("attributes", by_domain(driver, attributes)?),
         ("capacity", by_domain(driver, capacity)?),
     ];
@@ -83,8 +80,7 @@ fn by_domain<'v>(driver: &str, values: &[(&str, DeviceValue<'v>)]) -> Result<Val
             DeviceValue::Int(value) => Value::Int(value),
             DeviceValue::String(text) => Value::text(text),
             DeviceValue::Version(text) => {
-                let version =
-                    Semver::parse(text).map_err(|why| format!("attribute {name}: {why}"))?;
+                let version = Semver::parse(text).map_err(|why| format!("attribute {name}: {why}"))?;
                 Value::Library(Library::Semver(Arc::new(version)))
             }
             DeviceValue::Quantity(amount) => Value::Library(Library::Quantity(Arc::new(amount))),
@@ -171,46 +167,25 @@ mod tests {
             ("firmware", DeviceValue::Version("1.10.0")),
         ];
         let memory = DeviceValue::Quantity(Quantity::parse("2Gi").expect("a quantity"));
-        let device =
-            device_value("d", false, &attributes, &[("memory", memory)]).expect("a device");
+        let device = device_value("d", false, &attributes, &[("memory", memory)]).expect("a device");
         for (expression, expected) in [
             ("device.attributes['gpu'].model == 'x'", true),
-            (
-                "cel.bind(gpu, device.attributes['gpu'], gpu.model == 'x' && gpu.cores > 8)",
-                false,
-            ),
+            ("cel.bind(gpu, device.attributes['gpu'], gpu.model == 'x' && gpu.cores > 8)", false),
             ("cel.bind(a, 1, cel.bind(b, a + 1, a + b)) == 3", true),
-            (
-                "device.attributes['d'].firmware.isGreaterThan(semver('1.9.0'))",
-                true,
-            ),
-            (
-                "device.capacity.d.memory.compareTo(quantity('1Gi')) > 0",
-                true,
-            ),
+            ("device.attributes['d'].firmware.isGreaterThan(semver('1.9.0'))", true),
+            ("device.capacity.d.memory.compareTo(quantity('1Gi')) > 0", true),
             ("has(device.attributes['other'].model)", false),
             ("device.attributes['other'].?model.orValue('') == ''", true),
             ("'other' in device.attributes", false),
-            (
-                "device.allowMultipleAllocations || device.driver != 'd'",
-                false,
-            ),
+            ("device.allowMultipleAllocations || device.driver != 'd'", false),
         ] {
             let environment = Environment::device();
             let checked = environment.check(expression).expect("is right");
-            assert!(
-                checked.cost().max < 1000,
-                "{expression}: {:?}",
-                checked.cost()
-            );
+            assert!(checked.cost().max < 1000, "{expression}: {:?}", checked.cost());
             let program = checked.program().expect("has a program");
             let activation = Activation::new().value("device", device.clone());
             let result = program.evaluate(&activation, &mut Budget::new(LIMIT_PER_OBJECT));
-            assert_eq!(
-                result.expect("evaluates").as_bool(),
-                Some(expected),
-                "{expression}"
-            );
+            assert_eq!(result.expect("evaluates").as_bool(), Some(expected), "{expression}");
         }
     }
 
@@ -220,9 +195,6 @@ mod tests {
         assert!(issues.is_err());
         let issues = Environment::device().check("cel.bind(1, 1, 1) == 1").err();
         let text = issues.expect("is wrong").to_string();
-        assert!(
-            text.contains("cel.bind() variable names must be simple identifiers"),
-            "{text}"
-        );
+        assert!(text.contains("cel.bind() variable names must be simple identifiers"), "{text}");
     }
 }

@@ -30,15 +30,8 @@ impl<'s> Environment<'s> {
     /// [`Resource`](crate::Resource).
     pub fn for_rule(schema: &'s dyn Schema, optional_old_self: bool) -> Option<Environment<'s>> {
         let own = Type::of(schema)?;
-        let old = if optional_old_self {
-            Type::optional(own.clone())
-        } else {
-            own.clone()
-        };
-        let environment = Environment {
-            root: Some(schema),
-            ..Environment::default()
-        };
+        let old = if optional_old_self { Type::optional(own.clone()) } else { own.clone() };
+        let environment = Environment { root: Some(schema), ..Environment::default() };
         Some(environment.variable("self", own).variable("oldSelf", old))
     }
 

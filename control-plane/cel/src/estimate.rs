@@ -44,11 +44,7 @@ struct Elements {
 impl Elements {
     fn union(one: Option<Elements>, other: Option<Elements>) -> Option<Elements> {
         let (one, other) = (one?, other?);
-        Some(Elements {
-            is_list: one.is_list,
-            key: one.key.union(other.key),
-            value: one.value.union(other.value),
-        })
+        Some(Elements { is_list: one.is_list, key: one.key.union(other.key), value: one.value.union(other.value) })
     }
 }
 
@@ -68,11 +64,7 @@ struct Estimator<'c, 's> {
 
 /// Estimates the cost range of a type-checked expression.
 pub(crate) fn estimate<'s>(checked: &Checked<'s>, root: Option<&'s dyn Schema>) -> Range {
-    let mut estimator = Estimator {
-        checked,
-        root,
-        locals: Vec::new(),
-    };
+    let mut estimator = Estimator { checked, root, locals: Vec::new() };
     estimator.visit(&checked.expression).cost
 }
 
@@ -139,20 +131,9 @@ impl<'c, 's> Estimator<'c, 's> {
                 ..NodeEstimate::default()
             },
             Kind::Name(name) => return self.visit_name(expression, name),
-            Kind::Select {
-                operand,
-                field,
-                optional,
-            } => self.visit_select(operand, field, *optional),
-            Kind::Has { operand, .. } => NodeEstimate {
-                cost: self.visit(operand).cost,
-                ..NodeEstimate::default()
-            },
-            Kind::Call {
-                function: name,
-                target,
-                arguments,
-            } => {
+            Kind::Select { operand, field, optional } => self.visit_select(operand, field, *optional),
+            Kind::Has { operand, .. } => NodeEstimate { cost: self.visit(operand).cost, ..NodeEstimate::default() },
+            Kind::Call { function: name, target, arguments } => {
                 let parts = target.as_deref().into_iter().chain(arguments);
                 let types: Vec<_> = parts.map(|part| self.kind_of(part)).collect();
                 let target = target.as_deref().map(|target| self.visit(target));
@@ -161,14 +142,8 @@ impl<'c, 's> Estimator<'c, 's> {
             }
             Kind::Logic { terms, .. } => {
                 let costs = terms.iter().map(|term| self.visit(term).cost);
-                let cost = costs.reduce(|sum, cost| Range {
-                    min: sum.min,
-                    max: sum.max.saturating_add(cost.max),
-                });
-                NodeEstimate {
-                    cost: cost.unwrap_or_default(),
-                    ..NodeEstimate::default()
-                }
+                let cost = costs.reduce(|sum, cost| Range { min: sum.min, max: sum.max.saturating_add(cost.max) });
+                NodeEstimate { cost: cost.unwrap_or_default(), ..NodeEstimate::default() }
             }
             Kind::List(items) => {
                 let items: Vec<_> = items.iter().map(|item| self.visit(&item.value)).collect();
@@ -210,18 +185,10 @@ impl<'c, 's> Estimator<'c, 's> {
         known
     }
 
-    fn visit_select(
-        &mut self,
-        operand: &'c Expression,
-        field: &str,
-        optional: bool,
-    ) -> NodeEstimate {
+    fn visit_select(&mut self, operand: &'c Expression, field: &str, optional: bool) -> NodeEstimate {
         let known = self.visit(operand);
         if optional {
-            return NodeEstimate {
-                cost: known.cost + ONE,
-                ..NodeEstimate::default()
-            };
+            return NodeEstimate { cost: known.cost + ONE, ..NodeEstimate::default() };
         }
         let has_cost = match self.kind_of(operand) {
             Type::Map(_) | Type::Object(_) | Type::Parameter(_) => true,
@@ -230,11 +197,7 @@ impl<'c, 's> Estimator<'c, 's> {
         };
         let mut path = known.path;
         path.push(Step::Name(field.to_owned()));
-        NodeEstimate {
-            cost: known.cost + Range::fixed(has_cost.into()),
-            path,
-            ..NodeEstimate::default()
-        }
+        NodeEstimate { cost: known.cost + Range::fixed(has_cost.into()), path, ..NodeEstimate::default() }
     }
 
     fn visit_fold(&mut self, fold: &'c Fold) -> NodeEstimate {
@@ -256,15 +219,7 @@ impl<'c, 's> Estimator<'c, 's> {
             FoldKind::Exists => (0, Range::fixed(4) + up_to(step.cost), 1),
             FoldKind::ExistsOne => (0, step.cost + Range { min: 1, max: 2 }, 2),
             FoldKind::List => (NEW_LIST, kept(step.cost + Range::fixed(NEW_LIST + 2)), 1),
-            FoldKind::Filter => (
-                NEW_LIST,
-                step.cost
-                    + Range {
-                        min: 1,
-                        max: NEW_LIST + 3,
-                    },
-                1,
-            ),
+            FoldKind::Filter => (NEW_LIST, step.cost + Range { min: 1, max: NEW_LIST + 3 }, 1),
             FoldKind::Map => (NEW_MAP, kept(step.cost + Range::fixed(3)), 1),
             FoldKind::Entries => (NEW_MAP, kept(step.cost + Range::fixed(2)), 1),
         };
@@ -287,10 +242,7 @@ impl<'c, 's> Estimator<'c, 's> {
             elements: element.map(|element| Elements {
                 is_list: true,
                 key: ONE,
-                value: Range {
-                    min: 0,
-                    max: element.max,
-                },
+                value: Range { min: 0, max: element.max },
             }),
             ..NodeEstimate::default()
         }
@@ -305,20 +257,11 @@ impl<'c, 's> Estimator<'c, 's> {
         let local = |name, step, size| {
             let mut path = range.path.clone();
             path.push(step);
-            Local {
-                name,
-                size,
-                elements: None,
-                path,
-            }
+            Local { name, size, elements: None, path }
         };
         let key = range.elements.map(|elements| elements.key);
         let value = range.elements.map(|elements| elements.value);
-        let (keys, values) = if is_list {
-            (Step::Indices, Step::Items)
-        } else {
-            (Step::Keys, Step::Values)
-        };
+        let (keys, values) = if is_list { (Step::Indices, Step::Items) } else { (Step::Keys, Step::Values) };
         match &fold.second {
             Some(second) => {
                 self.locals.push(local(&fold.first, keys, key));
@@ -344,30 +287,17 @@ impl<'c, 's> Estimator<'c, 's> {
         if bind.kind == BindKind::Let {
             return self.visit_let(bind, target);
         }
-        self.locals.push(Local {
-            name: &bind.name,
-            size: None,
-            elements: None,
-            path: Path::new(),
-        });
+        self.locals.push(Local { name: &bind.name, size: None, elements: None, path: Path::new() });
         let body = self.visit(&bind.body);
         self.locals.pop();
         // The target is asked for its value, which costs as much again as asking whether it has one.
         let wrapped = u64::from(bind.kind == BindKind::Map);
         let present = target.cost + body.cost + Range::fixed(NEW_LIST + 1 + wrapped);
-        NodeEstimate {
-            cost: target.cost + ONE + present.union(ONE),
-            ..NodeEstimate::default()
-        }
+        NodeEstimate { cost: target.cost + ONE + present.union(ONE), ..NodeEstimate::default() }
     }
 
     fn visit_let(&mut self, bind: &'c Bind, target: NodeEstimate) -> NodeEstimate {
-        self.locals.push(Local {
-            name: &bind.name,
-            size: target.size,
-            elements: target.elements,
-            path: target.path,
-        });
+        self.locals.push(Local { name: &bind.name, size: target.size, elements: target.elements, path: target.path });
         let body = self.visit(&bind.body);
         self.locals.pop();
         NodeEstimate {
@@ -426,10 +356,7 @@ impl<'c, 's> Estimator<'c, 's> {
         let matched = self.checked.overloads_of(expression.id);
         let mut known = NodeEstimate::default();
         let mut cost: Option<Range> = None;
-        for overload in matched
-            .iter()
-            .map(|index| &function.overloads[usize::from(*index)])
-        {
+        for overload in matched.iter().map(|index| &function.overloads[usize::from(*index)]) {
             let call = calls::Call {
                 function,
                 overload,
@@ -454,10 +381,7 @@ impl<'c, 's> Estimator<'c, 's> {
 
 /// Lowers the minimum of an estimated CEL cost to zero. This is used for an operand that short-circuit evaluation may skip.
 fn up_to(cost: Range) -> Range {
-    Range {
-        min: 0,
-        max: cost.max,
-    }
+    Range { min: 0, max: cost.max }
 }
 
 impl NodeEstimate {
@@ -469,9 +393,7 @@ impl NodeEstimate {
 /// Returns whether the type is a scalar, so that all its values count as size 1 in cost estimates.
 fn is_scalar(kind: &Type<'_>) -> bool {
     match kind {
-        Type::Bool | Type::Int | Type::Uint | Type::Double | Type::Duration | Type::Timestamp => {
-            true
-        }
+        Type::Bool | Type::Int | Type::Uint | Type::Double | Type::Duration | Type::Timestamp => true,
         Type::Optional(inner) => is_scalar(inner),
         _ => false,
     }

@@ -85,10 +85,7 @@ static FUNCTIONS: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
             name,
             cost_rule: *cost_rule,
             call: *call,
-            overloads: signatures
-                .iter()
-                .map(|text| Overload::parse(text))
-                .collect(),
+            overloads: signatures.iter().map(|text| Overload::parse(text)).collect(),
         };
         (*name, function)
     })
@@ -99,19 +96,15 @@ static FUNCTIONS: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
 /// Kubernetes versions are not found.
 pub(crate) fn function(name: &str, with_patches: bool) -> Option<&'static Function> {
     let found = FUNCTIONS.get(name)?;
-    let is_later = |(later, since): &(&str, KubernetesVersion)| {
-        *later == name && features::current().version() < *since
-    };
+    let is_later =
+        |(later, since): &(&str, KubernetesVersion)| *later == name && features::current().version() < *since;
     let is_hidden = !with_patches && FOR_PATCHES.contains(&name) || INTRODUCED.iter().any(is_later);
     (!is_hidden).then_some(found)
 }
 
 /// Returns whether the function is a type conversion, whose result for constants is known before the program runs.
 pub(crate) fn is_conversion(name: &str) -> bool {
-    matches!(
-        name,
-        "bool" | "bytes" | "double" | "duration" | "int" | "string" | "timestamp" | "uint"
-    )
+    matches!(name, "bool" | "bytes" | "double" | "duration" | "int" | "string" | "timestamp" | "uint")
 }
 
 /// Returns the type that `name` denotes when it is used as a value in an expression, such as `int` in `type(x) == int`. Returns `None` if

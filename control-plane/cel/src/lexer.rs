@@ -39,41 +39,28 @@ impl fmt::Display for Token<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
             TokenKind::End => f.write_str("<EOF>"),
-            _ => f.write_str(
-                &self
-                    .text
-                    .replace('\n', "\\n")
-                    .replace('\t', "\\t")
-                    .replace('\r', "\\r"),
-            ),
+            _ => f.write_str(&self.text.replace('\n', "\\n").replace('\t', "\\t").replace('\r', "\\r")),
         }
     }
 }
 
 /// The operators and brackets, with longer ones first so that they match first.
 const PUNCTUATION: [&str; 26] = [
-    "==", "!=", "<=", ">=", "&&", "||", "<", ">", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!",
-    "?", ":", "+", "*", "/", "%", "=", "&",
+    "==", "!=", "<=", ">=", "&&", "||", "<", ">", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!", "?", ":", "+", "*",
+    "/", "%", "=", "&",
 ];
 /// The characters that are not CEL tokens by themselves, but only when they are doubled (`==`, `&&`).
 const HALVES: [&str; 2] = ["=", "&"];
 
 /// Returns all tokens of the source, followed by an end token.
 pub(crate) fn tokens<'t>(source: &mut Source<'t>) -> Vec<Token<'t>> {
-    let mut lexer = Lexer {
-        rest: source.text(),
-        position: 0,
-    };
+    let mut lexer = Lexer { rest: source.text(), position: 0 };
     let mut tokens = Vec::new();
     loop {
         lexer.skip_blanks();
         let position = lexer.position;
         if lexer.rest.is_empty() {
-            tokens.push(Token {
-                kind: TokenKind::End,
-                text: "",
-                position,
-            });
+            tokens.push(Token { kind: TokenKind::End, text: "", position });
             return tokens;
         }
         match lexer.next() {
@@ -81,11 +68,7 @@ pub(crate) fn tokens<'t>(source: &mut Source<'t>) -> Vec<Token<'t>> {
                 let text = lexer.take(length);
                 let is_word = matches!(text, "in" | "true" | "false" | "null");
                 let kind = if is_word { TokenKind::Sign } else { kind };
-                tokens.push(Token {
-                    kind,
-                    text,
-                    position,
-                });
+                tokens.push(Token { kind, text, position });
             }
             Err(length) => {
                 let wrong = lexer.take(length).replace('\n', "\\n");
@@ -169,11 +152,7 @@ fn digits(text: &str) -> usize {
 
 fn number(text: &str) -> (TokenKind, usize) {
     let unsigned = |length: usize| {
-        if text[length..].starts_with(['u', 'U']) {
-            (TokenKind::Uint, length + 1)
-        } else {
-            (TokenKind::Int, length)
-        }
+        if text[length..].starts_with(['u', 'U']) { (TokenKind::Uint, length + 1) } else { (TokenKind::Int, length) }
     };
     if let Some(hex) = text.strip_prefix("0x") {
         let length = count(hex, |byte| byte.is_ascii_hexdigit());
@@ -192,11 +171,7 @@ fn number(text: &str) -> (TokenKind, usize) {
         let exponent = digits(&exponent[sign..]);
         length += if exponent > 0 { 1 + sign + exponent } else { 0 };
     }
-    if length == whole {
-        unsigned(length)
-    } else {
-        (TokenKind::Float, length)
-    }
+    if length == whole { unsigned(length) } else { (TokenKind::Float, length) }
 }
 
 /// Scans a string or bytes literal, including its optional prefix letters `b` and `r`. Returns the token's kind and length, or an error
@@ -218,12 +193,10 @@ fn string(text: &str) -> Option<Result<(TokenKind, usize), usize>> {
     {
         return Some(Ok((kind, before + 3 + length + 3)));
     }
-    Some(
-        match quoted_length(&quoted[1..], &triple[..1], raw, false) {
-            Some(length) => Ok((kind, before + 1 + length + 1)),
-            None => Err(quoted.find('\n').map_or(text.len(), |end| before + end + 1)),
-        },
-    )
+    Some(match quoted_length(&quoted[1..], &triple[..1], raw, false) {
+        Some(length) => Ok((kind, before + 1 + length + 1)),
+        None => Err(quoted.find('\n').map_or(text.len(), |end| before + end + 1)),
+    })
 }
 
 /// Returns the length in bytes of a string literal's content in `text`, up to the closing `quote`, or `None` if the literal is not closed.

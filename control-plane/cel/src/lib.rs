@@ -48,9 +48,7 @@ mod source;
 mod types;
 mod value;
 
-pub use activation::{
-    Activation, Budget, LIMIT_OF_MATCH_CONDITIONS, LIMIT_PER_EVALUATION, LIMIT_PER_OBJECT,
-};
+pub use activation::{Activation, Budget, LIMIT_OF_MATCH_CONDITIONS, LIMIT_PER_EVALUATION, LIMIT_PER_OBJECT};
 pub use admission::AdmissionVariables;
 pub use authorization::{AccessRequest, Authorizer, Decision, ResourceTarget, Target};
 pub use checker::Checked;

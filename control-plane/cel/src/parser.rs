@@ -16,7 +16,8 @@ const MAX_DEPTH: u16 = 250;
 const MAX_LENGTH: usize = 100_000;
 
 /// The tokens that can begin an expression, as error messages list them.
-const EXPECTED_TOKENS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
+const EXPECTED_TOKENS: &str =
+    "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
 /// An expression, and the position of each of its nodes.
 pub(crate) struct Parsed {
@@ -27,40 +28,23 @@ pub(crate) struct Parsed {
 /// Parses an expression. `bindings` enables `cel.bind()`.
 pub(crate) fn parse(source: &mut Source<'_>, bindings: bool) -> Parsed {
     let length = source.text().chars().count();
-    let mut parser = Parser {
-        tokens: Vec::new(),
-        at: 0,
-        positions: Vec::new(),
-        depths: Vec::new(),
-        nested: 0,
-        bindings,
-        source,
-    };
+    let mut parser =
+        Parser { tokens: Vec::new(), at: 0, positions: Vec::new(), depths: Vec::new(), nested: 0, bindings, source };
     if length > MAX_LENGTH {
-        let message =
-            format!("expression code point size exceeds limit: size: {length}, limit {MAX_LENGTH}");
+        let message = format!("expression code point size exceeds limit: size: {length}, limit {MAX_LENGTH}");
         parser.source.report(None, message);
         let expression = parser.node(0, 0, Kind::Missing);
-        return Parsed {
-            expression,
-            positions: parser.positions,
-        };
+        return Parsed { expression, positions: parser.positions };
     }
     parser.tokens = tokens(parser.source);
     let expression = parser.expression();
     let token = parser.token();
     if token.kind != TokenKind::End {
-        let last = parser
-            .tokens
-            .get(parser.at + 1)
-            .is_none_or(|next| next.kind == TokenKind::End);
+        let last = parser.tokens.get(parser.at + 1).is_none_or(|next| next.kind == TokenKind::End);
         let what = if last { "extraneous" } else { "mismatched" };
         parser.wrong(format!("{what} input '{token}' expecting <EOF>"));
     }
-    Parsed {
-        expression,
-        positions: parser.positions,
-    }
+    Parsed { expression, positions: parser.positions }
 }
 
 struct Parser<'s, 't> {
@@ -190,20 +174,14 @@ impl<'t> Parser<'_, 't> {
         let mut left = self.unary();
         loop {
             let token = self.token();
-            let found = OPERATORS
-                .iter()
-                .find(|(sign, binds, _)| *binds >= level && token.is(sign));
+            let found = OPERATORS.iter().find(|(sign, binds, _)| *binds >= level && token.is(sign));
             let Some((_, binds, function)) = found else {
                 return left;
             };
             self.advance();
             let right = self.binary(binds + 1);
             let below = self.depth([left.id, right.id]);
-            left = self.node(
-                token.position,
-                below,
-                call(function, None, vec![left, right]),
-            );
+            left = self.node(token.position, below, call(function, None, vec![left, right]));
         }
     }
 
@@ -263,11 +241,7 @@ impl<'t> Parser<'_, 't> {
                     let index = self.expression();
                     self.expect("]");
                     let below = self.depth([value.id, index.id]);
-                    self.node(
-                        token.position,
-                        below,
-                        call(function, None, vec![value, index]),
-                    )
+                    self.node(token.position, below, call(function, None, vec![value, index]))
                 }
                 "{" if token.is("{") => match self.message_name(start) {
                     Some(name) => self.message(name),
@@ -295,15 +269,10 @@ impl<'t> Parser<'_, 't> {
             return self.call_or_macro(open.position, name.text, Some(operand), arguments);
         }
         if name.kind == TokenKind::QuotedName {
-            self.source
-                .report(Some(name.position), "unsupported syntax: '`'");
+            self.source.report(Some(name.position), "unsupported syntax: '`'");
         }
         let below = self.depth([operand.id]);
-        let kind = Kind::Select {
-            operand: Box::new(operand),
-            field: name.text.to_owned(),
-            optional,
-        };
+        let kind = Kind::Select { operand: Box::new(operand), field: name.text.to_owned(), optional };
         self.node(point.position, below, kind)
     }
 
@@ -316,15 +285,8 @@ impl<'t> Parser<'_, 't> {
             self.wrong("no viable alternative");
             return;
         }
-        let positions =
-            point.position as usize..(found.position as usize + found.text.chars().count());
-        let text: String = self
-            .source
-            .text()
-            .chars()
-            .skip(positions.start)
-            .take(positions.len())
-            .collect();
+        let positions = point.position as usize..(found.position as usize + found.text.chars().count());
+        let text: String = self.source.text().chars().skip(positions.start).take(positions.len()).collect();
         let text = text.replace('\n', "\\n").replace('\t', "\\t");
         self.wrong(format!("no viable alternative at input '{text}'"));
     }
@@ -333,8 +295,7 @@ impl<'t> Parser<'_, 't> {
     fn recover(&mut self) {
         let ends = |token: &Token<'_>| {
             token.kind == TokenKind::End
-                || token.kind == TokenKind::Sign
-                    && !matches!(token.text, "!" | "(" | "[" | "{" | ".")
+                || token.kind == TokenKind::Sign && !matches!(token.text, "!" | "(" | "[" | "{" | ".")
         };
         while !ends(&self.token()) {
             self.advance();
@@ -381,9 +342,7 @@ impl<'t> Parser<'_, 't> {
             }
         }
         let token = self.token();
-        self.wrong(format!(
-            "mismatched input '{token}' expecting {EXPECTED_TOKENS}"
-        ));
+        self.wrong(format!("mismatched input '{token}' expecting {EXPECTED_TOKENS}"));
         self.recover();
         self.node(token.position, 0, Kind::Missing)
     }
@@ -392,11 +351,7 @@ impl<'t> Parser<'_, 't> {
         let name = self.advance();
         let open = self.token();
         let is_call = self.skip("(");
-        let arguments = if is_call {
-            self.list_of_expressions(")")
-        } else {
-            Vec::new()
-        };
+        let arguments = if is_call { self.list_of_expressions(")") } else { Vec::new() };
         if is_reserved(name.text) {
             let message = format!("reserved identifier: {}", name.text);
             self.source.report(Some(name.position), message);
@@ -445,21 +400,13 @@ impl<'t> Parser<'_, 't> {
             let key = self.expression();
             self.expect(":");
             let value = self.expression();
-            entries.push(Entry {
-                key,
-                value,
-                optional,
-            });
+            entries.push(Entry { key, value, optional });
             if !self.skip(",") {
                 break;
             }
         }
         self.expect("}");
-        let below = self.depth(
-            entries
-                .iter()
-                .flat_map(|entry| [entry.key.id, entry.value.id]),
-        );
+        let below = self.depth(entries.iter().flat_map(|entry| [entry.key.id, entry.value.id]));
         self.node(open.position, below, Kind::Map(entries))
     }
 
@@ -492,12 +439,7 @@ impl<'t> Parser<'_, 't> {
             self.expect(":");
             let value = self.expression();
             let id = self.node(colon.position, 0, Kind::Missing).id;
-            fields.push(Field {
-                id,
-                name: field.text.to_owned(),
-                value,
-                optional,
-            });
+            fields.push(Field { id, name: field.text.to_owned(), value, optional });
             if !self.skip(",") {
                 break;
             }
@@ -509,9 +451,5 @@ impl<'t> Parser<'_, 't> {
 }
 
 fn call(function: &str, target: Option<Expression>, arguments: Vec<Expression>) -> Kind {
-    Kind::Call {
-        function: function.to_owned(),
-        target: target.map(Box::new),
-        arguments,
-    }
+    Kind::Call { function: function.to_owned(), target: target.map(Box::new), arguments }
 }

@@ -103,11 +103,7 @@ impl Program {
     }
 
     /// Evaluates the expression. What it costs is taken from the budget.
-    pub fn evaluate<'v>(
-        &'v self,
-        activation: &Activation<'v>,
-        budget: &mut Budget,
-    ) -> Result<Value<'v>, Error> {
+    pub fn evaluate<'v>(&'v self, activation: &Activation<'v>, budget: &mut Budget) -> Result<Value<'v>, Error> {
         self.run(activation, run::stack_address(), budget)
     }
 

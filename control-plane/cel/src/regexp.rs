@@ -73,11 +73,7 @@ impl Regexp {
         let (expression, alphabet) = parse(&translated)?;
         let table = alphabet.map_or(0, |alphabet| alphabet.bytes() / 50);
         match states(&expression).saturating_add(BASE_SIZE + table) {
-            size @ ..=MAX_SIZE => Ok(Regexp {
-                translated: translated.into(),
-                size,
-                kept: OnceLock::new(),
-            }),
+            size @ ..=MAX_SIZE => Ok(Regexp { translated: translated.into(), size, kept: OnceLock::new() }),
             _ => Err(RegexpError::TooLarge),
         }
     }
@@ -190,24 +186,16 @@ fn states(expression: &Hir) -> usize {
     match expression.kind() {
         HirKind::Literal(literal) => literal.0.len(),
         HirKind::Class(Class::Unicode(class)) => {
-            let sequences = class
-                .iter()
-                .flat_map(|r| Utf8Sequences::new(r.start(), r.end()));
+            let sequences = class.iter().flat_map(|r| Utf8Sequences::new(r.start(), r.end()));
             // Ranges of ASCII share one state, and take a few bytes each.
             let (ascii, wide): (Vec<_>, Vec<_>) = sequences.partition(|bytes| bytes.len() == 1);
             1 + ascii.len() / 4 + wide.iter().map(|bytes| bytes.len()).sum::<usize>()
         }
         HirKind::Repetition(repetition) => {
             let times = repetition.max.unwrap_or(repetition.min).max(1) as usize;
-            states(&repetition.sub)
-                .saturating_add(1)
-                .saturating_mul(times)
+            states(&repetition.sub).saturating_add(1).saturating_mul(times)
         }
-        other => other
-            .subs()
-            .iter()
-            .map(states)
-            .fold(1, usize::saturating_add),
+        other => other.subs().iter().map(states).fold(1, usize::saturating_add),
     }
 }
 

@@ -216,9 +216,8 @@ fn describes_resource(schema: &dyn Schema) -> bool {
     let metadata = schema.property("metadata");
     is_text(schema.property("kind"))
         && is_text(schema.property("apiVersion"))
-        && metadata.is_some_and(|metadata| {
-            is_text(metadata.property("name")) && is_text(metadata.property("generateName"))
-        })
+        && metadata
+            .is_some_and(|metadata| is_text(metadata.property("name")) && is_text(metadata.property("generateName")))
 }
 
 /// Returns the schema of the property `name` as CEL expressions see it. An embedded resource always has `kind`, `apiVersion` and
@@ -251,16 +250,9 @@ pub(crate) fn most_elements(schema: &dyn Schema) -> u64 {
         Shape::Bytes => given.unwrap_or(REQUEST - 2),
         Shape::Duration | Shape::DateTime => 32,
         Shape::Date => 12,
-        Shape::List(items, _) => {
-            given.unwrap_or_else(|| (REQUEST - 2) / (items.smallest_size() + 1))
-        }
+        Shape::List(items, _) => given.unwrap_or_else(|| (REQUEST - 2) / (items.smallest_size() + 1)),
         Shape::Map(values) => given.unwrap_or_else(|| (REQUEST - 2) / (values.smallest_size() + 6)),
-        Shape::Object
-        | Shape::Number
-        | Shape::Integer
-        | Shape::Boolean
-        | Shape::Unknown
-        | Shape::Any => 0,
+        Shape::Object | Shape::Number | Shape::Integer | Shape::Boolean | Shape::Unknown | Shape::Any => 0,
     };
     most as u64
 }
@@ -273,14 +265,9 @@ mod tests {
 
     #[test]
     fn since_kubernetes_1_37_cost_estimates_assume_a_maximum_length_for_metadata_name() {
-        for (version, is_bounded) in [
-            (KubernetesVersion::V1_36, false),
-            (KubernetesVersion::V1_37, true),
-        ] {
+        for (version, is_bounded) in [(KubernetesVersion::V1_36, false), (KubernetesVersion::V1_37, true)] {
             features::set(Features::of(version));
-            let name = Meta::Metadata
-                .property("name")
-                .expect("metadata has a name");
+            let name = Meta::Metadata.property("name").expect("metadata has a name");
             assert_eq!(most_elements(name) == 4 * 253, is_bounded, "{version}");
         }
     }

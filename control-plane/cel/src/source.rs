@@ -37,10 +37,7 @@ pub(crate) struct Source<'t> {
 
 impl<'t> Source<'t> {
     pub(crate) fn new(text: &'t str) -> Source<'t> {
-        Source {
-            text,
-            found: Vec::new(),
-        }
+        Source { text, found: Vec::new() }
     }
 
     pub(crate) fn text(&self) -> &'t str {
@@ -65,27 +62,15 @@ impl<'t> Source<'t> {
         if self.found.is_empty() {
             return Ok(());
         }
-        let mut reported: Vec<Issue> = self
-            .found
-            .iter()
-            .take(MAX_ISSUES)
-            .map(|found| self.show(found))
-            .collect();
+        let mut reported: Vec<Issue> = self.found.iter().take(MAX_ISSUES).map(|found| self.show(found)).collect();
         reported.sort_by_key(|issue| issue.position);
-        Err(Issues {
-            reported,
-            more: self.found.len().saturating_sub(MAX_ISSUES),
-        })
+        Err(Issues { reported, more: self.found.len().saturating_sub(MAX_ISSUES) })
     }
 
     fn show(&self, (position, message): &(Position, String)) -> Issue {
         let message = message.clone();
         let Some(position) = *position else {
-            return Issue {
-                position: None,
-                message,
-                line: None,
-            };
+            return Issue { position: None, message, line: None };
         };
         let mut left = position as usize;
         let mut number = 1;
@@ -104,11 +89,7 @@ impl<'t> Source<'t> {
             left -= length + 1;
             number += 1;
         }
-        Issue {
-            position: None,
-            message,
-            line: None,
-        }
+        Issue { position: None, message, line: None }
     }
 }
 

@@ -148,13 +148,8 @@ impl<'s> Type<'s> {
 
     fn named(schema: &'s dyn Schema, path: &str) -> Option<Type<'s>> {
         Some(match schema.shape() {
-            Shape::Object => Type::Object(Object {
-                name: path.into(),
-                fields: Fields::Schema(schema),
-            }),
-            Shape::Map(values) => {
-                Type::map(Type::String, Type::named(values, &format!("{path}.@elem"))?)
-            }
+            Shape::Object => Type::Object(Object { name: path.into(), fields: Fields::Schema(schema) }),
+            Shape::Map(values) => Type::map(Type::String, Type::named(values, &format!("{path}.@elem"))?),
             Shape::List(items, _) => Type::list(Type::named(items, &format!("{path}.@idx"))?),
             Shape::String => Type::String,
             Shape::Bytes => Type::Bytes,
@@ -171,26 +166,17 @@ impl<'s> Type<'s> {
 
     /// Returns an object type named `name`, with the given field names and types.
     pub fn object(name: &str, fields: impl IntoIterator<Item = (Arc<str>, Type<'s>)>) -> Type<'s> {
-        Type::Object(Object {
-            name: name.into(),
-            fields: Fields::Declared(fields.into_iter().collect()),
-        })
+        Type::Object(Object { name: name.into(), fields: Fields::Declared(fields.into_iter().collect()) })
     }
 
     /// Returns the CEL type `name` for an apply configuration that a MutatingAdmissionPolicy builds, such as `Object` or `Object.spec`.
     pub fn applied(name: &str) -> Type<'s> {
-        Type::Object(Object {
-            name: name.into(),
-            fields: Fields::Any,
-        })
+        Type::Object(Object { name: name.into(), fields: Fields::Any })
     }
 
     /// Returns the CEL type `JSONPatch`. The expression of a JSON patch mutation in an admission policy returns a list of these.
     pub fn json_patch() -> Type<'s> {
-        Type::Object(Object {
-            name: "JSONPatch".into(),
-            fields: Fields::Patch,
-        })
+        Type::Object(Object { name: "JSONPatch".into(), fields: Fields::Patch })
     }
 
     pub fn list(items: Type<'s>) -> Type<'s> {
@@ -226,19 +212,13 @@ impl<'s> Type<'s> {
     /// Formats the type for error messages. It uses the short names `timestamp` and `null`, whereas [`Display`](fmt::Display) uses the full
     /// names.
     pub(crate) fn in_messages(&self) -> TypeDisplay<'_, 's> {
-        TypeDisplay {
-            kind: self,
-            short: true,
-        }
+        TypeDisplay { kind: self, short: true }
     }
 }
 
 impl fmt::Display for Type<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = TypeDisplay {
-            kind: self,
-            short: false,
-        };
+        let shown = TypeDisplay { kind: self, short: false };
         shown.fmt(f)
     }
 }

@@ -194,9 +194,5 @@ pub(crate) fn depth_around<'a, 'v: 'a>(parts: impl IntoIterator<Item = &'a Value
 
 /// Counts the characters of a string. For ASCII this is its byte length.
 pub(crate) fn characters(text: &str) -> usize {
-    if text.is_ascii() {
-        text.len()
-    } else {
-        text.chars().count()
-    }
+    if text.is_ascii() { text.len() } else { text.chars().count() }
 }

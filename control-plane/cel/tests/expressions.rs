@@ -39,9 +39,7 @@ fn each_expression_in_expressions_txt_evaluates_to_its_expected_result() {
         let (expression, expected) = line.split_once("  =>  ").expect("two columns");
         let found = outcome(expression);
         if found != expected {
-            wrong.push(format!(
-                "{expression}\n  expected {expected}\n  found    {found}"
-            ));
+            wrong.push(format!("{expression}\n  expected {expected}\n  found    {found}"));
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
@@ -50,10 +48,7 @@ fn each_expression_in_expressions_txt_evaluates_to_its_expected_result() {
 #[test]
 fn includes_function_exists_from_kubernetes_1_37() {
     let undeclared = outcome("[1].includes(1)");
-    assert!(
-        undeclared.contains("undeclared reference to 'includes'"),
-        "{undeclared}"
-    );
+    assert!(undeclared.contains("undeclared reference to 'includes'"), "{undeclared}");
     features::set(features::Features::of(features::KubernetesVersion::V1_37));
     for (expression, expected) in [
         ("[1, 2].includes(2)", "true"),

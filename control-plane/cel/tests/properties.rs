@@ -11,11 +11,7 @@ use serde_json::json;
 const EVALUATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn runner(cases: u32) -> TestRunner {
-    let config = Config {
-        cases,
-        failure_persistence: None,
-        ..Config::default()
-    };
+    let config = Config { cases, failure_persistence: None, ..Config::default() };
     let random = TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32]);
     TestRunner::new_with_rng(config, random)
 }
@@ -23,15 +19,10 @@ fn runner(cases: u32) -> TestRunner {
 /// Type-checks, estimates and evaluates arbitrary text as a CEL expression.
 fn run(text: &str) {
     let start = Instant::now();
-    let environment = Environment::new()
-        .variable("object", Type::Dyn)
-        .with_patches();
+    let environment = Environment::new().variable("object", Type::Dyn).with_patches();
     if let Ok(checked) = environment.check(text) {
         let cost = checked.cost();
-        assert!(
-            cost.min <= cost.max || cost.max == u64::MAX,
-            "{text}: {cost:?}"
-        );
+        assert!(cost.min <= cost.max || cost.max == u64::MAX, "{text}: {cost:?}");
         if let Ok(program) = checked.program() {
             let object = json!({"a": [1, 2.5, "x", null, {"b": true}], "s": "text"});
             let activation = Activation::new().json("object", &object, None);
@@ -39,19 +30,15 @@ fn run(text: &str) {
             let _ = value.map(|value| value.to_json());
         }
     }
-    assert!(
-        start.elapsed() < EVALUATION_TIMEOUT,
-        "{text}: {:?}",
-        start.elapsed()
-    );
+    assert!(start.elapsed() < EVALUATION_TIMEOUT, "{text}: {:?}", start.elapsed());
 }
 
 #[test]
 fn arbitrary_text_compiled_and_evaluated_as_cel_causes_no_panic() {
     let pieces = prop::sample::select(vec![
-        "(", ")", "[", "]", "{", "}", ".", ",", "?", ":", "-", "!", "+", "*", "/", "%", "&&", "||",
-        "==", "<", " in ", "a", "object", "has", "all", "map", "'x'", "\"", "b'\\xff'", "1", "1u",
-        "0x", "1e9", "true", "null", "\\", "é", "\n", "//", "Object", "`a`", "r'", "'''",
+        "(", ")", "[", "]", "{", "}", ".", ",", "?", ":", "-", "!", "+", "*", "/", "%", "&&", "||", "==", "<", " in ",
+        "a", "object", "has", "all", "map", "'x'", "\"", "b'\\xff'", "1", "1u", "0x", "1e9", "true", "null", "\\", "é",
+        "\n", "//", "Object", "`a`", "r'", "'''",
     ]);
     let texts = prop::collection::vec(pieces, 0..40).prop_map(|pieces| pieces.concat());
     runner(4000)
@@ -122,25 +109,20 @@ const CALLS: &[&str] = &[
 /// Generates random CEL expressions, most of which compile.
 fn expressions() -> impl Strategy<Value = String> {
     let leaves = prop::sample::select(LEAVES);
-    leaves
-        .prop_map(str::to_owned)
-        .prop_recursive(6, 48, 4, |inner| {
-            let call = prop::sample::select(CALLS);
-            let operator =
-                prop::sample::select(vec!["+", "-", "*", "/", "%", "==", "<", "&&", "||", "in"]);
-            prop_oneof![
-                (inner.clone(), call).prop_map(|(target, call)| format!("{target}.{call}")),
-                (inner.clone(), operator, inner.clone())
-                    .prop_map(|(a, with, b)| format!("({a} {with} {b})")),
-                (inner.clone(), inner.clone()).prop_map(|(a, b)| format!("[{a}, {b}]")),
-                (inner.clone(), inner.clone()).prop_map(|(a, b)| format!("{a}[{b}]")),
-                (inner.clone(), inner.clone(), inner.clone())
-                    .prop_map(|(a, b, c)| format!("({a} ? {b} : {c})")),
-                inner.clone().prop_map(|value| format!("dyn({value})")),
-                inner.clone().prop_map(|value| format!("string({value})")),
-                inner.prop_map(|value| format!("'%s'.format([{value}])")),
-            ]
-        })
+    leaves.prop_map(str::to_owned).prop_recursive(6, 48, 4, |inner| {
+        let call = prop::sample::select(CALLS);
+        let operator = prop::sample::select(vec!["+", "-", "*", "/", "%", "==", "<", "&&", "||", "in"]);
+        prop_oneof![
+            (inner.clone(), call).prop_map(|(target, call)| format!("{target}.{call}")),
+            (inner.clone(), operator, inner.clone()).prop_map(|(a, with, b)| format!("({a} {with} {b})")),
+            (inner.clone(), inner.clone()).prop_map(|(a, b)| format!("[{a}, {b}]")),
+            (inner.clone(), inner.clone()).prop_map(|(a, b)| format!("{a}[{b}]")),
+            (inner.clone(), inner.clone(), inner.clone()).prop_map(|(a, b, c)| format!("({a} ? {b} : {c})")),
+            inner.clone().prop_map(|value| format!("dyn({value})")),
+            inner.clone().prop_map(|value| format!("string({value})")),
+            inner.prop_map(|value| format!("'%s'.format([{value}])")),
+        ]
+    })
 }
 
 #[test]
@@ -160,11 +142,7 @@ fn expressions_with_runaway_size_or_depth_are_stopped_by_the_limits() {
         ("'ab'", ".replace('', 'abababab')", ".size() > 0"),
         ("[0]", ".map(x, {1: x, 2: x})", ".size() > 0"),
         ("optional.of(1)", ".optMap(x, [x, x])", ".hasValue()"),
-        (
-            "lists.range(1000)",
-            ".map(x, lists.range(1000))",
-            ".size() > 0",
-        ),
+        ("lists.range(1000)", ".map(x, lists.range(1000))", ".size() > 0"),
         ("1", " + 1", " > 0"),
         ("object", ".a", " == null"),
     ];
@@ -227,17 +205,11 @@ fn deeply_nested_expressions_do_not_overflow_the_stack() {
     let tracker = move || {
         for (open, middle, close) in nested {
             for depth in [100, 240, 249, 250, 300, 10_000] {
-                run(&format!(
-                    "{}{middle}{}",
-                    open.repeat(depth),
-                    close.repeat(depth)
-                ));
+                run(&format!("{}{middle}{}", open.repeat(depth), close.repeat(depth)));
             }
         }
     };
     // As much as a thread of the API server has.
-    let thread = std::thread::Builder::new()
-        .stack_size(2 << 20)
-        .spawn(tracker);
+    let thread = std::thread::Builder::new().stack_size(2 << 20).spawn(tracker);
     thread.expect("a thread").join().expect("nothing overflows");
 }

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cel::{
-    Activation, Budget, Environment, LIMIT_PER_OBJECT, ListKind, Resource, Schema, Shape, Value,
-};
+use cel::{Activation, Budget, Environment, LIMIT_PER_OBJECT, ListKind, Resource, Schema, Shape, Value};
 use serde_json::{Value as Json, json};
 
 /// A test schema that is backed by its OpenAPI JSON.
@@ -21,10 +19,7 @@ impl Node {
         let properties = json["properties"].as_object().into_iter().flatten();
         let items = [&json["items"], &json["additionalProperties"]];
         let items = items.into_iter().find(|items| items.is_object());
-        let keys = json["x-kubernetes-list-map-keys"]
-            .as_array()
-            .into_iter()
-            .flatten();
+        let keys = json["x-kubernetes-list-map-keys"].as_array().into_iter().flatten();
         Node {
             parts: properties.map(part).collect(),
             items: items.map(|items| Box::new(Node::new(items.clone()))),
@@ -36,11 +31,7 @@ impl Node {
 
 impl Schema for Node {
     fn shape(&self) -> Shape<'_> {
-        match (
-            self.json["type"].as_str(),
-            self.json["format"].as_str(),
-            &self.items,
-        ) {
+        match (self.json["type"].as_str(), self.json["format"].as_str(), &self.items) {
             (Some("object"), _, Some(values)) => Shape::Map(&**values),
             (Some("object"), ..) => Shape::Object,
             (Some("array"), _, Some(items)) => Shape::List(
@@ -69,12 +60,7 @@ impl Schema for Node {
     }
 
     fn for_each_required(&self, call: &mut dyn FnMut(&str, &dyn Schema)) {
-        for name in self.json["required"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Json::as_str)
-        {
+        for name in self.json["required"].as_array().into_iter().flatten().filter_map(Json::as_str) {
             call(name, &self.parts[name]);
         }
     }
@@ -89,9 +75,7 @@ impl Schema for Node {
     }
 
     fn max_size(&self) -> Option<i64> {
-        ["maxLength", "maxItems", "maxProperties"]
-            .iter()
-            .find_map(|field| self.json[field].as_i64())
+        ["maxLength", "maxItems", "maxProperties"].iter().find_map(|field| self.json[field].as_i64())
     }
 }
 
@@ -125,12 +109,7 @@ fn check(rule: &str, expected: &str) {
     let root = Resource(&schema);
     let environment = Environment::for_rule(&root, false).expect("an object has a type");
     let found = match environment.check(rule) {
-        Err(issues) => issues
-            .to_string()
-            .lines()
-            .next()
-            .unwrap_or_default()
-            .to_owned(),
+        Err(issues) => issues.to_string().lines().next().unwrap_or_default().to_owned(),
         Ok(checked) => {
             let new = json!({"apiVersion": "a/v1", "kind": "A", "metadata": {"name": "n", "labels": {}}, "spec": {
                 "min": 1, "max": null, "share": 1, "since": "2024-01-01T00:00:00Z", "kube-api": "x", "namespace": "y",
@@ -139,11 +118,7 @@ fn check(rule: &str, expected: &str) {
             old["spec"]["names"] = json!(["b", "a"]);
             old["spec"]["ports"] = json!([{"port": 2}, {"port": 1, "name": "x"}]);
             let program = checked.program().expect("a program");
-            let activation = Activation::new().json("self", &new, Some(&root)).json(
-                "oldSelf",
-                &old,
-                Some(&root),
-            );
+            let activation = Activation::new().json("self", &new, Some(&root)).json("oldSelf", &old, Some(&root));
             let result = program.evaluate(&activation, &mut Budget::new(LIMIT_PER_OBJECT));
             result.map_or_else(|error| error.to_string(), |value| format!("{value:?}"))
         }
@@ -155,19 +130,10 @@ fn check(rule: &str, expected: &str) {
 fn values_in_a_cel_rule_have_the_types_that_their_schema_declares() {
     check("self.spec.min < 2 && self.spec.share == 1.0", "Bool(true)");
     check("self.spec.since.getFullYear() == 2024", "Bool(true)");
-    check(
-        "self.spec.kube__dash__api + self.spec.namespace == 'xy'",
-        "Bool(true)",
-    );
+    check("self.spec.kube__dash__api + self.spec.namespace == 'xy'", "Bool(true)");
     check("has(self.spec.max)", "Bool(false)");
-    check(
-        "self.metadata.name == 'n' && self.kind == 'A'",
-        "Bool(true)",
-    );
-    check(
-        "self.spec.labels.all(k, self.spec.labels[k] == 'b')",
-        "Bool(true)",
-    );
+    check("self.metadata.name == 'n' && self.kind == 'A'", "Bool(true)");
+    check("self.spec.labels.all(k, self.spec.labels[k] == 'b')", "Bool(true)");
     check("self.spec.names == oldSelf.spec.names", "Bool(true)");
     check("self.spec.ports == oldSelf.spec.ports", "Bool(true)");
     check("(self.spec.names + ['a', 'c']).size() == 3", "Bool(true)");
@@ -180,18 +146,9 @@ fn cel_compile_errors_are_reported_with_their_line_and_column() {
         "self.spec.min == 'a'",
         "ERROR: <input>:1:15: found no matching overload for '_==_' applied to '(int, string)'",
     );
-    check(
-        "self.spec.nope",
-        "ERROR: <input>:1:10: undefined field 'nope'",
-    );
-    check(
-        "self.metadata.labels.size() == 0",
-        "ERROR: <input>:1:14: undefined field 'labels'",
-    );
-    check(
-        "self.spec.kube-api == 'x'",
-        "ERROR: <input>:1:10: undefined field 'kube'",
-    );
+    check("self.spec.nope", "ERROR: <input>:1:10: undefined field 'nope'");
+    check("self.metadata.labels.size() == 0", "ERROR: <input>:1:14: undefined field 'labels'");
+    check("self.spec.kube-api == 'x'", "ERROR: <input>:1:10: undefined field 'kube'");
 }
 
 #[test]
@@ -237,19 +194,12 @@ fn cel_cost_estimate_assumes_that_a_part_of_a_url_is_no_longer_than_the_url() {
 #[test]
 fn object_built_by_a_cel_mutation_expression_converts_to_json() {
     let environment = Environment::new().with_patches();
-    let checked = environment
-        .check("Object{spec: Object.spec{replicas: 3, names: ['a']}}")
-        .expect("compiles");
+    let checked = environment.check("Object{spec: Object.spec{replicas: 3, names: ['a']}}").expect("compiles");
     let program = checked.program().expect("a program");
     let activation = Activation::new();
-    let value = program
-        .evaluate(&activation, &mut Budget::new(LIMIT_PER_OBJECT))
-        .expect("a value");
+    let value = program.evaluate(&activation, &mut Budget::new(LIMIT_PER_OBJECT)).expect("a value");
     assert_eq!(value.check_message_names(), Ok(()));
-    assert_eq!(
-        value.to_json().expect("JSON"),
-        json!({"spec": {"replicas": 3, "names": ["a"]}})
-    );
+    assert_eq!(value.to_json().expect("JSON"), json!({"spec": {"replicas": 3, "names": ["a"]}}));
     assert!(matches!(value, Value::Message(_)));
 }
 

@@ -40,10 +40,7 @@ impl User {
 
     /// Creates the user of a component that has its own user name, such as `system:kube-scheduler`.
     pub fn component(name: &str) -> Arc<Self> {
-        Arc::new(Self {
-            name: name.into(),
-            groups: vec!["system:authenticated".into()],
-        })
+        Arc::new(Self { name: name.into(), groups: vec!["system:authenticated".into()] })
     }
 }
 

@@ -22,14 +22,7 @@ pub trait Kind:
 {
 }
 impl<K> Kind for K where
-    K: Resource
-        + Metadata<Ty = ObjectMeta>
-        + Serialize
-        + DeserializeOwned
-        + Clone
-        + Send
-        + Sync
-        + 'static
+    K: Resource + Metadata<Ty = ObjectMeta> + Serialize + DeserializeOwned + Clone + Send + Sync + 'static
 {
 }
 
@@ -95,27 +88,17 @@ pub struct Client {
 
 impl Client {
     pub fn new(backend: Arc<dyn Backend>, user: Arc<User>) -> Self {
-        Self {
-            backend,
-            user,
-            fence: None,
-        }
+        Self { backend, user, fence: None }
     }
 
     /// Returns a client of the same API server that acts as another user.
     pub fn as_user(&self, user: Arc<User>) -> Self {
-        Self {
-            user,
-            ..self.clone()
-        }
+        Self { user, ..self.clone() }
     }
 
     /// Returns a client whose writes are rejected once the leadership term of `fence` has ended.
     pub fn fenced(&self, fence: Option<Bytes>) -> Self {
-        Self {
-            fence,
-            ..self.clone()
-        }
+        Self { fence, ..self.clone() }
     }
 
     pub fn backend(&self) -> &Arc<dyn Backend> {
@@ -123,8 +106,7 @@ impl Client {
     }
 
     pub async fn get<K: Kind>(&self, namespace: Option<&str>, name: &str) -> Result<K, Status> {
-        self.send(Verb::Get, path::<K>(namespace, name, ""), Bytes::new())
-            .await
+        self.send(Verb::Get, path::<K>(namespace, name, ""), Bytes::new()).await
     }
 
     /// Lists the objects of a namespace, or of the whole cluster. The result is current, unlike an informer's, which may lag.
@@ -133,32 +115,19 @@ impl Client {
     }
 
     /// Fetches one object with a list request, for a user who may list but not get.
-    pub async fn list_one<K: Kind>(
-        &self,
-        namespace: Option<&str>,
-        name: &str,
-    ) -> Result<Option<K>, Status> {
+    pub async fn list_one<K: Kind>(&self, namespace: Option<&str>, name: &str) -> Result<Option<K>, Status> {
         let (path, name) = (path::<K>(namespace, "", ""), escape(name));
         let path = format!("{path}?fieldSelector=metadata.name%3D{name}");
         Ok(self.items(path).await?.pop())
     }
 
     async fn items<K: Kind>(&self, path: String) -> Result<Vec<K>, Status> {
-        let body = self
-            .raw(Verb::Get, path, "application/json", Bytes::new())
-            .await?;
-        read::<Items<K>>(&body)
-            .map(|list| list.items)
-            .map_err(|e| Status::internal_error(format!("{}: {e}", K::KIND)))
+        let body = self.raw(Verb::Get, path, "application/json", Bytes::new()).await?;
+        read::<Items<K>>(&body).map(|list| list.items).map_err(|e| Status::internal_error(format!("{}: {e}", K::KIND)))
     }
 
     pub async fn create<K: Kind>(&self, namespace: Option<&str>, object: &K) -> Result<K, Status> {
-        self.send(
-            Verb::Post,
-            path::<K>(namespace, "", ""),
-            encode::<K, K>(object)?,
-        )
-        .await
+        self.send(Verb::Post, path::<K>(namespace, "", ""), encode::<K, K>(object)?).await
     }
 
     /// Replaces the object (but not its status, where that is a subresource). Fails with a conflict if it has changed.
@@ -171,35 +140,21 @@ impl Client {
         let meta = object.metadata();
         let name = meta.name.as_deref().unwrap_or_default();
         let path = path::<K>(meta.namespace.as_deref(), name, subresource);
-        self.raw(Verb::Put, path, "application/json", encode::<K, K>(object)?)
-            .await
+        self.raw(Verb::Put, path, "application/json", encode::<K, K>(object)?).await
     }
 
     /// Replaces the object's status with `status`, and returns the stored object. The request holds only the metadata and the status. It
     /// fails with a conflict if the stored object has changed since `object` was read.
-    pub async fn update_status<K: Kind>(
-        &self,
-        object: &K,
-        status: &impl Serialize,
-    ) -> Result<K, Status> {
+    pub async fn update_status<K: Kind>(&self, object: &K, status: &impl Serialize) -> Result<K, Status> {
         decode::<K>(&self.send_status(object, status).await?)
     }
 
     /// Replaces the object's status like [`Client::update_status`], and does not parse the response.
-    pub async fn send_status<K: Kind>(
-        &self,
-        object: &K,
-        status: &impl Serialize,
-    ) -> Result<Bytes, Status> {
+    pub async fn send_status<K: Kind>(&self, object: &K, status: &impl Serialize) -> Result<Bytes, Status> {
         let metadata = object.metadata();
         let name = metadata.name.as_deref().unwrap_or_default();
         let path = path::<K>(metadata.namespace.as_deref(), name, "status");
-        let body = encode::<K, _>(&WithoutSpec {
-            api_version: K::API_VERSION,
-            kind: K::KIND,
-            metadata,
-            status,
-        })?;
+        let body = encode::<K, _>(&WithoutSpec { api_version: K::API_VERSION, kind: K::KIND, metadata, status })?;
         self.raw(Verb::Put, path, WITHOUT_SPEC, body).await
     }
 
@@ -233,8 +188,7 @@ impl Client {
                 ("application/apply-patch+yaml", object)
             }
         };
-        self.raw(Verb::Patch, path, content_type, body.to_string().into())
-            .await
+        self.raw(Verb::Patch, path, content_type, body.to_string().into()).await
     }
 
     pub async fn delete<K: Kind>(
@@ -257,14 +211,7 @@ impl Client {
             body["preconditions"]["resourceVersion"] = json!(version);
         }
         let path = path::<K>(namespace, name, "");
-        self.raw(
-            Verb::Delete,
-            path,
-            "application/json",
-            body.to_string().into(),
-        )
-        .await
-        .map(drop)
+        self.raw(Verb::Delete, path, "application/json", body.to_string().into()).await.map(drop)
     }
 
     /// Posts to a subresource such as `binding`, `eviction` or `approval`; returns the raw object.
@@ -289,16 +236,11 @@ impl Client {
         body: &impl Serialize,
     ) -> Result<Bytes, Status> {
         let path = path::<K>(namespace, name, subresource);
-        self.raw(Verb::Post, path, "application/json", encode::<K, _>(body)?)
-            .await
+        self.raw(Verb::Post, path, "application/json", encode::<K, _>(body)?).await
     }
 
     /// Replaces a subresource such as `finalize` or `approval` with the whole object as its body.
-    pub async fn update_subresource<K: Kind>(
-        &self,
-        object: &K,
-        subresource: &str,
-    ) -> Result<K, Status> {
+    pub async fn update_subresource<K: Kind>(&self, object: &K, subresource: &str) -> Result<K, Status> {
         self.put(object, subresource).await
     }
 
@@ -310,14 +252,7 @@ impl Client {
         content_type: &'static str,
         body: Bytes,
     ) -> Result<Bytes, Status> {
-        let call = Call {
-            user: self.user.clone(),
-            verb,
-            path,
-            content_type,
-            body,
-            fence: self.fence.clone(),
-        };
+        let call = Call { user: self.user.clone(), verb, path, content_type, body, fence: self.fence.clone() };
         self.backend.call(call).await
     }
 
@@ -345,9 +280,7 @@ struct WithoutSpec<'a, S> {
 }
 
 fn encode<K: Kind, B: Serialize>(body: &B) -> Result<Bytes, Status> {
-    serde_json::to_vec(body)
-        .map(Bytes::from)
-        .map_err(|e| Status::internal_error(format!("{}: {e}", K::KIND)))
+    serde_json::to_vec(body).map(Bytes::from).map_err(|e| Status::internal_error(format!("{}: {e}", K::KIND)))
 }
 
 fn decode<K: Kind>(body: &[u8]) -> Result<K, Status> {
@@ -355,11 +288,8 @@ fn decode<K: Kind>(body: &[u8]) -> Result<K, Status> {
 }
 
 fn path<K: Kind>(namespace: Option<&str>, name: &str, subresource: &str) -> String {
-    let mut path = if K::GROUP.is_empty() {
-        format!("/api/{}", K::VERSION)
-    } else {
-        format!("/apis/{}/{}", K::GROUP, K::VERSION)
-    };
+    let mut path =
+        if K::GROUP.is_empty() { format!("/api/{}", K::VERSION) } else { format!("/apis/{}/{}", K::GROUP, K::VERSION) };
     if let Some(namespace) = namespace.filter(|n| !n.is_empty()) {
         path.push_str("/namespaces/");
         path.push_str(namespace);
@@ -379,13 +309,8 @@ pub fn escape(text: &str) -> Cow<'_, str> {
     if text.bytes().all(is_plain) {
         return text.into();
     }
-    let escaped = text.bytes().map(|byte| {
-        if is_plain(byte) {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    });
+    let escaped =
+        text.bytes().map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") });
     Cow::Owned(escaped.collect())
 }
 
@@ -396,14 +321,8 @@ mod tests {
 
     #[test]
     fn request_paths_follow_the_url_layout_of_the_kubernetes_api() {
-        assert_eq!(
-            path::<Pod>(Some("a"), "b", "status"),
-            "/api/v1/namespaces/a/pods/b/status"
-        );
-        assert_eq!(
-            path::<Deployment>(None, "", ""),
-            "/apis/apps/v1/deployments"
-        );
+        assert_eq!(path::<Pod>(Some("a"), "b", "status"), "/api/v1/namespaces/a/pods/b/status");
+        assert_eq!(path::<Deployment>(None, "", ""), "/apis/apps/v1/deployments");
         assert_eq!(path::<Pod>(None, "a:b c?", ""), "/api/v1/pods/a:b%20c%3F");
     }
 }

@@ -108,9 +108,7 @@ pub async fn recover_claim(
         Some(volume) => local::node_of(volume),
         None => former_node(&claim, former),
     };
-    let found = volume
-        .as_ref()
-        .and_then(|found| in_volume(&claim, found, Timestamp::now()));
+    let found = volume.as_ref().and_then(|found| in_volume(&claim, found, Timestamp::now()));
     let data = match (found, node) {
         (Some(data), _) => data,
         (None, Some(node)) => {
@@ -134,11 +132,7 @@ fn former_node<'a>(claim: &'a PersistentVolumeClaim, former: &'a FormerVolume) -
 
 /// Returns what has become of a deleted claim's data, such as retained or gone, given the claim's former PersistentVolume `found`, which
 /// still exists. Returns `None` if that volume is about to disappear.
-fn in_volume(
-    claim: &PersistentVolumeClaim,
-    found: &PersistentVolume,
-    now: Timestamp,
-) -> Option<ClaimData> {
+fn in_volume(claim: &PersistentVolumeClaim, found: &PersistentVolume, now: Timestamp) -> Option<ClaimData> {
     let volume = found.metadata.name.clone().unwrap_or_default();
     let is_own = storage::is_reserved(found, claim);
     let is_local = local::node_of(found).is_some();
@@ -147,9 +141,7 @@ fn in_volume(
     let is_recent = deleted.is_some_and(|at| now.duration_since(at.0).abs() < REPORT_TIMEOUT);
     match storage::reclaim_policy(found) {
         "Recycle" => Some(ClaimData::Gone),
-        _ if !is_own && storage::claim_ref(found).is_some() => {
-            Some(ClaimData::Unavailable { volume })
-        }
+        _ if !is_own && storage::claim_ref(found).is_some() => Some(ClaimData::Unavailable { volume }),
         // Another driver may be deleting the data at this moment.
         "Delete" if is_own && has_provisioner && !is_local => Some(ClaimData::Gone),
         "Delete" if is_local && is_recent => Some(ClaimData::Deleting),
@@ -162,34 +154,22 @@ fn in_volume(
 
 /// Returns the state of a deleted claim's data, such as kept on a node or gone, when its PersistentVolume no longer exists. `node` is the
 /// node that had the volume, if the volume was local.
-fn without_volume(
-    claim: &PersistentVolumeClaim,
-    former: &FormerVolume,
-    node: Option<&Node>,
-) -> ClaimData {
+fn without_volume(claim: &PersistentVolumeClaim, former: &FormerVolume, node: Option<&Node>) -> ClaimData {
     let uid = claim.metadata.uid.as_deref().unwrap_or_default();
     if let Some(node) = node
         && let Some(until) = local::kept_until(node, uid)
     {
-        return ClaimData::Kept {
-            node: node.metadata.name.clone().unwrap_or_default(),
-            until: until.to_owned(),
-        };
+        return ClaimData::Kept { node: node.metadata.name.clone().unwrap_or_default(), until: until.to_owned() };
     }
     let volume = storage::volume_name(claim).unwrap_or_default().to_owned();
     let is_gone = match storage::annotation(&claim.metadata, storage::STORAGE_PROVISIONER) {
         // A Node that is missing, or has just registered again, may still turn out to have the data.
         Some(local::DRIVER) => node.is_some_and(|node| {
-            storage::annotation(&node.metadata, local::CAPACITY).is_some()
-                && !local::has_used(node, &volume)
+            storage::annotation(&node.metadata, local::CAPACITY).is_some() && !local::has_used(node, &volume)
         }),
         provisioner => provisioner.is_some() && !former.is_retained,
     };
-    if is_gone {
-        ClaimData::Gone
-    } else {
-        ClaimData::Unavailable { volume }
-    }
+    if is_gone { ClaimData::Gone } else { ClaimData::Unavailable { volume } }
 }
 
 /// Builds the PersistentVolumeClaim that is created to restore the `deleted` one. If the claim had a local volume, `node` names the node on

@@ -4,8 +4,8 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, DeviceClaim, DeviceRequestAllocationResult, DeviceTaint, DeviceTaintRule,
-    DeviceToleration, ResourceClaim, ResourceClaimConsumerReference,
+    AllocationResult, DeviceClaim, DeviceRequestAllocationResult, DeviceTaint, DeviceTaintRule, DeviceToleration,
+    ResourceClaim, ResourceClaimConsumerReference,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
@@ -144,24 +144,16 @@ pub fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
         toleration_seconds: None,
         value: toleration.value.clone(),
     };
-    let taint = Taint {
-        effect: taint.effect.clone(),
-        key: taint.key.clone(),
-        time_added: None,
-        value: taint.value.clone(),
-    };
+    let taint =
+        Taint { effect: taint.effect.clone(), key: taint.key.clone(), time_added: None, value: taint.value.clone() };
     corev1_helpers::tolerates(&toleration, &taint)
 }
 
 /// Returns whether the rule taints a device. A rule without a selector taints none, and one with an empty selector taints all.
 pub fn rule_selects(rule: &DeviceTaintRule, driver: &str, pool: &str, device: &str) -> bool {
-    let allows = |wanted: &Option<String>, actual: &str| {
-        wanted.as_deref().is_none_or(|wanted| wanted == actual)
-    };
+    let allows = |wanted: &Option<String>, actual: &str| wanted.as_deref().is_none_or(|wanted| wanted == actual);
     rule.spec.device_selector.as_ref().is_some_and(|selector| {
-        allows(&selector.driver, driver)
-            && allows(&selector.pool, pool)
-            && allows(&selector.device, device)
+        allows(&selector.driver, driver) && allows(&selector.pool, pool) && allows(&selector.device, device)
     })
 }
 
@@ -182,10 +174,7 @@ mod tests {
             (json!({"device": "x"}), false),
         ];
         for (selector, expected) in table {
-            let rule = serde_json::from_value(
-                json!({"metadata": {}, "spec": {"deviceSelector": selector}}),
-            )
-            .unwrap();
+            let rule = serde_json::from_value(json!({"metadata": {}, "spec": {"deviceSelector": selector}})).unwrap();
             assert_eq!(rule_selects(&rule, "a", "b", "c"), expected, "{selector}");
         }
     }

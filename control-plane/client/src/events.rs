@@ -36,24 +36,12 @@ impl EventRecorder {
     }
 
     /// Records that `reason` (one CamelCase word) happened to `object`.
-    pub fn record<K: Kind>(
-        &self,
-        object: &Arc<K>,
-        event_type: EventType,
-        reason: &str,
-        message: impl Into<String>,
-    ) {
+    pub fn record<K: Kind>(&self, object: &Arc<K>, event_type: EventType, reason: &str, message: impl Into<String>) {
         self.record_for(object.as_ref(), event_type, reason, message);
     }
 
     /// Like [`record`](Self::record), for an object that is not in an `Arc`.
-    pub fn record_for<K: Kind>(
-        &self,
-        object: &K,
-        event_type: EventType,
-        reason: &str,
-        message: impl Into<String>,
-    ) {
+    pub fn record_for<K: Kind>(&self, object: &K, event_type: EventType, reason: &str, message: impl Into<String>) {
         let meta = object.metadata();
         let regarding = ObjectReference {
             api_version: Some(K::API_VERSION.into()),

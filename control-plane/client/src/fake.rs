@@ -30,12 +30,7 @@ fn key(group: &str, plural: &str, namespace: &str, name: &str) -> Key {
 
 impl Objects {
     pub fn put(&self, group: &str, plural: &str, object: Value) {
-        let meta = |field: &str| {
-            object["metadata"][field]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned()
-        };
+        let meta = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
         let key = key(group, plural, &meta("namespace"), &meta("name"));
         self.by_key.write().insert(key.clone(), Arc::new(object));
         self.record_change(key);
@@ -56,17 +51,14 @@ impl Objects {
 #[dyn_async]
 impl ObjectReader for Objects {
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
-        self.by_key
-            .read()
-            .get(&key(group, plural, namespace, name))
-            .cloned()
+        self.by_key.read().get(&key(group, plural, namespace, name)).cloned()
     }
 
     fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
         let objects = self.by_key.read();
-        let wanted = objects.iter().filter(|((g, p, n, _), _)| {
-            g == group && p == plural && namespace.is_none_or(|wanted| wanted == n)
-        });
+        let wanted = objects
+            .iter()
+            .filter(|((g, p, n, _), _)| g == group && p == plural && namespace.is_none_or(|wanted| wanted == n));
         wanted.map(|(_, object)| object.clone()).collect()
     }
 
@@ -76,16 +68,13 @@ impl ObjectReader for Objects {
 
     fn changed_since(&self, group: &str, plural: &str, since: Option<u64>) -> ChangedObjects {
         let revisions = self.revisions.lock();
-        let changed = revisions.iter().filter(|((g, p, _, _), revision)| {
-            g == group && p == plural && since < Some(**revision)
-        });
+        let changed =
+            revisions.iter().filter(|((g, p, _, _), revision)| g == group && p == plural && since < Some(**revision));
         let objects = changed.map(|((_, _, namespace, name), revision)| ChangedObject {
             namespace: namespace.clone(),
             name: name.clone(),
             revision: *revision,
-            json: self
-                .get(group, plural, namespace, name)
-                .map(|object| object.to_string().into()),
+            json: self.get(group, plural, namespace, name).map(|object| object.to_string().into()),
         });
         ChangedObjects {
             revision: self.changes.load(Ordering::Acquire),

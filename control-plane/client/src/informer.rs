@@ -35,16 +35,8 @@ pub use summaries::{Summaries, Summary};
 
 /// The kinds whose objects informers parse only on demand, because their number grows with the workloads and no frequent operation lists
 /// them. Objects of all other kinds stay parsed in memory.
-const PARSED_ON_DEMAND: [&str; 8] = [
-    "ControllerRevision",
-    "Deployment",
-    "Endpoints",
-    "EndpointSlice",
-    "Job",
-    "Pod",
-    "ReplicaSet",
-    "Secret",
-];
+const PARSED_ON_DEMAND: [&str; 8] =
+    ["ControllerRevision", "Deployment", "Endpoints", "EndpointSlice", "Job", "Pod", "ReplicaSet", "Secret"];
 /// The size of each kind's LRU cache of parsed objects, measured in bytes of their JSON. The cache may hold up to twice this size, plus the
 /// objects of the largest recent read.
 const PARSED_BYTES_LIMIT: usize = 1 << 20;
@@ -58,10 +50,7 @@ pub struct ObjectKey {
 
 impl ObjectKey {
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
-        Self {
-            namespace: namespace.into(),
-            name: name.into(),
-        }
+        Self { namespace: namespace.into(), name: name.into() }
     }
 
     pub fn of<K: Kind>(object: &K) -> Self {
@@ -69,10 +58,7 @@ impl ObjectKey {
     }
 
     fn of_metadata(meta: &ObjectMeta) -> Self {
-        Self::new(
-            meta.namespace.clone().unwrap_or_default(),
-            meta.name.clone().unwrap_or_default(),
-        )
+        Self::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default())
     }
 
     /// Extracts the key from an object's JSON without parsing the whole object.
@@ -106,10 +92,7 @@ pub enum Change<K> {
 impl<K> Clone for Change<K> {
     fn clone(&self) -> Self {
         match self {
-            Self::Applied { old, new } => Self::Applied {
-                old: old.clone(),
-                new: new.clone(),
-            },
+            Self::Applied { old, new } => Self::Applied { old: old.clone(), new: new.clone() },
             Self::Deleted(last) => Self::Deleted(last.clone()),
         }
     }
@@ -267,14 +250,9 @@ impl<K: Kind> Informer<K> {
         let mut handlers = self.0.handlers.write();
         let entries = self.store().all();
         for entry in entries {
-            let change = Change::Applied {
-                old: None,
-                new: self.object(&entry),
-            };
+            let change = Change::Applied { old: None, new: self.object(&entry) };
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| callback(&change))) {
-                self.0
-                    .panics
-                    .record::<()>(K::KIND, &entry.metadata.key, Err(panic));
+                self.0.panics.record::<()>(K::KIND, &entry.metadata.key, Err(panic));
             }
         }
         handlers.callbacks.push(callback);

@@ -114,12 +114,8 @@ impl SelectorIndex {
     /// Returns the keys of the owners in `namespace` whose selectors might match an object with these labels.
     pub fn candidates(&self, namespace: &str, labels: &Labels) -> Vec<Arc<ObjectKey>> {
         let labels = label_pairs(labels).chain([ANY]);
-        let owners =
-            labels.flat_map(|label| self.by_label.bucket(self.by_label.hash(namespace, label)));
-        owners
-            .filter(|owner| owner.namespace == namespace)
-            .cloned()
-            .collect()
+        let owners = labels.flat_map(|label| self.by_label.bucket(self.by_label.hash(namespace, label)));
+        owners.filter(|owner| owner.namespace == namespace).cloned().collect()
     }
 }
 

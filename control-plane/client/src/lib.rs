@@ -26,8 +26,7 @@ pub mod storage;
 
 pub use backend::{Backend, Call, RawEvent, User, Verb, WITHOUT_SPEC, WatchStream};
 pub use client::{
-    Client, DeleteOptions, Kind, Patch, Propagation, escape, is_already_exists, is_conflict,
-    is_invalid, is_not_found,
+    Client, DeleteOptions, Kind, Patch, Propagation, escape, is_already_exists, is_conflict, is_invalid, is_not_found,
 };
 pub use deleted_claim::{ClaimData, FormerVolume, recover_claim};
 pub use event_recorder::EventType;

@@ -69,11 +69,7 @@ mod tests {
                 });
                 assert_eq!((found, computed), (count, count + 1));
             }
-            objects.put(
-                "",
-                "things",
-                json!({"metadata": {"name": count.to_string()}}),
-            );
+            objects.put("", "things", json!({"metadata": {"name": count.to_string()}}));
         }
     }
 }

@@ -26,12 +26,7 @@ impl Panics {
 
     /// Records whether the component `who` panicked while it processed the object `key`. `outcome` is the result of `catch_unwind`. Returns
     /// the value of the work, or `None` if it panicked.
-    pub fn record<T>(
-        &self,
-        who: &'static str,
-        key: &ObjectKey,
-        outcome: Result<T, Box<dyn Any + Send>>,
-    ) -> Option<T> {
+    pub fn record<T>(&self, who: &'static str, key: &ObjectKey, outcome: Result<T, Box<dyn Any + Send>>) -> Option<T> {
         let panic = match outcome {
             Ok(value) => {
                 self.forget(who, key);
@@ -41,11 +36,7 @@ impl Panics {
         };
         let formatted = panic.downcast_ref::<String>().map(String::as_str);
         let text = formatted.or(panic.downcast_ref::<&str>().copied());
-        self.fail(
-            who,
-            key,
-            format!("{who} panicked on {key}: {}", text.unwrap_or("no message")),
-        );
+        self.fail(who, key, format!("{who} panicked on {key}: {}", text.unwrap_or("no message")));
         None
     }
 

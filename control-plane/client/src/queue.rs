@@ -148,11 +148,7 @@ impl<T: Clone + Eq + Hash> WorkQueue<T> {
     /// Returns how long the queue has had ready keys without a worker taking any of them. It is zero if no key is ready.
     pub fn stalled_for(&self) -> Duration {
         let state = self.0.0.lock();
-        if state.ready.is_empty() {
-            Duration::ZERO
-        } else {
-            state.moved.elapsed()
-        }
+        if state.ready.is_empty() { Duration::ZERO } else { state.moved.elapsed() }
     }
 
     /// Waits for the next key, or returns `None` once the queue is closed. Every key taken must be passed to [`done`](Self::done).
@@ -220,11 +216,7 @@ impl<T: Clone + Eq + Hash> State<T> {
     }
 
     fn release_due(&mut self, now: Instant) {
-        while let Some(due) = self
-            .delayed
-            .first_entry()
-            .filter(|first| first.key().0 <= now)
-        {
+        while let Some(due) = self.delayed.first_entry().filter(|first| first.key().0 <= now) {
             let key = due.remove();
             self.timers.remove(&key);
             crate::shrink(&mut self.timers);

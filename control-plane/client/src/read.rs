@@ -62,8 +62,7 @@ mod tests {
     fn condition_without_last_transition_time_is_deserialized() {
         let absent = json!({"type": "Ready", "status": "True"});
         let untimed = json!({"type": "Ready", "lastTransitionTime": null});
-        let service =
-            json!({"metadata": {"name": "s"}, "status": {"conditions": [absent, untimed]}});
+        let service = json!({"metadata": {"name": "s"}, "status": {"conditions": [absent, untimed]}});
         let service: Service = read(service.to_string().as_bytes()).expect("a Service");
         let conditions = service.status.and_then(|s| s.conditions).expect("some");
         assert!(conditions.iter().all(|c| c.type_ == "Ready"));

@@ -43,28 +43,15 @@ pub trait ObjectReader: Send + Sync + 'static {
     fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>>;
 
     /// Lists objects like `list`, but may omit those whose JSON does not contain the string `name`, which saves parsing them.
-    fn list_naming(
-        &self,
-        group: &str,
-        plural: &str,
-        namespace: Option<&str>,
-        _name: &str,
-    ) -> Vec<Arc<Value>> {
+    fn list_naming(&self, group: &str, plural: &str, namespace: Option<&str>, _name: &str) -> Vec<Arc<Value>> {
         self.list(group, plural, namespace)
     }
 
     /// Returns whether any pod in `namespace` that is bound to `node` passes `test`. `hint` is a string that a matching pod probably
     /// contains, which an implementation may use to speed up the search.
-    fn any_pod_on(
-        &self,
-        node: &str,
-        namespace: &str,
-        _hint: &str,
-        test: &dyn Fn(&Value) -> bool,
-    ) -> bool {
+    fn any_pod_on(&self, node: &str, namespace: &str, _hint: &str, test: &dyn Fn(&Value) -> bool) -> bool {
         let pods = self.list("", "pods", Some(namespace));
-        pods.iter()
-            .any(|pod| pod["spec"]["nodeName"] == node && test(pod))
+        pods.iter().any(|pod| pod["spec"]["nodeName"] == node && test(pod))
     }
 
     /// Returns a counter that changes whenever any object of a built-in kind changes. Values computed from those objects stay valid while

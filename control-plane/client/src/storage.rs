@@ -39,9 +39,7 @@ pub fn claim_class(claim: &PersistentVolumeClaim) -> Option<&str> {
 /// The StorageClass of a volume; empty where it has none.
 pub fn volume_class(volume: &PersistentVolume) -> &str {
     let named = || volume.spec.as_ref()?.storage_class_name.as_deref();
-    annotation(&volume.metadata, BETA_STORAGE_CLASS)
-        .or_else(named)
-        .unwrap_or_default()
+    annotation(&volume.metadata, BETA_STORAGE_CLASS).or_else(named).unwrap_or_default()
 }
 
 /// The volume that a claim is bound to, or that it asks for by name.
@@ -88,9 +86,7 @@ pub fn capacity(volume: &PersistentVolume) -> Quantity {
 /// The amount of `storage` in a list of resources; zero where it is absent.
 pub fn storage_of(resources: Option<&BTreeMap<String, ApiQuantity>>) -> Quantity {
     let amount = resources.and_then(|r| r.get("storage"));
-    amount
-        .and_then(|amount| Quantity::parse(&amount.0).ok())
-        .unwrap_or(Quantity::ZERO)
+    amount.and_then(|amount| Quantity::parse(&amount.0).ok()).unwrap_or(Quantity::ZERO)
 }
 
 /// Whether claims of the class are bound only when a pod needs them.
@@ -101,9 +97,7 @@ pub fn waits_for_consumer(class: &StorageClass) -> bool {
 /// Returns whether the StorageClass is a default class, which claims without a class may get.
 pub fn is_default_class(class: &StorageClass) -> bool {
     let names = [IS_DEFAULT_CLASS, BETA_IS_DEFAULT_CLASS];
-    names
-        .iter()
-        .any(|name| annotation(&class.metadata, name) == Some("true"))
+    names.iter().any(|name| annotation(&class.metadata, name) == Some("true"))
 }
 
 /// Returns whether the volume is reserved for the claim or bound to it. A volume that a user reserved has no claim UID yet.
@@ -126,10 +120,7 @@ pub fn claim_ref(volume: &PersistentVolume) -> Option<&ObjectReference> {
 pub fn claim_key(volume: &PersistentVolume) -> Option<ObjectKey> {
     let reference = claim_ref(volume)?;
     let part = |part: &Option<String>| part.clone().unwrap_or_default();
-    Some(ObjectKey::new(
-        part(&reference.namespace),
-        part(&reference.name),
-    ))
+    Some(ObjectKey::new(part(&reference.namespace), part(&reference.name)))
 }
 
 /// Whether a node with these labels can use the volume.

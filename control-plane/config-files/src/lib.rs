@@ -56,41 +56,29 @@ pub enum ConfigError {
 
 impl ConfigError {
     pub fn field(field: impl Display, reason: impl Display) -> Self {
-        Self::Field {
-            field: field.to_string(),
-            reason: reason.to_string(),
-        }
+        Self::Field { field: field.to_string(), reason: reason.to_string() }
     }
 
     /// Returns the error with `parent` prepended to its field path.
     pub fn below(self, parent: impl Display) -> Self {
         match self {
             Self::Field { field, reason } => Self::field(format!("{parent}.{field}"), reason),
-            Self::NamedFile { field, cause } => Self::NamedFile {
-                field: format!("{parent}.{field}"),
-                cause,
-            },
-            Self::Read { .. } | Self::File { .. } => Self::NamedFile {
-                field: parent.to_string(),
-                cause: Box::new(self),
-            },
+            Self::NamedFile { field, cause } => Self::NamedFile { field: format!("{parent}.{field}"), cause },
+            Self::Read { .. } | Self::File { .. } => {
+                Self::NamedFile { field: parent.to_string(), cause: Box::new(self) }
+            }
             other => Self::field(parent, other),
         }
     }
 
     pub fn in_file(self, path: &Path) -> Self {
-        Self::File {
-            path: path.to_owned(),
-            cause: Box::new(self),
-        }
+        Self::File { path: path.to_owned(), cause: Box::new(self) }
     }
 }
 
 /// Returns an error about `field` with `reason`, unless `holds` is true.
 pub fn require(holds: bool, field: &str, reason: impl Display) -> Result<(), ConfigError> {
-    holds
-        .then_some(())
-        .ok_or_else(|| ConfigError::field(field, reason))
+    holds.then_some(()).ok_or_else(|| ConfigError::field(field, reason))
 }
 
 /// Converts each item of the list field `field` with `convert`. An error is reported with the path of the failed item, as `field[index]`.
@@ -104,27 +92,17 @@ pub fn each<T, U>(
 }
 
 pub fn read(path: &Path) -> Result<String, ConfigError> {
-    text_file::read(path).map_err(|cause| ConfigError::Read {
-        path: path.to_owned(),
-        cause,
-    })
+    text_file::read(path).map_err(|cause| ConfigError::Read { path: path.to_owned(), cause })
 }
 
 /// Reads the YAML and JSON files of a directory in the order of their names, without those of its subdirectories.
 fn read_directory(directory: &Path) -> Result<Vec<(PathBuf, String)>, ConfigError> {
-    let unreadable = |cause| ConfigError::Read {
-        path: directory.to_owned(),
-        cause,
-    };
+    let unreadable = |cause| ConfigError::Read { path: directory.to_owned(), cause };
     let mut files = Vec::new();
     for entry in directory.read_dir().map_err(unreadable)? {
         let path = entry.map_err(unreadable)?.path();
         let name = path.to_string_lossy().to_lowercase();
-        if [".yaml", ".yml", ".json"]
-            .iter()
-            .any(|end| name.ends_with(end))
-            && !path.is_dir()
-        {
+        if [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end)) && !path.is_dir() {
             let text = read(&path)?;
             files.push((path, text));
         }
@@ -181,22 +159,12 @@ fn drop_nulls(value: &mut Value) {
 }
 
 pub fn decode<T: DeserializeOwned>(document: Value) -> Result<T, ConfigError> {
-    serde_path_to_error::deserialize(document)
-        .map_err(|error| ConfigError::field(error.path(), error.inner()))
+    serde_path_to_error::deserialize(document).map_err(|error| ConfigError::field(error.path(), error.inner()))
 }
 
 /// Checks that a document has this `kind` and one of these API `versions`, and decodes its remaining fields into `T`.
-pub fn decode_kind<T: DeserializeOwned>(
-    mut document: Value,
-    kind: &str,
-    versions: &[&str],
-) -> Result<T, ConfigError> {
-    let mut take = |field: &str| {
-        document
-            .as_object_mut()
-            .and_then(|fields| fields.remove(field))
-            .unwrap_or_default()
-    };
+pub fn decode_kind<T: DeserializeOwned>(mut document: Value, kind: &str, versions: &[&str]) -> Result<T, ConfigError> {
+    let mut take = |field: &str| document.as_object_mut().and_then(|fields| fields.remove(field)).unwrap_or_default();
     require(take("kind") == kind, "kind", format!("expected {kind}"))?;
     let version = take("apiVersion");
     let is_known = versions.iter().any(|known| version == *known);
@@ -208,8 +176,6 @@ pub fn decode_kind<T: DeserializeOwned>(
 /// comment lines are ignored.
 pub fn fingerprint(text: &str) -> String {
     let lines = text.lines().map(str::trim_end);
-    let lines: Vec<_> = lines
-        .filter(|line| !line.is_empty() && !line.trim_start().starts_with('#'))
-        .collect();
+    let lines: Vec<_> = lines.filter(|line| !line.is_empty() && !line.trim_start().starts_with('#')).collect();
     hex::encode(&digest(&SHA256, lines.join("\n").as_bytes()).as_ref()[..4])
 }

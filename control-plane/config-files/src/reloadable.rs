@@ -14,8 +14,7 @@ use parking_lot::Mutex;
 use crate::{ConfigError, fingerprint, read, read_directory};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const FIX: &str =
-    "correct the file; its last valid content stays in effect, but a restart would fail";
+const FIX: &str = "correct the file; its last valid content stays in effect, but a restart would fail";
 
 /// The path and the text of each file of a configuration.
 type Files = Vec<(PathBuf, String)>;
@@ -43,11 +42,7 @@ struct Source<T> {
 impl<T: 'static> Reloadable<T> {
     /// Creates a constant configuration that has no file.
     pub fn fixed(value: T) -> Self {
-        Self(Arc::new(Shared {
-            current: ArcSwap::from_pointee(value),
-            files: Mutex::default(),
-            source: None,
-        }))
+        Self(Arc::new(Shared { current: ArcSwap::from_pointee(value), files: Mutex::default(), source: None }))
     }
 
     pub fn open(

@@ -52,9 +52,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let later = resyncs.clone();
     scalers.on_change(move |change| match change {
         Change::Applied { old, new } => {
-            let is_new_spec = old
-                .as_ref()
-                .is_none_or(|old| old.generation() != new.generation());
+            let is_new_spec = old.as_ref().is_none_or(|old| old.generation() != new.generation());
             if is_new_spec && features::enabled(Gate::HPAGeneration) {
                 later.queue.add(ObjectKey::of(new.as_ref()));
             } else {
@@ -156,12 +154,8 @@ enum Start {
 fn start_of(current: i32, min: i32, max: i32, was_scaled_to_zero: bool) -> Start {
     match current {
         0 if !was_scaled_to_zero => Start::Disabled,
-        current if current > max => {
-            Start::Into(max, "Current number of replicas above Spec.MaxReplicas")
-        }
-        current if current < min => {
-            Start::Into(min, "Current number of replicas below Spec.MinReplicas")
-        }
+        current if current > max => Start::Into(max, "Current number of replicas above Spec.MaxReplicas"),
+        current if current < min => Start::Into(min, "Current number of replicas below Spec.MinReplicas"),
         _ => Start::Measure,
     }
 }
@@ -185,9 +179,7 @@ impl Autoscaling {
             // Changed or deleted meanwhile: the next round sees it.
             Err(status) if is_conflict(&status) || is_not_found(&status) => {}
             Err(status) => self.event(scaler, "FailedUpdateStatus", &status.message),
-            Ok(written)
-                if written.metadata.resource_version != scaler.metadata.resource_version =>
-            {
+            Ok(written) if written.metadata.resource_version != scaler.metadata.resource_version => {
                 let old = scaler.metadata.resource_version.clone();
                 self.superseded.lock().insert(ObjectKey::of(&written), old);
             }
@@ -207,8 +199,7 @@ impl Autoscaling {
         let target = Target::read(client, &self.kinds, &key.namespace, reference).await;
         let mut target = target.inspect_err(|why| {
             self.event(scaler, "FailedGetScale", why);
-            let message =
-                format!("the HPA controller was unable to get the target's current scale: {why}");
+            let message = format!("the HPA controller was unable to get the target's current scale: {why}");
             report.set(ABLE, false, "FailedGetScale", message);
         })?;
         let message = "the HPA controller was able to get the target's current scale";
@@ -217,36 +208,34 @@ impl Autoscaling {
         let now = self.context.now();
         self.remember(key, |past| past.begin(current, now));
         let min = spec.min_replicas.unwrap_or(1);
-        let (desired, why, metrics) =
-            match start_of(current, min, spec.max_replicas, report.is_scaled_to_zero()) {
-                Start::Disabled => {
-                    let message =
-                        "scaling is disabled since the replica count of the target is zero";
-                    report.set(ACTIVE, false, "ScalingDisabled", message);
-                    report.replicas(current, Some(0), None);
-                    return Ok(Ordering::Equal);
-                }
-                Start::Into(bound, why) => (bound, why.to_owned(), None),
-                Start::Measure => {
-                    let measured = self.measure(key, scaler, spec, &target, report).await;
-                    let (recommended, metric, metrics) = measured.inspect_err(|why| {
-                        self.event(scaler, "FailedComputeMetricsReplicas", why);
-                    })?;
-                    let bounds = Bounds {
-                        min,
-                        max: spec.max_replicas,
-                        behavior: spec.behavior.as_ref(),
-                        down_window: window(&self.context.options.autoscaling),
-                    };
-                    let desired = self.hold(key, current, recommended, bounds, report);
-                    let why = if recommended < current {
-                        "All metrics below target".to_owned()
-                    } else {
-                        format!("{metric} above target")
-                    };
-                    (desired, why, Some(metrics))
-                }
-            };
+        let (desired, why, metrics) = match start_of(current, min, spec.max_replicas, report.is_scaled_to_zero()) {
+            Start::Disabled => {
+                let message = "scaling is disabled since the replica count of the target is zero";
+                report.set(ACTIVE, false, "ScalingDisabled", message);
+                report.replicas(current, Some(0), None);
+                return Ok(Ordering::Equal);
+            }
+            Start::Into(bound, why) => (bound, why.to_owned(), None),
+            Start::Measure => {
+                let measured = self.measure(key, scaler, spec, &target, report).await;
+                let (recommended, metric, metrics) = measured.inspect_err(|why| {
+                    self.event(scaler, "FailedComputeMetricsReplicas", why);
+                })?;
+                let bounds = Bounds {
+                    min,
+                    max: spec.max_replicas,
+                    behavior: spec.behavior.as_ref(),
+                    down_window: window(&self.context.options.autoscaling),
+                };
+                let desired = self.hold(key, current, recommended, bounds, report);
+                let why = if recommended < current {
+                    "All metrics below target".to_owned()
+                } else {
+                    format!("{metric} above target")
+                };
+                (desired, why, Some(metrics))
+            }
+        };
         if desired == current {
             report.replicas(current, Some(current), metrics);
             return Ok(Ordering::Equal);
@@ -274,13 +263,11 @@ impl Autoscaling {
             let error = status.message;
             let message = format!("New size: {desired}; reason: {why}; error: {error}");
             self.event(scaler, "FailedRescale", &message);
-            let message =
-                format!("the HPA controller was unable to update the target scale: {error}");
+            let message = format!("the HPA controller was unable to update the target scale: {error}");
             report.set(ABLE, false, "FailedUpdateScale", message);
             return Err(error);
         }
-        let message =
-            format!("the HPA controller was able to update the target scale to {desired}");
+        let message = format!("the HPA controller was able to update the target scale to {desired}");
         report.set(ABLE, true, "SucceededRescale", message);
         let message = format!("New size: {desired}; reason: {why}");
         let recorder = &self.context.recorder;
@@ -291,12 +278,7 @@ impl Autoscaling {
     /// Writes the target's number of replicas. Before it scales to zero, it writes the autoscaler's condition `ScaledToZero`, because
     /// without that condition a target with zero replicas counts as paused by its owner. In the opposite order, a conflict or a leader
     /// change between the two writes would leave the target at zero forever.
-    async fn set_replicas(
-        &self,
-        target: &mut Target,
-        desired: i32,
-        report: &mut Report,
-    ) -> Result<(), Status> {
+    async fn set_replicas(&self, target: &mut Target, desired: i32, report: &mut Report) -> Result<(), Status> {
         let (client, current) = (&self.context.client, target.wanted());
         report.set_scaled_to_zero(desired == 0);
         let written = async {
@@ -316,14 +298,7 @@ impl Autoscaling {
     }
 
     /// Applies stabilization and scaling limits to a recommendation, and returns the number of replicas allowed now.
-    fn hold(
-        &self,
-        key: &ObjectKey,
-        current: i32,
-        recommended: i32,
-        bounds: Bounds,
-        report: &mut Report,
-    ) -> i32 {
+    fn hold(&self, key: &ObjectKey, current: i32, recommended: i32, bounds: Bounds, report: &mut Report) -> i32 {
         let now = self.context.now();
         let held = self.remember(key, |past| past.hold(current, recommended, bounds, now));
         let (reason, message) = held.stabilized;
@@ -353,10 +328,7 @@ impl Autoscaling {
         })?;
         let options = &self.context.options.autoscaling;
         let evaluation = Evaluation {
-            sources: Sources {
-                client: &self.context.client,
-                namespace: &key.namespace,
-            },
+            sources: Sources { client: &self.context.client, namespace: &key.namespace },
             kinds: &self.kinds,
             calculator: ReplicaCalculator {
                 pods: &pods,
@@ -383,17 +355,11 @@ impl Autoscaling {
         let (found, metrics) = most(evaluated, current);
         match found {
             Ok((replicas, metric)) => {
-                let message = format!(
-                    "the HPA was able to successfully calculate a replica count from {metric}"
-                );
+                let message = format!("the HPA was able to successfully calculate a replica count from {metric}");
                 report.set(ACTIVE, true, "ValidMetricFound", message);
                 Ok((replicas, metric, metrics))
             }
-            Err(Failure {
-                reason,
-                why,
-                summary,
-            }) => {
+            Err(Failure { reason, why, summary }) => {
                 let message = format!("the HPA was unable to compute the replica count: {why}");
                 report.set(ACTIVE, false, reason, message);
                 report.replicas(current, None, Some(metrics));
@@ -409,32 +375,20 @@ impl Autoscaling {
         if selector.is_empty() {
             let message = "the HPA target's scale is missing a selector";
             let why = "selector is required".to_owned();
-            return Err((
-                "SelectorRequired",
-                "InvalidSelector",
-                why,
-                message.to_owned(),
-            ));
+            return Err(("SelectorRequired", "InvalidSelector", why, message.to_owned()));
         }
         let parsed = LabelSelector::parse(selector).map_err(|error| {
-            let why = format!(
-                "couldn't convert selector into a corresponding internal selector object: {error}"
-            );
+            let why = format!("couldn't convert selector into a corresponding internal selector object: {error}");
             ("InvalidSelector", "InvalidSelector", why.clone(), why)
         })?;
-        let pods = self
-            .pods
-            .select(&key.namespace, &selectors::required(&parsed), |pod| {
-                parsed.matches(&*pod.labels)
-            });
+        let pods = self.pods.select(&key.namespace, &selectors::required(&parsed), |pod| parsed.matches(&*pod.labels));
         let mut selectors = self.selectors.lock();
         selectors.insert(key, parsed);
         let mut scaling = selectors.selecting(&pods);
         if scaling.len() > 1 {
             scaling.sort();
             let scaling = scaling.join(" ");
-            let why =
-                format!("pods by selector {selector} are controlled by multiple HPAs: [{scaling}]");
+            let why = format!("pods by selector {selector} are controlled by multiple HPAs: [{scaling}]");
             return Err(("AmbiguousSelector", "AmbiguousSelector", why.clone(), why));
         }
         Ok(pods)
@@ -457,10 +411,7 @@ fn most(
     for one in evaluated {
         match one {
             Ok(proposal) => {
-                if found
-                    .as_ref()
-                    .is_none_or(|(most, _)| *most == 0 || proposal.replicas > *most)
-                {
+                if found.as_ref().is_none_or(|(most, _)| *most == 0 || proposal.replicas > *most) {
                     found = Some((proposal.replicas, proposal.metric));
                 }
                 metrics.push(proposal.status);
@@ -476,10 +427,7 @@ fn most(
         (Some(found), None) => Ok(found),
         (Some(found), Some(_)) if found.0 >= current => Ok(found),
         (_, Some(failure)) => Err(Failure {
-            summary: format!(
-                "invalid metrics ({failures} invalid out of {all}), first error is: {}",
-                failure.summary
-            ),
+            summary: format!("invalid metrics ({failures} invalid out of {all}), first error is: {}", failure.summary),
             ..failure
         }),
         // No metrics: nothing says that there should be more or fewer.

@@ -25,9 +25,7 @@ fn is_token(secret: &Secret) -> bool {
 /// Returns the value of `key` in the Secret's data as text, or an empty string if it is missing or not UTF-8.
 fn data<'a>(secret: &'a Secret, key: &str) -> &'a str {
     let value = secret.data.as_ref().and_then(|data| data.get(key));
-    value
-        .and_then(|value| std::str::from_utf8(&value.0).ok())
-        .unwrap_or_default()
+    value.and_then(|value| std::str::from_utf8(&value.0).ok()).unwrap_or_default()
 }
 
 /// The expiration of a bootstrap token.
@@ -43,9 +41,7 @@ fn expiry(secret: &Secret) -> Expiry {
     let value = secret.data.as_ref().and_then(|data| data.get("expiration"));
     match value.filter(|value| !value.0.is_empty()) {
         None => Expiry::Never,
-        Some(value) => {
-            parse_time(&String::from_utf8_lossy(&value.0)).map_or(Expiry::Unreadable, Expiry::At)
-        }
+        Some(value) => parse_time(&String::from_utf8_lossy(&value.0)).map_or(Expiry::Unreadable, Expiry::At),
     }
 }
 
@@ -68,10 +64,7 @@ mod tests {
         let check = |text: &str, expect| {
             let mut secret = Secret::default();
             let value = ByteString(text.as_bytes().to_vec());
-            secret
-                .data
-                .get_or_insert_default()
-                .insert("expiration".into(), value);
+            secret.data.get_or_insert_default().insert("expiration".into(), value);
             assert_eq!(has_expired(&secret, now), expect, "{text}");
         };
         check("", false);
@@ -83,10 +76,7 @@ mod tests {
         check("2030-01-01 00:00:00Z", true);
         check("2030-01-01T00:00Z", true);
         let binary = [("expiration".to_owned(), ByteString(vec![0xff]))];
-        let secret = Secret {
-            data: Some(binary.into()),
-            ..Secret::default()
-        };
+        let secret = Secret { data: Some(binary.into()), ..Secret::default() };
         assert!(has_expired(&secret, now));
     }
 }

@@ -18,9 +18,7 @@ mod trust_bundle;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 
-pub(crate) use approval::{
-    start_client as start_client_approval, start_serving as start_serving_approval,
-};
+pub(crate) use approval::{start_client as start_client_approval, start_serving as start_serving_approval};
 pub(crate) use cleaner::start as start_cleaning;
 pub(crate) use pod_request_cleaner::start as start_pod_request_cleaning;
 pub use serving_names::MASTER_NAMES;
@@ -35,20 +33,10 @@ const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
 const NAMES_OMITTED: &str = "NamesOmitted";
 
 fn has_condition(request: &CertificateSigningRequest, kind: &str) -> bool {
-    let conditions = request
-        .status
-        .iter()
-        .filter_map(|s| s.conditions.as_ref())
-        .flatten();
-    conditions
-        .into_iter()
-        .any(|c| c.type_ == kind && c.status != "False")
+    let conditions = request.status.iter().filter_map(|s| s.conditions.as_ref()).flatten();
+    conditions.into_iter().any(|c| c.type_ == kind && c.status != "False")
 }
 
 fn is_issued(request: &CertificateSigningRequest) -> bool {
-    request
-        .status
-        .as_ref()
-        .and_then(|s| s.certificate.as_ref())
-        .is_some_and(|c| !c.0.is_empty())
+    request.status.as_ref().and_then(|s| s.certificate.as_ref()).is_some_and(|c| !c.0.is_empty())
 }

@@ -6,9 +6,7 @@ use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use api_client::{
-    Client, EventRecorder, Informer, Informers, Kind, ObjectKey, Summaries, WorkQueue,
-};
+use api_client::{Client, EventRecorder, Informer, Informers, Kind, ObjectKey, Summaries, WorkQueue};
 use dyn_async::dyn_async;
 use health::Health;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -63,18 +61,14 @@ impl Context {
     }
 
     /// Runs the future that `start` returns alongside the workers until shutdown, and restarts it whenever it ends or panics.
-    pub(crate) fn keep_running<F, E>(
-        &self,
-        name: &'static str,
-        start: impl FnMut() -> F + Send + 'static,
-    ) where
+    pub(crate) fn keep_running<F, E>(&self, name: &'static str, start: impl FnMut() -> F + Send + 'static)
+    where
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Display + Send + 'static,
     {
         let check = self.health.check(name, "it is restarted automatically");
         let supervised = check.supervise(self.shutdown.clone(), start);
-        self.tasks
-            .spawn(self.shutdown.clone().run_until_cancelled_owned(supervised));
+        self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(supervised));
     }
 }
 
@@ -91,10 +85,5 @@ pub(crate) fn until(now: Timestamp, at: Timestamp) -> Duration {
 
 /// Adds a duration to a time, saturating at the ends of the calendar, because users control both values.
 pub(crate) fn after(time: Timestamp, duration: SignedDuration) -> Timestamp {
-    time.checked_add(duration)
-        .unwrap_or(if duration.is_negative() {
-            Timestamp::MIN
-        } else {
-            Timestamp::MAX
-        })
+    time.checked_add(duration).unwrap_or(if duration.is_negative() { Timestamp::MIN } else { Timestamp::MAX })
 }

@@ -10,10 +10,7 @@ mod due;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{
-    Change, DeleteOptions, EventType, Informer, ObjectKey, Propagation, is_already_exists,
-    is_not_found,
-};
+use api_client::{Change, DeleteOptions, EventType, Informer, ObjectKey, Propagation, is_already_exists, is_not_found};
 use api_machinery::{Schedule, go_quote};
 use dyn_async::dyn_async;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -33,11 +30,7 @@ const SKEW: Duration = Duration::from_millis(100);
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let cron_jobs = context.informer::<CronJob>();
     let jobs = context.informer::<Job>();
-    let (keys, clock, options) = (
-        queue.clone(),
-        context.clock.clone(),
-        context.options.clone(),
-    );
+    let (keys, clock, options) = (queue.clone(), context.clock.clone(), context.options.clone());
     cron_jobs.on_change(move |change| {
         let key = ObjectKey::of(change.object().as_ref());
         match first_run_of_new_schedule(change, &options.cron_time_zone, clock()) {
@@ -48,34 +41,19 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let (owners, keys) = (cron_jobs.clone(), queue.clone());
     jobs.on_change(move |change| {
         let job = change.object();
-        let settled =
-            matches!(change, Change::Applied { old: Some(old), new } if old.status == new.status);
-        let owner = controller_of(job.as_ref())
-            .and_then(|reference| resolve(&owners, job.namespace(), reference));
+        let settled = matches!(change, Change::Applied { old: Some(old), new } if old.status == new.status);
+        let owner = controller_of(job.as_ref()).and_then(|reference| resolve(&owners, job.namespace(), reference));
         if let Some(owner) = owner.filter(|_| !settled) {
             keys.add(ObjectKey::of(owner.as_ref()));
         }
     });
-    Arc::new(CronJobController {
-        context: context.clone(),
-        queue: queue.clone(),
-        cron_jobs,
-        jobs,
-    })
+    Arc::new(CronJobController { context: context.clone(), queue: queue.clone(), cron_jobs, jobs })
 }
 
 /// Returns the next scheduled time if `change` edits a CronJob's schedule or time zone, and `None` otherwise. The CronJob is not reconciled
 /// for the edit until that time, because it would otherwise start a Job for a time in the past.
-fn first_run_of_new_schedule(
-    change: &Change<CronJob>,
-    default_zone: &str,
-    now: Timestamp,
-) -> Option<Timestamp> {
-    let Change::Applied {
-        old: Some(old),
-        new,
-    } = change
-    else {
+fn first_run_of_new_schedule(change: &Change<CronJob>, default_zone: &str, now: Timestamp) -> Option<Timestamp> {
+    let Change::Applied { old: Some(old), new } = change else {
         return None;
     };
     if (&old.spec.schedule, &old.spec.time_zone) == (&new.spec.schedule, &new.spec.time_zone) {
@@ -101,16 +79,10 @@ impl Controller for CronJobController {
         };
         let mut cron_job = (*cached).clone();
         let mut jobs = self.jobs.by_owner(cron_job.uid());
-        jobs.retain(|job| {
-            job.namespace() == key.namespace && is_controlled_by(job.as_ref(), &cron_job)
-        });
+        jobs.retain(|job| job.namespace() == key.namespace && is_controlled_by(job.as_ref(), &cron_job));
         if jobs.iter().any(|job| is_forgotten(&cron_job, job)) {
             // A job may be seen here before the list that names it.
-            let live = self
-                .context
-                .client
-                .get::<CronJob>(key.namespace(), &key.name)
-                .await;
+            let live = self.context.client.get::<CronJob>(key.namespace(), &key.name).await;
             match live {
                 Err(status) if is_not_found(&status) => return Ok(()),
                 live => cron_job = live?,
@@ -121,10 +93,7 @@ impl Controller for CronJobController {
         self.sync_active(&mut cron_job, &jobs).await?;
         let result = self.start_due(key, &mut cron_job).await;
         if cron_job.status != cached.status {
-            self.context
-                .client
-                .send_status(&cron_job, &cron_job.status)
-                .await?;
+            self.context.client.send_status(&cron_job, &cron_job.status).await?;
         }
         result.and(cleaned)
     }
@@ -143,9 +112,7 @@ fn is_forgotten(cron_job: &CronJob, job: &Job) -> bool {
 
 impl CronJobController {
     fn event(&self, cron_job: &CronJob, event_type: EventType, reason: &str, message: String) {
-        self.context
-            .recorder
-            .record_for(cron_job, event_type, reason, message);
+        self.context.recorder.record_for(cron_job, event_type, reason, message);
     }
 
     /// Removes the Jobs that have finished or no longer exist from the CronJob's `status.active`.
@@ -154,20 +121,14 @@ impl CronJobController {
         let status = cron_job.status.get_or_insert_default();
         for job in jobs {
             if is_forgotten(&before, job) {
-                let message = format!(
-                    "Saw a job that the controller did not create or forgot: {}",
-                    job.name()
-                );
+                let message = format!("Saw a job that the controller did not create or forgot: {}", job.name());
                 self.event(&before, EventType::Warning, "UnexpectedJob", message);
             }
             let end = due::end_of(job).filter(|_| is_active(&before, job));
             let Some((kind, _)) = end else {
                 continue;
             };
-            status
-                .active
-                .get_or_insert_default()
-                .retain(|r| r.uid.as_deref() != Some(job.uid()));
+            status.active.get_or_insert_default().retain(|r| r.uid.as_deref() != Some(job.uid()));
             let message = format!("Saw completed job: {}, condition: {kind}", job.name());
             self.event(&before, EventType::Normal, "SawCompletedJob", message);
         }
@@ -175,27 +136,17 @@ impl CronJobController {
         status.last_successful_time = known.max(due::last_success(jobs)).map(Time);
         let vanished: Vec<_> = status.active.iter().flatten().cloned().collect();
         for reference in vanished {
-            let (uid, name) = (
-                reference.uid.clone().unwrap_or_default(),
-                reference.name.clone().unwrap_or_default(),
-            );
+            let (uid, name) = (reference.uid.clone().unwrap_or_default(), reference.name.clone().unwrap_or_default());
             if jobs.iter().any(|job| job.uid() == uid) {
                 continue;
             }
             // Looked for live: a job that was just made may not have been seen yet.
-            let live = self
-                .context
-                .client
-                .get::<Job>(Some(before.namespace()), &name)
-                .await;
+            let live = self.context.client.get::<Job>(Some(before.namespace()), &name).await;
             match live {
                 Ok(job) if job.uid() == uid => {}
                 Err(failure) if !is_not_found(&failure) => return Err(failure.into()),
                 _ => {
-                    status
-                        .active
-                        .get_or_insert_default()
-                        .retain(|r| r.uid.as_deref() != Some(uid.as_str()));
+                    status.active.get_or_insert_default().retain(|r| r.uid.as_deref() != Some(uid.as_str()));
                     let message = format!("Active job went missing: {name}");
                     self.event(&before, EventType::Normal, "MissingJob", message);
                 }
@@ -219,13 +170,9 @@ impl CronJobController {
         let now = self.context.now();
         let decision = due::decide(cron_job, &schedule, now);
         if decision.too_many_missed {
-            let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-            self.event(
-                cron_job,
-                EventType::Warning,
-                "TooManyMissedTimes",
-                message.to_owned(),
-            );
+            let message =
+                "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
+            self.event(cron_job, EventType::Warning, "TooManyMissedTimes", message.to_owned());
         }
         match &decision.due {
             Due::Nothing => {}
@@ -251,10 +198,7 @@ impl CronJobController {
 
     fn schedule(&self, cron_job: &CronJob) -> Option<Schedule> {
         let spec = &cron_job.spec;
-        let name = spec
-            .time_zone
-            .as_ref()
-            .unwrap_or(&self.context.options.cron_time_zone);
+        let name = spec.time_zone.as_ref().unwrap_or(&self.context.options.cron_time_zone);
         let zone = TimeZone::get(name).inspect_err(|error| {
             let message = format!("invalid timeZone: \"{name}\": {error}");
             self.event(cron_job, EventType::Warning, "UnknownTimeZone", message);
@@ -270,10 +214,7 @@ impl CronJobController {
         }
         Schedule::parse(&spec.schedule, zone)
             .inspect_err(|error| {
-                let message = format!(
-                    "unparseable schedule: {} : {error}",
-                    go_quote(&spec.schedule)
-                );
+                let message = format!("unparseable schedule: {} : {error}", go_quote(&spec.schedule));
                 self.event(cron_job, EventType::Warning, "UnparseableSchedule", message);
             })
             .ok()
@@ -288,12 +229,7 @@ impl CronJobController {
             }
             SkipReason::StillActive => {
                 let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
-                self.event(
-                    cron_job,
-                    EventType::Normal,
-                    "JobAlreadyActive",
-                    message.to_owned(),
-                );
+                self.event(cron_job, EventType::Normal, "JobAlreadyActive", message.to_owned());
             }
         }
     }
@@ -304,12 +240,7 @@ impl CronJobController {
             uid: job.metadata.uid.clone(),
             ..DeleteOptions::default()
         };
-        match self
-            .context
-            .client
-            .delete::<Job>(Some(job.namespace()), job.name(), &options)
-            .await
-        {
+        match self.context.client.delete::<Job>(Some(job.namespace()), job.name(), &options).await {
             Err(status) if is_not_found(&status) => Ok(()),
             Err(status) => {
                 let message = format!("Deleted job: {status}");
@@ -325,17 +256,11 @@ impl CronJobController {
     }
 
     async fn delete_active(&self, cron_job: &mut CronJob) -> Outcome {
-        let active = cron_job
-            .status
-            .as_ref()
-            .and_then(|s| s.active.clone())
-            .unwrap_or_default();
+        let active = cron_job.status.as_ref().and_then(|s| s.active.clone()).unwrap_or_default();
         for reference in active {
             // By its reference: the informer may not have seen the job yet.
             let mut job = Job::default();
-            job.metadata
-                .namespace
-                .clone_from(&cron_job.metadata.namespace);
+            job.metadata.namespace.clone_from(&cron_job.metadata.namespace);
             (job.metadata.name, job.metadata.uid) = (reference.name, reference.uid);
             self.delete(cron_job, &job).await?;
         }
@@ -345,11 +270,7 @@ impl CronJobController {
 
     async fn create(&self, cron_job: &mut CronJob, at: Timestamp, schedule: &Schedule) -> Outcome {
         // As upstream, the job's annotation shows the time in UTC unless the CronJob names a zone.
-        let zone = cron_job
-            .spec
-            .time_zone
-            .as_ref()
-            .map_or(TimeZone::UTC, |_| schedule.zone().clone());
+        let zone = cron_job.spec.time_zone.as_ref().map_or(TimeZone::UTC, |_| schedule.zone().clone());
         let job = due::job(cron_job, at, &zone);
         let namespace = cron_job.namespace().to_owned();
         let created = match self.context.client.create(Some(&namespace), &job).await {
@@ -361,11 +282,7 @@ impl CronJobController {
             }
             Err(status) if is_namespace_terminating(&status) => return Ok(()),
             Err(status) if is_already_exists(&status) => {
-                let existing: Job = self
-                    .context
-                    .client
-                    .get(Some(&namespace), job.name())
-                    .await?;
+                let existing: Job = self.context.client.get(Some(&namespace), job.name()).await?;
                 if !is_controlled_by(&existing, cron_job) {
                     return Err(status.into());
                 }
@@ -379,10 +296,7 @@ impl CronJobController {
         };
         let status = cron_job.status.get_or_insert_default();
         if due::end_of(&created).is_none() {
-            status
-                .active
-                .get_or_insert_default()
-                .push(due::reference(&created));
+            status.active.get_or_insert_default().push(due::reference(&created));
         }
         status.last_schedule_time = Some(Time(at));
         Ok(())
@@ -410,12 +324,8 @@ mod tests {
             Arc::new(serde_json::from_value::<CronJob>(cron_job).expect("a cron job"))
         };
         let first_run = |old: Option<&str>, new| {
-            let change = Change::Applied {
-                old: old.map(with),
-                new: with(new),
-            };
-            first_run_of_new_schedule(&change, "Etc/GMT-1", Timestamp::UNIX_EPOCH)
-                .map(|at| at.as_second())
+            let change = Change::Applied { old: old.map(with), new: with(new) };
+            first_run_of_new_schedule(&change, "Etc/GMT-1", Timestamp::UNIX_EPOCH).map(|at| at.as_second())
         };
         assert_eq!(first_run(Some("0 3 * * *"), "0 5 * * *"), Some(4 * 3600));
         assert_eq!(first_run(Some("0 5 * * *"), "0 5 * * *"), None);

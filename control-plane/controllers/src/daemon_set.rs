@@ -22,13 +22,12 @@ use k8s_openapi::jiff::Timestamp;
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::support::history::{
-    Current, DAEMON_SET, REVISION_HASH, ensure_current, revision_hash, revisions_of,
-    truncate_history,
+    Current, DAEMON_SET, REVISION_HASH, ensure_current, revision_hash, revisions_of, truncate_history,
 };
 use crate::support::{
-    Backoff, Batcher, Expectations, LONG_BATCH, Meta, PodControl, Selector, claim_objects,
-    is_namespace_terminating, join_all_fairly, next_availability, owned_and_orphans,
-    owner_reference, pod_from_template, route_dependents, route_pods, slow_start,
+    Backoff, Batcher, Expectations, LONG_BATCH, Meta, PodControl, Selector, claim_objects, is_namespace_terminating,
+    join_all_fairly, next_availability, owned_and_orphans, owner_reference, pod_from_template, route_dependents,
+    route_pods, slow_start,
 };
 use placement::{add_tolerations, pin_to_node, placement, places_alike, target_node};
 use plan::{NodePods, POD_TEMPLATE_GENERATION, Plan, TEMPLATE_GENERATION};
@@ -50,10 +49,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         }
         for set in all.list() {
             let concerned = match change {
-                Change::Applied {
-                    old: Some(old),
-                    new,
-                } => placement(&set, old) != placement(&set, new),
+                Change::Applied { old: Some(old), new } => placement(&set, old) != placement(&set, new),
                 Change::Applied { .. } | Change::Deleted(_) => true,
             };
             if concerned {
@@ -101,51 +97,30 @@ impl Controller for DaemonSetController {
         };
         let selector = selector(&set)?;
         if selector.is_empty() {
-            let message =
-                "This daemon set is selecting all pods. A non-empty selector is required.";
-            self.context
-                .recorder
-                .record(&set, EventType::Warning, "SelectingAll", message);
+            let message = "This daemon set is selecting all pods. A non-empty selector is required.";
+            self.context.recorder.record(&set, EventType::Warning, "SelectingAll", message);
             return Ok(());
         }
         if set.is_deleting() {
             return Ok(());
         }
-        let history = revisions_of(
-            &self.context.client,
-            &self.revisions,
-            set.as_ref(),
-            &selector,
-        )
-        .await?;
+        let history = revisions_of(&self.context.client, &self.revisions, set.as_ref(), &selector).await?;
         let current = self.current_revision(&set, &history).await?;
         let hash = revision_hash(&current).to_owned();
         let acts = self.expectations.satisfied(key);
         let started = self.context.now();
-        let acted = if acts {
-            self.update_pods(key, &set, &selector, &hash).await
-        } else {
-            Ok(())
-        };
+        let acted = if acts { self.update_pods(key, &set, &selector, &hash).await } else { Ok(()) };
         // The status is written even if pods could not be made, for example under a quota.
         let pods = self.pods(&set, &selector).await?;
         self.wake_when_available(key, &set, &pods, started);
-        let reported = self
-            .report(&set, &self.by_node(&set, &pods), &hash, acts)
-            .await;
+        let reported = self.report(&set, &self.by_node(&set, &pods), &hash, acts).await;
         acted.and(reported)?;
         self.clean_up_history(&set, &history, &current, &pods).await
     }
 }
 
 impl DaemonSetController {
-    async fn update_pods(
-        &self,
-        key: &ObjectKey,
-        set: &DaemonSet,
-        selector: &Selector,
-        hash: &str,
-    ) -> Outcome {
+    async fn update_pods(&self, key: &ObjectKey, set: &DaemonSet, selector: &Selector, hash: &str) -> Outcome {
         let by_node = self.by_node(set, &self.pods(set, selector).await?);
         self.manage(key, set, &by_node, hash).await?;
         if self.expectations.satisfied(key) && update::is_rolling(set) {
@@ -163,26 +138,14 @@ impl DaemonSetController {
     ) -> Outcome<Arc<ControllerRevision>> {
         let template = set.spec.template.clone();
         let collision_count = set.status.as_ref().and_then(|s| s.collision_count);
-        match ensure_current(
-            &self.context.client,
-            set,
-            &DAEMON_SET,
-            &template,
-            collision_count,
-            history,
-        )
-        .await?
-        {
+        match ensure_current(&self.context.client, set, &DAEMON_SET, &template, collision_count, history).await? {
             Current::Revision(revision) => Ok(revision),
             Current::Collision => {
                 let mut set = set.clone();
                 let status = set.status.get_or_insert_default();
                 status.collision_count = Some(collision_count.unwrap_or(0).saturating_add(1));
                 self.context.client.update_status(&set, &set.status).await?;
-                Err(Error::NotReady(format!(
-                    "the hash of {}'s template collides",
-                    set.name()
-                )))
+                Err(Error::NotReady(format!("the hash of {}'s template collides", set.name())))
             }
         }
     }
@@ -197,21 +160,14 @@ impl DaemonSetController {
     fn by_node(&self, set: &DaemonSet, pods: &[Arc<Pod>]) -> BTreeMap<String, NodePods> {
         let mut by_node: BTreeMap<String, NodePods> = BTreeMap::new();
         for node in self.nodes.list() {
-            let entry = NodePods {
-                placement: Some(placement(set, &node)),
-                pods: Vec::new(),
-            };
+            let entry = NodePods { placement: Some(placement(set, &node)), pods: Vec::new() };
             by_node.insert(node.name().to_owned(), entry);
         }
         for pod in pods.iter().filter(|pod| plan::counts(pod)) {
             let Some(name) = target_node(pod) else {
                 continue;
             };
-            by_node
-                .entry(name.to_owned())
-                .or_default()
-                .pods
-                .push(pod.clone());
+            by_node.entry(name.to_owned()).or_default().pods.push(pod.clone());
         }
         by_node
     }
@@ -235,20 +191,11 @@ impl DaemonSetController {
             let (event_type, reason, kind, action) = if has_failed {
                 (EventType::Warning, "FailedDaemonPod", "failed", "kill")
             } else {
-                (
-                    EventType::Normal,
-                    "SucceededDaemonPod",
-                    "succeeded",
-                    "delete",
-                )
+                (EventType::Normal, "SucceededDaemonPod", "succeeded", "delete")
             };
             let (namespace, name) = (pod.namespace(), pod.name());
-            let message = format!(
-                "Found {kind} daemon pod {namespace}/{name} on node {node}, will try to {action} it"
-            );
-            self.context
-                .recorder
-                .record_for(set, event_type, reason, message);
+            let message = format!("Found {kind} daemon pod {namespace}/{name} on node {node}, will try to {action} it");
+            self.context.recorder.record_for(set, event_type, reason, message);
             plan.delete.push(pod);
         }
         self.carry_out(key, set, plan, hash).await
@@ -257,12 +204,8 @@ impl DaemonSetController {
     async fn carry_out(&self, key: &ObjectKey, set: &DaemonSet, plan: Plan, hash: &str) -> Outcome {
         let Plan { create, delete, .. } = plan;
         self.expectations.expect_creations(key, create.len());
-        self.expectations
-            .expect_deletions(key, delete.iter().map(|p| p.uid().to_owned()));
-        let (created, failure) = slow_start(create.len(), |index| {
-            self.create(key, set, &create[index], hash)
-        })
-        .await;
+        self.expectations.expect_deletions(key, delete.iter().map(|p| p.uid().to_owned()));
+        let (created, failure) = slow_start(create.len(), |index| self.create(key, set, &create[index], hash)).await;
         for _ in created..create.len() {
             self.expectations.creation_observed(key);
         }
@@ -278,14 +221,8 @@ impl DaemonSetController {
                 })
                 .collect(),
         );
-        let refused = results
-            .await
-            .into_iter()
-            .filter_map(Result::err)
-            .find(|status| !is_not_found(status));
-        failure
-            .or(refused)
-            .map_or(Ok(()), |status| Err(status.into()))
+        let refused = results.await.into_iter().filter_map(Result::err).find(|status| !is_not_found(status));
+        failure.or(refused).map_or(Ok(()), |status| Err(status.into()))
     }
 
     async fn create(
@@ -326,31 +263,17 @@ impl DaemonSetController {
         let used = |revision: &ControllerRevision| {
             let hash = revision_hash(revision);
             revision.uid() == current.uid()
-                || pods.iter().any(|pod| {
-                    pod.labels()
-                        .get(REVISION_HASH)
-                        .is_some_and(|label| label == hash)
-                })
+                || pods.iter().any(|pod| pod.labels().get(REVISION_HASH).is_some_and(|label| label == hash))
         };
         // Old revisions that pods still use stay, and count towards the limit.
-        let old_in_use = history
-            .iter()
-            .filter(|r| r.uid() != current.uid() && used(r));
-        let limit = limit
-            .saturating_sub(crate::support::count(old_in_use.count()))
-            .max(0);
+        let old_in_use = history.iter().filter(|r| r.uid() != current.uid() && used(r));
+        let limit = limit.saturating_sub(crate::support::count(old_in_use.count())).max(0);
         truncate_history(&self.context.client, history, limit, used).await
     }
 
     /// Requeues the DaemonSet for the time at which the next of its pods becomes available. All of its pods are considered. That is needed
     /// because the status counts the oldest pod on each node, whereas a rollout with `maxSurge` waits for the newest.
-    fn wake_when_available(
-        &self,
-        key: &ObjectKey,
-        set: &DaemonSet,
-        pods: &[Arc<Pod>],
-        planned: Timestamp,
-    ) {
+    fn wake_when_available(&self, key: &ObjectKey, set: &DaemonSet, pods: &[Arc<Pod>], planned: Timestamp) {
         if let Some(wait) = next_availability(pods, plan::min_ready_seconds(set), planned) {
             self.queue.add_after(key.clone(), wait);
         }

@@ -23,9 +23,8 @@ use k8s_openapi::jiff::SignedDuration;
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::support::{
-    Batcher, Expectations, Meta, SHORT_BATCH, Selector, claim_objects, controller_of,
-    is_controlled_by, is_namespace_terminating, is_terminal, owned_and_orphans, resolve,
-    route_dependents,
+    Batcher, Expectations, Meta, SHORT_BATCH, Selector, claim_objects, controller_of, is_controlled_by,
+    is_namespace_terminating, is_terminal, owned_and_orphans, resolve, route_dependents,
 };
 use plan::{Scale, Strategy};
 use postponed::Postponed;
@@ -36,12 +35,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let replica_sets = context.informer::<ReplicaSet>();
     let pods = context.informer::<Pod>();
     let batcher = Batcher::new(context, queue, SHORT_BATCH);
-    route_dependents::<Deployment, ReplicaSet>(
-        context,
-        &batcher,
-        Arc::new(Expectations::default()),
-        selector,
-    );
+    route_dependents::<Deployment, ReplicaSet>(context, &batcher, Arc::new(Expectations::default()), selector);
     enqueue_on_change(&deployments, queue);
     // With the Recreate strategy the last old pod's end lets the rollout go on.
     let (sets, owners, keys) = (replica_sets.clone(), deployments.clone(), queue.clone());
@@ -50,10 +44,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         if !matches!(change, Change::Deleted(_)) && !is_terminal(pod) {
             return;
         }
-        let set =
-            controller_of(pod.as_ref()).and_then(|owner| resolve(&sets, pod.namespace(), owner));
-        let deployment =
-            set.and_then(|set| resolve(&owners, pod.namespace(), controller_of(set.as_ref())?));
+        let set = controller_of(pod.as_ref()).and_then(|owner| resolve(&sets, pod.namespace(), owner));
+        let deployment = set.and_then(|set| resolve(&owners, pod.namespace(), controller_of(set.as_ref())?));
         if let Some(deployment) = deployment.filter(|d| Strategy::of(d) == Strategy::Recreate) {
             keys.add(ObjectKey::of(deployment.as_ref()));
         }
@@ -83,9 +75,7 @@ const ADOPTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 /// Returns whether the ReplicaSet has this Deployment's template and was left behind by an earlier Deployment of the same name.
 fn is_left_behind(set: &ReplicaSet, deployment: &Deployment) -> bool {
     let of_former = controller_of(set).is_none_or(|owner| {
-        owner.kind == Deployment::KIND
-            && owner.name == deployment.name()
-            && owner.uid != deployment.uid()
+        owner.kind == Deployment::KIND && owner.name == deployment.name() && owner.uid != deployment.uid()
     });
     let selects = selector(deployment).is_ok_and(|s| s.matches(Meta::labels(set)));
     of_former && selects && revision::is_of(set, deployment)
@@ -135,31 +125,17 @@ impl Controller for DeploymentController {
             return self.refuse_empty_selector(&deployment).await;
         }
         let candidates = owned_and_orphans(&self.replica_sets, deployment.as_ref(), &selector);
-        let sets = claim_objects(
-            &self.context.client,
-            deployment.as_ref(),
-            &selector,
-            candidates,
-            None,
-        )
-        .await?;
+        let sets = claim_objects(&self.context.client, deployment.as_ref(), &selector, candidates, None).await?;
         let (new, old) = revision::split(&deployment, &sets);
-        let mut rollout = Rollout {
-            deployment: (*deployment).clone(),
-            new,
-            old,
-        };
+        let mut rollout = Rollout { deployment: (*deployment).clone(), new, old };
         if deployment.is_deleting() {
             return self.report(&rollout, Progress::Keep).await;
         }
         let now = self.context.now();
         if let Some(status) = Reporter::new(now).pause_or_resume(&rollout.deployment) {
             rollout.deployment.status = Some(status);
-            rollout.deployment = self
-                .context
-                .client
-                .update_status(&rollout.deployment, &rollout.deployment.status)
-                .await?;
+            rollout.deployment =
+                self.context.client.update_status(&rollout.deployment, &rollout.deployment.status).await?;
         }
         self.sync_new(&mut rollout).await?;
         let paused = plan::is_paused(&rollout.deployment);
@@ -186,20 +162,12 @@ impl Controller for DeploymentController {
 impl DeploymentController {
     async fn refuse_empty_selector(&self, deployment: &Deployment) -> Outcome {
         let message = "This deployment is selecting all pods. A non-empty selector is required.";
-        self.context
-            .recorder
-            .record_for(deployment, EventType::Warning, "SelectingAll", message);
+        self.context.recorder.record_for(deployment, EventType::Warning, "SelectingAll", message);
         let mut status = deployment.status.clone().unwrap_or_default();
         if status.observed_generation.unwrap_or(0) < deployment.generation() {
             status.observed_generation = Some(deployment.generation());
-            let changed = Deployment {
-                status: Some(status),
-                ..deployment.clone()
-            };
-            self.context
-                .client
-                .update_status(&changed, &changed.status)
-                .await?;
+            let changed = Deployment { status: Some(status), ..deployment.clone() };
+            self.context.client.update_status(&changed, &changed.status).await?;
         }
         Ok(())
     }
@@ -264,12 +232,7 @@ impl DeploymentController {
 
     async fn scale(&self, rollout: &mut Rollout, steps: Vec<Scale>) -> Outcome {
         for step in steps {
-            let Some(set) = rollout
-                .all()
-                .into_iter()
-                .find(|s| s.name() == step.name)
-                .cloned()
-            else {
+            let Some(set) = rollout.all().into_iter().find(|s| s.name() == step.name).cloned() else {
                 continue;
             };
             let from = plan::size(&set);
@@ -279,17 +242,8 @@ impl DeploymentController {
             let updated = self.context.client.update(&changed).await?;
             if from != step.to {
                 let direction = if from < step.to { "up" } else { "down" };
-                let message = format!(
-                    "Scaled {direction} replica set {} from {from} to {}",
-                    set.name(),
-                    step.to
-                );
-                self.event(
-                    &rollout.deployment,
-                    EventType::Normal,
-                    "ScalingReplicaSet",
-                    message,
-                );
+                let message = format!("Scaled {direction} replica set {} from {from} to {}", set.name(), step.to);
+                self.event(&rollout.deployment, EventType::Normal, "ScalingReplicaSet", message);
             }
             rollout.replace(updated);
         }
@@ -308,8 +262,7 @@ impl DeploymentController {
         let Some(new) = &rollout.new else {
             return Ok(());
         };
-        let found =
-            Reporter::new(self.context.now()).found_new_set(&rollout.deployment, new.name());
+        let found = Reporter::new(self.context.now()).found_new_set(&rollout.deployment, new.name());
         self.set_revision(&mut rollout.deployment, new, found).await
     }
 
@@ -321,8 +274,7 @@ impl DeploymentController {
         status: Option<DeploymentStatus>,
     ) -> Outcome {
         let revision = new.annotation(revision::REVISION);
-        let revision =
-            revision.filter(|new| deployment.annotation(revision::REVISION) != Some(*new));
+        let revision = revision.filter(|new| deployment.annotation(revision::REVISION) != Some(*new));
         if revision.is_none() && status.is_none() {
             return Ok(());
         }
@@ -332,11 +284,7 @@ impl DeploymentController {
         }
         deployment.status = status.or(deployment.status.take());
         // Policies and webhooks on `deployments` are for users' changes, and the generation counts those alone.
-        *deployment = self
-            .context
-            .client
-            .update_status(deployment, &deployment.status)
-            .await?;
+        *deployment = self.context.client.update_status(deployment, &deployment.status).await?;
         Ok(())
     }
 
@@ -354,47 +302,22 @@ impl DeploymentController {
             }
             Err(status) if is_namespace_terminating(&status) => return Err(status.into()),
             Err(status) => {
-                let message = format!(
-                    "Failed to create new replica set \"{}\": {status}",
-                    set.name()
-                );
+                let message = format!("Failed to create new replica set \"{}\": {status}", set.name());
                 if let Some(failed) = reporter.failed_create(&rollout.deployment, &message) {
-                    let deployment = Deployment {
-                        status: Some(failed),
-                        ..rollout.deployment.clone()
-                    };
+                    let deployment = Deployment { status: Some(failed), ..rollout.deployment.clone() };
                     // The failure to create is the bigger news; this report is repeated with the next attempt.
-                    let _ = self
-                        .context
-                        .client
-                        .update_status(&deployment, &deployment.status)
-                        .await;
+                    let _ = self.context.client.update_status(&deployment, &deployment.status).await;
                 }
-                self.event(
-                    &rollout.deployment,
-                    EventType::Warning,
-                    "ReplicaSetCreateError",
-                    message,
-                );
+                self.event(&rollout.deployment, EventType::Warning, "ReplicaSetCreateError", message);
                 return Err(status.into());
             }
         };
         if plan::size(&created) > 0 {
-            let message = format!(
-                "Scaled up replica set {} from 0 to {}",
-                created.name(),
-                plan::size(&created)
-            );
-            self.event(
-                &rollout.deployment,
-                EventType::Normal,
-                "ScalingReplicaSet",
-                message,
-            );
+            let message = format!("Scaled up replica set {} from 0 to {}", created.name(), plan::size(&created));
+            self.event(&rollout.deployment, EventType::Normal, "ScalingReplicaSet", message);
         }
         let status = reporter.created_new_set(&rollout.deployment, created.name());
-        self.set_revision(&mut rollout.deployment, &created, status)
-            .await?;
+        self.set_revision(&mut rollout.deployment, &created, status).await?;
         rollout.new = Some(created);
         Ok(())
     }
@@ -415,18 +338,12 @@ impl DeploymentController {
             }
             result => result?,
         };
-        if is_controlled_by(&existing, &rollout.deployment)
-            && revision::is_of(&existing, &rollout.deployment)
-        {
-            self.set_revision(&mut rollout.deployment, &existing, None)
-                .await?;
+        if is_controlled_by(&existing, &rollout.deployment) && revision::is_of(&existing, &rollout.deployment) {
+            self.set_revision(&mut rollout.deployment, &existing, None).await?;
             rollout.new = Some(existing);
             return Ok(());
         }
-        let age = self
-            .context
-            .now()
-            .duration_since(rollout.deployment.created());
+        let age = self.context.now().duration_since(rollout.deployment.created());
         if age < ADOPTION_TIMEOUT && is_left_behind(&existing, &rollout.deployment) {
             // It is about to be adopted, or to go; a set with another name would replace all its pods.
             return Err(Error::NotReady(rejection.to_string()));
@@ -434,22 +351,14 @@ impl DeploymentController {
         let mut deployment = rollout.deployment.clone();
         let status = deployment.status.get_or_insert_default();
         status.collision_count = Some(status.collision_count.unwrap_or(0).saturating_add(1));
-        self.context
-            .client
-            .update_status(&deployment, &deployment.status)
-            .await?;
+        self.context.client.update_status(&deployment, &deployment.status).await?;
         Err(Error::NotReady(rejection.to_string()))
     }
 
     async fn clean_up(&self, rollout: &Rollout) -> Outcome {
         for set in plan::surplus_history(&rollout.deployment, &rollout.old) {
             let namespace = Some(set.namespace());
-            match self
-                .context
-                .client
-                .delete::<ReplicaSet>(namespace, set.name(), &Default::default())
-                .await
-            {
+            match self.context.client.delete::<ReplicaSet>(namespace, set.name(), &Default::default()).await {
                 Err(status) if !is_not_found(&status) => return Err(status.into()),
                 _ => {}
             }
@@ -462,12 +371,8 @@ impl DeploymentController {
         let deployment = &rollout.deployment;
         let known = self.postponed.as_if_written(deployment);
         let known = known.as_ref().unwrap_or(deployment);
-        let status =
-            Reporter::new(now).status(known, rollout.new.as_ref(), &rollout.all(), progress);
-        let (key, is_news) = (
-            ObjectKey::of(deployment),
-            deployment.status.as_ref() != Some(&status),
-        );
+        let status = Reporter::new(now).status(known, rollout.new.as_ref(), &rollout.all(), progress);
+        let (key, is_news) = (ObjectKey::of(deployment), deployment.status.as_ref() != Some(&status));
         let may_wait = postponed::may_wait(deployment, &status);
         if self.batcher.postpones(&key, may_wait) {
             self.postponed.remember(deployment, status);
@@ -486,8 +391,6 @@ impl DeploymentController {
     }
 
     fn event<K: Kind>(&self, object: &K, event_type: EventType, reason: &str, message: String) {
-        self.context
-            .recorder
-            .record_for(object, event_type, reason, message);
+        self.context.recorder.record_for(object, event_type, reason, message);
     }
 }

@@ -24,9 +24,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
 use crate::error::{Error, Outcome};
 use crate::resources::{ApiResource, discover_group, kinds};
-use crate::support::{
-    Batcher, LONG_BATCH, Meta, Selector, Selectors, controller_of, is_ready, resolve,
-};
+use crate::support::{Batcher, LONG_BATCH, Meta, Selector, Selectors, controller_of, is_ready, resolve};
 use budget::Expected;
 pub(crate) use stale::start as start_stale;
 
@@ -50,16 +48,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             let mut names: Vec<_> = covering.iter().map(|budget| budget.name()).collect();
             names.sort_unstable();
             let (namespace, name) = (go_quote(pod.namespace()), go_quote(pod.name()));
-            let message = format!(
-                "Pod {namespace}/{name} matches multiple PodDisruptionBudgets: {}",
-                names.join(", ")
-            );
-            recorder.record(
-                pod,
-                EventType::Warning,
-                "MultiplePodDisruptionBudgets",
-                message,
-            );
+            let message = format!("Pod {namespace}/{name} matches multiple PodDisruptionBudgets: {}", names.join(", "));
+            recorder.record(pod, EventType::Warning, "MultiplePodDisruptionBudgets", message);
         }
         // The loss of a healthy pod must stop evictions at once.
         let was_ready = match change {
@@ -74,21 +64,13 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             enqueue(old.namespace(), old.labels());
         }
     });
-    Arc::new(DisruptionController {
-        context: context.clone(),
-        queue: queue.clone(),
-        budgets,
-        pods: context.informer(),
-    })
+    Arc::new(DisruptionController { context: context.clone(), queue: queue.clone(), budgets, pods: context.informer() })
 }
 
 /// A function that queues the budgets that select a pod with this namespace and these labels.
 type Enqueue = Arc<dyn Fn(&str, &BTreeMap<String, String>) + Send + Sync>;
 
-fn to_budgets(
-    selectors: Selectors<PodDisruptionBudget>,
-    add: impl Fn(ObjectKey) + Send + Sync + 'static,
-) -> Enqueue {
+fn to_budgets(selectors: Selectors<PodDisruptionBudget>, add: impl Fn(ObjectKey) + Send + Sync + 'static) -> Enqueue {
     Arc::new(move |namespace, labels| {
         for budget in budgets_of(&selectors, namespace, labels) {
             add(ObjectKey::of(budget.as_ref()));
@@ -111,10 +93,7 @@ fn on_scale<K: Kind>(context: &Context, enqueue: Enqueue) {
     let budgets = context.informer::<PodDisruptionBudget>();
     let (sets, pods) = (context.informer::<ReplicaSet>(), context.pod_summaries());
     context.informer::<K>().on_change(move |change| {
-        if let Change::Applied {
-            old: Some(old),
-            new,
-        } = change
+        if let Change::Applied { old: Some(old), new } = change
             && Meta::generation(old.as_ref()) != Meta::generation(new.as_ref())
             && budgets.has_namespace(Meta::namespace(new.as_ref()))
         {
@@ -164,42 +143,24 @@ impl DisruptionController {
     async fn update(&self, key: &ObjectKey, budget: &Arc<PodDisruptionBudget>) -> Outcome {
         let selector = selector(budget)?;
         let pods = selector.required().map_or_else(Vec::new, |required| {
-            self.pods.select(&key.namespace, &required, |pod| {
-                selector.matches(&pod.labels)
-            })
+            self.pods.select(&key.namespace, &required, |pod| selector.matches(&pod.labels))
         });
         if pods.is_empty() {
-            self.context.recorder.record(
-                budget,
-                EventType::Normal,
-                "NoPods",
-                "No matching pods found",
-            );
+            self.context.recorder.record(budget, EventType::Normal, "NoPods", "No matching pods found");
         }
         let expected = self.expected(budget, &pods).await.inspect_err(|error| {
             let message = format!("Failed to calculate the number of expected pods: {error}");
-            self.context.recorder.record(
-                budget,
-                EventType::Warning,
-                "CalculateExpectedPodCountFailed",
-                message,
-            );
+            self.context.recorder.record(budget, EventType::Warning, "CalculateExpectedPodCountFailed", message);
         })?;
         if !expected.unmanaged.is_empty() {
-            let names: Vec<String> = expected
-                .unmanaged
-                .iter()
-                .map(|name| format!("\"{name}\""))
-                .collect();
+            let names: Vec<String> = expected.unmanaged.iter().map(|name| format!("\"{name}\"")).collect();
             let message = format!(
                 "Pods selected by this PodDisruptionBudget were found to be unmanaged. As a result, the status of the \
                  PDB cannot be calculated correctly, which may result in undefined behavior. To account for these pods \
                  please set \".spec.minAvailable\" field of the PDB to an integer value. Unmanaged pods: {}.",
                 names.join(", ")
             );
-            self.context
-                .recorder
-                .record(budget, EventType::Warning, "UnmanagedPods", message);
+            self.context.recorder.record(budget, EventType::Warning, "UnmanagedPods", message);
         }
         let now = self.context.now();
         let (disrupted, recheck) = budget::disrupted_pods(budget, &pods, now);
@@ -252,27 +213,17 @@ impl DisruptionController {
                 scales.insert(owner.uid.clone(), 0);
             }
         }
-        budget::expected(
-            budget,
-            crate::support::total(scales.into_values()),
-            unmanaged,
-        )
+        budget::expected(budget, crate::support::total(scales.into_values()), unmanaged)
     }
 
     /// Returns the UID and the desired replica count of the workload that scales the pods of `owner`, such as the Deployment of a
     /// ReplicaSet. Returns `None` if the owner was deleted.
-    async fn scale(
-        &self,
-        namespace: &str,
-        owner: &OwnerReference,
-    ) -> Outcome<Option<(String, i32)>> {
-        let found =
-            |uid: &str, replicas: Option<i32>| Ok(Some((uid.to_owned(), replicas.unwrap_or(1))));
+    async fn scale(&self, namespace: &str, owner: &OwnerReference) -> Outcome<Option<(String, i32)>> {
+        let found = |uid: &str, replicas: Option<i32>| Ok(Some((uid.to_owned(), replicas.unwrap_or(1))));
         let sets = self.context.informer::<ReplicaSet>();
         if let Some(set) = resolve(&sets, namespace, owner) {
             let deployments = self.context.informer::<Deployment>();
-            let deployment =
-                controller_of(set.as_ref()).and_then(|o| resolve(&deployments, namespace, o));
+            let deployment = controller_of(set.as_ref()).and_then(|o| resolve(&deployments, namespace, o));
             return match deployment {
                 Some(d) => found(d.uid(), d.spec.replicas),
                 None => found(set.uid(), set.spec.replicas),
@@ -301,13 +252,8 @@ impl DisruptionController {
         };
         if let Some(resource) = found.resources.iter().find(|r| r.kind == owner.kind) {
             let path = format!("{}/scale", resource.path(Some(namespace), &owner.name));
-            return match client
-                .raw(Verb::Get, path, "application/json", Bytes::new())
-                .await
-            {
-                Err(status) if is_not_found(&status) => {
-                    self.require_scale(resource).await.map(|()| None)
-                }
+            return match client.raw(Verb::Get, path, "application/json", Bytes::new()).await {
+                Err(status) if is_not_found(&status) => self.require_scale(resource).await.map(|()| None),
                 body => {
                     let scale: Scale = decode_response(&body?).map_err(Status::internal_error)?;
                     let is_owner = scale.metadata.uid.as_ref() == Some(&owner.uid);
@@ -320,9 +266,7 @@ impl DisruptionController {
             return Err(status.into());
         }
         let (kind, version) = (go_quote(&owner.kind), go_quote(api_version));
-        Err(Error::Invalid(format!(
-            "no matches for kind {kind} in version {version}"
-        )))
+        Err(Error::Invalid(format!("no matches for kind {kind} in version {version}")))
     }
 
     /// Fails unless the resource has a scale subresource.
@@ -335,8 +279,6 @@ impl DisruptionController {
             return Ok(());
         }
         let name = resource.name();
-        Err(Error::Invalid(format!(
-            "{name} does not implement the scale subresource"
-        )))
+        Err(Error::Invalid(format!("{name} does not implement the scale subresource")))
     }
 }

@@ -43,14 +43,10 @@ const SETTLING_LIMIT: usize = 1000;
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let observed = Arc::new(Observed::default());
     let (client, shown, keys) = (context.client.clone(), observed.clone(), queue.clone());
-    context.keep_running("garbage-collector-monitors", move || {
-        monitor::run(client.clone(), shown.clone(), keys.clone())
-    });
+    context
+        .keep_running("garbage-collector-monitors", move || monitor::run(client.clone(), shown.clone(), keys.clone()));
     Arc::new(GarbageCollector {
-        objects: Objects {
-            client: context.client.clone(),
-            observed: observed.clone(),
-        },
+        objects: Objects { client: context.client.clone(), observed: observed.clone() },
         observed,
         recorder: context.recorder.clone(),
         queue: queue.clone(),
@@ -145,9 +141,7 @@ impl GarbageCollector {
         }
         self.keep_references(object, &latest, kept).await?;
         if holds.contains(&Hold::Unwatched) {
-            Err(Error::NotReady(format!(
-                "an owner of {object} is not watched yet"
-            )))
+            Err(Error::NotReady(format!("an owner of {object} is not watched yet")))
         } else {
             Ok(())
         }
@@ -157,9 +151,7 @@ impl GarbageCollector {
         let namespace = &dependent.namespace;
         let (watched, is_absent, is_elsewhere) = {
             let graph = self.observed.graph.lock();
-            let same_uid = graph
-                .get(&reference.uid)
-                .map(|node| &node.identity.namespace);
+            let same_uid = graph.get(&reference.uid).map(|node| &node.identity.namespace);
             (
                 graph.owner(reference, namespace).map(|owner| owner.phase),
                 graph.is_absent(reference, namespace),
@@ -174,10 +166,7 @@ impl GarbageCollector {
             Some(Phase::DeletingDependents) => {}
             Some(_) => return Ok(Hold::Solid),
             // An undo brings an owner back with its UID, which the graph may not show yet. Pods are many, and are replaced.
-            None if is_absent
-                && (dependent.kind == "Pod"
-                    || matches!(self.objects.get(&owner).await, Ok(None))) =>
-            {
+            None if is_absent && (dependent.kind == "Pod" || matches!(self.objects.get(&owner).await, Ok(None))) => {
                 return Ok(Hold::Dangling);
             }
             None => {}
@@ -200,15 +189,8 @@ impl GarbageCollector {
 
     fn warn_of_namespace(&self, dependent: &Identity, reference: &OwnerReference) {
         let Identity { namespace, .. } = dependent;
-        let OwnerReference {
-            api_version,
-            kind,
-            name,
-            uid,
-            ..
-        } = reference;
-        let owner =
-            format!("[{api_version}/{kind}, namespace: {namespace}, name: {name}, uid: {uid}]");
+        let OwnerReference { api_version, kind, name, uid, .. } = reference;
+        let owner = format!("[{api_version}/{kind}, namespace: {namespace}, name: {name}, uid: {uid}]");
         let message = format!("ownerRef {owner} does not exist in namespace \"{namespace}\"");
         let regarding = ObjectReference {
             api_version: self.observed.resource(dependent).map(|r| r.api_version()),
@@ -219,8 +201,7 @@ impl GarbageCollector {
             ..ObjectReference::default()
         };
         let reason = "OwnerRefInvalidNamespace";
-        self.recorder
-            .record_about(regarding, EventType::Warning, reason, message);
+        self.recorder.record_about(regarding, EventType::Warning, reason, message);
     }
 
     /// Returns whether the garbage collector must keep waiting before it processes the owner `node`, so that the watches have time to
@@ -242,10 +223,7 @@ impl GarbageCollector {
     async fn orphan_dependents(&self, owner: &Node) -> Outcome {
         let dependents: Vec<Identity> = {
             let graph = self.observed.graph.lock();
-            graph
-                .dependents(owner)
-                .map(|n| n.identity.clone())
-                .collect()
+            graph.dependents(owner).map(|n| n.identity.clone()).collect()
         };
         let mut outcome = Ok(());
         for dependent in &dependents {
@@ -265,19 +243,12 @@ impl GarbageCollector {
     }
 
     /// Removes all owner references except `kept` from the object.
-    async fn keep_references(
-        &self,
-        object: &Identity,
-        latest: &Metadata,
-        kept: Vec<&OwnerReference>,
-    ) -> Outcome {
+    async fn keep_references(&self, object: &Identity, latest: &Metadata, kept: Vec<&OwnerReference>) -> Outcome {
         if kept.len() == latest.owner_references.len() {
             return Ok(());
         }
         let kept = kept.iter().map(|reference| json!(reference)).collect();
-        self.objects
-            .set(object, latest, "ownerReferences", kept)
-            .await
+        self.objects.set(object, latest, "ownerReferences", kept).await
     }
 
     async fn remove_finalizer(&self, object: &Identity, finalizer: &str) -> Outcome {

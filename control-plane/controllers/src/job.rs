@@ -28,8 +28,8 @@ use serde_json::json;
 use crate::context::{Context, Controller, Queue, enqueue_on_change, until};
 use crate::error::Outcome;
 use crate::support::{
-    Batcher, Expectations, LONG_BATCH, Meta, PodControl, Selector, claim_objects, controller_of,
-    is_active, is_ready, is_terminating, owned_and_orphans, route_pods,
+    Batcher, Expectations, LONG_BATCH, Meta, PodControl, Selector, claim_objects, controller_of, is_active, is_ready,
+    is_terminating, owned_and_orphans, route_pods,
 };
 use decision::{Verdict, is_finished, is_suspended};
 use pods::FailureRecord;
@@ -52,20 +52,13 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     route_pods::<Job>(context, &batcher, expectations.clone(), selector);
     enqueue_on_change(&jobs, queue);
     jobs.on_change(|change| {
-        if let Change::Applied {
-            old: Some(old),
-            new,
-        } = change
-        {
+        if let Change::Applied { old: Some(old), new } = change {
             metrics::status_changed(old, new);
         }
     });
     pods.add_index(TRACKED, |pod| {
         let tracked = pod.has_finalizer(TRACKING);
-        tracked
-            .then(|| format!("{}/{}", pod.namespace(), job_name(pod)))
-            .into_iter()
-            .collect()
+        tracked.then(|| format!("{}/{}", pod.namespace(), job_name(pod))).into_iter().collect()
     });
     // A tracked pod whose job is gone has no owner that could be found; its key is made from the reference.
     pods.on_change(move |change| {
@@ -87,9 +80,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 
 /// Returns the name of the job that controls the pod, or an empty string.
 fn job_name(pod: &Pod) -> &str {
-    controller_of(pod)
-        .filter(|owner| owner.kind == "Job")
-        .map_or("", |owner| owner.name.as_str())
+    controller_of(pod).filter(|owner| owner.kind == "Job").map_or("", |owner| owner.name.as_str())
 }
 
 fn is_managed_here(job: &Job) -> bool {
@@ -112,10 +103,7 @@ fn selector(job: &Job) -> Outcome<Selector> {
     match job.spec.as_ref().and_then(|s| s.selector.as_ref()) {
         Some(selector) => Selector::new(Some(selector)),
         None => {
-            let labels = BTreeMap::from([(
-                "batch.kubernetes.io/controller-uid".to_owned(),
-                job.uid().to_owned(),
-            )]);
+            let labels = BTreeMap::from([("batch.kubernetes.io/controller-uid".to_owned(), job.uid().to_owned())]);
             Ok(Selector::of_labels(&labels))
         }
     }
@@ -166,11 +154,7 @@ impl Sync {
 }
 
 fn resource_version(job: &Job) -> u64 {
-    job.metadata
-        .resource_version
-        .as_deref()
-        .and_then(|v| v.parse().ok())
-        .unwrap_or(0)
+    job.metadata.resource_version.as_deref().and_then(|v| v.parse().ok()).unwrap_or(0)
 }
 
 #[dyn_async]
@@ -223,9 +207,7 @@ struct ConditionsAndFailure {
 impl JobController {
     fn recall<T>(&self, key: &ObjectKey, job: &Job, read: impl FnOnce(&mut JobState) -> T) -> T {
         let mut all = self.memory.lock();
-        let (uid, memory) = all
-            .entry(key.clone())
-            .or_insert_with(|| (job.uid().to_owned(), JobState::default()));
+        let (uid, memory) = all.entry(key.clone()).or_insert_with(|| (job.uid().to_owned(), JobState::default()));
         if uid != job.uid() {
             (*uid, *memory) = (job.uid().to_owned(), JobState::default());
         }
@@ -247,15 +229,9 @@ impl JobController {
 
     /// Removes the tracking finalizer from a pod. A pod that is already deleted is not an error.
     async fn remove_finalizer(&self, pod: &Pod) -> Outcome {
-        let finalizers =
-            json!({"$deleteFromPrimitiveList/finalizers": [TRACKING], "uid": pod.uid()});
+        let finalizers = json!({"$deleteFromPrimitiveList/finalizers": [TRACKING], "uid": pod.uid()});
         let patch = Patch::Strategic(json!({ "metadata": finalizers }));
-        match self
-            .context
-            .client
-            .send_patch::<Pod>(Some(pod.namespace()), pod.name(), "", &patch)
-            .await
-        {
+        match self.context.client.send_patch::<Pod>(Some(pod.namespace()), pod.name(), "", &patch).await {
             Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }
@@ -274,17 +250,12 @@ impl JobController {
             job.status.get_or_insert_default().start_time = Some(now.into());
         }
         let (released, failures) = self.recall(key, &job, |memory| {
-            let shown = |uid: &String| {
-                pods.iter()
-                    .any(|p| p.uid() == uid && p.has_finalizer(TRACKING))
-            };
+            let shown = |uid: &String| pods.iter().any(|p| p.uid() == uid && p.has_finalizer(TRACKING));
             memory.released.retain(shown);
             (memory.released.clone(), memory.failures.clone())
         });
         let active: Vec<Arc<Pod>> = pods.iter().filter(|p| is_active(p)).cloned().collect();
-        let count = |holds: &dyn Fn(&Pod) -> bool| {
-            crate::support::count(pods.iter().filter(|p| holds(p)).count())
-        };
+        let count = |holds: &dyn Fn(&Pod) -> bool| crate::support::count(pods.iter().filter(|p| holds(p)).count());
         let mut sync = Sync {
             terminating: count(&is_terminating),
             ready: count(&|p| is_active(p) && is_ready(p)),
@@ -304,12 +275,7 @@ impl JobController {
 
     /// Decides whether the Job has ended, and creates or deletes pods to approach the number that the Job asks for. `satisfied` says
     /// whether the informer has seen all of the controller's earlier creations and deletions of the Job's pods.
-    async fn act(
-        &self,
-        key: &ObjectKey,
-        sync: &mut Sync,
-        satisfied: bool,
-    ) -> Outcome<ConditionsAndFailure> {
+    async fn act(&self, key: &ObjectKey, sync: &mut Sync, satisfied: bool) -> Outcome<ConditionsAndFailure> {
         let now = self.context.now();
         sync.verdict = decision::verdict(sync, now);
         if sync.verdict.is_some() {
@@ -320,10 +286,7 @@ impl JobController {
             }
             sync.active_count -= deleted;
             sync.terminating += deleted;
-            return Ok(ConditionsAndFailure {
-                changed: false,
-                failure,
-            });
+            return Ok(ConditionsAndFailure { changed: false, failure });
         }
         if let Some(at) = decision::deadline(&sync.job) {
             self.queue.add_after(key.clone(), until(now, at));
@@ -332,24 +295,15 @@ impl JobController {
             if satisfied && decision::is_complete(sync) {
                 sync.verdict = Some(decision::success(now));
             }
-            return Ok(ConditionsAndFailure {
-                changed: false,
-                failure: None,
-            });
+            return Ok(ConditionsAndFailure { changed: false, failure: None });
         }
         let failure = self.manage(key, sync, now).await;
         let mut changed = false;
         if decision::is_complete(sync) {
             sync.verdict = Some(decision::success(now));
         } else if let Verdict::Changed(message) = decision::sync_suspension(&mut sync.job, now) {
-            let reason = if is_suspended(&sync.job) {
-                "Suspended"
-            } else {
-                "Resumed"
-            };
-            self.context
-                .recorder
-                .record_for(&sync.job, EventType::Normal, reason, message);
+            let reason = if is_suspended(&sync.job) { "Suspended" } else { "Resumed" };
+            self.context.recorder.record_for(&sync.job, EventType::Normal, reason, message);
             changed = true;
         }
         Ok(ConditionsAndFailure { changed, failure })

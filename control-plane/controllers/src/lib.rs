@@ -47,7 +47,7 @@ mod volumes;
 pub use certificates::MASTER_NAMES;
 pub use names::{ControllerList, InvalidControllerList};
 pub use options::{
-    AddressBlock, AutoscalingOptions, DEFAULT_SIGNING_DURATION, InvalidAddressBlock,
-    NodeLifecycleOptions, Options, SignAccountToken, SigningAuthority, SigningError,
+    AddressBlock, AutoscalingOptions, DEFAULT_SIGNING_DURATION, InvalidAddressBlock, NodeLifecycleOptions, Options,
+    SignAccountToken, SigningAuthority, SigningError,
 };
 pub use runtime::run_all;

@@ -48,13 +48,8 @@ const CONCERNED: &str = "load balancers";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let services = context.informer::<Service>();
-    services.add_index(CONCERNED, |service| {
-        Vec::from_iter(is_concerned(service).then(String::new))
-    });
-    let (nodes, slices) = (
-        context.informer::<Node>(),
-        context.informer::<EndpointSlice>(),
-    );
+    services.add_index(CONCERNED, |service| Vec::from_iter(is_concerned(service).then(String::new)));
+    let (nodes, slices) = (context.informer::<Node>(), context.informer::<EndpointSlice>());
     let count = Arc::new(AtomicU32::new(0));
     let wake = waker(queue.clone(), count.clone());
     let node_ports = NodePorts::start(context, wake.clone());
@@ -67,11 +62,9 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     });
     let on_node = wake.clone();
     nodes.on_change(move |change| match change {
-        Change::Applied {
-            old: Some(old),
-            new,
-        } if inputs::serving_addresses(old) == inputs::serving_addresses(new)
-            && inputs::announced(old) == inputs::announced(new) => {}
+        Change::Applied { old: Some(old), new }
+            if inputs::serving_addresses(old) == inputs::serving_addresses(new)
+                && inputs::announced(old) == inputs::announced(new) => {}
         _ => on_node(),
     });
     let known = services.clone();
@@ -175,15 +168,8 @@ impl LoadBalancers {
             }
         }
         let uids: HashSet<&str> = all.iter().map(|service| service.uid()).collect();
-        self.rewrites
-            .lock()
-            .retain(|uid, _| uids.contains(uid.as_str()));
-        all.sort_by_cached_key(|service| {
-            (
-                service.metadata.creation_timestamp.clone(),
-                service.uid().to_owned(),
-            )
-        });
+        self.rewrites.lock().retain(|uid, _| uids.contains(uid.as_str()));
+        all.sort_by_cached_key(|service| (service.metadata.creation_timestamp.clone(), service.uid().to_owned()));
         all
     }
 
@@ -200,74 +186,48 @@ impl LoadBalancers {
                     supply.in_use.extend(status::addresses(service));
                     decided.push((service, None));
                 }
-                (_, Some(example)) if is_unclaimed => {
-                    decided.push((service, Some(Desired::left_to_other(example))))
-                }
+                (_, Some(example)) if is_unclaimed => decided.push((service, Some(Desired::left_to_other(example)))),
                 (Owner::Cleared, _) if self.may_rewrite(service) => ours.push(service),
-                (Owner::Cleared | Owner::Contested, _) => {
-                    decided.push((service, Some(Desired::contested())))
-                }
+                (Owner::Cleared | Owner::Contested, _) => decided.push((service, Some(Desired::contested()))),
                 (Owner::Us, _) => ours.push(service),
             }
         }
         let mut external = ExternalUsers::default();
-        let requests: Vec<_> = ours
-            .iter()
-            .map(|service| self.request(service, &supply, &mut external))
-            .collect();
+        let requests: Vec<_> = ours.iter().map(|service| self.request(service, &supply, &mut external)).collect();
         let results = assign::assign(&requests, &supply);
         self.warn(&ours, &requests, &results);
         let holders = self.holders();
-        let desired = results
-            .into_iter()
-            .map(|result| Some(Desired::of(result, &holders)));
+        let desired = results.into_iter().map(|result| Some(Desired::of(result, &holders)));
         decided.extend(ours.into_iter().zip(desired));
         decided
     }
 
     /// Returns a Service that has no `loadBalancerClass` and is served by another load balancer controller, if there is one. Services that
     /// an uninstalled MetalLB left behind do not count: they get an Event and keep their addresses, because MetalLB may be installed again.
-    fn served_by_another_default<'a>(
-        &self,
-        services: &'a [Arc<Service>],
-    ) -> Option<&'a Arc<Service>> {
+    fn served_by_another_default<'a>(&self, services: &'a [Arc<Service>]) -> Option<&'a Arc<Service>> {
         let is_removed = self.context.options.service_lb && !self.metallb.is_running();
         let (abandoned, served): (Vec<_>, Vec<_>) = services
             .iter()
-            .filter(|service| {
-                status::owner(service) == Owner::Other && status::class(service).is_none()
-            })
+            .filter(|service| status::owner(service) == Owner::Other && status::class(service).is_none())
             .partition(|service| is_removed && migration::is_from_metallb(service));
-        let uids = abandoned
-            .iter()
-            .map(|service| service.uid().to_owned())
-            .collect();
+        let uids = abandoned.iter().map(|service| service.uid().to_owned()).collect();
         let before = std::mem::replace(&mut *self.abandoned.lock(), uids);
-        for service in abandoned
-            .into_iter()
-            .filter(|service| !before.contains(service.uid()))
-        {
+        for service in abandoned.into_iter().filter(|service| !before.contains(service.uid())) {
             let message = format!(
                 "its address is from MetalLB, which does not run. To have Xebec serve it, run: {}",
                 status::clear_command(service)
             );
-            self.context
-                .recorder
-                .record(service, EventType::Warning, "StaleAddress", message);
+            self.context.recorder.record(service, EventType::Warning, "StaleAddress", message);
         }
         served.first().copied()
     }
 
     fn request(&self, service: &Service, supply: &Supply, external: &mut ExternalUsers) -> Request {
-        let mut request = inputs::request(service, &supply.pool, || {
-            self.slices_of(service.namespace(), service.name())
-        });
+        let mut request =
+            inputs::request(service, &supply.pool, || self.slices_of(service.namespace(), service.name()));
         // What it has at a pool address, it does not have on the nodes.
         let is_pooled = status::condition(service).is_some_and(|c| c.reason == "PoolAddress");
-        let new = request
-            .ports
-            .iter()
-            .filter(|port| is_pooled || !request.granted.contains(port));
+        let new = request.ports.iter().filter(|port| is_pooled || !request.granted.contains(port));
         request.occupied = new
             .filter_map(|port| {
                 let user = self.node_ports.user(&request, port, supply, external)?;
@@ -281,56 +241,35 @@ impl LoadBalancers {
         let mut holders = BTreeMap::<_, Vec<_>>::new();
         for node in self.nodes.list() {
             for address in inputs::announced(&node) {
-                holders
-                    .entry(address)
-                    .or_default()
-                    .push(node.name().to_owned());
+                holders.entry(address).or_default().push(node.name().to_owned());
             }
         }
         holders
     }
 
     /// Records one warning Event for each setting of a LoadBalancer Service that the API accepted but that has no effect.
-    fn warn(
-        &self,
-        services: &[&Arc<Service>],
-        requests: &[Request],
-        results: &[Result<Assignment, Unassigned>],
-    ) {
+    fn warn(&self, services: &[&Arc<Service>], requests: &[Request], results: &[Result<Assignment, Unassigned>]) {
         let (recorder, mut warned) = (&self.context.recorder, self.warned.lock());
         let before = std::mem::take(&mut *warned);
         let mut is_new = |uid: &str, message: &str| {
             let key = (uid.to_owned(), message.to_owned());
             warned.insert(key.clone()) && !before.contains(&key)
         };
-        let has_selected_nodes = self
-            .nodes
-            .list()
-            .iter()
-            .any(|node| migration::is_selected_for_k3s(node));
+        let has_selected_nodes = self.nodes.list().iter().any(|node| migration::is_selected_for_k3s(node));
         for ((service, request), result) in services.iter().zip(requests).zip(results) {
-            let mut ignored =
-                migration::ignored(service, !request.requested.is_empty(), has_selected_nodes);
+            let mut ignored = migration::ignored(service, !request.requested.is_empty(), has_selected_nodes);
             if let Ok(assigned) = result {
                 ignored.extend(migration::unmet(service, &assigned.addresses));
             }
-            let unserved = result
-                .iter()
-                .flat_map(|assigned| assigned.ports.values().flatten())
-                .take(1);
+            let unserved = result.iter().flat_map(|assigned| assigned.ports.values().flatten()).take(1);
             let unserved = unserved.map(|error| (error.reason(), error.to_string()));
-            for (reason, message) in
-                unserved.chain(ignored.into_iter().map(|text| ("SettingIgnored", text)))
-            {
+            for (reason, message) in unserved.chain(ignored.into_iter().map(|text| ("SettingIgnored", text))) {
                 if is_new(service.uid(), &message) {
                     recorder.record(service, EventType::Warning, reason, message);
                 }
             }
             let on_nodes = result.iter().filter(|assigned| !assigned.place.is_pool());
-            for (port, _) in on_nodes
-                .flat_map(|assigned| &assigned.ports)
-                .filter(|(_, error)| error.is_none())
-            {
+            for (port, _) in on_nodes.flat_map(|assigned| &assigned.ports).filter(|(_, error)| error.is_none()) {
                 for pod in self.node_ports.pods(request, port) {
                     let message = format!(
                         "hostPort {}/{} gets no traffic: Service {}/{} had that port of the nodes first",
@@ -353,15 +292,11 @@ impl LoadBalancers {
 
     fn supply(&self) -> Supply {
         let nodes = self.nodes.list();
-        let serving =
-            |node: &Arc<Node>| Some((node.name().to_owned(), inputs::serving_addresses(node)?));
+        let serving = |node: &Arc<Node>| Some((node.name().to_owned(), inputs::serving_addresses(node)?));
         Supply {
             pool: self.context.options.load_balancer_pool.clone(),
             nodes: nodes.iter().filter_map(serving).collect(),
-            in_use: nodes
-                .iter()
-                .flat_map(|node| inputs::node_addresses(node, "InternalIP"))
-                .collect(),
+            in_use: nodes.iter().flat_map(|node| inputs::node_addresses(node, "InternalIP")).collect(),
             reserved_ports: inputs::reserved_ports(
                 &nodes,
                 &self.slices_of("default", "kubernetes"),
@@ -371,11 +306,10 @@ impl LoadBalancers {
     }
 
     fn slices_of(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
-        self.slices
-            .select(namespace, &[(inputs::SERVICE_NAME, service)], |slice| {
-                let name = slice.labels.get(inputs::SERVICE_NAME);
-                name.is_some_and(|name| name == service)
-            })
+        self.slices.select(namespace, &[(inputs::SERVICE_NAME, service)], |slice| {
+            let name = slice.labels.get(inputs::SERVICE_NAME);
+            name.is_some_and(|name| name == service)
+        })
     }
 
     /// Writes a LoadBalancer Service's desired status and its finalizer. The finalizer is added after this controller's status condition is
@@ -388,26 +322,18 @@ impl LoadBalancers {
             if was_served && desired.addresses.is_empty() {
                 service = self.set_finalizer(&service, false).await?;
             }
-            service = self
-                .patch_status(&service, json!({"status": status}))
-                .await?;
+            service = self.patch_status(&service, json!({"status": status})).await?;
             let (kind, reason) = if desired.addresses.is_empty() {
                 (EventType::Warning, desired.reason)
             } else {
                 (EventType::Normal, "EnsuredLoadBalancer")
             };
-            self.context
-                .recorder
-                .record(&service, kind, reason, desired.event_message());
+            self.context.recorder.record(&service, kind, reason, desired.event_message());
         }
         if let Some(status) = desired.holders_patch(&service, self.context.now()) {
-            service = self
-                .patch_status(&service, json!({"status": status}))
-                .await?;
+            service = self.patch_status(&service, json!({"status": status})).await?;
             if let Some(holders) = desired.holders.clone() {
-                self.context
-                    .recorder
-                    .record(&service, EventType::Normal, "Announced", holders);
+                self.context.recorder.record(&service, EventType::Normal, "Announced", holders);
             }
         }
         if !desired.addresses.is_empty() {
@@ -432,33 +358,19 @@ impl LoadBalancers {
         if service.has_finalizer(FINALIZER) == present {
             return Ok(service.clone());
         }
-        let field = if present {
-            "finalizers"
-        } else {
-            "$deleteFromPrimitiveList/finalizers"
-        };
+        let field = if present { "finalizers" } else { "$deleteFromPrimitiveList/finalizers" };
         // Kubernetes' role for this controller allows only the status, which takes metadata too.
-        self.patch_status(service, json!({"metadata": {field: [FINALIZER]}}))
-            .await
+        self.patch_status(service, json!({"metadata": {field: [FINALIZER]}})).await
     }
 
     /// Patches a Service's status. Fails if the Service has changed since it was read.
-    async fn patch_status(
-        &self,
-        service: &Arc<Service>,
-        mut patch: Value,
-    ) -> Outcome<Arc<Service>> {
+    async fn patch_status(&self, service: &Arc<Service>, mut patch: Value) -> Outcome<Arc<Service>> {
         patch["metadata"]["resourceVersion"] = json!(service.metadata.resource_version);
         let (client, patch) = (&self.context.client, Patch::Strategic(patch));
-        match client
-            .patch::<Service>(Some(service.namespace()), service.name(), "status", &patch)
-            .await
-        {
+        match client.patch::<Service>(Some(service.namespace()), service.name(), "status", &patch).await {
             Ok(new) => {
                 let new = Arc::new(new);
-                self.written
-                    .lock()
-                    .insert(new.uid().to_owned(), new.clone());
+                self.written.lock().insert(new.uid().to_owned(), new.clone());
                 Ok(new)
             }
             Err(status) if is_not_found(&status) => Ok(service.clone()),
@@ -488,10 +400,7 @@ mod tests {
                 }
                 tokio::time::advance(Duration::from_millis(10)).await;
             }
-            assert!(
-                (30_000..=50_000).contains(&decisions),
-                "{count}: {decisions}"
-            );
+            assert!((30_000..=50_000).contains(&decisions), "{count}: {decisions}");
         }
     }
 }

@@ -17,9 +17,7 @@ pub(crate) static NODE_EVICTIONS: CounterVec<1> = ControllerManager.counter(
 );
 
 pub(crate) fn cron_job_started(due: Timestamp, now: Timestamp) {
-    CREATION_SKEW
-        .with([])
-        .observe(now.duration_since(due).as_secs_f64());
+    CREATION_SKEW.with([]).observe(now.duration_since(due).as_secs_f64());
 }
 
 /// Registers the metrics that have no labels, so that they are exported as zero from the start.

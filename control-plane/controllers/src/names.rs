@@ -8,25 +8,16 @@ use std::str::FromStr;
 use crate::table::ROWS;
 
 /// The names of the controllers that run inside the leader's API server, and so are not among those that this crate starts.
-const OUTSIDE_TABLE: [&str; 2] = [
-    "clusterrole-aggregation-controller",
-    "resourcequota-controller",
-];
+const OUTSIDE_TABLE: [&str; 2] = ["clusterrole-aggregation-controller", "resourcequota-controller"];
 
 /// Every controller name that kube-controller-manager knows, each with its former short name, or an empty string if it had none.
 const NAMES: &[(&str, &str)] = &[
     ("bootstrap-signer-controller", "bootstrapsigner"),
-    (
-        "certificatesigningrequest-approving-controller",
-        "csrapproving",
-    ),
+    ("certificatesigningrequest-approving-controller", "csrapproving"),
     ("certificatesigningrequest-cleaner-controller", "csrcleaner"),
     ("certificatesigningrequest-signing-controller", "csrsigning"),
     ("cloud-node-lifecycle-controller", "cloud-node-lifecycle"),
-    (
-        "clusterrole-aggregation-controller",
-        "clusterrole-aggregation",
-    ),
+    ("clusterrole-aggregation-controller", "clusterrole-aggregation"),
     ("cronjob-controller", "cronjob"),
     ("daemonset-controller", "daemonset"),
     ("deployment-controller", "deployment"),
@@ -34,43 +25,22 @@ const NAMES: &[(&str, &str)] = &[
     ("disruption-controller", "disruption"),
     ("endpoints-controller", "endpoint"),
     ("endpointslice-controller", "endpointslice"),
-    (
-        "endpointslice-mirroring-controller",
-        "endpointslicemirroring",
-    ),
+    ("endpointslice-mirroring-controller", "endpointslicemirroring"),
     ("ephemeral-volume-controller", "ephemeral-volume"),
     ("garbage-collector-controller", "garbagecollector"),
-    (
-        "horizontal-pod-autoscaler-controller",
-        "horizontalpodautoscaling",
-    ),
+    ("horizontal-pod-autoscaler-controller", "horizontalpodautoscaling"),
     ("job-controller", "job"),
-    (
-        "kube-apiserver-serving-clustertrustbundle-publisher-controller",
-        "",
-    ),
-    (
-        "legacy-serviceaccount-token-cleaner-controller",
-        "legacy-service-account-token-cleaner",
-    ),
+    ("kube-apiserver-serving-clustertrustbundle-publisher-controller", ""),
+    ("legacy-serviceaccount-token-cleaner-controller", "legacy-service-account-token-cleaner"),
     ("namespace-controller", "namespace"),
     ("node-ipam-controller", "nodeipam"),
     ("node-lifecycle-controller", "nodelifecycle"),
     ("node-route-controller", "route"),
     ("persistentvolume-attach-detach-controller", "attachdetach"),
-    (
-        "persistentvolume-binder-controller",
-        "persistentvolume-binder",
-    ),
-    (
-        "persistentvolume-expander-controller",
-        "persistentvolume-expander",
-    ),
+    ("persistentvolume-binder-controller", "persistentvolume-binder"),
+    ("persistentvolume-expander-controller", "persistentvolume-expander"),
     ("persistentvolume-protection-controller", "pv-protection"),
-    (
-        "persistentvolumeclaim-protection-controller",
-        "pvc-protection",
-    ),
+    ("persistentvolumeclaim-protection-controller", "pvc-protection"),
     ("pod-garbage-collector-controller", "podgc"),
     ("podcertificaterequest-cleaner-controller", ""),
     ("podgroup-protection-controller", ""),
@@ -79,27 +49,18 @@ const NAMES: &[(&str, &str)] = &[
     ("resourceclaim-controller", "resource-claim-controller"),
     ("resourcepoolstatusrequest-controller", ""),
     ("resourcequota-controller", "resourcequota"),
-    (
-        "root-ca-certificate-publisher-controller",
-        "root-ca-cert-publisher",
-    ),
+    ("root-ca-certificate-publisher-controller", "root-ca-cert-publisher"),
     // Only Xebec has it.
     ("runtimeclass-controller", ""),
     ("selinux-warning-controller", ""),
-    (
-        "service-ca-certificate-publisher-controller",
-        "service-ca-cert-publisher",
-    ),
+    ("service-ca-certificate-publisher-controller", "service-ca-cert-publisher"),
     ("service-cidr-controller", ""),
     ("service-lb-controller", "service"),
     ("serviceaccount-controller", "serviceaccount"),
     ("serviceaccount-token-controller", "serviceaccount-token"),
     ("statefulset-controller", "statefulset"),
     ("storage-version-migrator-controller", "svm"),
-    (
-        "storageversion-garbage-collector-controller",
-        "storage-version-gc",
-    ),
+    ("storageversion-garbage-collector-controller", "storage-version-gc"),
     ("taint-eviction-controller", ""),
     ("token-cleaner-controller", "tokencleaner"),
     ("ttl-after-finished-controller", "ttl-after-finished"),
@@ -161,9 +122,7 @@ fn choice(word: &str) -> Result<Choice, InvalidControllerList> {
         Some(name) => (name, true),
         None => (word, false),
     };
-    let known = NAMES
-        .iter()
-        .find(|(full, short)| *full == name || !name.is_empty() && *short == name);
+    let known = NAMES.iter().find(|(full, short)| *full == name || !name.is_empty() && *short == name);
     match known {
         None => Err(InvalidControllerList::Unknown { name: name.into() }),
         // What is not there can be left out by those who bring it themselves.
@@ -212,11 +171,7 @@ mod tests {
     fn the_controllers_flag_is_parsed_as_upstream_parses_it() {
         let check = |text: &str, expect: [bool; 3]| {
             let list: ControllerList = text.parse().expect(text);
-            let names = [
-                "node-ipam-controller",
-                "bootstrap-signer-controller",
-                "job-controller",
-            ];
+            let names = ["node-ipam-controller", "bootstrap-signer-controller", "job-controller"];
             assert_eq!(names.map(|name| list.runs(name)), expect, "{text}");
             assert_eq!(list.to_string().parse(), Ok(list), "{text}");
         };
@@ -236,9 +191,9 @@ mod tests {
     fn unknown_controller_names_are_rejected_with_the_list_of_valid_ones() {
         let error = |text: &str| text.parse::<ControllerList>().expect_err(text).to_string();
         let unknown = error("*,-nodeimap");
-        assert!(unknown.starts_with(
-            "\"nodeimap\" is not in the list of known controllers: bootstrap-signer-controller, "
-        ));
+        assert!(
+            unknown.starts_with("\"nodeimap\" is not in the list of known controllers: bootstrap-signer-controller, ")
+        );
         assert!(!unknown.contains("selinux-warning"));
         assert!(error("selinux-warning-controller").contains("that Xebec does not have"));
         assert!(error("-").starts_with("\"\" is not"));

@@ -49,10 +49,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             && !pods.has_namespace(pod.namespace())
         {
             let key = ObjectKey::new("", pod.namespace());
-            if known
-                .get(&key)
-                .is_some_and(|namespace| namespace.is_deleting())
-            {
+            if known.get(&key).is_some_and(|namespace| namespace.is_deleting()) {
                 keys.add(key);
             }
         }
@@ -87,20 +84,14 @@ struct RemainingContent {
 
 impl RemainingContent {
     fn is_clean(&self) -> bool {
-        self.remaining.is_empty()
-            && self.discovery_failures.is_empty()
-            && self.deletion_failures.is_empty()
+        self.remaining.is_empty() && self.discovery_failures.is_empty() && self.deletion_failures.is_empty()
     }
 }
 
 #[dyn_async]
 impl Controller for NamespaceController {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
-        let Some(cached) = self
-            .namespaces
-            .get(key)
-            .filter(|namespace| namespace.is_deleting())
-        else {
+        let Some(cached) = self.namespaces.get(key).filter(|namespace| namespace.is_deleting()) else {
             self.noticed.lock().remove(key);
             return Ok(());
         };
@@ -123,28 +114,16 @@ impl Controller for NamespaceController {
             self.queue.add_after(key.clone(), grace);
             return Ok(());
         }
-        let waited = namespace
-            .metadata
-            .deletion_timestamp
-            .as_ref()
-            .map(|at| self.context.now().duration_since(at.0));
-        let waited = waited
-            .and_then(|time| Duration::try_from(time).ok())
-            .unwrap_or_default();
-        self.queue
-            .add_after(key.clone(), (waited / 4).clamp(SHORTEST_WAIT, LONGEST_WAIT));
+        let waited = namespace.metadata.deletion_timestamp.as_ref().map(|at| self.context.now().duration_since(at.0));
+        let waited = waited.and_then(|time| Duration::try_from(time).ok()).unwrap_or_default();
+        self.queue.add_after(key.clone(), (waited / 4).clamp(SHORTEST_WAIT, LONGEST_WAIT));
         Ok(())
     }
 }
 
 /// Returns whether the namespace's `spec.finalizers` still contains this controller's finalizer.
 fn is_held(namespace: &Namespace) -> bool {
-    namespace
-        .spec
-        .iter()
-        .filter_map(|s| s.finalizers.as_ref())
-        .flatten()
-        .any(|f| f == FINALIZER)
+    namespace.spec.iter().filter_map(|s| s.finalizers.as_ref()).flatten().any(|f| f == FINALIZER)
 }
 
 impl NamespaceController {
@@ -163,49 +142,30 @@ impl NamespaceController {
             return Ok(namespace);
         }
         status.phase = Some("Terminating".into());
-        Ok(self
-            .context
-            .client
-            .update_status(&namespace, &namespace.status)
-            .await?)
+        Ok(self.context.client.update_status(&namespace, &namespace.status).await?)
     }
 
     async fn delete_content(&self, namespace: &str) -> Outcome<RemainingContent> {
-        let Discovered {
-            resources,
-            failed_groups,
-        } = discover(&self.context.client).await?;
+        let Discovered { resources, failed_groups } = discover(&self.context.client).await?;
         let mut findings = RemainingContent {
-            discovery_failures: failed_groups
-                .iter()
-                .map(|(group, status)| format!("{group}: {status}"))
-                .collect(),
+            discovery_failures: failed_groups.iter().map(|(group, status)| format!("{group}: {status}")).collect(),
             ..RemainingContent::default()
         };
         let deletable = |r: &&ApiResource| r.namespaced && r.can("delete") && r.can("list");
-        let (pods, others): (Vec<_>, Vec<_>) = resources
-            .iter()
-            .filter(deletable)
-            .partition(|r| r.group.is_empty() && r.plural == "pods");
+        let (pods, others): (Vec<_>, Vec<_>) =
+            resources.iter().filter(deletable).partition(|r| r.group.is_empty() && r.plural == "pods");
         for resource in pods {
-            self.delete_resource(namespace, resource, &mut findings)
-                .await;
+            self.delete_resource(namespace, resource, &mut findings).await;
         }
         if findings.remaining.is_empty() {
             for resource in others {
-                self.delete_resource(namespace, resource, &mut findings)
-                    .await;
+                self.delete_resource(namespace, resource, &mut findings).await;
             }
         }
         Ok(findings)
     }
 
-    async fn delete_resource(
-        &self,
-        namespace: &str,
-        resource: &ApiResource,
-        findings: &mut RemainingContent,
-    ) {
+    async fn delete_resource(&self, namespace: &str, resource: &ApiResource, findings: &mut RemainingContent) {
         let client = &self.context.client;
         let result = async {
             if !delete_all(client, namespace, resource).await? {
@@ -229,27 +189,15 @@ impl NamespaceController {
         }
     }
 
-    async fn report(
-        &self,
-        mut namespace: Namespace,
-        findings: &RemainingContent,
-    ) -> Outcome<Namespace> {
+    async fn report(&self, mut namespace: Namespace, findings: &RemainingContent) -> Outcome<Namespace> {
         let status = namespace.status.get_or_insert_default();
-        let conditions = updated_conditions(
-            status.conditions.as_deref().unwrap_or_default(),
-            findings,
-            self.context.now(),
-        );
+        let conditions =
+            updated_conditions(status.conditions.as_deref().unwrap_or_default(), findings, self.context.now());
         if status.conditions.as_ref() == Some(&conditions) {
             return Ok(namespace);
         }
         status.conditions = Some(conditions);
-        match self
-            .context
-            .client
-            .update_status(&namespace, &namespace.status)
-            .await
-        {
+        match self.context.client.update_status(&namespace, &namespace.status).await {
             Err(status) if is_not_found(&status) => Ok(namespace),
             result => Ok(result?),
         }
@@ -259,12 +207,7 @@ impl NamespaceController {
         if let Some(finalizers) = namespace.spec.as_mut().and_then(|s| s.finalizers.as_mut()) {
             finalizers.retain(|f| f != FINALIZER);
         }
-        match self
-            .context
-            .client
-            .update_subresource(&namespace, "finalize")
-            .await
-        {
+        match self.context.client.update_subresource(&namespace, "finalize").await {
             Err(status) if is_not_found(&status) => Ok(()),
             Err(status) if is_conflict(&status) => Err(Error::NotReady(status.to_string())),
             result => Ok(result.map(drop)?),
@@ -282,11 +225,7 @@ struct Pages<'a> {
 
 impl<'a> Pages<'a> {
     fn new(client: &'a Client, namespace: &str, resource: &ApiResource) -> Self {
-        Self {
-            client,
-            collection: resource.path(Some(namespace), ""),
-            token: Some(String::new()),
-        }
+        Self { client, collection: resource.path(Some(namespace), ""), token: Some(String::new()) }
     }
 
     async fn next(&mut self) -> Result<Option<Vec<Metadata>>, Status> {
@@ -294,19 +233,12 @@ impl<'a> Pages<'a> {
             return Ok(None);
         };
         let page = |token: &str| {
-            let path = format!(
-                "{}?limit={PAGE}&continue={}",
-                self.collection,
-                escape(token)
-            );
+            let path = format!("{}?limit={PAGE}&continue={}", self.collection, escape(token));
             resources::page(self.client, path)
         };
         let (items, token) = match page(&token).await {
             // The first page's revision was compacted: the rest comes as it is now.
-            Err(Status {
-                continue_token: Some(token),
-                ..
-            }) => page(&token).await?,
+            Err(Status { continue_token: Some(token), .. }) => page(&token).await?,
             result => result?,
         };
         self.token = Some(token).filter(|token| !token.is_empty());
@@ -316,11 +248,7 @@ impl<'a> Pages<'a> {
 
 /// Deletes all objects of a resource in a namespace, and returns whether there were any. A large collection is deleted object by object,
 /// because the response to a collection delete would contain all of it.
-async fn delete_all(
-    client: &Client,
-    namespace: &str,
-    resource: &ApiResource,
-) -> Result<bool, Status> {
+async fn delete_all(client: &Client, namespace: &str, resource: &ApiResource) -> Result<bool, Status> {
     let mut pages = Pages::new(client, namespace, resource);
     let mut found = false;
     while let Some(mut items) = pages.next().await? {
@@ -335,9 +263,7 @@ async fn delete_all(
         }
         items.retain(|item| item.deletion_timestamp.is_none());
         for items in items.chunks(DELETIONS_LIMIT) {
-            let deletions = items
-                .iter()
-                .map(|item| delete(client, resource.path(Some(namespace), &item.name)));
+            let deletions = items.iter().map(|item| delete(client, resource.path(Some(namespace), &item.name)));
             join_all(deletions)
                 .await
                 .into_iter()

@@ -30,11 +30,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         Change::Deleted(node) => seen.lock().remove(node.name()),
     });
     enqueue_on_change(&nodes, queue);
-    Arc::new(NodeIpam {
-        context: context.clone(),
-        nodes,
-        blocks,
-    })
+    Arc::new(NodeIpam { context: context.clone(), nodes, blocks })
 }
 
 struct NodeIpam {
@@ -59,9 +55,7 @@ impl Blocks {
     fn see(&mut self, node: &Node) {
         let blocks = blocks_of(node);
         let known = self.of_node.get(node.name());
-        if !blocks.is_empty()
-            && known.is_none_or(|known| known.get(..blocks.len()).is_none_or(|k| *k != blocks))
-        {
+        if !blocks.is_empty() && known.is_none_or(|known| known.get(..blocks.len()).is_none_or(|k| *k != blocks)) {
             let blocks = blocks.into_iter().map(str::to_owned).collect();
             self.set(node.name(), blocks);
         }
@@ -129,19 +123,11 @@ impl Controller for NodeIpam {
         }
         let Some(blocks) = self.reserve(node.name()) else {
             self.record(&node, "CIDRNotAvailable");
-            return Err(Error::NotReady(format!(
-                "failed to allocate cidr for node {}: no free block",
-                node.name()
-            )));
+            return Err(Error::NotReady(format!("failed to allocate cidr for node {}: no free block", node.name())));
         };
         let spec = json!({"podCIDR": blocks[0], "podCIDRs": blocks});
         let patch = Patch::Merge(json!({"metadata": {"uid": node.uid()}, "spec": spec}));
-        match self
-            .context
-            .client
-            .send_patch::<Node>(None, node.name(), "", &patch)
-            .await
-        {
+        match self.context.client.send_patch::<Node>(None, node.name(), "", &patch).await {
             Ok(_) => Ok(()),
             Err(status) => {
                 // After any other error the node may have got its blocks, so they stay reserved for the next attempt.
@@ -197,11 +183,8 @@ impl NodeIpam {
         }
         let options = &self.context.options;
         let found = lacking.into_iter().map(|(range, cluster)| {
-            let prefix = if cluster.address.is_ipv4() {
-                options.node_cidr_mask_ipv4
-            } else {
-                options.node_cidr_mask_ipv6
-            };
+            let prefix =
+                if cluster.address.is_ipv4() { options.node_cidr_mask_ipv4 } else { options.node_cidr_mask_ipv6 };
             blocks.find(range, cluster, prefix)
         });
         let found = [given, found.collect::<Option<_>>()?].concat();
@@ -216,12 +199,7 @@ fn blocks_of(node: &Node) -> Vec<&str> {
     };
     match &spec.pod_cidrs {
         Some(all) if !all.is_empty() => all.iter().map(String::as_str).collect(),
-        _ => spec
-            .pod_cidr
-            .iter()
-            .map(String::as_str)
-            .filter(|block| !block.is_empty())
-            .collect(),
+        _ => spec.pod_cidr.iter().map(String::as_str).filter(|block| !block.is_empty()).collect(),
     }
 }
 
@@ -241,12 +219,7 @@ mod tests {
     #[test]
     fn first_free_pod_cidr_in_the_cluster_cidr_is_allocated() {
         check("10.42.0.0/16", 24, &[], Some("10.42.0.0/24"));
-        check(
-            "10.42.0.0/16",
-            24,
-            &["10.42.0.0/24", "10.42.2.0/24"],
-            Some("10.42.1.0/24"),
-        );
+        check("10.42.0.0/16", 24, &["10.42.0.0/24", "10.42.2.0/24"], Some("10.42.1.0/24"));
         check("10.42.7.9/16", 24, &["10.42.0.0/24"], Some("10.42.1.0/24"));
         check("10.0.0.0/30", 31, &["10.0.0.0/31", "10.0.0.2/31"], None);
         check("fd00:1::/48", 64, &["fd00:1::/64"], Some("fd00:1:0:1::/64"));
@@ -259,18 +232,8 @@ mod tests {
         check(range, 24, &["10.42.0.0/23"], Some("10.42.2.0/24"));
         check(range, 24, &["10.42.0.64/26"], Some("10.42.1.0/24"));
         check(range, 24, &["10.42.0.1/24"], Some("10.42.1.0/24"));
-        check(
-            range,
-            24,
-            &["10.42.0.0/22", "10.42.1.0/24"],
-            Some("10.42.4.0/24"),
-        );
-        check(
-            range,
-            24,
-            &["10.0.0.0/24", "fd00::/64"],
-            Some("10.42.0.0/24"),
-        );
+        check(range, 24, &["10.42.0.0/22", "10.42.1.0/24"], Some("10.42.4.0/24"));
+        check(range, 24, &["10.0.0.0/24", "fd00::/64"], Some("10.42.0.0/24"));
         check(range, 24, &["10.0.0.0/8"], None);
         check("fd00::/48", 64, &["FD00:0::/64"], Some("fd00:0:0:1::/64"));
     }

@@ -36,19 +36,12 @@ pub(crate) const BY_NODE: &str = "by node";
 /// The interval between checks of a node that is down, because whether its pods may be evicted depends on the other nodes.
 const MONITOR_PERIOD: SignedDuration = SignedDuration::from_secs(5);
 /// Pairs of a stable Node label and the deprecated beta label that is kept equal to it.
-const BETA_LABELS: [(&str, &str); 2] = [
-    ("kubernetes.io/os", "beta.kubernetes.io/os"),
-    ("kubernetes.io/arch", "beta.kubernetes.io/arch"),
-];
+const BETA_LABELS: [(&str, &str); 2] =
+    [("kubernetes.io/os", "beta.kubernetes.io/os"), ("kubernetes.io/arch", "beta.kubernetes.io/arch")];
 
 pub(crate) fn pods_by_node(context: &Context) -> Informer<Pod> {
     let pods = context.informer::<Pod>();
-    pods.add_index(BY_NODE, |pod| {
-        Some(node_name(pod).to_owned())
-            .filter(|n| !n.is_empty())
-            .into_iter()
-            .collect()
-    });
+    pods.add_index(BY_NODE, |pod| Some(node_name(pod).to_owned()).filter(|n| !n.is_empty()).into_iter().collect());
     pods
 }
 
@@ -68,10 +61,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let (counted, recorder) = (zone_states.clone(), context.recorder.clone());
     nodes.on_change(move |change| {
         if let Change::Deleted(node) = change {
-            let message = format!(
-                "Node {0} event: Removing Node {0} from Controller",
-                node.name()
-            );
+            let message = format!("Node {0} event: Removing Node {0} from Controller", node.name());
             recorder.record(node, EventType::Normal, "RemovingNode", message);
         }
         counted.lock().apply(change);
@@ -96,11 +86,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 /// node's timer checks them.
 fn is_alike(old: &Node, new: &Node) -> bool {
     let conditions = |node: &Node| -> Vec<(String, String)> {
-        let all = node
-            .status
-            .iter()
-            .filter_map(|s| s.conditions.as_ref())
-            .flatten();
+        let all = node.status.iter().filter_map(|s| s.conditions.as_ref()).flatten();
         all.map(|c| (c.type_.clone(), c.status.clone())).collect()
     };
     old.spec == new.spec
@@ -154,11 +140,7 @@ impl Controller for NodeLifecycle {
             recorder.record_for(&node, EventType::Normal, "NodeNotReady", message);
         }
         // A node that reports NotReady still reports on its pods.
-        let marked = if is_silent && !health.are_pods_marked {
-            self.mark_pods_not_ready(&node).await
-        } else {
-            Ok(())
-        };
+        let marked = if is_silent && !health.are_pods_marked { self.mark_pods_not_ready(&node).await } else { Ok(()) };
         if let Some(known) = self.known.lock().get_mut(&key.name) {
             known.was_ready = Some(ready == Some("True"));
             known.are_pods_marked = is_silent && marked.is_ok();
@@ -199,13 +181,8 @@ impl NodeLifecycle {
             return Ok(false);
         }
         // Upstream's role for this controller has no Leases: its informers list them as this user.
-        let client = self
-            .context
-            .client
-            .as_user(User::component("system:kube-controller-manager"));
-        let lease = client
-            .list_one::<Lease>(Some(LEASE_NAMESPACE), node)
-            .await?;
+        let client = self.context.client.as_user(User::component("system:kube-controller-manager"));
+        let lease = client.list_one::<Lease>(Some(LEASE_NAMESPACE), node).await?;
         Ok(lease.is_some_and(|lease| self.heartbeats.confirm(&lease, self.context.now())))
     }
 
@@ -215,27 +192,15 @@ impl NodeLifecycle {
         let health = known.get(node.name()).filter(|h| h.uid == node.uid());
         let health = health.cloned().unwrap_or_else(|| {
             evictions(node);
-            let health = NodeHealth {
-                uid: node.uid().to_owned(),
-                was_ready: None,
-                are_pods_marked: false,
-            };
+            let health = NodeHealth { uid: node.uid().to_owned(), was_ready: None, are_pods_marked: false };
             known.insert(node.name().to_owned(), health.clone());
-            let message = format!(
-                "Node {0} event: Registered Node {0} in Controller",
-                node.name()
-            );
-            self.context
-                .recorder
-                .record(node, EventType::Normal, "RegisteredNode", message);
+            let message = format!("Node {0} event: Registered Node {0} in Controller", node.name());
+            self.context.recorder.record(node, EventType::Normal, "RegisteredNode", message);
             health
         });
         let options = &self.context.options.node_lifecycle;
-        let grace = if ready_status(node).is_none() {
-            options.startup_grace_period
-        } else {
-            options.monitor_grace_period
-        };
+        let grace =
+            if ready_status(node).is_none() { options.startup_grace_period } else { options.monitor_grace_period };
         let grace = SignedDuration::try_from(grace).unwrap_or(SignedDuration::MAX);
         (self.heartbeats.deadline(node, grace), health)
     }
@@ -244,21 +209,14 @@ impl NodeLifecycle {
         let labels = missing_labels(node);
         if !labels.is_empty() {
             let patch = Patch::Strategic(json!({"metadata": {"labels": labels}}));
-            self.context
-                .client
-                .send_patch::<Node>(None, node.name(), "", &patch)
-                .await?;
+            self.context.client.send_patch::<Node>(None, node.name(), "", &patch).await?;
         }
         Ok(())
     }
 
     async fn mark_pods_not_ready(&self, node: &Node) -> Outcome {
         let pods = self.pods.by_index(BY_NODE, node.name());
-        let results = join_all(
-            pods.iter()
-                .filter(|pod| is_ready(pod))
-                .map(|pod| self.mark_not_ready(pod)),
-        );
+        let results = join_all(pods.iter().filter(|pod| is_ready(pod)).map(|pod| self.mark_not_ready(pod)));
         results.await.into_iter().collect()
     }
 
@@ -266,27 +224,13 @@ impl NodeLifecycle {
     async fn mark_not_ready(&self, pod: &Arc<Pod>) -> Outcome {
         let mut changed = (**pod).clone();
         let now = self.context.now();
-        let conditions = changed
-            .status
-            .iter_mut()
-            .filter_map(|s| s.conditions.as_mut())
-            .flatten();
+        let conditions = changed.status.iter_mut().filter_map(|s| s.conditions.as_mut()).flatten();
         for condition in conditions.filter(|c| c.type_ == "Ready") {
             condition.status = "False".into();
             condition.last_transition_time = Some(Time(now));
         }
-        match self
-            .context
-            .client
-            .send_status(&changed, &changed.status)
-            .await
-        {
-            Ok(_) => self.context.recorder.record(
-                pod,
-                EventType::Warning,
-                "NodeNotReady",
-                "Node is not ready",
-            ),
+        match self.context.client.send_status(&changed, &changed.status).await {
+            Ok(_) => self.context.recorder.record(pod, EventType::Warning, "NodeNotReady", "Node is not ready"),
             Err(status) if is_not_found(&status) => {}
             Err(status) => return Err(status.into()),
         }
@@ -306,12 +250,7 @@ impl NodeLifecycle {
             "metadata": {"resourceVersion": node.metadata.resource_version},
             "spec": {"taints": changed.spec.and_then(|spec| spec.taints)},
         }));
-        match self
-            .context
-            .client
-            .send_patch::<Node>(None, &key.name, "", &patch)
-            .await
-        {
+        match self.context.client.send_patch::<Node>(None, &key.name, "", &patch).await {
             Err(status) if !is_not_found(&status) => Err(status.into()),
             Ok(_) if evicts => {
                 evictions(node).inc();
@@ -338,11 +277,7 @@ impl NodeLifecycle {
         let pause = SignedDuration::try_from(pause).unwrap_or(SignedDuration::MAX);
         let mut last = self.last_eviction.lock();
         // A time in the future is from before the clock was set back.
-        match last
-            .get(&zone)
-            .filter(|last| **last <= now + MONITOR_PERIOD)
-            .map(|last| after(*last, pause))
-        {
+        match last.get(&zone).filter(|last| **last <= now + MONITOR_PERIOD).map(|last| after(*last, pause)) {
             Some(allowed) if allowed > now => Eviction::Later(allowed),
             _ => {
                 last.insert(zone, now);

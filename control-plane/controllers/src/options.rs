@@ -69,11 +69,7 @@ impl std::str::FromStr for AddressBlock {
         let address: IpAddr = address.parse().map_err(|_| invalid())?;
         let prefix: u8 = prefix.parse().map_err(|_| invalid())?;
         let bits = if address.is_ipv4() { 32 } else { 128 };
-        if prefix > bits {
-            Err(invalid())
-        } else {
-            Ok(Self { address, prefix })
-        }
+        if prefix > bits { Err(invalid()) } else { Ok(Self { address, prefix }) }
     }
 }
 
@@ -88,8 +84,7 @@ pub struct SigningAuthority {
 }
 
 /// A function that signs a service account's legacy token for the Secret that will hold it.
-pub type SignAccountToken =
-    Arc<dyn Fn(&ServiceAccount, &Secret) -> Result<String, SigningError> + Send + Sync>;
+pub type SignAccountToken = Arc<dyn Fn(&ServiceAccount, &Secret) -> Result<String, SigningError> + Send + Sync>;
 
 /// The error type of the component that holds the signing keys.
 pub type SigningError = Box<dyn std::error::Error + Send + Sync>;
@@ -240,13 +235,9 @@ mod tests {
 
     #[test]
     fn invalid_address_blocks_are_rejected() {
-        for (text, valid) in [
-            ("10.42.0.0/16", true),
-            ("fd00::/48", true),
-            ("10.42.0.0", false),
-            ("10.0.0.0/33", false),
-            ("x/8", false),
-        ] {
+        for (text, valid) in
+            [("10.42.0.0/16", true), ("fd00::/48", true), ("10.42.0.0", false), ("10.0.0.0/33", false), ("x/8", false)]
+        {
             assert_eq!(text.parse::<AddressBlock>().is_ok(), valid, "{text}");
         }
     }

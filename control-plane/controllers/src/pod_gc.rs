@@ -19,9 +19,7 @@ use serde_json::json;
 use crate::context::{Context, Controller, Queue, after, until};
 use crate::error::Outcome;
 use crate::node_lifecycle::{BY_NODE, pods_by_node};
-use crate::support::{
-    Batcher, LONG_BATCH, Meta, PodSummary, is_ready_node, is_terminal, node_name, taints,
-};
+use crate::support::{Batcher, LONG_BATCH, Meta, PodSummary, is_ready_node, is_terminal, node_name, taints};
 use crate::taint_eviction::disruption_target;
 
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -46,13 +44,7 @@ fn finished_key() -> ObjectKey {
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pods = pods_by_node(context);
     let nodes = context.informer::<Node>();
-    pods.add_index(FINISHED, |pod| {
-        if is_terminal(pod) {
-            vec![FINISHED.to_owned()]
-        } else {
-            Vec::new()
-        }
-    });
+    pods.add_index(FINISHED, |pod| if is_terminal(pod) { vec![FINISHED.to_owned()] } else { Vec::new() });
     let batcher = Batcher::new(context, queue, LONG_BATCH);
     let (keys, placed) = (queue.clone(), nodes.clone());
     pods.on_change(move |change| {
@@ -78,10 +70,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         // A node that is back gets a new quarantine when it is deleted again.
         quarantined.lock().remove(node.name());
         if matches!(change, Change::Deleted(_)) || is_out_of_service(node) || is_fencing(node) {
-            on_node
-                .by_index(BY_NODE, node.name())
-                .iter()
-                .for_each(|pod| keys.add(ObjectKey::of(pod.as_ref())));
+            on_node.by_index(BY_NODE, node.name()).iter().for_each(|pod| keys.add(ObjectKey::of(pod.as_ref())));
         }
     });
     Arc::new(PodGc {
@@ -105,9 +94,7 @@ fn is_fencing(node: &Node) -> bool {
 }
 
 fn is_unreachable(node: &Node) -> bool {
-    taints(node)
-        .iter()
-        .any(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")
+    taints(node).iter().any(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")
 }
 
 /// Returns the time by which an unreachable node that fences itself has certainly terminated the pod. That is the latest time at which the
@@ -143,11 +130,7 @@ impl Controller for PodGc {
         };
         let node = node_name(&pod);
         if node.is_empty() {
-            return if pod.is_deleting() {
-                self.remove(&pod, None).await
-            } else {
-                Ok(())
-            };
+            return if pod.is_deleting() { self.remove(&pod, None).await } else { Ok(()) };
         }
         match self.nodes.get(&ObjectKey::new("", node)) {
             Some(known) => {
@@ -183,8 +166,7 @@ impl PodGc {
         let now = self.context.now();
         let since = *self.missing.lock().entry(node.to_owned()).or_insert(now);
         if now < since + QUARANTINE {
-            self.queue
-                .add_after(key.clone(), until(now, since + QUARANTINE));
+            self.queue.add_after(key.clone(), until(now, since + QUARANTINE));
             return Ok(());
         }
         match self.context.client.get::<Node>(None, node).await {
@@ -193,11 +175,7 @@ impl PodGc {
                 Ok(())
             }
             Err(status) if is_not_found(&status) => {
-                self.remove(
-                    pod,
-                    Some(("DeletionByPodGC", "PodGC: node no longer exists")),
-                )
-                .await
+                self.remove(pod, Some(("DeletionByPodGC", "PodGC: node no longer exists"))).await
             }
             Err(status) => Err(status.into()),
         }
@@ -230,27 +208,15 @@ impl PodGc {
             };
             patch["status"]["phase"] = json!("Failed");
             patch["status"]["observedGeneration"] = json!(pod.metadata.generation);
-            match self
-                .context
-                .client
-                .send_patch::<Pod>(namespace, pod.name(), "status", &Patch::Strategic(patch))
-                .await
+            match self.context.client.send_patch::<Pod>(namespace, pod.name(), "status", &Patch::Strategic(patch)).await
             {
                 Err(status) if is_not_found(&status) => return Ok(()),
                 result => result?,
             };
         }
-        let options = DeleteOptions {
-            grace_period_seconds: Some(0),
-            uid: pod.metadata.uid.clone(),
-            ..DeleteOptions::default()
-        };
-        match self
-            .context
-            .client
-            .delete::<Pod>(namespace, pod.name(), &options)
-            .await
-        {
+        let options =
+            DeleteOptions { grace_period_seconds: Some(0), uid: pod.metadata.uid.clone(), ..DeleteOptions::default() };
+        match self.context.client.delete::<Pod>(namespace, pod.name(), &options).await {
             Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }
@@ -265,9 +231,7 @@ fn surplus(mut finished: Vec<Arc<PodSummary>>, threshold: usize) -> Vec<Arc<PodS
     }
     finished.sort_by(|a, b| {
         let order = b.is_evicted.cmp(&a.is_evicted);
-        order
-            .then_with(|| a.created.cmp(&b.created))
-            .then_with(|| a.name().cmp(b.name()))
+        order.then_with(|| a.created.cmp(&b.created)).then_with(|| a.name().cmp(b.name()))
     });
     finished.truncate(finished.len() - threshold);
     finished
@@ -282,8 +246,7 @@ mod tests {
         let check = |fences: &str, seconds: i64, grace: i64, expect: Option<&str>| {
             let node = json!({"metadata": {"annotations": {SELF_FENCE: fences}}, "spec": {"taints": [
                 {"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": "2026-01-01T00:59:00Z"}]}});
-            let toleration =
-                json!({"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": seconds});
+            let toleration = json!({"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": seconds});
             let pod = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"}, "spec": {"containers": [],
                 "terminationGracePeriodSeconds": grace, "tolerations": [toleration]}});
             let node = serde_json::from_value(node).expect("a node");
@@ -303,16 +266,9 @@ mod tests {
                 "status": {"phase": "Failed", "reason": reason}});
             PodSummary::of(&serde_json::from_value::<Pod>(value).expect("a pod"))
         };
-        let all = vec![
-            pod("old", 1, ""),
-            pod("new", 3, ""),
-            pod("evicted", 2, "Evicted"),
-        ];
+        let all = vec![pod("old", 1, ""), pod("new", 3, ""), pod("evicted", 2, "Evicted")];
         let names = |threshold| -> Vec<String> {
-            surplus(all.clone(), threshold)
-                .iter()
-                .map(|p| p.name().to_owned())
-                .collect()
+            surplus(all.clone(), threshold).iter().map(|p| p.name().to_owned()).collect()
         };
         assert_eq!(names(1), ["evicted", "old"]);
         assert_eq!(names(2), ["evicted"]);

@@ -13,9 +13,7 @@ use api_client::{Client, Informer, ObjectKey, Patch, Verb};
 use api_machinery::Status;
 use bytes::Bytes;
 use dyn_async::dyn_async;
-use k8s_openapi::api::admissionregistration::v1::{
-    NamedRuleWithOperations, ParamKind, ValidatingAdmissionPolicy,
-};
+use k8s_openapi::api::admissionregistration::v1::{NamedRuleWithOperations, ParamKind, ValidatingAdmissionPolicy};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
@@ -35,10 +33,7 @@ type ServedKinds = HashMap<(String, String), Vec<(String, String)>>;
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let policies = context.informer::<ValidatingAdmissionPolicy>();
     enqueue_on_change(&policies, queue);
-    Arc::new(PolicyTypes {
-        client: context.client.clone(),
-        policies,
-    })
+    Arc::new(PolicyTypes { client: context.client.clone(), policies })
 }
 
 struct PolicyTypes {
@@ -86,10 +81,7 @@ impl PolicyTypes {
         };
         let constraints = spec.match_constraints.as_ref();
         let rules = constraints.and_then(|constraints| constraints.resource_rules.as_deref());
-        let mut documents = Documents {
-            client: &self.client,
-            known: HashMap::new(),
-        };
+        let mut documents = Documents { client: &self.client, known: HashMap::new() };
         let params = match &spec.param_kind {
             Some(kind) => documents.schema(&named(kind)).await,
             None => None,
@@ -109,11 +101,8 @@ impl PolicyTypes {
     /// Returns the API types that an admission policy's match `rules` name. The types of an unavailable API are left out, so that the
     /// policy still gets its status.
     async fn types(&self, rules: &[NamedRuleWithOperations]) -> BTreeSet<TypeName> {
-        let versions: BTreeSet<(String, String)> = rules
-            .iter()
-            .flat_map(plain)
-            .map(|(group, version, _)| (group, version))
-            .collect();
+        let versions: BTreeSet<(String, String)> =
+            rules.iter().flat_map(plain).map(|(group, version, _)| (group, version)).collect();
         let mut served = ServedKinds::new();
         for (group, version) in versions {
             let found = kinds(&self.client, &group, &version).await;
@@ -194,16 +183,11 @@ impl Documents<'_> {
             group => format!("/openapi/v3/apis/{group}/{version}"),
         };
         if !self.known.contains_key(&path) {
-            let result = self
-                .client
-                .raw(Verb::Get, path.clone(), "application/json", Bytes::new())
-                .await;
+            let result = self.client.raw(Verb::Get, path.clone(), "application/json", Bytes::new()).await;
             let document = match result {
                 // It may come from an aggregated API. Without a usable one, its types are not checked.
                 Ok(text) => api_machinery::parse_json(&text)
-                    .inspect_err(
-                        |error| tracing::warn!(path, %error, "failed to parse OpenAPI document"),
-                    )
+                    .inspect_err(|error| tracing::warn!(path, %error, "failed to parse OpenAPI document"))
                     .map_or(Value::Null, |parsed| parsed.value),
                 Err(status) if status.is_not_found() => Value::Null,
                 Err(error) => {
@@ -227,8 +211,7 @@ mod tests {
         let known = ('a'..='l').map(|c| (c.to_string(), c.to_ascii_uppercase().to_string()));
         let mut served = ServedKinds::new();
         served.insert(("g".to_owned(), "v1".to_owned()), known.collect());
-        let rules: Vec<NamedRuleWithOperations> =
-            serde_json::from_value(Value::Array(rules)).expect("rules");
+        let rules: Vec<NamedRuleWithOperations> = serde_json::from_value(Value::Array(rules)).expect("rules");
         let types = types_to_check(&rules, &served);
         types.into_iter().map(|(_, _, kind)| kind).collect()
     }
@@ -245,8 +228,7 @@ mod tests {
         ] {
             let [groups, versions, resources] =
                 [groups, versions, resources].map(|names| names.split(' ').collect::<Vec<_>>());
-            let rule =
-                json!({"apiGroups": groups, "apiVersions": versions, "resources": resources});
+            let rule = json!({"apiGroups": groups, "apiVersions": versions, "resources": resources});
             assert_eq!(checked_kinds(vec![rule.clone()]), expect, "{rule}");
         }
     }

@@ -19,9 +19,9 @@ use k8s_openapi::api::core::v1::ReplicationController;
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::support::{
-    Batcher, Expectations, Meta, PodControl, PodSummary, SHORT_BATCH, Selector, claim_objects,
-    controller_of, is_active, is_namespace_terminating, join_all_fairly, next_availability,
-    orphans, owner_reference, pod_from_template, route_pods, slow_start,
+    Batcher, Expectations, Meta, PodControl, PodSummary, SHORT_BATCH, Selector, claim_objects, controller_of,
+    is_active, is_namespace_terminating, join_all_fairly, next_availability, orphans, owner_reference,
+    pod_from_template, route_pods, slow_start,
 };
 use kinds::Replicated;
 use plan::{Plan, calculate_status, is_transient, plan};
@@ -30,10 +30,7 @@ pub(crate) fn start_replica_set(context: &Context, queue: &Queue) -> Arc<dyn Con
     ReplicaController::<ReplicaSet>::start(context, queue)
 }
 
-pub(crate) fn start_replication_controller(
-    context: &Context,
-    queue: &Queue,
-) -> Arc<dyn Controller> {
+pub(crate) fn start_replication_controller(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     ReplicaController::<ReplicationController>::start(context, queue)
 }
 
@@ -89,8 +86,7 @@ impl<K: Replicated> ReplicaController<K> {
     }
 
     async fn delete(&self, key: &ObjectKey, owner: &K, pods: &[Arc<PodSummary>]) -> Outcome {
-        self.expectations
-            .expect_deletions(key, pods.iter().map(|p| p.uid().to_owned()));
+        self.expectations.expect_deletions(key, pods.iter().map(|p| p.uid().to_owned()));
         let results = join_all_fairly(
             pods.iter()
                 .map(|pod| async {
@@ -102,21 +98,13 @@ impl<K: Replicated> ReplicaController<K> {
                 })
                 .collect(),
         );
-        let failure = results
-            .await
-            .into_iter()
-            .filter_map(Result::err)
-            .find(|status| !is_not_found(status));
+        let failure = results.await.into_iter().filter_map(Result::err).find(|status| !is_not_found(status));
         failure.map_or(Ok(()), |status| Err(status.into()))
     }
 
     /// Adopts the orphaned pods that match the selector, and releases the owned pods that no longer match. Returns the owner's active pods
     /// after that, and the number of its terminating pods.
-    async fn claim_pods(
-        &self,
-        owner: &K,
-        selector: &Selector,
-    ) -> Outcome<(Vec<Arc<PodSummary>>, usize)> {
+    async fn claim_pods(&self, owner: &K, selector: &Selector) -> Outcome<(Vec<Arc<PodSummary>>, usize)> {
         // Orphans first: a pod whose adoption arrives between the two reads must not be missed by both.
         let mut doubtful = orphans(self.pods.informer(), Meta::namespace(owner), selector);
         let (mut active, mut terminating) = (Vec::new(), 0);
@@ -146,9 +134,7 @@ impl<K: Replicated> ReplicaController<K> {
     fn related_pods(&self, owner: &K) -> Vec<Arc<PodSummary>> {
         let siblings = controller_of(owner).map(|higher| self.owners.by_owner(&higher.uid));
         let siblings = siblings.into_iter().flatten();
-        siblings
-            .flat_map(|sibling| self.pods.by_owner(Meta::uid(sibling.as_ref())))
-            .collect()
+        siblings.flat_map(|sibling| self.pods.by_owner(Meta::uid(sibling.as_ref()))).collect()
     }
 }
 

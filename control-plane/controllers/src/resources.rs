@@ -27,8 +27,7 @@ impl Metadata {
         let without = scan::take_managed_fields(object);
         let object = without.as_ref().map_or(object, |(_, rest)| rest);
         let metadata = scan::find(object, &["metadata"]).unwrap_or_default();
-        decode_response(metadata)
-            .map_err(|error| Status::internal_error(format!("metadata: {error}")))
+        decode_response(metadata).map_err(|error| Status::internal_error(format!("metadata: {error}")))
     }
 
     pub(crate) fn has_finalizer(&self, finalizer: &str) -> bool {
@@ -43,9 +42,7 @@ pub(crate) async fn list(client: &Client, path: String) -> Result<Vec<Metadata>,
 
 /// Returns the metadata of the objects on one page of a list, and the continue token, which is empty after the last page.
 pub(crate) async fn page(client: &Client, path: String) -> Result<(Vec<Metadata>, String), Status> {
-    let body = client
-        .raw(Verb::Get, path.clone(), "application/json", Bytes::new())
-        .await?;
+    let body = client.raw(Verb::Get, path.clone(), "application/json", Bytes::new()).await?;
     let list = ListResponse::parse(&body);
     let list = list.map_err(|error| Status::internal_error(format!("{path}: {error}")))?;
     let items = list.items.into_iter().map(Metadata::of);
@@ -66,20 +63,12 @@ pub(crate) struct ApiResource {
 impl ApiResource {
     /// Returns the resource's API version: `v1` or `GROUP/VERSION`.
     pub(crate) fn api_version(&self) -> String {
-        if self.group.is_empty() {
-            self.version.clone()
-        } else {
-            format!("{}/{}", self.group, self.version)
-        }
+        if self.group.is_empty() { self.version.clone() } else { format!("{}/{}", self.group, self.version) }
     }
 
     /// Returns the resource's qualified name: `PLURAL` or `PLURAL.GROUP`.
     pub(crate) fn name(&self) -> String {
-        if self.group.is_empty() {
-            self.plural.clone()
-        } else {
-            format!("{}.{}", self.plural, self.group)
-        }
+        if self.group.is_empty() { self.plural.clone() } else { format!("{}.{}", self.plural, self.group) }
     }
 
     pub(crate) fn can(&self, verb: &str) -> bool {
@@ -88,11 +77,7 @@ impl ApiResource {
 
     /// Returns the API path of the object `name`, or of the collection if `name` is empty.
     pub(crate) fn path(&self, namespace: Option<&str>, name: &str) -> String {
-        let root = if self.group.is_empty() {
-            "/api"
-        } else {
-            "/apis"
-        };
+        let root = if self.group.is_empty() { "/api" } else { "/apis" };
         let mut path = format!("{root}/{}", self.api_version());
         if let Some(namespace) = namespace.filter(|n| !n.is_empty() && self.namespaced) {
             path.push_str("/namespaces/");
@@ -118,10 +103,7 @@ pub(crate) struct Discovered {
 impl Discovered {
     /// Returns whether the discovery of any version of the group failed.
     pub(crate) fn has_failed(&self, group: &str) -> bool {
-        let mut failed = self
-            .failed_groups
-            .iter()
-            .filter_map(|(name, _)| name.split_once('/'));
+        let mut failed = self.failed_groups.iter().filter_map(|(name, _)| name.split_once('/'));
         failed.any(|(failed, _)| failed == group)
     }
 }
@@ -203,11 +185,7 @@ pub(crate) async fn discover_group(client: &Client, group: &str) -> Result<Disco
 }
 
 /// Returns the plural name and kind of each resource in a group version. The result is empty if that version is not served.
-pub(crate) async fn kinds(
-    client: &Client,
-    group: &str,
-    version: &str,
-) -> Result<Vec<(String, String)>, Status> {
+pub(crate) async fn kinds(client: &Client, group: &str, version: &str) -> Result<Vec<(String, String)>, Status> {
     let list: Resources = match read(client, path(group, version)).await {
         Err(status) if status.is_not_found() => return Ok(Vec::new()),
         list => list?,
@@ -228,11 +206,7 @@ async fn add_group(client: &Client, found: &mut Discovered, group: &str, version
         match read::<Resources>(client, path(group, version)).await {
             Ok(list) => {
                 for resource in list.resources.into_iter().filter(|r| !r.name.contains('/')) {
-                    if found
-                        .resources
-                        .iter()
-                        .any(|known| known.group == group && known.plural == resource.name)
-                    {
+                    if found.resources.iter().any(|known| known.group == group && known.plural == resource.name) {
                         continue;
                     }
                     found.resources.push(ApiResource {
@@ -245,17 +219,13 @@ async fn add_group(client: &Client, found: &mut Discovered, group: &str, version
                     });
                 }
             }
-            Err(status) => found
-                .failed_groups
-                .push((format!("{group}/{version}"), status)),
+            Err(status) => found.failed_groups.push((format!("{group}/{version}"), status)),
         }
     }
 }
 
 async fn read<T: DeserializeOwned>(client: &Client, path: String) -> Result<T, Status> {
-    let body = client
-        .raw(Verb::Get, path.clone(), "application/json", Bytes::new())
-        .await?;
+    let body = client.raw(Verb::Get, path.clone(), "application/json", Bytes::new()).await?;
     decode_response(&body).map_err(|error| Status::internal_error(format!("{path}: {error}")))
 }
 
@@ -273,13 +243,7 @@ mod tests {
             namespaced,
             verbs: vec![],
         };
-        assert_eq!(
-            resource("", true).path(Some("ns"), "a"),
-            "/api/v1/namespaces/ns/things/a"
-        );
-        assert_eq!(
-            resource("x.io", false).path(Some("ns"), ""),
-            "/apis/x.io/v1/things"
-        );
+        assert_eq!(resource("", true).path(Some("ns"), "a"), "/api/v1/namespaces/ns/things/a");
+        assert_eq!(resource("x.io", false).path(Some("ns"), ""), "/apis/x.io/v1/things");
     }
 }

@@ -29,11 +29,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     config_maps.on_change(move |change| {
         keys.add(ObjectKey::new("", change.object().namespace()));
     });
-    Arc::new(RootCa {
-        context: context.clone(),
-        namespaces,
-        config_maps,
-    })
+    Arc::new(RootCa { context: context.clone(), namespaces, config_maps })
 }
 
 struct RootCa {
@@ -49,26 +45,15 @@ impl Controller for RootCa {
             return Ok(());
         }
         let current = self.config_maps.get(&ObjectKey::new(&key.name, NAME));
-        let Some(map) = corrected(
-            &key.name,
-            current.as_deref(),
-            &self.context.options.root_ca_pem,
-        ) else {
+        let Some(map) = corrected(&key.name, current.as_deref(), &self.context.options.root_ca_pem) else {
             return Ok(());
         };
         if current.is_some() {
             self.context.client.replace(&map, "").await?;
             return Ok(());
         }
-        match self
-            .context
-            .client
-            .post::<ConfigMap>(Some(&key.name), "", "", &map)
-            .await
-        {
-            Err(status) if !is_already_exists(&status) && !is_namespace_terminating(&status) => {
-                Err(status.into())
-            }
+        match self.context.client.post::<ConfigMap>(Some(&key.name), "", "", &map).await {
+            Err(status) if !is_already_exists(&status) && !is_namespace_terminating(&status) => Err(status.into()),
             _ => Ok(()),
         }
     }
@@ -78,11 +63,7 @@ impl Controller for RootCa {
 fn corrected(namespace: &str, current: Option<&ConfigMap>, root_ca: &str) -> Option<ConfigMap> {
     let data = BTreeMap::from([(FILE.to_owned(), root_ca.to_owned())]);
     let mut map = current.cloned().unwrap_or_else(|| ConfigMap {
-        metadata: ObjectMeta {
-            name: Some(NAME.into()),
-            namespace: Some(namespace.into()),
-            ..ObjectMeta::default()
-        },
+        metadata: ObjectMeta { name: Some(NAME.into()), namespace: Some(namespace.into()), ..ObjectMeta::default() },
         ..ConfigMap::default()
     });
     let description = map.annotation(DESCRIPTION_KEY).unwrap_or_default();
@@ -90,10 +71,7 @@ fn corrected(namespace: &str, current: Option<&ConfigMap>, root_ca: &str) -> Opt
         return None;
     }
     map.data = Some(data);
-    map.metadata
-        .annotations
-        .get_or_insert_default()
-        .insert(DESCRIPTION_KEY.into(), DESCRIPTION.into());
+    map.metadata.annotations.get_or_insert_default().insert(DESCRIPTION_KEY.into(), DESCRIPTION.into());
     Some(map)
 }
 
@@ -108,14 +86,8 @@ mod tests {
         assert!(corrected("ns", Some(&map), "OTHER").is_some());
         let mut undescribed = map.clone();
         undescribed.metadata.annotations = Some([(DESCRIPTION_KEY.into(), String::new())].into());
-        assert_eq!(
-            corrected("ns", Some(&undescribed), "PEM").as_ref(),
-            Some(&map)
-        );
-        let tampered = ConfigMap {
-            data: None,
-            ..map.clone()
-        };
+        assert_eq!(corrected("ns", Some(&undescribed), "PEM").as_ref(), Some(&map));
+        let tampered = ConfigMap { data: None, ..map.clone() };
         assert_eq!(corrected("ns", Some(&tampered), "PEM"), Some(map));
     }
 }

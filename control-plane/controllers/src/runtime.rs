@@ -58,15 +58,11 @@ async fn run(
     // The parts report here. What they reported ends with the term.
     let parts = Health::default();
     let panics = Arc::new(Panics::new(parts.check("reconcile", FIX)));
-    let is_wanted =
-        |row: &&Row| options.controllers.runs(row.name) && row.gate.is_none_or(features::enabled);
+    let is_wanted = |row: &&Row| options.controllers.runs(row.name) && row.gate.is_none_or(features::enabled);
     let wanted = || rows.iter().filter(is_wanted);
     for row in wanted() {
-        let user = if row.identity.contains(':') {
-            User::component(row.identity)
-        } else {
-            User::controller(row.identity)
-        };
+        let user =
+            if row.identity.contains(':') { User::component(row.identity) } else { User::controller(row.identity) };
         let client = Client::new(backend.clone(), user).fenced(fence.clone());
         let context = Context {
             recorder: EventRecorder::start(client.clone(), row.event_source()),
@@ -112,18 +108,11 @@ async fn report(check: &Check, controllers: &Health, informers: &Health) {
 }
 
 /// Runs one controller until shutdown, or until one of its workers ends.
-async fn run_controller(
-    row: &'static Row,
-    context: Context,
-    panics: Arc<Panics>,
-) -> Result<(), JoinError> {
+async fn run_controller(row: &'static Row, context: Context, panics: Arc<Panics>) -> Result<(), JoinError> {
     // The controller's own tasks end with this run of it.
     let shutdown = context.shutdown.child_token();
     let _ends_tasks = shutdown.clone().drop_guard();
-    let context = Context {
-        shutdown,
-        ..context
-    };
+    let context = Context { shutdown, ..context };
     let queue = Queue::named(row.name.trim_end_matches("-controller"));
     let controller = (row.start)(&context, &queue);
     let mut workers = JoinSet::new();
@@ -149,9 +138,7 @@ async fn report_stalls(queue: &Queue, check: Check) {
     loop {
         tokio::time::sleep(PROBE_PERIOD).await;
         if is_stalled() {
-            check.fail(format_args!(
-                "objects wait, and none was taken for {STALL_TIMEOUT:?}"
-            ));
+            check.fail(format_args!("objects wait, and none was taken for {STALL_TIMEOUT:?}"));
             while is_stalled() {
                 tokio::time::sleep(PROBE_PERIOD).await;
             }
@@ -160,12 +147,7 @@ async fn report_stalls(queue: &Queue, check: Check) {
     }
 }
 
-async fn work(
-    row: &'static Row,
-    queue: Queue,
-    controller: Arc<dyn Controller>,
-    panics: Arc<Panics>,
-) {
+async fn work(row: &'static Row, queue: Queue, controller: Arc<dyn Controller>, panics: Arc<Panics>) {
     while let Some(key) = queue.next().await {
         let span = tracing::info_span!("reconcile", controller = row.name, %key);
         let reconciled = reconcile(row, controller.as_ref(), &panics, &key);
@@ -179,12 +161,7 @@ async fn work(
 }
 
 /// Reconciles one key, catching panics, and returns whether it succeeded.
-async fn reconcile(
-    row: &Row,
-    controller: &dyn Controller,
-    panics: &Panics,
-    key: &ObjectKey,
-) -> bool {
+async fn reconcile(row: &Row, controller: &dyn Controller, panics: &Panics, key: &ObjectKey) -> bool {
     let outcome = AssertUnwindSafe(controller.reconcile(key)).catch_unwind();
     match panics.record(row.name, key, outcome.await) {
         Some(Ok(())) => return true,

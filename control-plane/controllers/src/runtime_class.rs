@@ -39,11 +39,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             }
         }
     });
-    Arc::new(RuntimeClasses {
-        context: context.clone(),
-        nodes,
-        classes,
-    })
+    Arc::new(RuntimeClasses { context: context.clone(), nodes, classes })
 }
 
 fn has_label(node: &Node, label: &str) -> bool {
@@ -68,10 +64,7 @@ impl Controller for RuntimeClasses {
             return Ok(());
         }
         let class = RuntimeClass {
-            metadata: ObjectMeta {
-                name: Some(name.into()),
-                ..ObjectMeta::default()
-            },
+            metadata: ObjectMeta { name: Some(name.into()), ..ObjectMeta::default() },
             handler: handler.into(),
             scheduling: Some(Scheduling {
                 node_selector: Some([(label.into(), PRESENT.into())].into()),

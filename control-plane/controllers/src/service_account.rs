@@ -33,8 +33,7 @@ fn is_account_token(secret: &Secret) -> bool {
 /// Returns whether the token was created for this account, and not for another one or for an earlier account of the same name.
 fn is_token_of(secret: &Secret, account: &ServiceAccount) -> bool {
     let uid = secret.annotation(ACCOUNT_UID).unwrap_or_default();
-    secret.annotation(ACCOUNT_NAME) == Some(account.name())
-        && (uid.is_empty() || uid == account.uid())
+    secret.annotation(ACCOUNT_NAME) == Some(account.name()) && (uid.is_empty() || uid == account.uid())
 }
 
 /// Returns whether the account's `secrets` name the Secret.
@@ -51,17 +50,10 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let keys = queue.clone();
     accounts.on_change(move |change| {
         if let Change::Deleted(account) = change {
-            keys.add(ObjectKey::new(
-                "",
-                account.metadata.namespace.clone().unwrap_or_default(),
-            ));
+            keys.add(ObjectKey::new("", account.metadata.namespace.clone().unwrap_or_default()));
         }
     });
-    Arc::new(ServiceAccounts {
-        context: context.clone(),
-        namespaces,
-        accounts,
-    })
+    Arc::new(ServiceAccounts { context: context.clone(), namespaces, accounts })
 }
 
 struct ServiceAccounts {
@@ -73,10 +65,7 @@ struct ServiceAccounts {
 #[dyn_async]
 impl Controller for ServiceAccounts {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
-        let exists = self
-            .accounts
-            .get(&ObjectKey::new(&key.name, NAME))
-            .is_some();
+        let exists = self.accounts.get(&ObjectKey::new(&key.name, NAME)).is_some();
         if exists || !is_active_namespace(self.namespaces.get(key).as_deref()) {
             return Ok(());
         }
@@ -88,15 +77,8 @@ impl Controller for ServiceAccounts {
             },
             ..ServiceAccount::default()
         };
-        match self
-            .context
-            .client
-            .post::<ServiceAccount>(Some(&key.name), "", "", &account)
-            .await
-        {
-            Err(status) if !is_already_exists(&status) && !is_namespace_terminating(&status) => {
-                Err(status.into())
-            }
+        match self.context.client.post::<ServiceAccount>(Some(&key.name), "", "", &account).await {
+            Err(status) if !is_already_exists(&status) && !is_namespace_terminating(&status) => Err(status.into()),
             _ => Ok(()),
         }
     }
@@ -118,13 +100,10 @@ mod tests {
     #[test]
     fn only_an_active_namespace_gets_a_default_account() {
         let deleted = Some("2026-01-01T00:00:00Z");
-        for (phase, deleted, expect) in [
-            ("Active", None, true),
-            ("Terminating", None, false),
-            ("Terminating", deleted, false),
-        ] {
-            let namespace =
-                json!({"metadata": {"deletionTimestamp": deleted}, "status": {"phase": phase}});
+        for (phase, deleted, expect) in
+            [("Active", None, true), ("Terminating", None, false), ("Terminating", deleted, false)]
+        {
+            let namespace = json!({"metadata": {"deletionTimestamp": deleted}, "status": {"phase": phase}});
             let namespace: Namespace = serde_json::from_value(namespace).expect("a namespace");
             assert_eq!(is_active_namespace(Some(&namespace)), expect, "{phase}");
         }

@@ -41,19 +41,10 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             add_deleted(&all, &keys, |range| contains(range, address));
         }
     });
-    Arc::new(ServiceCidrs {
-        context: context.clone(),
-        queue: queue.clone(),
-        ranges,
-        addresses,
-    })
+    Arc::new(ServiceCidrs { context: context.clone(), queue: queue.clone(), ranges, addresses })
 }
 
-fn add_deleted(
-    all: &Informer<ServiceCIDR>,
-    queue: &Queue,
-    concerns: impl Fn(&ServiceCIDR) -> bool,
-) {
+fn add_deleted(all: &Informer<ServiceCIDR>, queue: &Queue, concerns: impl Fn(&ServiceCIDR) -> bool) {
     for range in all.list() {
         if range.is_deleting() && concerns(&range) {
             queue.add(ObjectKey::of(range.as_ref()));
@@ -87,14 +78,10 @@ impl Controller for ServiceCidrs {
         let used = addresses.iter().filter_map(|address| allocated(address));
         if !can_go(&range, &self.ranges.list(), used) {
             let message = "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
-            return self
-                .set_ready(&range, "False", "Terminating", message)
-                .await;
+            return self.set_ready(&range, "False", "Terminating", message).await;
         }
         let (now, deleted) = (self.context.now(), &range.metadata.deletion_timestamp);
-        let at = deleted
-            .as_ref()
-            .map_or(now, |deleted| deleted.0 + DELETION_GRACE);
+        let at = deleted.as_ref().map_or(now, |deleted| deleted.0 + DELETION_GRACE);
         if at > now {
             self.queue.add_after(key.clone(), until(now, at));
             return Ok(());
@@ -108,26 +95,13 @@ impl ServiceCidrs {
         if range.has_finalizer(FINALIZER) == wanted {
             return Ok(());
         }
-        let field = if wanted {
-            "finalizers"
-        } else {
-            "$deleteFromPrimitiveList/finalizers"
-        };
+        let field = if wanted { "finalizers" } else { "$deleteFromPrimitiveList/finalizers" };
         let patch = json!({"metadata": {"uid": range.uid(), field: [FINALIZER]}});
         self.patch(range, "", Patch::Strategic(patch)).await
     }
 
-    async fn set_ready(
-        &self,
-        range: &ServiceCIDR,
-        status: &str,
-        reason: &str,
-        message: &str,
-    ) -> Outcome {
-        let mut conditions = range
-            .status
-            .iter()
-            .flat_map(|s| s.conditions.iter().flatten());
+    async fn set_ready(&self, range: &ServiceCIDR, status: &str, reason: &str, message: &str) -> Outcome {
+        let mut conditions = range.status.iter().flat_map(|s| s.conditions.iter().flatten());
         let same = |c: &Condition| c.status == status && c.reason == reason && c.message == message;
         if conditions.any(|c| c.type_ == "Ready" && same(c)) {
             return Ok(());
@@ -137,16 +111,12 @@ impl ServiceCidrs {
         let object = json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
             "metadata": {"name": range.name()}, "status": {"conditions": [ready]}});
         let manager = "service-cidr-controller";
-        self.patch(range, "status", Patch::Apply { manager, object })
-            .await
+        self.patch(range, "status", Patch::Apply { manager, object }).await
     }
 
     async fn patch(&self, range: &ServiceCIDR, subresource: &str, patch: Patch) -> Outcome {
         let client = &self.context.client;
-        match client
-            .patch::<ServiceCIDR>(None, range.name(), subresource, &patch)
-            .await
-        {
+        match client.patch::<ServiceCIDR>(None, range.name(), subresource, &patch).await {
             Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }
@@ -176,20 +146,14 @@ fn contains(range: &ServiceCIDR, address: IpAddr) -> bool {
 }
 
 /// Returns whether the ServiceCIDR can be deleted, because every address in use that it contains is also in another ServiceCIDR.
-fn can_go(
-    range: &ServiceCIDR,
-    all: &[Arc<ServiceCIDR>],
-    mut used: impl Iterator<Item = IpAddr>,
-) -> bool {
+fn can_go(range: &ServiceCIDR, all: &[Arc<ServiceCIDR>], mut used: impl Iterator<Item = IpAddr>) -> bool {
     let others = || all.iter().filter(|other| other.name() != range.name());
     let is_covered = |block: AddressBlock| {
         let mut held = others().flat_map(|other| blocks(other));
         held.any(|other| other.prefix <= block.prefix && other.contains(block.address))
     };
     blocks(range).all(is_covered)
-        || !used.any(|address| {
-            contains(range, address) && !others().any(|other| contains(other, address))
-        })
+        || !used.any(|address| contains(range, address) && !others().any(|other| contains(other, address)))
 }
 
 #[cfg(test)]

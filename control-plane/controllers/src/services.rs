@@ -21,8 +21,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::context::{Context, Queue, enqueue_on_change};
 use crate::support::{
-    Batcher, LONG_BATCH, Meta, PodSummary, Selector, Selectors, has_labels, is_ready, is_terminal,
-    node_name,
+    Batcher, LONG_BATCH, Meta, PodSummary, Selector, Selectors, has_labels, is_ready, is_terminal, node_name,
 };
 
 pub(crate) use endpoints::start as start_endpoints;
@@ -34,9 +33,7 @@ const HEADLESS: &str = "service.kubernetes.io/headless";
 
 fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
     let spec = service.spec.as_ref()?;
-    spec.selector
-        .as_ref()
-        .filter(|_| spec.type_.as_deref() != Some("ExternalName"))
+    spec.selector.as_ref().filter(|_| spec.type_.as_deref() != Some("ExternalName"))
 }
 
 fn is_headless(service: &Service) -> bool {
@@ -44,19 +41,11 @@ fn is_headless(service: &Service) -> bool {
 }
 
 fn publishes_not_ready(service: &Service) -> bool {
-    service
-        .spec
-        .as_ref()
-        .and_then(|s| s.publish_not_ready_addresses)
-        .unwrap_or(false)
+    service.spec.as_ref().and_then(|s| s.publish_not_ready_addresses).unwrap_or(false)
 }
 
 fn ports(service: &Service) -> &[ServicePort] {
-    service
-        .spec
-        .as_ref()
-        .and_then(|s| s.ports.as_deref())
-        .unwrap_or_default()
+    service.spec.as_ref().and_then(|s| s.ports.as_deref()).unwrap_or_default()
 }
 
 /// Returns whether the pod can receive traffic at all, even if only until its connections have drained.
@@ -79,9 +68,7 @@ fn target_port(pod: &PodSummary, port: &ServicePort) -> Option<i32> {
         Some(IntOrString::String(name)) => name,
     };
     let protocol = port.protocol.as_deref().unwrap_or("TCP");
-    let first = pod
-        .named_ports
-        .partition_point(|p| (&*p.name, &*p.protocol) < (name.as_str(), protocol));
+    let first = pod.named_ports.partition_point(|p| (&*p.name, &*p.protocol) < (name.as_str(), protocol));
     let found = pod.named_ports.get(first)?;
     (*found.name == **name && *found.protocol == *protocol).then_some(found.number)
 }
@@ -101,9 +88,7 @@ fn selected_pods(
     selector: &BTreeMap<String, String>,
 ) -> Vec<Arc<PodSummary>> {
     let required = Vec::from_iter(label_pairs(selector));
-    let mut selected = pods.select(service.namespace(), &required, |pod| {
-        has_labels(selector, &pod.labels)
-    });
+    let mut selected = pods.select(service.namespace(), &required, |pod| has_labels(selector, &pod.labels));
     selected.truncate(pods_limit(service));
     selected
 }
@@ -119,10 +104,7 @@ fn route(context: &Context, queue: &Queue) -> Batcher {
     let keys = batcher.clone();
     context.informer::<Pod>().on_change(move |change| {
         let former = match change {
-            Change::Applied {
-                old: Some(old),
-                new,
-            } if is_alike(old, new) => return,
+            Change::Applied { old: Some(old), new } if is_alike(old, new) => return,
             Change::Applied { old, .. } => old.as_ref(),
             Change::Deleted(_) => None,
         };
@@ -145,11 +127,7 @@ fn addresses(pod: &Pod) -> (Option<&String>, Option<&Vec<PodIP>>) {
 
 /// Returns whether two versions of a pod are equivalent for every Service.
 fn is_alike(old: &Pod, new: &Pod) -> bool {
-    let name = |pod: &Pod| {
-        pod.spec
-            .as_ref()
-            .map(|s| (s.hostname.clone(), s.subdomain.clone()))
-    };
+    let name = |pod: &Pod| pod.spec.as_ref().map(|s| (s.hostname.clone(), s.subdomain.clone()));
     old.uid() == new.uid()
         && old.labels() == new.labels()
         && addresses(old) == addresses(new)
@@ -171,13 +149,8 @@ mod tests {
             {"name": "dns", "containerPort": 53, "protocol": "UDP"}, {"name": "web", "containerPort": 8080}]}]}}))
         .expect("a pod");
         let check = |target: serde_json::Value, protocol: &str, expect| {
-            let port = serde_json::from_value(
-                json!({"port": 80, "targetPort": target, "protocol": protocol}),
-            );
-            assert_eq!(
-                target_port(&PodSummary::of(&pod), &port.expect("a port")),
-                expect
-            );
+            let port = serde_json::from_value(json!({"port": 80, "targetPort": target, "protocol": protocol}));
+            assert_eq!(target_port(&PodSummary::of(&pod), &port.expect("a port")), expect);
         };
         check(json!("web"), "TCP", Some(8080));
         check(json!("dns"), "UDP", Some(53));

@@ -13,10 +13,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{
-    Change, DeleteOptions, EventType, Informer, ObjectKey, is_already_exists, is_conflict,
-    is_not_found,
-};
+use api_client::{Change, DeleteOptions, EventType, Informer, ObjectKey, is_already_exists, is_conflict, is_not_found};
 use dyn_async::dyn_async;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
@@ -25,12 +22,11 @@ use parking_lot::Mutex;
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::support::history::{
-    Current, REVISION_HASH, STATEFUL_SET, ensure_current, revisions_of, template_of,
-    truncate_history,
+    Current, REVISION_HASH, STATEFUL_SET, ensure_current, revisions_of, template_of, truncate_history,
 };
 use crate::support::{
-    Batcher, Expectations, Meta, SHORT_BATCH, Selector, claim_matching, index_orphans,
-    is_namespace_terminating, next_availability, owned_and_orphans, route_pods,
+    Batcher, Expectations, Meta, SHORT_BATCH, Selector, claim_matching, index_orphans, is_namespace_terminating,
+    next_availability, owned_and_orphans, route_pods,
 };
 use identity::ordinal;
 use plan::{Action, Revisions};
@@ -42,12 +38,7 @@ const STALE_CLAIM_RETRY: Duration = Duration::from_secs(5);
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let sets = context.informer::<StatefulSet>();
     let batcher = Batcher::new(context, queue, SHORT_BATCH);
-    route_pods::<StatefulSet>(
-        context,
-        &batcher,
-        Arc::new(Expectations::default()),
-        selector,
-    );
+    route_pods::<StatefulSet>(context, &batcher, Arc::new(Expectations::default()), selector);
     enqueue_on_change(&sets, queue);
     let revisions = context.informer::<ControllerRevision>();
     index_orphans(&revisions);
@@ -58,9 +49,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         if let Change::Deleted(claim) = change {
             let mut owners = known.list_namespace(claim.namespace());
             owners.retain(|set| claims::is_of(set, claim));
-            owners
-                .iter()
-                .for_each(|set| keys.add(ObjectKey::of(set.as_ref())));
+            owners.iter().for_each(|set| keys.add(ObjectKey::of(set.as_ref())));
         }
     });
     Arc::new(StatefulSetController {
@@ -109,11 +98,7 @@ impl Controller for StatefulSetController {
         let history = revisions_of(client, &self.revisions, set, &selector).await?;
         let revisions = self.revisions(set, &history).await?;
         let now = self.context.now();
-        let actions = if set.is_deleting() {
-            Vec::new()
-        } else {
-            plan::plan(set, &pods, &revisions, now)?
-        };
+        let actions = if set.is_deleting() { Vec::new() } else { plan::plan(set, &pods, &revisions, now)? };
         let (mut failure, mut deleted) = (None, HashSet::new());
         for action in actions {
             if failure.is_some() && !plan::follows_failed_creation(set, &action) {
@@ -135,8 +120,7 @@ impl Controller for StatefulSetController {
         }
         let status = plan::status(set, &pods, &deleted, &revisions, now);
         self.report(key, set, status).await?;
-        self.clean_up_history(set, &history, &pods, &revisions)
-            .await?;
+        self.clean_up_history(set, &history, &pods, &revisions).await?;
         failure.map_or(Ok(()), Err)
     }
 }
@@ -144,22 +128,11 @@ impl Controller for StatefulSetController {
 impl StatefulSetController {
     /// Returns the StatefulSet's update revision, which is being rolled out, and its current revision, which the pods had before the
     /// rollout.
-    async fn revisions(
-        &self,
-        set: &StatefulSet,
-        history: &[Arc<ControllerRevision>],
-    ) -> Outcome<Revisions> {
+    async fn revisions(&self, set: &StatefulSet, history: &[Arc<ControllerRevision>]) -> Outcome<Revisions> {
         let template = set.spec.template.clone();
         let collision_count = set.status.as_ref().and_then(|s| s.collision_count);
-        let update = match ensure_current(
-            &self.context.client,
-            set,
-            &STATEFUL_SET,
-            &template,
-            collision_count,
-            history,
-        )
-        .await?
+        let update = match ensure_current(&self.context.client, set, &STATEFUL_SET, &template, collision_count, history)
+            .await?
         {
             Current::Revision(revision) => revision,
             Current::Collision => {
@@ -167,37 +140,18 @@ impl StatefulSetController {
                 set.status.get_or_insert_default().collision_count =
                     Some(collision_count.unwrap_or(0).saturating_add(1));
                 self.context.client.send_status(&set, &set.status).await?;
-                return Err(Error::NotReady(format!(
-                    "the hash of {}'s template collides",
-                    set.name()
-                )));
+                return Err(Error::NotReady(format!("the hash of {}'s template collides", set.name())));
             }
         };
-        let current_name = set
-            .status
-            .as_ref()
-            .and_then(|s| s.current_revision.as_deref());
-        let current = history
-            .iter()
-            .find(|r| Some(r.name()) == current_name)
-            .unwrap_or(&update)
-            .clone();
+        let current_name = set.status.as_ref().and_then(|s| s.current_revision.as_deref());
+        let current = history.iter().find(|r| Some(r.name()) == current_name).unwrap_or(&update).clone();
         Ok(Revisions { current, update })
     }
 
-    async fn carry_out(
-        &self,
-        set: &StatefulSet,
-        revisions: &Revisions,
-        action: &Action,
-    ) -> Outcome {
+    async fn carry_out(&self, set: &StatefulSet, revisions: &Revisions, action: &Action) -> Outcome {
         match action {
             Action::Create { ordinal, updated } => {
-                let revision = if *updated {
-                    &revisions.update
-                } else {
-                    &revisions.current
-                };
+                let revision = if *updated { &revisions.update } else { &revisions.current };
                 let template = template_of(revision).unwrap_or_default();
                 self.create(set, *ordinal, &template, revision.name()).await
             }
@@ -209,12 +163,10 @@ impl StatefulSetController {
                 let updated = self.context.client.replace(&fixed, "").await;
                 self.recorded("Update", set, pod, updated.map(drop).map_err(Error::Api))
             }
-            Action::FixClaims { pod, condemned } => {
-                match self.fix_claims(set, pod, *condemned).await {
-                    Ok(()) => Ok(()),
-                    failure => self.recorded("Update", set, pod, failure),
-                }
-            }
+            Action::FixClaims { pod, condemned } => match self.fix_claims(set, pod, *condemned).await {
+                Ok(()) => Ok(()),
+                failure => self.recorded("Update", set, pod, failure),
+            },
         }
     }
 
@@ -224,37 +176,19 @@ impl StatefulSetController {
             Ok(()) => (EventType::Normal, "Successful", "successful".to_owned()),
             // The cache lagged, and the next look tries again.
             Err(Error::Api(status)) if is_conflict(status) => return outcome,
-            Err(error) => (
-                EventType::Warning,
-                "Failed",
-                format!("failed error: {error}"),
-            ),
+            Err(error) => (EventType::Warning, "Failed", format!("failed error: {error}")),
         };
-        let message = format!(
-            "{verb} Pod {} in StatefulSet {} {end}",
-            pod.name(),
-            set.name()
-        );
+        let message = format!("{verb} Pod {} in StatefulSet {} {end}", pod.name(), set.name());
         let recorder = &self.context.recorder;
         recorder.record_for(set, event_type, &format!("{result}{verb}"), message);
         outcome
     }
 
-    async fn create(
-        &self,
-        set: &StatefulSet,
-        ordinal: i32,
-        template: &PodTemplateSpec,
-        revision: &str,
-    ) -> Outcome {
+    async fn create(&self, set: &StatefulSet, ordinal: i32, template: &PodTemplateSpec, revision: &str) -> Outcome {
         let mut pod = identity::new_pod(set, template, ordinal);
-        pod.metadata
-            .labels
-            .get_or_insert_default()
-            .insert(REVISION_HASH.into(), revision.into());
-        let mut existing = claims::of_pod(set, &pod)
-            .into_iter()
-            .filter_map(|claim| self.claims.get(&ObjectKey::of(&claim)));
+        pod.metadata.labels.get_or_insert_default().insert(REVISION_HASH.into(), revision.into());
+        let mut existing =
+            claims::of_pod(set, &pod).into_iter().filter_map(|claim| self.claims.get(&ObjectKey::of(&claim)));
         if existing.any(|claim| claims::goes_with_former_pod(set, &pod, &claim)) {
             // No error: the other pods of a parallel set do not wait for the garbage collector.
             self.queue.add_after(ObjectKey::of(set), STALE_CLAIM_RETRY);
@@ -264,10 +198,7 @@ impl StatefulSetController {
             return self.recorded("Create", set, &pod, Err(error));
         }
         let client = &self.context.client;
-        match client
-            .post::<Pod>(Some(set.namespace()), "", "", &pod)
-            .await
-        {
+        match client.post::<Pod>(Some(set.namespace()), "", "", &pod).await {
             Err(status) if is_namespace_terminating(&status) => Ok(()),
             Err(status) if is_already_exists(&status) => Err(status.into()),
             created => self.recorded("Create", set, &pod, created.map(drop).map_err(Error::Api)),
@@ -275,15 +206,9 @@ impl StatefulSetController {
     }
 
     async fn delete(&self, set: &StatefulSet, pod: &Pod) -> Outcome {
-        let options = DeleteOptions {
-            uid: pod.metadata.uid.clone(),
-            ..DeleteOptions::default()
-        };
+        let options = DeleteOptions { uid: pod.metadata.uid.clone(), ..DeleteOptions::default() };
         let client = &self.context.client;
-        match client
-            .delete::<Pod>(Some(pod.namespace()), pod.name(), &options)
-            .await
-        {
+        match client.delete::<Pod>(Some(pod.namespace()), pod.name(), &options).await {
             Err(status) if is_not_found(&status) => Ok(()),
             deleted => self.recorded("Delete", set, pod, deleted.map_err(Error::Api)),
         }
@@ -300,34 +225,16 @@ impl StatefulSetController {
                 continue;
             }
             let (name, pod_name, owner) = (claim.name(), pod.name(), set.name());
-            match self
-                .context
-                .client
-                .create(Some(set.namespace()), &claim)
-                .await
-            {
+            match self.context.client.create(Some(set.namespace()), &claim).await {
                 Ok(_) => {
-                    let message = format!(
-                        "Create Claim {name} Pod {pod_name} in StatefulSet {owner} success"
-                    );
-                    self.context.recorder.record_for(
-                        set,
-                        EventType::Normal,
-                        "SuccessfulCreate",
-                        message,
-                    );
+                    let message = format!("Create Claim {name} Pod {pod_name} in StatefulSet {owner} success");
+                    self.context.recorder.record_for(set, EventType::Normal, "SuccessfulCreate", message);
                 }
                 Err(status) if is_already_exists(&status) => {}
                 Err(status) => {
-                    let message = format!(
-                        "Create Claim {name} for Pod {pod_name} in StatefulSet {owner} failed error: {status}"
-                    );
-                    self.context.recorder.record_for(
-                        set,
-                        EventType::Warning,
-                        "FailedCreate",
-                        message,
-                    );
+                    let message =
+                        format!("Create Claim {name} for Pod {pod_name} in StatefulSet {owner} failed error: {status}");
+                    self.context.recorder.record_for(set, EventType::Warning, "FailedCreate", message);
                     return Err(status.into());
                 }
             }
@@ -337,10 +244,7 @@ impl StatefulSetController {
 
     async fn fix_claims(&self, set: &StatefulSet, pod: &Pod, condemned: bool) -> Outcome {
         for wanted in claims::of_pod(set, pod) {
-            let Some(claim) = self
-                .claims
-                .get(&ObjectKey::new(set.namespace(), wanted.name()))
-            else {
+            let Some(claim) = self.claims.get(&ObjectKey::new(set.namespace(), wanted.name())) else {
                 continue;
             };
             if let Some(changed) = claims::with_owner(set, pod, &claim, condemned) {
@@ -359,12 +263,7 @@ impl StatefulSetController {
         Ok(())
     }
 
-    async fn report(
-        &self,
-        key: &ObjectKey,
-        set: &StatefulSet,
-        status: StatefulSetStatus,
-    ) -> Outcome {
+    async fn report(&self, key: &ObjectKey, set: &StatefulSet, status: StatefulSetStatus) -> Outcome {
         if set.status.as_ref() == Some(&status) {
             return Ok(());
         }
@@ -388,11 +287,7 @@ impl StatefulSetController {
             let name = revision.name();
             name == revisions.current.name()
                 || name == revisions.update.name()
-                || pods.iter().any(|pod| {
-                    pod.labels()
-                        .get(REVISION_HASH)
-                        .is_some_and(|label| label == name)
-                })
+                || pods.iter().any(|pod| pod.labels().get(REVISION_HASH).is_some_and(|label| label == name))
         };
         truncate_history(&self.context.client, history, limit, used).await
     }

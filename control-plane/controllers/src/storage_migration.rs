@@ -40,14 +40,8 @@ const PROGRESS_PERIOD: Duration = Duration::from_secs(10);
 /// Starts the storage version migrator. Each key in its queue is the API group and name of a resource to migrate.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let keys = queue.clone();
-    context
-        .informer::<Migration>()
-        .on_change(move |change| keys.add(status::resource_of(change.object())));
-    Arc::new(Migrator {
-        context: context.clone(),
-        queue: queue.clone(),
-        running: Mutex::default(),
-    })
+    context.informer::<Migration>().on_change(move |change| keys.add(status::resource_of(change.object())));
+    Arc::new(Migrator { context: context.clone(), queue: queue.clone(), running: Mutex::default() })
 }
 
 struct Migrator {
@@ -109,10 +103,7 @@ impl Controller for Migrator {
         }
         self.running.lock().insert(key.clone(), work);
         if is_due {
-            self.context
-                .client
-                .update_status(&migration, &migration.status)
-                .await?;
+            self.context.client.update_status(&migration, &migration.status).await?;
         }
         match transient {
             Some(error) => return Err(error.into()),
@@ -124,21 +115,12 @@ impl Controller for Migrator {
 
 impl Migrator {
     /// Looks up in discovery the API resource that `migration` is to migrate. The inner error is the reason why the migration must fail.
-    async fn find_resource(
-        &self,
-        key: &ObjectKey,
-        migration: &mut Migration,
-    ) -> Outcome<Result<ApiResource, Failure>> {
-        let mut found = match resources::discover_group(&self.context.client, &key.namespace).await
-        {
+    async fn find_resource(&self, key: &ObjectKey, migration: &mut Migration) -> Outcome<Result<ApiResource, Failure>> {
+        let mut found = match resources::discover_group(&self.context.client, &key.namespace).await {
             Err(status) if is_not_found(&status) => Default::default(),
             found => found?,
         };
-        let Some(resource) = found
-            .resources
-            .into_iter()
-            .find(|resource| resource.plural == key.name)
-        else {
+        let Some(resource) = found.resources.into_iter().find(|resource| resource.plural == key.name) else {
             if let Some((_, status)) = found.failed_groups.pop() {
                 return Err(status.into());
             }
@@ -146,25 +128,17 @@ impl Migrator {
                 // As upstream, a migration is Running while it waits for its resource.
                 if !status::is_running(migration) {
                     status::set_running(migration, status::RUNNING_MESSAGE, self.context.now());
-                    self.context
-                        .client
-                        .update_status(&*migration, &migration.status)
-                        .await?;
+                    self.context.client.update_status(&*migration, &migration.status).await?;
                 }
                 return Err(Error::NotReady(format!("{key} is not in discovery yet")));
             }
             return Ok(Err(Failure::UnknownResource));
         };
-        Ok(
-            if ["update", "patch", "list"]
-                .iter()
-                .all(|verb| resource.can(verb))
-            {
-                Ok(resource)
-            } else {
-                Err(Failure::MissingVerbs(resource.name()))
-            },
-        )
+        Ok(if ["update", "patch", "list"].iter().all(|verb| resource.can(verb)) {
+            Ok(resource)
+        } else {
+            Err(Failure::MissingVerbs(resource.name()))
+        })
     }
 
     /// Marks a StorageVersionMigration as running, unless it has already begun, and lists the objects that it must rewrite.
@@ -175,20 +149,13 @@ impl Migrator {
             crd::mark_migrating(client, &resource.name(), migration.name(), now).await?;
             status::set_running(migration, status::RUNNING_MESSAGE, now);
             let version = latest_version(client, &path).await?;
-            migration
-                .status
-                .get_or_insert_default()
-                .resource_version
-                .get_or_insert(version);
+            migration.status.get_or_insert_default().resource_version.get_or_insert(version);
             *migration = client.update_status(migration, &migration.status).await?;
         }
         let (mut pending, mut token) = (Vec::new(), String::new());
         loop {
-            let (page, next) = resources::page(
-                client,
-                format!("{path}?limit={PAGE_SIZE}&continue={}", escape(&token)),
-            )
-            .await?;
+            let (page, next) =
+                resources::page(client, format!("{path}?limit={PAGE_SIZE}&continue={}", escape(&token))).await?;
             pending.extend(page);
             token = next;
             if token.is_empty() {
@@ -204,21 +171,10 @@ impl Migrator {
         })
     }
 
-    async fn finish(
-        &self,
-        key: &ObjectKey,
-        mut migration: Migration,
-        result: Result<(), Failure>,
-    ) -> Outcome {
+    async fn finish(&self, key: &ObjectKey, mut migration: Migration, result: Result<(), Failure>) -> Outcome {
         let (client, now) = (&self.context.client, self.context.now());
         if status::is_running(&migration) {
-            crd::mark_finished(
-                client,
-                &format!("{}.{}", key.name, key.namespace),
-                result.is_ok(),
-                now,
-            )
-            .await?;
+            crd::mark_finished(client, &format!("{}.{}", key.name, key.namespace), result.is_ok(), now).await?;
         }
         status::set_finished(&mut migration, &result, now);
         client.update_status(&migration, &migration.status).await?;
@@ -227,17 +183,8 @@ impl Migrator {
 }
 
 async fn latest_version(client: &Client, path: &str) -> Result<String, Status> {
-    let body = client
-        .raw(
-            Verb::Get,
-            format!("{path}?limit=1"),
-            "application/json",
-            Bytes::new(),
-        )
-        .await?;
-    Ok(ListResponse::parse(&body)
-        .map_err(Status::internal_error)?
-        .resource_version)
+    let body = client.raw(Verb::Get, format!("{path}?limit=1"), "application/json", Bytes::new()).await?;
+    Ok(ListResponse::parse(&body).map_err(Status::internal_error)?.resource_version)
 }
 
 /// Migrates the next batch of objects by sending an empty server-side apply for each, which makes the API server store it again. An object
@@ -252,19 +199,9 @@ async fn migrate_batch(client: &Client, work: &mut Work) -> Result<(), Status> {
         let body = json!({"apiVersion": resource.api_version(), "kind": resource.kind, "metadata": metadata});
         let path = resource.path(Some(&object.namespace), &object.name);
         let path = format!("{path}?fieldManager={FIELD_MANAGER}");
-        match client
-            .raw(
-                Verb::Patch,
-                path,
-                "application/apply-patch+yaml",
-                body.to_string().into(),
-            )
-            .await
-        {
+        match client.raw(Verb::Patch, path, "application/apply-patch+yaml", body.to_string().into()).await {
             Err(status)
-                if !is_conflict(&status)
-                    && !is_namespace_terminating(&status)
-                    && !is_namespace_gone(&status) =>
+                if !is_conflict(&status) && !is_namespace_terminating(&status) && !is_namespace_gone(&status) =>
             {
                 return Err(status);
             }

@@ -37,9 +37,7 @@ pub(crate) use node_match::{taints, tolerates_all};
 pub(crate) use pod_control::{BURST_REPLICAS, PodControl, is_namespace_terminating, slow_start};
 pub(crate) use pod_summary::PodSummary;
 pub(crate) use pods::*;
-pub(crate) use routing::{
-    Selectors, index_orphans, orphans, owned_and_orphans, resolve, route_dependents, route_pods,
-};
+pub(crate) use routing::{Selectors, index_orphans, orphans, owned_and_orphans, resolve, route_dependents, route_pods};
 pub(crate) use scaled::scaled_value;
 
 /// Returns whether the cluster's Kubernetes version is `version` or later. It selects behaviour that upstream changed in `version` without

@@ -24,10 +24,7 @@ pub(crate) struct Row {
 
 impl Row {
     const fn behind(self, gate: Gate) -> Self {
-        Self {
-            gate: Some(gate),
-            ..self
-        }
+        Self { gate: Some(gate), ..self }
     }
 
     /// Returns the source component of the controller's Events, which upstream does not always derive from its identity.
@@ -52,137 +49,31 @@ const fn row(
     workers: usize,
     start: fn(&Context, &Queue) -> Arc<dyn Controller>,
 ) -> Row {
-    Row {
-        name,
-        identity,
-        gate: None,
-        workers,
-        start,
-    }
+    Row { name, identity, gate: None, workers, start }
 }
 
 pub(crate) const ROWS: &[Row] = &[
-    row(
-        "serviceaccount-controller",
-        "service-account-controller",
-        1,
-        crate::service_account::start,
-    ),
-    row(
-        "root-ca-certificate-publisher-controller",
-        "root-ca-cert-publisher",
-        1,
-        crate::root_ca::start,
-    ),
-    row(
-        "replicaset-controller",
-        "replicaset-controller",
-        5,
-        crate::replicas::start_replica_set,
-    ),
-    row(
-        "replicationcontroller-controller",
-        "replication-controller",
-        5,
-        crate::replicas::start_replication_controller,
-    ),
-    row(
-        "deployment-controller",
-        "deployment-controller",
-        5,
-        crate::deployment::start,
-    ),
-    row(
-        "endpoints-controller",
-        "endpoint-controller",
-        5,
-        crate::services::start_endpoints,
-    ),
-    row(
-        "endpointslice-controller",
-        "endpointslice-controller",
-        5,
-        crate::services::start_slices,
-    ),
-    row(
-        "endpointslice-mirroring-controller",
-        "endpointslicemirroring-controller",
-        2,
-        crate::services::start_mirroring,
-    ),
-    row(
-        "node-ipam-controller",
-        "node-controller",
-        1,
-        crate::node_ipam::start,
-    ),
-    row(
-        "namespace-controller",
-        "namespace-controller",
-        5,
-        crate::namespace::start,
-    ),
-    row(
-        "garbage-collector-controller",
-        "generic-garbage-collector",
-        20,
-        crate::garbage_collector::start,
-    ),
-    row(
-        "daemonset-controller",
-        "daemon-set-controller",
-        2,
-        crate::daemon_set::start,
-    ),
-    row(
-        "statefulset-controller",
-        "statefulset-controller",
-        5,
-        crate::stateful_set::start,
-    ),
+    row("serviceaccount-controller", "service-account-controller", 1, crate::service_account::start),
+    row("root-ca-certificate-publisher-controller", "root-ca-cert-publisher", 1, crate::root_ca::start),
+    row("replicaset-controller", "replicaset-controller", 5, crate::replicas::start_replica_set),
+    row("replicationcontroller-controller", "replication-controller", 5, crate::replicas::start_replication_controller),
+    row("deployment-controller", "deployment-controller", 5, crate::deployment::start),
+    row("endpoints-controller", "endpoint-controller", 5, crate::services::start_endpoints),
+    row("endpointslice-controller", "endpointslice-controller", 5, crate::services::start_slices),
+    row("endpointslice-mirroring-controller", "endpointslicemirroring-controller", 2, crate::services::start_mirroring),
+    row("node-ipam-controller", "node-controller", 1, crate::node_ipam::start),
+    row("namespace-controller", "namespace-controller", 5, crate::namespace::start),
+    row("garbage-collector-controller", "generic-garbage-collector", 20, crate::garbage_collector::start),
+    row("daemonset-controller", "daemon-set-controller", 2, crate::daemon_set::start),
+    row("statefulset-controller", "statefulset-controller", 5, crate::stateful_set::start),
     row("job-controller", "job-controller", 5, crate::job::start),
-    row(
-        "cronjob-controller",
-        "cronjob-controller",
-        5,
-        crate::cron_job::start,
-    ),
-    row(
-        "ttl-after-finished-controller",
-        "ttl-after-finished-controller",
-        5,
-        crate::ttl_after_finished::start,
-    ),
-    row(
-        "node-lifecycle-controller",
-        "node-controller",
-        4,
-        crate::node_lifecycle::start,
-    ),
-    row(
-        "taint-eviction-controller",
-        "node-controller",
-        4,
-        crate::taint_eviction::start,
-    ),
-    row(
-        "pod-garbage-collector-controller",
-        "pod-garbage-collector",
-        2,
-        crate::pod_gc::start,
-    ),
-    row(
-        "persistentvolume-binder-controller",
-        "persistent-volume-binder",
-        5,
-        crate::volumes::binder::start,
-    ),
-    row(
-        "persistentvolume-expander-controller",
-        "expand-controller",
-        2,
-        crate::volumes::expander::start,
-    ),
+    row("cronjob-controller", "cronjob-controller", 5, crate::cron_job::start),
+    row("ttl-after-finished-controller", "ttl-after-finished-controller", 5, crate::ttl_after_finished::start),
+    row("node-lifecycle-controller", "node-controller", 4, crate::node_lifecycle::start),
+    row("taint-eviction-controller", "node-controller", 4, crate::taint_eviction::start),
+    row("pod-garbage-collector-controller", "pod-garbage-collector", 2, crate::pod_gc::start),
+    row("persistentvolume-binder-controller", "persistent-volume-binder", 5, crate::volumes::binder::start),
+    row("persistentvolume-expander-controller", "expand-controller", 2, crate::volumes::expander::start),
     row(
         "persistentvolumeclaim-protection-controller",
         "pvc-protection-controller",
@@ -201,85 +92,30 @@ pub(crate) const ROWS: &[Row] = &[
         1,
         crate::volumes::protection::start_attributes_classes,
     ),
-    row(
-        "serviceaccount-token-controller",
-        "system:kube-controller-manager",
-        5,
-        crate::service_account::start_tokens,
-    ),
+    row("serviceaccount-token-controller", "system:kube-controller-manager", 5, crate::service_account::start_tokens),
     row(
         "legacy-serviceaccount-token-cleaner-controller",
         "legacy-service-account-token-cleaner",
         1,
         crate::service_account::start_unused_tokens,
     ),
-    row(
-        "ephemeral-volume-controller",
-        "ephemeral-volume-controller",
-        5,
-        crate::volumes::ephemeral::start,
-    ),
-    row(
-        "resourceclaim-controller",
-        "resource-claim-controller",
-        10,
-        crate::devices::pod_claims::start,
-    ),
-    row(
-        "resourceclaim-controller",
-        "resource-claim-controller",
-        10,
-        crate::devices::release::start,
-    ),
+    row("ephemeral-volume-controller", "ephemeral-volume-controller", 5, crate::volumes::ephemeral::start),
+    row("resourceclaim-controller", "resource-claim-controller", 10, crate::devices::pod_claims::start),
+    row("resourceclaim-controller", "resource-claim-controller", 10, crate::devices::release::start),
     row(
         "device-taint-eviction-controller",
         "device-taint-eviction-controller",
         4,
         crate::devices::taint_eviction::start,
     ),
-    row(
-        "service-cidr-controller",
-        "service-cidrs-controller",
-        1,
-        crate::service_cidr::start,
-    ),
-    row(
-        "horizontal-pod-autoscaler-controller",
-        "horizontal-pod-autoscaler",
-        5,
-        crate::autoscaling::start,
-    ),
-    row(
-        "service-lb-controller",
-        "service-controller",
-        1,
-        crate::load_balancer::start,
-    ),
+    row("service-cidr-controller", "service-cidrs-controller", 1, crate::service_cidr::start),
+    row("horizontal-pod-autoscaler-controller", "horizontal-pod-autoscaler", 5, crate::autoscaling::start),
+    row("service-lb-controller", "service-controller", 1, crate::load_balancer::start),
     row("ttl-controller", "ttl-controller", 2, crate::ttl::start),
-    row(
-        "runtimeclass-controller",
-        "runtimeclass-controller",
-        1,
-        crate::runtime_class::start,
-    ),
-    row(
-        "persistentvolume-attach-detach-controller",
-        "attachdetach-controller",
-        10,
-        crate::volumes::attach::start,
-    ),
-    row(
-        "disruption-controller",
-        "disruption-controller",
-        2,
-        crate::disruption::start,
-    ),
-    row(
-        "disruption-controller",
-        "disruption-controller",
-        1,
-        crate::disruption::start_stale,
-    ),
+    row("runtimeclass-controller", "runtimeclass-controller", 1, crate::runtime_class::start),
+    row("persistentvolume-attach-detach-controller", "attachdetach-controller", 10, crate::volumes::attach::start),
+    row("disruption-controller", "disruption-controller", 2, crate::disruption::start),
+    row("disruption-controller", "disruption-controller", 1, crate::disruption::start_stale),
     row(
         "certificatesigningrequest-approving-controller",
         "certificate-controller",
@@ -304,42 +140,17 @@ pub(crate) const ROWS: &[Row] = &[
         1,
         crate::certificates::start_cleaning,
     ),
-    row(
-        "bootstrap-signer-controller",
-        "bootstrap-signer",
-        1,
-        crate::bootstrap::start_signer,
-    ),
-    row(
-        "token-cleaner-controller",
-        "token-cleaner",
-        1,
-        crate::bootstrap::start_cleaner,
-    ),
+    row("bootstrap-signer-controller", "bootstrap-signer", 1, crate::bootstrap::start_signer),
+    row("token-cleaner-controller", "token-cleaner", 1, crate::bootstrap::start_cleaner),
     row(
         "validatingadmissionpolicy-status-controller",
         "validatingadmissionpolicy-status-controller",
         1,
         crate::policy_types::start,
     ),
-    row(
-        "persistentvolume-binder-controller",
-        "local-volume-provisioner",
-        10,
-        crate::volumes::local::start,
-    ),
-    row(
-        "persistentvolume-binder-controller",
-        "local-volume-provisioner",
-        2,
-        crate::volumes::local::start_capacity,
-    ),
-    row(
-        "persistentvolumeclaim-protection-controller",
-        "pvc-protection-controller",
-        4,
-        crate::volumes::unused::start,
-    ),
+    row("persistentvolume-binder-controller", "local-volume-provisioner", 10, crate::volumes::local::start),
+    row("persistentvolume-binder-controller", "local-volume-provisioner", 2, crate::volumes::local::start_capacity),
+    row("persistentvolumeclaim-protection-controller", "pvc-protection-controller", 4, crate::volumes::unused::start),
     row(
         "kube-apiserver-serving-clustertrustbundle-publisher-controller",
         "kube-apiserver-serving-clustertrustbundle-publisher",

@@ -9,9 +9,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api_client::{
-    Change, Client, DeleteOptions, EventType, Informer, ObjectKey, Patch, is_not_found,
-};
+use api_client::{Change, Client, DeleteOptions, EventType, Informer, ObjectKey, Patch, is_not_found};
 use corev1_helpers::toleration_seconds;
 use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
@@ -42,9 +40,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pending = deadlines.clone();
     pods.on_change(move |change| {
         let Change::Applied { new, .. } = change else {
-            pending
-                .lock()
-                .remove(&ObjectKey::of(change.object().as_ref()));
+            pending.lock().remove(&ObjectKey::of(change.object().as_ref()));
             return;
         };
         let node = placed.get(&ObjectKey::new("", node_name(new)));
@@ -58,10 +54,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             return;
         };
         if !no_execute(new).eq(old.iter().flat_map(|old| no_execute(old))) {
-            on_node
-                .by_index(BY_NODE, new.name())
-                .iter()
-                .for_each(|pod| keys.add(ObjectKey::of(pod.as_ref())));
+            on_node.by_index(BY_NODE, new.name()).iter().for_each(|pod| keys.add(ObjectKey::of(pod.as_ref())));
         }
     });
     Arc::new(TaintEviction {
@@ -75,9 +68,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 }
 
 fn no_execute(node: &Node) -> impl Iterator<Item = &Taint> {
-    taints(node)
-        .iter()
-        .filter(|taint| taint.effect == "NoExecute")
+    taints(node).iter().filter(|taint| taint.effect == "NoExecute")
 }
 
 /// Returns whether the pod is being deleted and is marked with `DisruptionTarget`. A pod that was deleted for another reason must still get
@@ -90,11 +81,7 @@ fn is_evicted(pod: &Pod) -> bool {
 /// The later deadline is five minutes after the leader's start, so that the nodes have time to come back. If the pod's `toleration` is
 /// shorter than that, it is counted again from the leader's start instead, as upstream does.
 fn after_outage(at: Timestamp, started: Timestamp, toleration: SignedDuration) -> Timestamp {
-    if at < started - HANDOVER {
-        started + toleration.min(SignedDuration::from_mins(5))
-    } else {
-        at
-    }
+    if at < started - HANDOVER { started + toleration.min(SignedDuration::from_mins(5)) } else { at }
 }
 
 struct TaintEviction {
@@ -126,9 +113,7 @@ impl Controller for TaintEviction {
             }
             return Ok(());
         };
-        self.deadlines
-            .lock()
-            .insert(key.clone(), (pod.uid().to_owned(), at));
+        self.deadlines.lock().insert(key.clone(), (pod.uid().to_owned(), at));
         if at > now {
             self.queue.add_after(key.clone(), until(now, at));
             return Ok(());
@@ -140,37 +125,21 @@ impl Controller for TaintEviction {
 impl TaintEviction {
     async fn evict(&self, key: &ObjectKey, pod: &Arc<Pod>, now: Timestamp) -> Outcome {
         let message = format!("Marking for deletion Pod {key}");
-        self.context
-            .recorder
-            .record(pod, EventType::Normal, "TaintManagerEviction", message);
-        let reason = (
-            "DeletionByTaintManager",
-            "Taint manager: deleting due to NoExecute taint",
-        );
+        self.context.recorder.record(pod, EventType::Normal, "TaintManagerEviction", message);
+        let reason = ("DeletionByTaintManager", "Taint manager: deleting due to NoExecute taint");
         delete_disrupted(&self.context.client, pod, reason, now).await
     }
 }
 
 /// Records the reason for the disruption in the pod's status, and deletes the pod.
-pub(crate) async fn delete_disrupted(
-    client: &Client,
-    pod: &Pod,
-    reason: (&str, &str),
-    now: Timestamp,
-) -> Outcome {
+pub(crate) async fn delete_disrupted(client: &Client, pod: &Pod, reason: (&str, &str), now: Timestamp) -> Outcome {
     let (namespace, name) = (Some(pod.namespace()), pod.name());
     let patch = Patch::Strategic(disruption_target(pod, reason, now));
-    match client
-        .send_patch::<Pod>(namespace, name, "status", &patch)
-        .await
-    {
+    match client.send_patch::<Pod>(namespace, name, "status", &patch).await {
         Err(status) if is_not_found(&status) => return Ok(()),
         result => result?,
     };
-    let options = DeleteOptions {
-        uid: pod.metadata.uid.clone(),
-        ..DeleteOptions::default()
-    };
+    let options = DeleteOptions { uid: pod.metadata.uid.clone(), ..DeleteOptions::default() };
     match client.delete::<Pod>(namespace, name, &options).await {
         Err(status) if !is_not_found(&status) => Err(status.into()),
         _ => Ok(()),
@@ -178,11 +147,7 @@ pub(crate) async fn delete_disrupted(
 }
 
 /// Returns a status patch that sets the pod's `DisruptionTarget` condition, which says why the pod is about to be deleted.
-pub(crate) fn disruption_target(
-    pod: &Pod,
-    (reason, message): (&str, &str),
-    now: Timestamp,
-) -> serde_json::Value {
+pub(crate) fn disruption_target(pod: &Pod, (reason, message): (&str, &str), now: Timestamp) -> serde_json::Value {
     json!({"metadata": {"uid": pod.uid()}, "status": {"conditions": [{"type": "DisruptionTarget", "status": "True",
         "observedGeneration": pod.metadata.generation, "reason": reason, "message": message, "lastTransitionTime": Time(now)}]}})
 }
@@ -191,15 +156,8 @@ pub(crate) fn disruption_target(
 /// leader's start time.
 ///
 /// Upstream: `processPodOnNode`.
-fn deadline(
-    pod: &Pod,
-    node: &Node,
-    known: Option<Timestamp>,
-    started: Timestamp,
-    now: Timestamp,
-) -> Option<Timestamp> {
-    let limits =
-        || no_execute(node).filter_map(|taint| Some((taint, toleration_seconds(pod, taint)?)));
+fn deadline(pod: &Pod, node: &Node, known: Option<Timestamp>, started: Timestamp, now: Timestamp) -> Option<Timestamp> {
+    let limits = || no_execute(node).filter_map(|taint| Some((taint, toleration_seconds(pod, taint)?)));
     let shortest = limits().map(|(_, seconds)| seconds).min()?;
     if shortest == 0 {
         return Some(now);
@@ -210,13 +168,8 @@ fn deadline(
     let scheduled = condition(pod, "PodScheduled").and_then(|c| c.last_transition_time.as_ref());
     let scheduled = scheduled.map_or(pod.created(), |time| time.0);
     let deadlines = limits().map(|(taint, seconds)| {
-        let added = taint
-            .time_added
-            .as_ref()
-            .filter(|_| now < started + HANDOVER);
-        let since = added
-            .map(|added| added.0.max(scheduled))
-            .filter(|since| *since < started);
+        let added = taint.time_added.as_ref().filter(|_| now < started + HANDOVER);
+        let since = added.map(|added| added.0.max(scheduled)).filter(|since| *since < started);
         let toleration = SignedDuration::from_secs(seconds);
         after_outage(after(since.unwrap_or(now), toleration), started, toleration)
     });
@@ -251,12 +204,10 @@ mod tests {
         known: Option<i64>,
         started: i64,
     ) -> Option<i64> {
-        let taints = taints.iter().map(|(key, age)| {
-            json!({"key": key, "effect": "NoExecute", "timeAdded": age.map(|age| Time(at(NOW - age)))})
-        });
-        let taints: Vec<_> = taints
-            .chain([json!({"key": "x", "effect": "NoSchedule"})])
-            .collect();
+        let taints = taints.iter().map(
+            |(key, age)| json!({"key": key, "effect": "NoExecute", "timeAdded": age.map(|age| Time(at(NOW - age)))}),
+        );
+        let taints: Vec<_> = taints.chain([json!({"key": "x", "effect": "NoSchedule"})]).collect();
         let tolerations = tolerations.iter();
         let tolerations: Vec<_> = tolerations
             .map(|(key, seconds)| json!({"key": key, "operator": "Exists", "tolerationSeconds": seconds}))
@@ -265,25 +216,14 @@ mod tests {
         let pod = json!({"spec": {"containers": [], "tolerations": tolerations},
             "status": {"conditions": [{"type": "PodScheduled", "status": "True", "lastTransitionTime": Time(at(NOW - 100))}]}});
         let pod = serde_json::from_value(pod).expect("a pod");
-        let found = deadline(
-            &pod,
-            &node,
-            known.map(|known| at(NOW + known)),
-            at(NOW + started),
-            at(NOW),
-        );
+        let found = deadline(&pod, &node, known.map(|known| at(NOW + known)), at(NOW + started), at(NOW));
         found.map(|at| at.as_second() - NOW)
     }
 
     #[test]
     fn pod_is_evicted_after_the_seconds_of_the_first_toleration_that_matches_a_taint() {
         let check = |taints: &[&str], tolerations: &[_]| {
-            check(
-                &Vec::from_iter(taints.iter().map(|key| (*key, None))),
-                tolerations,
-                None,
-                -1000,
-            )
+            check(&Vec::from_iter(taints.iter().map(|key| (*key, None))), tolerations, None, -1000)
         };
         assert_eq!(check(&[], &[]), None);
         assert_eq!(check(&["a"], &[]), Some(0));
@@ -292,10 +232,7 @@ mod tests {
         assert_eq!(check(&["a"], &[("a", Some(-1))]), Some(0));
         assert_eq!(check(&["a", "b"], &[("a", None)]), Some(0));
         assert_eq!(check(&["a", "b"], &[("a", None), ("b", Some(8))]), Some(8));
-        assert_eq!(
-            check(&["a", "b"], &[("a", Some(9)), ("b", Some(8))]),
-            Some(8)
-        );
+        assert_eq!(check(&["a", "b"], &[("a", Some(9)), ("b", Some(8))]), Some(8));
         assert_eq!(check(&["a"], &[("", None), ("a", Some(8))]), None);
         assert_eq!(check(&["a"], &[("a", Some(60)), ("a", Some(8))]), Some(60));
     }
@@ -321,11 +258,9 @@ mod tests {
 
     #[test]
     fn a_terminating_pod_counts_as_evicted_only_if_it_has_the_disruption_target_condition() {
-        for (deleted, target, expected) in [
-            (None, "True", false),
-            (Some(Time(at(0))), "False", false),
-            (Some(Time(at(0))), "True", true),
-        ] {
+        for (deleted, target, expected) in
+            [(None, "True", false), (Some(Time(at(0))), "False", false), (Some(Time(at(0))), "True", true)]
+        {
             let pod = json!({"metadata": {"deletionTimestamp": deleted},
                 "status": {"conditions": [{"type": "DisruptionTarget", "status": target}]}});
             let pod = serde_json::from_value(pod).expect("a pod");

@@ -18,13 +18,8 @@ use crate::support::Meta;
 const TTL: &str = "node.alpha.kubernetes.io/ttl";
 /// The table that maps the size of the cluster to the TTL. Each row holds a minimum and a maximum number of nodes, and the TTL in seconds
 /// for that range. The ranges overlap, so that the TTL does not change back and forth when a node comes and goes.
-const STEPS: [(usize, usize, u32); 5] = [
-    (0, 100, 0),
-    (90, 500, 15),
-    (450, 1000, 30),
-    (900, 2000, 60),
-    (1800, usize::MAX, 300),
-];
+const STEPS: [(usize, usize, u32); 5] =
+    [(0, 100, 0), (90, 500, 15), (450, 1000, 30), (900, 2000, 60), (1800, usize::MAX, 300)];
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let nodes = context.informer::<Node>();
@@ -36,12 +31,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             keys.add(ObjectKey::of(change.object().as_ref()));
         }
     });
-    Arc::new(Ttl {
-        context: context.clone(),
-        queue: queue.clone(),
-        nodes,
-        step: Mutex::new(0),
-    })
+    Arc::new(Ttl { context: context.clone(), queue: queue.clone(), nodes, step: Mutex::new(0) })
 }
 
 struct Ttl {
@@ -62,12 +52,7 @@ impl Controller for Ttl {
             return Ok(());
         }
         let patch = json!({"metadata": {"uid": node.uid(), "annotations": {TTL: wanted}}});
-        match self
-            .context
-            .client
-            .send_patch::<Node>(None, &key.name, "", &Patch::Strategic(patch))
-            .await
-        {
+        match self.context.client.send_patch::<Node>(None, &key.name, "", &Patch::Strategic(patch)).await {
             Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }
@@ -105,8 +90,7 @@ mod tests {
     use super::next;
 
     #[test]
-    fn node_ttl_annotation_changes_only_when_the_node_count_leaves_the_range_for_its_current_value()
-    {
+    fn node_ttl_annotation_changes_only_when_the_node_count_leaves_the_range_for_its_current_value() {
         for (from, nodes, expect) in [
             (0, 100, 0),
             (0, 101, 1),

@@ -27,11 +27,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     DELETION_DELAY.with([]);
     let jobs = context.informer::<Job>();
     enqueue_on_change(&jobs, queue);
-    Arc::new(TtlAfterFinished {
-        context: context.clone(),
-        queue: queue.clone(),
-        jobs,
-    })
+    Arc::new(TtlAfterFinished { context: context.clone(), queue: queue.clone(), jobs })
 }
 
 struct TtlAfterFinished {
@@ -61,12 +57,7 @@ impl Controller for TtlAfterFinished {
             resource_version: job.metadata.resource_version.clone(),
             ..DeleteOptions::default()
         };
-        match self
-            .context
-            .client
-            .delete::<Job>(key.namespace(), &key.name, &options)
-            .await
-        {
+        match self.context.client.delete::<Job>(key.namespace(), &key.name, &options).await {
             Ok(()) => {
                 let delay = self.context.now().duration_since(expiry);
                 DELETION_DELAY.with([]).observe(delay.as_secs_f64());
@@ -86,12 +77,8 @@ fn expiry(job: &Job) -> Option<Timestamp> {
     }
     let ttl = job.spec.as_ref()?.ttl_seconds_after_finished?;
     let mut conditions = job.status.as_ref()?.conditions.iter().flatten();
-    let end = conditions
-        .find(|c| matches!(c.type_.as_str(), "Complete" | "Failed") && c.status == "True")?;
-    Some(after(
-        end.last_transition_time.as_ref()?.0,
-        SignedDuration::from_secs(ttl.into()),
-    ))
+    let end = conditions.find(|c| matches!(c.type_.as_str(), "Complete" | "Failed") && c.status == "True")?;
+    Some(after(end.last_transition_time.as_ref()?.0, SignedDuration::from_secs(ttl.into())))
 }
 
 #[cfg(test)]
@@ -105,10 +92,7 @@ mod tests {
             let job: Job = serde_json::from_value(json!({"spec": {"template": {}, "ttlSecondsAfterFinished": ttl},
                 "status": {"conditions": [{"type": kind, "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}]}}))
             .expect("a job");
-            assert_eq!(
-                super::expiry(&job).map(|at| at.to_string()).as_deref(),
-                expect
-            );
+            assert_eq!(super::expiry(&job).map(|at| at.to_string()).as_deref(), expect);
         };
         check(Some(60), "Complete", Some("2026-01-01T00:01:00Z"));
         check(Some(0), "Failed", Some("2026-01-01T00:00:00Z"));
@@ -125,8 +109,7 @@ mod tests {
             (None, "False", time, false),
             (None, "True", None, false),
         ] {
-            let condition =
-                json!({"type": "Complete", "status": status, "lastTransitionTime": finished});
+            let condition = json!({"type": "Complete", "status": status, "lastTransitionTime": finished});
             let job = json!({"metadata": {"deletionTimestamp": deleted},
                 "spec": {"template": {}, "ttlSecondsAfterFinished": 10}, "status": {"conditions": [condition]}});
             let job: Job = serde_json::from_value(job).expect("a job");

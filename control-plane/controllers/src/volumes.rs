@@ -26,13 +26,9 @@ pub(crate) use api_client::storage::local::DRIVER as LOCAL_DRIVER;
 /// terminated.
 fn uses_volumes(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
-    let containers = status.into_iter().flat_map(|s| {
-        [
-            &s.init_container_statuses,
-            &s.container_statuses,
-            &s.ephemeral_container_statuses,
-        ]
-    });
+    let containers = status
+        .into_iter()
+        .flat_map(|s| [&s.init_container_statuses, &s.container_statuses, &s.ephemeral_container_statuses]);
     let is_running = |container: &ContainerStatus| {
         let state = container.state.as_ref();
         state.is_none_or(|s| s.terminated.is_none() && s.waiting.is_none())
@@ -50,23 +46,14 @@ mod tests {
         let deleted = Some("2026-01-01T00:00:00Z");
         for (phase, deleted, state, expect) in [
             ("Pending", None, json!({"waiting": {}}), true),
-            (
-                "Succeeded",
-                None,
-                json!({"terminated": {"exitCode": 0}}),
-                false,
-            ),
+            ("Succeeded", None, json!({"terminated": {"exitCode": 0}}), false),
             ("Running", deleted, json!({"running": {}}), true),
             ("Running", deleted, json!({}), true),
-            (
-                "Running",
-                deleted,
-                json!({"terminated": {"exitCode": 0}}),
-                false,
-            ),
+            ("Running", deleted, json!({"terminated": {"exitCode": 0}}), false),
             ("Pending", deleted, json!({"waiting": {}}), false),
         ] {
-            let container = json!({"name": "c", "image": "i", "imageID": "", "ready": false, "restartCount": 0, "state": state});
+            let container =
+                json!({"name": "c", "image": "i", "imageID": "", "ready": false, "restartCount": 0, "state": state});
             let pod = json!({"metadata": {"deletionTimestamp": deleted}, "status": {"phase": phase, "containerStatuses": [container]}});
             let pod: Pod = serde_json::from_value(pod).expect("a pod");
             assert_eq!(uses_volumes(&pod), expect, "{phase} {deleted:?} {state}");

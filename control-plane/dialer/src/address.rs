@@ -64,13 +64,7 @@ mod tests {
 
     #[test]
     fn proxy_targets_must_not_be_loopback_link_local_unspecified_or_multicast_addresses() {
-        for address in [
-            "10.42.0.7",
-            "192.168.1.1",
-            "203.0.113.9",
-            "fd00::1",
-            "2001:db8::1",
-        ] {
+        for address in ["10.42.0.7", "192.168.1.1", "203.0.113.9", "fd00::1", "2001:db8::1"] {
             assert!(AllowedAddress::for_proxy(address).is_ok(), "{address}");
         }
         let refused = [
@@ -91,10 +85,7 @@ mod tests {
         ];
         for address in refused {
             let status = AllowedAddress::for_proxy(address).expect_err(address);
-            assert_eq!(
-                (status.code, status.message.as_str()),
-                (400, "address not allowed")
-            );
+            assert_eq!((status.code, status.message.as_str()), (400, "address not allowed"));
             let for_agent = address.parse().map(AllowedAddress::for_agent);
             let is_loopback = address.contains("127.") || address == "::1";
             assert!(for_agent.is_err() || for_agent.is_ok_and(|a| a.is_ok() == is_loopback));

@@ -58,9 +58,7 @@ impl Location {
     pub fn server_name(&self) -> String {
         match self {
             Self::Host(host, _) => host.trim_matches(['[', ']']).to_owned(),
-            Self::Service {
-                namespace, name, ..
-            } => format!("{name}.{namespace}.svc"),
+            Self::Service { namespace, name, .. } => format!("{name}.{namespace}.svc"),
         }
     }
 
@@ -87,13 +85,7 @@ pub struct Connector {
 impl Connector {
     /// Creates a connector. `tls` specifies the trusted CAs and the ALPN protocols to offer.
     pub fn new(dialer: Arc<Dialer>, location: Location, tls: ClientConfig) -> Self {
-        Self {
-            dialer,
-            location: Arc::new(location),
-            tls: Arc::new(tls),
-            proxy: None,
-            endpoint: None,
-        }
+        Self { dialer, location: Arc::new(location), tls: Arc::new(tls), proxy: None, endpoint: None }
     }
 
     /// Makes this connector reach its server through the HTTP proxy that `settings` specify for that server, if there is one.
@@ -106,11 +98,7 @@ impl Connector {
     /// server is not a Service.
     pub fn any_endpoint(&self) -> Option<Target> {
         match &*self.location {
-            Location::Service {
-                namespace,
-                name,
-                port,
-            } => self.dialer.service(namespace, name, *port).ok(),
+            Location::Service { namespace, name, port } => self.dialer.service(namespace, name, *port).ok(),
             Location::Host(..) => None,
         }
     }
@@ -156,11 +144,7 @@ impl Connector {
                 Some(proxy) => self.through(proxy).await?,
                 None => by_name(host.trim_matches(['[', ']']), *port, |_| true).await?,
             },
-            Location::Service {
-                namespace,
-                name,
-                port,
-            } => match self.dialer.external_name(namespace, name) {
+            Location::Service { namespace, name, port } => match self.dialer.external_name(namespace, name) {
                 // Whoever may write Services does not choose what listens on this machine alone.
                 Some(host) => {
                     self.dialer.admit_host(&host)?;
@@ -186,9 +170,7 @@ impl Connector {
         };
         let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
         let port = url.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let mut stream = by_name(host, port, |_| true)
-            .await
-            .map_err(ProxyError::unreachable)?;
+        let mut stream = by_name(host, port, |_| true).await.map_err(ProxyError::unreachable)?;
         if is_tls {
             // As in Go, the webhook's CAs must have signed the proxy's certificate too.
             let secured = self.secure(stream, host.to_owned()).await;
@@ -222,11 +204,7 @@ async fn by_name(host: &str, port: u16, is_allowed: fn(IpAddr) -> bool) -> Resul
         })
     };
     let connected = connect::staggered(found, connect::ATTEMPT_DELAY, attempt).await;
-    connected.map_err(|mut errors| {
-        errors
-            .pop()
-            .map_or_else(|| Failure::from("no such host"), Failure::from)
-    })
+    connected.map_err(|mut errors| errors.pop().map_or_else(|| Failure::from("no such host"), Failure::from))
 }
 
 impl tower::Service<Uri> for Connector {
@@ -258,21 +236,13 @@ impl Connection for TlsConnection {
 }
 
 impl hyper::rt::Read for TlsConnection {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: ReadBufCursor<'_>,
-    ) -> Poll<std::io::Result<()>> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: ReadBufCursor<'_>) -> Poll<std::io::Result<()>> {
         Pin::new(&mut self.get_mut().0).poll_read(cx, buf)
     }
 }
 
 impl hyper::rt::Write for TlsConnection {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<std::io::Result<usize>> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<std::io::Result<usize>> {
         Pin::new(&mut self.get_mut().0).poll_write(cx, buf)
     }
 

@@ -29,9 +29,7 @@ impl fmt::Debug for Isolation {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "this cluster is a restored copy, and connects only to its own nodes (docs/backups.md#test-a-backup)"
-)]
+#[error("this cluster is a restored copy, and connects only to its own nodes (docs/backups.md#test-a-backup)")]
 pub(crate) struct Isolated;
 
 impl Dialer {

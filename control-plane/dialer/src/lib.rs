@@ -136,9 +136,7 @@ impl Dialer {
     pub async fn connect(&self, target: &Target) -> Result<Stream, DialError> {
         let address = target.address();
         let dialed = timeout(CONNECT_TIMEOUT, self.dial(target)).await;
-        dialed
-            .unwrap_or(Err(DialFailure::Timeout))
-            .map_err(|reason| DialError { address, reason })
+        dialed.unwrap_or(Err(DialFailure::Timeout)).map_err(|reason| DialError { address, reason })
     }
 
     /// Connects to `target`. The connection is made directly, through the tunnel of the target's node, or by trying both routes and using
@@ -150,23 +148,17 @@ impl Dialer {
             return dial::direct(address).await.map_err(DialFailure::Direct);
         }
         if self.only_tunnels.load(Ordering::Relaxed) {
-            return self
-                .tunnels
-                .connect(&target.node, address)
-                .await
-                .map_err(DialFailure::Tunnel);
+            return self.tunnels.connect(&target.node, address).await.map_err(DialFailure::Tunnel);
         }
         let is_inside = self.in_pod_network.load(Ordering::Relaxed);
         let newest = self.tunnels.newest(&target.node);
         if newest.is_some_and(|tunnel| !is_inside || tunnel.is_only_route()) {
             return match self.tunnels.connect(&target.node, address).await {
                 // A port of the node itself, for example.
-                Err(forbidden @ TunnelError::Forbidden(_)) => {
-                    dial::direct(address).await.map_err(|error| {
-                        let both = [DialFailure::Direct(error), DialFailure::Tunnel(forbidden)];
-                        DialFailure::All(both.into())
-                    })
-                }
+                Err(forbidden @ TunnelError::Forbidden(_)) => dial::direct(address).await.map_err(|error| {
+                    let both = [DialFailure::Direct(error), DialFailure::Tunnel(forbidden)];
+                    DialFailure::All(both.into())
+                }),
                 other => other.map_err(DialFailure::Tunnel),
             };
         }
@@ -187,11 +179,7 @@ impl Dialer {
             }
         };
         let tunnelled = async {
-            let head_start = if is_inside {
-                HEAD_START
-            } else {
-                Duration::ZERO
-            };
+            let head_start = if is_inside { HEAD_START } else { Duration::ZERO };
             let _ = timeout(head_start, failed.notified()).await;
             let connected = self.tunnels.connect(&target.node, address).await;
             connected.map_err(|error| record(DialFailure::Tunnel(error)))

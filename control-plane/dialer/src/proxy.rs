@@ -63,16 +63,10 @@ impl ProxySettings {
         if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
             return None;
         }
-        let entries = self
-            .no_proxy
-            .split(',')
-            .filter_map(|entry| for_port(entry.trim(), port));
+        let entries = self.no_proxy.split(',').filter_map(|entry| for_port(entry.trim(), port));
         // A leading dot means subdomains only.
-        let entries = entries.filter(|entry| {
-            entry
-                .strip_prefix('.')
-                .is_none_or(|domain| !domain.eq_ignore_ascii_case(host))
-        });
+        let entries =
+            entries.filter(|entry| entry.strip_prefix('.').is_none_or(|domain| !domain.eq_ignore_ascii_case(host)));
         let no_proxy = entries.collect::<Vec<_>>().join(",").to_ascii_lowercase();
         if no_proxy.split(',').any(|entry| entry == "*") {
             return None;
@@ -84,9 +78,7 @@ impl ProxySettings {
 
 /// Returns the value of the first of these environment variables that is not empty.
 fn first(names: [&str; 2]) -> String {
-    let mut values = names
-        .into_iter()
-        .filter_map(|name| std::env::var(name).ok());
+    let mut values = names.into_iter().filter_map(|name| std::env::var(name).ok());
     values.find(|value| !value.is_empty()).unwrap_or_default()
 }
 
@@ -110,9 +102,7 @@ pub(super) enum ProxyError {
     Unreachable(String),
     #[error("proxyconnect tcp: the scheme {0} of HTTPS_PROXY is not supported: use http or https")]
     Scheme(String),
-    #[error(
-        "the proxy responded to CONNECT with {0}: allow the webhook there, or add its host to NO_PROXY"
-    )]
+    #[error("the proxy responded to CONNECT with {0}: allow the webhook there, or add its host to NO_PROXY")]
     Refused(StatusCode),
 }
 
@@ -123,31 +113,20 @@ impl ProxyError {
 }
 
 /// Asks the proxy at the other end of `stream` for a connection to `authority`.
-pub(super) async fn connect(
-    stream: Stream,
-    proxy: &Intercept,
-    authority: &str,
-) -> Result<Stream, ProxyError> {
+pub(super) async fn connect(stream: Stream, proxy: &Intercept, authority: &str) -> Result<Stream, ProxyError> {
     let mut request = Request::connect(authority).header(HOST, authority);
     if let Some(credentials) = proxy.basic_auth() {
         request = request.header(PROXY_AUTHORIZATION, credentials);
     }
-    let request = request
-        .body(Empty::<Bytes>::new())
-        .map_err(ProxyError::unreachable)?;
+    let request = request.body(Empty::<Bytes>::new()).map_err(ProxyError::unreachable)?;
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = handshake.map_err(ProxyError::unreachable)?;
     tokio::spawn(connection.with_upgrades());
-    let response = sender
-        .send_request(request)
-        .await
-        .map_err(ProxyError::unreachable)?;
+    let response = sender.send_request(request).await.map_err(ProxyError::unreachable)?;
     if !response.status().is_success() {
         return Err(ProxyError::Refused(response.status()));
     }
-    let upgraded = hyper::upgrade::on(response)
-        .await
-        .map_err(ProxyError::unreachable)?;
+    let upgraded = hyper::upgrade::on(response).await.map_err(ProxyError::unreachable)?;
     Ok(Box::new(TokioIo::new(upgraded)))
 }
 
@@ -180,10 +159,7 @@ mod tests {
             };
             let proxy = settings.proxy_for(&Location::Host(host.into(), 443));
             assert_eq!(proxy.is_some(), is_proxied, "{host} with {no_proxy}");
-            assert_eq!(
-                settings.proxy_url(&format!("https://{host}/a")).is_some(),
-                is_proxied
-            );
+            assert_eq!(settings.proxy_url(&format!("https://{host}/a")).is_some(), is_proxied);
             assert_eq!(settings.proxy_url(&format!("http://{host}/a")), None);
         }
     }

@@ -46,9 +46,7 @@ impl Dialer {
         let family = service.list(&["spec", "ipFamilies"]).first();
         let family = family.and_then(Value::as_str).unwrap_or_default();
         slices.sort_by_key(|slice| slice.text(&["addressType"]) != family);
-        let target = slices
-            .iter()
-            .find_map(|slice| self.ready_endpoint(slice, port_name));
+        let target = slices.iter().find_map(|slice| self.ready_endpoint(slice, port_name));
         target.ok_or_else(|| {
             let name = go_quote(name);
             Status::service_unavailable(format!("no endpoints available for service {name}"))
@@ -57,18 +55,14 @@ impl Dialer {
 
     /// The EndpointSlices of a Service.
     pub fn slices(&self, namespace: &str, name: &str) -> Vec<Arc<Value>> {
-        let mut slices =
-            self.reader
-                .list_naming("discovery.k8s.io", "endpointslices", Some(namespace), name);
+        let mut slices = self.reader.list_naming("discovery.k8s.io", "endpointslices", Some(namespace), name);
         slices.retain(|slice| slice.label(SERVICE_NAME) == Some(name));
         slices
     }
 
     fn ready_endpoint(&self, slice: &Value, port: &str) -> Option<Target> {
         let mut ports = slice.list(&["ports"]).iter();
-        let port = ports
-            .find(|p| p.text(&["name"]) == port)?
-            .number(&["port"])?;
+        let port = ports.find(|p| p.text(&["name"]) == port)?.number(&["port"])?;
         let port = u16::try_from(port).ok()?;
         let endpoints = slice.list(&["endpoints"]);
         let first = random_index(endpoints.len());

@@ -14,11 +14,7 @@ fn dialer() -> Dialer {
 }
 
 fn target(node: &str, address: SocketAddr) -> Target {
-    Target {
-        node: node.into(),
-        host: AllowedAddress::for_agent(address.ip()).expect("allowed"),
-        port: address.port(),
-    }
+    Target { node: node.into(), host: AllowedAddress::for_agent(address.ip()).expect("allowed"), port: address.port() }
 }
 
 async fn read(connected: Result<Stream, DialError>) -> String {
@@ -50,19 +46,10 @@ async fn master_outside_the_pod_network_connects_through_the_node_tunnel() {
     let dialer = dialer();
     let address = server("local").await;
     open_tunnel_to_a_pod(&dialer, "a").await;
-    assert_eq!(
-        read(dialer.connect(&target("a", address)).await).await,
-        "pod"
-    );
+    assert_eq!(read(dialer.connect(&target("a", address)).await).await, "pod");
     // Nobody's node, and one that keeps no tunnel: an older agent, or a kubelet.
-    assert_eq!(
-        read(dialer.connect(&target("", address)).await).await,
-        "local"
-    );
-    assert_eq!(
-        read(dialer.connect(&target("b", address)).await).await,
-        "local"
-    );
+    assert_eq!(read(dialer.connect(&target("", address)).await).await, "local");
+    assert_eq!(read(dialer.connect(&target("b", address)).await).await, "local");
 }
 
 #[tokio::test]
@@ -82,10 +69,7 @@ async fn an_address_that_the_nodes_tunnel_rejects_as_forbidden_is_dialed_directl
     dialer.add_tunnel("a", fake_servers::tunnel(StatusCode::FORBIDDEN, None).await);
     let connected = dialer.connect(&target("a", address)).await;
     assert_eq!(read(connected).await, "local");
-    dialer.add_tunnel(
-        "b",
-        fake_servers::tunnel(StatusCode::BAD_GATEWAY, None).await,
-    );
+    dialer.add_tunnel("b", fake_servers::tunnel(StatusCode::BAD_GATEWAY, None).await);
     let refused = dialer.connect(&target("b", address)).await.err();
     let expect = format!("dial tcp {address}: the node responded with 502 Bad Gateway");
     assert_eq!(refused.expect("refused").to_string(), expect);
@@ -120,10 +104,7 @@ async fn connection_through_a_node_tunnel_times_out_if_the_node_never_opens_one(
     let address = "192.0.2.7:80".parse().expect("an address");
     match dialer().tunnels.connect("a", address).await {
         Err(error @ TunnelError::NoTunnel { .. }) => {
-            assert_eq!(
-                error.to_string(),
-                "node \"a\" has no open tunnel to this server"
-            );
+            assert_eq!(error.to_string(), "node \"a\" has no open tunnel to this server");
         }
         _ => panic!("connected with nothing"),
     }
@@ -179,11 +160,7 @@ async fn external_name_service_may_resolve_to_loopback_only_if_the_dialer_allows
     let spec = json!({"type": "ExternalName", "externalName": "localhost"});
     let service = json!({"metadata": {"namespace": "n", "name": "s"}, "spec": spec});
     objects.put("", "services", service);
-    let location = Location::Service {
-        namespace: "n".into(),
-        name: "s".into(),
-        port: server("local").await.port(),
-    };
+    let location = Location::Service { namespace: "n".into(), name: "s".into(), port: server("local").await.port() };
     let tls = client_tls(Trust::SkipVerify, None).expect("TLS");
     let dialer = Arc::new(Dialer::new(Arc::new(objects)));
     let connector = Connector::new(dialer.clone(), location, tls);
@@ -200,20 +177,12 @@ async fn external_name_service_may_resolve_to_loopback_only_if_the_dialer_allows
 async fn isolated_cluster_copy_connects_only_to_its_own_nodes() {
     let objects = Objects::default();
     let status = json!({"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}]});
-    objects.put(
-        "",
-        "nodes",
-        json!({"metadata": {"name": "own"}, "status": status}),
-    );
+    objects.put("", "nodes", json!({"metadata": {"name": "own"}, "status": status}));
     objects.put("", "nodes", json!({"metadata": {"name": "original"}}));
     let dialer = Dialer::new(Arc::new(objects));
     dialer.isolate(Isolation::when(|| true));
     let address = server("pod").await;
     for (node, connects) in [("own", true), ("original", false), ("", false)] {
-        assert_eq!(
-            dialer.connect(&target(node, address)).await.is_ok(),
-            connects,
-            "{node}"
-        );
+        assert_eq!(dialer.connect(&target(node, address)).await.is_ok(), connects, "{node}");
     }
 }

@@ -55,9 +55,7 @@ pub(super) fn go_message(error: &rustls::Error) -> String {
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }
         | CertificateError::NotValidYet
-        | CertificateError::NotValidYetContext { .. } => {
-            unverified("certificate has expired or is not yet valid")
-        }
+        | CertificateError::NotValidYetContext { .. } => unverified("certificate has expired or is not yet valid"),
         other => unverified(&other.to_string()),
     }
 }

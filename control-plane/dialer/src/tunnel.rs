@@ -31,12 +31,7 @@ const TUNNEL_WINDOW_BYTES: u32 = 128 << 20;
 const SEND_BUFFER_BYTES: usize = 128 << 10;
 
 /// Uses an agent's upgraded connection as a tunnel to its node until the connection ends.
-pub async fn serve_tunnel(
-    dialer: Arc<Dialer>,
-    node: String,
-    upgrade: OnUpgrade,
-    stop: CancellationToken,
-) {
+pub async fn serve_tunnel(dialer: Arc<Dialer>, node: String, upgrade: OnUpgrade, stop: CancellationToken) {
     let opened = async {
         http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())

@@ -60,10 +60,7 @@ pub(super) struct Tunnels {
 
 impl Default for Tunnels {
     fn default() -> Self {
-        Self {
-            of: Mutex::default(),
-            changes: watch::Sender::new(()),
-        }
+        Self { of: Mutex::default(), changes: watch::Sender::new(()) }
     }
 }
 
@@ -73,11 +70,8 @@ impl Tunnels {
     }
 
     pub fn add(&self, node: &str, sender: SendRequest<Empty<Bytes>>) -> Arc<Tunnel> {
-        let tunnel = Arc::new(Tunnel {
-            sender,
-            is_only_route: AtomicBool::new(false),
-            replaced: CancellationToken::new(),
-        });
+        let tunnel =
+            Arc::new(Tunnel { sender, is_only_route: AtomicBool::new(false), replaced: CancellationToken::new() });
         let mut of = self.of.lock();
         let tunnels = of.entry(node.to_owned()).or_default();
         if tunnels.len() == TUNNELS_PER_NODE {
@@ -136,18 +130,12 @@ impl Tunnels {
 
     /// Waits until the newest tunnel of `node` is a different one than `broken`, and returns that tunnel. Returns `None` if `deadline`
     /// passes first.
-    async fn other_than(
-        &self,
-        broken: Option<&Arc<Tunnel>>,
-        node: &str,
-        deadline: Instant,
-    ) -> Option<Arc<Tunnel>> {
+    async fn other_than(&self, broken: Option<&Arc<Tunnel>>, node: &str, deadline: Instant) -> Option<Arc<Tunnel>> {
         let mut changes = self.changes.subscribe();
         let appears = async {
             loop {
                 let newest = self.newest(node);
-                let is_broken =
-                    |tunnel: &Arc<Tunnel>| broken.is_some_and(|b| Arc::ptr_eq(b, tunnel));
+                let is_broken = |tunnel: &Arc<Tunnel>| broken.is_some_and(|b| Arc::ptr_eq(b, tunnel));
                 if let Some(tunnel) = newest.filter(|tunnel| !is_broken(tunnel)) {
                     return tunnel;
                 }
@@ -159,14 +147,10 @@ impl Tunnels {
     }
 }
 
-async fn open(
-    mut sender: SendRequest<Empty<Bytes>>,
-    address: SocketAddr,
-) -> Result<Stream, Failure> {
+async fn open(mut sender: SendRequest<Empty<Bytes>>, address: SocketAddr) -> Result<Stream, Failure> {
     let mut request = Request::new(Empty::new());
     *request.method_mut() = Method::CONNECT;
-    *request.uri_mut() =
-        Uri::try_from(address.to_string()).expect("an address and port are an authority");
+    *request.uri_mut() = Uri::try_from(address.to_string()).expect("an address and port are an authority");
     let response = sender.send_request(request).await;
     let response = response.map_err(Failure::Broken)?;
     if response.status().is_success() {

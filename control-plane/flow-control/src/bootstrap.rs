@@ -28,12 +28,7 @@ const SUGGESTED_LEVELS: [(&str, u32, u32, u32, u32); 6] = [
 pub fn levels() -> Vec<Value> {
     let suggested = SUGGESTED_LEVELS.map(|(name, shares, lendable, queues, hand_size)| {
         let queuing = json!({"queues": queues, "handSize": hand_size, "queueLengthLimit": 50});
-        limited(
-            name,
-            shares,
-            lendable,
-            &json!({"type": "Queue", "queuing": queuing}),
-        )
+        limited(name, shares, lendable, &json!({"type": "Queue", "queuing": queuing}))
     });
     let mandatory = [exempt(EXEMPT), rejecting(CATCH_ALL, 5)];
     mandatory.into_iter().chain(suggested).collect()
@@ -42,10 +37,7 @@ pub fn levels() -> Vec<Value> {
 /// The default FlowSchemas.
 pub fn schemas() -> Vec<Value> {
     let user = |name: &str| json!({"kind": "User", "user": {"name": name}});
-    let (manager, scheduler) = (
-        user("system:kube-controller-manager"),
-        user("system:kube-scheduler"),
-    );
+    let (manager, scheduler) = (user("system:kube-controller-manager"), user("system:kube-scheduler"));
     let kube_system = json!({"kind": "ServiceAccount", "serviceAccount": {"namespace": "kube-system", "name": "*"}});
     let leases = |verbs: &[&str]| json!({"verbs": verbs, "apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "namespaces": ALL});
     let nodes = groups(&["system:nodes"]);
@@ -53,13 +45,13 @@ pub fn schemas() -> Vec<Value> {
         "subjects": groups(EVERYBODY),
         "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}],
     });
-    let elections = json!({"subjects": [manager, scheduler, kube_system], "resourceRules": [leases(&["get", "create", "update"])]});
+    let elections =
+        json!({"subjects": [manager, scheduler, kube_system], "resourceRules": [leases(&["get", "create", "update"])]});
     let heartbeats = json!({"subjects": nodes, "resourceRules": [
         {"verbs": ALL, "apiGroups": [""], "resources": ["nodes", "nodes/status"], "namespaces": ALL, "clusterScope": true},
         leases(ALL),
     ]});
-    let by_user =
-        |name, level, precedence, rule| schema(name, level, precedence, Some("ByUser"), rule);
+    let by_user = |name, level, precedence, rule| schema(name, level, precedence, Some("ByUser"), rule);
     let controllers = |name, precedence, subject: Value| {
         let rule = rule(&json!([subject]), ALL);
         schema(name, "workload-high", precedence, Some("ByNamespace"), rule)
@@ -74,12 +66,7 @@ pub fn schemas() -> Vec<Value> {
         controllers("kube-controller-manager", 800, manager),
         controllers("kube-scheduler", 800, scheduler),
         controllers("kube-system-service-accounts", 900, kube_system),
-        by_user(
-            "service-accounts",
-            "workload-low",
-            9000,
-            all_of(&["system:serviceaccounts"]),
-        ),
+        by_user("service-accounts", "workload-low", 9000, all_of(&["system:serviceaccounts"])),
         by_user("global-default", "global-default", 9900, all_of(EVERYBODY)),
         by_user(CATCH_ALL, CATCH_ALL, 10_000, all_of(EVERYBODY)),
     ]
@@ -87,10 +74,7 @@ pub fn schemas() -> Vec<Value> {
 
 /// Returns the priority levels and FlowSchemas that implement the two max-in-flight limits of a server without priority and fairness.
 pub(crate) fn max_in_flight(limits: InflightLimits) -> (Vec<Value>, Vec<Value>) {
-    let levels = [
-        ("read-only", limits.read_only),
-        (CATCH_ALL, limits.mutating),
-    ];
+    let levels = [("read-only", limits.read_only), (CATCH_ALL, limits.mutating)];
     let levels = levels.map(|(name, seats)| match seats {
         0 => exempt(name),
         _ => rejecting(name, seats),
@@ -120,9 +104,9 @@ pub enum Change {
 
 /// Returns the writes that bring the stored FlowSchemas or priority levels in line with `defaults`.
 pub fn changes(defaults: Vec<Value>, stored: &[&Value]) -> Vec<Change> {
-    let obsolete = stored.iter().filter(|object| {
-        auto_update(object) == Some(true) && defaults.iter().all(|d| d.name() != object.name())
-    });
+    let obsolete = stored
+        .iter()
+        .filter(|object| auto_update(object) == Some(true) && defaults.iter().all(|d| d.name() != object.name()));
     let mut changes: Vec<_> = obsolete.map(|o| Change::Delete(Value::clone(o))).collect();
     for default in defaults {
         changes.extend(match stored.iter().find(|o| o.name() == default.name()) {
@@ -141,10 +125,7 @@ fn revised(stored: &Value, default: &Value) -> Option<Value> {
         object["spec"] = default["spec"].clone();
     }
     if auto_update(stored) != Some(is_ours) {
-        object.set(
-            &["metadata", "annotations", AUTO_UPDATE],
-            is_ours.to_string(),
-        );
+        object.set(&["metadata", "annotations", AUTO_UPDATE], is_ours.to_string());
     }
     (object != *stored).then_some(object)
 }
@@ -161,8 +142,7 @@ fn object(kind: &str, name: &str, spec: &Value) -> Value {
 }
 
 fn exempt(name: &str) -> Value {
-    let spec =
-        json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0}});
+    let spec = json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0}});
     object("PriorityLevelConfiguration", name, &spec)
 }
 
@@ -177,7 +157,8 @@ fn limited(name: &str, shares: u32, lendable: u32, response: &Value) -> Value {
 }
 
 fn schema(name: &str, level: &str, precedence: u32, method: Option<&str>, rule: Value) -> Value {
-    let mut spec = json!({"priorityLevelConfiguration": {"name": level}, "matchingPrecedence": precedence, "rules": [rule]});
+    let mut spec =
+        json!({"priorityLevelConfiguration": {"name": level}, "matchingPrecedence": precedence, "rules": [rule]});
     if let Some(method) = method {
         spec["distinguisherMethod"] = json!({"type": method});
     }
@@ -220,10 +201,7 @@ mod tests {
         ] {
             let default = rejecting(name, 5);
             let expect = expect.map(|(text, shares)| stored(name, text, generation, shares));
-            assert_eq!(
-                revised(&stored(name, annotation, generation, 9), &default),
-                expect
-            );
+            assert_eq!(revised(&stored(name, annotation, generation, 9), &default), expect);
             assert_eq!(expect.and_then(|object| revised(&object, &default)), None);
         }
     }
@@ -232,9 +210,6 @@ mod tests {
     fn obsolete_default_flow_control_objects_are_deleted_but_those_created_by_users_are_kept() {
         let (former, users) = (stored("b", "true", 1, 1), stored("c", "", 1, 1));
         let found = changes(vec![rejecting("a", 5)], &[&former, &users]);
-        assert_eq!(
-            found,
-            [Change::Delete(former), Change::Create(rejecting("a", 5))]
-        );
+        assert_eq!(found, [Change::Delete(former), Change::Create(rejecting("a", 5))]);
     }
 }

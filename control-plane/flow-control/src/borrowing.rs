@@ -64,10 +64,7 @@ pub(crate) fn allocate(levels: &mut [&mut Allocation]) -> f64 {
     };
     let all: f64 = levels.iter().map(|level| level.nominal).sum();
     let left = all - sum(true, &Allocation::floor);
-    let (lower, floor) = (
-        sum(false, &|level| level.lower),
-        sum(false, &Allocation::floor),
-    );
+    let (lower, floor) = (sum(false, &|level| level.lower), sum(false, &Allocation::floor));
     let (mut fraction, mut too_much) = (0.0, if left > floor { all } else { 0.0 });
     for _ in 0..f64::MANTISSA_DIGITS {
         let middle = f64::midpoint(fraction, too_much);
@@ -114,17 +111,9 @@ mod tests {
             ([80, 900, 900], [80, 60, 60]),
             ([500, 900, 900], [500, 20, 20]),
         ] {
-            let mut levels = [
-                level(0.0, 0.0, 200.0),
-                level(100.0, 20.0, 300.0),
-                level(100.0, 20.0, 130.0),
-            ];
+            let mut levels = [level(0.0, 0.0, 200.0), level(100.0, 20.0, 300.0), level(100.0, 20.0, 130.0)];
             for (level, seats) in levels.iter_mut().zip(demands.map(f64::from)) {
-                level.observe(Demand {
-                    high_watermark: seats,
-                    average: seats,
-                    deviation: 0.0,
-                });
+                level.observe(Demand { high_watermark: seats, average: seats, deviation: 0.0 });
             }
             allocate(&mut levels.each_mut());
             assert_eq!(levels.map(|l| l.current as u32), expect, "{demands:?}");

@@ -52,19 +52,12 @@ pub struct Reservation<'a> {
 
 impl Budget {
     pub fn new(limit: usize) -> Self {
-        Self {
-            holdings: Mutex::default(),
-            limit,
-        }
+        Self { holdings: Mutex::default(), limit }
     }
 
     /// Creates a reservation for `holder` that initially takes nothing from the budget.
     pub fn reservation(&self, holder: u64) -> Reservation<'_> {
-        Reservation {
-            budget: self,
-            holder,
-            amount: 0,
-        }
+        Reservation { budget: self, holder, amount: 0 }
     }
 }
 

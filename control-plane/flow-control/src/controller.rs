@@ -52,11 +52,7 @@ pub struct InflightLimits {
 
 impl Default for InflightLimits {
     fn default() -> Self {
-        Self {
-            read_only: 400,
-            mutating: 200,
-            priority_and_fairness: true,
-        }
+        Self { read_only: 400, mutating: 200, priority_and_fairness: true }
     }
 }
 
@@ -145,16 +141,12 @@ impl FlowControl {
         levels.configure(&with_mandatory(level_objects, &bootstrap::levels()), seats);
         let defaults = bootstrap::schemas();
         let objects = with_mandatory(schema_objects, &defaults).into_iter();
-        let mut schemas: Vec<_> = objects
-            .filter_map(|object| self.classification(&levels, object))
-            .collect();
+        let mut schemas: Vec<_> = objects.filter_map(|object| self.classification(&levels, object)).collect();
         schemas.sort_by_key(|schema| (schema.spec.matching_precedence, schema.name.clone()));
         for ConfiguredLevel { level, .. } in levels.by_name.values() {
             let own = schemas.iter().filter(|s| Arc::ptr_eq(&s.level, level));
             let stats = &mut level.lock().schemas;
-            *stats = own
-                .map(|s| (s.name.clone(), stats.remove(&s.name).unwrap_or_default()))
-                .collect();
+            *stats = own.map(|s| (s.name.clone(), stats.remove(&s.name).unwrap_or_default())).collect();
         }
         self.schemas.store(Arc::new(schemas));
     }
@@ -168,9 +160,7 @@ impl FlowControl {
         let seats_limit = match level.queuing.hand_size {
             _ if !self.limits.priority_and_fairness => 1,
             0 => REQUEST_SEATS_LIMIT,
-            hand => (nominal * REQUEST_SEATS_FRACTION)
-                .ceil()
-                .min(nominal / hand as f64) as usize,
+            hand => (nominal * REQUEST_SEATS_FRACTION).ceil().min(nominal / hand as f64) as usize,
         };
         Some(Arc::new(Classification {
             name: schema.name().into(),
@@ -214,10 +204,7 @@ impl FlowControl {
         deadline: Option<Instant>,
     ) -> Result<Seats, Status> {
         let distinguisher = schema.spec.distinguisher(digest);
-        let flow = Flow {
-            hash: hash((&schema.name, distinguisher)),
-            is_loopback: digest.is_loopback,
-        };
+        let flow = Flow { hash: hash((&schema.name, distinguisher)), is_loopback: digest.is_loopback };
         let mut outer = None;
         if digest.is_loopback && digest.is_mutating && !schema.is_exempt {
             outer = Some(Seats::new(self.loopback_writes.enter_as(flow).await?, None));
@@ -253,13 +240,8 @@ impl FlowControl {
     pub fn waiting(&self) -> (usize, usize) {
         let own = self.loopback_writes.lock().waiting.requests();
         let levels = self.levels.lock();
-        let waiting = levels
-            .by_name
-            .values()
-            .map(|l| l.level.lock().waiting.by_kind);
-        waiting.fold((0, own), |sum, [reads, writes]| {
-            (sum.0 + reads, sum.1 + writes)
-        })
+        let waiting = levels.by_name.values().map(|l| l.level.lock().waiting.by_kind);
+        waiting.fold((0, own), |sum, [reads, writes]| (sum.0 + reads, sum.1 + writes))
     }
 }
 
@@ -267,9 +249,7 @@ impl Levels {
     fn configure(&mut self, objects: &[&Value], server_seats: f64) {
         let number = |object: &Value, field: &str| {
             let limited = object.number(&["spec", "limited", field]);
-            limited
-                .or(object.number(&["spec", "exempt", field]))
-                .map(|n| n as f64)
+            limited.or(object.number(&["spec", "exempt", field])).map(|n| n as f64)
         };
         let shares = |object: &Value| number(object, "nominalConcurrencyShares").unwrap_or(0.0);
         let all_shares: f64 = objects.iter().map(|object| shares(object)).sum();
@@ -305,8 +285,7 @@ impl Levels {
     }
 
     fn allocate(&mut self) {
-        self.by_name
-            .retain(|_, l| !l.is_quiescing || !l.level.lock().entries.is_empty());
+        self.by_name.retain(|_, l| !l.is_quiescing || !l.level.lock().entries.is_empty());
         let live = self.by_name.values_mut().filter(|l| !l.is_quiescing);
         let mut allocations: Vec<_> = live.map(|l| &mut l.allocation).collect();
         self.fair_fraction = borrowing::allocate(&mut allocations);
@@ -323,16 +302,14 @@ impl Levels {
 }
 
 fn with_mandatory<'a>(stored: &[&'a Value], defaults: &'a [Value]) -> Vec<&'a Value> {
-    let missing = defaults.iter().filter(|default| {
-        bootstrap::is_mandatory(default) && stored.iter().all(|o| o.name() != default.name())
-    });
+    let missing = defaults
+        .iter()
+        .filter(|default| bootstrap::is_mandatory(default) && stored.iter().all(|o| o.name() != default.name()));
     stored.iter().copied().chain(missing).collect()
 }
 
 fn uid(object: &Value) -> Option<HeaderValue> {
-    HeaderValue::from_str(object.uid())
-        .ok()
-        .filter(|uid| !uid.is_empty())
+    HeaderValue::from_str(object.uid()).ok().filter(|uid| !uid.is_empty())
 }
 
 #[cfg(test)]

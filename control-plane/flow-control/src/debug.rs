@@ -12,7 +12,8 @@ use crate::stats::Rejection;
 
 const LEVELS: &str = "ActiveQueues IsIdle IsQuiescing WaitingRequests ExecutingRequests DispatchedRequests RejectedRequests \
     TimedoutRequests CancelledRequests";
-const QUEUES: &str = "Index PendingRequests ExecutingRequests SeatsInUse NextDispatchR InitialSeatsSum MaxSeatsSum TotalWorkSum";
+const QUEUES: &str =
+    "Index PendingRequests ExecutingRequests SeatsInUse NextDispatchR InitialSeatsSum MaxSeatsSum TotalWorkSum";
 /// The column names of the flow control debug table `dump_requests`. The misspelling `FlowDistingsher` is upstream's.
 const REQUESTS: &str = "FlowSchemaName QueueIndex RequestIndexInQueue FlowDistingsher ArriveTime InitialSeats FinalSeats \
     AdditionalLatency StartTime";
@@ -55,10 +56,7 @@ fn level(set: &QueueSet, is_quiescing: bool) -> Vec<Row> {
     let stats = || set.schemas.values();
     let rejected = |why: Rejection| stats().map(|s| s.rejected[why as usize]).sum::<u64>();
     vec![row![
-        set.queues
-            .values()
-            .filter(|q| !q.waiting.is_empty())
-            .count(),
+        set.queues.values().filter(|q| !q.waiting.is_empty()).count(),
         set.entries.is_empty(),
         is_quiescing,
         set.waiting.requests(),
@@ -71,10 +69,7 @@ fn level(set: &QueueSet, is_quiescing: bool) -> Vec<Row> {
 }
 
 fn queues(set: &QueueSet, _is_quiescing: bool) -> Vec<Row> {
-    let (idle, listed) = (
-        Queue::default(),
-        set.limits.queuing.queues.min(IDLE_QUEUES_LIMIT),
-    );
+    let (idle, listed) = (Queue::default(), set.limits.queuing.queues.min(IDLE_QUEUES_LIMIT));
     let indexes = (0..listed).chain(set.queues.range(listed..).map(|(index, _)| *index));
     let rows = indexes.map(|index| {
         let queue = set.queues.get(&index).unwrap_or(&idle);

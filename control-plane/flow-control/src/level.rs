@@ -16,11 +16,7 @@ use crate::{Seats, release_while, too_many_requests};
 /// How long a request without a deadline waits for a seat.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The queuing parameters of the server's internal priority levels, which have no PriorityLevelConfiguration.
-pub(crate) const INTERNAL_QUEUING: Queuing = Queuing {
-    queues: 128,
-    hand_size: 2,
-    length_limit: 100,
-};
+pub(crate) const INTERNAL_QUEUING: Queuing = Queuing { queues: 128, hand_size: 2, length_limit: 100 };
 
 #[derive(Debug)]
 pub(crate) struct Level {
@@ -42,10 +38,7 @@ impl Level {
     pub fn new(limits: Limits) -> Arc<Self> {
         let mut set = QueueSet::default();
         set.set_limits(limits);
-        Arc::new(Self {
-            set: Mutex::new(set),
-            made: Instant::now(),
-        })
+        Arc::new(Self { set: Mutex::new(set), made: Instant::now() })
     }
 
     pub fn lock(&self) -> MutexGuard<'_, QueueSet> {
@@ -57,11 +50,7 @@ impl Level {
 
     /// Waits until this priority level grants the request its flow control seats. It waits for at most a quarter of the time that is left
     /// until `deadline`.
-    pub async fn enter(
-        self: &Arc<Self>,
-        request: Request,
-        deadline: Option<Instant>,
-    ) -> Result<Ticket, Status> {
+    pub async fn enter(self: &Arc<Self>, request: Request, deadline: Option<Instant>) -> Result<Ticket, Status> {
         match self.arrive(request)? {
             (ticket, Phase::Executing) => Ok(ticket),
             // Boxed: most requests need no room for a timer.
@@ -72,28 +61,13 @@ impl Level {
     /// Waits until a request of `flow` gets one seat of this priority level. It is meant for the server's internal levels, which have no
     /// PriorityLevelConfiguration.
     pub async fn enter_as(self: &Arc<Self>, flow: Flow) -> Result<Ticket, Status> {
-        self.enter(
-            Request {
-                flow,
-                seats: 1,
-                ..Request::default()
-            },
-            None,
-        )
-        .await
+        self.enter(Request { flow, seats: 1, ..Request::default() }, None).await
     }
 
     fn arrive(self: &Arc<Self>, request: Request) -> Result<(Ticket, Phase), Status> {
         let (flow, mut set) = (request.flow, self.lock());
-        let id = set
-            .arrive(request)
-            .map_err(|_| too_many_requests(set.retry_after()))?;
-        let ticket = Ticket {
-            level: self.clone(),
-            id,
-            flow,
-            rejection: Rejection::Cancelled,
-        };
+        let id = set.arrive(request).map_err(|_| too_many_requests(set.retry_after()))?;
+        let ticket = Ticket { level: self.clone(), id, flow, rejection: Rejection::Cancelled };
         Ok((ticket, set.entries[id].phase))
     }
 }
@@ -159,13 +133,7 @@ impl WorkerSeats {
     /// Creates a pool of `seats` seats, each of which lets one request run. A request may release its seat while it waits for another
     /// process. `released` is the maximum number of requests that may wait in this way at one time.
     pub fn new(seats: usize, released: usize) -> Self {
-        Self(Level::new(Limits {
-            is_exempt: false,
-            seats,
-            queuing: INTERNAL_QUEUING,
-            released,
-            requeues: true,
-        }))
+        Self(Level::new(Limits { is_exempt: false, seats, queuing: INTERNAL_QUEUING, released, requeues: true }))
     }
 
     /// Waits for a seat in this thread pool. The flow control seats that the current request already holds are released during the wait.

@@ -27,13 +27,8 @@ struct Samples(BTreeMap<&'static str, Vec<Series>>);
 
 impl Samples {
     fn add(&mut self, metric: &'static str, labels: &Labels<'_>, sample: Sample) {
-        let labels = labels
-            .iter()
-            .map(|(key, value)| (*key, (*value).to_owned()));
-        self.0
-            .entry(metric)
-            .or_default()
-            .push((labels.collect(), sample));
+        let labels = labels.iter().map(|(key, value)| (*key, (*value).to_owned()));
+        self.0.entry(metric).or_default().push((labels.collect(), sample));
     }
 
     fn histogram(&mut self, metric: &'static str, labels: &Labels<'_>, histogram: &Histogram) {
@@ -51,18 +46,9 @@ impl Samples {
             ("current_limit_seats: Seats after borrowing", seats.current),
             ("target_seats: Seats asked for in borrowing", seats.target()),
             ("demand_seats_smoothed: Smoothed demand", seats.smoothed),
-            (
-                "demand_seats_average: Mean demand in the last period",
-                seats.demand.average,
-            ),
-            (
-                "demand_seats_stdev: Deviation of demand in the last period",
-                seats.demand.deviation,
-            ),
-            (
-                "demand_seats_high_watermark: Peak demand in the last period",
-                seats.demand.high_watermark,
-            ),
+            ("demand_seats_average: Mean demand in the last period", seats.demand.average),
+            ("demand_seats_stdev: Deviation of demand in the last period", seats.demand.deviation),
+            ("demand_seats_high_watermark: Peak demand in the last period", seats.demand.high_watermark),
         ] {
             self.add(metric, &[("priority_level", level)], Sample::Gauge(value));
         }
@@ -75,11 +61,9 @@ impl Samples {
         if !set.limits.is_exempt {
             let metric = "demand_seats: Demand over the limit, each nanosecond";
             self.histogram(metric, &[level], &used.demand);
-            let metric =
-                "priority_level_seat_utilization: Seats in use over the limit, each nanosecond";
+            let metric = "priority_level_seat_utilization: Seats in use over the limit, each nanosecond";
             self.histogram(metric, &[("phase", "executing"), level], &used.seats);
-            let metric =
-                "priority_level_request_utilization: Requests over the limit, each nanosecond";
+            let metric = "priority_level_request_utilization: Requests over the limit, each nanosecond";
             self.histogram(metric, &[("phase", "executing"), level], &used.executing);
             self.histogram(metric, &[("phase", "waiting"), level], &used.waiting);
         }
@@ -102,10 +86,7 @@ impl Samples {
     ) {
         let running = executing.requests() + released.requests();
         for (metric, value) in [
-            (
-                "current_inqueue_requests: Requests in queues",
-                waiting.requests(),
-            ),
+            ("current_inqueue_requests: Requests in queues", waiting.requests()),
             ("current_inqueue_seats: Seats waited for", waiting.seats),
             ("current_executing_requests: Requests that run", running),
             ("current_executing_seats: Seats in use", executing.seats),
@@ -126,8 +107,7 @@ impl Samples {
         let metric = "request_execution_seconds: Time from dispatch to the response";
         self.histogram(metric, &with("type", "regular"), &stats.execution[0]);
         self.histogram(metric, &with("type", "watch"), &stats.execution[1]);
-        let metric =
-            "request_queue_length_after_enqueue: Length of the queue that a request joined";
+        let metric = "request_queue_length_after_enqueue: Length of the queue that a request joined";
         self.histogram(metric, &labels, &stats.queue_length);
         let metric = "work_estimated_seats: Seats of a request";
         self.histogram(metric, &labels, &stats.seats);
@@ -148,9 +128,7 @@ impl Samples {
                 match sample {
                     Sample::Counter(count) => page.series(&name, &labels, *count as f64, None),
                     Sample::Gauge(value) => page.series(&name, &labels, *value, None),
-                    Sample::Histogram(h) => {
-                        page.histogram(&name, &labels, h.bounds, h.counts.iter().copied(), h.sum)
-                    }
+                    Sample::Histogram(h) => page.histogram(&name, &labels, h.bounds, h.counts.iter().copied(), h.sum),
                 }
             }
         }
@@ -173,11 +151,7 @@ impl FlowControl {
         drop(levels);
         samples.write(page);
         let name = "apiserver_current_inflight_requests";
-        page.family(
-            name,
-            Kind::Gauge,
-            "Most requests at once in the last second",
-        );
+        page.family(name, Kind::Gauge, "Most requests at once in the last second");
         for (kind, count) in ["readOnly", "mutating"].into_iter().zip(inflight) {
             page.series(name, &[("request_kind", kind)], count as f64, None);
         }

@@ -95,8 +95,7 @@ impl QueueSet {
     pub fn advance(&mut self, now: Duration) {
         let (now, Limits { seats, queuing, .. }) = (now.max(self.now), self.limits);
         let waiting = (self.waiting, queuing.queues * queuing.length_limit);
-        self.utilization
-            .observe((self.now, now), (self.executing, seats), waiting);
+        self.utilization.observe((self.now, now), (self.executing, seats), waiting);
         self.now = now;
     }
 
@@ -193,9 +192,7 @@ impl QueueSet {
         if self.waiting.requests() == 0 && self.fits(request.seats) {
             return Ok(None);
         }
-        let index = self
-            .shortest_queue(request.flow)
-            .ok_or(Rejection::ConcurrencyLimit)?;
+        let index = self.shortest_queue(request.flow).ok_or(Rejection::ConcurrencyLimit)?;
         let length = self.queues.get(&index).map_or(0, |q| q.waiting.len());
         if length < self.limits.queuing.length_limit || request.flow.is_loopback {
             Ok(Some(index))
@@ -239,9 +236,7 @@ impl QueueSet {
         if entry.started.is_none() {
             entry.started = Some(self.now);
             if let Some(stats) = self.schemas.get_mut(&entry.request.schema) {
-                stats
-                    .wait
-                    .observe((self.now - entry.arrived).as_secs_f64(), 1);
+                stats.wait.observe((self.now - entry.arrived).as_secs_f64(), 1);
             }
         }
         if let Some(waker) = entry.waker.take() {
@@ -277,9 +272,7 @@ impl QueueSet {
             let work = self.entries[id].request.seats as f64 * ESTIMATED_SECONDS;
             Some((queue.charged + work, (*index, id)))
         });
-        heads
-            .min_by(|a, b| a.0.total_cmp(&b.0))
-            .map(|(_, head)| head)
+        heads.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, head)| head)
     }
 
     fn leave_phase(&mut self, id: usize) {

@@ -74,10 +74,7 @@ impl Details {
             request.resource,
             request.subresource,
         ];
-        Self {
-            text: fields.concat(),
-            lengths: fields.map(str::len),
-        }
+        Self { text: fields.concat(), lengths: fields.map(str::len) }
     }
 
     /// Returns the request's flow distinguisher, and the additional columns that the debug dump shows with `includeRequestDetails`.

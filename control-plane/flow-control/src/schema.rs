@@ -109,8 +109,7 @@ impl Subject {
 impl ResourceRule {
     fn matches(&self, request: &RequestDigest<'_>) -> bool {
         let wanted = (request.resource, request.subresource);
-        let is_resource =
-            |name: &String| name == ALL || name.split_once('/').unwrap_or((name, "")) == wanted;
+        let is_resource = |name: &String| name == ALL || name.split_once('/').unwrap_or((name, "")) == wanted;
         any_covers(&self.verbs, request.verb)
             && any_covers(&self.api_groups, request.api_group)
             && self.resources.iter().any(is_resource)

@@ -5,14 +5,10 @@ use std::time::Duration;
 use crate::borrowing::Demand;
 use crate::request::Request;
 
-const SECONDS: &[f64] = &[
-    0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0,
-];
+const SECONDS: &[f64] = &[0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
 const QUEUE_LENGTHS: &[f64] = &[0.0, 10.0, 25.0, 50.0, 100.0, 250.0, 500.0, 1000.0];
 const SEATS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 100.0];
-const SEAT_RATIOS: &[f64] = &[
-    0.0, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 0.95, 0.99, 1.0,
-];
+const SEAT_RATIOS: &[f64] = &[0.0, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 0.95, 0.99, 1.0];
 const REQUEST_RATIOS: &[f64] = &[0.0, 0.001, 0.003, 0.01, 0.03, 0.1, 0.25, 0.5, 0.75, 1.0];
 const DEMAND_RATIOS: &[f64] = &[0.2, 0.4, 0.6, 0.8, 1.0, 1.2, 1.4, 1.7, 2.0, 2.8, 4.0, 6.0];
 const RETRY_AFTER_LIMIT_SECONDS: u16 = 32;
@@ -27,11 +23,7 @@ pub(crate) struct Histogram {
 
 impl Histogram {
     fn new(bounds: &'static [f64]) -> Self {
-        Self {
-            bounds,
-            counts: vec![0; bounds.len() + 1],
-            sum: 0.0,
-        }
+        Self { bounds, counts: vec![0; bounds.len() + 1], sum: 0.0 }
     }
 
     pub fn observe(&mut self, value: f64, weight: u64) {
@@ -181,9 +173,7 @@ impl Utilization {
         Demand {
             high_watermark: std::mem::take(&mut self.high_watermark),
             average,
-            deviation: (squares / time.max(1.0) - average * average)
-                .max(0.0)
-                .sqrt(),
+            deviation: (squares / time.max(1.0) - average * average).max(0.0).sqrt(),
         }
     }
 }
@@ -207,11 +197,7 @@ impl RetryAfter {
                 1 | 2 => self.seconds,
                 _ => self.seconds * 2,
             };
-            *self = Self {
-                seconds: seconds.clamp(1, RETRY_AFTER_LIMIT_SECONDS),
-                since: now,
-                rejected: 0,
-            };
+            *self = Self { seconds: seconds.clamp(1, RETRY_AFTER_LIMIT_SECONDS), since: now, rejected: 0 };
         }
         self.rejected += 1;
         self.seconds

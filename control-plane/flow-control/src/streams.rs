@@ -35,21 +35,13 @@ pub struct StreamSeat {
 
 impl Streams {
     pub fn enter(&self, user: &str, is_watch: bool) -> Result<StreamSeat, Status> {
-        let limit = if is_watch {
-            WATCHES_PER_USER
-        } else {
-            SESSIONS_PER_USER
-        };
+        let limit = if is_watch { WATCHES_PER_USER } else { SESSIONS_PER_USER };
         let (user, mut counts) = (hash((user, is_watch)), self.0.lock());
         if counts.by_user.of(user) >= limit {
             return Err(too_many_requests(1));
         }
         counts.by_user.add(user, 1);
-        Ok(StreamSeat {
-            counts: self.0.clone(),
-            user,
-            collection: None,
-        })
+        Ok(StreamSeat { counts: self.0.clone(), user, collection: None })
     }
 
     pub fn watchers(&self, write: &RequestDigest<'_>) -> usize {
@@ -106,11 +98,7 @@ mod tests {
     #[test]
     fn flow_control_counts_same_namespace_and_cluster_wide_watches_as_affected_by_a_write() {
         let streams = Streams::default();
-        let pods = |namespace| RequestDigest {
-            resource: "pods",
-            namespace,
-            ..RequestDigest::default()
-        };
+        let pods = |namespace| RequestDigest { resource: "pods", namespace, ..RequestDigest::default() };
         let watches = ["", "a", "b"].map(|namespace| {
             let mut seat = streams.enter("u", true).unwrap();
             seat.track(&pods(namespace));

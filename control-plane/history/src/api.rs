@@ -24,10 +24,7 @@ impl ObjectFilter {
     /// Parses an object filter that is written as in kubectl: `TYPE/NAME` or `TYPE`.
     pub fn parse(text: &str) -> Self {
         let (types, name) = text.split_once('/').unzip();
-        Self {
-            types: types.unwrap_or(text).to_owned(),
-            name: name.map(str::to_owned),
-        }
+        Self { types: types.unwrap_or(text).to_owned(), name: name.map(str::to_owned) }
     }
 }
 
@@ -66,11 +63,7 @@ pub struct Query {
 
 impl Query {
     pub(crate) fn parse(raw: &str) -> Result<Self, Status> {
-        fn read<T: std::str::FromStr>(
-            key: &str,
-            text: &str,
-            expected: &str,
-        ) -> Result<Option<T>, Status> {
+        fn read<T: std::str::FromStr>(key: &str, text: &str, expected: &str) -> Result<Option<T>, Status> {
             let invalid = |_| Status::bad_request(format!("{key}: {text:?} is not {expected}"));
             text.parse().map(Some).map_err(invalid)
         }
@@ -83,9 +76,7 @@ impl Query {
                 "object" => query.objects.push(ObjectFilter::parse(&text)),
                 "change" => {
                     for id in text.split(',') {
-                        query
-                            .changes
-                            .extend(read::<u64>(&key, id, "the ID of a change")?);
+                        query.changes.extend(read::<u64>(&key, id, "the ID of a change")?);
                     }
                 }
                 "user" => query.user = Some(text.into_owned()),
@@ -137,11 +128,7 @@ impl Query {
             .chain(several.iter().map(|one| ("object", Some(one.to_string()))))
             .filter_map(|(key, text)| Some(format!("{key}={}", escape(&text?))));
         let namespace = namespace.map(|name| format!("/namespaces/{}", escape(name)));
-        format!(
-            "{PATH}{}/{route}?{}",
-            namespace.unwrap_or_default(),
-            Vec::from_iter(pairs).join("&")
-        )
+        format!("{PATH}{}/{route}?{}", namespace.unwrap_or_default(), Vec::from_iter(pairs).join("&"))
     }
 }
 
@@ -199,12 +186,7 @@ impl Change {
     /// Returns the object's name as kubectl prints it, such as `deployment.apps/web`.
     pub fn object(&self) -> String {
         let dot = if self.group.is_empty() { "" } else { "." };
-        format!(
-            "{}{dot}{}/{}",
-            self.kind.to_lowercase(),
-            self.group,
-            self.name
-        )
+        format!("{}{dot}{}/{}", self.kind.to_lowercase(), self.group, self.name)
     }
 
     pub(crate) fn group_resource(&self) -> (&str, &str) {
@@ -248,10 +230,7 @@ pub enum Effect {
 
 impl Effect {
     pub fn writes(self) -> bool {
-        matches!(
-            self,
-            Self::Restore | Self::Revert | Self::Overwrite | Self::Delete | Self::Link
-        )
+        matches!(self, Self::Restore | Self::Revert | Self::Overwrite | Self::Delete | Self::Link)
     }
 }
 

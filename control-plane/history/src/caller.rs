@@ -16,21 +16,11 @@ use crate::journal::{Entry, SECRETS};
 const DECISIONS_LIMIT: usize = 4096;
 
 pub(crate) fn namespace_uid(host: &dyn Host, name: &str) -> Option<String> {
-    Some(
-        host.reader()
-            .get("", "namespaces", "", name)?
-            .uid()
-            .to_owned(),
-    )
+    Some(host.reader().get("", "namespaces", "", name)?.uid().to_owned())
 }
 
 /// Builds the attributes of a request for authorization. `resource` may have a subresource after a slash.
-fn request_info(
-    verb: &'static str,
-    (group, resource): (&str, &str),
-    namespace: &str,
-    name: &str,
-) -> RequestInfo {
+fn request_info(verb: &'static str, (group, resource): (&str, &str), namespace: &str, name: &str) -> RequestInfo {
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     RequestInfo {
         verb,
@@ -53,28 +43,14 @@ pub(crate) struct Caller<'a> {
 }
 
 impl<'a> Caller<'a> {
-    pub async fn new(
-        host: &'a dyn Host,
-        request: &'a ExtensionRequest<'a>,
-    ) -> Result<Self, Status> {
+    pub async fn new(host: &'a dyn Host, request: &'a ExtensionRequest<'a>) -> Result<Self, Status> {
         let query = Query::parse(request.query)?;
         // The cache then knows which namespace has a name now.
         host.reader().get_latest("", "namespaces", "", "").await?;
-        Ok(Self {
-            host,
-            request,
-            query,
-            decisions: HashMap::new(),
-        })
+        Ok(Self { host, request, query, decisions: HashMap::new() })
     }
 
-    pub async fn may(
-        &self,
-        verb: &'static str,
-        resource: (&str, &str),
-        namespace: &str,
-        name: &str,
-    ) -> bool {
+    pub async fn may(&self, verb: &'static str, resource: (&str, &str), namespace: &str, name: &str) -> bool {
         let info = request_info(verb, resource, namespace, name);
         self.host.allows(self.request, &info).await
     }
@@ -82,21 +58,13 @@ impl<'a> Caller<'a> {
     /// Records a `get` of the Secret in the audit log, as if the caller had read it through the core API. This is needed because audit
     /// policies do not know the routes of the history API.
     pub fn audit_secret(&self, namespace: &str, name: &str) {
-        let info = RequestInfo {
-            version: "v1".to_owned(),
-            ..request_info("get", SECRETS, namespace, name)
-        };
+        let info = RequestInfo { version: "v1".to_owned(), ..request_info("get", SECRETS, namespace, name) };
         let path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
         self.host.audit_read(self.request, &path, &info);
     }
 
     /// Fails with 403 Forbidden unless the caller may perform `verb` on `resource` of the history API group in `namespace`.
-    pub async fn require(
-        &self,
-        verb: &'static str,
-        resource: &str,
-        namespace: &str,
-    ) -> Result<(), Status> {
+    pub async fn require(&self, verb: &'static str, resource: &str, namespace: &str) -> Result<(), Status> {
         if self.may(verb, (GROUP, resource), namespace, "").await {
             return Ok(());
         }
@@ -123,17 +91,14 @@ impl<'a> Caller<'a> {
     /// Returns whether the user may list the change history that contains this entry. That does not imply permission to read the entry's
     /// object.
     pub async fn may_list(&mut self, entry: &Entry) -> bool {
-        self.remembered("list", (GROUP, CHANGES), self.authority(entry), "")
-            .await
+        self.remembered("list", (GROUP, CHANGES), self.authority(entry), "").await
     }
 
     pub async fn sees(&mut self, entry: &Entry) -> bool {
         let (namespace, resource) = (self.authority(entry), entry.change.group_resource());
         self.may_list(entry).await
             && (self.remembered("get", resource, namespace, "").await
-                || self
-                    .remembered("get", resource, namespace, &entry.change.name)
-                    .await)
+                || self.remembered("get", resource, namespace, &entry.change.name).await)
     }
 
     /// Returns those of the journal's `entries` that the calling user is authorized to see.
@@ -147,13 +112,7 @@ impl<'a> Caller<'a> {
         visible
     }
 
-    async fn remembered(
-        &mut self,
-        verb: &'static str,
-        resource: (&str, &str),
-        namespace: &str,
-        name: &str,
-    ) -> bool {
+    async fn remembered(&mut self, verb: &'static str, resource: (&str, &str), namespace: &str, name: &str) -> bool {
         let key = [verb, resource.0, resource.1, namespace, name].join("/");
         if let Some(decision) = self.decisions.get(&key) {
             return *decision;

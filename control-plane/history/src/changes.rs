@@ -16,15 +16,8 @@ const LARGEST_PAGE: usize = 2000;
 /// exceeds the limit.
 const DIFFED_BYTES_LIMIT: u64 = 4 << 20;
 
-pub(crate) async fn list(
-    caller: &mut Caller<'_>,
-    pause: Option<Pause>,
-) -> Result<ChangeList, Status> {
-    let limit = caller
-        .query
-        .limit
-        .unwrap_or(DEFAULT_PAGE)
-        .clamp(1, LARGEST_PAGE);
+pub(crate) async fn list(caller: &mut Caller<'_>, pause: Option<Pause>) -> Result<ChangeList, Status> {
+    let limit = caller.query.limit.unwrap_or(DEFAULT_PAGE).clamp(1, LARGEST_PAGE);
     let selection = Selection::of(caller).await?;
     let (mut scan, mut newest) = (selection.scan(caller.host), Vec::new());
     while let Some(mut page) = scan.next_page().await? {
@@ -41,11 +34,7 @@ pub(crate) async fn list(
             break;
         }
     }
-    Ok(ChangeList {
-        more: newest.len() > items.len(),
-        items,
-        paused: pause.map(|pause| pause.to_string()),
-    })
+    Ok(ChangeList { more: newest.len() > items.len(), items, paused: pause.map(|pause| pause.to_string()) })
 }
 
 /// Returns the change of a journal entry as the API shows it, with its diff if the request asks for one.

@@ -77,11 +77,7 @@ impl Index {
     pub async fn load(store: &dyn Store) -> Result<Self, Status> {
         let revision = store.read_index().await.map_err(from_store)?;
         let watch = store.watch(journal::all_entries(), revision + 1).await;
-        let mut index = Self {
-            scopes: BTreeMap::new(),
-            watch: watch.map_err(from_store)?,
-            revision,
-        };
+        let mut index = Self { scopes: BTreeMap::new(), watch: watch.map_err(from_store)?, revision };
         let mut scan = Scan::new(store, &[]);
         while let Some(page) = scan.next_newest().await? {
             for stored in &page {
@@ -106,8 +102,7 @@ impl Index {
     }
 
     fn set(&mut self, key: &[u8], summary: Option<Summary>) {
-        let parsed =
-            journal::parse_key(key).and_then(|(scope, text)| Some((scope, Suffix::parse(text)?)));
+        let parsed = journal::parse_key(key).and_then(|(scope, text)| Some((scope, Suffix::parse(text)?)));
         let Some((scope, suffix)) = parsed else {
             return;
         };
@@ -128,11 +123,8 @@ impl Index {
         let is_expired = |suffix: &Suffix| suffix.microsecond < oldest;
         let weigh = |entries: &BTreeMap<Suffix, Summary>| {
             let kept = entries.iter().filter(|(suffix, _)| !is_expired(suffix));
-            kept.map(|(_, entry)| Weighed {
-                id: entry.id,
-                bytes: ENTRY_BYTES + u64::from(entry.states_bytes),
-            })
-            .collect()
+            kept.map(|(_, entry)| Weighed { id: entry.id, bytes: ENTRY_BYTES + u64::from(entry.states_bytes) })
+                .collect()
         };
         let dropped = excess(self.scopes.values().map(weigh).collect(), limit);
         let mut keys = Vec::new();
@@ -140,10 +132,7 @@ impl Index {
             for (suffix, entry) in entries {
                 if is_expired(suffix) || dropped.binary_search(&entry.id).is_ok() {
                     let suffix = suffix.text();
-                    keys.push([
-                        journal::entry_key(scope, &suffix),
-                        journal::states_key(entry.is_secret, &suffix),
-                    ]);
+                    keys.push([journal::entry_key(scope, &suffix), journal::states_key(entry.is_secret, &suffix)]);
                 }
             }
         }
@@ -192,15 +181,11 @@ mod tests {
         let all = Scan::new(store, &[]).collect(|_| true).await.unwrap();
         let mut scopes = BTreeMap::<&str, Vec<Weighed>>::new();
         for entry in &all {
-            let kept = (entry.change.time >= oldest).then(|| Weighed {
-                id: entry.change.id,
-                bytes: entry.weight(),
-            });
+            let kept = (entry.change.time >= oldest).then(|| Weighed { id: entry.change.id, bytes: entry.weight() });
             scopes.entry(entry.scope()).or_default().extend(kept);
         }
         let dropped = excess(scopes.into_values().collect(), limit);
-        let goes =
-            |entry: &&Entry| entry.change.time < oldest || dropped.contains(&entry.change.id);
+        let goes = |entry: &&Entry| entry.change.time < oldest || dropped.contains(&entry.change.id);
         let keys = |entry: &Entry| {
             let rows = journal::rows(entry, Bytes::from_static(b"states"));
             [rows[0].0.clone(), rows[1].0.clone()]
@@ -211,22 +196,9 @@ mod tests {
     }
 
     async fn record(store: &dyn Store, entry: &Entry) {
-        let put = |(key, value)| Op::Put {
-            key,
-            value,
-            lease: 0,
-        };
-        let then = journal::rows(entry, Bytes::new())
-            .into_iter()
-            .map(put)
-            .collect();
-        store
-            .txn(Txn {
-                then,
-                ..Txn::default()
-            })
-            .await
-            .unwrap();
+        let put = |(key, value)| Op::Put { key, value, lease: 0 };
+        let then = journal::rows(entry, Bytes::new()).into_iter().map(put).collect();
+        store.txn(Txn { then, ..Txn::default() }).await.unwrap();
     }
 
     proptest! {

@@ -10,8 +10,7 @@
 use api_client::FormerVolume;
 use api_machinery::{Status, Timestamp};
 use api_server::{
-    Entry as StoreEntry, HISTORY_SECRETS_PREFIX, KeyRange, Op, Revision, Store, StoreError, Txn,
-    from_store,
+    Entry as StoreEntry, HISTORY_SECRETS_PREFIX, KeyRange, Op, Revision, Store, StoreError, Txn, from_store,
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -123,10 +122,7 @@ pub(crate) fn parse_key(key: &[u8]) -> Option<(&str, &str)> {
 pub(crate) fn rows(entry: &Entry, states: Bytes) -> Vec<(Bytes, Bytes)> {
     let json = serde_json::to_vec(entry).expect("an entry is JSON");
     let states = (!states.is_empty()).then(|| (entry.states_key(), states));
-    [(entry.key(), json.into())]
-        .into_iter()
-        .chain(states)
-        .collect()
+    [(entry.key(), json.into())].into_iter().chain(states).collect()
 }
 
 /// Reads the copies of the object that the journal has stored for `entry`, from before and after the change. Returns `None` if the entry
@@ -135,11 +131,7 @@ pub(crate) async fn states(store: &dyn Store, entry: &Entry) -> Result<Option<St
     match store.get(&entry.states_key()).await {
         Ok((found, _)) => Ok(found.and_then(|found| States::decode(&found.value))),
         Err(StoreError::Internal(error)) => {
-            tracing::warn!(
-                error,
-                change = entry.change.id,
-                "failed to read an object from the journal"
-            );
+            tracing::warn!(error, change = entry.change.id, "failed to read an object from the journal");
             Ok(None)
         }
         Err(error) => Err(from_store(error)),
@@ -152,13 +144,7 @@ pub(crate) async fn delete(store: &dyn Store, entries: Vec<[Bytes; 2]>) -> Resul
     for entries in entries.chunks(DELETIONS_PER_TXN) {
         let keys = entries.as_flattened().iter().cloned();
         let then = keys.map(|key| Op::Delete { key }).collect();
-        store
-            .txn(Txn {
-                then,
-                ..Txn::default()
-            })
-            .await
-            .map_err(from_store)?;
+        store.txn(Txn { then, ..Txn::default() }).await.map_err(from_store)?;
     }
     Ok(())
 }
@@ -177,16 +163,9 @@ impl<'a> Scan<'a> {
         let range = |below: &str| KeyRange::prefix(format!("{PREFIX}{CHANGES}{below}").as_bytes());
         let ranges = match scopes {
             [] => vec![all_entries()],
-            _ => scopes
-                .iter()
-                .map(|scope| range(&format!("{scope}/")))
-                .collect(),
+            _ => scopes.iter().map(|scope| range(&format!("{scope}/"))).collect(),
         };
-        Self {
-            store,
-            ranges,
-            revision: 0,
-        }
+        Self { store, ranges, revision: 0 }
     }
 
     async fn next_stored(&mut self) -> Result<Option<Vec<StoreEntry>>, Status> {
@@ -194,11 +173,7 @@ impl<'a> Scan<'a> {
             return Ok(None);
         };
         tokio::task::yield_now().await;
-        let page = self
-            .store
-            .range(range.clone(), PAGE_ENTRIES, self.revision)
-            .await
-            .map_err(from_store)?;
+        let page = self.store.range(range.clone(), PAGE_ENTRIES, self.revision).await.map_err(from_store)?;
         if self.revision == 0 {
             self.revision = page.revision;
         }
@@ -243,10 +218,7 @@ impl<'a> Scan<'a> {
         let mut count = 0;
         while let Some(mut page) = self.next_page().await? {
             page.retain(&test);
-            let keys = page
-                .iter()
-                .map(|entry| [entry.key(), entry.states_key()])
-                .collect();
+            let keys = page.iter().map(|entry| [entry.key(), entry.states_key()]).collect();
             delete(self.store, keys).await?;
             count += page.len();
         }

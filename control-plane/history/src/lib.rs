@@ -106,10 +106,7 @@ impl History {
     }
 
     fn host(&self) -> &dyn Host {
-        self.host
-            .get()
-            .expect("the API server has started")
-            .as_ref()
+        self.host.get().expect("the API server has started").as_ref()
     }
 
     fn pause(&self) -> Option<Pause> {
@@ -143,21 +140,12 @@ impl Extension for History {
             return Vec::new();
         };
         let states = states::encode(action, write.before, write.after);
-        let Some(entry) = record::entry(self.host(), write, action, states.len(), Timestamp::now())
-        else {
+        let Some(entry) = record::entry(self.host(), write, action, states.len(), Timestamp::now()) else {
             return Vec::new();
         };
         let rows = journal::rows(&entry, states);
-        self.count_added(
-            rows.iter()
-                .map(|(key, value)| (key.len() + value.len()) as u64)
-                .sum(),
-        );
-        let put = |(key, value)| Op::Put {
-            key,
-            value,
-            lease: 0,
-        };
+        self.count_added(rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum());
+        let put = |(key, value)| Op::Put { key, value, lease: 0 };
         rows.into_iter().map(put).collect()
     }
 

@@ -17,18 +17,10 @@ const CASCADING_USERS: [&str; 2] = [
     "system:serviceaccount:kube-system:generic-garbage-collector",
     "system:serviceaccount:kube-system:namespace-controller",
 ];
-pub(crate) const TOKEN_ACCOUNT: &[&str] = &[
-    "metadata",
-    "annotations",
-    "kubernetes.io/service-account.uid",
-];
+pub(crate) const TOKEN_ACCOUNT: &[&str] = &["metadata", "annotations", "kubernetes.io/service-account.uid"];
 /// The annotations that client-go and Patroni update to renew a leader-election lock in a ConfigMap or an Endpoints object. Such locks
 /// predate Leases.
-const LOCK_ANNOTATIONS: [&str; 3] = [
-    "control-plane.alpha.kubernetes.io/leader",
-    "renewTime",
-    "optime",
-];
+const LOCK_ANNOTATIONS: [&str; 3] = ["control-plane.alpha.kubernetes.io/leader", "renewTime", "optime"];
 /// The maximum length of a recorded object's name. Like the other limits here, it keeps an entry small whatever a client sends.
 const NAME_BYTES_LIMIT: usize = 1024;
 const TEXT_CHARS_LIMIT: usize = 256;
@@ -42,17 +34,11 @@ fn group_resource<'a>(write: &Write<'a>) -> (&'a str, &'a str) {
 /// Returns the action that the journal records for a write, or `None` if the write is not recorded.
 pub(crate) fn action(write: &Write<'_>) -> Option<Action> {
     let resource = group_resource(write);
-    if matches!(
-        resource,
-        ("" | "events.k8s.io", "events") | ("coordination.k8s.io", "leases")
-    ) {
+    if matches!(resource, ("" | "events.k8s.io", "events") | ("coordination.k8s.io", "leases")) {
         return None;
     }
     // A claim may be Terminating for longer than the journal reaches, and its node keeps the data only from its removal on.
-    if matches!(resource, NAMESPACES | CLAIMS)
-        && write.after.is_none()
-        && write.before.is_some_and(is_terminating)
-    {
+    if matches!(resource, NAMESPACES | CLAIMS) && write.after.is_none() && write.before.is_some_and(is_terminating) {
         return Some(Action::Finalize);
     }
     if is_routine(write) {
@@ -64,9 +50,7 @@ pub(crate) fn action(write: &Write<'_>) -> Option<Action> {
         (Some(before), Some(after)) if !is_terminating(after) => {
             is_edit(write, before, after).then_some(Action::Update)
         }
-        (Some(before), _) => {
-            (!(is_cascade(write) && is_regenerated(resource, before))).then_some(Action::Delete)
-        }
+        (Some(before), _) => (!(is_cascade(write) && is_regenerated(resource, before))).then_some(Action::Delete),
     }
 }
 
@@ -109,14 +93,8 @@ fn is_regenerated(resource: (&str, &str), object: &[u8]) -> bool {
         ("", "pods") | ("discovery.k8s.io", "endpointslices") => {
             owners(object).any(|owner| matches!(scan::find(owner, &["controller"]), Some(b"true")))
         }
-        ENDPOINTS => scan::find(
-            object,
-            &["metadata", "labels", "endpoints.kubernetes.io/managed-by"],
-        )
-        .is_some(),
-        ("", "configmaps") => {
-            scan::metadata_text(object, "name").is_some_and(|name| name == "kube-root-ca.crt")
-        }
+        ENDPOINTS => scan::find(object, &["metadata", "labels", "endpoints.kubernetes.io/managed-by"]).is_some(),
+        ("", "configmaps") => scan::metadata_text(object, "name").is_some_and(|name| name == "kube-root-ca.crt"),
         _ => false,
     }
 }
@@ -135,30 +113,20 @@ fn is_edit(write: &Write<'_>, before: &[u8], after: &[u8]) -> bool {
         return true;
     }
     let members = |object| {
-        scan::members(object)
-            .filter(|(key, _)| !matches!(*key, b"apiVersion" | b"kind" | b"metadata" | b"status"))
+        scan::members(object).filter(|(key, _)| !matches!(*key, b"apiVersion" | b"kind" | b"metadata" | b"status"))
     };
-    let mut metadata = EDITABLE_METADATA
-        .into_iter()
-        .filter(|key| !(is_lock && *key == "annotations"));
+    let mut metadata = EDITABLE_METADATA.into_iter().filter(|key| !(is_lock && *key == "annotations"));
     members(before).ne(members(after))
-        || metadata.any(|key| {
-            scan::find(before, &["metadata", key]) != scan::find(after, &["metadata", key])
-        })
+        || metadata.any(|key| scan::find(before, &["metadata", key]) != scan::find(after, &["metadata", key]))
 }
 
 fn has_lock(object: &[u8]) -> bool {
     let annotations = scan::find(object, &["metadata", "annotations"]).unwrap_or(b"{}");
-    LOCK_ANNOTATIONS
-        .into_iter()
-        .any(|key| scan::find(annotations, &[key]).is_some())
+    LOCK_ANNOTATIONS.into_iter().any(|key| scan::find(annotations, &[key]).is_some())
 }
 
 fn text(object: &[u8], path: &[&str]) -> String {
-    scan::find(object, path)
-        .and_then(scan::text)
-        .map(Cow::into_owned)
-        .unwrap_or_default()
+    scan::find(object, path).and_then(scan::text).map(Cow::into_owned).unwrap_or_default()
 }
 
 fn shortened(text: &str) -> String {
@@ -174,10 +142,7 @@ pub(crate) fn entry(
     now: Timestamp,
 ) -> Option<Entry> {
     let object = write.before.or(write.after)?;
-    let agent = write
-        .headers
-        .get(USER_AGENT)
-        .and_then(|agent| agent.to_str().ok());
+    let agent = write.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok());
     let change = Change {
         time: now,
         action,
@@ -190,16 +155,8 @@ pub(crate) fn entry(
         name: text(object, &["metadata", "name"]),
         uid: text(object, &["metadata", "uid"]),
         user: shortened(&write.user.name),
-        impersonator: write
-            .origin
-            .impersonator
-            .as_ref()
-            .map(|user| shortened(&user.name)),
-        client: shortened(
-            agent
-                .and_then(|agent| agent.split(' ').next())
-                .unwrap_or_default(),
-        ),
+        impersonator: write.origin.impersonator.as_ref().map(|user| shortened(&user.name)),
+        client: shortened(agent.and_then(|agent| agent.split(' ').next()).unwrap_or_default()),
         source_ip: write.origin.remote.map(|address| address.to_canonical()),
         cascade: action == Action::Delete && is_cascade(write),
         undo_of: write.origin.undo.as_ref().map(|undo| undo.change),
@@ -225,13 +182,8 @@ pub(crate) fn entry(
 
 /// Adds to `entry` the information about related objects that is needed to undo a deletion.
 fn note_related_objects(host: &dyn Host, entry: &mut Entry, object: &[u8]) {
-    let uids = owners(object)
-        .map(|owner| text(owner, &["uid"]))
-        .chain([text(object, TOKEN_ACCOUNT)]);
-    entry.owners = uids
-        .filter(|uid| (1..=UID_BYTES).contains(&uid.len()))
-        .take(OWNERS_LIMIT)
-        .collect();
+    let uids = owners(object).map(|owner| text(owner, &["uid"])).chain([text(object, TOKEN_ACCOUNT)]);
+    entry.owners = uids.filter(|uid| (1..=UID_BYTES).contains(&uid.len())).take(OWNERS_LIMIT).collect();
     let change = &entry.change;
     match (change.group_resource(), change.name.split_once('.')) {
         (CRDS, Some((plural, group))) => entry.instances = host.count(group, plural),
@@ -254,13 +206,10 @@ mod tests {
 
     const PLAIN: Option<&str> = Some(r#"{"metadata":{"name":"a"}}"#);
     const EDITED: Option<&str> = Some(r#"{"metadata":{"name":"a"},"data":{"k":"v"}}"#);
-    const TERMINATING: Option<&str> =
-        Some(r#"{"metadata":{"name":"a","deletionTimestamp":"2030-01-01T00:00:00Z"}}"#);
-    const CONTROLLED: Option<&str> =
-        Some(r#"{"metadata":{"name":"a","ownerReferences":[{"controller":true}]}}"#);
+    const TERMINATING: Option<&str> = Some(r#"{"metadata":{"name":"a","deletionTimestamp":"2030-01-01T00:00:00Z"}}"#);
+    const CONTROLLED: Option<&str> = Some(r#"{"metadata":{"name":"a","ownerReferences":[{"controller":true}]}}"#);
     const LOCK: Option<&str> = Some(r#"{"metadata":{"name":"a","annotations":{"renewTime":"1"}}}"#);
-    const RENEWED: Option<&str> =
-        Some(r#"{"metadata":{"name":"a","annotations":{"renewTime":"2"}}}"#);
+    const RENEWED: Option<&str> = Some(r#"{"metadata":{"name":"a","annotations":{"renewTime":"2"}}}"#);
 
     /// The author of a write in these tests: a user name, and whether the request came over the network.
     type Author = (&'static str, bool);
@@ -296,14 +245,8 @@ mod tests {
         for ((name, is_remote), verb, path, before, after, expected) in cases {
             let (resource, subresource) = path.split_once('/').unwrap_or((path, ""));
             let write = Write {
-                user: &UserInfo {
-                    name: name.into(),
-                    ..UserInfo::default()
-                },
-                origin: &Origin {
-                    remote: is_remote.then(|| [192, 0, 2, 1].into()),
-                    ..Origin::default()
-                },
+                user: &UserInfo { name: name.into(), ..UserInfo::default() },
+                origin: &Origin { remote: is_remote.then(|| [192, 0, 2, 1].into()), ..Origin::default() },
                 info: &RequestInfo {
                     verb,
                     resource: resource.into(),

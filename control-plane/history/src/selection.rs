@@ -35,24 +35,12 @@ impl<'a> Selection<'a> {
         for one in types.iter().flatten() {
             require_known(caller, one).await?;
         }
-        let namespace = if query.changes.is_empty() {
-            caller.request.info.namespace.as_str()
-        } else {
-            ""
-        };
-        Ok(Self {
-            query,
-            types,
-            namespace,
-            namespace_uid: namespace_uid(host, namespace),
-        })
+        let namespace = if query.changes.is_empty() { caller.request.info.namespace.as_str() } else { "" };
+        Ok(Self { query, types, namespace, namespace_uid: namespace_uid(host, namespace) })
     }
 
     pub fn with_earlier_namespaces(self) -> Self {
-        Self {
-            namespace_uid: None,
-            ..self
-        }
+        Self { namespace_uid: None, ..self }
     }
 
     /// Returns the namespaces whose journal entries can match the query, or `None` if all namespaces can. An empty string stands for the
@@ -144,9 +132,7 @@ async fn require_known(caller: &mut Caller<'_>, one: &Type) -> Result<(), Status
     } else {
         "for the objects of a deleted CRD, use its kind or its plural".to_owned()
     };
-    Err(Status::bad_request(format!(
-        "the server doesn't have a resource type {word:?} with a history; {advice}"
-    )))
+    Err(Status::bad_request(format!("the server doesn't have a resource type {word:?} with a history; {advice}")))
 }
 
 #[cfg(test)]
@@ -160,19 +146,11 @@ mod tests {
     /// `TYPE/NAME`. The current UID of the namespace is set to the placeholder `"now"`.
     fn selection(namespace: &'static str, objects: &[&str]) -> Selection<'static> {
         let table = KindTable::builtin();
-        let kinds = ["secrets", "namespaces", "nodes"]
-            .map(|plural| table.resource("", "v1", plural).unwrap().clone());
+        let kinds = ["secrets", "namespaces", "nodes"].map(|plural| table.resource("", "v1", plural).unwrap().clone());
         let objects = Vec::from_iter(objects.iter().map(|text| ObjectFilter::parse(text)));
-        let types = Vec::from_iter(
-            objects
-                .iter()
-                .map(|object| vec![Type::resolve(&object.types, &kinds)]),
-        );
+        let types = Vec::from_iter(objects.iter().map(|object| vec![Type::resolve(&object.types, &kinds)]));
         Selection {
-            query: Query {
-                objects,
-                ..Query::default()
-            },
+            query: Query { objects, ..Query::default() },
             types,
             namespace,
             namespace_uid: Some("now".to_owned()),
@@ -193,8 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn history_query_matches_objects_by_name_but_not_those_of_a_deleted_namespace_of_the_same_name()
-    {
+    fn history_query_matches_objects_by_name_but_not_those_of_a_deleted_namespace_of_the_same_name() {
         let entries = [
             entry("secrets", "shop", "a", "now"),
             entry("secrets", "shop", "b", "now"),
@@ -209,10 +186,7 @@ mod tests {
         };
         check(selection("", &[]), &[0, 1, 2, 3, 4, 5]);
         check(selection("shop", &[]), &[0, 1, 4]);
-        check(
-            selection("shop", &[]).with_earlier_namespaces(),
-            &[0, 1, 2, 4],
-        );
+        check(selection("shop", &[]).with_earlier_namespaces(), &[0, 1, 2, 4]);
         check(selection("shop", &["secrets"]), &[0, 1]);
         check(selection("shop", &["secrets/a"]), &[0]);
         check(selection("", &["secrets/a"]), &[0, 2, 3]);

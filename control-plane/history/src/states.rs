@@ -14,8 +14,7 @@ use crate::api::Action;
 /// common.
 const BLOCK_BYTES: usize = 64;
 /// The metadata that users can change.
-pub(crate) const EDITABLE_METADATA: [&str; 4] =
-    ["labels", "annotations", "finalizers", "ownerReferences"];
+pub(crate) const EDITABLE_METADATA: [&str; 4] = ["labels", "annotations", "finalizers", "ownerReferences"];
 
 pub(crate) struct States {
     pub before: Value,
@@ -28,12 +27,8 @@ pub(crate) fn encode(action: Action, before: Option<&[u8]>, after: Option<&[u8]>
     let Some(before) = before else {
         return Bytes::new();
     };
-    let after = after
-        .filter(|_| action == Action::Update)
-        .unwrap_or(b"null");
-    let blocks = before
-        .rchunks_exact(BLOCK_BYTES)
-        .zip(after.rchunks_exact(BLOCK_BYTES));
+    let after = after.filter(|_| action == Action::Update).unwrap_or(b"null");
+    let blocks = before.rchunks_exact(BLOCK_BYTES).zip(after.rchunks_exact(BLOCK_BYTES));
     let shared = blocks.take_while(|(one, other)| one == other).count() * BLOCK_BYTES;
     let mut value = Vec::with_capacity(8 + before.len() + after.len() - shared);
     value.put_u32(before.len() as u32);
@@ -45,16 +40,10 @@ pub(crate) fn encode(action: Action, before: Option<&[u8]>, after: Option<&[u8]>
 
 impl States {
     pub fn decode(mut value: &[u8]) -> Option<Self> {
-        let (length, shared) = (
-            value.try_get_u32().ok()? as usize,
-            value.try_get_u32().ok()? as usize,
-        );
+        let (length, shared) = (value.try_get_u32().ok()? as usize, value.try_get_u32().ok()? as usize);
         let (before, rest) = value.split_at_checked(length)?;
         let after = [rest, &before[length.checked_sub(shared)?..]].concat();
-        Some(Self {
-            before: parse_stored(before)?,
-            after: parse_stored(&after)?,
-        })
+        Some(Self { before: parse_stored(before)?, after: parse_stored(&after)? })
     }
 }
 
@@ -64,10 +53,7 @@ pub(crate) fn content(object: &Value) -> Value {
     for (key, value) in object.as_object().into_iter().flatten() {
         let value = match key.as_str() {
             "apiVersion" | "kind" | "status" => continue,
-            "metadata" => EDITABLE_METADATA
-                .iter()
-                .filter_map(|key| Some((*key, value.get(key)?.clone())))
-                .collect(),
+            "metadata" => EDITABLE_METADATA.iter().filter_map(|key| Some((*key, value.get(key)?.clone()))).collect(),
             _ => value.clone(),
         };
         content.insert(key.clone(), value);

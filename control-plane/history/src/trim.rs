@@ -40,8 +40,7 @@ impl History {
 
     fn measure_space(&self) -> Space {
         let left = self.master.space();
-        self.is_space_scarce
-            .store(left != Space::Enough, Ordering::Relaxed);
+        self.is_space_scarce.store(left != Space::Enough, Ordering::Relaxed);
         left
     }
 
@@ -53,11 +52,7 @@ impl History {
     /// journal is paused for lack of space.
     pub async fn maintain(&self, space: &Check) {
         let is_off = self.limits.age.is_zero();
-        let expiry_interval = if is_off {
-            EXPIRY_INTERVAL
-        } else {
-            EXPIRY_INTERVAL.min(self.limits.age)
-        };
+        let expiry_interval = if is_off { EXPIRY_INTERVAL } else { EXPIRY_INTERVAL.min(self.limits.age) };
         let distrust = CLOCK_DISTRUST.min(self.limits.age);
         let (mut clock, mut next_expiry) = (ClockSteps::new(), Instant::now() + distrust);
         let (mut trimmed_to, mut index) = (u64::MAX, None);
@@ -65,10 +60,7 @@ impl History {
             self.follow(&mut index).await;
             let left = self.measure_space();
             if left != Space::Enough && !is_off {
-                space.fail(format_args!(
-                    "changes are not recorded: {}",
-                    Pause::LowSpace
-                ))
+                space.fail(format_args!("changes are not recorded: {}", Pause::LowSpace))
             } else {
                 space.pass()
             }
@@ -85,10 +77,7 @@ impl History {
             let has_grown = self.has_grown();
             if expires || limit < trimmed_to || has_grown {
                 self.added.store(0, Ordering::Relaxed);
-                let oldest = Timestamp::now()
-                    .checked_sub(self.limits.age)
-                    .ok()
-                    .filter(|_| expires);
+                let oldest = Timestamp::now().checked_sub(self.limits.age).ok().filter(|_| expires);
                 trimmed_to = u64::MAX;
                 match self.trim(&mut index, limit, oldest).await {
                     Ok(()) if expires => next_expiry = Instant::now() + expiry_interval,
@@ -104,20 +93,13 @@ impl History {
 
     /// Deletes the history entries that exceed the history's size `limit`, and those that are older than `oldest`. If `index` is `None`,
     /// the index of the entries is loaded from the store first.
-    async fn trim(
-        &self,
-        index: &mut Option<Index>,
-        limit: u64,
-        oldest: Option<Timestamp>,
-    ) -> Result<(), Status> {
+    async fn trim(&self, index: &mut Option<Index>, limit: u64, oldest: Option<Timestamp>) -> Result<(), Status> {
         let store = self.host().store();
         let mut current = match index.take() {
             Some(index) => index,
             None => Index::load(store).await?,
         };
-        current
-            .follow(store.read_index().await.map_err(from_store)?)
-            .await?;
+        current.follow(store.read_index().await.map_err(from_store)?).await?;
         let keys = index.insert(current).keys_to_delete(limit, oldest);
         journal::delete(store, keys).await
     }

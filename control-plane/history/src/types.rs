@@ -36,32 +36,23 @@ impl Type {
         let stored = || kinds.iter().filter(|kind| kind.is_stored());
         let is_name = |one: &str| one.eq_ignore_ascii_case(name);
         let ranked = stored().filter_map(|kind| {
-            let is_full = [&kind.plural, &kind.singular, &kind.kind]
-                .into_iter()
-                .any(|one| is_name(one));
+            let is_full = [&kind.plural, &kind.singular, &kind.kind].into_iter().any(|one| is_name(one));
             let rank = group_rank(suffix, &kind.group, |version| kind.serves(version))?;
             // As for kubectl, a full name goes before another kind's short name.
-            (is_full || kind.short_names.iter().any(|one| is_name(one)))
-                .then_some(((!is_full, rank), kind))
+            (is_full || kind.short_names.iter().any(|one| is_name(one))).then_some(((!is_full, rank), kind))
         });
         if let Some((_, kind)) = ranked.min_by_key(|(rank, _)| *rank) {
             return Self::Served(vec![kind.clone()]);
         }
         let in_category = stored().filter(|kind| kind.categories.iter().any(|one| *one == word));
         let in_category = Vec::from_iter(in_category.cloned());
-        if in_category.is_empty() {
-            Self::Unserved(word.to_owned())
-        } else {
-            Self::Served(in_category)
-        }
+        if in_category.is_empty() { Self::Unserved(word.to_owned()) } else { Self::Served(in_category) }
     }
 
     pub fn matches(&self, entry: &Entry) -> bool {
         let change = &entry.change;
         match self {
-            Self::Served(kinds) => kinds
-                .iter()
-                .any(|kind| (&*kind.group, &*kind.plural) == change.group_resource()),
+            Self::Served(kinds) => kinds.iter().any(|kind| (&*kind.group, &*kind.plural) == change.group_resource()),
             Self::Unserved(word) => {
                 let (name, suffix) = word.split_once('.').unwrap_or((word, ""));
                 let names = [&change.resource, &change.kind];
@@ -81,13 +72,8 @@ mod tests {
     #[test]
     fn type_name_resolves_to_the_same_kinds_as_in_kubectl() {
         let table = KindTable::builtin();
-        let kinds = [
-            ("", "services"),
-            ("", "configmaps"),
-            ("apps", "deployments"),
-            ("networking.k8s.io", "ingresses"),
-        ]
-        .map(|(group, plural)| table.resource(group, "v1", plural).unwrap().clone());
+        let kinds = [("", "services"), ("", "configmaps"), ("apps", "deployments"), ("networking.k8s.io", "ingresses")]
+            .map(|(group, plural)| table.resource(group, "v1", plural).unwrap().clone());
         for (word, expected) in [
             ("svc", "services"),
             ("Deployment", "deployments"),
@@ -100,9 +86,7 @@ mod tests {
             ("widgets", ""),
         ] {
             let found = match Type::resolve(word, &kinds) {
-                Type::Served(kinds) => {
-                    Vec::from_iter(kinds.iter().map(|kind| kind.plural.to_string()))
-                }
+                Type::Served(kinds) => Vec::from_iter(kinds.iter().map(|kind| kind.plural.to_string())),
                 Type::Unserved(_) => Vec::new(),
             };
             assert_eq!(found.join(" "), expected, "{word}");

@@ -71,8 +71,7 @@ async fn related(caller: &Caller<'_>, changes: &[Entry]) -> Result<Vec<Entry>, S
     let uids = HashSet::<_>::from_iter(changes().map(|change| &change.uid));
     let helm_users = HashSet::<_>::from_iter(changes().filter_map(reactions::helm_user));
     let has_cascade = changes().any(|change| {
-        matches!(change.action, Action::Delete | Action::Finalize)
-            || reactions::may_be_scale_down(change)
+        matches!(change.action, Action::Delete | Action::Finalize) || reactions::may_be_scale_down(change)
     });
     let mut scopes = BTreeSet::from_iter(changes().map(|change| change.namespace.as_str()));
     // What is outside of all namespaces can own objects in each, and a release can have objects in each.
@@ -187,10 +186,7 @@ impl<'a> Undo<'a> {
 
     async fn plan(&self) -> Result<Plan, Status> {
         let previews = Vec::from_iter(self.targets().map(|target| self.preview(target)));
-        let mut steps = concurrently(previews)
-            .await
-            .into_iter()
-            .collect::<Result<Vec<_>, _>>()?;
+        let mut steps = concurrently(previews).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         let blocked = self.resolve_conflicts(&mut steps);
         let is_settling = self.is_settling();
         for (target, step) in self.targets().zip(&mut steps) {
@@ -206,9 +202,7 @@ impl<'a> Undo<'a> {
         }
         let mut warnings = self.request.warnings.clone();
         if let hidden @ 1.. = self.request.hidden {
-            warnings.push(format!(
-                "{hidden} more objects were changed, which you may not read"
-            ));
+            warnings.push(format!("{hidden} more objects were changed, which you may not read"));
         }
         let (first, others) = (self.request.changes.split_first()).expect("a request has a change");
         Ok(Plan {
@@ -229,9 +223,8 @@ impl<'a> Undo<'a> {
         }
         let conflicts = self.targets().zip(&*steps);
         let conflicts = conflicts.filter(|(_, step)| step.effect == Effect::Conflict);
-        let conflicts = HashMap::<_, _>::from_iter(
-            conflicts.map(|(target, _)| (target.entry.change.uid.as_str(), target)),
-        );
+        let conflicts =
+            HashMap::<_, _>::from_iter(conflicts.map(|(target, _)| (target.entry.change.uid.as_str(), target)));
         if !self.caller.query.partial {
             return !conflicts.is_empty() || self.request.hidden > 0;
         }
@@ -265,17 +258,17 @@ impl<'a> Undo<'a> {
         for step in steps {
             if step.effect.writes() && mixed.contains(step.namespace.as_str()) {
                 step.effect = Effect::Conflict;
-                step.note = "it is left out with its namespace, which has both a conflict and objects that were replaced".to_owned();
+                step.note =
+                    "it is left out with its namespace, which has both a conflict and objects that were replaced"
+                        .to_owned();
             }
         }
     }
 
     fn is_settling(&self) -> bool {
         let now = Timestamp::now();
-        self.targets().any(|target| {
-            target.goal == Goal::Restore
-                && now.duration_since(target.entry.change.time).abs() < SETTLING
-        })
+        self.targets()
+            .any(|target| target.goal == Goal::Restore && now.duration_since(target.entry.change.time).abs() < SETTLING)
     }
 
     /// Runs the steps of an undo stage by stage. A stage runs only if the earlier ones succeeded. For example, a StatefulSet that was
@@ -283,22 +276,19 @@ impl<'a> Undo<'a> {
     async fn apply(&self, steps: &mut [Step]) {
         let mut rest = steps.iter_mut();
         for stage in &self.stages {
-            let writes = stage
-                .iter()
-                .zip(&mut rest)
-                .filter(|(_, step)| step.effect.writes());
+            let writes = stage.iter().zip(&mut rest).filter(|(_, step)| step.effect.writes());
             let writes = Vec::from_iter(writes.map(|(target, step)| self.apply_step(target, step)));
             if concurrently(writes).await.contains(&false) {
                 return;
             }
         }
         // All owners are back now.
-        let is_there = |step: &Step| {
-            step.failure.is_none() && (step.effect.writes() || step.effect == Effect::Unchanged)
-        };
-        let owned = self.targets().zip(steps).filter(|(target, step)| {
-            target.goal == Goal::Restore && !target.entry.owners.is_empty() && is_there(step)
-        });
+        let is_there =
+            |step: &Step| step.failure.is_none() && (step.effect.writes() || step.effect == Effect::Unchanged);
+        let owned = self
+            .targets()
+            .zip(steps)
+            .filter(|(target, step)| target.goal == Goal::Restore && !target.entry.owners.is_empty() && is_there(step));
         let links = Vec::from_iter(owned.map(|(target, step)| self.apply_step(target, step)));
         concurrently(links).await;
     }
@@ -318,11 +308,7 @@ impl<'a> Undo<'a> {
             || status.code == 500 && !is_partial
             || status.message.contains(MISSING_ACCOUNT);
         let fatal = stage(&target.entry) == Stage::Container;
-        step.failure = Some(Failure {
-            message: status.message.clone(),
-            transient,
-            fatal,
-        });
+        step.failure = Some(Failure { message: status.message.clone(), transient, fatal });
         is_partial && !transient && !fatal
     }
 
@@ -330,8 +316,6 @@ impl<'a> Undo<'a> {
     /// plan does not keep the objects' content, and because earlier stages of the undo have changed the cluster.
     async fn write(&self, target: &Target) -> Result<(), Status> {
         let decision = self.decide(target).await?;
-        decision
-            .send(self.caller, &target.entry, target.cause.id)
-            .await
+        decision.send(self.caller, &target.entry, target.cause.id).await
     }
 }

@@ -136,11 +136,7 @@ impl Conflict {
 
 fn conflict_message(conflicts: &[Conflict]) -> String {
     if let [only] = conflicts {
-        return format!(
-            "Apply failed with 1 conflict: {}: {}",
-            only.cause(),
-            only.path
-        );
+        return format!("Apply failed with 1 conflict: {}: {}", only.cause(), only.path);
     }
     let mut lines = Vec::new();
     let mut last = None;
@@ -151,11 +147,7 @@ fn conflict_message(conflicts: &[Conflict]) -> String {
         }
         lines.push(format!("- {}", conflict.path));
     }
-    format!(
-        "Apply failed with {} conflicts: {}",
-        conflicts.len(),
-        lines.join("\n")
-    )
+    format!("Apply failed with {} conflicts: {}", conflicts.len(), lines.join("\n"))
 }
 
 /// Performs a server-side apply of `config`, and returns the new object with its `managedFields`. The caller must still decode and default
@@ -180,41 +172,24 @@ pub fn apply<T: ObjectType>(
             writer.api_version
         )));
     }
-    if config
-        .pointer("/metadata/managedFields")
-        .is_some_and(|list| !list.is_null())
-    {
-        return Err(ApplyError::BadRequest(
-            "metadata.managedFields must be nil".to_owned(),
-        ));
+    if config.pointer("/metadata/managedFields").is_some_and(|list| !list.is_null()) {
+        return Err(ApplyError::BadRequest("metadata.managedFields must be nil".to_owned()));
     }
     walk::validate(writer.object_type.root(), config).map_err(|error| {
-        let text = |pointer: &str| {
-            config
-                .pointer(pointer)
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-        };
+        let text = |pointer: &str| config.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
         let object = format!("{}/{}", text("/metadata/namespace"), text("/metadata/name"));
         let kind = format!("{version}, Kind={}", text("/kind"));
-        ApplyError::Internal(format!(
-            "failed to create typed patch object ({object}; {kind}): {error}"
-        ))
+        ApplyError::Internal(format!("failed to create typed patch object ({object}; {kind}): {error}"))
     })?;
     let mut old = live.cloned().unwrap_or_else(|| writer.object_type.empty());
     let list = take_managed_fields(&mut old);
-    let mut managers = managed::decode(list.as_ref()).map_err(|error| {
-        ApplyError::Internal(format!("failed to decode managed fields: {error}"))
-    })?;
+    let mut managers = managed::decode(list.as_ref())
+        .map_err(|error| ApplyError::Internal(format!("failed to decode managed fields: {error}")))?;
     if managers.is_empty() {
         managers = first_owners(writer, &old)?;
     }
     let nothing = FieldSet::default();
-    let may_take = if force {
-        ConflictPolicy::All
-    } else {
-        ConflictPolicy::Only(&nothing)
-    };
+    let may_take = if force { ConflictPolicy::All } else { ConflictPolicy::Only(&nothing) };
     let mut applied = try_apply(writer, &old, config, &managers, may_take);
     if writer.manager == "kubectl" {
         applied = allow_last_applied(writer, &old, config, &managers, applied);
@@ -233,14 +208,9 @@ pub fn apply<T: ObjectType>(
 /// # Errors
 ///
 /// Fails if the configuration does not fit the type, or sets a part of an atomic value.
-pub fn merge_configuration(
-    object_type: impl ObjectType,
-    live: &Value,
-    config: &Value,
-) -> Result<Value, String> {
+pub fn merge_configuration(object_type: impl ObjectType, live: &Value, config: &Value) -> Result<Value, String> {
     let node = object_type.root();
-    walk::validate(node, config)
-        .map_err(|error| format!("failed to convert patch object to typed object: {error}"))?;
+    walk::validate(node, config).map_err(|error| format!("failed to convert patch object to typed object: {error}"))?;
     let atomic = walk::atomic_paths(node, config);
     if !atomic.is_empty() {
         return Err(format!(
@@ -298,10 +268,7 @@ fn allow_last_applied(
 /// If the object has kubectl's last-applied annotation, kubectl owns the fields listed there, and nobody owns the other fields. Those other
 /// fields were set by the server or a controller, such as a Job's selector or a pod's token volume. They must survive an apply that takes
 /// over all fields.
-fn first_owners(
-    writer: &FieldManager<'_, impl ObjectType>,
-    live: &Value,
-) -> Result<Managers, ApplyError> {
+fn first_owners(writer: &FieldManager<'_, impl ObjectType>, live: &Value) -> Result<Managers, ApplyError> {
     let owners = |name| {
         let empty = writer.object_type.empty();
         tracked(writer, &empty, live, Managers::new(), name)
@@ -310,10 +277,7 @@ fn first_owners(
         return owners(BEFORE_FIRST_APPLY);
     };
     let mut managers = owners(CLIENT_SIDE_APPLY)?;
-    let annotation = FieldSet::of_fields(&[
-        &["metadata", "annotations"],
-        &["metadata", "annotations", LAST_APPLIED],
-    ]);
+    let annotation = FieldSet::of_fields(&[&["metadata", "annotations"], &["metadata", "annotations", LAST_APPLIED]]);
     let applied = walk::fields_of(writer.object_type.root(), &last).union(annotation);
     for owned in managers.values_mut() {
         owned.fields = owned.fields.intersection(&applied);
@@ -324,10 +288,7 @@ fn first_owners(
 /// Returns the configuration in kubectl's last-applied annotation on `live`. Returns `None` unless that configuration has the request's API
 /// version and matches the object's type.
 fn last_applied(writer: &FieldManager<'_, impl ObjectType>, live: &Value) -> Option<Value> {
-    let text = live
-        .pointer("/metadata/annotations")?
-        .get(LAST_APPLIED)?
-        .as_str()?;
+    let text = live.pointer("/metadata/annotations")?.get(LAST_APPLIED)?.as_str()?;
     let last: Value = serde_json::from_str(text).ok()?;
     if last["apiVersion"].as_str() != Some(writer.api_version) {
         return None;
@@ -336,20 +297,12 @@ fn last_applied(writer: &FieldManager<'_, impl ObjectType>, live: &Value) -> Opt
     Some(last)
 }
 
-fn last_applied_fields(
-    writer: &FieldManager<'_, impl ObjectType>,
-    live: &Value,
-) -> Option<FieldSet> {
+fn last_applied_fields(writer: &FieldManager<'_, impl ObjectType>, live: &Value) -> Option<FieldSet> {
     let last = last_applied(writer, live)?;
     let node = writer.object_type.root();
     let changed = compare::compare(node, &last, live).ok()?;
     let fields = walk::fields_of(node, &last);
-    Some(
-        fields
-            .difference(&changed.modified)
-            .difference(&changed.added)
-            .difference(&changed.removed),
-    )
+    Some(fields.difference(&changed.modified).difference(&changed.added).difference(&changed.removed))
 }
 
 /// Sets kubectl's last-applied annotation of the object `new` to the applied configuration `config`, if the object already has that
@@ -358,11 +311,7 @@ fn sync_last_applied(new: &mut Value, config: &Value) {
     let Some(Value::Object(annotations)) = new.pointer_mut("/metadata/annotations") else {
         return;
     };
-    if annotations
-        .get(LAST_APPLIED)
-        .and_then(Value::as_str)
-        .is_none_or(str::is_empty)
-    {
+    if annotations.get(LAST_APPLIED).and_then(Value::as_str).is_none_or(str::is_empty) {
         return;
     }
     let mut config = config.clone();
@@ -380,10 +329,7 @@ fn sync_last_applied(new: &mut Value, config: &Value) {
 }
 
 fn take_managed_fields(value: &mut Value) -> Option<Value> {
-    value
-        .get_mut("metadata")?
-        .as_object_mut()?
-        .shift_remove("managedFields")
+    value.get_mut("metadata")?.as_object_mut()?.shift_remove("managedFields")
 }
 
 fn put_managed_fields(value: &mut Value, managers: &Managers) {

@@ -35,29 +35,18 @@ pub struct ColumnSet {
 }
 
 impl ColumnSet {
-    const fn new(
-        columns: &'static [Column],
-        cells: fn(&Value, Timestamp) -> Vec<Value>,
-    ) -> ColumnSet {
-        ColumnSet {
-            columns,
-            cells,
-            conditions: |_| Vec::new(),
-        }
+    const fn new(columns: &'static [Column], cells: fn(&Value, Timestamp) -> Vec<Value>) -> ColumnSet {
+        ColumnSet { columns, cells, conditions: |_| Vec::new() }
     }
 }
 
-const NAME: Column =
-    Column::text("Name", "Name of the object, unique within its namespace.").named();
+const NAME: Column = Column::text("Name", "Name of the object, unique within its namespace.").named();
 const AGE: Column = Column::text("Age", "Time since the object was created.");
 
-static DEFAULT: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::text("Created At", "When the object was created.").dated(),
-    ],
-    |object, _| cells::name_and_creation(object),
-);
+static DEFAULT: ColumnSet =
+    ColumnSet::new(&[NAME, Column::text("Created At", "When the object was created.").dated()], |object, _| {
+        cells::name_and_creation(object)
+    });
 
 const CORE: &str = "";
 const APPS: &str = "apps";
@@ -73,11 +62,7 @@ const METRICS: &str = "metrics.k8s.io";
 static TABLE: &[(&str, &str, &ColumnSet)] = &[
     (CORE, "Pod", &pod::POD),
     (CORE, "PodTemplate", &pod::POD_TEMPLATE),
-    (
-        CORE,
-        "ReplicationController",
-        &workload::REPLICATION_CONTROLLER,
-    ),
+    (CORE, "ReplicationController", &workload::REPLICATION_CONTROLLER),
     (APPS, "ReplicaSet", &workload::REPLICA_SET),
     (APPS, "Deployment", &workload::DEPLOYMENT),
     (APPS, "StatefulSet", &workload::STATEFUL_SET),
@@ -85,30 +70,14 @@ static TABLE: &[(&str, &str, &ColumnSet)] = &[
     (APPS, "ControllerRevision", &workload::CONTROLLER_REVISION),
     (BATCH, "Job", &workload::JOB),
     (BATCH, "CronJob", &workload::CRON_JOB),
-    (
-        "autoscaling",
-        "HorizontalPodAutoscaler",
-        &autoscaling::HORIZONTAL_POD_AUTOSCALER,
-    ),
+    ("autoscaling", "HorizontalPodAutoscaler", &autoscaling::HORIZONTAL_POD_AUTOSCALER),
     ("autoscaling", "Scale", &autoscaling::SCALE),
-    (
-        "policy",
-        "PodDisruptionBudget",
-        &policy::POD_DISRUPTION_BUDGET,
-    ),
+    ("policy", "PodDisruptionBudget", &policy::POD_DISRUPTION_BUDGET),
     (CORE, "ResourceQuota", &policy::RESOURCE_QUOTA),
-    (
-        "scheduling.k8s.io",
-        "PriorityClass",
-        &policy::PRIORITY_CLASS,
-    ),
+    ("scheduling.k8s.io", "PriorityClass", &policy::PRIORITY_CLASS),
     (CORE, "Service", &network::service::SERVICE),
     (CORE, "Endpoints", &network::endpoints::ENDPOINTS),
-    (
-        "discovery.k8s.io",
-        "EndpointSlice",
-        &network::endpoints::ENDPOINT_SLICE,
-    ),
+    ("discovery.k8s.io", "EndpointSlice", &network::endpoints::ENDPOINT_SLICE),
     (NETWORKING, "Ingress", &network::ingress::INGRESS),
     (NETWORKING, "IngressClass", &network::ingress::INGRESS_CLASS),
     (NETWORKING, "NetworkPolicy", &network::NETWORK_POLICY),
@@ -126,83 +95,27 @@ static TABLE: &[(&str, &str, &ColumnSet)] = &[
     ("events.k8s.io", "Event", &config::EVENT),
     (RBAC, "RoleBinding", &access::BINDING),
     (RBAC, "ClusterRoleBinding", &access::BINDING),
-    (
-        "certificates.k8s.io",
-        "CertificateSigningRequest",
-        &access::SIGNING_REQUEST,
-    ),
-    (
-        "certificates.k8s.io",
-        "ClusterTrustBundle",
-        &access::TRUST_BUNDLE,
-    ),
-    (
-        "certificates.k8s.io",
-        "PodCertificateRequest",
-        &access::POD_CERTIFICATE_REQUEST,
-    ),
+    ("certificates.k8s.io", "CertificateSigningRequest", &access::SIGNING_REQUEST),
+    ("certificates.k8s.io", "ClusterTrustBundle", &access::TRUST_BUNDLE),
+    ("certificates.k8s.io", "PodCertificateRequest", &access::POD_CERTIFICATE_REQUEST),
     (CORE, "PersistentVolume", &storage::PERSISTENT_VOLUME),
-    (
-        CORE,
-        "PersistentVolumeClaim",
-        &storage::PERSISTENT_VOLUME_CLAIM,
-    ),
+    (CORE, "PersistentVolumeClaim", &storage::PERSISTENT_VOLUME_CLAIM),
     (STORAGE, "StorageClass", &storage::STORAGE_CLASS),
-    (
-        STORAGE,
-        "VolumeAttributesClass",
-        &storage::VOLUME_ATTRIBUTES_CLASS,
-    ),
+    (STORAGE, "VolumeAttributesClass", &storage::VOLUME_ATTRIBUTES_CLASS),
     (STORAGE, "VolumeAttachment", &storage::VOLUME_ATTACHMENT),
     (STORAGE, "CSIDriver", &storage::CSI_DRIVER),
     (STORAGE, "CSINode", &storage::CSI_NODE),
-    (
-        STORAGE,
-        "CSIStorageCapacity",
-        &storage::CSI_STORAGE_CAPACITY,
-    ),
-    (
-        ADMISSION,
-        "MutatingWebhookConfiguration",
-        &server::WEBHOOK_CONFIGURATION,
-    ),
-    (
-        ADMISSION,
-        "ValidatingWebhookConfiguration",
-        &server::WEBHOOK_CONFIGURATION,
-    ),
-    (
-        ADMISSION,
-        "ValidatingAdmissionPolicy",
-        &server::VALIDATING_POLICY,
-    ),
-    (
-        ADMISSION,
-        "MutatingAdmissionPolicy",
-        &server::MUTATING_POLICY,
-    ),
-    (
-        ADMISSION,
-        "ValidatingAdmissionPolicyBinding",
-        &server::POLICY_BINDING,
-    ),
-    (
-        ADMISSION,
-        "MutatingAdmissionPolicyBinding",
-        &server::POLICY_BINDING,
-    ),
+    (STORAGE, "CSIStorageCapacity", &storage::CSI_STORAGE_CAPACITY),
+    (ADMISSION, "MutatingWebhookConfiguration", &server::WEBHOOK_CONFIGURATION),
+    (ADMISSION, "ValidatingWebhookConfiguration", &server::WEBHOOK_CONFIGURATION),
+    (ADMISSION, "ValidatingAdmissionPolicy", &server::VALIDATING_POLICY),
+    (ADMISSION, "MutatingAdmissionPolicy", &server::MUTATING_POLICY),
+    (ADMISSION, "ValidatingAdmissionPolicyBinding", &server::POLICY_BINDING),
+    (ADMISSION, "MutatingAdmissionPolicyBinding", &server::POLICY_BINDING),
     ("apiregistration.k8s.io", "APIService", &server::API_SERVICE),
     (FLOWCONTROL, "FlowSchema", &server::FLOW_SCHEMA),
-    (
-        FLOWCONTROL,
-        "PriorityLevelConfiguration",
-        &server::PRIORITY_LEVEL,
-    ),
-    (
-        "storagemigration.k8s.io",
-        "StorageVersionMigration",
-        &server::MIGRATION,
-    ),
+    (FLOWCONTROL, "PriorityLevelConfiguration", &server::PRIORITY_LEVEL),
+    ("storagemigration.k8s.io", "StorageVersionMigration", &server::MIGRATION),
     (RESOURCE, "DeviceTaintRule", &resource::DEVICE_TAINT_RULE),
     (RESOURCE, "DeviceClass", &resource::NAME_AND_AGE),
     (RESOURCE, "ResourceClaim", &resource::RESOURCE_CLAIM),
@@ -219,10 +132,7 @@ pub(crate) fn find(group: &str, kind: &str) -> &'static ColumnSet {
     {
         return &server::CUSTOM_RESOURCE_DEFINITION;
     }
-    TABLE
-        .iter()
-        .find(|(g, k, _)| *g == group && *k == kind)
-        .map_or(&DEFAULT, |(_, _, set)| set)
+    TABLE.iter().find(|(g, k, _)| *g == group && *k == kind).map_or(&DEFAULT, |(_, _, set)| set)
 }
 
 #[cfg(test)]
@@ -235,10 +145,7 @@ mod tests {
     fn every_kind_that_has_table_columns_for_kubectl_get_is_a_known_kind() {
         let kinds = KindTable::all();
         for (group, kind, _) in TABLE {
-            assert!(
-                *kind == "Scale" || kinds.kind(group, kind).is_some(),
-                "{group} {kind}"
-            );
+            assert!(*kind == "Scale" || kinds.kind(group, kind).is_some(), "{group} {kind}");
         }
     }
 }

@@ -10,13 +10,9 @@ use crate::meta::ObjectExt;
 
 /// Whether an annotation marks the StorageClass as the default. Several classes may have it.
 pub fn is_default_storage_class(class: &Value) -> bool {
-    const ANNOTATIONS: [&str; 2] = [
-        "storageclass.kubernetes.io/is-default-class",
-        "storageclass.beta.kubernetes.io/is-default-class",
-    ];
-    ANNOTATIONS
-        .iter()
-        .any(|key| class.annotation(key) == Some("true"))
+    const ANNOTATIONS: [&str; 2] =
+        ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+    ANNOTATIONS.iter().any(|key| class.annotation(key) == Some("true"))
 }
 
 /// Returns the name of the default class. If several classes are marked as default, the newest wins, and then the first by name.

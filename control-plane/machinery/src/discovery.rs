@@ -13,9 +13,7 @@ use sha2::{Digest, Sha256};
 
 use crate::kind::{Kind, KindTable, Subresource, Verb, Verbs, group_version};
 
-pub use aggregated::{
-    AGGREGATED_V2, AGGREGATED_V2BETA1, ApiGroupDiscoveryList, aggregated_api, aggregated_apis,
-};
+pub use aggregated::{AGGREGATED_V2, AGGREGATED_V2BETA1, ApiGroupDiscoveryList, aggregated_api, aggregated_apis};
 
 /// The document at `/api`. `server_address` is the `HOST:PORT` by which clients reach this server.
 pub fn api_versions(server_address: &str) -> ApiVersions {
@@ -31,16 +29,8 @@ pub fn api_versions(server_address: &str) -> ApiVersions {
 
 /// The document at `/apis`.
 pub fn api_group_list(table: &KindTable) -> ApiGroupList {
-    let groups = table
-        .groups()
-        .into_iter()
-        .filter(|g| !g.is_empty())
-        .filter_map(|g| group_document(table, g, false));
-    ApiGroupList {
-        kind: "APIGroupList",
-        api_version: "v1",
-        groups: groups.collect(),
-    }
+    let groups = table.groups().into_iter().filter(|g| !g.is_empty()).filter_map(|g| group_document(table, g, false));
+    ApiGroupList { kind: "APIGroupList", api_version: "v1", groups: groups.collect() }
 }
 
 /// Returns the discovery document that is served at `/apis/GROUP`, or `None` if the group is not served.
@@ -78,10 +68,7 @@ fn group_document(table: &KindTable, group: &str, alone: bool) -> Option<ApiGrou
     let versions: Vec<GroupVersion> = table
         .versions(group)
         .into_iter()
-        .map(|version| GroupVersion {
-            group_version: group_version(group, version),
-            version: version.to_owned(),
-        })
+        .map(|version| GroupVersion { group_version: group_version(group, version), version: version.to_owned() })
         .collect();
     Some(ApiGroup {
         kind: alone.then_some("APIGroup"),

@@ -67,9 +67,7 @@ fn table() -> &'static Table {
     static PARSED: OnceLock<Table> = OnceLock::new();
     PARSED.get_or_init(|| {
         let mut text = String::new();
-        flate2::read::GzDecoder::new(TABLE)
-            .read_to_string(&mut text)
-            .expect("the compiled-in table inflates");
+        flate2::read::GzDecoder::new(TABLE).read_to_string(&mut text).expect("the compiled-in table inflates");
         let text: &'static str = Box::leak(text.into_boxed_str());
         text.lines()
             .filter_map(|line| {
@@ -84,17 +82,8 @@ fn field(word: &'static str) -> Field {
     let mut parts = word.split(':');
     let mut part = || parts.next().unwrap_or_default();
     let (name, json_path, go_type, flags) = (part(), part(), part(), part());
-    let json_path = if json_path.is_empty() {
-        name
-    } else {
-        json_path
-    };
-    Field {
-        name,
-        json_path,
-        go_type,
-        flags,
-    }
+    let json_path = if json_path.is_empty() { name } else { json_path };
+    Field { name, json_path, go_type, flags }
 }
 
 /// Converts a value from its public API form to the form of upstream's internal Go type `go_type`, for use in error messages. `holder` is
@@ -114,16 +103,14 @@ fn print(go_type: &str, value: Option<&Value>, holder: Option<&Value>) -> Value 
             let mut entries: Vec<_> = map.iter().collect();
             entries.sort_by_key(|(key, _)| *key);
             let entries = entries.into_iter();
-            entries
-                .map(|(key, value)| (key.clone(), print(item, Some(value), None)))
-                .collect()
+            entries.map(|(key, value)| (key.clone(), print(item, Some(value), None))).collect()
         });
     }
     match (go_type, value) {
         ("t", value) => value.is_some_and(|value| *value != false).into(),
-        ("q", Some(Value::String(text))) => canonical_quantity(text)
-            .map_or_else(|_| text.clone(), |canonical| canonical.into_owned())
-            .into(),
+        ("q", Some(Value::String(text))) => {
+            canonical_quantity(text).map_or_else(|_| text.clone(), |canonical| canonical.into_owned()).into()
+        }
         ("s", None) => "".into(),
         ("q", None) => "0".into(),
         ("n" | "x", None) => 0.into(),
@@ -189,9 +176,7 @@ impl Field {
 fn indented(value: &Value) -> String {
     let mut out = Vec::new();
     let mut writer = Serializer::with_formatter(&mut out, PrettyFormatter::with_indent(b" "));
-    value
-        .serialize(&mut writer)
-        .expect("a value of JSON is written to memory");
+    value.serialize(&mut writer).expect("a value of JSON is written to memory");
     String::from_utf8(out).expect("JSON is UTF-8")
 }
 
@@ -228,11 +213,7 @@ mod tests {
                 r#"{"matchLabels":{"a":"2","b":"1"}}"#,
             ),
             // Fields that are elsewhere in the published type.
-            (
-                "apiextensions.JSONSchemaPropsOrBool",
-                json!(true),
-                r#"{"Allows":true,"Schema":null}"#,
-            ),
+            ("apiextensions.JSONSchemaPropsOrBool", json!(true), r#"{"Allows":true,"Schema":null}"#),
             (
                 "core.ResourceRequirements",
                 json!({"limits": {"cpu": "1000m"}}),
@@ -260,11 +241,7 @@ mod tests {
     #[test]
     fn diff_in_a_validation_error_shows_context_lines_around_the_change() {
         let source = |server: &str| json!({"nfs": {"server": server, "path": "/export"}});
-        let diff = internal_diff(
-            "core.PersistentVolumeSource",
-            &source("a<b"),
-            &source("nfs2"),
-        );
+        let diff = internal_diff("core.PersistentVolumeSource", &source("a<b"), &source("nfs2"));
         let expected = r#"@@ -4,7 +4,7 @@
   "HostPath": null,
   "Glusterfs": null,

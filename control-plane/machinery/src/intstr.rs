@@ -41,18 +41,10 @@ impl IntOrString {
             IntOrString::Int(value) => return Ok(*value),
             IntOrString::Text(text) => text,
         };
-        let digits = text
-            .strip_suffix('%')
-            .ok_or(IntOrStringError::NotAPercentage)?;
-        let percent: i32 = digits
-            .parse()
-            .map_err(|_| IntOrStringError::NotANumber(text.clone()))?;
+        let digits = text.strip_suffix('%').ok_or(IntOrStringError::NotAPercentage)?;
+        let percent: i32 = digits.parse().map_err(|_| IntOrStringError::NotANumber(text.clone()))?;
         let product = i64::from(percent) * i64::from(total);
-        let rounded = if round_up {
-            -(-product).div_euclid(100)
-        } else {
-            product.div_euclid(100)
-        };
+        let rounded = if round_up { -(-product).div_euclid(100) } else { product.div_euclid(100) };
         Ok(rounded.clamp(i64::from(i32::MIN), i64::from(i32::MAX)) as i32)
     }
 
@@ -90,10 +82,7 @@ mod tests {
         assert_eq!(quarter.scaled(3, false), Ok(0));
         assert_eq!(quarter.scaled(8, true), Ok(2));
         assert_eq!(IntOrString::Int(5).scaled(3, true), Ok(5));
-        assert_eq!(
-            IntOrString::Text("5".into()).scaled(3, true),
-            Err(IntOrStringError::NotAPercentage)
-        );
+        assert_eq!(IntOrString::Text("5".into()).scaled(3, true), Err(IntOrStringError::NotAPercentage));
         assert_eq!(IntOrString::from_value(&serde_json::json!(1.5)), None);
         assert_eq!(IntOrString::Text("25%".into()).percent(), Some(25));
     }

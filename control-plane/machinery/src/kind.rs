@@ -187,11 +187,7 @@ impl Kind {
             ),
             FieldSelectorErrors::NotSupported => format!("field label not supported: {label}"),
             FieldSelectorErrors::NotSupportedForKind => {
-                format!(
-                    "field label {} not supported for {}",
-                    crate::status::go_quote(label),
-                    self.kind
-                )
+                format!("field label {} not supported for {}", crate::status::go_quote(label), self.kind)
             }
         })
     }
@@ -207,11 +203,7 @@ pub enum FieldRef<'a> {
 
 /// Returns the `apiVersion` for a group and version: `GROUP/VERSION`, or just `VERSION` for the core group.
 pub fn group_version(group: &str, version: &str) -> String {
-    if group.is_empty() {
-        version.to_owned()
-    } else {
-        format!("{group}/{version}")
-    }
+    if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
 #[cfg(test)]
@@ -223,49 +215,13 @@ mod tests {
         let table = KindTable::builtin();
         for (group, kind, namespace, name, expected) in [
             ("", "Pod", "default", "web", "/registry/pods/default/web"),
-            (
-                "",
-                "Service",
-                "default",
-                "web",
-                "/registry/services/specs/default/web",
-            ),
-            (
-                "",
-                "Endpoints",
-                "default",
-                "web",
-                "/registry/services/endpoints/default/web",
-            ),
+            ("", "Service", "default", "web", "/registry/services/specs/default/web"),
+            ("", "Endpoints", "default", "web", "/registry/services/endpoints/default/web"),
             ("", "Node", "", "n1", "/registry/minions/n1"),
-            (
-                "",
-                "ReplicationController",
-                "default",
-                "web",
-                "/registry/controllers/default/web",
-            ),
-            (
-                "apps",
-                "Deployment",
-                "default",
-                "web",
-                "/registry/deployments/default/web",
-            ),
-            (
-                "networking.k8s.io",
-                "Ingress",
-                "default",
-                "web",
-                "/registry/ingress/default/web",
-            ),
-            (
-                "events.k8s.io",
-                "Event",
-                "default",
-                "e",
-                "/registry/events/default/e",
-            ),
+            ("", "ReplicationController", "default", "web", "/registry/controllers/default/web"),
+            ("apps", "Deployment", "default", "web", "/registry/deployments/default/web"),
+            ("networking.k8s.io", "Ingress", "default", "web", "/registry/ingress/default/web"),
+            ("events.k8s.io", "Event", "default", "e", "/registry/events/default/e"),
             (
                 "apiextensions.k8s.io",
                 "CustomResourceDefinition",
@@ -284,28 +240,14 @@ mod tests {
     fn unsupported_field_selectors_are_rejected_with_the_same_messages_as_upstream() {
         let table = KindTable::builtin();
         let rejection = |group, kind, label| {
-            table
-                .kind(group, kind)
-                .expect(kind)
-                .selectable_field(label)
-                .map(|_| ())
-                .expect_err("unsupported")
+            table.kind(group, kind).expect(kind).selectable_field(label).map(|_| ()).expect_err("unsupported")
         };
         assert_eq!(
             rejection("", "ConfigMap", "a"),
             r#""a" is not a known field selector: only "metadata.name", "metadata.namespace""#
         );
         assert_eq!(rejection("", "Pod", "a"), "field label not supported: a");
-        assert_eq!(
-            rejection("batch", "Job", "a"),
-            r#"field label "a" not supported for Job"#
-        );
-        assert!(
-            table
-                .kind("", "Pod")
-                .expect("Pod")
-                .selectable_field("spec.nodeName")
-                .is_ok()
-        );
+        assert_eq!(rejection("batch", "Job", "a"), r#"field label "a" not supported for Job"#);
+        assert!(table.kind("", "Pod").expect("Pod").selectable_field("spec.nodeName").is_ok());
     }
 }

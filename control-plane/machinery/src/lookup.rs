@@ -9,10 +9,7 @@ const FEW: usize = 16;
 /// Returns the map's member called `name`.
 pub fn member<'v>(map: &'v Map<String, Value>, name: &str) -> Option<&'v Value> {
     match map.len() {
-        ..=FEW => map
-            .iter()
-            .find(|(key, _)| *key == name)
-            .map(|(_, value)| value),
+        ..=FEW => map.iter().find(|(key, _)| *key == name).map(|(_, value)| value),
         _ => map.get(name),
     }
 }
@@ -20,10 +17,7 @@ pub fn member<'v>(map: &'v Map<String, Value>, name: &str) -> Option<&'v Value> 
 /// Returns a mutable reference to the map's member called `name`.
 pub fn member_mut<'v>(map: &'v mut Map<String, Value>, name: &str) -> Option<&'v mut Value> {
     match map.len() {
-        ..=FEW => map
-            .iter_mut()
-            .find(|(key, _)| *key == name)
-            .map(|(_, value)| value),
+        ..=FEW => map.iter_mut().find(|(key, _)| *key == name).map(|(_, value)| value),
         _ => map.get_mut(name),
     }
 }
@@ -43,11 +37,7 @@ pub fn same(one: &Value, other: &Value) -> bool {
         (Value::Object(one), Value::Object(other)) => {
             one.len() == other.len()
                 && one.iter().zip(other).all(|((key, value), (place, found))| {
-                    let found = if key == place {
-                        Some(found)
-                    } else {
-                        member(other, key)
-                    };
+                    let found = if key == place { Some(found) } else { member(other, key) };
                     found.is_some_and(|found| same(value, found))
                 })
         }

@@ -14,8 +14,7 @@ use crate::status::{FieldError, FieldPath};
 pub use object::{ObjectExt, ObjectMutExt, controller_of};
 pub use partial::{OwnerReference, PartialMeta, PartialObject, Str};
 pub use validation::{
-    NameOf, TOTAL_ANNOTATION_SIZE_LIMIT, validate_known_finalizers, validate_meta_create,
-    validate_meta_update,
+    NameOf, TOTAL_ANNOTATION_SIZE_LIMIT, validate_known_finalizers, validate_meta_create, validate_meta_update,
 };
 
 /// Parses a resourceVersion.
@@ -26,20 +25,9 @@ pub use validation::{
 pub fn parse_resource_version(text: &str) -> Result<u64, Box<FieldError>> {
     text.parse().map_err(|_| {
         let too_large = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-        let problem = if too_large {
-            "value out of range"
-        } else {
-            "invalid syntax"
-        };
-        let detail = format!(
-            "strconv.ParseUint: parsing {}: {problem}",
-            crate::status::go_quote(text)
-        );
-        Box::new(FieldError::invalid(
-            &FieldPath::root("resourceVersion"),
-            text,
-            detail,
-        ))
+        let problem = if too_large { "value out of range" } else { "invalid syntax" };
+        let detail = format!("strconv.ParseUint: parsing {}: {problem}", crate::status::go_quote(text));
+        Box::new(FieldError::invalid(&FieldPath::root("resourceVersion"), text, detail))
     })
 }
 
@@ -54,11 +42,6 @@ mod tests {
             parse_resource_version("abc").expect_err("text").to_string(),
             r#"resourceVersion: Invalid value: "abc": strconv.ParseUint: parsing "abc": invalid syntax"#
         );
-        assert!(
-            parse_resource_version("99999999999999999999")
-                .expect_err("large")
-                .detail
-                .ends_with("out of range")
-        );
+        assert!(parse_resource_version("99999999999999999999").expect_err("large").detail.ends_with("out of range"));
     }
 }

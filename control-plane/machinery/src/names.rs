@@ -10,8 +10,7 @@ mod keys;
 
 pub use generate::{GENERATED_SUFFIX_LENGTH, MAX_GENERATED_BASE_LENGTH, generate_name};
 pub use keys::{
-    config_map_key_errors, env_var_name_errors, http_header_name_errors, port_name_errors,
-    port_number_errors,
+    config_map_key_errors, env_var_name_errors, http_header_name_errors, port_name_errors, port_number_errors,
 };
 
 /// The maximum length of a DNS label, of a qualified name without its prefix, and of a label value.
@@ -24,17 +23,11 @@ const SUBDOMAIN: &str = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-
 const QUALIFIED: &str = "([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]";
 
 pub(crate) fn regex_error(message: &str, pattern: &str, examples: &[&str]) -> String {
-    let examples: Vec<String> = examples
-        .iter()
-        .map(|example| format!("'{example}', "))
-        .collect();
+    let examples: Vec<String> = examples.iter().map(|example| format!("'{example}', ")).collect();
     if examples.is_empty() {
         return format!("{message} (regex used for validation is '{pattern}')");
     }
-    format!(
-        "{message} (e.g. {}regex used for validation is '{pattern}')",
-        examples.join(" or ")
-    )
+    format!("{message} (e.g. {}regex used for validation is '{pattern}')", examples.join(" or "))
 }
 
 pub(crate) fn too_many_characters(max: usize) -> String {
@@ -196,10 +189,7 @@ pub fn qualified_name_errors(value: &str) -> Vec<String> {
         errors.push(format!("name part {}", too_many_bytes(MAX_LABEL_LENGTH)));
     }
     if !matches(name, |b| b.is_ascii_alphanumeric(), b"-_.") {
-        errors.push(format!(
-            "name part {}",
-            regex_error(MESSAGE, QUALIFIED, &EXAMPLES)
-        ));
+        errors.push(format!("name part {}", regex_error(MESSAGE, QUALIFIED, &EXAMPLES)));
     }
     errors
 }
@@ -226,11 +216,7 @@ pub fn path_segment_errors(value: &str) -> Vec<String> {
     if value == "." || value == ".." {
         return vec![format!("may not be '{value}'")];
     }
-    ["/", "%"]
-        .into_iter()
-        .filter(|part| value.contains(part))
-        .map(|part| format!("may not contain '{part}'"))
-        .collect()
+    ["/", "%"].into_iter().filter(|part| value.contains(part)).map(|part| format!("may not contain '{part}'")).collect()
 }
 
 #[cfg(test)]
@@ -261,30 +247,20 @@ mod tests {
         }
         check(
             dns_label_errors("A"),
-            &[
-                "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start \
+            &["a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start \
                and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is \
-               '[a-z0-9]([-a-z0-9]*[a-z0-9])?')",
-            ],
+               '[a-z0-9]([-a-z0-9]*[a-z0-9])?')"],
         );
         check(
             dns_subdomain_errors("a..b"),
-            &[
-                "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and \
+            &["a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and \
                must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is \
-               '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')",
-            ],
+               '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"],
         );
         assert_eq!(dns_1035_label_errors("1a").len(), 1);
         assert_eq!(qualified_name_errors("a/b/c").len(), 1);
-        assert_eq!(
-            qualified_name_errors("/b"),
-            ["prefix part must be non-empty"]
-        );
-        assert_eq!(
-            label_value_errors(&"x".repeat(64)),
-            ["must be no more than 63 bytes"]
-        );
+        assert_eq!(qualified_name_errors("/b"), ["prefix part must be non-empty"]);
+        assert_eq!(label_value_errors(&"x".repeat(64)), ["must be no more than 63 bytes"]);
         check(path_segment_errors("a/b"), &["may not contain '/'"]);
         check(path_segment_errors(".."), &["may not be '..'"]);
     }

@@ -36,10 +36,7 @@ mod tests {
         let nested = |levels| format!("{}{}", "[".repeat(levels), "]".repeat(levels));
         let deepest: Value = serde_json::from_str(&nested(MAX_DEPTH)).expect("is read");
         let mut values = 0;
-        assert_eq!(
-            (depth(&deepest, &mut values), values),
-            (MAX_DEPTH, MAX_DEPTH)
-        );
+        assert_eq!((depth(&deepest, &mut values), values), (MAX_DEPTH, MAX_DEPTH));
         assert!(serde_json::from_str::<Value>(&nested(MAX_DEPTH + 1)).is_err());
     }
 }

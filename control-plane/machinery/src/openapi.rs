@@ -43,10 +43,7 @@ pub fn openapi_v3_index(table: &KindTable) -> Value {
 /// Returns the hash that the OpenAPI v3 index lists for the document at `path` (such as `apis/apps/v1`), or `None` if there is no such
 /// document. The hash is used for the `ETag` header and for requests that name a hash.
 pub fn openapi_v3_hash(table: &KindTable, path: &str) -> Option<String> {
-    document_paths(table)
-        .iter()
-        .any(|known| known == path)
-        .then(|| hash(table, path))
+    document_paths(table).iter().any(|known| known == path).then(|| hash(table, path))
 }
 
 /// Writes the OpenAPI v3 document at `path` (`api/v1`, `apis/apps/v1`, `apis/apps`) as JSON. Returns `false` if there is none.
@@ -71,9 +68,7 @@ pub fn write_openapi_v3(table: &KindTable, path: &str, out: &mut dyn Write) -> i
         _ => None,
     };
     let mut expected = BTreeSet::new();
-    out.write_all(
-        br#"{"openapi":"3.0.0","info":{"title":"Kubernetes","version":"unversioned"},"paths":{"#,
-    )?;
+    out.write_all(br#"{"openapi":"3.0.0","info":{"title":"Kubernetes","version":"unversioned"},"paths":{"#)?;
     for (index, (path, item)) in paths.iter().enumerate() {
         let mut item = item.clone();
         collect_references(schema, &mut item, &mut expected);
@@ -82,12 +77,7 @@ pub fn write_openapi_v3(table: &KindTable, path: &str, out: &mut dyn Write) -> i
     out.write_all(br#"},"components":{"schemas":{"#)?;
     let writer = Writer::new(schema, Dialect::V3, group_version);
     for (index, id) in closure(schema, expected).into_iter().enumerate() {
-        write_entry(
-            out,
-            index,
-            schema.definition(id).name,
-            &writer.definition(id),
-        )?;
+        write_entry(out, index, schema.definition(id).name, &writer.definition(id))?;
     }
     out.write_all(br#"},"securitySchemes":{"BearerToken":"#)?;
     serde_json::to_writer(&mut *out, &bearer_token())?;
@@ -107,12 +97,7 @@ fn document_paths(table: &KindTable) -> Vec<String> {
         if !group.is_empty() && !is_custom(table, group) {
             paths.push(format!("apis/{group}"));
         }
-        paths.extend(
-            table
-                .versions(group)
-                .into_iter()
-                .map(|version| GroupVersion { group, version }.path()),
-        );
+        paths.extend(table.versions(group).into_iter().map(|version| GroupVersion { group, version }.path()));
     }
     paths.sort();
     paths
@@ -155,12 +140,9 @@ fn collect_references(schema: &Schema, value: &mut Value, found: &mut BTreeSet<T
                 let name = target.rsplit('/').next().unwrap_or_default();
                 found.extend(schema.named(name));
             }
-            map.values_mut()
-                .for_each(|value| collect_references(schema, value, found));
+            map.values_mut().for_each(|value| collect_references(schema, value, found));
         }
-        Value::Array(items) => items
-            .iter_mut()
-            .for_each(|value| collect_references(schema, value, found)),
+        Value::Array(items) => items.iter_mut().for_each(|value| collect_references(schema, value, found)),
         _ => {}
     }
 }
@@ -172,11 +154,7 @@ fn closure(schema: &Schema, expected: BTreeSet<TypeId>) -> BTreeSet<TypeId> {
     while let Some(id) = open.pop() {
         if known.insert(id) {
             let fields = &schema.definition(id).fields;
-            open.extend(
-                fields
-                    .iter()
-                    .filter_map(|field| definitions::reference(schema, field.ty)),
-            );
+            open.extend(fields.iter().filter_map(|field| definitions::reference(schema, field.ty)));
         }
     }
     known
@@ -212,14 +190,7 @@ fn hash(table: &KindTable, path: &str) -> String {
 
 /// Serializes the properties of a kind that its OpenAPI paths depend on, for the document's hash.
 fn row(kind: &Kind) -> String {
-    let parts = (
-        &kind.kind,
-        &kind.plural,
-        kind.namespaced,
-        kind.verbs,
-        &kind.subresources,
-        &kind.definition,
-    );
+    let parts = (&kind.kind, &kind.plural, kind.namespaced, kind.verbs, &kind.subresources, &kind.definition);
     format!("{parts:?}")
 }
 

@@ -37,8 +37,7 @@ impl JsonPatch {
     ///
     /// Returns 400 if the document is not a JSON patch, and 413 if it has too many operations.
     pub fn parse(body: &[u8]) -> Result<JsonPatch, Status> {
-        let bad =
-            |error: &dyn Display| Status::bad_request(format!("error decoding patch: {error}"));
+        let bad = |error: &dyn Display| Status::bad_request(format!("error decoding patch: {error}"));
         if body.len() > UNCOUNTED_BYTES {
             parse_json(body).map_err(|error| bad(&error))?;
         }
@@ -70,10 +69,9 @@ impl JsonPatch {
     /// exceeds a limit has its cause reported.
     pub fn apply(&self, object: &Value) -> Result<Value, Status> {
         self.try_apply(object).map_err(|error| match error {
-            PatchError::Limit(message) => Status::rejected().with_cause(StatusCause {
-                message,
-                ..StatusCause::default()
-            }),
+            PatchError::Limit(message) => {
+                Status::rejected().with_cause(StatusCause { message, ..StatusCause::default() })
+            }
             PatchError::Test(_) | PatchError::Missing(_) => Status::rejected(),
         })
     }
@@ -144,15 +142,10 @@ mod tests {
     #[test]
     fn json_patches_and_merge_patches_are_applied_and_invalid_json_patches_are_rejected() {
         let object = json!({"a": {"b": 1}, "c": [1, 2]});
-        let patch = JsonPatch::parse(
-            br#"[{"op":"test","path":"/a/b","value":1},{"op":"add","path":"/c/-","value":3}]"#,
-        );
-        assert_eq!(
-            patch.expect("valid").apply(&object).expect("applies")["c"],
-            json!([1, 2, 3])
-        );
-        let failing =
-            JsonPatch::parse(br#"[{"op":"test","path":"/a/b","value":2}]"#).expect("valid");
+        let patch =
+            JsonPatch::parse(br#"[{"op":"test","path":"/a/b","value":1},{"op":"add","path":"/c/-","value":3}]"#);
+        assert_eq!(patch.expect("valid").apply(&object).expect("applies")["c"], json!([1, 2, 3]));
+        let failing = JsonPatch::parse(br#"[{"op":"test","path":"/a/b","value":2}]"#).expect("valid");
         assert_eq!(failing.apply(&object).expect_err("test fails").code, 422);
         assert_eq!(JsonPatch::parse(b"{}").expect_err("no list").code, 400);
         assert_eq!(
@@ -181,14 +174,8 @@ mod tests {
                 json!({"op": "replace", "path": "/c/1", "value": 1}),
                 "replace operation does not apply: doc is missing key: /c/1: missing value",
             ),
-            (
-                json!({"op": "test", "path": "/a/x", "value": 2}),
-                "testing value /a/x failed: test failed",
-            ),
-            (
-                json!({"op": "test", "path": "/a/b", "value": 2}),
-                "testing value /a/b failed: test failed",
-            ),
+            (json!({"op": "test", "path": "/a/x", "value": 2}), "testing value /a/x failed: test failed"),
+            (json!({"op": "test", "path": "/a/b", "value": 2}), "testing value /a/b failed: test failed"),
             (
                 json!({"op": "move", "from": "/a/x", "path": "/a/y"}),
                 "error in move for path: '/a/x': Unable to remove nonexistent key: x: missing value",
@@ -210,14 +197,8 @@ mod tests {
                 json!([{"op": "test", "path": "/a/b", "value": null}, {"op": "add", "path": "/a/b", "value": ["x"]}]),
                 Some(json!({"a": {"b": ["x"]}, "c": []})),
             ),
-            (
-                json!([{"op": "replace", "path": "/a/b", "value": 1}]),
-                Some(json!({"a": {"b": 1}, "c": []})),
-            ),
-            (
-                json!([{"op": "copy", "from": "/a/b", "path": "/c/-"}]),
-                Some(json!({"a": {}, "c": [null]})),
-            ),
+            (json!([{"op": "replace", "path": "/a/b", "value": 1}]), Some(json!({"a": {"b": 1}, "c": []}))),
+            (json!([{"op": "copy", "from": "/a/b", "path": "/c/-"}]), Some(json!({"a": {}, "c": [null]}))),
             (json!([{"op": "test", "path": "/x/b", "value": null}]), None),
             (json!([{"op": "test", "path": "/c/0", "value": null}]), None),
         ] {
@@ -230,10 +211,7 @@ mod tests {
     #[track_caller]
     fn rejects(object: &Value, operations: &[Value], why: &str) {
         let body = serde_json::to_vec(operations).expect("JSON");
-        let rejection = JsonPatch::parse(&body)
-            .expect("a patch")
-            .apply(object)
-            .expect_err("makes too much");
+        let rejection = JsonPatch::parse(&body).expect("a patch").apply(object).expect_err("makes too much");
         let causes = rejection.details.expect("details").causes;
         assert_eq!(rejection.code, 422);
         assert!(causes[0].message.contains(why), "{causes:?}");
@@ -243,15 +221,10 @@ mod tests {
     fn json_patches_that_exceed_the_limits_are_rejected() {
         let copy = |from: &str, path: &str| json!({"op": "copy", "from": from, "path": path});
         let large = json!({"data": {"a": "x".repeat(1 << 20)}, "list": vec![0; 100_000]});
-        let copies: Vec<Value> = (0..10_000)
-            .map(|n| copy("/data/a", &format!("/data/{n}")))
-            .collect();
+        let copies: Vec<Value> = (0..10_000).map(|n| copy("/data/a", &format!("/data/{n}"))).collect();
         rejects(&large, &copies, "exceeding the limit 3145728");
         assert!(
-            JsonPatch::parse(&serde_json::to_vec(&copies[..2]).expect("JSON"))
-                .expect("a patch")
-                .apply(&large)
-                .is_ok()
+            JsonPatch::parse(&serde_json::to_vec(&copies[..2]).expect("JSON")).expect("a patch").apply(&large).is_ok()
         );
         let doubling = vec![copy("", "/data/a"); 10_000];
         rejects(&json!({"data": {}}), &doubling, "exceed");

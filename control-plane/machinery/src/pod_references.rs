@@ -23,8 +23,7 @@ static POD: LazyLock<[(Referent, References); 5]> = LazyLock::new(|| {
     ]
     .map(|referent| (referent, fields_of("Pod", referent)))
 });
-static VOLUME_SECRETS: LazyLock<References> =
-    LazyLock::new(|| fields_of("PersistentVolume", Referent::Secret));
+static VOLUME_SECRETS: LazyLock<References> = LazyLock::new(|| fields_of("PersistentVolume", Referent::Secret));
 
 fn fields_of(kind: &str, referent: Referent) -> References {
     let schema = Schema::global();
@@ -39,8 +38,7 @@ pub fn pod_references(referent: Referent) -> &'static References {
 }
 
 pub fn is_mirror(pod: &Value) -> bool {
-    pod.field(&["metadata", "annotations", MIRROR_ANNOTATION])
-        .is_some()
+    pod.field(&["metadata", "annotations", MIRROR_ANNOTATION]).is_some()
 }
 
 /// Returns whether the pod refers to the object `name` of the kind `referent` in its own namespace.
@@ -69,11 +67,7 @@ pub fn volume_names_secret(volume: &Value, namespace: &str, name: &str) -> bool 
             own => own,
         };
         // Some are for the driver's controller alone.
-        let for_nodes = || {
-            !secret
-                .path_steps()
-                .any(|(field, _)| field.starts_with("controller"))
-        };
+        let for_nodes = || !secret.path_steps().any(|(field, _)| field.starts_with("controller"));
         secret.name == name && own == namespace && for_nodes()
     })
 }

@@ -20,8 +20,8 @@ use crate::schema::{Schema, TypeId};
 use reader::{Reader, Wire};
 
 pub use framing::{
-    PROTOBUF_LIST_TAIL, ProtobufObject, protobuf_event, protobuf_item_head_length,
-    protobuf_list_head, put_protobuf_item_head,
+    PROTOBUF_LIST_TAIL, ProtobufObject, protobuf_event, protobuf_item_head_length, protobuf_list_head,
+    put_protobuf_item_head,
 };
 
 /// The magic prefix of every protobuf-encoded object.
@@ -40,9 +40,7 @@ const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 /// The error for bytes that are not a valid protobuf object, or for an object that has no protobuf form.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProtobufError {
-    #[error(
-        "provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]"
-    )]
+    #[error("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")]
     Prefix,
     #[error("proto: unexpected end of message")]
     Truncated,
@@ -53,16 +51,9 @@ pub enum ProtobufError {
     #[error("proto: a varint has more than 64 bits")]
     Varint,
     #[error("proto: field {field} of {message} has an unexpected wire type")]
-    Mismatch {
-        message: &'static str,
-        field: &'static str,
-    },
+    Mismatch { message: &'static str, field: &'static str },
     #[error("proto: field {field} of {message}: {problem}")]
-    Value {
-        message: &'static str,
-        field: &'static str,
-        problem: String,
-    },
+    Value { message: &'static str, field: &'static str, problem: String },
     #[error("proto: messages are nested too deeply")]
     Depth,
     #[error("proto: the message holds too many elements")]
@@ -83,16 +74,8 @@ pub fn is_protobuf(bytes: &[u8]) -> bool {
 /// # Errors
 ///
 /// Fails if the bytes are malformed or name an unknown type.
-pub fn decode_protobuf(
-    schema: &Schema,
-    bytes: &[u8],
-    expected: (&str, &str),
-) -> Result<Value, ProtobufError> {
-    let Envelope {
-        mut api_version,
-        mut kind,
-        message,
-    } = Envelope::open(bytes)?;
+pub fn decode_protobuf(schema: &Schema, bytes: &[u8], expected: (&str, &str)) -> Result<Value, ProtobufError> {
+    let Envelope { mut api_version, mut kind, message } = Envelope::open(bytes)?;
     if api_version.is_empty() {
         api_version = expected.0.to_owned();
     }
@@ -129,14 +112,8 @@ struct Envelope<'a> {
 
 impl<'a> Envelope<'a> {
     fn open(bytes: &'a [u8]) -> Result<Self, ProtobufError> {
-        let body = bytes
-            .strip_prefix(PROTOBUF_MAGIC)
-            .ok_or(ProtobufError::Prefix)?;
-        let mut envelope = Self {
-            api_version: String::new(),
-            kind: String::new(),
-            message: &[],
-        };
+        let body = bytes.strip_prefix(PROTOBUF_MAGIC).ok_or(ProtobufError::Prefix)?;
+        let mut envelope = Self { api_version: String::new(), kind: String::new(), message: &[] };
         let mut reader = Reader::new(body);
         while let Some((number, wire)) = reader.next()? {
             match (number, wire) {

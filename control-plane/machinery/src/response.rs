@@ -149,10 +149,7 @@ mod tests {
     #[test]
     fn null_values_in_a_response_are_parsed_as_absent() {
         let json = br#"{"a": null, "b": [null, {"c": null, "d": 0}]}"#;
-        assert_eq!(
-            parse_response(json).expect("JSON"),
-            json!({"b": [{"d": 0}]})
-        );
+        assert_eq!(parse_response(json).expect("JSON"), json!({"b": [{"d": 0}]}));
         for list in [
             "{}",
             r#"{"kind": null, "metadata": null, "items": null}"#,

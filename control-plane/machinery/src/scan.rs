@@ -54,12 +54,8 @@ pub fn replace_managed_fields<'a>(json: &'a [u8], others: &[u8]) -> Option<(&'a 
 /// objects and lists.
 pub fn text(raw: &[u8]) -> Option<Cow<'_, str>> {
     match raw.first()? {
-        b'"' if memchr::memchr(b'\\', raw).is_some() => {
-            serde_json::from_slice::<String>(raw).ok().map(Cow::Owned)
-        }
-        b'"' => std::str::from_utf8(raw.get(1..raw.len() - 1)?)
-            .ok()
-            .map(Cow::Borrowed),
+        b'"' if memchr::memchr(b'\\', raw).is_some() => serde_json::from_slice::<String>(raw).ok().map(Cow::Owned),
+        b'"' => std::str::from_utf8(raw.get(1..raw.len() - 1)?).ok().map(Cow::Borrowed),
         b'{' | b'[' | b'n' => None,
         _ => std::str::from_utf8(raw).ok().map(Cow::Borrowed),
     }
@@ -76,17 +72,13 @@ pub fn metadata_start(json: &[u8]) -> Option<(usize, bool)> {
     let at = seek(json, &["metadata"])?.at;
     let metadata = json.get(at..)?;
     // Our own writes have none, and most objects name no other: that is seen at once, however long they are.
-    let has_version =
-        VERSION.find(metadata).is_some() && find(metadata, &["resourceVersion"]).is_some();
+    let has_version = VERSION.find(metadata).is_some() && find(metadata, &["resourceVersion"]).is_some();
     (metadata.first() == Some(&b'{')).then_some((at + 1, has_version))
 }
 
 /// Iterates over an object's members as raw keys without quotes and raw values. Stops at the first malformed input.
 pub fn members(object: &[u8]) -> Members<'_> {
-    let mut scanner = Scanner {
-        json: object,
-        at: 0,
-    };
+    let mut scanner = Scanner { json: object, at: 0 };
     let open = scanner.open().is_some();
     Members { scanner, open }
 }
@@ -97,9 +89,7 @@ pub fn items(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut separator = b'[';
     std::iter::from_fn(move || {
         scanner.space();
-        scanner
-            .take(std::mem::replace(&mut separator, b','))
-            .then_some(())?;
+        scanner.take(std::mem::replace(&mut separator, b',')).then_some(())?;
         scanner.space();
         scanner.value().filter(|item| !item.is_empty())
     })
@@ -182,10 +172,7 @@ impl<'a> Scanner<'a> {
             b'"' => return self.string(),
             b'{' | b'[' => self.nested()?,
             _ => {
-                while !matches!(
-                    self.peek(),
-                    None | Some(b',' | b'}' | b']' | b' ' | b'\n' | b'\r' | b'\t')
-                ) {
+                while !matches!(self.peek(), None | Some(b',' | b'}' | b']' | b' ' | b'\n' | b'\r' | b'\t')) {
                     self.at += 1;
                 }
             }
@@ -231,9 +218,7 @@ fn string_end(json: &[u8], mut at: usize) -> Option<usize> {
 #[inline(always)]
 fn quote_or_backslash(text: &[u8]) -> Option<usize> {
     const ONES: u64 = u64::MAX / 255;
-    let words = text
-        .first_chunk::<32>()
-        .map_or(&[][..], |first| first.as_chunks::<8>().0);
+    let words = text.first_chunk::<32>().map_or(&[][..], |first| first.as_chunks::<8>().0);
     for (index, word) in words.iter().enumerate() {
         let word = u64::from_le_bytes(*word);
         let equal = |byte: u8| {

@@ -20,10 +20,7 @@ use serde_json::Value;
 
 use crate::versions::PerVersion;
 
-pub use decode::{
-    DecodeError, Form, StrictError, decode, decode_reporting_empty, strict_decoding_message,
-    value_name,
-};
+pub use decode::{DecodeError, Form, StrictError, decode, decode_reporting_empty, strict_decoding_message, value_name};
 pub use default::apply_defaults;
 pub use empty::EmptyField;
 pub use json::{ParsedJson, SyntaxError, in_document_order, parse_json, parse_stored};
@@ -202,8 +199,7 @@ impl Field {
 
     /// Whether the strategic merge patch strategy contains `strategy` (`merge`, `replace`, `retainKeys`).
     pub fn has_patch_strategy(&self, strategy: &str) -> bool {
-        self.patch_strategy
-            .is_some_and(|all| all.split(',').any(|one| one == strategy))
+        self.patch_strategy.is_some_and(|all| all.split(',').any(|one| one == strategy))
     }
 }
 
@@ -212,9 +208,7 @@ impl Definition {
     pub fn field(&self, name: &str) -> Option<&Field> {
         // Initial and length rule out nearly all others without a call of `memcmp`.
         let initial = |name: &str| name.bytes().next();
-        let first = self
-            .fields
-            .partition_point(|field| initial(field.name) < initial(name));
+        let first = self.fields.partition_point(|field| initial(field.name) < initial(name));
         self.fields[first..].iter().find(|field| field.name == name)
     }
 
@@ -226,9 +220,7 @@ impl Definition {
     /// The name as Go prints the type: `v1.Deployment`.
     pub fn go_name(&self) -> &'static str {
         let short = self.short_name().len();
-        let package = self.name[..self.name.len() - short - 1]
-            .rfind('.')
-            .map_or(0, |dot| dot + 1);
+        let package = self.name[..self.name.len() - short - 1].rfind('.').map_or(0, |dot| dot + 1);
         &self.name[package..]
     }
 }
@@ -265,9 +257,7 @@ impl Schema {
     /// Returns a fingerprint that changes whenever the schema table changes. It consists of the checksum and the length in the trailer of
     /// the table's compressed data.
     pub fn fingerprint() -> u64 {
-        TABLE
-            .last_chunk::<8>()
-            .map_or(0, |tail| u64::from_le_bytes(*tail))
+        TABLE.last_chunk::<8>().map_or(0, |tail| u64::from_le_bytes(*tail))
     }
 
     /// Returns the id of the schema definition for this group (empty for core), version and kind, or `None` if there is none.
@@ -303,10 +293,7 @@ impl Schema {
     /// Returns every type definition with its id, sorted by name. Definitions that exist only in other Kubernetes versions are included,
     /// but have no fields and no kinds.
     pub fn definitions(&self) -> impl Iterator<Item = (TypeId, &Definition)> {
-        self.definitions
-            .iter()
-            .enumerate()
-            .map(|(index, definition)| (TypeId(index as u32), definition))
+        self.definitions.iter().enumerate().map(|(index, definition)| (TypeId(index as u32), definition))
     }
 
     /// Returns the type at `path`, a sequence of field names that starts at the type `root`, or `None` if there is no such field. A list

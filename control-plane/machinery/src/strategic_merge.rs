@@ -45,10 +45,7 @@ pub fn strategic_merge(
 ) -> Result<Value, StrategicMergeError> {
     match (original, patch) {
         (Value::Object(original), Value::Object(patch)) => {
-            let merger = Merger {
-                schema,
-                elements: Cell::new(0),
-            };
+            let merger = Merger { schema, elements: Cell::new(0) };
             let merged = merger.map(original, patch, Type::Struct(id))?;
             Ok(Value::Object(merged))
         }
@@ -64,12 +61,7 @@ struct Merger<'s> {
 }
 
 impl<'s> Merger<'s> {
-    fn map(
-        &self,
-        mut original: Object,
-        mut patch: Object,
-        scope: Type,
-    ) -> Result<Object, StrategicMergeError> {
+    fn map(&self, mut original: Object, mut patch: Object, scope: Type) -> Result<Object, StrategicMergeError> {
         if let Some(directive) = patch.get(DIRECTIVE) {
             return match directive.as_str() {
                 Some("replace") => {
@@ -85,9 +77,7 @@ impl<'s> Merger<'s> {
         for (key, value) in patch {
             match key.strip_prefix(DELETE_FROM_PRIMITIVE_LIST) {
                 Some(rest) => {
-                    let name = rest
-                        .strip_prefix('/')
-                        .ok_or(StrategicMergeError::PrimitiveList)?;
+                    let name = rest.strip_prefix('/').ok_or(StrategicMergeError::PrimitiveList)?;
                     self.delete_from_list(&mut original, name, value, scope)?;
                 }
                 None => self.merge_field(&mut original, key, value, scope)?,
@@ -169,9 +159,7 @@ impl<'s> Merger<'s> {
             return Err(not_a_struct(scope));
         };
         let definition = self.schema.definition(id);
-        definition
-            .field(key)
-            .ok_or_else(|| no_field(definition.short_name(), key))
+        definition.field(key).ok_or_else(|| no_field(definition.short_name(), key))
     }
 }
 
@@ -196,13 +184,8 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), Strategi
     };
     let names: HashSet<&str> = list.iter().filter_map(Value::as_str).collect();
     let retained = |key: &String| names.contains(key.as_str());
-    let directive = |key: &String| {
-        key.starts_with(DELETE_FROM_PRIMITIVE_LIST) || key.starts_with(SET_ELEMENT_ORDER)
-    };
-    if patch
-        .iter()
-        .any(|(key, value)| !value.is_null() && !directive(key) && !retained(key))
-    {
+    let directive = |key: &String| key.starts_with(DELETE_FROM_PRIMITIVE_LIST) || key.starts_with(SET_ELEMENT_ORDER);
+    if patch.iter().any(|(key, value)| !value.is_null() && !directive(key) && !retained(key)) {
         return Err(StrategicMergeError::RetainKeys);
     }
     original.retain(|key, _| retained(key));

@@ -30,35 +30,17 @@ pub struct Column {
 impl Column {
     /// Creates a string column with the priority 0, which is shown even without `-o wide`.
     pub const fn text(name: &'static str, description: &'static str) -> Column {
-        Column {
-            name,
-            column_type: "string",
-            format: "",
-            description,
-            priority: 0,
-        }
+        Column { name, column_type: "string", format: "", description, priority: 0 }
     }
 
     /// A column of whole numbers that is always shown.
     pub const fn integer(name: &'static str, description: &'static str) -> Column {
-        Column {
-            name,
-            column_type: "integer",
-            format: "",
-            description,
-            priority: 0,
-        }
+        Column { name, column_type: "integer", format: "", description, priority: 0 }
     }
 
     /// Returns a table column of type `boolean` that is always shown.
     pub const fn boolean(name: &'static str, description: &'static str) -> Column {
-        Column {
-            name,
-            column_type: "boolean",
-            format: "",
-            description,
-            priority: 0,
-        }
+        Column { name, column_type: "boolean", format: "", description, priority: 0 }
     }
 
     /// Makes the column appear only with `-o wide`.
@@ -170,11 +152,7 @@ impl TableRow {
             IncludeObject::Metadata => partial_object_metadata(served),
             IncludeObject::Object => served.clone(),
         };
-        TableRow {
-            cells: (columns.cells)(stored, now),
-            conditions: (columns.conditions)(stored),
-            object,
-        }
+        TableRow { cells: (columns.cells)(stored, now), conditions: (columns.conditions)(stored), object }
     }
 }
 
@@ -203,19 +181,11 @@ mod tests {
     fn table_document_matches_upstream() {
         let kinds = KindTable::builtin();
         let columns = columns_of(kinds.kind("", "LimitRange").expect("LimitRange"));
-        let object = json!({"kind": "LimitRange", "metadata": {"name": "l", "creationTimestamp": "2026-01-01T00:00:00Z"}});
-        let metadata = ListMeta {
-            resource_version: "7".into(),
-            ..ListMeta::default()
-        };
+        let object =
+            json!({"kind": "LimitRange", "metadata": {"name": "l", "creationTimestamp": "2026-01-01T00:00:00Z"}});
+        let metadata = ListMeta { resource_version: "7".into(), ..ListMeta::default() };
         let mut table = Table::new(columns, metadata);
-        table.rows.push(TableRow::new(
-            columns,
-            &object,
-            &object,
-            IncludeObject::Metadata,
-            Timestamp::UNIX_EPOCH,
-        ));
+        table.rows.push(TableRow::new(columns, &object, &object, IncludeObject::Metadata, Timestamp::UNIX_EPOCH));
         table.column_definitions = None;
         let text = serde_json::to_string(&table).expect("plain data");
         assert_eq!(

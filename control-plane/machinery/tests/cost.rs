@@ -11,10 +11,9 @@ mod documents;
 use std::time::Duration;
 
 use api_machinery::{
-    FieldManager, FieldSelector, FieldSet, Form, JsonPatch, LabelSelector, Quantity, Schema,
-    Status, TypeId, apply, apply_defaults, apply_merge_patch, canonical_quantity, decode,
-    dns_subdomain_errors, parse_json, strategic_merge, strict_decoding_message,
-    update_managed_fields, validate_meta_create, validate_meta_update,
+    FieldManager, FieldSelector, FieldSet, Form, JsonPatch, LabelSelector, Quantity, Schema, Status, TypeId, apply,
+    apply_defaults, apply_merge_patch, canonical_quantity, decode, dns_subdomain_errors, parse_json, strategic_merge,
+    strict_decoding_message, update_managed_fields, validate_meta_create, validate_meta_update,
 };
 use counting::{Memory, measure};
 use documents::DOCUMENTS;
@@ -33,10 +32,7 @@ fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/thread-self/stat").expect("Linux has it");
     let (_, fields) = stat.rsplit_once(')').expect("the fields follow the name");
     let ticks = fields.split_whitespace().skip(11).take(2);
-    Duration::from_millis(10)
-        * ticks
-            .map(|count| count.parse::<u32>().expect("a number"))
-            .sum::<u32>()
+    Duration::from_millis(10) * ticks.map(|count| count.parse::<u32>().expect("a number")).sum::<u32>()
 }
 
 /// Runs `run` on inputs of size `n` and `4 * n`, and returns a description of the problem if the cost exceeds the limits.
@@ -57,9 +53,7 @@ fn type_of(object: &Value) -> TypeId {
     let text = |field: &str| object[field].as_str().unwrap_or_default();
     let version = text("apiVersion");
     let (group, version) = version.split_once('/').unwrap_or(("", version));
-    Schema::global()
-        .kind(group, version, text("kind"))
-        .expect("a known kind")
+    Schema::global().kind(group, version, text("kind")).expect("a known kind")
 }
 
 /// Parses a test document into an object in its stored form.
@@ -70,11 +64,7 @@ fn stored(text: &str) -> Value {
     object
 }
 
-fn writer<'a>(
-    object: &'a Value,
-    manager: &'a str,
-    reset: &'a FieldSet,
-) -> FieldManager<'a, TypeId> {
+fn writer<'a>(object: &'a Value, manager: &'a str, reset: &'a FieldSet) -> FieldManager<'a, TypeId> {
     FieldManager {
         object_type: type_of(object),
         api_version: object["apiVersion"].as_str().unwrap_or_default(),
@@ -105,9 +95,7 @@ const CODE_PATHS: &[CodePath] = &[
             strict_decoding_message(&unknown);
         }
         apply_defaults(schema, id, &mut object);
-        answer(&validate_meta_create(&object, true, |name| {
-            dns_subdomain_errors(&name.checked())
-        }));
+        answer(&validate_meta_create(&object, true, |name| dns_subdomain_errors(&name.checked())));
     }),
     ("update", |live, request| {
         let mut live = live.clone();
@@ -119,19 +107,11 @@ const CODE_PATHS: &[CodePath] = &[
         update_managed_fields(&writer(&live, "b", &reset), Some(&tracked), object);
     }),
     ("apply", |live, request| {
-        let (reset, config) = (
-            FieldSet::default(),
-            parse_json(request.as_bytes()).expect("JSON").value,
-        );
+        let (reset, config) = (FieldSet::default(), parse_json(request.as_bytes()).expect("JSON").value);
         let live = update_managed_fields(&writer(live, "a", &reset), None, live.clone());
         for (manager, force) in [("b", false), ("kubectl", false), ("b", true)] {
             match apply(&writer(&live, manager, &reset), Some(&live), &config, force) {
-                Ok(applied) => drop(apply(
-                    &writer(&live, manager, &reset),
-                    Some(&applied),
-                    &live,
-                    force,
-                )),
+                Ok(applied) => drop(apply(&writer(&live, manager, &reset), Some(&applied), &live, force)),
                 Err(error) => drop(error.to_string()),
             }
         }
@@ -146,14 +126,8 @@ const CODE_PATHS: &[CodePath] = &[
         }
     }),
     ("JSON patch", |live, request| {
-        let patch = format!(
-            r#"[{{"op":"add","path":"/x","value":{request}}},{{"op":"move","from":"/x","path":""}}]"#
-        );
-        drop(
-            JsonPatch::parse(patch.as_bytes())
-                .expect("a patch")
-                .apply(live),
-        );
+        let patch = format!(r#"[{{"op":"add","path":"/x","value":{request}}},{{"op":"move","from":"/x","path":""}}]"#);
+        drop(JsonPatch::parse(patch.as_bytes()).expect("a patch").apply(live));
     }),
 ];
 
@@ -165,10 +139,7 @@ fn cost_of_a_request_is_linear_in_its_size() {
             dear.extend(check(&format!("{code_path} with {document}"), *n, |n| {
                 let [live, request] = make(n);
                 let live = stored(&live);
-                (
-                    live.to_string().len() + request.len(),
-                    measure(|| go(&live, &request)),
-                )
+                (live.to_string().len() + request.len(), measure(|| go(&live, &request)))
             }));
         }
     }
@@ -179,30 +150,12 @@ fn cost_of_a_request_is_linear_in_its_size() {
 fn memory_and_time_of_an_expensive_json_patch_stay_bounded() {
     let live = json!({"data": {"a": "x".repeat(1 << 16)}, "list": vec![0; 1 << 14]});
     let operations: [Make<Value>; 6] = [
-        (
-            "copy",
-            |i| json!({"op": "copy", "from": "/data/a", "path": format!("/data/{i}")}),
-        ),
-        (
-            "copy everything",
-            |_| json!({"op": "copy", "from": "", "path": "/data/a"}),
-        ),
-        (
-            "add first",
-            |i| json!({"op": "add", "path": "/list/0", "value": i}),
-        ),
-        (
-            "move to the front",
-            |_| json!({"op": "move", "from": "/list/9999", "path": "/list/0"}),
-        ),
-        (
-            "test",
-            |_| json!({"op": "test", "path": "/list/1", "value": 0}),
-        ),
-        (
-            "replace",
-            |i| json!({"op": "replace", "path": "/data", "value": {"a": i}}),
-        ),
+        ("copy", |i| json!({"op": "copy", "from": "/data/a", "path": format!("/data/{i}")})),
+        ("copy everything", |_| json!({"op": "copy", "from": "", "path": "/data/a"})),
+        ("add first", |i| json!({"op": "add", "path": "/list/0", "value": i})),
+        ("move to the front", |_| json!({"op": "move", "from": "/list/9999", "path": "/list/0"})),
+        ("test", |_| json!({"op": "test", "path": "/list/1", "value": 0})),
+        ("replace", |i| json!({"op": "replace", "path": "/data", "value": {"a": i}})),
     ];
     for (name, operation) in operations {
         let patch: Vec<Value> = (0..10_000).map(operation).collect();
@@ -210,11 +163,7 @@ fn memory_and_time_of_an_expensive_json_patch_stay_bounded() {
         let started = cpu_time();
         let memory = measure(|| drop(JsonPatch::parse(&patch).expect("a patch").apply(&live)));
         assert!(memory.peak < 64 << 20, "{name}: {memory:?}");
-        assert!(
-            cpu_time() - started < CLOCK,
-            "{name}: took {:?}",
-            cpu_time() - started
-        );
+        assert!(cpu_time() - started < CLOCK, "{name}: took {:?}", cpu_time() - started);
     }
 }
 
@@ -225,18 +174,9 @@ fn cost_of_parsing_a_quantity_or_a_selector_is_linear_in_its_length() {
         ("a fraction", |n| format!("0.{}1Ki", "0".repeat(n))),
         ("an exponent", |n| format!("1e{}", "9".repeat(n))),
         ("terms", |n| vec!["a=b"; n / 4].join(",")),
-        ("values", |n| {
-            format!("a in ({})", vec!["-"; n / 2].join(","))
-        }),
-        ("bad values of a long key", |n| {
-            format!("{} in ({})", "k".repeat(n), vec!["-"; n].join(","))
-        }),
-        ("negations", |n| {
-            (0..n / 8)
-                .map(|i| format!("!k{i}"))
-                .collect::<Vec<_>>()
-                .join(",")
-        }),
+        ("values", |n| format!("a in ({})", vec!["-"; n / 2].join(","))),
+        ("bad values of a long key", |n| format!("{} in ({})", "k".repeat(n), vec!["-"; n].join(","))),
+        ("negations", |n| (0..n / 8).map(|i| format!("!k{i}")).collect::<Vec<_>>().join(",")),
         ("escapes", |n| format!("a={}", r"\,".repeat(n))),
     ];
     let readers: [Named<fn(&str)>; 4] = [
@@ -250,8 +190,7 @@ fn cost_of_parsing_a_quantity_or_a_selector_is_linear_in_its_length() {
         }),
         ("label selector object", |text| {
             let values: Vec<&str> = text.split(',').collect();
-            let selector =
-                json!({"matchExpressions": [{"key": text, "operator": "In", "values": values}]});
+            let selector = json!({"matchExpressions": [{"key": text, "operator": "In", "values": values}]});
             let _ = LabelSelector::from_object(Some(&selector));
         }),
         ("field selector", |text| drop(FieldSelector::parse(text))),

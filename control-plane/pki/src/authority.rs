@@ -34,42 +34,22 @@ struct Shared {
 
 impl Authority {
     /// Loads the CA from `NAME.crt` and `NAME.key`, or creates it if neither file exists.
-    pub(super) fn load_or_create(
-        dir: &Path,
-        name: &str,
-        common_name: &str,
-    ) -> Result<Self, PkiError> {
-        let (certificate_path, key_path) = (
-            dir.join(format!("{name}.crt")),
-            dir.join(format!("{name}.key")),
-        );
-        let unusable = |reason: String| PkiError::Unusable {
-            path: certificate_path.clone(),
-            reason,
-        };
-        let (pem, key_pem) = match (
-            files::read_if_there(&certificate_path)?,
-            files::read_if_there(&key_path)?,
-        ) {
+    pub(super) fn load_or_create(dir: &Path, name: &str, common_name: &str) -> Result<Self, PkiError> {
+        let (certificate_path, key_path) = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
+        let unusable = |reason: String| PkiError::Unusable { path: certificate_path.clone(), reason };
+        let (pem, key_pem) = match (files::read_if_there(&certificate_path)?, files::read_if_there(&key_path)?) {
             (Some(certificate), Some(key)) => (certificate, key),
             (Some(_), None) => {
-                return Err(unusable(format!(
-                    "its key {} is missing",
-                    key_path.display()
-                )));
+                return Err(unusable(format!("its key {} is missing", key_path.display())));
             }
             // A crash between the two writes leaves a key alone: nothing was signed with it yet.
             (None, _) => create(name, common_name, &certificate_path, &key_path)?,
         };
         let trusted = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
         let trusted = trusted.map_err(|e| unusable(e.to_string()))?;
-        let der = trusted
-            .first()
-            .ok_or_else(|| unusable("it holds no certificate".into()))?;
-        let key = KeyPair::from_pem(&key_pem).map_err(|e| PkiError::Unusable {
-            path: key_path.clone(),
-            reason: e.to_string(),
-        })?;
+        let der = trusted.first().ok_or_else(|| unusable("it holds no certificate".into()))?;
+        let key = KeyPair::from_pem(&key_pem)
+            .map_err(|e| PkiError::Unusable { path: key_path.clone(), reason: e.to_string() })?;
         check_authority(der, &key).map_err(|e| unusable(e.to_string()))?;
         let issuer = Issuer::from_ca_cert_der(der, key).map_err(|e| unusable(e.to_string()))?;
         let cross = files::read_if_there(&dir.join(format!("{name}-cross.crt")))?;
@@ -107,22 +87,13 @@ impl Authority {
 
     /// Returns the CA's subject in DER, the form in which TLS lists acceptable authorities.
     pub(super) fn subject(&self) -> Vec<u8> {
-        parse(self.der())
-            .map(|c| c.subject().as_raw().to_vec())
-            .unwrap_or_default()
+        parse(self.der()).map(|c| c.subject().as_raw().to_vec()).unwrap_or_default()
     }
 
     /// Returns the leaf certificate and key for `profile`: the pair on disk while it is valid, otherwise a newly issued pair.
-    pub(super) fn ensure(
-        &self,
-        dir: &Path,
-        profile: &Profile,
-        now: SystemTime,
-    ) -> Result<KeyPairPem, PkiError> {
-        let (certificate_path, key_path) = (
-            dir.join(format!("{}.crt", profile.file)),
-            dir.join(format!("{}.key", profile.file)),
-        );
+    pub(super) fn ensure(&self, dir: &Path, profile: &Profile, now: SystemTime) -> Result<KeyPairPem, PkiError> {
+        let (certificate_path, key_path) =
+            (dir.join(format!("{}.crt", profile.file)), dir.join(format!("{}.key", profile.file)));
         let now = unix_seconds(now);
         let held = files::read_if_there(&certificate_path)?;
         // A clock that is behind must not replace a certificate with one that has expired for everybody else.
@@ -135,17 +106,10 @@ impl Authority {
             return Ok(pair);
         }
         let issued = self.issue(profile, issued_at);
-        let pair = issued.map_err(|source| PkiError::Issue {
-            name: profile.file.clone(),
-            source,
-        })?;
+        let pair = issued.map_err(|source| PkiError::Issue { name: profile.file.clone(), source })?;
         let written = files::write_all(&[
             (&key_path, pair.key.as_bytes(), files::PRIVATE),
-            (
-                &certificate_path,
-                pair.certificate.as_bytes(),
-                files::PUBLIC,
-            ),
+            (&certificate_path, pair.certificate.as_bytes(), files::PUBLIC),
         ]);
         match (written, usable) {
             (Ok(()), _) => Ok(pair),
@@ -172,20 +136,13 @@ impl Authority {
         let from = time(ca.validity().not_before.timestamp());
         let until = time(ca.validity().not_after.timestamp());
         let now = time(unix_seconds(now) as i64);
-        if (from..=until).contains(&now) {
-            Ok(())
-        } else {
-            Err(PkiError::CaNotValid { from, until, now })
-        }
+        if (from..=until).contains(&now) { Ok(()) } else { Err(PkiError::CaNotValid { from, until, now }) }
     }
 
     fn issue(&self, profile: &Profile, now: u64) -> Result<KeyPairPem, rcgen::Error> {
         let key = KeyPair::generate()?;
         let certificate = profile.params(now)?.signed_by(&key, self.issuer())?;
-        Ok(KeyPairPem {
-            certificate: certificate.pem() + self.cross(),
-            key: key.serialize_pem(),
-        })
+        Ok(KeyPairPem { certificate: certificate.pem() + self.cross(), key: key.serialize_pem() })
     }
 
     /// Returns whether the certificate is due for renewal, with less than a third of its lifetime left. Returns `None` if it cannot be used
@@ -195,24 +152,13 @@ impl Authority {
         let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
         let (leaf, ca) = (parse(&der)?, parse(self.der())?);
         let key = KeyPair::from_pem(&pair.key).ok()?;
-        let (start, end) = (
-            leaf.validity().not_before.timestamp(),
-            leaf.validity().not_after.timestamp(),
-        );
+        let (start, end) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
         let mut names = names(&leaf);
         let mut wanted = profile.sans.clone();
         names.sort();
         wanted.sort();
-        let common_name = leaf
-            .subject()
-            .iter_common_name()
-            .next()
-            .and_then(|n| n.as_str().ok());
-        let organization = leaf
-            .subject()
-            .iter_organization()
-            .next()
-            .and_then(|n| n.as_str().ok());
+        let common_name = leaf.subject().iter_common_name().next().and_then(|n| n.as_str().ok());
+        let organization = leaf.subject().iter_organization().next().and_then(|n| n.as_str().ok());
         let (now, life) = (now.max(1) as i64, profile::LEAF_LIFETIME.as_secs() as i64);
         let is_usable = (start..end).contains(&now)
             && names == wanted
@@ -231,10 +177,7 @@ fn create(
     certificate_path: &Path,
     key_path: &Path,
 ) -> Result<(String, String), PkiError> {
-    let issue = |source| PkiError::Issue {
-        name: name.into(),
-        source,
-    };
+    let issue = |source| PkiError::Issue { name: name.into(), source };
     let key = KeyPair::generate().map_err(issue)?;
     let params = profile::authority(common_name, unix_seconds(SystemTime::now()));
     let pem = params.self_signed(&key).map_err(issue)?.pem();
@@ -267,9 +210,7 @@ fn check_authority(der: &CertificateDer<'_>, key: &KeyPair) -> Result<(), NotACa
 }
 
 pub(super) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
-    X509Certificate::from_der(der)
-        .ok()
-        .map(|(_, certificate)| certificate)
+    X509Certificate::from_der(der).ok().map(|(_, certificate)| certificate)
 }
 
 /// Returns the expiry time of the first certificate in a PEM text, in seconds since 1970.

@@ -56,10 +56,7 @@ impl ClientTrust {
         front_proxy_cas: &[CertificateDer<'_>],
     ) -> Result<Self, PkiError> {
         Ok(Self {
-            client: Arc::new(ArcSwap::from_pointee(Trusted {
-                generation: 0,
-                verifier: verifier(client_cas)?,
-            })),
+            client: Arc::new(ArcSwap::from_pointee(Trusted { generation: 0, verifier: verifier(client_cas)? })),
             front_proxy: verifier(front_proxy_cas)?,
         })
     }
@@ -67,10 +64,7 @@ impl ClientTrust {
     /// Replaces the trusted client CAs with `client_cas`.
     pub(super) fn replace(&self, client_cas: &[CertificateDer<'_>]) -> Result<(), PkiError> {
         let verifier = verifier(client_cas)?;
-        self.client.rcu(|held| Trusted {
-            generation: held.generation + 1,
-            verifier: verifier.clone(),
-        });
+        self.client.rcu(|held| Trusted { generation: held.generation + 1, verifier: verifier.clone() });
         Ok(())
     }
 
@@ -87,11 +81,7 @@ impl ClientTrust {
         let Some(certificate) = describe(leaf) else {
             return PeerCertificate::Untrusted("the certificate cannot be parsed".into());
         };
-        if self
-            .front_proxy
-            .verify(leaf, intermediates, Usage::Client, now)
-            .is_ok()
-        {
+        if self.front_proxy.verify(leaf, intermediates, Usage::Client, now).is_ok() {
             return PeerCertificate::FrontProxy(Arc::new(certificate));
         }
         let client = self.client.load();
@@ -117,16 +107,8 @@ fn describe(leaf: &CertificateDer<'_>) -> Option<ClientCertificate> {
     let (_, certificate) = X509Certificate::from_der(leaf).ok()?;
     let subject = certificate.subject();
     Some(ClientCertificate {
-        common_name: subject
-            .iter_common_name()
-            .last()
-            .and_then(|n| n.as_str().ok())
-            .unwrap_or_default()
-            .to_owned(),
-        organizations: subject
-            .iter_organization()
-            .filter_map(|n| n.as_str().ok().map(String::from))
-            .collect(),
+        common_name: subject.iter_common_name().last().and_then(|n| n.as_str().ok()).unwrap_or_default().to_owned(),
+        organizations: subject.iter_organization().filter_map(|n| n.as_str().ok().map(String::from)).collect(),
         not_after: certificate.validity().not_after.timestamp(),
         fingerprint: hex::encode(sha2::Sha256::digest(leaf)),
     })

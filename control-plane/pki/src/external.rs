@@ -21,8 +21,7 @@ impl Pki {
     /// Makes later calls of [`Self::server_tls_config`] serve this certificate.
     pub fn serve_with(&self, files: &KeyPairFiles) -> Result<(), PkiError> {
         read_certificates(&files.certificate)?;
-        let serving =
-            LiveCertificate::new(&files.read()?).map_err(|error| unusable(&files.key, error))?;
+        let serving = LiveCertificate::new(&files.read()?).map_err(|error| unusable(&files.key, error))?;
         self.0.external.lock().serving = Some(serving);
         Ok(())
     }
@@ -31,17 +30,10 @@ impl Pki {
     pub fn trust_clients_of(&self, file: &Path) -> Result<(), PkiError> {
         let cas = read_certificates(file)?;
         let all = [self.0.ca.load().trusted(), &cas[..]].concat();
-        self.0
-            .client_trust
-            .replace(&all)
-            .map_err(|error| unusable(file, error))?;
-        let parsed = cas
-            .iter()
-            .filter_map(|ca| X509Certificate::from_der(ca).ok());
+        self.0.client_trust.replace(&all).map_err(|error| unusable(file, error))?;
+        let parsed = cas.iter().filter_map(|ca| X509Certificate::from_der(ca).ok());
         let mut external = self.0.external.lock();
-        external.client_ca_subjects = parsed
-            .map(|(_, ca)| ca.subject().as_raw().to_vec())
-            .collect();
+        external.client_ca_subjects = parsed.map(|(_, ca)| ca.subject().as_raw().to_vec()).collect();
         external.client_ca_pem = files::read(file)?;
         Ok(())
     }
@@ -55,15 +47,9 @@ impl Pki {
 fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, PkiError> {
     let text = files::read(file)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    found
-        .ok()
-        .filter(|all| !all.is_empty())
-        .ok_or_else(|| unusable(file, "it has no certificate in PEM"))
+    found.ok().filter(|all| !all.is_empty()).ok_or_else(|| unusable(file, "it has no certificate in PEM"))
 }
 
 fn unusable(path: &Path, reason: impl ToString) -> PkiError {
-    PkiError::Unusable {
-        path: path.to_owned(),
-        reason: reason.to_string(),
-    }
+    PkiError::Unusable { path: path.to_owned(), reason: reason.to_string() }
 }

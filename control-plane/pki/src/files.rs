@@ -15,19 +15,11 @@ pub const PRIVATE: u32 = 0o600;
 pub const PUBLIC: u32 = 0o644;
 
 fn error<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(std::io::Error) -> PkiError + 'a {
-    move |source| PkiError::File {
-        action,
-        path: path.to_owned(),
-        source,
-    }
+    move |source| PkiError::File { action, path: path.to_owned(), source }
 }
 
 pub fn create_dir(path: &Path) -> Result<(), PkiError> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
-        .map_err(error("create", path))
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(error("create", path))
 }
 
 pub fn read(path: &Path) -> Result<String, PkiError> {
@@ -61,18 +53,14 @@ impl KubeconfigFile {
     pub(super) fn write(&self, text: &str) -> Result<(), PkiError> {
         let path = &self.path;
         if read_if_there(path)?.as_deref() != Some(text) {
-            path.parent()
-                .map_or(Ok(()), fs::create_dir_all)
-                .map_err(error("create", path))?;
+            path.parent().map_or(Ok(()), fs::create_dir_all).map_err(error("create", path))?;
             write(path, text.as_bytes(), PRIVATE)?;
         }
         if self.group.is_some() {
             chown(path, None, self.group).map_err(error("set the group of", path))?;
         }
         let set_mode = |mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
-        self.mode
-            .map_or(Ok(()), set_mode)
-            .map_err(error("set the mode of", path))
+        self.mode.map_or(Ok(()), set_mode).map_err(error("set the mode of", path))
     }
 }
 
@@ -109,14 +97,7 @@ pub fn key_or_create(dir: &Path, name: &str) -> Result<(), PkiError> {
     if read_if_there(&path)?.is_some() {
         return Ok(());
     }
-    let key = KeyPair::generate().map_err(|source| PkiError::Issue {
-        name: name.into(),
-        source,
-    })?;
-    write(
-        &dir.join(format!("{name}.pub")),
-        key.public_key_pem().as_bytes(),
-        PUBLIC,
-    )?;
+    let key = KeyPair::generate().map_err(|source| PkiError::Issue { name: name.into(), source })?;
+    write(&dir.join(format!("{name}.pub")), key.public_key_pem().as_bytes(), PUBLIC)?;
     write(&path, key.serialize_pem().as_bytes(), PRIVATE)
 }

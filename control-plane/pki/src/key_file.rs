@@ -21,19 +21,15 @@ pub fn keys_in_pem(text: &str) -> Vec<String> {
     let mut blocks = Vec::from_iter(Pem::iter_from_buffer(lines.as_bytes()).flatten());
     blocks.sort_by_key(|block| !block.label.ends_with("PRIVATE KEY"));
     let keys = blocks.iter().filter(|block| block.label.ends_with(" KEY"));
-    let keys =
-        keys.map(|key| sec1_as_pkcs8(key).unwrap_or_else(|| encode(&key.label, &key.contents)));
+    let keys = keys.map(|key| sec1_as_pkcs8(key).unwrap_or_else(|| encode(&key.label, &key.contents)));
     let certificates = blocks.iter().filter_map(|block| block.parse_x509().ok());
-    let certified =
-        certificates.map(|certificate| encode("PUBLIC KEY", certificate.public_key().raw));
-    keys.chain(certified.filter(|key| TokenKeys::from_pems(&[key]).is_ok()))
-        .collect()
+    let certified = certificates.map(|certificate| encode("PUBLIC KEY", certificate.public_key().raw));
+    keys.chain(certified.filter(|key| TokenKeys::from_pems(&[key]).is_ok())).collect()
 }
 
 /// Converts a SEC1 EC private key, as `openssl ecparam -genkey` and Go write it, to PKCS #8.
 fn sec1_as_pkcs8(key: &Pem) -> Option<String> {
-    let pair =
-        EcdsaKeyPair::from_private_key_der(&ECDSA_P256_SHA256_FIXED_SIGNING, &key.contents).ok()?;
+    let pair = EcdsaKeyPair::from_private_key_der(&ECDSA_P256_SHA256_FIXED_SIGNING, &key.contents).ok()?;
     Some(encode("PRIVATE KEY", pair.to_pkcs8v1().ok()?.as_ref()))
 }
 
@@ -48,10 +44,7 @@ pub(crate) fn pkcs8_as_sec1(text: &str) -> Option<String> {
 
 fn encode(label: &str, der: &[u8]) -> String {
     let lines = Vec::from_iter(der.chunks(BYTES_PER_LINE).map(|line| STANDARD.encode(line)));
-    format!(
-        "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
-        lines.join("\n")
-    )
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
 
 #[cfg(test)]
@@ -74,9 +67,7 @@ mod tests {
     #[test]
     fn signing_key_is_found_in_a_pem_file_that_starts_with_other_blocks() {
         let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).expect("a key");
-        let certificate = rcgen::CertificateParams::default()
-            .self_signed(&other)
-            .expect("a certificate");
+        let certificate = rcgen::CertificateParams::default().self_signed(&other).expect("a certificate");
         let key = rcgen::KeyPair::generate().expect("a key");
         let text = [certificate.pem(), key.public_key_pem(), key.serialize_pem()].concat();
         let keys = TokenKeys::from_pems(&keys_in_pem(&text)).expect("usable");

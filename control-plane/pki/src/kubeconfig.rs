@@ -10,13 +10,7 @@ use crate::key_file::pkcs8_as_sec1;
 
 /// Returns a kubeconfig in which `user` authenticates with a client certificate. `name` is used as the name of both the cluster and the
 /// context.
-pub fn kubeconfig(
-    name: &str,
-    server_url: &str,
-    ca_pem: &str,
-    user: &str,
-    pair: &KeyPairPem,
-) -> String {
+pub fn kubeconfig(name: &str, server_url: &str, ca_pem: &str, user: &str, pair: &KeyPairPem) -> String {
     let (ca, certificate, key) = (
         STANDARD.encode(ca_pem),
         STANDARD.encode(&pair.certificate),
@@ -49,9 +43,7 @@ preferences: {{}}
 /// Returns `kubeconfig` with a second context, named `default`, for the given cluster and user. Tools that expect k3s, such as
 /// Testcontainers for Java, select the context by that name.
 pub(crate) fn with_default_context(kubeconfig: &str, cluster: &str, user: &str) -> String {
-    let added = format!(
-        "\n- name: default\n  context:\n    cluster: {cluster}\n    user: {user}\ncurrent-context:"
-    );
+    let added = format!("\n- name: default\n  context:\n    cluster: {cluster}\n    user: {user}\ncurrent-context:");
     kubeconfig.replace("\ncurrent-context:", &added)
 }
 
@@ -91,10 +83,8 @@ mod tests {
 
     #[test]
     fn client_key_in_a_kubeconfig_has_the_pem_label_ec_private_key() {
-        let pair = KeyPairPem {
-            certificate: String::new(),
-            key: rcgen::KeyPair::generate().expect("a key").serialize_pem(),
-        };
+        let pair =
+            KeyPairPem { certificate: String::new(), key: rcgen::KeyPair::generate().expect("a key").serialize_pem() };
         let text = kubeconfig("a", "https://a:1", "CA", "admin", &pair);
         let label = STANDARD.encode("-----BEGIN EC PRIVATE KEY-----");
         assert!(text.contains(&format!("client-key-data: {label}")));

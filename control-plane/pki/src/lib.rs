@@ -44,8 +44,7 @@ pub use files::KubeconfigFile;
 pub use key_file::keys_in_pem;
 pub use kubeconfig::{cluster_info, kubeconfig, with_ca};
 pub use rotation::{
-    CA_RETIRED, ROTATED_FILES, Rotated, RotatedFiles, RotationError, RotationStep, certificates,
-    rotate,
+    CA_RETIRED, ROTATED_FILES, Rotated, RotatedFiles, RotationError, RotationStep, certificates, rotate,
 };
 pub use rotation_status::RotationStatus;
 pub use signer::{CsrSummary, parse_csr};
@@ -80,23 +79,13 @@ impl PkiConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     #[error("cannot {action} {}: {source}", path.display())]
-    File {
-        action: &'static str,
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    File { action: &'static str, path: PathBuf, source: std::io::Error },
     #[error("{} is not usable: {reason}", path.display())]
     Unusable { path: PathBuf, reason: String },
     #[error("cannot issue the certificate {name}: {source}")]
     Issue { name: String, source: rcgen::Error },
-    #[error(
-        "the cluster's CA is valid from {from} until {until}, but this machine's clock shows {now}"
-    )]
-    CaNotValid {
-        from: Timestamp,
-        until: Timestamp,
-        now: Timestamp,
-    },
+    #[error("the cluster's CA is valid from {from} until {until}, but this machine's clock shows {now}")]
+    CaNotValid { from: Timestamp, until: Timestamp, now: Timestamp },
     #[error("the certificate request is not valid: {0}")]
     Request(String),
     #[error("TLS configuration: {0}")]
@@ -126,10 +115,7 @@ impl KeyPairFiles {
     ///
     /// Fails if a file cannot be read.
     pub fn read(&self) -> Result<KeyPairPem, PkiError> {
-        Ok(KeyPairPem {
-            certificate: files::read(&self.certificate)?,
-            key: files::read(&self.key)?,
-        })
+        Ok(KeyPairPem { certificate: files::read(&self.certificate)?, key: files::read(&self.key)? })
     }
 }
 
@@ -188,8 +174,7 @@ impl Pki {
         let token_keys = TokenKeys::from_pems(&read_token_keys(dir)?)?;
         let serving = ca.ensure(dir, &Profile::apiserver(config), SystemTime::now())?;
         let kubelet_client = ca.ensure(dir, &Profile::kubelet_client(), SystemTime::now())?;
-        let front_proxy_client =
-            front_proxy_ca.ensure(dir, &Profile::front_proxy_client(), SystemTime::now())?;
+        let front_proxy_client = front_proxy_ca.ensure(dir, &Profile::front_proxy_client(), SystemTime::now())?;
         let pki = Self(Arc::new(Shared {
             dir: dir.to_owned(),
             config: config.clone(),
@@ -219,23 +204,12 @@ impl Pki {
     /// Reissues the certificates that are due for renewal. Returns the time at which this function should be called again.
     pub fn renew(&self, now: SystemTime) -> Result<SystemTime, PkiError> {
         let Shared {
-            dir,
-            config,
-            ca,
-            front_proxy_ca,
-            store,
-            serving,
-            kubelet_client,
-            front_proxy_client,
-            issued,
-            ..
+            dir, config, ca, front_proxy_ca, store, serving, kubelet_client, front_proxy_client, issued, ..
         } = &*self.0;
         let issued = issued.lock();
         let ca = ca.load();
         let mut with_vip = config.clone();
-        with_vip
-            .tls_sans
-            .extend(issued.api_vip.map(|vip| vip.to_string()));
+        with_vip.tls_sans.extend(issued.api_vip.map(|vip| vip.to_string()));
         serving.replace(&ca.ensure(dir, &Profile::apiserver(&with_vip), now)?)?;
         kubelet_client.replace(&ca.ensure(dir, &Profile::kubelet_client(), now)?)?;
         let admin = ca.ensure(dir, &Profile::admin(), now)?;
@@ -306,10 +280,7 @@ impl Pki {
 
     /// Renews the certificates until the future is dropped, even if the clock jumps. Failures are reported in `health`.
     pub async fn keep_renewed(self, health: Health) {
-        let check = health.check(
-            "certificates",
-            "make the directory writable, or free space on its disk",
-        );
+        let check = health.check("certificates", "make the directory writable, or free space on its disk");
         let mut steps = ClockSteps::new();
         loop {
             let now = SystemTime::now();
@@ -324,7 +295,8 @@ impl Pki {
                     profile::RETRY_AFTER
                 }
                 (_, Err(error)) => {
-                    let fix = "set the clock (`timedatectl set-ntp true`); if it is right, run `xebec certificate rotate-ca`";
+                    let fix =
+                        "set the clock (`timedatectl set-ntp true`); if it is right, run `xebec certificate rotate-ca`";
                     check.fail_with_fix(error, fix);
                     profile::RETRY_AFTER
                 }
@@ -336,10 +308,7 @@ impl Pki {
 
     /// Returns the TLS configuration of the API server's port: HTTP/2 and HTTP/1.1, with client certificates requested but not required.
     /// [`client_trust`](Self::client_trust) decides whether a client's certificate is valid, so that an invalid one is answered with 401.
-    pub fn server_tls_config(
-        &self,
-        min_version: TlsVersion,
-    ) -> Result<Arc<rustls::ServerConfig>, PkiError> {
+    pub fn server_tls_config(&self, min_version: TlsVersion) -> Result<Arc<rustls::ServerConfig>, PkiError> {
         let external = self.0.external.lock();
         let mut hints = vec![self.0.ca.load().subject(), self.0.front_proxy_ca.subject()];
         hints.extend_from_slice(&external.client_ca_subjects);
@@ -407,68 +376,38 @@ impl Pki {
 
     /// Returns the certificate files of the node `name` that runs on this machine, and issues the certificates if necessary. The serving
     /// certificate is valid for `addresses` as well as for the name.
-    pub fn node_identity(
-        &self,
-        name: &str,
-        addresses: &[IpAddr],
-    ) -> Result<NodeIdentity, PkiError> {
-        let profiles = [
-            Profile::node_client(name),
-            Profile::node_serving(name, addresses),
-        ];
+    pub fn node_identity(&self, name: &str, addresses: &[IpAddr]) -> Result<NodeIdentity, PkiError> {
+        let profiles = [Profile::node_client(name), Profile::node_serving(name, addresses)];
         let mut issued = self.0.issued.lock();
         for profile in &profiles {
             let ca = self.0.ca.load();
             ca.ensure(&self.0.dir, profile, SystemTime::now())?;
         }
         let [client, serving] = &profiles;
-        let identity = NodeIdentity {
-            client: self.files(client),
-            serving: self.files(serving),
-            ca: self.0.dir.join("ca.crt"),
-        };
+        let identity =
+            NodeIdentity { client: self.files(client), serving: self.files(serving), ca: self.0.dir.join("ca.crt") };
         issued.node = Some(profiles);
         Ok(identity)
     }
 
     fn files(&self, profile: &Profile) -> KeyPairFiles {
         let file = |ending: &str| self.0.dir.join(format!("{}.{ending}", profile.file));
-        KeyPairFiles {
-            certificate: file("crt"),
-            key: file("key"),
-        }
+        KeyPairFiles { certificate: file("crt"), key: file("key") }
     }
 
     /// Writes the administrator's kubeconfig (mode 600) for the server at `url`. The file is rewritten whenever its certificate is renewed.
     pub fn write_admin_kubeconfig(&self, path: &Path, url: &str) -> Result<(), PkiError> {
-        self.keep_admin_kubeconfig(
-            KubeconfigFile {
-                path: path.to_owned(),
-                mode: None,
-                group: None,
-                server: None,
-            },
-            url,
-        )
+        self.keep_admin_kubeconfig(KubeconfigFile { path: path.to_owned(), mode: None, group: None, server: None }, url)
     }
 
     /// Writes the administrator's kubeconfig with the mode and group given in `file`, and again when its certificate is renewed.
     pub fn keep_admin_kubeconfig(&self, file: KubeconfigFile, url: &str) -> Result<(), PkiError> {
         self.write_kubeconfig(&file, url, &self.admin()?)?;
-        self.0
-            .issued
-            .lock()
-            .kubeconfigs
-            .push((file, url.to_owned()));
+        self.0.issued.lock().kubeconfigs.push((file, url.to_owned()));
         Ok(())
     }
 
-    fn write_kubeconfig(
-        &self,
-        file: &KubeconfigFile,
-        url: &str,
-        admin: &KeyPairPem,
-    ) -> Result<(), PkiError> {
+    fn write_kubeconfig(&self, file: &KubeconfigFile, url: &str, admin: &KeyPairPem) -> Result<(), PkiError> {
         let (cluster, user) = ("xebec", "kubernetes-admin");
         let url = file.server.as_deref().unwrap_or(url);
         let mut text = kubeconfig(cluster, url, &self.ca_pem(), user, admin);

@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyUsagePurpose, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose,
+    SerialNumber,
 };
 
 use super::PkiConfig;
@@ -44,11 +44,7 @@ impl Profile {
     }
 
     pub(super) fn kubelet_client() -> Self {
-        Self::client(
-            "apiserver-kubelet-client",
-            "kube-apiserver-kubelet-client",
-            Some("system:masters"),
-        )
+        Self::client("apiserver-kubelet-client", "kube-apiserver-kubelet-client", Some("system:masters"))
     }
 
     pub(super) fn admin() -> Self {
@@ -60,11 +56,7 @@ impl Profile {
     }
 
     pub(super) fn node_client(name: &str) -> Self {
-        Self::client(
-            "kubelet-client",
-            &format!("system:node:{name}"),
-            Some("system:nodes"),
-        )
+        Self::client("kubelet-client", &format!("system:node:{name}"), Some("system:nodes"))
     }
 
     pub(super) fn node_serving(name: &str, addresses: &[IpAddr]) -> Self {
@@ -81,23 +73,13 @@ impl Profile {
 
     pub(super) fn apiserver(config: &PkiConfig) -> Self {
         let domain = &config.cluster_domain;
-        let mut sans: Vec<String> = [
-            "kubernetes",
-            "kubernetes.default",
-            "kubernetes.default.svc",
-            "localhost",
-        ]
-        .map(String::from)
-        .into();
+        let mut sans: Vec<String> =
+            ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "localhost"].map(String::from).into();
         sans.push(format!("kubernetes.default.svc.{domain}"));
         sans.push(config.node_name.clone());
         sans.extend(
-            [
-                Ipv4Addr::LOCALHOST.into(),
-                config.service_address,
-                config.advertise_address,
-            ]
-            .map(|a: IpAddr| a.to_string()),
+            [Ipv4Addr::LOCALHOST.into(), config.service_address, config.advertise_address]
+                .map(|a: IpAddr| a.to_string()),
         );
         sans.extend(config.tls_sans.iter().cloned());
         let mut seen = std::collections::HashSet::new();
@@ -118,10 +100,7 @@ impl Profile {
             common_name: "etcd-peer".into(),
             organization: None,
             sans: store_names(config),
-            usages: vec![
-                ExtendedKeyUsagePurpose::ServerAuth,
-                ExtendedKeyUsagePurpose::ClientAuth,
-            ],
+            usages: vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
         }
     }
 
@@ -140,10 +119,7 @@ impl Profile {
             common_name: "etcd-server".into(),
             organization: None,
             sans: store_names(config),
-            usages: vec![
-                ExtendedKeyUsagePurpose::ServerAuth,
-                ExtendedKeyUsagePurpose::ClientAuth,
-            ],
+            usages: vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
         }
     }
 
@@ -155,10 +131,7 @@ impl Profile {
     pub(super) fn params(&self, now_unix_seconds: u64) -> Result<CertificateParams, rcgen::Error> {
         let mut params = CertificateParams::new(self.sans.clone())?;
         params.distinguished_name = subject(&self.common_name, self.organization);
-        params.key_usages = vec![
-            KeyUsagePurpose::DigitalSignature,
-            KeyUsagePurpose::KeyEncipherment,
-        ];
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages = self.usages.clone();
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, now_unix_seconds, LEAF_LIFETIME);
@@ -168,11 +141,7 @@ impl Profile {
 }
 
 fn store_names(config: &PkiConfig) -> Vec<String> {
-    let mut names = vec![
-        "localhost".to_owned(),
-        config.node_name.clone(),
-        Ipv4Addr::LOCALHOST.to_string(),
-    ];
+    let mut names = vec!["localhost".to_owned(), config.node_name.clone(), Ipv4Addr::LOCALHOST.to_string()];
     let own = config.advertise_address.to_string();
     if !names.contains(&own) {
         names.push(own);
@@ -185,11 +154,8 @@ pub(super) fn authority(common_name: &str, now_unix_seconds: u64) -> Certificate
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(common_name, None);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![
-        KeyUsagePurpose::DigitalSignature,
-        KeyUsagePurpose::KeyEncipherment,
-        KeyUsagePurpose::KeyCertSign,
-    ];
+    params.key_usages =
+        vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::KeyCertSign];
     let now = now_unix_seconds.max(EARLIEST_UNIX_SECONDS);
     set_validity(&mut params, now, AUTHORITY_LIFETIME);
     backdate(&mut params);
@@ -204,11 +170,7 @@ fn backdate(params: &mut CertificateParams) {
 }
 
 /// Gives the certificate a random serial number and makes it valid from now, less the allowed clock skew, for `lifetime`.
-pub(super) fn set_validity(
-    params: &mut CertificateParams,
-    now_unix_seconds: u64,
-    lifetime: Duration,
-) {
+pub(super) fn set_validity(params: &mut CertificateParams, now_unix_seconds: u64, lifetime: Duration) {
     let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(now_unix_seconds);
     params.not_before = now - CLOCK_SKEW;
     params.not_after = now + lifetime;

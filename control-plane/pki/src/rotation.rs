@@ -31,16 +31,8 @@ const TOKEN_PUBLIC_KEYS: &str = "sa.pub";
 pub(super) const TOKEN_FORMER_KEY: &str = "sa-former.key";
 
 /// The files below the TLS directory that a rotation may create, replace or remove.
-pub const ROTATED_FILES: [&str; 8] = [
-    CA,
-    CA_KEY,
-    CA_CROSS,
-    CA_FORMER_KEY,
-    CA_RETIRED,
-    TOKEN_KEY,
-    TOKEN_PUBLIC_KEYS,
-    TOKEN_FORMER_KEY,
-];
+pub const ROTATED_FILES: [&str; 8] =
+    [CA, CA_KEY, CA_CROSS, CA_FORMER_KEY, CA_RETIRED, TOKEN_KEY, TOKEN_PUBLIC_KEYS, TOKEN_FORMER_KEY];
 
 /// The contents of those [`ROTATED_FILES`] that exist, by file name.
 pub type RotatedFiles = BTreeMap<String, String>;
@@ -104,11 +96,7 @@ fn get<'f>(files: &'f RotatedFiles, name: &'static str) -> Result<&'f str, Rotat
     text.ok_or(RotationError::Missing(name))
 }
 
-fn rotate_ca(
-    files: &mut RotatedFiles,
-    step: RotationStep,
-    now: SystemTime,
-) -> Result<(), RotationError> {
+fn rotate_ca(files: &mut RotatedFiles, step: RotationStep, now: SystemTime) -> Result<(), RotationError> {
     let trusted = certificates(get(files, CA)?);
     let in_progress = trusted.len() > 1;
     match step {
@@ -183,10 +171,7 @@ fn rotate_token_key(files: &mut RotatedFiles, step: RotationStep) -> Result<(), 
 }
 
 fn issue(name: &str, source: rcgen::Error) -> PkiError {
-    PkiError::Issue {
-        name: name.to_owned(),
-        source,
-    }
+    PkiError::Issue { name: name.to_owned(), source }
 }
 
 /// Splits a PEM text into its certificates, keeping the text of each unchanged.

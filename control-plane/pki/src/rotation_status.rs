@@ -43,14 +43,8 @@ pub(super) fn of(pki: &Pki) -> RotationStatus {
     let authorities = ca.trusted().iter().enumerate();
     let authorities = authorities.filter_map(|(at, der)| authority(at, der));
     let keys = pki.0.token_keys.public_keys();
-    let keys = keys.iter().enumerate().map(|(at, public)| TokenKeyStatus {
-        id: fingerprint(public),
-        state: state(at),
-    });
-    RotationStatus {
-        authorities: authorities.collect(),
-        service_account_keys: keys.collect(),
-    }
+    let keys = keys.iter().enumerate().map(|(at, public)| TokenKeyStatus { id: fingerprint(public), state: state(at) });
+    RotationStatus { authorities: authorities.collect(), service_account_keys: keys.collect() }
 }
 
 fn authority(at: usize, der: &CertificateDer<'_>) -> Option<AuthorityStatus> {

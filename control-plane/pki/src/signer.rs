@@ -23,15 +23,12 @@ pub struct CsrSummary {
 /// Reads a PKCS#10 request in PEM and verifies that it was signed with the key that it names.
 pub fn parse_csr(pem: &[u8]) -> Result<CsrSummary, PkiError> {
     let invalid = |reason: &str| PkiError::Request(reason.to_owned());
-    let (_, block) =
-        parse_x509_pem(pem).map_err(|_| invalid("PEM block type must be CERTIFICATE REQUEST"))?;
+    let (_, block) = parse_x509_pem(pem).map_err(|_| invalid("PEM block type must be CERTIFICATE REQUEST"))?;
     if block.label != "CERTIFICATE REQUEST" {
         return Err(invalid("PEM block type must be CERTIFICATE REQUEST"));
     }
-    let (_, csr) =
-        X509CertificationRequest::from_der(&block.contents).map_err(|e| invalid(&e.to_string()))?;
-    csr.verify_signature()
-        .map_err(|_| invalid("the signature does not match the public key"))?;
+    let (_, csr) = X509CertificationRequest::from_der(&block.contents).map_err(|e| invalid(&e.to_string()))?;
+    csr.verify_signature().map_err(|_| invalid("the signature does not match the public key"))?;
     let subject = &csr.certification_request_info.subject;
     let mut summary = CsrSummary {
         common_name: subject
@@ -41,10 +38,7 @@ pub fn parse_csr(pem: &[u8]) -> Result<CsrSummary, PkiError> {
             .and_then(|n| n.as_str().ok())
             .unwrap_or_default()
             .into(),
-        organizations: subject
-            .iter_organization()
-            .filter_map(|n| n.as_str().ok().map(String::from))
-            .collect(),
+        organizations: subject.iter_organization().filter_map(|n| n.as_str().ok().map(String::from)).collect(),
         ..CsrSummary::default()
     };
     for extension in csr.requested_extensions().into_iter().flatten() {
@@ -66,8 +60,5 @@ pub fn parse_csr(pem: &[u8]) -> Result<CsrSummary, PkiError> {
 
 /// Parses an IP address of a certificate, which has 4 or 16 bytes.
 pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
-    <[u8; 4]>::try_from(bytes)
-        .map(IpAddr::from)
-        .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-        .ok()
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }

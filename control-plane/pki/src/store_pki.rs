@@ -47,12 +47,7 @@ impl StorePki {
 
     /// Issues the store's certificates that are missing, due for renewal, or have outdated contents.
     pub(super) fn renew(&self, config: &PkiConfig, now: SystemTime) -> Result<(), PkiError> {
-        let Self {
-            dir,
-            peer_ca,
-            server_ca,
-            serving,
-        } = self;
+        let Self { dir, peer_ca, server_ca, serving } = self;
         peer_ca.ensure(dir, &Profile::store_peer(config), now)?;
         serving.replace(&server_ca.ensure(dir, &Profile::store_server(config), now)?)?;
         server_ca.ensure(dir, &Profile::store_client(), now)?;

@@ -31,30 +31,12 @@ fn key_files_are_readable_only_by_their_owner_and_survive_a_restart() {
     let again = Pki::load_or_create(&tls, &config()).expect("loaded");
     assert_eq!(first.ca_pem(), again.ca_pem());
     assert!(first.admin().expect("admin") == again.admin().expect("admin"));
-    assert_eq!(
-        first.token_keys().public_keys(),
-        again.token_keys().public_keys()
-    );
-    let mode = |name: &str| {
-        tls.join(name)
-            .metadata()
-            .expect("file")
-            .permissions()
-            .mode()
-            & 0o777
-    };
-    assert_eq!(
-        (mode(""), mode("ca.key"), mode("sa.key"), mode("admin.key")),
-        (0o700, 0o600, 0o600, 0o600)
-    );
+    assert_eq!(first.token_keys().public_keys(), again.token_keys().public_keys());
+    let mode = |name: &str| tls.join(name).metadata().expect("file").permissions().mode() & 0o777;
+    assert_eq!((mode(""), mode("ca.key"), mode("sa.key"), mode("admin.key")), (0o700, 0o600, 0o600, 0o600));
     let kubeconfig = dir.path().join("admin.kubeconfig");
-    first
-        .write_admin_kubeconfig(&kubeconfig, "https://127.0.0.1:6443")
-        .expect("written");
-    assert_eq!(
-        kubeconfig.metadata().expect("file").permissions().mode() & 0o777,
-        0o600
-    );
+    first.write_admin_kubeconfig(&kubeconfig, "https://127.0.0.1:6443").expect("written");
+    assert_eq!(kubeconfig.metadata().expect("file").permissions().mode() & 0o777, 0o600);
 }
 
 #[test]
@@ -70,10 +52,7 @@ fn leaf_certificate_is_reissued_when_due_for_renewal_or_its_contents_are_outdate
     pki.renew(SystemTime::now() + day * 260).expect("renewed");
     let second = read();
     assert_ne!(first, second);
-    let moved = PkiConfig {
-        advertise_address: "192.0.2.8".parse().expect("address"),
-        ..config()
-    };
+    let moved = PkiConfig { advertise_address: "192.0.2.8".parse().expect("address"), ..config() };
     Pki::load_or_create(dir.path(), &moved).expect("loaded");
     assert_ne!(second, read(), "the new address must be named");
 }
@@ -163,10 +142,7 @@ fn loading_fails_if_the_key_file_of_the_ca_is_missing() {
     let dir = tempfile::tempdir().expect("directory");
     Pki::load_or_create(dir.path(), &config()).expect("created");
     std::fs::remove_file(dir.path().join("ca.key")).expect("removed");
-    let error = Pki::load_or_create(dir.path(), &config())
-        .err()
-        .expect("refused")
-        .to_string();
+    let error = Pki::load_or_create(dir.path(), &config()).err().expect("refused").to_string();
     assert!(error.contains("ca.key is missing"), "{error}");
 }
 
@@ -203,11 +179,7 @@ async fn a_client_below_the_minimum_version_of_tls_is_refused() {
 }
 
 /// Connects to a server of `pki` with the client certificate `pair`, and returns how the server classifies the client.
-async fn connect(
-    pki: &Pki,
-    pair: Option<&KeyPairPem>,
-    server_name: &'static str,
-) -> Result<PeerCertificate, String> {
+async fn connect(pki: &Pki, pair: Option<&KeyPairPem>, server_name: &'static str) -> Result<PeerCertificate, String> {
     let acceptor = acceptor(pki, TlsVersion::Tls12);
     let mut roots = RootCertStore::empty();
     roots.add(pki.ca_der().clone()).expect("root");
@@ -220,10 +192,7 @@ async fn connect(
         None => builder.with_no_client_auth(),
         Some(pair) => builder
             .with_client_auth_cert(
-                vec![
-                    CertificateDer::from_pem_slice(pair.certificate.as_bytes())
-                        .expect("certificate"),
-                ],
+                vec![CertificateDer::from_pem_slice(pair.certificate.as_bytes()).expect("certificate")],
                 PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).expect("key"),
             )
             .expect("pair"),
@@ -231,25 +200,14 @@ async fn connect(
     let (near, far) = tokio::io::duplex(65_536);
     let server = async {
         let mut stream = acceptor.accept(far).await.map_err(|e| e.to_string())?;
-        let chain = stream
-            .get_ref()
-            .1
-            .peer_certificates()
-            .unwrap_or_default()
-            .to_vec();
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         stream.write_all(b"x").await.map_err(|e| e.to_string())?;
         stream.shutdown().await.map_err(|e| e.to_string())?;
-        Ok(pki
-            .client_trust()
-            .expect("trust")
-            .verify(&chain, UnixTime::now()))
+        Ok(pki.client_trust().expect("trust").verify(&chain, UnixTime::now()))
     };
     let client = async {
         let name = server_name.try_into().expect("name");
-        let mut stream = TlsConnector::from(Arc::new(client))
-            .connect(name, near)
-            .await
-            .map_err(|e| e.to_string())?;
+        let mut stream = TlsConnector::from(Arc::new(client)).connect(name, near).await.map_err(|e| e.to_string())?;
         stream.read_u8().await.map_err(|e| e.to_string())
     };
     let (server, client) = tokio::join!(server, client);
@@ -259,25 +217,14 @@ async fn connect(
 
 #[tokio::test]
 async fn server_classifies_peers_by_their_client_certificate() {
-    let (here, elsewhere) = (
-        tempfile::tempdir().expect("directory"),
-        tempfile::tempdir().expect("directory"),
-    );
+    let (here, elsewhere) = (tempfile::tempdir().expect("directory"), tempfile::tempdir().expect("directory"));
     let pki = Pki::load_or_create(here.path(), &config()).expect("created");
     let other = Pki::load_or_create(elsewhere.path(), &config()).expect("created");
 
-    assert_eq!(
-        connect(&pki, None, "kubernetes.default.svc").await,
-        Ok(PeerCertificate::None)
-    );
-    let node = pki
-        .node_identity("n1", &["192.0.2.9".parse().expect("address")])
-        .expect("node");
+    assert_eq!(connect(&pki, None, "kubernetes.default.svc").await, Ok(PeerCertificate::None));
+    let node = pki.node_identity("n1", &["192.0.2.9".parse().expect("address")]).expect("node");
     let client = node.client.read().expect("files");
-    match connect(&pki, Some(&client), "10.43.0.1")
-        .await
-        .expect("connected")
-    {
+    match connect(&pki, Some(&client), "10.43.0.1").await.expect("connected") {
         PeerCertificate::Client(c) => {
             assert_eq!(
                 (c.common_name.as_str(), c.organizations.as_slice()),
@@ -287,21 +234,12 @@ async fn server_classifies_peers_by_their_client_certificate() {
         peer => panic!("{peer:?}"),
     }
     let proxy = pki.front_proxy_client().expect("pair");
-    assert!(matches!(
-        connect(&pki, Some(&proxy), "localhost").await,
-        Ok(PeerCertificate::FrontProxy(_))
-    ));
+    assert!(matches!(connect(&pki, Some(&proxy), "localhost").await, Ok(PeerCertificate::FrontProxy(_))));
     let stranger = other.admin().expect("pair");
-    assert!(matches!(
-        connect(&pki, Some(&stranger), "api.example.org").await,
-        Ok(PeerCertificate::Untrusted(_))
-    ));
+    assert!(matches!(connect(&pki, Some(&stranger), "api.example.org").await, Ok(PeerCertificate::Untrusted(_))));
     // A serving certificate proves no client.
     let serving = node.serving.read().expect("files");
-    assert!(matches!(
-        connect(&pki, Some(&serving), "localhost").await,
-        Ok(PeerCertificate::Untrusted(_))
-    ));
+    assert!(matches!(connect(&pki, Some(&serving), "localhost").await, Ok(PeerCertificate::Untrusted(_))));
     assert!(connect(&pki, None, "elsewhere.example.org").await.is_err());
 }
 
@@ -338,8 +276,7 @@ async fn running_server_presents_its_renewed_certificate() {
     let dir = tempfile::tempdir().expect("directory");
     let pki = Pki::load_or_create(dir.path(), &config()).expect("created");
     let kubeconfig = dir.path().join("admin.kubeconfig");
-    pki.write_admin_kubeconfig(&kubeconfig, "https://x")
-        .expect("written");
+    pki.write_admin_kubeconfig(&kubeconfig, "https://x").expect("written");
     let node = pki.node_identity("n1", &[]).expect("node");
     let files = || {
         let read = |pair: &KeyPairFiles| pair.read().expect("files").certificate;
@@ -356,9 +293,7 @@ async fn running_server_presents_its_renewed_certificate() {
     let after_its_end = start + day * 370;
     assert_eq!(shown(&acceptor, &pki, after_its_end).await, None, "expired");
     pki.renew(later).expect("renewed");
-    let second = shown(&acceptor, &pki, after_its_end)
-        .await
-        .expect("trusted");
+    let second = shown(&acceptor, &pki, after_its_end).await.expect("trusted");
     assert_ne!(first, second);
     for (before, after) in before.iter().zip(&files()) {
         assert_ne!(before, after, "renewed with the rest");
@@ -368,20 +303,11 @@ async fn running_server_presents_its_renewed_certificate() {
 #[test]
 fn parsing_a_certificate_signing_request_returns_its_subject_and_alternative_names() {
     let key = rcgen::KeyPair::generate().expect("key");
-    let mut params = rcgen::CertificateParams::new(vec!["n1".to_owned(), "192.0.2.9".to_owned()])
-        .expect("params");
+    let mut params = rcgen::CertificateParams::new(vec!["n1".to_owned(), "192.0.2.9".to_owned()]).expect("params");
     params.distinguished_name = rcgen::DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(rcgen::DnType::OrganizationName, "system:nodes");
-    params
-        .distinguished_name
-        .push(rcgen::DnType::CommonName, "system:node:n1");
-    let csr = params
-        .serialize_request(&key)
-        .expect("request")
-        .pem()
-        .expect("pem");
+    params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
+    params.distinguished_name.push(rcgen::DnType::CommonName, "system:node:n1");
+    let csr = params.serialize_request(&key).expect("request").pem().expect("pem");
     let summary = parse_csr(csr.as_bytes()).expect("parsed");
     assert_eq!(
         summary,

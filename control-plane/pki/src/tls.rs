@@ -75,16 +75,11 @@ pub(super) fn client_config(
 }
 
 fn certified_key(pair: &KeyPairPem) -> Result<CertifiedKey, PkiError> {
-    let pem =
-        |e: rustls::pki_types::pem::Error| PkiError::Tls(rustls::Error::General(e.to_string()));
-    let chain = CertificateDer::pem_slice_iter(pair.certificate.as_bytes())
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(pem)?;
+    let pem = |e: rustls::pki_types::pem::Error| PkiError::Tls(rustls::Error::General(e.to_string()));
+    let chain =
+        CertificateDer::pem_slice_iter(pair.certificate.as_bytes()).collect::<Result<Vec<_>, _>>().map_err(pem)?;
     let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).map_err(pem)?;
-    Ok(CertifiedKey::new(
-        chain,
-        aws_lc_rs::sign::any_supported_type(&key)?,
-    ))
+    Ok(CertifiedKey::new(chain, aws_lc_rs::sign::any_supported_type(&key)?))
 }
 
 /// Builds the listener's TLS configuration. `hints` are the subjects of the CAs whose client certificates it accepts.

@@ -46,9 +46,7 @@ pub struct TokenKeys(Arc<ArcSwap<KeySet>>);
 
 impl std::fmt::Debug for TokenKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list()
-            .entries(self.jwks().iter().map(|key| &key["kid"]))
-            .finish()
+        f.debug_list().entries(self.jwks().iter().map(|key| &key["kid"])).finish()
     }
 }
 
@@ -68,11 +66,7 @@ impl KeySet {
         if keys.is_empty() {
             Err(KeyError::None)
         } else {
-            Ok(Self {
-                keys,
-                verified: VerifiedTokens::default(),
-                signed: RwLock::default(),
-            })
+            Ok(Self { keys, verified: VerifiedTokens::default(), signed: RwLock::default() })
         }
     }
 }
@@ -199,25 +193,12 @@ impl SigningKey {
         let is_ec = pair.is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256);
         let (algorithm, signing, verifying) = if is_ec {
             let signing = EncodingKey::from_ec_pem(pem.as_bytes())?;
-            (
-                Algorithm::ES256,
-                signing,
-                DecodingKey::from_ec_pem(public_pem.as_bytes())?,
-            )
+            (Algorithm::ES256, signing, DecodingKey::from_ec_pem(public_pem.as_bytes())?)
         } else {
             let signing = EncodingKey::from_rsa_pem(pem.as_bytes())?;
-            (
-                Algorithm::RS256,
-                signing,
-                DecodingKey::from_rsa_pem(public_pem.as_bytes())?,
-            )
+            (Algorithm::RS256, signing, DecodingKey::from_rsa_pem(public_pem.as_bytes())?)
         };
-        Self::new(
-            algorithm,
-            Some(signing),
-            verifying,
-            pair.subject_public_key_info(),
-        )
+        Self::new(algorithm, Some(signing), verifying, pair.subject_public_key_info())
     }
 
     fn from_public_pem(pem: &str) -> Result<Self, KeyError> {
@@ -241,34 +222,18 @@ impl SigningKey {
         let mut jwk = Jwk::from_decoding_key(&verifying, Some(algorithm))?;
         jwk.common.key_id = Some(id.clone());
         jwk.common.public_key_use = Some(PublicKeyUse::Signature);
-        let header = Header {
-            typ: None,
-            kid: Some(id),
-            ..Header::new(algorithm)
-        };
+        let header = Header { typ: None, kid: Some(id), ..Header::new(algorithm) };
         // Times, audience and issuer are checked by `verify`, which says what was wrong.
         let mut validation = Validation::new(algorithm);
         validation.validate_exp = false;
         validation.validate_aud = false;
         validation.required_spec_claims.clear();
         let jwk = serde_json::to_value(jwk).expect("a key is JSON");
-        Ok(Self {
-            algorithm,
-            header,
-            signing,
-            verifying,
-            validation,
-            jwk,
-            public,
-        })
+        Ok(Self { algorithm, header, signing, verifying, validation, jwk, public })
     }
 
     fn algorithm_name(&self) -> &'static str {
-        if self.algorithm == Algorithm::ES256 {
-            "ES256"
-        } else {
-            "RS256"
-        }
+        if self.algorithm == Algorithm::ES256 { "ES256" } else { "RS256" }
     }
 
     fn sign(&self, claims: &impl Serialize) -> Result<String, KeyError> {
@@ -281,8 +246,6 @@ impl SigningKey {
         if token.find('.')? > HEADER_BYTES_LIMIT {
             return None;
         }
-        jsonwebtoken::decode::<C>(token, &self.verifying, &self.validation)
-            .ok()
-            .map(|data| data.claims)
+        jsonwebtoken::decode::<C>(token, &self.verifying, &self.validation).ok().map(|data| data.claims)
     }
 }

@@ -51,25 +51,15 @@ impl Pki {
 
     /// Signs a peer certificate for the witness at `address`, and returns it in PEM. Only the public key is taken from the certificate
     /// request.
-    pub fn sign_witness(
-        &self,
-        request: &str,
-        address: IpAddr,
-        now: SystemTime,
-    ) -> Result<String, PkiError> {
+    pub fn sign_witness(&self, request: &str, address: IpAddr, now: SystemTime) -> Result<String, PkiError> {
         let request = CertificateSigningRequestParams::from_pem(request);
         let mut request = request.map_err(|error| PkiError::Request(error.to_string()))?;
-        request.params = Profile::witness(address)
-            .params(unix_seconds(now))
-            .map_err(failed)?;
+        request.params = Profile::witness(address).params(unix_seconds(now)).map_err(failed)?;
         let [peer_ca, _] = self.0.store.authorities();
         Ok(request.signed_by(peer_ca.issuer()).map_err(failed)?.pem())
     }
 }
 
 fn failed(source: rcgen::Error) -> PkiError {
-    PkiError::Issue {
-        name: "witness".to_owned(),
-        source,
-    }
+    PkiError::Issue { name: "witness".to_owned(), source }
 }

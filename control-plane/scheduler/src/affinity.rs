@@ -38,10 +38,8 @@ impl Term {
 
     pub fn selects(&self, pod: &PodInfo, namespaces: &Namespaces) -> bool {
         let namespace = &pod.key.namespace;
-        let there = self.namespaces.contains(namespace)
-            || self
-                .namespace_selector
-                .matches(namespaces.labels(namespace));
+        let there =
+            self.namespaces.contains(namespace) || self.namespace_selector.matches(namespaces.labels(namespace));
         there && self.selector.matches(pod.labels())
     }
 

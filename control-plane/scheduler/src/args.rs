@@ -119,18 +119,9 @@ impl Default for Args {
                 ],
                 some_labels_suffice: true,
             },
-            pod_affinity: PodAffinityArgs {
-                hard_weight: 1,
-                ignores_wishes_of_others: false,
-            },
-            preemption: PreemptionArgs {
-                min_candidate_nodes_percentage: 10,
-                min_candidate_nodes_absolute: 100,
-            },
-            volume_binding: VolumeBindingArgs {
-                bind_timeout: Duration::from_secs(600),
-                shape: None,
-            },
+            pod_affinity: PodAffinityArgs { hard_weight: 1, ignores_wishes_of_others: false },
+            preemption: PreemptionArgs { min_candidate_nodes_percentage: 10, min_candidate_nodes_absolute: 100 },
+            volume_binding: VolumeBindingArgs { bind_timeout: Duration::from_secs(600), shape: None },
             dynamic_resources: DynamicResourcesArgs {
                 filter_timeout: Duration::from_secs(10),
                 binding_timeout: Duration::from_secs(600),

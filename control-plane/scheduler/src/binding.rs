@@ -37,9 +37,7 @@ impl Shared {
                 Err(Some(message)) => return self.failed(waiting, &node, message).await,
                 Err(None) => {
                     let key = waiting.pod.key.clone();
-                    return self.update("Pod", key, move |shared, state| {
-                        shared.forget_pod(state, &waiting.pod, &node)
-                    });
+                    return self.update("Pod", key, move |shared, state| shared.forget_pod(state, &waiting.pod, &node));
                 }
             }
             let again = self.bindings.clone().acquire_owned().await;
@@ -50,11 +48,7 @@ impl Shared {
     }
 
     /// Runs the pre-bind tasks in order. `Err(None)` means that the pod is gone or this scheduler has lost leadership.
-    async fn prepare(
-        &self,
-        pod: &PodInfo,
-        tasks: Vec<(&'static str, Task)>,
-    ) -> Result<(), Option<String>> {
+    async fn prepare(&self, pod: &PodInfo, tasks: Vec<(&'static str, Task)>) -> Result<(), Option<String>> {
         let end = self.term.child_token();
         self.ends.lock().insert(pod.uid.clone(), end.clone());
         let handle = self.handle_for(pod);
@@ -67,11 +61,7 @@ impl Shared {
         };
         let mut stopwatch = Stopwatch::start(pod);
         // The pod may have gone before its end could be noted.
-        let done = if self.still_waits(pod) {
-            end.run_until_cancelled(run).await
-        } else {
-            None
-        };
+        let done = if self.still_waits(pod) { end.run_until_cancelled(run).await } else { None };
         stopwatch.lap("PreBind", done == Some(Ok(())));
         self.ends.lock().remove(&pod.uid);
         done.map_or(Err(None), |done| done.map_err(Some))
@@ -114,12 +104,7 @@ impl Shared {
             Ok(()) => {
                 metrics::scheduled(&waiting);
                 let message = format!("Successfully assigned {} to {node}", pod.key);
-                self.handle_for(pod).recorder.record(
-                    &pod.pod,
-                    EventType::Normal,
-                    "Scheduled",
-                    message,
-                );
+                self.handle_for(pod).recorder.record(&pod.pod, EventType::Normal, "Scheduled", message);
             }
             // Deleted or bound by someone else, which the informer reports. If neither is so, it is tried again.
             Err(status) if status.is_not_found() || status.is_conflict() => {
@@ -137,19 +122,14 @@ impl Shared {
         state.change(|state| {
             state.forget(pod, node);
             // Somebody else may have bound it meanwhile.
-            let now = self
-                .pods
-                .get(&pod.key)
-                .filter(|now| !corev1_helpers::is_pod_terminal(now));
+            let now = self.pods.get(&pod.key).filter(|now| !corev1_helpers::is_pod_terminal(now));
             if let Some(now) = now
                 && let Some(node) = node_of(&now)
             {
                 let info = Arc::new(PodInfo::assigned(&now, None));
                 state.cluster.add_pod(info, node);
             }
-            ClusterEvents::POD_DELETED
-                .or(ClusterEvents::STORAGE)
-                .or(ClusterEvents::DEVICES)
+            ClusterEvents::POD_DELETED.or(ClusterEvents::STORAGE).or(ClusterEvents::DEVICES)
         });
     }
 
@@ -159,8 +139,7 @@ impl Shared {
         let pod = self.still_waiting(&waiting.pod).map(PodInfo::new);
         self.try_again(waiting, node);
         if let Some(pod) = pod {
-            self.record_failure(&pod, "SchedulerError", message, Some(""))
-                .await;
+            self.record_failure(&pod, "SchedulerError", message, Some("")).await;
         }
     }
 

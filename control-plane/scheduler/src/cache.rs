@@ -132,8 +132,7 @@ impl Cluster {
 
     /// Returns whether the cache holds, on any node, a pod with the same namespace and name as `pod` but a different UID.
     pub fn has_successor(&self, pod: &PodInfo) -> bool {
-        self.counted(&pod.key)
-            .is_some_and(|other| other.uid != pod.uid)
+        self.counted(&pod.key).is_some_and(|other| other.uid != pod.uid)
     }
 
     /// Returns the node to which the pod `key` is assigned in this cache. Returns `None` if the pod is not assigned or its node is unknown.
@@ -150,9 +149,7 @@ impl Cluster {
     /// Invalidates the cached results for every node, after a change that affects all of them.
     pub fn invalidate_nodes(&mut self) {
         self.version += 1;
-        self.nodes
-            .iter_mut()
-            .for_each(|node| node.version = self.version);
+        self.nodes.iter_mut().for_each(|node| node.version = self.version);
     }
 
     /// Returns the topology domains of the node label `key`.
@@ -201,9 +198,7 @@ impl Cluster {
         let indexes = self.indexes.borrow();
         let terms = indexes.anti_affinity.candidates(pod.labels());
         let terms = terms.filter(|(term, _)| term.selects(pod, &self.namespaces));
-        terms
-            .map(|(t, counts)| (t.clone(), counts.clone()))
-            .collect()
+        terms.map(|(t, counts)| (t.clone(), counts.clone())).collect()
     }
 
     /// Returns the weighted pod affinity terms of existing pods that match `pod`. Each term comes with the number of existing pods on each
@@ -211,11 +206,8 @@ impl Cluster {
     pub fn weighted_terms(&self, pod: &PodInfo) -> Vec<(WeightedTerm, Arc<Counts>)> {
         let indexes = self.indexes.borrow();
         let weighted_terms = indexes.weighted_terms.candidates(pod.labels());
-        let weighted_terms =
-            weighted_terms.filter(|(weighted, _)| weighted.term.selects(pod, &self.namespaces));
-        weighted_terms
-            .map(|(w, counts)| (w.clone(), counts.clone()))
-            .collect()
+        let weighted_terms = weighted_terms.filter(|(weighted, _)| weighted.term.selects(pod, &self.namespaces));
+        weighted_terms.map(|(w, counts)| (w.clone(), counts.clone())).collect()
     }
 
     fn id_of(&self, name: &str) -> Option<NodeId> {
@@ -300,8 +292,7 @@ impl Cluster {
         };
         self.indexes.borrow_mut().count(&pod, info.id, 1);
         let indexed = Indexed(pod.clone(), info.id);
-        self.by_label
-            .insert(&pod.key.namespace, pod.labels(), &indexed);
+        self.by_label.insert(&pod.key.namespace, pod.labels(), &indexed);
         info.add_pod(pod);
         info.version = self.version;
     }

@@ -60,8 +60,7 @@ fn generated_claims(pod: &Pod) -> Option<&[PodResourceClaimStatus]> {
 /// Returns whether a pod has given up the node that it was nominated for, which frees the resources held for it there. `old` is the pod's
 /// previous version. `new` is the node that the pod is now assigned to or nominated for, if any.
 fn frees_resources(old: Option<&Pod>, new: Option<&str>) -> bool {
-    old.and_then(nominated_node)
-        .is_some_and(|old| new != Some(old))
+    old.and_then(nominated_node).is_some_and(|old| new != Some(old))
 }
 
 pub fn node_changed(state: &mut State, change: &Change<Node>) {
@@ -82,10 +81,7 @@ pub fn node_changed(state: &mut State, change: &Change<Node>) {
 impl Shared {
     pub fn pod_changed(&self, state: &mut State, change: &Change<Pod>) {
         // A pod may have gone, and its successor of the same name have come, without that either was seen.
-        if let Change::Applied {
-            old: Some(old),
-            new,
-        } = change
+        if let Change::Applied { old: Some(old), new } = change
             && old.metadata.uid != new.metadata.uid
         {
             self.pod_gone(state, old);
@@ -144,20 +140,13 @@ impl Shared {
             return self.pod_started(state, old, new);
         }
         let known = self.pods.metadata(&ObjectKey::of(new.as_ref()));
-        let info = Arc::new(PodInfo::assigned(
-            new,
-            known.map(|known| known.labels.clone()),
-        ));
+        let info = Arc::new(PodInfo::assigned(new, known.map(|known| known.labels.clone())));
         let is_smaller = before.is_some_and(|before| before.exceeds(&info.requests));
         state.change(|state| {
             state.queue.remove(&info.key);
             state.cluster.nominated.remove(&info.key);
             state.cluster.add_pod(info, node);
-            let mut events = if was_there {
-                ClusterEvents::NONE
-            } else {
-                ClusterEvents::POD_ASSIGNED
-            };
+            let mut events = if was_there { ClusterEvents::NONE } else { ClusterEvents::POD_ASSIGNED };
             if was_there && !same_labels {
                 events = events.or(ClusterEvents::POD_LABELS);
             }

@@ -57,10 +57,7 @@ impl ClusterEvents {
             "ResourceClaimUpdate",
             "NodeUpdateNodeDeclaredFeature",
         ];
-        LABELS
-            .get(self.0.trailing_zeros() as usize)
-            .copied()
-            .unwrap_or_default()
+        LABELS.get(self.0.trailing_zeros() as usize).copied().unwrap_or_default()
     }
 
     pub const fn is_empty(self) -> bool {

@@ -55,37 +55,23 @@ impl Configuration {
         let document: Document = config_files::single_document(text)?;
         let mut errors = Vec::new();
         let configuration = read(document, &mut errors);
-        if errors.is_empty() {
-            Ok(configuration)
-        } else {
-            Err(ConfigurationError::Invalid(errors))
-        }
+        if errors.is_empty() { Ok(configuration) } else { Err(ConfigurationError::Invalid(errors)) }
     }
 }
 
 fn read(document: Document, errors: &mut Vec<FieldError>) -> Configuration {
-    for (name, value, expected) in [
-        ("apiVersion", &document.api_version, API_VERSION),
-        ("kind", &document.kind, KIND),
-    ] {
+    for (name, value, expected) in [("apiVersion", &document.api_version, API_VERSION), ("kind", &document.kind, KIND)]
+    {
         if value != expected {
             let path = FieldPath::root(name);
-            errors.push(FieldError::not_supported(
-                &path,
-                value.as_str(),
-                &[expected],
-            ));
+            errors.push(FieldError::not_supported(&path, value.as_str(), &[expected]));
         }
     }
     let extenders = extenders::read(&document.extenders, errors);
     let ignored = extenders::ignored_resources(&document.extenders);
     let mut warnings = document.warnings();
     let backoff = backoff(&document, errors);
-    let general = percentage(
-        document.percentage_of_nodes_to_score,
-        &FieldPath::root(PERCENTAGE),
-        errors,
-    );
+    let general = percentage(document.percentage_of_nodes_to_score, &FieldPath::root(PERCENTAGE), errors);
     let mut documents = document.profiles;
     if documents.is_empty() {
         documents.push(ProfileDocument::default());
@@ -108,27 +94,15 @@ fn read(document: Document, errors: &mut Vec<FieldError>) -> Configuration {
         }
         profiles.push(profile);
     }
-    Configuration {
-        profiles: Profiles::new(profiles),
-        backoff,
-        warnings,
-    }
+    Configuration { profiles: Profiles::new(profiles), backoff, warnings }
 }
 
 const PERCENTAGE: &str = "percentageOfNodesToScore";
 
-fn percentage(
-    value: Option<i64>,
-    path: &FieldPath<'_>,
-    errors: &mut Vec<FieldError>,
-) -> Option<usize> {
+fn percentage(value: Option<i64>, path: &FieldPath<'_>, errors: &mut Vec<FieldError>) -> Option<usize> {
     let value = value?;
     if !(0..=100).contains(&value) {
-        errors.push(FieldError::invalid(
-            path,
-            value,
-            "not in valid range [0-100]",
-        ));
+        errors.push(FieldError::invalid(path, value, "not in valid range [0-100]"));
     }
     // 0 is upstream's word for a part that depends on the cluster's size.
     usize::try_from(value).ok().filter(|percent| *percent > 0)
@@ -167,8 +141,7 @@ fn profile(
 ) -> Profile {
     let name = document.scheduler_name.unwrap_or_default();
     if name.is_empty() {
-        let detail =
-            "each of several profiles needs the name that its pods give in spec.schedulerName";
+        let detail = "each of several profiles needs the name that its pods give in spec.schedulerName";
         errors.push(FieldError::required(&path.child("schedulerName"), detail));
     }
     let own = document.percentage_of_nodes_to_score;

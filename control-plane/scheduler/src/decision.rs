@@ -44,16 +44,10 @@ pub fn schedule(
     equivalence_cache: &mut EquivalenceCache,
     start: usize,
 ) -> Result<(String, usize), Box<Failure>> {
-    let mut diagnosis = Diagnosis {
-        total: cycle.cluster.nodes().len(),
-        events: ClusterEvents::NODE_ADDED,
-        ..Diagnosis::default()
-    };
+    let mut diagnosis =
+        Diagnosis { total: cycle.cluster.nodes().len(), events: ClusterEvents::NODE_ADDED, ..Diagnosis::default() };
     if diagnosis.total == 0 {
-        return Err(Box::new(Failure {
-            error: FitError::of(&diagnosis, None),
-            ..Failure::default()
-        }));
+        return Err(Box::new(Failure { error: FitError::of(&diagnosis, None), ..Failure::default() }));
     }
     let mut stopwatch = Stopwatch::start(cycle.pod);
     let filters = Filters::prepare(cycle, profile);
@@ -65,13 +59,7 @@ pub fn schedule(
             diagnosis.add_plugin(cycle.pod, by);
             diagnosis.others = Some(rejection);
             let filters = Filters::default();
-            return Err(run_post_filters(
-                cycle,
-                profile,
-                &filters,
-                &diagnosis,
-                Some(whole),
-            ));
+            return Err(run_post_filters(cycle, profile, &filters, &diagnosis, Some(whole)));
         }
     };
     let class = match filters.only {
@@ -80,13 +68,7 @@ pub fn schedule(
     };
     let found = find_nodes(cycle, profile, &filters, class, start);
     stopwatch.lap("Filter", found.is_ok());
-    let (
-        Filtered {
-            nodes: feasible,
-            rejected,
-        },
-        examined,
-    ) = found?;
+    let (Filtered { nodes: feasible, rejected }, examined) = found?;
     if feasible.is_empty() {
         let is_extended = extenders::may_reject(cycle);
         if is_extended {
@@ -95,10 +77,7 @@ pub fn schedule(
         }
         let is_simple = filters.are_local() && cycle.cluster.nominated.is_empty() && !is_extended;
         if let Some(error) = class.fit_error(cycle.cluster).filter(|_| is_simple) {
-            return Err(Box::new(Failure {
-                error: error.clone(),
-                ..Failure::default()
-            }));
+            return Err(Box::new(Failure { error: error.clone(), ..Failure::default() }));
         }
         explain(cycle, &filters, &mut diagnosis);
         let failure = run_post_filters(cycle, profile, &filters, &diagnosis, None);
@@ -136,28 +115,18 @@ fn with_nominated_pods(cycle: Cycle<'_>, node: &NodeInfo) -> Option<NodeInfo> {
 
 /// Returns why the node rejects the pod, or `None` if the pod fits. The pod must fit both with and without the pods that are nominated for
 /// the node. `node` may be a modified copy of a real node.
-pub fn rejection_of(
-    cycle: Cycle<'_>,
-    filters: &Filters<'_>,
-    node: &NodeInfo,
-) -> Option<PluginRejection> {
+pub fn rejection_of(cycle: Cycle<'_>, filters: &Filters<'_>, node: &NodeInfo) -> Option<PluginRejection> {
     let trial = with_nominated_pods(cycle, node);
     let rejected = trial.and_then(|trial| filters.rejection(&trial));
     rejected.or_else(|| filters.rejection(node))
 }
 
 /// Returns whether the pod fits on the node, both with and without the pods that are nominated for the node.
-fn fits(
-    cycle: Cycle<'_>,
-    filters: &Filters<'_>,
-    class: &mut EquivalenceClass,
-    node: &NodeInfo,
-) -> bool {
+fn fits(cycle: Cycle<'_>, filters: &Filters<'_>, class: &mut EquivalenceClass, node: &NodeInfo) -> bool {
     class.fits(node, || filters.local_pass(node))
         && filters.others_pass(node)
         && (cycle.cluster.nominated.is_empty()
-            || with_nominated_pods(cycle, node)
-                .is_none_or(|trial| filters.rejection(&trial).is_none()))
+            || with_nominated_pods(cycle, node).is_none_or(|trial| filters.rejection(&trial).is_none()))
 }
 
 /// Returns the nodes that filters and extenders accept, and the number of nodes evaluated. The pod's nominated node is tried first, on its
@@ -169,12 +138,8 @@ fn find_nodes<'a>(
     class: &mut EquivalenceClass,
     start: usize,
 ) -> Result<(Filtered<'a>, usize), Box<Failure>> {
-    let aborted = |error: &dyn std::fmt::Display| {
-        Box::new(Failure {
-            error: FitError::aborted(error),
-            ..Failure::default()
-        })
-    };
+    let aborted =
+        |error: &dyn std::fmt::Display| Box::new(Failure { error: FitError::aborted(error), ..Failure::default() });
     let extended = |nodes| match filters.error() {
         Some(error) => Err(aborted(&error)),
         None => extenders::filter(cycle, nodes).map_err(|error| aborted(&error)),
@@ -251,10 +216,7 @@ fn run_post_filters<'a>(
     diagnosis: &Diagnosis<'a>,
     whole: Option<String>,
 ) -> Box<Failure> {
-    let mut failure = Box::new(Failure {
-        error: FitError::of(diagnosis, whole),
-        ..Failure::default()
-    });
+    let mut failure = Box::new(Failure { error: FitError::of(diagnosis, whole), ..Failure::default() });
     let mut stopwatch = Stopwatch::start(cycle.pod);
     for row in &profile.post_filters {
         let result = (row.run)(cycle, filters, diagnosis);

@@ -57,9 +57,7 @@ pub fn watch(handlers: &mut EventHandlers) {
 fn rule_changed(cluster: &mut Cluster, change: &Change<DeviceTaintRule>) -> ClusterEvents {
     cluster.devices.inventory.rule_changed(change);
     match change {
-        Change::Applied { old, new } if old.as_ref().is_none_or(|old| old.spec == new.spec) => {
-            ClusterEvents::NONE
-        }
+        Change::Applied { old, new } if old.as_ref().is_none_or(|old| old.spec == new.spec) => ClusterEvents::NONE,
         _ => ClusterEvents::DEVICES,
     }
 }
@@ -96,14 +94,8 @@ fn claim_changed(cluster: &mut Cluster, change: &Change<ResourceClaim>) -> Clust
     let owner = owning_pod(claim).map(|pod| ObjectKey::new(&key.namespace, &pod.name));
     let waiters = cluster.devices.waiters.get(&key).into_iter().flatten();
     let pods = waiters.cloned().chain(owner);
-    cluster
-        .woken
-        .extend(pods.map(|pod| (pod, ClusterEvents::DEVICES)));
-    if frees {
-        ClusterEvents::DEVICES
-    } else {
-        ClusterEvents::NONE
-    }
+    cluster.woken.extend(pods.map(|pod| (pod, ClusterEvents::DEVICES)));
+    if frees { ClusterEvents::DEVICES } else { ClusterEvents::NONE }
 }
 
 fn has_claims(change: &Change<Pod>) -> bool {
@@ -120,9 +112,7 @@ fn pod_changed(cluster: &mut Cluster, change: &Change<Pod>) -> ClusterEvents {
     let named = |pod: &Pod| -> Vec<ObjectKey> {
         let entries = pod_claims(pod).iter().filter(|_| node_of(pod).is_none());
         let names = entries.filter_map(|entry| entry.resource_claim_name.as_ref());
-        names
-            .map(|name| ObjectKey::new(&key.namespace, name))
-            .collect()
+        names.map(|name| ObjectKey::new(&key.namespace, name)).collect()
     };
     let (old, new) = match change {
         Change::Applied { old, new } => (old.as_deref(), Some(new.as_ref())),

@@ -72,16 +72,14 @@ fn are_equivalent(a: &PodInfo, b: &PodInfo) -> bool {
 impl EquivalenceCache {
     /// Returns the pod's equivalence class with its cached results.
     pub fn class(&mut self, pod: &Arc<PodInfo>, args: &Arc<Args>) -> &mut EquivalenceClass {
-        let is_it =
-            |c: &EquivalenceClass| Arc::ptr_eq(&c.args, args) && are_equivalent(&c.pod, pod);
+        let is_it = |c: &EquivalenceClass| Arc::ptr_eq(&c.args, args) && are_equivalent(&c.pod, pod);
         match self.classes.iter().rposition(is_it) {
             Some(at) => self.classes[at..].rotate_left(1),
             None => {
                 if self.classes.len() >= CLASSES_LIMIT {
                     self.classes.remove(0);
                 }
-                self.classes
-                    .push(EquivalenceClass::new(pod, args, Some(Vec::new())));
+                self.classes.push(EquivalenceClass::new(pod, args, Some(Vec::new())));
             }
         }
         self.classes.last_mut().expect("it is the last now")
@@ -96,12 +94,7 @@ impl EquivalenceCache {
 
 impl EquivalenceClass {
     fn new(pod: &Arc<PodInfo>, args: &Arc<Args>, nodes: Option<Vec<CachedResult>>) -> Self {
-        Self {
-            pod: pod.clone(),
-            args: args.clone(),
-            nodes,
-            fit_error: None,
-        }
+        Self { pod: pod.clone(), args: args.clone(), nodes, fit_error: None }
     }
 
     /// Returns the cached reason why no node fits the pods of this equivalence class, if the cluster has not changed since.
@@ -125,11 +118,7 @@ impl EquivalenceClass {
         }
         let cached = &mut nodes[at];
         if cached.version != node.version {
-            *cached = CachedResult {
-                version: node.version,
-                fits: compute(),
-                scores: None,
-            };
+            *cached = CachedResult { version: node.version, fits: compute(), scores: None };
         }
         cached.fits
     }

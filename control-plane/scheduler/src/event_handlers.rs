@@ -13,13 +13,8 @@ use crate::scheduler::Shared;
 use crate::{devices, namespaces, preemption, storage, workloads};
 
 /// The functions that register the scheduler's watches. Nothing is scheduled until all watches have synced.
-static WATCHED: &[fn(&mut EventHandlers)] = &[
-    namespaces::watch,
-    workloads::watch,
-    storage::watch,
-    devices::watch,
-    preemption::watch,
-];
+static WATCHED: &[fn(&mut EventHandlers)] =
+    &[namespaces::watch, workloads::watch, storage::watch, devices::watch, preemption::watch];
 
 /// The informer handlers that apply changes to the scheduler's cache of the cluster.
 pub struct EventHandlers {
@@ -30,10 +25,7 @@ pub struct EventHandlers {
 impl EventHandlers {
     /// Starts all of the scheduler's watches. The returned future completes when they have synced.
     pub fn start(shared: Arc<Shared>) -> impl Future<Output = ()> {
-        let mut handlers = Self {
-            shared,
-            synced: Vec::new(),
-        };
+        let mut handlers = Self { shared, synced: Vec::new() };
         WATCHED.iter().for_each(|watch| watch(&mut handlers));
         async { drop(futures::future::join_all(handlers.synced).await) }
     }
@@ -55,11 +47,9 @@ impl EventHandlers {
         apply: impl Fn(&mut Cluster, &Change<K>) -> ClusterEvents + Send + Sync + 'static,
     ) {
         let informer = self.shared.handle.informers.get::<K>();
-        self.shared
-            .follow(&informer, matters, move |_, state, change| {
-                state.change(|state| apply(&mut state.cluster, change))
-            });
-        self.synced
-            .push(Box::pin(async move { informer.wait_synced().await }));
+        self.shared.follow(&informer, matters, move |_, state, change| {
+            state.change(|state| apply(&mut state.cluster, change))
+        });
+        self.synced.push(Box::pin(async move { informer.wait_synced().await }));
     }
 }

@@ -22,8 +22,8 @@ use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 use crate::preemption::Candidate;
 use messages::{
-    BindingArgs, BindingResult, FilterResult, HostPriority, MetaPod, MetaVictims, NodeArgs,
-    PreemptionArgs, PreemptionResult,
+    BindingArgs, BindingResult, FilterResult, HostPriority, MetaPod, MetaVictims, NodeArgs, PreemptionArgs,
+    PreemptionResult,
 };
 
 /// The highest score that an extender gives a node.
@@ -56,11 +56,7 @@ pub struct Verbs {
 #[derive(Debug, thiserror::Error)]
 pub enum ExtenderError {
     #[error("failed {verb} with extender at URL {extender}: {source}")]
-    Call {
-        extender: String,
-        verb: String,
-        source: CallError,
-    },
+    Call { extender: String, verb: String, source: CallError },
     /// The extender reported an error with this message.
     #[error("{0}")]
     Reported(String),
@@ -83,8 +79,7 @@ fn called_for<'a>(
     verb: fn(&Verbs) -> &Option<String>,
 ) -> impl Iterator<Item = (&'a Extender, &'a str)> {
     let all = args.extenders.iter();
-    let with_verb =
-        all.filter_map(move |extender| Some((extender, verb(&extender.verbs).as_deref()?)));
+    let with_verb = all.filter_map(move |extender| Some((extender, verb(&extender.verbs).as_deref()?)));
     with_verb.filter(|(extender, _)| extender.is_interested(pod))
 }
 
@@ -99,14 +94,8 @@ pub fn may_reject(cycle: Cycle<'_>) -> bool {
 /// Filters the nodes through the extenders that apply to the pod.
 ///
 /// Upstream: `findNodesThatPassExtenders`.
-pub fn filter<'a>(
-    cycle: Cycle<'a>,
-    nodes: Vec<&'a NodeInfo>,
-) -> Result<Filtered<'a>, ExtenderError> {
-    let mut all = Filtered {
-        nodes,
-        rejected: Vec::new(),
-    };
+pub fn filter<'a>(cycle: Cycle<'a>, nodes: Vec<&'a NodeInfo>) -> Result<Filtered<'a>, ExtenderError> {
+    let mut all = Filtered { nodes, rejected: Vec::new() };
     for (extender, verb) in called_for(cycle.args, cycle.pod, |verbs| &verbs.filter) {
         if all.nodes.is_empty() {
             break;
@@ -122,34 +111,21 @@ pub fn filter<'a>(
 
 /// Adds the extenders' scores for each node to the node's entry in `totals`. An extender that fails adds nothing.
 pub fn add_scores(cycle: Cycle<'_>, nodes: &[&NodeInfo], totals: &mut [i64]) {
-    let calls = called_for(cycle.args, cycle.pod, |verbs| &verbs.prioritize).map(
-        |(extender, verb)| async move {
-            let args = NodeArgs::new(cycle.pod, nodes, extender.has_node_cache);
-            let priorities = extender
-                .call::<Option<Vec<HostPriority>>>(verb, &args)
-                .await;
-            let priorities = priorities
-                .inspect_err(|error| tracing::warn!(%error, "scheduler extender gave no scores"));
-            (
-                extender.weight,
-                priorities.ok().flatten().unwrap_or_default(),
-            )
-        },
-    );
+    let calls = called_for(cycle.args, cycle.pod, |verbs| &verbs.prioritize).map(|(extender, verb)| async move {
+        let args = NodeArgs::new(cycle.pod, nodes, extender.has_node_cache);
+        let priorities = extender.call::<Option<Vec<HostPriority>>>(verb, &args).await;
+        let priorities = priorities.inspect_err(|error| tracing::warn!(%error, "scheduler extender gave no scores"));
+        (extender.weight, priorities.ok().flatten().unwrap_or_default())
+    });
     let calls: Vec<_> = calls.collect();
     if calls.is_empty() {
         return;
     }
     for (weight, priorities) in block_on(join_all(calls)) {
-        let scores: HashMap<_, _> = priorities
-            .iter()
-            .map(|one| (one.host.as_str(), one.score))
-            .collect();
+        let scores: HashMap<_, _> = priorities.iter().map(|one| (one.host.as_str(), one.score)).collect();
         for (node, total) in nodes.iter().zip(&mut *totals) {
             let score = scores.get(node.name.as_str()).copied().unwrap_or(0);
-            let points = score
-                .saturating_mul(weight)
-                .saturating_mul(MAX_SCORE / MAX_EXTENDER_SCORE);
+            let points = score.saturating_mul(weight).saturating_mul(MAX_SCORE / MAX_EXTENDER_SCORE);
             *total = total.saturating_add(points);
         }
     }
@@ -175,12 +151,7 @@ pub async fn bind(args: &Args, pod: &PodInfo, node: &str) -> Result<bool, Extend
     let Some((extender, verb)) = called_for(args, pod, |verbs| &verbs.bind).next() else {
         return Ok(false);
     };
-    let args = BindingArgs {
-        pod_name: &pod.key.name,
-        pod_namespace: &pod.key.namespace,
-        pod_uid: &pod.uid,
-        node,
-    };
+    let args = BindingArgs { pod_name: &pod.key.name, pod_namespace: &pod.key.namespace, pod_uid: &pod.uid, node };
     let bound = extender.call::<BindingResult>(verb, &args).await;
     let bound = bound.and_then(|result| reported(result.error));
     Ok(extender.unless_ignored(bound)?.is_some())
@@ -194,27 +165,15 @@ fn reported(error: Option<String>) -> Result<(), ExtenderError> {
 impl Extender {
     fn is_interested(&self, pod: &PodInfo) -> bool {
         let specs = pod.spec().into_iter();
-        let containers = specs.flat_map(|spec| {
-            spec.containers
-                .iter()
-                .chain(spec.init_containers.iter().flatten())
-        });
+        let containers = specs.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
         let resources = containers.flat_map(|container| &container.resources);
-        let mut amounts =
-            resources.flat_map(|resources| resources.requests.iter().chain(&resources.limits));
+        let mut amounts = resources.flat_map(|resources| resources.requests.iter().chain(&resources.limits));
         self.managed_resources.is_empty()
-            || amounts.any(|amounts| {
-                self.managed_resources
-                    .iter()
-                    .any(|name| amounts.contains_key(name))
-            })
+            || amounts.any(|amounts| self.managed_resources.iter().any(|name| amounts.contains_key(name)))
     }
 
     /// Converts an error to `Ok(None)` if this extender is ignorable.
-    fn unless_ignored<T>(
-        &self,
-        outcome: Result<T, ExtenderError>,
-    ) -> Result<Option<T>, ExtenderError> {
+    fn unless_ignored<T>(&self, outcome: Result<T, ExtenderError>) -> Result<Option<T>, ExtenderError> {
         match outcome {
             Err(error) if self.is_ignorable => {
                 tracing::warn!(extender = self.name, %error, "skipped an ignorable scheduler extender");
@@ -224,20 +183,12 @@ impl Extender {
         }
     }
 
-    async fn call<T: DeserializeOwned>(
-        &self,
-        verb: &str,
-        args: &impl Serialize,
-    ) -> Result<T, ExtenderError> {
+    async fn call<T: DeserializeOwned>(&self, verb: &str, args: &impl Serialize) -> Result<T, ExtenderError> {
         let call = async {
             let body = self.client.post(verb, serde_json::to_vec(args)?).await?;
             Ok(messages::decode(&body)?)
         };
-        call.await.map_err(|source| ExtenderError::Call {
-            extender: self.name.clone(),
-            verb: verb.to_owned(),
-            source,
-        })
+        call.await.map_err(|source| ExtenderError::Call { extender: self.name.clone(), verb: verb.to_owned(), source })
     }
 
     async fn filter<'a>(
@@ -246,34 +197,21 @@ impl Extender {
         pod: &PodInfo,
         nodes: &[&'a NodeInfo],
     ) -> Result<Filtered<'a>, ExtenderError> {
-        let mut result: FilterResult = self
-            .call(verb, &NodeArgs::new(pod, nodes, self.has_node_cache))
-            .await?;
+        let mut result: FilterResult = self.call(verb, &NodeArgs::new(pod, nodes, self.has_node_cache)).await?;
         reported(result.error.take())?;
-        let mut left: BTreeMap<&str, &NodeInfo> = nodes
-            .iter()
-            .map(|node| (node.name.as_str(), *node))
-            .collect();
+        let mut left: BTreeMap<&str, &NodeInfo> = nodes.iter().map(|node| (node.name.as_str(), *node)).collect();
         let mut accepted = Vec::new();
         for name in result.accepted(self.has_node_cache) {
             match left.remove(name) {
                 Some(node) => accepted.push(node),
                 None if accepted.iter().any(|node| node.name == name) => {}
                 None => {
-                    return Err(ExtenderError::UnknownNode(
-                        self.name.clone(),
-                        name.to_owned(),
-                    ));
+                    return Err(ExtenderError::UnknownNode(self.name.clone(), name.to_owned()));
                 }
             }
         }
-        let rejected = left
-            .into_values()
-            .filter_map(|node| Some((node, result.rejection(&node.name)?)));
-        Ok(Filtered {
-            nodes: accepted,
-            rejected: rejected.collect(),
-        })
+        let rejected = left.into_values().filter_map(|node| Some((node, result.rejection(&node.name)?)));
+        Ok(Filtered { nodes: accepted, rejected: rejected.collect() })
     }
 
     async fn review_victims<'a>(
@@ -283,41 +221,22 @@ impl Extender {
         candidates: &[Candidate<'a>],
     ) -> Result<Vec<Candidate<'a>>, ExtenderError> {
         let victims = candidates.iter().map(|candidate| {
-            let pods = candidate.victims.iter().map(|victim| MetaPod {
-                uid: victim.uid.clone(),
-            });
-            let victims = MetaVictims {
-                pods: Some(pods.collect()),
-                broken_budgets: candidate.broken_budgets,
-            };
+            let pods = candidate.victims.iter().map(|victim| MetaPod { uid: victim.uid.clone() });
+            let victims = MetaVictims { pods: Some(pods.collect()), broken_budgets: candidate.broken_budgets };
             (candidate.node.name.as_str(), victims)
         });
-        let args = PreemptionArgs {
-            pod: &pod.pod,
-            node_name_to_meta_victims: victims.collect(),
-        };
+        let args = PreemptionArgs { pod: &pod.pod, node_name_to_meta_victims: victims.collect() };
         let result: PreemptionResult = self.call(verb, &args).await?;
         let candidate = |(name, victims): (String, MetaVictims)| {
             let mut nodes = candidates.iter().map(|candidate| candidate.node);
             let Some(node) = nodes.find(|node| node.name == name) else {
                 return Err(ExtenderError::UnknownNode(self.name.clone(), name));
             };
-            let find = |victim: &MetaPod| {
-                node.pods
-                    .values()
-                    .find(|pod| pod.uid == victim.uid)
-                    .cloned()
-            };
+            let find = |victim: &MetaPod| node.pods.values().find(|pod| pod.uid == victim.uid).cloned();
             let pods: Option<Vec<_>> = victims.pods.iter().flatten().map(find).collect();
-            let candidate =
-                pods.and_then(|pods| Candidate::new(node, pods, victims.broken_budgets));
+            let candidate = pods.and_then(|pods| Candidate::new(node, pods, victims.broken_budgets));
             candidate.ok_or_else(|| ExtenderError::UnknownVictims(self.name.clone(), name))
         };
-        result
-            .victims
-            .into_iter()
-            .flatten()
-            .map(candidate)
-            .collect()
+        result.victims.into_iter().flatten().map(candidate).collect()
     }
 }

@@ -24,11 +24,7 @@ impl Shared {
         failure: Box<Failure>,
         permit: OwnedSemaphorePermit,
     ) {
-        let Failure {
-            error,
-            nominated,
-            task,
-        } = *failure;
+        let Failure { error, nominated, task } = *failure;
         if !self.still_waits(&pod) {
             return;
         }
@@ -38,8 +34,7 @@ impl Shared {
             Some(_) => "SchedulerError",
             None => "Unschedulable",
         };
-        self.record_failure(&pod, reason, message, nominated.as_deref())
-            .await;
+        self.record_failure(&pod, reason, message, nominated.as_deref()).await;
         drop(permit);
         let Some(task) = task else {
             return;
@@ -55,28 +50,15 @@ impl Shared {
     }
 
     /// Reports a failed attempt with an event and the pod's condition. `nominated` sets the nominated node, and an empty name clears it.
-    pub async fn record_failure(
-        &self,
-        pod: &PodInfo,
-        reason: &str,
-        message: String,
-        nominated: Option<&str>,
-    ) {
-        self.handle_for(pod).recorder.record(
-            &pod.pod,
-            EventType::Warning,
-            "FailedScheduling",
-            shorten(&message),
-        );
+    pub async fn record_failure(&self, pod: &PodInfo, reason: &str, message: String, nominated: Option<&str>) {
+        self.handle_for(pod).recorder.record(&pod.pod, EventType::Warning, "FailedScheduling", shorten(&message));
         let Some(status) = status_patch(&pod.pod, reason, &message, nominated) else {
             return;
         };
         let patch = Patch::Strategic(json!({"status": status}));
         let (namespace, name) = (pod.key.namespace(), &pod.key.name);
         let client = &self.handle.client;
-        let response = client
-            .send_patch::<Pod>(namespace, name, "status", &patch)
-            .await;
+        let response = client.send_patch::<Pod>(namespace, name, "status", &patch).await;
         if let Err(status) = response
             && !status.is_not_found()
         {
@@ -95,22 +77,12 @@ fn shorten(message: &str) -> String {
 }
 
 /// Builds the status patch that reports a failed attempt. Returns `None` if the pod's status already says the same.
-fn status_patch(
-    pod: &Pod,
-    reason: &str,
-    message: &str,
-    nominated: Option<&str>,
-) -> Option<serde_json::Value> {
+fn status_patch(pod: &Pod, reason: &str, message: &str, nominated: Option<&str>) -> Option<serde_json::Value> {
     let status = pod.status.as_ref();
     let conditions = status.and_then(|s| s.conditions.as_deref());
-    let before = conditions
-        .unwrap_or_default()
-        .iter()
-        .find(|c| c.type_ == "PodScheduled");
+    let before = conditions.unwrap_or_default().iter().find(|c| c.type_ == "PodScheduled");
     let known = before.is_some_and(|c| {
-        c.status == "False"
-            && c.reason.as_deref() == Some(reason)
-            && c.message.as_deref() == Some(message)
+        c.status == "False" && c.reason.as_deref() == Some(reason) && c.message.as_deref() == Some(message)
     });
     let current = status.and_then(|s| s.nominated_node_name.as_deref());
     let nominated = nominated.filter(|node| *node != current.unwrap_or_default());
@@ -131,8 +103,5 @@ fn status_patch(
             name => json!(name),
         };
     }
-    patch
-        .as_object()
-        .is_some_and(|p| !p.is_empty())
-        .then_some(patch)
+    patch.as_object().is_some_and(|p| !p.is_empty()).then_some(patch)
 }

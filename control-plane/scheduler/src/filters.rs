@@ -37,8 +37,7 @@ impl<'a> Filters<'a> {
     pub fn prepare(cycle: Cycle<'a>, profile: &Profile) -> Result<Self, PluginRejection> {
         let mut filters = Self::default();
         for by in &profile.filters {
-            let result =
-                (by.prepare)(cycle).map_err(|rejection| PluginRejection { by, rejection })?;
+            let result = (by.prepare)(cycle).map_err(|rejection| PluginRejection { by, rejection })?;
             if let Some(names) = result.only {
                 filters.narrowed_by.insert(by.name);
                 filters.only = Some(match filters.only.take() {
@@ -46,9 +45,7 @@ impl<'a> Filters<'a> {
                     None => names,
                 });
             }
-            filters
-                .aborts
-                .extend(result.abort.map(|abort| (by.name, abort)));
+            filters.aborts.extend(result.abort.map(|abort| (by.name, abort)));
             let Some(check) = result.check else {
                 continue;
             };
@@ -63,12 +60,7 @@ impl<'a> Filters<'a> {
     /// Returns the error of a filter that failed to evaluate a node, if any.
     pub fn error(&self) -> Option<String> {
         let mut aborts = self.aborts.iter();
-        aborts.find_map(|(name, abort)| {
-            Some(format!(
-                "running \"{name}\" filter plugin: {}",
-                abort.get()?
-            ))
-        })
+        aborts.find_map(|(name, abort)| Some(format!("running \"{name}\" filter plugin: {}", abort.get()?)))
     }
 
     /// Returns the rejection from the first filter that rejects `node`, or `None` if the pod fits. `node` may be a copy on which pods were
@@ -128,10 +120,7 @@ impl<'a> Diagnosis<'a> {
 
     /// Returns the nodes on which preemption could make room for the pod.
     pub fn candidates(&self) -> impl Iterator<Item = &'a NodeInfo> {
-        let helped = self
-            .nodes
-            .iter()
-            .filter(|(_, rejection)| rejection.resolvable);
+        let helped = self.nodes.iter().filter(|(_, rejection)| rejection.resolvable);
         helped.map(|(node, _)| *node)
     }
 }

@@ -57,10 +57,7 @@ impl FitError {
 
 impl FitError {
     pub fn aborted(error: &dyn std::fmt::Display) -> Self {
-        Self {
-            aborted: Some(error.to_string().into()),
-            ..Self::default()
-        }
+        Self { aborted: Some(error.to_string().into()), ..Self::default() }
     }
 
     /// Builds the error for a pod whose chosen node the Reserve plugin `by` rejected.

@@ -56,18 +56,12 @@ pub struct Rejection {
 impl Rejection {
     /// Creates a rejection with upstream's status `Unschedulable`, which means that preempting pods on the node may make the pod fit.
     pub fn unschedulable(reason: impl Into<Reason>) -> Self {
-        Self {
-            reasons: vec![reason.into()],
-            resolvable: true,
-        }
+        Self { reasons: vec![reason.into()], resolvable: true }
     }
 
     /// Creates a rejection that preemption cannot resolve, like upstream's `UnschedulableAndUnresolvable`.
     pub fn unresolvable(reason: impl Into<Reason>) -> Self {
-        Self {
-            reasons: vec![reason.into()],
-            resolvable: false,
-        }
+        Self { reasons: vec![reason.into()], resolvable: false }
     }
 }
 
@@ -91,28 +85,15 @@ pub struct PreFilterResult<'a> {
 impl<'a> PreFilterResult<'a> {
     /// Upstream's `Skip`: the filter does not apply to this pod.
     pub fn skip() -> Self {
-        Self {
-            only: None,
-            check: None,
-            abort: None,
-        }
+        Self { only: None, check: None, abort: None }
     }
 
     pub fn each(check: impl Fn(&NodeInfo) -> Result<(), Rejection> + 'a) -> Self {
-        Self {
-            check: Some(Box::new(check)),
-            ..Self::skip()
-        }
+        Self { check: Some(Box::new(check)), ..Self::skip() }
     }
 
-    pub fn only(
-        names: BTreeSet<String>,
-        check: impl Fn(&NodeInfo) -> Result<(), Rejection> + 'a,
-    ) -> Self {
-        Self {
-            only: Some(names),
-            ..Self::each(check)
-        }
+    pub fn only(names: BTreeSet<String>, check: impl Fn(&NodeInfo) -> Result<(), Rejection> + 'a) -> Self {
+        Self { only: Some(names), ..Self::each(check) }
     }
 }
 
@@ -179,18 +160,14 @@ pub enum TaskError {
     #[error("failed to evict pod {pod}: {}", .status.message)]
     Eviction { pod: ObjectKey, status: Box<Status> },
     #[error("failed to deallocate claim {claim}: {}", .status.message)]
-    Deallocation {
-        claim: ObjectKey,
-        status: Box<Status>,
-    },
+    Deallocation { claim: ObjectKey, status: Box<Status> },
     /// A PreBind step failed. The message is upstream's, and users see it in the pod's events.
     #[error("{0}")]
     PreBind(String),
 }
 
 /// A Reserve function: it records a pod on a node, and returns the task to run before the pod is bound, if any.
-pub type Reservation =
-    fn(&mut Cluster, &Args, &Arc<PodInfo>, &str) -> Result<Option<Task>, Rejection>;
+pub type Reservation = fn(&mut Cluster, &Args, &Arc<PodInfo>, &str) -> Result<Option<Task>, Rejection>;
 
 /// A Reserve plugin: its name, and the functions that make and undo its reservation for a pod.
 pub struct Reserve {

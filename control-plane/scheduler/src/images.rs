@@ -22,11 +22,7 @@ fn of(node: &Node) -> impl Iterator<Item = (&String, i64)> {
 impl Images {
     /// Updates the index of the container images on each node, after the node `id` was added, changed or removed.
     pub fn change(&mut self, id: NodeId, old: Option<&Node>, new: Option<&Node>) {
-        if old
-            .into_iter()
-            .flat_map(of)
-            .eq(new.into_iter().flat_map(of))
-        {
+        if old.into_iter().flat_map(of).eq(new.into_iter().flat_map(of)) {
             return;
         }
         for (name, _) in old.into_iter().flat_map(of) {
@@ -47,10 +43,6 @@ impl Images {
     pub fn nodes_with(&self, image: &str) -> Option<&HashMap<NodeId, i64>> {
         // A name without a tag means the tag `latest`.
         let has_tag = image.rfind(':') > image.rfind('/');
-        if has_tag {
-            self.0.get(image)
-        } else {
-            self.0.get(&format!("{image}:latest"))
-        }
+        if has_tag { self.0.get(image) } else { self.0.get(&format!("{image}:latest")) }
     }
 }

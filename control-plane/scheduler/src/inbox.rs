@@ -36,10 +36,7 @@ impl<S> Inbox<S> {
     pub fn new(state: S) -> Self {
         Self {
             state: Mutex::new(state),
-            mail: Mutex::new(Mail {
-                updates: Vec::new(),
-                is_new: false,
-            }),
+            mail: Mutex::new(Mail { updates: Vec::new(), is_new: false }),
             arrived: Condvar::new(),
             sent: Notify::new(),
             taken: Notify::new(),
@@ -95,8 +92,7 @@ impl<S> Inbox<S> {
     /// Blocks the thread that owns the state until another thread sends a change to the inbox, or until the deadline passes.
     pub fn wait(&self, deadline: Instant) {
         let mut mail = self.mail.lock();
-        self.arrived
-            .wait_while_until(&mut mail, |mail| !mail.is_new, deadline);
+        self.arrived.wait_while_until(&mut mail, |mail| !mail.is_new, deadline);
         mail.is_new = false;
     }
 

@@ -64,8 +64,7 @@ impl Indexes {
             topology.set(node, value.map(String::as_str));
         }
         // These are computed again when they are asked for.
-        self.topologies
-            .retain(|_, topology| !topology.is_outdated());
+        self.topologies.retain(|_, topology| !topology.is_outdated());
     }
 
     pub fn remember_topology(&mut self, key: &str, topology: Arc<Topology>) {
@@ -85,8 +84,7 @@ impl Indexes {
     /// Updates the scheduler's per-node counts of matching pods and of affinity terms. `by` is 1 if `pod` was added to `node`, and -1 if it
     /// was removed.
     pub fn count(&mut self, pod: &PodInfo, node: NodeId, by: i64) {
-        self.groups
-            .add_selected(pod.labels(), node, by, |group| group.contains(pod));
+        self.groups.add_selected(pod.labels(), node, by, |group| group.contains(pod));
         for term in &pod.anti_affinity {
             self.anti_affinity.add(term, node, by);
         }

@@ -17,27 +17,18 @@ use crate::scheduler::Shared;
 
 const SECONDS: [f64; 15] = exponential_buckets(0.001, 2.0);
 /// The values of the label `attempts` in the scheduler's metrics, which says how many attempts it took to schedule a pod.
-const TRIES: [&str; 15] = [
-    "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15+",
-];
+const TRIES: [&str; 15] = ["1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15+"];
 
-static ATTEMPTS: CounterVec<2> = Scheduler.counter(
-    "scheduler_schedule_attempts_total",
-    "Attempts to schedule a pod",
-    ["profile", "result"],
-);
+static ATTEMPTS: CounterVec<2> =
+    Scheduler.counter("scheduler_schedule_attempts_total", "Attempts to schedule a pod", ["profile", "result"]);
 static ATTEMPT_DURATIONS: HistogramVec<2> = Scheduler.histogram(
     "scheduler_scheduling_attempt_duration_seconds",
     "Time of an attempt, with the binding",
     ["profile", "result"],
     &SECONDS,
 );
-pub static ALGORITHM: HistogramVec<0> = Scheduler.histogram(
-    "scheduler_scheduling_algorithm_duration_seconds",
-    "Time to choose a node",
-    [],
-    &SECONDS,
-);
+pub static ALGORITHM: HistogramVec<0> =
+    Scheduler.histogram("scheduler_scheduling_algorithm_duration_seconds", "Time to choose a node", [], &SECONDS);
 static POD_DURATIONS: HistogramVec<1> = Scheduler.histogram(
     "scheduler_pod_scheduling_sli_duration_seconds",
     "Time from when a pod could first be tried until it was bound",
@@ -56,22 +47,16 @@ static EXTENSION_POINTS: HistogramVec<3> = Scheduler.histogram(
     ["extension_point", "profile", "status"],
     &exponential_buckets::<12>(0.0001, 2.0),
 );
-pub static PREEMPTIONS: CounterVec<0> = Scheduler.counter(
-    "scheduler_preemption_attempts_total",
-    "Attempts to preempt pods",
-    [],
-);
+pub static PREEMPTIONS: CounterVec<0> =
+    Scheduler.counter("scheduler_preemption_attempts_total", "Attempts to preempt pods", []);
 pub static VICTIMS: HistogramVec<0> = Scheduler.histogram(
     "scheduler_preemption_victims",
     "Victims of a preemption",
     [],
     &exponential_buckets::<7>(1.0, 2.0),
 );
-pub static INCOMING: CounterVec<2> = Scheduler.counter(
-    "scheduler_queue_incoming_pods_total",
-    "Pods that entered a queue",
-    ["event", "queue"],
-);
+pub static INCOMING: CounterVec<2> =
+    Scheduler.counter("scheduler_queue_incoming_pods_total", "Pods that entered a queue", ["event", "queue"]);
 
 /// Registers the metrics of the scheduler's state. They are exported until the returned collectors are dropped.
 pub fn register(shared: &Arc<Shared>) -> [Collector; 2] {
@@ -88,10 +73,7 @@ pub fn register(shared: &Arc<Shared>) -> [Collector; 2] {
             page.series(name, &[("queue", queue)], length as f64, None);
         }
     });
-    [
-        pending,
-        PodResources.collect(move |page| resources::write(page, &pods.list())),
-    ]
+    [pending, PodResources.collect(move |page| resources::write(page, &pods.list()))]
 }
 
 fn profile(pod: &PodInfo) -> &str {
@@ -103,18 +85,14 @@ fn profile(pod: &PodInfo) -> &str {
 pub fn attempted(waiting: &Waiting, result: &str) {
     let labels = [profile(&waiting.pod), result];
     ATTEMPTS.with(labels).inc();
-    ATTEMPT_DURATIONS
-        .with(labels)
-        .observe(waiting.tried.elapsed().as_secs_f64());
+    ATTEMPT_DURATIONS.with(labels).observe(waiting.tried.elapsed().as_secs_f64());
 }
 
 pub fn scheduled(waiting: &Waiting) {
     attempted(waiting, "scheduled");
     POD_ATTEMPTS.with([]).observe(waiting.tries.into());
     let tries = TRIES[(waiting.tries as usize).clamp(1, TRIES.len()) - 1];
-    POD_DURATIONS
-        .with([tries])
-        .observe(waiting.ungated.elapsed().as_secs_f64());
+    POD_DURATIONS.with([tries]).observe(waiting.ungated.elapsed().as_secs_f64());
 }
 
 /// Measures the durations of consecutive extension points.

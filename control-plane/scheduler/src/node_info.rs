@@ -56,10 +56,7 @@ impl NodeInfo {
 
     /// Returns a trial copy, on which pods can be added or removed to see how filters would evaluate the node.
     pub fn trial(&self) -> Self {
-        Self {
-            changes: Some(self.changes().to_vec()),
-            ..self.clone()
-        }
+        Self { changes: Some(self.changes().to_vec()), ..self.clone() }
     }
 
     /// Returns the pods that were added (1) to or removed (-1) from this copy of a node since [`Self::trial`] made it. Filters that count
@@ -95,10 +92,7 @@ impl NodeInfo {
     }
 
     pub fn labels(&self) -> &Labels {
-        self.node
-            .as_ref()
-            .and_then(|n| n.metadata.labels.as_ref())
-            .unwrap_or(&NO_LABELS)
+        self.node.as_ref().and_then(|n| n.metadata.labels.as_ref()).unwrap_or(&NO_LABELS)
     }
 
     pub fn add_pod(&mut self, pod: Arc<PodInfo>) {

@@ -32,39 +32,16 @@ const POD_AFFINITY_EVENTS: ClusterEvents = ClusterEvents::NODE_LABELS
     .or(ClusterEvents::POD_LABELS);
 
 /// The PreEnqueue plugins, which a pod must pass before scheduling is attempted.
-pub static PRE_ENQUEUES: &[PreEnqueue] = &[PreEnqueue {
-    name: "DynamicResources",
-    events: ClusterEvents::DEVICES,
-    admits: dynamic_resources::pre_enqueue,
-}];
+pub static PRE_ENQUEUES: &[PreEnqueue] =
+    &[PreEnqueue { name: "DynamicResources", events: ClusterEvents::DEVICES, admits: dynamic_resources::pre_enqueue }];
 
 /// The Filter plugins, cheapest first. The first plugin that rejects a node supplies the reason for the rejection.
 pub static FILTERS: &[Filter] = &[
-    Filter {
-        name: "NodeUnschedulable",
-        events: |_| ClusterEvents::NODE_TAINTS,
-        prepare: node_unschedulable::filter,
-    },
-    Filter {
-        name: "NodeName",
-        events: |_| ClusterEvents::NODE_ADDED,
-        prepare: node_name::filter,
-    },
-    Filter {
-        name: "TaintToleration",
-        events: |_| ClusterEvents::NODE_TAINTS,
-        prepare: taint_toleration::filter,
-    },
-    Filter {
-        name: "NodeAffinity",
-        events: |_| ClusterEvents::NODE_LABELS,
-        prepare: node_affinity::filter,
-    },
-    Filter {
-        name: "NodePorts",
-        events: |_| ClusterEvents::POD_DELETED,
-        prepare: node_ports::filter,
-    },
+    Filter { name: "NodeUnschedulable", events: |_| ClusterEvents::NODE_TAINTS, prepare: node_unschedulable::filter },
+    Filter { name: "NodeName", events: |_| ClusterEvents::NODE_ADDED, prepare: node_name::filter },
+    Filter { name: "TaintToleration", events: |_| ClusterEvents::NODE_TAINTS, prepare: taint_toleration::filter },
+    Filter { name: "NodeAffinity", events: |_| ClusterEvents::NODE_LABELS, prepare: node_affinity::filter },
+    Filter { name: "NodePorts", events: |_| ClusterEvents::POD_DELETED, prepare: node_ports::filter },
     Filter {
         name: "NodeResourcesFit",
         events: |_| ClusterEvents::NODE_ALLOCATABLE.or(ClusterEvents::POD_DELETED),
@@ -77,11 +54,7 @@ pub static FILTERS: &[Filter] = &[
     },
     Filter {
         name: "NodeVolumeLimits",
-        events: |_| {
-            ClusterEvents::POD_DELETED
-                .or(ClusterEvents::STORAGE)
-                .or(ClusterEvents::DETACHED)
-        },
+        events: |_| ClusterEvents::POD_DELETED.or(ClusterEvents::STORAGE).or(ClusterEvents::DETACHED),
         prepare: node_volume_limits::filter,
     },
     Filter {
@@ -99,18 +72,10 @@ pub static FILTERS: &[Filter] = &[
         events: |_| POD_AFFINITY_EVENTS.or(ClusterEvents::POD_ASSIGNED),
         prepare: pod_topology_spread::filter,
     },
-    Filter {
-        name: "InterPodAffinity",
-        events: inter_pod_affinity::events,
-        prepare: inter_pod_affinity::filter,
-    },
+    Filter { name: "InterPodAffinity", events: inter_pod_affinity::events, prepare: inter_pod_affinity::filter },
     Filter {
         name: "DynamicResources",
-        events: |_| {
-            ClusterEvents::DEVICES
-                .or(ClusterEvents::NODE_LABELS)
-                .or(ClusterEvents::NODE_ALLOCATABLE)
-        },
+        events: |_| ClusterEvents::DEVICES.or(ClusterEvents::NODE_LABELS).or(ClusterEvents::NODE_ALLOCATABLE),
         prepare: dynamic_resources::filter,
     },
     Filter {
@@ -122,60 +87,30 @@ pub static FILTERS: &[Filter] = &[
 
 /// The Score plugins, with upstream's default weights.
 pub static SCORES: &[Score] = &[
-    Score {
-        name: "TaintToleration",
-        weight: 3,
-        normalize: Normalize::LowestIsBest,
-        prepare: taint_toleration::score,
-    },
-    Score {
-        name: "NodeAffinity",
-        weight: 2,
-        normalize: Normalize::HighestIsBest,
-        prepare: node_affinity::score,
-    },
+    Score { name: "TaintToleration", weight: 3, normalize: Normalize::LowestIsBest, prepare: taint_toleration::score },
+    Score { name: "NodeAffinity", weight: 2, normalize: Normalize::HighestIsBest, prepare: node_affinity::score },
     Score {
         name: "PodTopologySpread",
         weight: 2,
         normalize: Normalize::FewestIsBest,
         prepare: pod_topology_spread::score,
     },
-    Score {
-        name: "InterPodAffinity",
-        weight: 2,
-        normalize: Normalize::Spread,
-        prepare: inter_pod_affinity::score,
-    },
+    Score { name: "InterPodAffinity", weight: 2, normalize: Normalize::Spread, prepare: inter_pod_affinity::score },
     Score {
         name: "DynamicResources",
         weight: 2,
         normalize: Normalize::HighestIsBest,
         prepare: dynamic_resources::score,
     },
-    Score {
-        name: "NodeResourcesFit",
-        weight: 1,
-        normalize: Normalize::AsIs,
-        prepare: resource_allocation::score,
-    },
+    Score { name: "NodeResourcesFit", weight: 1, normalize: Normalize::AsIs, prepare: resource_allocation::score },
     Score {
         name: "NodeResourcesBalancedAllocation",
         weight: 1,
         normalize: Normalize::AsIs,
         prepare: balanced_allocation::score,
     },
-    Score {
-        name: "ImageLocality",
-        weight: 1,
-        normalize: Normalize::AsIs,
-        prepare: image_locality::score,
-    },
-    Score {
-        name: "VolumeBinding",
-        weight: 1,
-        normalize: Normalize::AsIs,
-        prepare: volume_binding::score,
-    },
+    Score { name: "ImageLocality", weight: 1, normalize: Normalize::AsIs, prepare: image_locality::score },
+    Score { name: "VolumeBinding", weight: 1, normalize: Normalize::AsIs, prepare: volume_binding::score },
 ];
 
 /// The node-local plugins, whose filter and score read only the pod, the settings and one node. Their results are cached until the node
@@ -192,26 +127,12 @@ pub static LOCAL: &[&str] = &[
 
 /// The Reserve plugins, in the order in which they run.
 pub static RESERVES: &[Reserve] = &[
-    Reserve {
-        name: "VolumeBinding",
-        reserve: volume_binding::reserve,
-        unreserve: volume_binding::unreserve,
-    },
-    Reserve {
-        name: "DynamicResources",
-        reserve: dynamic_resources::reserve,
-        unreserve: dynamic_resources::unreserve,
-    },
+    Reserve { name: "VolumeBinding", reserve: volume_binding::reserve, unreserve: volume_binding::unreserve },
+    Reserve { name: "DynamicResources", reserve: dynamic_resources::reserve, unreserve: dynamic_resources::unreserve },
 ];
 
 /// The PostFilter plugins, which run for a pod that fits on no node.
 pub static POST_FILTERS: &[PostFilter] = &[
-    PostFilter {
-        name: "DynamicResources",
-        run: dynamic_resources::post_filter,
-    },
-    PostFilter {
-        name: "DefaultPreemption",
-        run: preemption::run,
-    },
+    PostFilter { name: "DynamicResources", run: dynamic_resources::post_filter },
+    PostFilter { name: "DefaultPreemption", run: preemption::run },
 ];

@@ -8,9 +8,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use api_client::ObjectKey;
 use corev1_helpers::Labels;
 use corev1_helpers::is_sidecar;
-use k8s_openapi::api::core::v1::{
-    ObjectReference, Pod, PodSpec, Toleration, Volume, WeightedPodAffinityTerm,
-};
+use k8s_openapi::api::core::v1::{ObjectReference, Pod, PodSpec, Toleration, Volume, WeightedPodAffinityTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 
@@ -69,12 +67,7 @@ impl PodInfo {
     /// Builds the `PodInfo` of a pod that is bound to a node. `labels` is the informer's shared copy of the labels, which is reused if it
     /// equals the pod's labels.
     pub fn assigned(pod: &Arc<Pod>, labels: Option<Arc<Labels>>) -> Self {
-        Self {
-            pod: volumes_only(pod),
-            controller: None,
-            spread: Vec::new(),
-            ..Self::with_labels(pod.clone(), labels)
-        }
+        Self { pod: volumes_only(pod), controller: None, spread: Vec::new(), ..Self::with_labels(pod.clone(), labels) }
     }
 
     fn with_labels(pod: Arc<Pod>, labels: Option<Arc<Labels>>) -> Self {
@@ -134,9 +127,7 @@ impl PodInfo {
     }
 
     pub fn tolerations(&self) -> &[Toleration] {
-        self.spec()
-            .and_then(|s| s.tolerations.as_deref())
-            .unwrap_or_default()
+        self.spec().and_then(|s| s.tolerations.as_deref()).unwrap_or_default()
     }
 
     pub fn volumes(&self) -> &[Volume] {
@@ -152,11 +143,10 @@ impl PodInfo {
 
 fn was_preempted(pod: &Pod) -> bool {
     let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_deref());
-    conditions.unwrap_or_default().iter().any(|c| {
-        c.type_ == "DisruptionTarget"
-            && c.status == "True"
-            && c.reason.as_deref() == Some(BY_PREEMPTION)
-    })
+    conditions
+        .unwrap_or_default()
+        .iter()
+        .any(|c| c.type_ == "DisruptionTarget" && c.status == "True" && c.reason.as_deref() == Some(BY_PREEMPTION))
 }
 
 /// Returns whether the volume is a disk over which two pods on one node may conflict.
@@ -170,8 +160,7 @@ pub fn is_disk(volume: &Volume) -> bool {
 fn volumes_only(pod: &Pod) -> Arc<Pod> {
     static EMPTY: LazyLock<Arc<Pod>> = LazyLock::new(Arc::default);
     let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
-    let volumes = volumes
-        .filter(|v| v.persistent_volume_claim.is_some() || v.ephemeral.is_some() || is_disk(v));
+    let volumes = volumes.filter(|v| v.persistent_volume_claim.is_some() || v.ephemeral.is_some() || is_disk(v));
     let mut volumes: Vec<Volume> = volumes.cloned().collect();
     if volumes.is_empty() {
         return EMPTY.clone();
@@ -183,10 +172,7 @@ fn volumes_only(pod: &Pod) -> Arc<Pod> {
             name: pod.metadata.name.clone(),
             ..ObjectMeta::default()
         },
-        spec: Some(PodSpec {
-            volumes: Some(volumes),
-            ..PodSpec::default()
-        }),
+        spec: Some(PodSpec { volumes: Some(volumes), ..PodSpec::default() }),
         status: None,
     })
 }
@@ -205,25 +191,22 @@ impl Terms {
             return Self::default();
         };
         let [near, anti_affinity] = [
-            affinity.pod_affinity.as_ref().and_then(|a| {
-                a.required_during_scheduling_ignored_during_execution
-                    .as_ref()
-            }),
-            affinity.pod_anti_affinity.as_ref().and_then(|a| {
-                a.required_during_scheduling_ignored_during_execution
-                    .as_ref()
-            }),
+            affinity.pod_affinity.as_ref().and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref()),
+            affinity
+                .pod_anti_affinity
+                .as_ref()
+                .and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref()),
         ]
         .map(|terms| terms.into_iter().flatten());
         let [likes, dislikes] = [
-            affinity.pod_affinity.as_ref().and_then(|a| {
-                a.preferred_during_scheduling_ignored_during_execution
-                    .as_ref()
-            }),
-            affinity.pod_anti_affinity.as_ref().and_then(|a| {
-                a.preferred_during_scheduling_ignored_during_execution
-                    .as_ref()
-            }),
+            affinity
+                .pod_affinity
+                .as_ref()
+                .and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref()),
+            affinity
+                .pod_anti_affinity
+                .as_ref()
+                .and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref()),
         ]
         .map(|terms| terms.into_iter().flatten());
         let near: Vec<Term> = near.map(|t| Term::new(t, namespace)).collect();
@@ -231,10 +214,7 @@ impl Terms {
             term: Term::new(&t.pod_affinity_term, namespace),
             weight: Some(sign * i64::from(t.weight)),
         };
-        let required = near.iter().map(|term| WeightedTerm {
-            term: term.clone(),
-            weight: None,
-        });
+        let required = near.iter().map(|term| WeightedTerm { term: term.clone(), weight: None });
         let likes = likes.map(|t| weighted(t, 1));
         let dislikes = dislikes.map(|t| weighted(t, -1));
         Self {
@@ -259,26 +239,15 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     ports
         .filter_map(|port| {
             let host_port = port.host_port.filter(|p| *p > 0)?;
-            let ip = port
-                .host_ip
-                .clone()
-                .filter(|ip| ip != "0.0.0.0")
-                .unwrap_or_default();
-            Some(HostPort {
-                protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
-                ip,
-                port: host_port,
-            })
+            let ip = port.host_ip.clone().filter(|ip| ip != "0.0.0.0").unwrap_or_default();
+            Some(HostPort { protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()), ip, port: host_port })
         })
         .collect()
 }
 
 fn controller_of(pod: &Pod) -> Option<String> {
     let owners = pod.metadata.owner_references.iter().flatten();
-    owners
-        .filter(|o| o.controller == Some(true))
-        .map(|o| o.uid.clone())
-        .next()
+    owners.filter(|o| o.controller == Some(true)).map(|o| o.uid.clone()).next()
 }
 
 #[cfg(test)]
@@ -292,7 +261,8 @@ mod tests {
     fn scheduler_keeps_only_those_fields_of_an_assigned_pod_that_affect_other_pods() {
         let volumes = json!([{"name": "a", "emptyDir": {}}, {"name": "b", "ephemeral": {}},
 {"name": "c", "persistentVolumeClaim": {"claimName": "c"}}, {"name": "d", "gcePersistentDisk": {"pdName": "d"}}]);
-        let pod = json!({"metadata": {"namespace": "ns", "name": "p", "labels": {"a": "b"}}, "spec": {"volumes": volumes}});
+        let pod =
+            json!({"metadata": {"namespace": "ns", "name": "p", "labels": {"a": "b"}}, "spec": {"volumes": volumes}});
         let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
         let info = PodInfo::assigned(&pod, Some(Arc::default()));
         assert_eq!(Arc::strong_count(&pod), 1);

@@ -27,17 +27,10 @@ const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 
 /// Runs preemption for a pod that fits on no node. Returns the best node on which evicting other pods makes room, with the task that evicts
 /// them, or else a message that says why preemption does not help.
-pub fn run<'a>(
-    cycle: Cycle<'a>,
-    filters: &Filters<'a>,
-    diagnosis: &Diagnosis<'a>,
-) -> PostFilterResult {
+pub fn run<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &Diagnosis<'a>) -> PostFilterResult {
     PREEMPTIONS.with([]).inc();
     if let Some(why) = not_eligible(cycle, diagnosis) {
-        return PostFilterResult {
-            message: format!("preemption: {why}"),
-            ..PostFilterResult::default()
-        };
+        return PostFilterResult { message: format!("preemption: {why}"), ..PostFilterResult::default() };
     }
     let count = |best: &Candidate<'_>| VICTIMS.with([]).observe(best.victims.len() as f64);
     match choose(cycle, filters, diagnosis).inspect(count) {
@@ -60,17 +53,12 @@ fn placement_message(best: &Candidate<'_>) -> String {
         return String::new();
     }
     let (node, victims) = (&best.node.name, best.victims.len());
-    format!(
-        "preemption: found a potential placement for pod on node {node}, preempting {victims} victims"
-    )
+    format!("preemption: found a potential placement for pod on node {node}, preempting {victims} victims")
 }
 
 /// Returns the reason why the pod may not preempt other pods now, or `None` if it may.
 fn not_eligible(cycle: Cycle<'_>, diagnosis: &Diagnosis<'_>) -> Option<&'static str> {
-    let policy = cycle
-        .pod
-        .spec()
-        .and_then(|s| s.preemption_policy.as_deref());
+    let policy = cycle.pod.spec().and_then(|s| s.preemption_policy.as_deref());
     if policy == Some("Never") {
         return Some("not eligible due to preemptionPolicy=Never.");
     }
@@ -83,11 +71,7 @@ fn not_eligible(cycle: Cycle<'_>, diagnosis: &Diagnosis<'_>) -> Option<&'static 
 }
 
 /// Chooses the best node on which preempting lower-priority pods makes room for the pod, or returns why there is none.
-fn choose<'a>(
-    cycle: Cycle<'a>,
-    filters: &Filters<'a>,
-    diagnosis: &Diagnosis<'a>,
-) -> Result<Candidate<'a>, FitError> {
+fn choose<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, diagnosis: &Diagnosis<'a>) -> Result<Candidate<'a>, FitError> {
     let mut why_not = Diagnosis {
         others: Some(Rejection::unresolvable(NOT_HELPFUL)),
         total: diagnosis.total,
@@ -109,8 +93,7 @@ fn choose<'a>(
             break;
         }
     }
-    let found = crate::extenders::review_victims(cycle, found)
-        .map_err(|error| FitError::aborted(&error))?;
+    let found = crate::extenders::review_victims(cycle, found).map_err(|error| FitError::aborted(&error))?;
     let best = found.into_iter().min_by_key(Candidate::harm);
     best.ok_or_else(|| FitError::of(&why_not, None))
 }
@@ -123,9 +106,7 @@ fn enough(nodes: usize, args: &PreemptionArgs) -> usize {
 
 /// Iterates over the nodes from an offset derived from the pod's `uid`, so that pods do not all preempt on the same nodes.
 fn from_offset<'a>(nodes: &[&'a NodeInfo], uid: &str) -> impl Iterator<Item = &'a NodeInfo> {
-    let sum = uid.bytes().fold(0usize, |sum, byte| {
-        sum.wrapping_mul(31).wrapping_add(byte.into())
-    });
+    let sum = uid.bytes().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
     let (first, last) = nodes.split_at(sum % nodes.len().max(1));
     last.iter().chain(first).copied()
 }

@@ -32,10 +32,7 @@ pub struct Backoff {
 
 impl Default for Backoff {
     fn default() -> Self {
-        Self {
-            first: Duration::from_secs(1),
-            longest: Duration::from_secs(10),
-        }
+        Self { first: Duration::from_secs(1), longest: Duration::from_secs(10) }
     }
 }
 
@@ -115,25 +112,11 @@ impl Queue {
             None => "UnschedulablePodAdd",
         };
         let waiting = match known {
-            Some((waiting, SubQueue::Gated)) => Waiting {
-                pod,
-                ungated: now,
-                ..waiting
-            },
+            Some((waiting, SubQueue::Gated)) => Waiting { pod, ungated: now, ..waiting },
             Some((waiting, _)) => Waiting { pod, ..waiting },
-            None => Waiting {
-                pod,
-                since: now,
-                tries: 0,
-                tried: now,
-                ungated: now,
-            },
+            None => Waiting { pod, since: now, tries: 0, tried: now, ungated: now },
         };
-        if is_gated {
-            self.insert(waiting, SubQueue::Gated, event)
-        } else {
-            self.make_ready(waiting, event)
-        }
+        if is_gated { self.insert(waiting, SubQueue::Gated, event) } else { self.make_ready(waiting, event) }
     }
 
     /// Replaces a queued pod with a newer version that does not affect scheduling (a status change). Returns whether the pod is queued.
@@ -178,9 +161,7 @@ impl Queue {
             return;
         }
         let own;
-        (own, self.ready) = std::mem::take(&mut self.ready)
-            .into_iter()
-            .partition(is_own);
+        (own, self.ready) = std::mem::take(&mut self.ready).into_iter().partition(is_own);
         for ((priority, ..), key) in own {
             self.sequence += 1;
             let order = (priority, now, self.sequence);
@@ -226,11 +207,7 @@ impl Queue {
     /// Requeues a pod that a PreEnqueue plugin held back, to wait for one of `events`. It was not tried, so it gets no backoff.
     pub fn hold_back(&mut self, mut waiting: Waiting, events: ClusterEvents, now: Instant) {
         waiting.tries -= 1;
-        let sub_queue = SubQueue::Asleep {
-            events,
-            backoff_until: now,
-            retry_at: now + MAX_IN_UNSCHEDULABLE_PODS,
-        };
+        let sub_queue = SubQueue::Asleep { events, backoff_until: now, retry_at: now + MAX_IN_UNSCHEDULABLE_PODS };
         self.insert(waiting, sub_queue, "PreEnqueue");
     }
 
@@ -254,12 +231,7 @@ impl Queue {
     /// Wakes one unschedulable pod if `event` may help it.
     pub fn wake_pod(&mut self, key: &ObjectKey, event: ClusterEvents, now: Instant) {
         let sub_queue = self.waiting.get(key).map(|(_, sub_queue)| sub_queue);
-        let Some(SubQueue::Asleep {
-            events,
-            backoff_until,
-            ..
-        }) = sub_queue
-        else {
+        let Some(SubQueue::Asleep { events, backoff_until, .. }) = sub_queue else {
             return;
         };
         if !events.intersects(event) {
@@ -282,9 +254,7 @@ impl Queue {
                 break;
             }
             match self.take(&key) {
-                Some((waiting, SubQueue::Asleep { .. })) => {
-                    self.make_ready(waiting, "UnschedulableTimeout")
-                }
+                Some((waiting, SubQueue::Asleep { .. })) => self.make_ready(waiting, "UnschedulableTimeout"),
                 Some((waiting, _)) => self.make_ready(waiting, "BackoffComplete"),
                 None => drop(self.timers.pop_first()),
             }
@@ -313,9 +283,7 @@ impl Queue {
             SubQueue::Failed(at) => {
                 self.timers.insert((*at, key.clone()));
             }
-            SubQueue::Asleep {
-                events, retry_at, ..
-            } => {
+            SubQueue::Asleep { events, retry_at, .. } => {
                 self.asleep.entry(*events).or_default().insert(key.clone());
                 self.timers.insert((*retry_at, key.clone()));
             }
@@ -338,9 +306,7 @@ impl Queue {
             SubQueue::Failed(at) => {
                 self.timers.remove(&(*at, key.clone()));
             }
-            SubQueue::Asleep {
-                events, retry_at, ..
-            } => {
+            SubQueue::Asleep { events, retry_at, .. } => {
                 self.timers.remove(&(*retry_at, key.clone()));
                 if let Some(keys) = self.asleep.get_mut(events) {
                     keys.remove(key);
@@ -392,17 +358,9 @@ mod tests {
         let waiting = queue.pop(now).unwrap();
         queue.unschedulable(waiting, ClusterEvents::NODE, now);
         queue.wake(ClusterEvents::POD_DELETED, now);
-        assert_eq!(
-            popped(&mut queue, later(20_000)),
-            None,
-            "that does not help"
-        );
+        assert_eq!(popped(&mut queue, later(20_000)), None, "that does not help");
         queue.wake(ClusterEvents::NODE_TAINTS, now);
-        assert_eq!(
-            popped(&mut queue, later(1)),
-            Some("a".into()),
-            "nobody else is ready"
-        );
+        assert_eq!(popped(&mut queue, later(1)), Some("a".into()), "nobody else is ready");
     }
 
     #[test]
@@ -470,10 +428,7 @@ mod tests {
         let (mut queue, now) = (Queue::default(), Instant::now());
         for (namespace, name) in [("slow", "b"), ("slow", "a"), ("other", "c")] {
             let pod = serde_json::json!({"metadata": {"namespace": namespace, "name": name}});
-            queue.add(
-                Arc::new(PodInfo::new(serde_json::from_value(pod).expect("a pod"))),
-                now,
-            );
+            queue.add(Arc::new(PodInfo::new(serde_json::from_value(pod).expect("a pod"))), now);
         }
         queue.move_back("slow", now);
         let order = std::iter::from_fn(|| Some(queue.pop(now)?.pod.key.name.clone()));

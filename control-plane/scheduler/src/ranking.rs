@@ -23,8 +23,7 @@ pub fn best<'a>(
         Some((*row, *weight, score))
     });
     // What looks at nothing but the pod and one node is remembered.
-    let (local, others): (Vec<Row<'_>>, Vec<Row<'_>>) =
-        rows.partition(|(row, _, _)| LOCAL.contains(&row.name));
+    let (local, others): (Vec<Row<'_>>, Vec<Row<'_>>) = rows.partition(|(row, _, _)| LOCAL.contains(&row.name));
     let known = nodes.iter().map(|node| {
         class.scores(node, || {
             let mut scores = Scores::default();
@@ -49,11 +48,7 @@ pub fn best<'a>(
         }
     };
     for (at, (row, weight, _)) in local.iter().enumerate() {
-        add(
-            row,
-            *weight,
-            known.iter().map(|scores| scores[at]).collect(),
-        );
+        add(row, *weight, known.iter().map(|scores| scores[at]).collect());
     }
     for (row, weight, score) in &others {
         add(row, *weight, nodes.iter().map(|node| score(node)).collect());

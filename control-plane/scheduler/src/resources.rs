@@ -124,12 +124,8 @@ pub fn pod_non_zero_requests(pod: &Pod) -> Resources {
 }
 
 fn requests(pod: &Pod, non_missing: &[(&str, Quantity)]) -> Resources {
-    let options = Options {
-        use_status_resources: true,
-        use_pod_level_status: true,
-        exclude_overhead: false,
-        non_missing,
-    };
+    let options =
+        Options { use_status_resources: true, use_pod_level_status: true, exclude_overhead: false, non_missing };
     let mut requests = Resources::default();
     for (name, quantity) in resource::pod_requests(&TypedPod::new(pod), options) {
         requests.set(&name, quantity);
@@ -154,17 +150,10 @@ mod tests {
 
     #[test]
     fn pod_resource_request_is_the_larger_of_its_init_phase_and_its_running_phase() {
-        let container = |cpu: &str, memory: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu, "memory": memory}}});
-        check(
-            json!({"containers": [container("100m", "1Ki"), container("1", "1Ki")]}),
-            1100,
-            2048,
-        );
-        check(
-            json!({"containers": [container("100m", "1Ki")], "initContainers": [container("500m", "0")]}),
-            500,
-            1024,
-        );
+        let container =
+            |cpu: &str, memory: &str| json!({"name": "c", "resources": {"requests": {"cpu": cpu, "memory": memory}}});
+        check(json!({"containers": [container("100m", "1Ki"), container("1", "1Ki")]}), 1100, 2048);
+        check(json!({"containers": [container("100m", "1Ki")], "initContainers": [container("500m", "0")]}), 500, 1024);
         let mut sidecar = container("200m", "1Ki");
         sidecar["restartPolicy"] = json!("Always");
         check(

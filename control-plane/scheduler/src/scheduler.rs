@@ -11,9 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{
-    Backend, Change, Client, EventRecorder, Informer, Informers, Kind, ObjectKey, Panics, User,
-};
+use api_client::{Backend, Change, Client, EventRecorder, Informer, Informers, Kind, ObjectKey, Panics, User};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use health::Check;
@@ -42,8 +40,7 @@ const PROBE_PERIOD: Duration = Duration::from_secs(5);
 /// How long the scheduler waits for a scheduling decision in progress when this master's leadership ends. Waiting longer is unnecessary,
 /// because the store would reject the resulting binding as a write from an ended leadership term.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-const PANIC_FIX: &str =
-    "correct or delete the object that it names, and report the bug with the log";
+const PANIC_FIX: &str = "correct or delete the object that it names, and report the bug with the log";
 
 /// The state shared by the scheduling loop, the informers' callbacks and the bindings.
 pub struct Shared {
@@ -75,14 +72,7 @@ pub fn run(
     progress: Check,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(run_loop(
-        backend,
-        informers,
-        configuration,
-        fence,
-        progress,
-        shutdown,
-    ))
+    Box::pin(run_loop(backend, informers, configuration, fence, progress, shutdown))
 }
 
 async fn run_loop(
@@ -97,12 +87,7 @@ async fn run_loop(
     let recorder = EventRecorder::start(client.clone(), DEFAULT_NAME);
     let nodes = informers.get::<Node>();
     let pods = informers.get::<Pod>();
-    let handle = Handle {
-        args: Arc::default(),
-        client: client.clone(),
-        informers,
-        recorder,
-    };
+    let handle = Handle { args: Arc::default(), client: client.clone(), informers, recorder };
     for warning in &configuration.warnings {
         tracing::info!("scheduler configuration: {warning}");
     }
@@ -128,11 +113,7 @@ async fn run_loop(
     });
     let _metrics = crate::metrics::register(&shared);
     let synced = EventHandlers::start(shared.clone());
-    shared.follow(
-        &nodes,
-        |_| true,
-        |_, state, change| node_changed(state, change),
-    );
+    shared.follow(&nodes, |_| true, |_, state, change| node_changed(state, change));
     shared.follow(&pods, |_| true, Shared::pod_changed);
     let synced = async { tokio::join!(synced, nodes.wait_synced(), pods.wait_synced()) };
     if shutdown.run_until_cancelled(synced).await.is_some() {
@@ -172,9 +153,7 @@ impl Shared {
             if matters(change) {
                 let key = ObjectKey::of(change.object().as_ref());
                 let (change, apply) = (change.clone(), apply.clone());
-                shared.update(K::KIND, key, move |shared, state| {
-                    apply(shared, state, &change)
-                });
+                shared.update(K::KIND, key, move |shared, state| apply(shared, state, &change));
             }
         });
     }
@@ -212,8 +191,7 @@ impl Shared {
         let publish = |state: &State| *self.pending.lock() = state.queue.lengths();
         let next_permit = || {
             let permit = self.bindings.clone().acquire_owned();
-            self.state
-                .apply_until(self.term.run_until_cancelled(permit), publish)
+            self.state.apply_until(self.term.run_until_cancelled(permit), publish)
         };
         while let Some(Ok(permit)) = futures::executor::block_on(next_permit()) {
             let mut state = self.state.current();
@@ -222,11 +200,7 @@ impl Shared {
             publish(&state);
             drop(state);
             match decided {
-                Some(Decision::Bind {
-                    waiting,
-                    node,
-                    tasks,
-                }) => {
+                Some(Decision::Bind { waiting, node, tasks }) => {
                     let span = tracing::debug_span!("bind", pod = %waiting.pod.key, node);
                     let binding = self.clone().bind(waiting, node, tasks, permit);
                     tokio::spawn(binding.instrument(span));
@@ -238,8 +212,7 @@ impl Shared {
                 }
                 None => {
                     let latest = now + PROBE_PERIOD;
-                    self.state
-                        .wait(deadline.map_or(latest, |at| at.min(latest)).into_std());
+                    self.state.wait(deadline.map_or(latest, |at| at.min(latest)).into_std());
                 }
             }
         }

@@ -153,13 +153,7 @@ impl<K: Selects> Selections<K> {
 
     /// Adds `by` to the pod count of `node` for each pod selector in this set that matches a pod with these `labels`. `selects` is called
     /// with the selectors that may match, and returns whether one does.
-    pub fn add_selected(
-        &mut self,
-        labels: &Labels,
-        node: NodeId,
-        by: i64,
-        selects: impl Fn(&K) -> bool,
-    ) {
+    pub fn add_selected(&mut self, labels: &Labels, node: NodeId, by: i64, selects: impl Fn(&K) -> bool) {
         let near: Vec<usize> = self.near(labels).collect();
         for at in near {
             if let Some(entry) = self.entries[at].as_mut().filter(|e| selects(&e.key)) {
@@ -176,9 +170,7 @@ impl<K: Selects> Selections<K> {
     }
 
     fn near(&self, labels: &Labels) -> impl Iterator<Item = usize> {
-        let labeled = labels
-            .iter()
-            .filter_map(|(key, value)| self.by_label.get(key)?.get(value));
+        let labeled = labels.iter().filter_map(|(key, value)| self.by_label.get(key)?.get(value));
         labeled.flatten().chain(&self.others).copied()
     }
 

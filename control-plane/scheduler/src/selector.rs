@@ -18,11 +18,7 @@ struct Requirement {
 
 impl Requirement {
     fn equal(key: &str, value: &str) -> Self {
-        Self {
-            key: key.to_owned(),
-            operator: Some(Operator::In),
-            values: vec![value.to_owned()],
-        }
+        Self { key: key.to_owned(), operator: Some(Operator::In), values: vec![value.to_owned()] }
     }
 }
 
@@ -45,9 +41,7 @@ impl Selector {
     /// Selects objects that have all these labels.
     pub fn equal<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> Self {
         let labels = labels.into_iter();
-        Self(Some(
-            labels.map(|(k, v)| Requirement::equal(k, v)).collect(),
-        ))
+        Self(Some(labels.map(|(k, v)| Requirement::equal(k, v)).collect()))
     }
 
     /// Combines two selectors into one that selects only what both select.
@@ -106,12 +100,10 @@ mod tests {
         check(json!({}), true);
         check(json!({"matchLabels": {"app": "x"}}), true);
         check(json!({"matchLabels": {"app": "x", "tier": "web"}}), false);
-        let within = |operator: &str| json!({"matchExpressions": [{"key": "app", "operator": operator, "values": ["x", "y"]}]});
+        let within =
+            |operator: &str| json!({"matchExpressions": [{"key": "app", "operator": operator, "values": ["x", "y"]}]});
         check(within("In"), true);
         check(within("NotIn"), false);
-        check(
-            json!({"matchExpressions": [{"key": "gone", "operator": "DoesNotExist"}]}),
-            true,
-        );
+        check(json!({"matchExpressions": [{"key": "gone", "operator": "DoesNotExist"}]}), true);
     }
 }

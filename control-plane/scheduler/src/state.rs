@@ -42,21 +42,14 @@ pub struct State {
 pub enum Decision {
     /// The scheduler has chosen a node for the pod, and already counts the pod on that node. The plugins' `tasks` must complete before the
     /// pod is bound.
-    Bind {
-        waiting: Waiting,
-        node: String,
-        tasks: Vec<(&'static str, Task)>,
-    },
+    Bind { waiting: Waiting, node: String, tasks: Vec<(&'static str, Task)> },
     /// The pod could not be scheduled and was requeued.
     Wait(Arc<PodInfo>, Box<Failure>),
 }
 
 impl State {
     pub fn new(configuration: &Configuration) -> Self {
-        let mut state = Self {
-            profiles: configuration.profiles.clone(),
-            ..Self::default()
-        };
+        let mut state = Self { profiles: configuration.profiles.clone(), ..Self::default() };
         state.queue.backoff = configuration.backoff;
         state
     }
@@ -89,11 +82,7 @@ impl State {
         let (waiting, profile) = self.next(now)?;
         let _span = tracing::debug_span!("schedule", pod = %waiting.pod.key).entered();
         self.cluster.arrange();
-        let cycle = Cycle {
-            pod: &waiting.pod,
-            cluster: &self.cluster,
-            args: &profile.args,
-        };
+        let cycle = Cycle { pod: &waiting.pod, cluster: &self.cluster, args: &profile.args };
         let place = || schedule(cycle, &profile, &mut self.equivalence_cache, self.start);
         let began = Instant::now();
         let placed = catch_unwind(AssertUnwindSafe(place)).unwrap_or_else(|_| Err(panicked()));
@@ -108,22 +97,14 @@ impl State {
             Ok((node, tasks?))
         });
         Some(match reserved {
-            Ok((node, tasks)) => Decision::Bind {
-                waiting,
-                node,
-                tasks,
-            },
+            Ok((node, tasks)) => Decision::Bind { waiting, node, tasks },
             Err(failure) => {
                 let pod = waiting.pod.clone();
                 if let Some(node) = &failure.nominated {
                     self.cluster.nominated.set(pod.clone(), node);
                 }
                 // A slow decision must not use up its own backoff.
-                let now = if took > SLOW_DECISION {
-                    now + took
-                } else {
-                    now
-                };
+                let now = if took > SLOW_DECISION { now + took } else { now };
                 match failure.error.aborted {
                     Some(_) => self.queue.back_off(waiting, now),
                     None => self.queue.unschedulable(waiting, failure.error.events, now),
@@ -186,8 +167,7 @@ impl State {
 /// because a restarted scheduler would try the same pod first and panic again.
 fn panicked() -> Box<Failure> {
     let mut failure = Box::<Failure>::default();
-    failure.error.aborted =
-        Some("the scheduler panicked: report the bug with the master's log".into());
+    failure.error.aborted = Some("the scheduler panicked: report the bug with the master's log".into());
     failure
 }
 

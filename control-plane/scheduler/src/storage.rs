@@ -88,9 +88,7 @@ impl Storage {
         found: &[(PersistentVolumeClaim, Option<PersistentVolume>)],
     ) -> Arc<Notify> {
         let name = |volume: &PersistentVolume| volume.metadata.name.clone();
-        let bindings = found
-            .iter()
-            .map(|(claim, volume)| (ObjectKey::of(claim), volume.as_ref().and_then(name)));
+        let bindings = found.iter().map(|(claim, volume)| (ObjectKey::of(claim), volume.as_ref().and_then(name)));
         self.reserved.assume(pod, node, bindings.collect())
     }
 

@@ -30,10 +30,7 @@ impl Workloads {
         let services = self.by_label.candidates(&pod.key.namespace, pod.labels());
         let selectors = services.iter().filter_map(|key| self.services.get(&**key));
         let ours = selectors.filter(|selector| has_labels(selector, pod.labels()));
-        let merged: Labels = ours
-            .flatten()
-            .map(|(k, v)| (k.clone(), v.clone()))
-            .collect();
+        let merged: Labels = ours.flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
         let selector = Selector::equal(&merged);
         let owner = pod.controller.as_ref().and_then(|uid| self.owners.get(uid));
         let selector = match owner {
@@ -69,12 +66,8 @@ fn uid(meta: &ObjectMeta) -> &str {
 /// whereas selectors hardly ever change.
 fn is_new<K: Kind>(change: &Change<K>) -> bool {
     match change {
-        Change::Applied {
-            old: Some(old),
-            new,
-        } => {
-            uid(old.metadata()) != uid(new.metadata())
-                || old.metadata().generation != new.metadata().generation
+        Change::Applied { old: Some(old), new } => {
+            uid(old.metadata()) != uid(new.metadata()) || old.metadata().generation != new.metadata().generation
         }
         _ => true,
     }
@@ -100,8 +93,7 @@ pub fn watch(handlers: &mut EventHandlers) {
             Change::Deleted(_) => None,
         };
         let meta = &service.metadata;
-        let [namespace, name] =
-            [&meta.namespace, &meta.name].map(|s| s.as_deref().unwrap_or_default());
+        let [namespace, name] = [&meta.namespace, &meta.name].map(|s| s.as_deref().unwrap_or_default());
         cluster.workloads.set_service(namespace, name, selector);
         ClusterEvents::NONE
     });

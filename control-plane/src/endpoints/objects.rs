@@ -8,9 +8,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset};
-use k8s_openapi::api::discovery::v1::{
-    Endpoint, EndpointConditions, EndpointPort as SlicePort, EndpointSlice,
-};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort as SlicePort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::{NAME, NAMESPACE};
@@ -22,9 +20,7 @@ const SERVICE: (&str, &str) = ("kubernetes.io/service-name", NAME);
 const MANAGED_BY: (&str, &str) = ("endpointslice.kubernetes.io/managed-by", "xebec");
 
 pub(super) fn metadata(name: String, labels: &[(&str, &str)]) -> ObjectMeta {
-    let labels = labels
-        .iter()
-        .map(|(label, value)| ((*label).to_owned(), (*value).to_owned()));
+    let labels = labels.iter().map(|(label, value)| ((*label).to_owned(), (*value).to_owned()));
     ObjectMeta {
         name: Some(name),
         namespace: Some(NAMESPACE.to_owned()),
@@ -41,13 +37,7 @@ pub(super) fn subsets(masters: &[SocketAddr]) -> Vec<EndpointSubset> {
     }
     let subset = |(port, addresses): (u16, Vec<IpAddr>)| EndpointSubset {
         addresses: Some(
-            addresses
-                .iter()
-                .map(|ip| EndpointAddress {
-                    ip: ip.to_string(),
-                    ..EndpointAddress::default()
-                })
-                .collect(),
+            addresses.iter().map(|ip| EndpointAddress { ip: ip.to_string(), ..EndpointAddress::default() }).collect(),
         ),
         ports: Some(vec![EndpointPort {
             name: Some(PORT.0.to_owned()),
@@ -69,10 +59,7 @@ struct Group {
 
 impl Group {
     fn of(master: &SocketAddr) -> Self {
-        Self {
-            ipv6: master.is_ipv6(),
-            port: master.port(),
-        }
+        Self { ipv6: master.is_ipv6(), port: master.port() }
     }
 
     fn address_type(self) -> &'static str {
@@ -81,8 +68,7 @@ impl Group {
 
     fn is_of(self, slice: &EndpointSlice) -> bool {
         let ports = slice.ports.iter().flatten();
-        self.address_type() == slice.address_type
-            && ports.map(|port| port.port).eq([Some(self.port.into())])
+        self.address_type() == slice.address_type && ports.map(|port| port.port).eq([Some(self.port.into())])
     }
 
     fn metadata(self, main: bool) -> ObjectMeta {
@@ -96,10 +82,7 @@ impl Group {
     fn slice(self, main: bool, addresses: &[IpAddr]) -> EndpointSlice {
         let endpoint = |ip: &IpAddr| Endpoint {
             addresses: vec![ip.to_string()],
-            conditions: Some(EndpointConditions {
-                ready: Some(true),
-                ..EndpointConditions::default()
-            }),
+            conditions: Some(EndpointConditions { ready: Some(true), ..EndpointConditions::default() }),
             ..Endpoint::default()
         };
         EndpointSlice {
@@ -120,42 +103,26 @@ impl Group {
 pub(super) fn slices(masters: &[SocketAddr], held: &[EndpointSlice]) -> Vec<EndpointSlice> {
     let mut groups = BTreeMap::<Group, Vec<IpAddr>>::new();
     for master in masters {
-        groups
-            .entry(Group::of(master))
-            .or_default()
-            .push(master.ip());
+        groups.entry(Group::of(master)).or_default().push(master.ip());
     }
-    let first = held
-        .iter()
-        .find(|slice| slice.metadata.name.as_deref() == Some(NAME));
-    let kept = groups
-        .keys()
-        .find(|group| first.is_some_and(|slice| group.is_of(slice)));
+    let first = held.iter().find(|slice| slice.metadata.name.as_deref() == Some(NAME));
+    let kept = groups.keys().find(|group| first.is_some_and(|slice| group.is_of(slice)));
     let main = kept.or_else(|| groups.keys().next()).copied();
-    let slice =
-        |(group, addresses): (&Group, &Vec<IpAddr>)| group.slice(Some(*group) == main, addresses);
+    let slice = |(group, addresses): (&Group, &Vec<IpAddr>)| group.slice(Some(*group) == main, addresses);
     groups.iter().map(slice).collect()
 }
 
 /// Returns the EndpointSlices to delete: those in `held` that have Xebec's `managed-by` label and are not in `wanted`.
-pub(super) fn left_over<'a>(
-    held: &'a [EndpointSlice],
-    wanted: &[EndpointSlice],
-) -> Vec<&'a EndpointSlice> {
+pub(super) fn left_over<'a>(held: &'a [EndpointSlice], wanted: &[EndpointSlice]) -> Vec<&'a EndpointSlice> {
     let is_ours = |slice: &EndpointSlice| {
         let labels = slice.metadata.labels.as_ref();
-        labels
-            .and_then(|labels| labels.get(MANAGED_BY.0))
-            .map(String::as_str)
-            == Some(MANAGED_BY.1)
+        labels.and_then(|labels| labels.get(MANAGED_BY.0)).map(String::as_str) == Some(MANAGED_BY.1)
     };
     let is_wanted = |slice: &EndpointSlice| {
         let mut names = wanted.iter().map(|wanted| &wanted.metadata.name);
         names.any(|name| *name == slice.metadata.name)
     };
-    held.iter()
-        .filter(|slice| is_ours(slice) && !is_wanted(slice))
-        .collect()
+    held.iter().filter(|slice| is_ours(slice) && !is_wanted(slice)).collect()
 }
 
 #[cfg(test)]
@@ -164,22 +131,14 @@ mod tests {
 
     fn parsed(masters: &str) -> Vec<SocketAddr> {
         let masters = masters.split_whitespace();
-        masters
-            .map(|text| text.parse().expect("an address"))
-            .collect()
+        masters.map(|text| text.parse().expect("an address")).collect()
     }
 
     fn shown(slices: &[EndpointSlice]) -> String {
         let one = |slice: &EndpointSlice| {
             let endpoints = slice.endpoints.iter().flatten();
-            let addresses: Vec<&str> = endpoints
-                .flat_map(|e| e.addresses.iter().map(String::as_str))
-                .collect();
-            let port = slice
-                .ports
-                .as_ref()
-                .and_then(|ports| ports[0].port)
-                .expect("a port");
+            let addresses: Vec<&str> = endpoints.flat_map(|e| e.addresses.iter().map(String::as_str)).collect();
+            let port = slice.ports.as_ref().and_then(|ports| ports[0].port).expect("a port");
             let name = slice.metadata.name.as_deref().expect("a name");
             format!("{name} :{port} {}", addresses.join(","))
         };
@@ -212,11 +171,7 @@ mod tests {
             assert_eq!(shown(&gone), left, "{masters}");
             held = wanted;
         };
-        check(
-            "10.0.0.1:6443 10.0.0.2:6443",
-            "kubernetes :6443 10.0.0.1,10.0.0.2",
-            "",
-        );
+        check("10.0.0.1:6443 10.0.0.2:6443", "kubernetes :6443 10.0.0.1,10.0.0.2", "");
         check(
             "10.0.0.1:6443 10.0.0.1:7443 [fd00::1]:6443",
             "kubernetes :6443 10.0.0.1; kubernetes-7443 :7443 10.0.0.1; kubernetes-ipv6-6443 :6443 fd00::1",
@@ -228,15 +183,7 @@ mod tests {
             "kubernetes :7443 10.0.0.1",
             "kubernetes-7443 :7443 10.0.0.1; kubernetes-ipv6-6443 :6443 fd00::1",
         );
-        check(
-            "10.0.0.1:6443 10.0.0.1:7443",
-            "kubernetes-6443 :6443 10.0.0.1; kubernetes :7443 10.0.0.1",
-            "",
-        );
-        check(
-            "[fd00::1]:7443",
-            "kubernetes :7443 fd00::1",
-            "kubernetes-6443 :6443 10.0.0.1",
-        );
+        check("10.0.0.1:6443 10.0.0.1:7443", "kubernetes-6443 :6443 10.0.0.1; kubernetes :7443 10.0.0.1", "");
+        check("[fd00::1]:7443", "kubernetes :7443 fd00::1", "kubernetes-6443 :6443 10.0.0.1");
     }
 }

@@ -37,13 +37,7 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn new(backend: Arc<dyn Backend>) -> Self {
-        Self {
-            backend,
-            state: State::default(),
-            budget: Budget::default(),
-            watches: SelectAll::new(),
-            next: None,
-        }
+        Self { backend, state: State::default(), budget: Budget::default(), watches: SelectAll::new(), next: None }
     }
 
     pub(super) fn state(&self) -> &State {
@@ -64,8 +58,8 @@ impl Source {
         let mut must_reload = self.watches.is_empty();
         // Unconstrained: a task that has used up its budget would take a watch with events for an empty one.
         while !must_reload
-            && let Some((parse, event)) = (self.next.take())
-                .or_else(|| unconstrained(self.watches.next()).now_or_never().flatten())
+            && let Some((parse, event)) =
+                (self.next.take()).or_else(|| unconstrained(self.watches.next()).now_or_never().flatten())
         {
             must_reload = matches!(event, RawEvent::Restarted);
             if let Some(update) = update(parse, &event) {
@@ -101,9 +95,7 @@ impl Source {
             let event = match watch.next().await {
                 Some(RawEvent::Synced) => break,
                 None | Some(RawEvent::Restarted) => {
-                    return Err(Status::internal_error(format!(
-                        "the watch of {plural} ended"
-                    )));
+                    return Err(Status::internal_error(format!("the watch of {plural} ended")));
                 }
                 Some(event) => event,
             };
@@ -133,21 +125,13 @@ fn update(parse: Parse, event: &RawEvent) -> Option<Update> {
 
 fn policy(json: &[u8], is_deleted: bool) -> serde_json::Result<Update> {
     let policy: NetworkPolicy = serde_json::from_slice(json)?;
-    Ok(if is_deleted {
-        Update::PolicyDeleted(Key::from(&policy.metadata))
-    } else {
-        Update::Policy((&policy).into())
-    })
+    Ok(if is_deleted { Update::PolicyDeleted(Key::from(&policy.metadata)) } else { Update::Policy((&policy).into()) })
 }
 
 /// Builds the update for a pod's watch event. An unscheduled pod is treated as deleted, because it concerns no node.
 fn pod(json: &[u8], is_deleted: bool) -> serde_json::Result<Update> {
     let pod = Pod::from(&serde_json::from_slice::<core::Pod>(json)?);
-    Ok(if is_deleted || pod.node.is_empty() {
-        Update::PodDeleted(pod.key)
-    } else {
-        Update::Pod(pod)
-    })
+    Ok(if is_deleted || pod.node.is_empty() { Update::PodDeleted(pod.key) } else { Update::Pod(pod) })
 }
 
 fn namespace(json: &[u8], is_deleted: bool) -> serde_json::Result<Update> {

@@ -51,8 +51,7 @@ fn name_heading() -> PrinterColumn {
 }
 
 fn age_heading() -> PrinterColumn {
-    static DESCRIPTION: LazyLock<Box<str>> =
-        LazyLock::new(|| metadata_description("creationTimestamp"));
+    static DESCRIPTION: LazyLock<Box<str>> = LazyLock::new(|| metadata_description("creationTimestamp"));
     PrinterColumn {
         name: "Age".into(),
         column_type: "date".into(),
@@ -89,10 +88,7 @@ impl Columns {
             });
             paths.push(path);
         }
-        Columns {
-            headings: headings.into(),
-            paths: paths.into(),
-        }
+        Columns { headings: headings.into(), paths: paths.into() }
     }
 
     pub fn headings(&self) -> &[PrinterColumn] {
@@ -106,9 +102,7 @@ impl Columns {
         cells.push(object.name().into());
         for (heading, path) in self.headings.iter().skip(1).zip(&self.paths) {
             let found = path.find(object).unwrap_or_default();
-            let cell = found
-                .first()
-                .map(|value| cell(&heading.column_type, value, now));
+            let cell = found.first().map(|value| cell(&heading.column_type, value, now));
             cells.push(cell.unwrap_or_default());
         }
         cells
@@ -140,8 +134,7 @@ mod tests {
 
     #[test]
     fn crd_printer_column_cells_have_the_type_that_their_column_declares() {
-        let column =
-            |name: &str, ty: &str, path: &str| json!({"name": name, "type": ty, "jsonPath": path});
+        let column = |name: &str, ty: &str, path: &str| json!({"name": name, "type": ty, "jsonPath": path});
         let columns = Columns::new(&[
             column("Text", "string", ".spec.o"),
             column("Whole", "integer", ".spec.f"),
@@ -168,10 +161,7 @@ mod tests {
             ]
         );
         let headings = columns.headings();
-        assert_eq!(
-            &*headings[1].description,
-            "Custom resource definition column (in JSONPath format): .spec.o"
-        );
+        assert_eq!(&*headings[1].description, "Custom resource definition column (in JSONPath format): .spec.o");
     }
 
     #[test]

@@ -104,11 +104,7 @@ impl Crd {
     /// Parses a stored CRD whose JSON text is available. The text is kept until the schemas are needed.
     pub fn with_text(object: &Value, text: Bytes) -> Crd {
         let accepted = Names::new(object.field(&["status", "acceptedNames"]));
-        let names = if accepted.plural.is_empty() {
-            Names::requested(object)
-        } else {
-            accepted.clone()
-        };
+        let names = if accepted.plural.is_empty() { Names::requested(object) } else { accepted.clone() };
         let group = object.text(&["spec", "group"]);
         let conversion = object.field(&["spec", "conversion"]).map(Props);
         let webhook = conversion.filter(|conversion| conversion.text("strategy") == "Webhook");
@@ -188,11 +184,7 @@ fn version(spec: Props<'_>, schema: Schema, group: &str, kind: &str, all: &[Valu
 
 fn selectable(path: &str) -> SelectableField {
     let label = path.strip_prefix('.').unwrap_or(path).to_owned();
-    SelectableField {
-        label: label.clone().into(),
-        paths: vec![label.into()],
-        absent: "".into(),
-    }
+    SelectableField { label: label.clone().into(), paths: vec![label.into()], absent: "".into() }
 }
 
 /// Builds the default deprecation warning for the CRD version `name`. If `all` has served versions of a higher priority that are not
@@ -246,19 +238,13 @@ mod tests {
         );
         assert_eq!(warning("v2beta1").as_deref(), Some("gone soon"));
         let stored = crd.storage_version().expect("v1");
-        assert_eq!(
-            (&*stored.api_version, stored.has_status),
-            ("example.org/v1", true)
-        );
+        assert_eq!((&*stored.api_version, stored.has_status), ("example.org/v1", true));
         assert_eq!(stored.selectable_fields[0].label, "spec.a");
     }
 
     #[test]
     fn malformed_crd_is_parsed_without_panicking() {
-        for object in [
-            json!(null),
-            json!({"spec": {"versions": [null, 1, {"schema": "x"}]}}),
-        ] {
+        for object in [json!(null), json!({"spec": {"versions": [null, 1, {"schema": "x"}]}})] {
             let crd = Crd::new(&object);
             for version in &crd.versions {
                 version.schema.complete(&mut json!({})).expect("empty");

@@ -10,11 +10,7 @@ use crate::props::{Additional, Props};
 /// # Errors
 ///
 /// Returns upstream's message if the path is invalid.
-pub(crate) fn resolve<'v>(
-    path: &str,
-    schema: Props<'v>,
-    brackets: bool,
-) -> Result<(String, Props<'v>), String> {
+pub(crate) fn resolve<'v>(path: &str, schema: Props<'v>, brackets: bool) -> Result<(String, Props<'v>), String> {
     const NO_FIELD: &str = "does not refer to a valid field";
     const END: &str = "unexpected end of JSON path";
     let (mut written, mut schema) = (String::new(), schema);
@@ -25,11 +21,8 @@ pub(crate) fn resolve<'v>(
             "[" if !brackets => return Err("array notation is not allowed".to_owned()),
             "[" => {
                 let quoted = tokens.next().ok_or(END)?;
-                let inner = quoted
-                    .strip_prefix('\'')
-                    .and_then(|rest| rest.strip_suffix('\''));
-                let inner = inner
-                    .ok_or_else(|| format!("expected single quoted string but got {quoted}"))?;
+                let inner = quoted.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
+                let inner = inner.ok_or_else(|| format!("expected single quoted string but got {quoted}"))?;
                 match tokens.next().ok_or(END)? {
                     "]" => unescape(inner)?,
                     other => return Err(format!("expected ] but got {other}")),
@@ -100,9 +93,7 @@ fn unescape(text: &str) -> Result<String, String> {
             Some(c @ ('\'' | '\\')) => c,
             other => {
                 let other = other.map(String::from).unwrap_or_default();
-                return Err(format!(
-                    "invalid string literal: invalid escape char \\{other}"
-                ));
+                return Err(format!("invalid string literal: invalid escape char \\{other}"));
             }
         });
     }
@@ -135,9 +126,6 @@ mod tests {
         ] {
             assert_eq!(found(path, true), Err(problem.to_owned()));
         }
-        assert_eq!(
-            found("['a']", false),
-            Err("array notation is not allowed".to_owned())
-        );
+        assert_eq!(found("['a']", false), Err("array notation is not allowed".to_owned()));
     }
 }

@@ -30,9 +30,7 @@ pub(crate) fn printed(value: &Value) -> String {
     match value {
         Value::Null => "<no value>".to_owned(),
         Value::Array(_) | Value::Object(_) => sorted_json(value),
-        Value::Number(number) if !number.is_i64() => {
-            float_text(number.as_f64().unwrap_or_default())
-        }
+        Value::Number(number) if !number.is_i64() => float_text(number.as_f64().unwrap_or_default()),
         scalar => go_value(scalar),
     }
 }

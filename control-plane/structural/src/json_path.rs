@@ -106,9 +106,7 @@ impl Step {
                 found.extend(values.into_iter().filter_map(|value| field(value, name)));
             }
             Step::Every => found.extend(values.into_iter().flat_map(parts)),
-            Step::Recursive => values
-                .into_iter()
-                .for_each(|value| descend(value, &mut found)),
+            Step::Recursive => values.into_iter().for_each(|value| descend(value, &mut found)),
             Step::Literal(value) => {
                 found.extend(values.iter().map(|_| Cow::Owned(value.clone())));
             }
@@ -121,8 +119,7 @@ impl Step {
                 for value in values.into_iter().filter(|value| !value.is_null()) {
                     let length = value.as_array().ok_or(NotApplicable)?.len();
                     let chosen = self.indices(length as i64)?;
-                    let mut items: Vec<Option<Cow<'v, Value>>> =
-                        parts(value).into_iter().map(Some).collect();
+                    let mut items: Vec<Option<Cow<'v, Value>>> = parts(value).into_iter().map(Some).collect();
                     found.extend(chosen.filter_map(|index| items.get_mut(index)?.take()));
                 }
             }
@@ -142,21 +139,11 @@ impl Step {
 
     /// Returns the indices that this JSONPath slice step selects in a list with `length` elements.
     fn indices(&self, length: i64) -> Result<impl Iterator<Item = usize> + use<>, NotApplicable> {
-        let Step::Slice {
-            from,
-            to,
-            single,
-            by,
-        } = self
-        else {
+        let Step::Slice { from, to, single, by } = self else {
             return Err(NotApplicable);
         };
         let counted = |index: i64| {
-            if index < 0 {
-                index.saturating_add(length)
-            } else {
-                index
-            }
+            if index < 0 { index.saturating_add(length) } else { index }
         };
         let from = counted(from.unwrap_or(0));
         let to = match to {
@@ -174,11 +161,7 @@ impl Step {
     }
 }
 
-fn passes(
-    item: &Value,
-    left: &JsonPath,
-    compared: Option<&(Box<str>, JsonPath)>,
-) -> Result<bool, NotApplicable> {
+fn passes(item: &Value, left: &JsonPath, compared: Option<&(Box<str>, JsonPath)>) -> Result<bool, NotApplicable> {
     let Some((operator, right)) = compared else {
         return Ok(left.find(item).is_ok_and(|found| !found.is_empty()));
     };
@@ -261,15 +244,7 @@ mod tests {
 
     #[test]
     fn invalid_json_paths_are_rejected() {
-        for path in [
-            ".l[",
-            ".l[x]",
-            ".l[?(@.x",
-            "%",
-            ".a}{.b",
-            "....",
-            ".l[?(@.x==\"q\")",
-        ] {
+        for path in [".l[", ".l[x]", ".l[?(@.x", "%", ".a}{.b", "....", ".l[?(@.x==\"q\")"] {
             assert_eq!(JsonPath::parse(path), None, "{path}");
         }
     }

@@ -37,7 +37,7 @@ pub use scale::Scale;
 pub use schema::{Cursor, Merge, Need, Schema};
 pub use status::{CLEANUP_FINALIZER, begin_termination, next_status};
 pub use validation::{
-    crd_warnings, default_crd, prepare_crd_create, prepare_crd_update, validate_crd,
-    validate_crd_status, validate_crd_update,
+    crd_warnings, default_crd, prepare_crd_create, prepare_crd_update, validate_crd, validate_crd_status,
+    validate_crd_update,
 };
 pub use version::Version;

@@ -7,9 +7,7 @@
 use std::io::{self, Write};
 use std::sync::LazyLock;
 
-use api_machinery::{
-    CustomKind, ObjectExt, custom_definition_name, field_description, write_custom_openapi_v3,
-};
+use api_machinery::{CustomKind, ObjectExt, custom_definition_name, field_description, write_custom_openapi_v3};
 use serde_json::{Map, Value, json};
 
 use crate::Crd;
@@ -26,20 +24,11 @@ const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 /// # Errors
 ///
 /// Returns the writer's error.
-pub fn write_openapi_v3(
-    definitions: &[(&Crd, &Value)],
-    version: &str,
-    out: &mut dyn Write,
-) -> io::Result<()> {
+pub fn write_openapi_v3(definitions: &[(&Crd, &Value)], version: &str, out: &mut dyn Write) -> io::Result<()> {
     let group = definitions.first().map_or("", |(crd, _)| &*crd.group);
-    let kinds: Vec<CustomKind<'_>> = definitions
-        .iter()
-        .filter_map(|(crd, _)| kind(crd, version))
-        .collect();
-    let schemas: Vec<(String, Value)> = definitions
-        .iter()
-        .flat_map(|(crd, object)| schemas(crd, object, version, Dialect::V3))
-        .collect();
+    let kinds: Vec<CustomKind<'_>> = definitions.iter().filter_map(|(crd, _)| kind(crd, version)).collect();
+    let schemas: Vec<(String, Value)> =
+        definitions.iter().flat_map(|(crd, object)| schemas(crd, object, version, Dialect::V3)).collect();
     write_custom_openapi_v3(group, version, &kinds, &schemas, out)
 }
 
@@ -108,8 +97,7 @@ fn schemas(crd: &Crd, object: &Value, version: &str, dialect: Dialect) -> Vec<(S
         .map(|path| json!({"fieldPath": path}))
         .collect();
     for (value, kind) in [(&mut resource, &names.kind), (&mut list, &names.list_kind)] {
-        value["x-kubernetes-group-version-kind"] =
-            json!([{"group": group, "kind": kind, "version": version}]);
+        value["x-kubernetes-group-version-kind"] = json!([{"group": group, "kind": kind, "version": version}]);
         if fields != json!([]) {
             value["x-kubernetes-selectable-fields"] = fields.clone();
         }
@@ -168,8 +156,7 @@ fn resource(schema: Option<Props<'_>>, dialect: Dialect) -> Value {
 
 fn list(crd: &Crd, name: &str, dialect: Dialect) -> Value {
     let (names, descriptions) = (&crd.names, descriptions());
-    let conventions =
-        "https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md";
+    let conventions = "https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md";
     let text = |description: &str| json!({"description": description, "type": "string"});
     let metadata = format!("Standard list metadata. More info: {conventions}#types-kinds");
     json!({
@@ -204,9 +191,7 @@ fn adapt(schema: &mut Value, dialect: Dialect) {
         }
     }
     if let Some(Value::Object(properties)) = map.get_mut("properties") {
-        properties
-            .values_mut()
-            .for_each(|property| adapt(property, dialect));
+        properties.values_mut().for_each(|property| adapt(property, dialect));
     }
     let flag = |name: &str| map.get(name) == Some(&Value::Bool(true));
     if flag(EMBEDDED) && !(dialect == Dialect::V2 && flag(PRESERVE)) {
@@ -232,10 +217,7 @@ fn state_either(map: &mut Map<String, Value>) {
         Some(Value::Array(all)) => all.clone(),
         _ => Vec::new(),
     };
-    if all
-        .first()
-        .is_some_and(|first| first.get("anyOf") == Some(&either))
-    {
+    if all.first().is_some_and(|first| first.get("anyOf") == Some(&either)) {
         return;
     }
     if map.contains_key("anyOf") {
@@ -257,8 +239,7 @@ fn say_less(map: &mut Map<String, Value>) {
         map.shift_remove("items");
         map.shift_remove("properties");
     }
-    let is =
-        |map: &Map<String, Value>, name: &str| map.get("type").is_some_and(|known| known == name);
+    let is = |map: &Map<String, Value>, name: &str| map.get("type").is_some_and(|known| known == name);
     if nullable || preserve && is(map, "object") || is(map, "array") && !map.contains_key("items") {
         map.shift_remove("type");
     }
@@ -268,14 +249,8 @@ fn say_less(map: &mut Map<String, Value>) {
         map.shift_remove("required");
     }
     let properties = map.get("properties").cloned();
-    if let (Some(properties), Some(Value::Array(required))) = (properties, map.get_mut("required"))
-    {
-        required.retain(|name| {
-            !name
-                .as_str()
-                .and_then(|name| properties.get(name))
-                .is_some_and(nullable)
-        });
+    if let (Some(properties), Some(Value::Array(required))) = (properties, map.get_mut("required")) {
+        required.retain(|name| !name.as_str().and_then(|name| properties.get(name)).is_some_and(nullable));
         if required.is_empty() {
             map.shift_remove("required");
         }
@@ -295,23 +270,15 @@ mod tests {
         let crd = Crd::new(&object);
         let mut found = schemas(&crd, &object, "v1", dialect);
         let (names, _): (Vec<String>, Vec<Value>) = found.iter().cloned().unzip();
-        assert_eq!(
-            names,
-            [
-                "org.example.small.v1.Widget",
-                "org.example.small.v1.WidgetList"
-            ]
-        );
+        assert_eq!(names, ["org.example.small.v1.Widget", "org.example.small.v1.WidgetList"]);
         found.swap_remove(0).1
     }
 
     #[test]
     fn malformed_schema_that_was_never_validated_is_still_published() {
-        for schema in [
-            json!({"type": "object", "properties": false}),
-            json!({"type": "object", "properties": []}),
-            json!([]),
-        ] {
+        for schema in
+            [json!({"type": "object", "properties": false}), json!({"type": "object", "properties": []}), json!([])]
+        {
             for dialect in [Dialect::V2, Dialect::V3] {
                 assert_eq!(published(schema.clone(), dialect)["type"], "object");
             }
@@ -329,17 +296,11 @@ mod tests {
         );
         let properties = &found["properties"];
         assert_eq!(properties["port"]["description"], "A port.");
-        assert_eq!(
-            properties["port"]["anyOf"],
-            json!([{"type": "integer"}, {"type": "string"}])
-        );
+        assert_eq!(properties["port"]["anyOf"], json!([{"type": "integer"}, {"type": "string"}]));
         assert_eq!(properties["e"]["required"], json!(["kind", "apiVersion"]));
         let meta = "#/components/schemas/io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
         assert_eq!(properties["metadata"]["allOf"], json!([{"$ref": meta}]));
-        assert_eq!(
-            found["x-kubernetes-group-version-kind"][0]["kind"],
-            "Widget"
-        );
+        assert_eq!(found["x-kubernetes-group-version-kind"][0]["kind"], "Widget");
     }
 
     #[test]
@@ -356,18 +317,12 @@ mod tests {
         let document: Value = serde_json::from_slice(&text).expect("JSON");
         let widget = "/apis/example.org/v1/namespaces/{namespace}/widgets/{name}";
         for path in ["", "/status", "/scale"] {
-            assert!(
-                document["paths"][format!("{widget}{path}")]["get"].is_object(),
-                "{path}"
-            );
+            assert!(document["paths"][format!("{widget}{path}")]["get"].is_object(), "{path}");
         }
         let text = String::from_utf8(text).expect("UTF-8");
         for reference in text.split("#/components/schemas/").skip(1) {
             let name = reference.split('"').next().expect("ends");
-            assert!(
-                document["components"]["schemas"][name].is_object(),
-                "{name}"
-            );
+            assert!(document["components"]["schemas"][name].is_object(), "{name}");
         }
         let (paths, definitions) = openapi_v2(&crd, &object);
         assert!(paths[widget]["get"]["responses"]["200"]["schema"].is_object());

@@ -41,9 +41,7 @@ impl<'v> Props<'v> {
     }
 
     pub(crate) fn list(self, name: &str) -> &'v [Value] {
-        self.get(name)
-            .and_then(Value::as_array)
-            .map_or(&[], Vec::as_slice)
+        self.get(name).and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn texts(self, name: &str) -> impl Iterator<Item = &'v str> {
@@ -100,17 +98,9 @@ impl<'v> Props<'v> {
         }
         const ONE: [&str; 4] = ["items", "not", "additionalProperties", "additionalItems"];
         const LISTS: [&str; 4] = ["items", "allOf", "anyOf", "oneOf"];
-        const MAPS: [&str; 4] = [
-            "properties",
-            "patternProperties",
-            "definitions",
-            "dependencies",
-        ];
-        ONE.iter()
-            .any(|name| self.schema(name).is_some_and(|schema| schema.any(found)))
-            || LISTS
-                .iter()
-                .any(|name| self.schemas(name).any(|schema| schema.any(found)))
+        const MAPS: [&str; 4] = ["properties", "patternProperties", "definitions", "dependencies"];
+        ONE.iter().any(|name| self.schema(name).is_some_and(|schema| schema.any(found)))
+            || LISTS.iter().any(|name| self.schemas(name).any(|schema| schema.any(found)))
             || MAPS.iter().any(|name| {
                 let mut schemas = self.map(name).into_iter().flat_map(Map::values);
                 schemas.any(|schema| schema.is_object() && Props(schema).any(found))

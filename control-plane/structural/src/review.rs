@@ -27,12 +27,7 @@ impl<'o> ConversionReview<'o> {
     pub fn new(webhook: &Value, uid: String, objects: &'o [Value], expected: &'o str) -> Self {
         let mut versions = Props(webhook).texts("conversionReviewVersions");
         let version = versions.find(|version| matches!(*version, "v1" | "v1beta1"));
-        Self {
-            api_version: format!("{GROUP}/{}", version.unwrap_or("v1")),
-            uid,
-            objects,
-            expected,
-        }
+        Self { api_version: format!("{GROUP}/{}", version.unwrap_or("v1")), uid, objects, expected }
     }
 
     /// Returns the request body to send to the webhook.
@@ -54,8 +49,7 @@ impl<'o> ConversionReview<'o> {
     ///
     /// Fails with upstream's message if the reply is malformed or one of the objects is invalid.
     pub fn read(&self, mut reply: Value) -> Result<Vec<Value>, String> {
-        self.check(&reply)
-            .map_err(|why| format!("{} failed: {why}", self.name()))?;
+        self.check(&reply).map_err(|why| format!("{} failed: {why}", self.name()))?;
         let found = reply.pointer_mut("/response/convertedObjects");
         let found = match found.map(Value::take) {
             Some(Value::Array(found)) => found,
@@ -103,9 +97,7 @@ impl<'o> ConversionReview<'o> {
         let result = response.text(&["result", "status"]);
         match (result, response.text(&["result", "message"])) {
             ("Success", _) => Ok(()),
-            (_, "") => Err(format!(
-                "response.result.status was '{result}', not 'Success'"
-            )),
+            (_, "") => Err(format!("response.result.status was '{result}', not 'Success'")),
             (_, message) => Err(message.to_owned()),
         }
     }
@@ -114,9 +106,7 @@ impl<'o> ConversionReview<'o> {
         let version = object.api_version();
         if version != self.expected {
             let expected = self.expected;
-            return Err(format!(
-                "invalid groupVersion (expected {expected}, received {version})"
-            ));
+            return Err(format!("invalid groupVersion (expected {expected}, received {version})"));
         }
         let same = [
             ("kind", original.kind(), object.kind()),
@@ -128,10 +118,9 @@ impl<'o> ConversionReview<'o> {
             return Err(format!("must have the same {field}: {before} != {after}"));
         }
         let mut metadata = original.field(&["metadata"]).cloned().unwrap_or_default();
-        for (field, value_errors) in [
-            ("labels", label_value_errors as fn(&str) -> Vec<String>),
-            ("annotations", |_| Vec::new()),
-        ] {
+        for (field, value_errors) in
+            [("labels", label_value_errors as fn(&str) -> Vec<String>), ("annotations", |_| Vec::new())]
+        {
             metadata.remove_field(&[field]);
             let Some(given) = object.field(&["metadata", field]) else {
                 continue;
@@ -144,11 +133,7 @@ impl<'o> ConversionReview<'o> {
     }
 }
 
-fn check_texts(
-    field: &str,
-    given: &Value,
-    value_errors: fn(&str) -> Vec<String>,
-) -> Result<(), String> {
+fn check_texts(field: &str, given: &Value, value_errors: fn(&str) -> Vec<String>) -> Result<(), String> {
     let Value::Object(given) = given else {
         return Err(format!("invalid metadata.{field} in converted object"));
     };
@@ -218,21 +203,13 @@ mod tests {
         for (reply, expect) in [
             (json!({}), format!("{head}failed: no response provided")),
             (failed, format!("{head}failed: no way")),
-            (
-                foreign,
-                format!(r#"{head}failed: expected response.uid="r", got "x""#),
-            ),
+            (foreign, format!(r#"{head}failed: expected response.uid="r", got "x""#)),
             (empty, format!("{head}returned 0 objects, expected 1")),
             (
                 reply(widget("v1")),
-                format!(
-                    "{at_first}invalid groupVersion (expected example.org/v2, received example.org/v1)"
-                ),
+                format!("{at_first}invalid groupVersion (expected example.org/v2, received example.org/v1)"),
             ),
-            (
-                reply(other),
-                format!("{at_first}must have the same name: a != b"),
-            ),
+            (reply(other), format!("{at_first}must have the same name: a != b")),
         ] {
             assert_eq!(rejected(reply), expect);
         }

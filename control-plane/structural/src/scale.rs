@@ -3,8 +3,7 @@
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/registry/customresource/etcd.go`.
 
 use api_machinery::{
-    FieldError, FieldErrors, FieldPath, FieldSet, ObjectExt, ObjectMutExt, Status, go_quote,
-    go_value,
+    FieldError, FieldErrors, FieldPath, FieldSet, ObjectExt, ObjectMutExt, Status, go_quote, go_value,
 };
 use serde_json::{Value, json};
 
@@ -54,11 +53,7 @@ fn at<'v>(object: &'v Value, steps: &[&str]) -> Result<Option<&'v Value>, String
                 None => return Ok(None),
             },
             other => {
-                return Err(unexpected(
-                    &steps[..=index],
-                    other,
-                    "map[string]interface{}",
-                ));
+                return Err(unexpected(&steps[..=index], other, "map[string]interface{}"));
             }
         };
     }
@@ -68,22 +63,14 @@ fn at<'v>(object: &'v Value, steps: &[&str]) -> Result<Option<&'v Value>, String
 fn number_at(object: &Value, path: &str) -> Result<Option<i64>, String> {
     let steps = steps(path);
     let value = at(object, &steps)?;
-    let number = |value: &Value| {
-        value
-            .as_i64()
-            .ok_or_else(|| unexpected(&steps, value, "int64"))
-    };
+    let number = |value: &Value| value.as_i64().ok_or_else(|| unexpected(&steps, value, "int64"));
     value.map(number).transpose()
 }
 
 fn text_at<'v>(object: &'v Value, path: &str) -> Result<Option<&'v str>, String> {
     let steps = steps(path);
     let value = at(object, &steps)?;
-    let text = |value: &'v Value| {
-        value
-            .as_str()
-            .ok_or_else(|| unexpected(&steps, value, "string"))
-    };
+    let text = |value: &'v Value| value.as_str().ok_or_else(|| unexpected(&steps, value, "string"));
     value.map(text).transpose()
 }
 
@@ -123,10 +110,8 @@ impl Scale {
     ///
     /// Returns 500 for a value of the wrong type at one of the paths.
     pub fn get_for_update(&self, object: &Value) -> Result<Value, Status> {
-        let desired =
-            number_at(object, &self.spec_replicas_path).map_err(Status::internal_error)?;
-        let actual =
-            number_at(object, &self.status_replicas_path).map_err(Status::internal_error)?;
+        let desired = number_at(object, &self.spec_replicas_path).map_err(Status::internal_error)?;
+        let actual = number_at(object, &self.status_replicas_path).map_err(Status::internal_error)?;
         let mut metadata = json!({"name": object.name()});
         for field in ["namespace", "uid", "resourceVersion", "creationTimestamp"] {
             if let text @ [_, ..] = object.text(&["metadata", field]).as_bytes() {
@@ -191,10 +176,9 @@ fn check_number(object: &Value, path: &str, errors: &mut FieldErrors) {
     let (number, problem) = match number_at(object, path) {
         Err(problem) => (0, problem),
         Ok(Some(number @ ..0)) => (number, "should be a non-negative integer".to_owned()),
-        Ok(Some(number)) if number > MAX_REPLICAS => (
-            number,
-            format!("should be less than or equal to {MAX_REPLICAS}"),
-        ),
+        Ok(Some(number)) if number > MAX_REPLICAS => {
+            (number, format!("should be less than or equal to {MAX_REPLICAS}"))
+        }
         Ok(_) => return,
     };
     errors.push(FieldError::invalid(&FieldPath::root(path), number, problem));
@@ -234,17 +218,11 @@ mod tests {
     fn scale_of_an_object_without_a_replica_count_cannot_be_read_but_can_be_set() {
         let mut object = json!({"metadata": {"name": "one"}});
         let status = scale().get(&object).expect_err("no replicas");
-        let why =
-            r#"Internal error occurred: the spec replicas field ".spec.replicas" does not exist"#;
+        let why = r#"Internal error occurred: the spec replicas field ".spec.replicas" does not exist"#;
         assert_eq!((status.code, status.message.as_str()), (500, why));
         let read = scale().get_for_update(&object).expect("may be set");
-        assert_eq!(
-            scale().set(&mut object, &read).expect_err("unset").code,
-            400
-        );
-        scale()
-            .set(&mut object, &json!({"spec": {"replicas": 1}}))
-            .expect("a number");
+        assert_eq!(scale().set(&mut object, &read).expect_err("unset").code, 400);
+        scale().set(&mut object, &json!({"spec": {"replicas": 1}})).expect("a number");
         assert_eq!(object["spec"]["replicas"], 1);
     }
 

@@ -55,10 +55,7 @@ impl Schema {
 
     /// Compiles a schema immediately.
     pub(crate) fn new(schema: Props<'_>) -> Schema {
-        Schema {
-            all: Arc::new(Schemas::compiled(Compiler::default().node(schema))),
-            index: 0,
-        }
+        Schema { all: Arc::new(Schemas::compiled(Compiler::default().node(schema))), index: 0 }
     }
 
     /// Returns the root node of the compiled schema.
@@ -96,11 +93,7 @@ impl Schema {
         self.completed(object, true)
     }
 
-    fn completed(
-        &self,
-        object: &mut Value,
-        keep_nulls: bool,
-    ) -> Result<Vec<StrictError>, DecodeError> {
+    fn completed(&self, object: &mut Value, keep_nulls: bool) -> Result<Vec<StrictError>, DecodeError> {
         let unknown = complete::fit(object, self.node(), Malformed::Reject, keep_nulls)?;
         if !default_size::defaults_fit(object, self.node()) {
             return Err(DecodeError::Text(default_size::too_large()));
@@ -143,12 +136,7 @@ impl Schema {
     }
 
     /// Validates an object's `status` against the schema of that field.
-    pub(crate) fn check_status(
-        &self,
-        status: &Value,
-        old: Option<&Value>,
-        errors: &mut FieldErrors,
-    ) {
+    pub(crate) fn check_status(&self, status: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
         if let Some(node) = self.node().property("status") {
             check::check(node, status, old, "status", errors);
         }
@@ -184,12 +172,7 @@ impl Schema {
     }
 
     /// Evaluates `x-kubernetes-validations`. Returns warnings for the rules that were already violated before the update.
-    pub(crate) fn evaluate(
-        &self,
-        object: &Value,
-        old: Option<&Value>,
-        errors: &mut FieldErrors,
-    ) -> Vec<String> {
+    pub(crate) fn evaluate(&self, object: &Value, old: Option<&Value>, errors: &mut FieldErrors) -> Vec<String> {
         evaluate::evaluate(self.node(), object, old, errors)
     }
 }

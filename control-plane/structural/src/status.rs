@@ -7,9 +7,7 @@ use serde_json::{Value, json};
 
 use crate::Names;
 use crate::crd::has_condition;
-use crate::validation::{
-    approval_condition, conversion_is_sound, storage_versions, structural_violations,
-};
+use crate::validation::{approval_condition, conversion_is_sound, storage_versions, structural_violations};
 
 /// The finalizer that keeps a deleted CRD until its objects are gone.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -21,12 +19,8 @@ type Condition<'c> = (&'c str, &'c str, &'c str, &'c str);
 fn set_condition(status: &mut Value, condition: Condition<'_>, now: Timestamp) {
     let (condition_type, state, reason, message) = condition;
     let mut conditions = status.list(&["conditions"]).to_vec();
-    let known = conditions
-        .iter()
-        .position(|one| one.text(&["type"]) == condition_type);
-    let time = known
-        .map(|index| &conditions[index])
-        .filter(|one| one.text(&["status"]) == state);
+    let known = conditions.iter().position(|one| one.text(&["type"]) == condition_type);
+    let time = known.map(|index| &conditions[index]).filter(|one| one.text(&["status"]) == state);
     let time = match time.map(|one| one.text(&["lastTransitionTime"])) {
         Some(kept) if !kept.is_empty() => kept.to_owned(),
         _ => format_time(now),
@@ -47,11 +41,7 @@ fn set_condition(status: &mut Value, condition: Condition<'_>, now: Timestamp) {
 
 /// Returns the status that a stored CRD should have, or `None` if it already has it. `taken` are the accepted names of all other CRDs of
 /// its group. When names become free, call this again for those CRDs.
-pub fn next_status<'a>(
-    object: &Value,
-    taken: impl IntoIterator<Item = &'a Names>,
-    now: Timestamp,
-) -> Option<Value> {
+pub fn next_status<'a>(object: &Value, taken: impl IntoIterator<Item = &'a Names>, now: Timestamp) -> Option<Value> {
     let before = object.get("status").cloned().unwrap_or_else(|| json!({}));
     let mut status = before.clone();
     if status.list(&["storedVersions"]).is_empty()
@@ -67,44 +57,24 @@ pub fn next_status<'a>(
     let state = json!({"status": status});
     if has_condition(&state, "NamesAccepted") && !has_condition(&state, "Established") {
         let established = if conversion_is_sound(object) {
-            (
-                "True",
-                "InitialNamesAccepted",
-                "the initial names have been accepted",
-            )
+            ("True", "InitialNamesAccepted", "the initial names have been accepted")
         } else {
-            (
-                "False",
-                "InvalidCABundle",
-                "The conversion webhook CABundle is invalid",
-            )
+            ("False", "InvalidCABundle", "The conversion webhook CABundle is invalid")
         };
         let (state, reason, message) = established;
         set_condition(&mut status, ("Established", state, reason, message), now);
     }
-    let violations = if is_known_structural(object) {
-        Default::default()
-    } else {
-        structural_violations(object)
-    };
+    let violations = if is_known_structural(object) { Default::default() } else { structural_violations(object) };
     if violations.is_empty() {
         let conditions = status.list(&["conditions"]).to_vec();
-        let kept: Vec<Value> = conditions
-            .iter()
-            .filter(|one| one.text(&["type"]) != "NonStructuralSchema")
-            .cloned()
-            .collect();
+        let kept: Vec<Value> =
+            conditions.iter().filter(|one| one.text(&["type"]) != "NonStructuralSchema").cloned().collect();
         if kept.len() < conditions.len() {
             status.set(&["conditions"], kept);
         }
     } else {
         let message = aggregate_message(&violations);
-        let condition = (
-            "NonStructuralSchema",
-            "True",
-            "Violations",
-            message.as_str(),
-        );
+        let condition = ("NonStructuralSchema", "True", "Violations", message.as_str());
         set_condition(&mut status, condition, now);
     }
     if let Some((state, reason, message)) = approval_condition(object) {
@@ -150,35 +120,17 @@ fn take_names(object: &Value, taken: &[&Names], next: &mut Value) -> Option<Conf
             next[field] = requested.into();
         }
     };
-    let plural = (
-        "plural",
-        "PluralConflict",
-        &*requested.plural,
-        &*accepted.plural,
-    );
+    let plural = ("plural", "PluralConflict", &*requested.plural, &*accepted.plural);
     take(plural, resources(&requested.plural));
-    let singular = (
-        "singular",
-        "SingularConflict",
-        &*requested.singular,
-        &*accepted.singular,
-    );
+    let singular = ("singular", "SingularConflict", &*requested.singular, &*accepted.singular);
     take(singular, resources(&requested.singular));
     let kind = ("kind", "KindConflict", &*requested.kind, &*accepted.kind);
     take(kind, kinds(&requested.kind));
-    let list_kind = (
-        "listKind",
-        "ListKindConflict",
-        &*requested.list_kind,
-        &*accepted.list_kind,
-    );
+    let list_kind = ("listKind", "ListKindConflict", &*requested.list_kind, &*accepted.list_kind);
     take(list_kind, kinds(&requested.list_kind));
     let new = requested.short_names.iter();
     let new = new.filter(|name| !accepted.short_names.contains(name));
-    let theirs: Vec<String> = new
-        .filter(|name| resources(name))
-        .map(|name| in_use(name))
-        .collect();
+    let theirs: Vec<String> = new.filter(|name| resources(name)).map(|name| in_use(name)).collect();
     let message = match theirs.as_slice() {
         [] => {
             copy_names(object, "shortNames", next);
@@ -207,12 +159,7 @@ fn accept_names(object: &Value, taken: &[&Names], status: &mut Value, now: Times
     let mut conditions = status.list(&["conditions"]).iter();
     let known = conditions.any(|one| one.text(&["type"]) == "Established");
     if conflict.is_some() && !known {
-        let condition = (
-            "Established",
-            "False",
-            "NotAccepted",
-            "not all names are accepted",
-        );
+        let condition = ("Established", "False", "NotAccepted", "not all names are accepted");
         set_condition(status, condition, now);
     }
 }
@@ -230,8 +177,7 @@ fn copy_names(object: &Value, field: &str, accepted: &mut Value) {
 /// Adds the cleanup finalizer and the condition `Terminating` to a CRD whose deletion begins.
 pub fn begin_termination(object: &mut Value, now: Timestamp) {
     let mut status = object.get("status").cloned().unwrap_or_else(|| json!({}));
-    let message =
-        "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
+    let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
     let condition = ("Terminating", "True", "InstanceDeletionPending", message);
     set_condition(&mut status, condition, now);
     object.set(&["status"], status);
@@ -295,9 +241,7 @@ mod tests {
 
     #[test]
     fn names_taken_by_other_crds_are_rejected() {
-        let taken = Names::new(Some(
-            &json!({"plural": "gadgets", "shortNames": ["w"], "kind": "Widget"}),
-        ));
+        let taken = Names::new(Some(&json!({"plural": "gadgets", "shortNames": ["w"], "kind": "Widget"})));
         let names = json!({"plural": "widgets", "singular": "widget", "kind": "Widget", "shortNames": ["w"]});
         let status = next_status(&crd(names), [&taken], NOW).expect("it has none");
         assert_eq!(
@@ -320,10 +264,7 @@ mod tests {
         let status = next_status(&object, [], NOW).expect("it has none");
         let last = conditions(&status).pop();
         let why = "spec.versions[0].schema.openAPIV3Schema.type: Required value: must not be empty at the root";
-        assert_eq!(
-            last,
-            Some(format!("NonStructuralSchema=True Violations: {why}"))
-        );
+        assert_eq!(last, Some(format!("NonStructuralSchema=True Violations: {why}")));
     }
 
     /// Generates schemas for `spec`, about half of which are structural.

@@ -20,9 +20,7 @@ mod version;
 
 use std::collections::BTreeMap;
 
-use api_machinery::{
-    FieldError, FieldErrors, FieldPath, ObjectExt, ObjectMutExt, go_quote, same_option,
-};
+use api_machinery::{FieldError, FieldErrors, FieldPath, ObjectExt, ObjectMutExt, go_quote, same_option};
 use serde_json::{Value, json};
 
 use crate::props::Props;
@@ -50,8 +48,7 @@ pub fn default_crd(object: &mut Value) {
         let port = [&service[..], &["port"]].concat();
         object.set_default(&port, 443);
     }
-    if object.field(&["status"]).is_some() && object.list(&["status", "storedVersions"]).is_empty()
-    {
+    if object.field(&["status"]).is_some() && object.list(&["status", "storedVersions"]).is_empty() {
         prepare_crd_update(object);
     }
 }
@@ -59,9 +56,7 @@ pub fn default_crd(object: &mut Value) {
 /// Returns the names of the versions that are marked as the storage version.
 pub(crate) fn storage_versions(object: &Value) -> impl Iterator<Item = &str> {
     let versions = object.list(&["spec", "versions"]).iter().map(Props);
-    versions
-        .filter(|version| version.flag("storage"))
-        .map(|version| version.text("name"))
+    versions.filter(|version| version.flag("storage")).map(|version| version.text("name"))
 }
 
 /// Resets the status of a new CRD to upstream's initial form, with no conditions and no accepted names.
@@ -85,11 +80,7 @@ pub fn prepare_crd_update(object: &mut Value) {
 
 /// Validates a new CRD, except for its metadata. It also checks that the CRD has the required name.
 pub fn validate_crd(object: &Value, errors: &mut FieldErrors) {
-    let required = format!(
-        "{}.{}",
-        object.text(&["spec", "names", "plural"]),
-        object.text(&["spec", "group"])
-    );
+    let required = format!("{}.{}", object.text(&["spec", "names", "plural"]), object.text(&["spec", "group"]));
     if !object.name().is_empty() && object.name() != required {
         let detail = r#"must be spec.names.plural+"."+spec.group"#;
         let path = FieldPath::root("metadata.name");
@@ -125,12 +116,7 @@ fn validate_rest(object: &Value, old: Option<&Value>, errors: &mut FieldErrors) 
     if let Some(old) = old {
         let established = crate::crd::has_condition(old, "Established");
         let fixed: &[&[&str]] = if established {
-            &[
-                &["scope"],
-                &["names", "kind"],
-                &["group"],
-                &["names", "plural"],
-            ]
+            &[&["scope"], &["names", "kind"], &["group"], &["names", "plural"]]
         } else {
             &[&["group"], &["names", "plural"]]
         };
@@ -138,10 +124,7 @@ fn validate_rest(object: &Value, old: Option<&Value>, errors: &mut FieldErrors) 
             let path = [&["spec"], *path].concat();
             if object.field(&path) != old.field(&path) {
                 let value = object.field(&path).cloned().unwrap_or_default();
-                errors.push(FieldError::immutable(
-                    &FieldPath::root(&path.join(".")),
-                    value,
-                ));
+                errors.push(FieldError::immutable(&FieldPath::root(&path.join(".")), value));
             }
         }
     }
@@ -151,7 +134,8 @@ fn validate_rest(object: &Value, old: Option<&Value>, errors: &mut FieldErrors) 
     let preserve = |object: &Value| object.flag(&["spec", "preserveUnknownFields"]);
     if preserve(object) && !old.is_some_and(preserve) {
         let path = FieldPath::root("spec.preserveUnknownFields");
-        let detail = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
+        let detail =
+            "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
         errors.push(FieldError::invalid(&path, true, detail));
     }
 }
@@ -159,11 +143,7 @@ fn validate_rest(object: &Value, old: Option<&Value>, errors: &mut FieldErrors) 
 /// Validates the status of a CRD.
 pub fn validate_crd_status(object: &Value, errors: &mut FieldErrors) {
     if let Some(accepted) = object.field(&["status", "acceptedNames"]) {
-        names::validate_names(
-            Props(accepted),
-            &FieldPath::root("status.acceptedNames"),
-            errors,
-        );
+        names::validate_names(Props(accepted), &FieldPath::root("status.acceptedNames"), errors);
     }
 }
 
@@ -266,11 +246,7 @@ pub(crate) fn structural_violations(object: &Value) -> FieldErrors {
     for (index, version) in object.list(&["spec", "versions"]).iter().enumerate() {
         if let Some(schema) = version.field(&["schema", "openAPIV3Schema"]) {
             let version = versions.index(index);
-            structural::validate(
-                Props(schema),
-                &version.child("schema.openAPIV3Schema"),
-                &mut errors,
-            );
+            structural::validate(Props(schema), &version.child("schema.openAPIV3Schema"), &mut errors);
         }
     }
     errors

@@ -3,8 +3,7 @@
 //! Upstream: `staging/src/k8s.io/apiextensions-apiserver/pkg/registry/customresource/strategy.go`.
 
 use api_machinery::{
-    FieldError, FieldErrorType, FieldErrors, FieldPath, ObjectExt, SelectableField, go_quote,
-    qualified_name_errors,
+    FieldError, FieldErrorType, FieldErrors, FieldPath, ObjectExt, SelectableField, go_quote, qualified_name_errors,
 };
 use serde_json::Value;
 
@@ -52,12 +51,7 @@ impl Version {
 
     /// Validates an update. Invalid values that have not changed are accepted (KEP-4008). Returns messages for the user's `Warning` headers
     /// about the rules that were already violated.
-    pub fn validate_update(
-        &self,
-        object: &Value,
-        old: &Value,
-        errors: &mut FieldErrors,
-    ) -> Vec<String> {
+    pub fn validate_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) -> Vec<String> {
         if self.check_type(object, errors) {
             self.schema.check(object, Some(old), errors);
             if let Some(scale) = &self.scale {
@@ -72,12 +66,7 @@ impl Version {
 
     /// Validates an update of a custom resource through its `status` subresource. Returns warnings about the CEL rules that the old object
     /// already violated.
-    pub fn validate_status_update(
-        &self,
-        object: &Value,
-        old: &Value,
-        errors: &mut FieldErrors,
-    ) -> Vec<String> {
+    pub fn validate_status_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) -> Vec<String> {
         if self.check_type(object, errors) {
             if let Some(status) = object.get("status") {
                 self.schema.check_status(status, old.get("status"), errors);
@@ -103,10 +92,7 @@ impl Version {
     /// Returns the warnings about a new or updated custom resource, for the response's `Warning` headers.
     pub fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
         let known: Vec<&str> = old.map_or_else(Vec::new, |old| old.finalizers().collect());
-        let mut added: Vec<&str> = object
-            .finalizers()
-            .filter(|name| !known.contains(name))
-            .collect();
+        let mut added: Vec<&str> = object.finalizers().filter(|name| !known.contains(name)).collect();
         added.sort_unstable();
         added.dedup();
         added.into_iter().flat_map(finalizer_warnings).collect()
@@ -119,11 +105,7 @@ impl Version {
             if given != &**expected {
                 right = false;
                 let path = FieldPath::root(field);
-                errors.push(FieldError::invalid(
-                    &path,
-                    given,
-                    format!("must be {expected}"),
-                ));
+                errors.push(FieldError::invalid(&path, given, format!("must be {expected}")));
             }
         }
         right
@@ -143,12 +125,7 @@ impl Version {
 
     /// Evaluates the `x-kubernetes-validations` rules and adds violations to `errors`, unless earlier errors make the object unfit for
     /// evaluation. Returns warnings for the rules that were already violated before the update.
-    fn check_rules(
-        &self,
-        object: &Value,
-        old: Option<&Value>,
-        errors: &mut FieldErrors,
-    ) -> Vec<String> {
+    fn check_rules(&self, object: &Value, old: Option<&Value>, errors: &mut FieldErrors) -> Vec<String> {
         if !self.schema.has_rules() {
             return Vec::new();
         }
@@ -159,9 +136,7 @@ impl Version {
             errors.push(FieldError::invalid(&path, Value::Null, detail));
             return Vec::new();
         }
-        EVALUATION
-            .with([])
-            .time(|| self.schema.evaluate(object, old, errors))
+        EVALUATION.with([]).time(|| self.schema.evaluate(object, old, errors))
     }
 }
 
@@ -181,16 +156,10 @@ fn blocks_rules(error: &FieldError) -> bool {
 fn finalizer_warnings(name: &str) -> Vec<String> {
     const STANDARD: [&str; 3] = ["orphan", "foregroundDeletion", "kubernetes"];
     let start = format!("metadata.finalizers: {}: ", go_quote(name));
-    let mut warnings: Vec<String> = qualified_name_errors(name)
-        .into_iter()
-        .map(|problem| format!("{start}{problem}"))
-        .collect();
+    let mut warnings: Vec<String> =
+        qualified_name_errors(name).into_iter().map(|problem| format!("{start}{problem}")).collect();
     if !name.contains('/') && !STANDARD.contains(&name) {
-        let path = if name.contains('.') {
-            " including a path (/)"
-        } else {
-            ""
-        };
+        let path = if name.contains('.') { " including a path (/)" } else { "" };
         warnings.push(format!(
             "{start}prefer a domain-qualified finalizer name{path} to avoid accidental conflicts with other finalizer writers"
         ));

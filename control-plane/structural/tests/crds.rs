@@ -73,8 +73,7 @@ fn crd_schemas_must_be_structural() {
         ),
     ];
     for (field, expected) in cases {
-        let expected =
-            format!("spec.validation.openAPIV3Schema.properties[spec].properties[a]{expected}");
+        let expected = format!("spec.validation.openAPIV3Schema.properties[spec].properties[a]{expected}");
         assert_eq!(errors(&crd(field.clone())), [expected], "{field}");
     }
 }
@@ -92,10 +91,7 @@ fn crd_with_an_existing_violation_can_still_be_updated() {
     new["spec"]["group"] = "example.com".into();
     validate_crd_update(&new, &old, &mut found);
     let found: Vec<String> = found.iter().map(ToString::to_string).collect();
-    assert_eq!(
-        found,
-        [r#"spec.group: Invalid value: "example.com": field is immutable"#]
-    );
+    assert_eq!(found, [r#"spec.group: Invalid value: "example.com": field is immutable"#]);
 }
 
 /// Builds a schema of nested lists, each of which defaults to ten items.
@@ -111,8 +107,7 @@ fn nested_defaults(depth: usize) -> Value {
 fn default_value_including_its_nested_defaults_may_not_exceed_the_request_size_limit() {
     assert_eq!(errors(&crd(nested_defaults(4))), Vec::<String>::new());
     let found = errors(&crd(nested_defaults(25)));
-    let expected =
-        "properties[a].default: Forbidden: with the defaults of its schema it would have more than";
+    let expected = "properties[a].default: Forbidden: with the defaults of its schema it would have more than";
     assert!(found[0].contains(expected), "{found:?}");
 }
 
@@ -121,20 +116,11 @@ fn defaulting_fails_if_it_would_make_an_object_exceed_the_request_size_limit() {
     let text = json!({"type": "string", "default": "x".repeat(1000)});
     let list = |items: Value| json!({"type": "array", "items": items});
     let with_text = json!({"type": "object", "properties": {"text": text}});
-    let entries =
-        |count: usize| -> Value { (0..count).map(|n| (n.to_string(), json!({}))).collect() };
+    let entries = |count: usize| -> Value { (0..count).map(|n| (n.to_string(), json!({}))).collect() };
     for (field, fits, too_large) in [
-        (
-            list(with_text.clone()),
-            json!(vec![json!({}); 2000]),
-            json!(vec![json!({}); 4000]),
-        ),
+        (list(with_text.clone()), json!(vec![json!({}); 2000]), json!(vec![json!({}); 4000])),
         (list(text), json!(vec![(); 2000]), json!(vec![(); 4000])),
-        (
-            json!({"type": "object", "additionalProperties": with_text}),
-            entries(2000),
-            entries(4000),
-        ),
+        (json!({"type": "object", "additionalProperties": with_text}), entries(2000), entries(4000)),
         (nested_defaults(25), json!([]), json!([{}])),
     ] {
         let crd = structural::Crd::new(&crd(field));
@@ -152,12 +138,7 @@ fn defaulting_fails_if_it_would_make_an_object_exceed_the_request_size_limit() {
 #[test]
 fn regular_expressions_of_a_crd_are_rejected_if_together_they_are_too_large() {
     let with = |count: usize, pattern: &dyn Fn(usize) -> String| {
-        let field = |n: usize| {
-            (
-                format!("f{n}"),
-                json!({"type": "string", "pattern": pattern(n)}),
-            )
-        };
+        let field = |n: usize| (format!("f{n}"), json!({"type": "string", "pattern": pattern(n)}));
         let properties: Value = (0..count).map(field).collect();
         errors(&crd(json!({"type": "object", "properties": properties})))
     };

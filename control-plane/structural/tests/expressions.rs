@@ -78,38 +78,14 @@ fn violated_cel_rules_are_reported() {
     let version = crd.version("v1").expect("v1");
     let cases = [
         (json!({"msg": "ok", "frozen": "x", "opt": "first"}), ""),
-        (
-            json!({"msg": "x"}),
-            r#"spec.msg: Invalid value: "x": must be ok"#,
-        ),
-        (
-            json!({"plain": "x"}),
-            r#"spec.plain: Invalid value: "x": failed rule: self == 'ok'"#,
-        ),
-        (
-            json!({"expr": "x"}),
-            r#"spec.expr: Invalid value: "x": not x"#,
-        ),
-        (
-            json!({"forbidden": "x"}),
-            "spec.forbidden: Forbidden: failed rule: false",
-        ),
-        (
-            json!({"required": "x"}),
-            "spec.required: Required value: give it",
-        ),
-        (
-            json!({"opt": "x"}),
-            r#"spec.opt: Invalid value: "x": first, then frozen"#,
-        ),
-        (
-            json!({"err": 0}),
-            r#"spec.err: Invalid value: "integer": division by zero evaluating rule: 10 / self > 1"#,
-        ),
-        (
-            json!({"path": {"a": "x", "b": "y"}}),
-            "spec.path.b: Invalid value: a is not b",
-        ),
+        (json!({"msg": "x"}), r#"spec.msg: Invalid value: "x": must be ok"#),
+        (json!({"plain": "x"}), r#"spec.plain: Invalid value: "x": failed rule: self == 'ok'"#),
+        (json!({"expr": "x"}), r#"spec.expr: Invalid value: "x": not x"#),
+        (json!({"forbidden": "x"}), "spec.forbidden: Forbidden: failed rule: false"),
+        (json!({"required": "x"}), "spec.required: Required value: give it"),
+        (json!({"opt": "x"}), r#"spec.opt: Invalid value: "x": first, then frozen"#),
+        (json!({"err": 0}), r#"spec.err: Invalid value: "integer": division by zero evaluating rule: 10 / self > 1"#),
+        (json!({"path": {"a": "x", "b": "y"}}), "spec.path.b: Invalid value: a is not b"),
         (
             json!({"path": {"a": "x"}}),
             r#"spec.path: Invalid value: "object": no such key: b evaluating rule: a is not b"#,
@@ -135,19 +111,9 @@ fn cel_transition_rules_of_a_crd_can_compare_a_field_with_its_old_value() {
     let mut changed = items("b", "a");
     changed["list"][1]["v"] = "z".into();
     let cases = [
-        (
-            json!({"frozen": "a"}),
-            json!({"frozen": "b"}),
-            r#"spec.frozen: Invalid value: "b": frozen"#,
-            "",
-        ),
+        (json!({"frozen": "a"}), json!({"frozen": "b"}), r#"spec.frozen: Invalid value: "b": frozen"#, ""),
         (json!({}), json!({"frozen": "b"}), "", ""),
-        (
-            json!({"opt": "first"}),
-            json!({"opt": "x"}),
-            r#"spec.opt: Invalid value: "x": first, then frozen"#,
-            "",
-        ),
+        (json!({"opt": "first"}), json!({"opt": "x"}), r#"spec.opt: Invalid value: "x": first, then frozen"#, ""),
         // Items are distinguished by their keys, not by their indices.
         (
             items("a", "b"),
@@ -156,12 +122,7 @@ fn cel_transition_rules_of_a_crd_can_compare_a_field_with_its_old_value() {
             "",
         ),
         // What was broken before and has not changed is no error.
-        (
-            json!({"msg": "x"}),
-            json!({"msg": "x", "short": "a"}),
-            "",
-            r#"spec.msg: Invalid value: "x": must be ok"#,
-        ),
+        (json!({"msg": "x"}), json!({"msg": "x", "short": "a"}), "", r#"spec.msg: Invalid value: "x": must be ok"#),
     ];
     for (old, new, expected, warned) in cases {
         let mut errors = FieldErrors::new();
@@ -183,26 +144,15 @@ fn a_crd_with_invalid_rules_is_rejected() {
     let location = "spec.validation.openAPIV3Schema.properties[spec].properties[a].x-kubernetes-validations[0]";
     let text = || json!({"type": "string"});
     let unknown = errors(json!({"rule": "nothing"}), text());
+    assert!(unknown.starts_with(&format!("{location}.rule: Invalid value: {{\"Rule\":\"nothing\"")), "{unknown}");
     assert!(
-        unknown.starts_with(&format!(
-            "{location}.rule: Invalid value: {{\"Rule\":\"nothing\""
-        )),
-        "{unknown}"
+        unknown.contains("compilation failed: ERROR: <input>:1:1: undeclared reference to 'nothing' (in container '')")
     );
-    assert!(unknown.contains("compilation failed: ERROR: <input>:1:1: undeclared reference to 'nothing' (in container '')"));
     assert_eq!(
-        errors(
-            json!({"rule": "self == 'x'", "optionalOldSelf": true}),
-            text()
-        ),
-        format!(
-            "{location}.optionalOldSelf: Invalid value: true: may not be set if oldSelf is not used in rule"
-        )
+        errors(json!({"rule": "self == 'x'", "optionalOldSelf": true}), text()),
+        format!("{location}.optionalOldSelf: Invalid value: true: may not be set if oldSelf is not used in rule")
     );
     let lists = json!({"type": "array", "items": {"type": "string"}});
     let expensive = errors(json!({"rule": "self.all(x, self.all(y, x == y))"}), lists);
-    assert!(
-        expensive.contains("estimated rule cost exceeds budget by factor of more than 100x"),
-        "{expensive}"
-    );
+    assert!(expensive.contains("estimated rule cost exceeds budget by factor of more than 100x"), "{expensive}");
 }

@@ -44,21 +44,12 @@ fn unknown_fields_of_a_custom_resource_are_pruned_and_its_defaults_are_applied()
         "free": {"type": "object", "properties": {"known": known}, "x-kubernetes-preserve-unknown-fields": true},
         "pod": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true},
     }));
-    let pod =
-        |metadata: Value| json!({"pod": {"apiVersion": "v1", "kind": "Pod", "metadata": metadata}});
+    let pod = |metadata: Value| json!({"pod": {"apiVersion": "v1", "kind": "Pod", "metadata": metadata}});
     let version = crd.version("v1").expect("v1");
     let cases = [
         (json!({}), json!({"a": "x"}), ""),
-        (
-            json!({"a": null, "p": null}),
-            json!({"a": "x", "p": null}),
-            "",
-        ),
-        (
-            json!({"n": 2.0, "free": {"x": [2.0, 1.5]}}),
-            json!({"a": "x", "n": 2, "free": {"x": [2, 1.5]}}),
-            "",
-        ),
+        (json!({"a": null, "p": null}), json!({"a": "x", "p": null}), ""),
+        (json!({"n": 2.0, "free": {"x": [2.0, 1.5]}}), json!({"a": "x", "n": 2, "free": {"x": [2, 1.5]}}), ""),
         (
             json!({"a": "y", "l": [{}, {"k": 1, "zz": 1}]}),
             json!({"a": "y", "l": [{"k": 6}, {"k": 1}]}),
@@ -88,15 +79,9 @@ fn unknown_fields_of_a_custom_resource_are_pruned_and_its_defaults_are_applied()
             [] => String::new(),
             found => strict_decoding_message(found),
         };
-        assert_eq!(
-            reported.trim_start_matches("strict decoding error: "),
-            unknown,
-            "{given}"
-        );
+        assert_eq!(reported.trim_start_matches("strict decoding error: "), unknown, "{given}");
     }
-    let rejected = version
-        .schema
-        .complete(&mut object(&pod(json!({"name": "x", "labels": {"a": 1}}))));
+    let rejected = version.schema.complete(&mut object(&pod(json!({"name": "x", "labels": {"a": 1}}))));
     assert_eq!(
         rejected.expect_err("a label that is no text").to_string(),
         r#"spec.pod.metadata: Invalid value: {"labels":{"a":1},"name":"x"}: json: cannot unmarshal number into Go struct field ObjectMeta.labels of type string"#
@@ -106,10 +91,7 @@ fn unknown_fields_of_a_custom_resource_are_pruned_and_its_defaults_are_applied()
 #[test]
 fn converting_a_custom_resource_to_another_version_applies_no_defaults() {
     let crd = crd(&json!({"a": {"type": "string"}, "b": {"type": "string", "default": "x"}}));
-    let (first, second) = (
-        crd.version("v1").expect("v1"),
-        crd.version("v2").expect("v2"),
-    );
+    let (first, second) = (crd.version("v1").expect("v1"), crd.version("v2").expect("v2"));
     let mut written = object(&json!({"a": "y", "b": "z"}));
     second.schema.fit(&mut written);
     assert_eq!(written["spec"], json!({"a": "y"}));
@@ -122,67 +104,30 @@ type Cases = Vec<(Value, &'static [&'static str])>;
 
 fn wrong_texts_and_lists() -> Cases {
     vec![
-        (
-            json!({"set": ["a", "b", "a"]}),
-            &[r#"spec.set[2]: Duplicate value: "a""#],
-        ),
-        (
-            json!({"map": [{"v": "x", "k": "a"}, {"k": "a"}]}),
-            &[r#"spec.map[1]: Duplicate value: {"k":"a"}"#],
-        ),
-        (
-            json!({"map": [{"v": "x"}]}),
-            &["spec.map[0].k: Required value"],
-        ),
-        (
-            json!({"len": "a"}),
-            &[r#"spec.len: Invalid value: "a": spec.len in body should be at least 2 chars long"#],
-        ),
-        (
-            json!({"len": "abcd"}),
-            &["spec.len: Too long: may not be more than 3 bytes"],
-        ),
+        (json!({"set": ["a", "b", "a"]}), &[r#"spec.set[2]: Duplicate value: "a""#]),
+        (json!({"map": [{"v": "x", "k": "a"}, {"k": "a"}]}), &[r#"spec.map[1]: Duplicate value: {"k":"a"}"#]),
+        (json!({"map": [{"v": "x"}]}), &["spec.map[0].k: Required value"]),
+        (json!({"len": "a"}), &[r#"spec.len: Invalid value: "a": spec.len in body should be at least 2 chars long"#]),
+        (json!({"len": "abcd"}), &["spec.len: Too long: may not be more than 3 bytes"]),
         (json!({"len": "äöü"}), &[]),
-        (
-            json!({"pat": "A"}),
-            &[r#"spec.pat: Invalid value: "A": spec.pat in body should match '^[a-z]+$'"#],
-        ),
-        (
-            json!({"num": 3}),
-            &["spec.num: Invalid value: 3: spec.num in body should be a multiple of 2"],
-        ),
-        (
-            json!({"num": 12}),
-            &["spec.num: Invalid value: 12: spec.num in body should be less than or equal to 10"],
-        ),
-        (
-            json!({"enum": "A"}),
-            &[r#"spec.enum: Unsupported value: "A": supported values: "a", "b", """#],
-        ),
+        (json!({"pat": "A"}), &[r#"spec.pat: Invalid value: "A": spec.pat in body should match '^[a-z]+$'"#]),
+        (json!({"num": 3}), &["spec.num: Invalid value: 3: spec.num in body should be a multiple of 2"]),
+        (json!({"num": 12}), &["spec.num: Invalid value: 12: spec.num in body should be less than or equal to 10"]),
+        (json!({"enum": "A"}), &[r#"spec.enum: Unsupported value: "A": supported values: "a", "b", """#]),
     ]
 }
 
 fn wrong_others() -> Cases {
     vec![
-        (
-            json!({"items": []}),
-            &["spec.items: Invalid value: 0: spec.items in body should have at least 1 items"],
-        ),
-        (
-            json!({"items": [1, 2, 3]}),
-            &["spec.items: Too many: 3: must have at most 2 items"],
-        ),
+        (json!({"items": []}), &["spec.items: Invalid value: 0: spec.items in body should have at least 1 items"]),
+        (json!({"items": [1, 2, 3]}), &["spec.items: Too many: 3: must have at most 2 items"]),
         (
             json!({"port": true}),
-            &[
-                r#"spec.port: Invalid value: "boolean": spec.port in body must be of type integer,string: "boolean""#,
-            ],
+            &[r#"spec.port: Invalid value: "boolean": spec.port in body must be of type integer,string: "boolean""#],
         ),
         (
             json!({"date": "2026-13-02"}),
-            &[
-                r#"spec.date: Invalid value: "2026-13-02": spec.date in body must be of type date: "2026-13-02""#,
-            ],
+            &[r#"spec.date: Invalid value: "2026-13-02": spec.date in body must be of type date: "2026-13-02""#],
         ),
         (json!({"one": {"a": ""}}), &[]),
         (json!({"least": ""}), &[]),
@@ -192,16 +137,14 @@ fn wrong_others() -> Cases {
                 r#"<nil>: Invalid value: "": "spec.one" must validate one and only one schema (oneOf). Found 2 valid alternatives"#,
             ],
         ),
-        (
-            json!("x"),
-            &[r#"spec: Invalid value: "string": spec in body must be of type object: "string""#],
-        ),
+        (json!("x"), &[r#"spec: Invalid value: "string": spec in body must be of type object: "string""#]),
     ]
 }
 
 #[test]
 fn invalid_custom_resource_values_are_reported_with_the_same_messages_as_upstream() {
-    let keyed = json!({"type": "object", "required": ["k"], "properties": {"k": {"type": "string"}, "v": {"type": "string"}}});
+    let keyed =
+        json!({"type": "object", "required": ["k"], "properties": {"k": {"type": "string"}, "v": {"type": "string"}}});
     let crd = crd(&json!({
         "set": {"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"},
         "map": {"type": "array", "items": keyed, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"]},

@@ -3,9 +3,7 @@
 use api_machinery::{FieldErrors, StrictError, Timestamp};
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
-use structural::{
-    Crd, default_crd, next_status, openapi_v2, validate_crd, validate_crd_update, write_openapi_v3,
-};
+use structural::{Crd, default_crd, next_status, openapi_v2, validate_crd, validate_crd_update, write_openapi_v3};
 
 const NAMES: [&str; 6] = ["a", "b", "c", "kind", "metadata", "apiVersion"];
 
@@ -22,9 +20,7 @@ fn values() -> impl Strategy<Value = Value> {
         prop_oneof![
             prop::collection::vec(inner, 0..4).prop_map(Value::from),
             prop::collection::vec(entry, 0..4).prop_map(|entries| {
-                let entries = entries
-                    .into_iter()
-                    .map(|(name, value)| (name.to_owned(), value));
+                let entries = entries.into_iter().map(|(name, value)| (name.to_owned(), value));
                 Value::Object(entries.collect())
             }),
         ]
@@ -46,22 +42,16 @@ fn schemas() -> impl Strategy<Value = Value> {
     leaf.prop_recursive(4, 24, 3, |inner| {
         let property = (prop::sample::select(NAMES[..3].to_vec()), inner.clone());
         prop_oneof![
-            (prop::collection::vec(property, 1..4), any::<bool>()).prop_map(
-                |(properties, keep)| {
-                    let properties: Map<String, Value> = properties
-                        .into_iter()
-                        .map(|(name, schema)| (name.to_owned(), schema))
-                        .collect();
-                    let mut schema = json!({"type": "object", "properties": properties});
-                    if keep {
-                        schema["x-kubernetes-preserve-unknown-fields"] = true.into();
-                    }
-                    schema
+            (prop::collection::vec(property, 1..4), any::<bool>()).prop_map(|(properties, keep)| {
+                let properties: Map<String, Value> =
+                    properties.into_iter().map(|(name, schema)| (name.to_owned(), schema)).collect();
+                let mut schema = json!({"type": "object", "properties": properties});
+                if keep {
+                    schema["x-kubernetes-preserve-unknown-fields"] = true.into();
                 }
-            ),
-            inner
-                .clone()
-                .prop_map(|items| json!({"type": "array", "items": items, "maxItems": 3})),
+                schema
+            }),
+            inner.clone().prop_map(|items| json!({"type": "array", "items": items, "maxItems": 3})),
             inner.prop_map(|values| json!({"type": "object", "additionalProperties": values})),
         ]
     })
@@ -180,10 +170,8 @@ fn keywords() -> impl Strategy<Value = Value> {
     ];
     let leaf = prop_oneof![
         values(),
-        prop::sample::select(vec![
-            "object", "array", "string", "set", "map", "date", "([", "\\", "a{2"
-        ])
-        .prop_map(Value::from),
+        prop::sample::select(vec!["object", "array", "string", "set", "map", "date", "([", "\\", "a{2"])
+            .prop_map(Value::from),
     ];
     leaf.prop_recursive(5, 40, 5, |inner| {
         let entry = (prop::sample::select(KEYWORDS.to_vec()), inner.clone());

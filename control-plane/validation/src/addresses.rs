@@ -29,11 +29,7 @@ fn without_leading_zeros(text: &str) -> String {
         let kept = number.trim_start_matches('0');
         let zeros = number.len() - kept.len();
         // Of zeros alone, one stays.
-        let skipped = if kept.is_empty() {
-            zeros.saturating_sub(1)
-        } else {
-            zeros
-        };
+        let skipped = if kept.is_empty() { zeros.saturating_sub(1) } else { zeros };
         &part[skipped..]
     });
     plain.collect()
@@ -52,11 +48,7 @@ pub(super) fn parse_cidr(text: &str) -> Option<(IpAddr, IpNet)> {
     let address = parse_ip(address)?;
     let is_wrapped = address.is_ipv4() && text.contains(':');
     // Of an IPv4 address within IPv6 the length counts the bits before it, too.
-    let length = if is_wrapped {
-        length.checked_sub(96)?
-    } else {
-        length
-    };
+    let length = if is_wrapped { length.checked_sub(96)? } else { length };
     Some((address, IpNet::new(address, length).ok()?.trunc()))
 }
 
@@ -103,9 +95,8 @@ pub(super) fn ip_warning(path: &FieldPath<'_>, text: &str) -> Option<String> {
         let why = format!("non-standard IP address {quoted} is invalid: use {better}");
         return Some(format!("{path}: {why}"));
     }
-    (form.to_string() != text).then(|| {
-        format!("{path}: IPv6 address {quoted} should be in RFC 5952 canonical format ({better})")
-    })
+    (form.to_string() != text)
+        .then(|| format!("{path}: IPv6 address {quoted} should be in RFC 5952 canonical format ({better})"))
 }
 
 /// Returns the error message for an invalid CIDR in a legacy field, or `None` if the CIDR is valid. A legacy field is one that upstream
@@ -155,9 +146,7 @@ pub(super) fn cidr_warnings(path: &FieldPath<'_>, text: &str) -> Vec<String> {
     if address != network.addr() {
         let one = go_quote(&IpNet::from(address).to_string());
         let why = "is ambiguous in this context";
-        warnings.push(format!(
-            "{path}: CIDR value {quoted} {why} (should be {better} or {one}?)"
-        ));
+        warnings.push(format!("{path}: CIDR value {quoted} {why} (should be {better} or {one}?)"));
     }
     let (written, length) = text.split_once('/').unwrap_or((text, ""));
     let has_zeros = length.len() > 1 && length.starts_with('0');
@@ -166,9 +155,7 @@ pub(super) fn cidr_warnings(path: &FieldPath<'_>, text: &str) -> Vec<String> {
         warnings.push(format!("{path}: {why}"));
     }
     if warnings.is_empty() && network.to_string() != text {
-        warnings.push(format!(
-            "{path}: IPv6 CIDR value {quoted} should be in RFC 5952 canonical format ({better})"
-        ));
+        warnings.push(format!("{path}: IPv6 CIDR value {quoted} should be in RFC 5952 canonical format ({better})"));
     }
     warnings
 }
@@ -181,10 +168,7 @@ pub(super) fn endpoint_ip(text: &str, path: &FieldPath<'_>, errors: &mut Errors)
     };
     let (is_link_local, is_link_multicast) = match address {
         IpAddr::V4(ip) => (ip.is_link_local(), ip.octets()[..3] == [224, 0, 0]),
-        IpAddr::V6(ip) => (
-            ip.is_unicast_link_local(),
-            ip.segments()[0] & 0xff0f == 0xff02,
-        ),
+        IpAddr::V6(ip) => (ip.is_unicast_link_local(), ip.segments()[0] & 0xff0f == 0xff02),
     };
     if address.is_unspecified() {
         reject(&format!("may not be unspecified ({text})"));
@@ -295,11 +279,7 @@ mod tests {
             ("ff02::1", 1),
             ("239.0.0.1", 0),
         ] {
-            assert_eq!(
-                found(|e| endpoint_ip(text, &PATH, e)).len(),
-                count,
-                "{text}"
-            );
+            assert_eq!(found(|e| endpoint_ip(text, &PATH, e)).len(), count, "{text}");
         }
     }
 }

@@ -5,8 +5,8 @@
 use std::collections::HashSet;
 
 use api_machinery::{
-    FieldError, FieldPath, ObjectExt, dns_1035_label_errors, dns_subdomain_errors,
-    path_segment_errors, qualified_name_errors,
+    FieldError, FieldPath, ObjectExt, dns_1035_label_errors, dns_subdomain_errors, path_segment_errors,
+    qualified_name_errors,
 };
 use serde_json::{Map, Value};
 
@@ -85,21 +85,14 @@ impl Policy {
             Some(resources) => {
                 match_resources(resources, &constraints, errors);
                 if resources.list(&["resourceRules"]).is_empty() {
-                    errors.push(FieldError::required(
-                        &constraints.child("resourceRules"),
-                        "",
-                    ));
+                    errors.push(FieldError::required(&constraints.child("resourceRules"), ""));
                 }
                 if self.mutating {
                     mutating_operations(resources, &constraints, errors);
                 }
             }
         }
-        let mut expressions = ExpressionCompiler {
-            params: params.is_some(),
-            authorizer: true,
-            variables: None,
-        };
+        let mut expressions = ExpressionCompiler { params: params.is_some(), authorizer: true, variables: None };
         if conditions {
             let conditions = spec.list(&["matchConditions"]);
             let path = path.child("matchConditions");
@@ -155,11 +148,7 @@ impl RestStrategy for PolicyBinding {
             }
         }
         if !self.mutating {
-            actions(
-                spec.list(&["validationActions"]),
-                &path.child("validationActions"),
-                errors,
-            );
+            actions(spec.list(&["validationActions"]), &path.child("validationActions"), errors);
         }
     }
 }
@@ -189,10 +178,7 @@ fn param_kind(kind: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
             }
             version_name(version, api_version, &mut invalid);
         }
-        _ => invalid(
-            api_version,
-            format!("unexpected GroupVersion string: {api_version}"),
-        ),
+        _ => invalid(api_version, format!("unexpected GroupVersion string: {api_version}")),
     }
     let name = kind.text(&["kind"]);
     let messages = dns_1035_label_errors(&name.to_lowercase());
@@ -216,13 +202,7 @@ fn version_name(version: &str, api_version: &str, invalid: &mut impl FnMut(&str,
 }
 
 fn match_resources(resources: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
-    one_of_if_set(
-        resources,
-        "matchPolicy",
-        &["Equivalent", "Exact"],
-        path,
-        errors,
-    );
+    one_of_if_set(resources, "matchPolicy", &["Equivalent", "Exact"], path, errors);
     for field in ["namespaceSelector", "objectSelector"] {
         if let Some(selector) = resources.field(&[field]) {
             label_selector(selector, &path.child(field), errors);
@@ -232,11 +212,7 @@ fn match_resources(resources: &Value, path: &FieldPath<'_>, errors: &mut Errors)
         let rules = path.child(field);
         for (i, rule) in resources.list(&[field]).iter().enumerate() {
             let path = rules.index(i);
-            resource_names(
-                rule.list(&["resourceNames"]),
-                &path.child("resourceNames"),
-                errors,
-            );
+            resource_names(rule.list(&["resourceNames"]), &path.child("resourceNames"), errors);
             rule_with_operations(rule, &path, errors);
         }
     }
@@ -265,18 +241,10 @@ fn mutating_operations(resources: &Value, path: &FieldPath<'_>, errors: &mut Err
     }
 }
 
-fn variable(
-    variable: &Value,
-    expressions: &mut ExpressionCompiler,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn variable(variable: &Value, expressions: &mut ExpressionCompiler, path: &FieldPath<'_>, errors: &mut Errors) {
     let name = variable.text(&["name"]);
     if name.trim().is_empty() {
-        errors.push(FieldError::required(
-            &path.child("name"),
-            "name is not specified",
-        ));
+        errors.push(FieldError::required(&path.child("name"), "name is not specified"));
     } else if !is_identifier(name) {
         let why = "must be a valid CEL identifier";
         errors.push(FieldError::invalid(&path.child("name"), name, why));
@@ -285,51 +253,28 @@ fn variable(
     let path = path.child("expression");
     match text.trim() {
         "" => errors.push(FieldError::required(&path, "expression is not specified")),
-        _ => reject(
-            expressions.compile_variable(name, text),
-            text,
-            &path,
-            errors,
-        ),
+        _ => reject(expressions.compile_variable(name, text), text, &path, errors),
     }
 }
 
 fn is_identifier(name: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    name.chars().all(plain)
-        && cel::escape(name).is_some_and(|spelled| spelled == name || name.contains("__"))
+    name.chars().all(plain) && cel::escape(name).is_some_and(|spelled| spelled == name || name.contains("__"))
 }
 
-fn validations(
-    object: &Value,
-    expressions: &ExpressionCompiler,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn validations(object: &Value, expressions: &ExpressionCompiler, path: &FieldPath<'_>, errors: &mut Errors) {
     let spec = &object["spec"];
-    let (tests, annotations) = (
-        spec.list(&["validations"]),
-        spec.list(&["auditAnnotations"]),
-    );
+    let (tests, annotations) = (spec.list(&["validations"]), spec.list(&["auditAnnotations"]));
     if tests.is_empty() && annotations.is_empty() {
         let why = "validations or auditAnnotations must contain at least one item";
         for field in ["validations", "auditAnnotations"] {
             errors.push(FieldError::required(&path.child(field), why));
         }
     }
-    let for_messages = ExpressionCompiler {
-        authorizer: false,
-        ..expressions.clone()
-    };
+    let for_messages = ExpressionCompiler { authorizer: false, ..expressions.clone() };
     let all = path.child("validations");
     for (i, validation) in tests.iter().enumerate() {
-        self::validation(
-            validation,
-            expressions,
-            &for_messages,
-            &all.index(i),
-            errors,
-        );
+        self::validation(validation, expressions, &for_messages, &all.index(i), errors);
     }
     let all = path.child("auditAnnotations");
     if annotations.len() > ANNOTATIONS_LIMIT {
@@ -357,16 +302,8 @@ fn validation(
     let text = validation.text(&["expression"]);
     let location = path.child("expression");
     match text.trim() {
-        "" => errors.push(FieldError::required(
-            &location,
-            "expression is not specified",
-        )),
-        _ => reject(
-            expressions.compile(text, ReturnType::Bool),
-            text,
-            &location,
-            errors,
-        ),
+        "" => errors.push(FieldError::required(&location, "expression is not specified")),
+        _ => reject(expressions.compile(text, ReturnType::Bool), text, &location, errors),
     }
     const EMPTY: &str = "must be non-empty if specified";
     let text = validation.text(&["messageExpression"]);
@@ -374,23 +311,14 @@ fn validation(
     if !text.is_empty() && text.trim().is_empty() {
         errors.push(FieldError::invalid(&location, text, EMPTY));
     } else if !text.is_empty() {
-        reject(
-            for_messages.compile(text, ReturnType::Text),
-            text,
-            &location,
-            errors,
-        );
+        reject(for_messages.compile(text, ReturnType::Text), text, &location, errors);
     }
     let text = validation.text(&["message"]);
     let location = path.child("message");
     if !text.is_empty() && text.trim().is_empty() {
         errors.push(FieldError::invalid(&location, text, EMPTY));
     } else if text.trim().contains(['\n', '\r']) {
-        errors.push(FieldError::invalid(
-            &location,
-            text,
-            "must not contain line breaks",
-        ));
+        errors.push(FieldError::invalid(&location, text, "must not contain line breaks"));
     }
     one_of_if_set(validation, "reason", &REASONS, path, errors);
 }
@@ -414,29 +342,16 @@ fn audit_annotation(
     let text = annotation.text(&["valueExpression"]);
     let location = path.child("valueExpression");
     match text.trim() {
-        "" => errors.push(FieldError::required(
-            &location,
-            "valueExpression is not specified",
-        )),
+        "" => errors.push(FieldError::required(&location, "valueExpression is not specified")),
         long if long.len() > ANNOTATION_EXPRESSION_LIMIT => {
             let why = format!("must not exceed {ANNOTATION_EXPRESSION_LIMIT} bytes in length");
             errors.push(FieldError::required(&location, why));
         }
-        trimmed => reject(
-            expressions.compile(trimmed, ReturnType::TextOrNull),
-            text,
-            &location,
-            errors,
-        ),
+        trimmed => reject(expressions.compile(trimmed, ReturnType::TextOrNull), text, &location, errors),
     }
 }
 
-fn mutations(
-    spec: &Value,
-    expressions: &ExpressionCompiler,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn mutations(spec: &Value, expressions: &ExpressionCompiler, path: &FieldPath<'_>, errors: &mut Errors) {
     let all = path.child("mutations");
     let mutations = spec.list(&["mutations"]);
     if mutations.is_empty() {
@@ -446,33 +361,16 @@ fn mutations(
     for (i, mutation) in mutations.iter().enumerate() {
         self::mutation(mutation, expressions, &all.index(i), errors);
     }
-    one_of(
-        spec,
-        "reinvocationPolicy",
-        &["IfNeeded", "Never"],
-        path,
-        errors,
-    );
+    one_of(spec, "reinvocationPolicy", &["IfNeeded", "Never"], path, errors);
 }
 
-fn mutation(
-    mutation: &Value,
-    expressions: &ExpressionCompiler,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn mutation(mutation: &Value, expressions: &ExpressionCompiler, path: &FieldPath<'_>, errors: &mut Errors) {
     let kind = mutation.text(&["patchType"]);
     let (own, other, expected) = match kind {
         "JSONPatch" => ("jsonPatch", "applyConfiguration", ReturnType::Patches),
         "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", ReturnType::Configuration),
         _ => {
-            return one_of(
-                mutation,
-                "patchType",
-                &["ApplyConfiguration", "JSONPatch"],
-                path,
-                errors,
-            );
+            return one_of(mutation, "patchType", &["ApplyConfiguration", "JSONPatch"], path, errors);
         }
     };
     let location = path.child(own);
@@ -518,13 +416,7 @@ fn param_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut Errors)
         let why = "one of name or selector must be specified";
         errors.push(FieldError::required(path, why));
     }
-    one_of(
-        reference,
-        "parameterNotFoundAction",
-        &["Deny", "Allow"],
-        path,
-        errors,
-    );
+    one_of(reference, "parameterNotFoundAction", &["Deny", "Allow"], path, errors);
 }
 
 fn actions(actions: &[Value], path: &FieldPath<'_>, errors: &mut Errors) {

@@ -3,8 +3,8 @@
 //! Upstream: `staging/src/k8s.io/kube-aggregator/pkg/apis/apiregistration/validation`.
 
 use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, dns_1035_label_errors,
-    dns_subdomain_errors, format_time, path_segment_errors, port_number_errors,
+    FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, dns_1035_label_errors, dns_subdomain_errors,
+    format_time, path_segment_errors, port_number_errors,
 };
 use serde_json::{Value, json};
 
@@ -57,10 +57,7 @@ impl RestStrategy for ApiService {
         }
         let messages = dns_1035_label_errors(version);
         invalid_each(&spec.child("version"), version, messages, errors);
-        for (field, most) in [
-            ("groupPriorityMinimum", GROUP_PRIORITY_MAX),
-            ("versionPriority", VERSION_PRIORITY_MAX),
-        ] {
+        for (field, most) in [("groupPriorityMinimum", GROUP_PRIORITY_MAX), ("versionPriority", VERSION_PRIORITY_MAX)] {
             let priority = object.number(&["spec", field]).unwrap_or_default();
             if !(1..=most).contains(&priority) {
                 let detail = format!("must be positive and less than {most}");
@@ -155,9 +152,7 @@ mod tests {
         let spec = json!({
             "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1, "caBundle": "YWJj",
         });
-        let expect = [
-            "spec.caBundle: Invalid value: \"3 bytes\": local APIServices may not have a caBundle",
-        ];
+        let expect = ["spec.caBundle: Invalid value: \"3 bytes\": local APIServices may not have a caBundle"];
         assert_eq!(created(&ApiService, service("v1.", spec)), expect);
     }
 }

@@ -24,10 +24,7 @@ impl RestStrategy for HorizontalPodAutoscaler {
         fill(spec, "minReplicas", 1);
         if spec.list(&["metrics"]).is_empty() {
             let target = json!({"type": "Utilization", "averageUtilization": 80});
-            spec.set(
-                &["metrics"],
-                json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]),
-            );
+            spec.set(&["metrics"], json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]));
         }
         let Some(behavior) = get_mut(spec, &["behavior"]) else {
             return;
@@ -36,61 +33,38 @@ impl RestStrategy for HorizontalPodAutoscaler {
             fill(up, "selectPolicy", "Max");
             fill(up, "stabilizationWindowSeconds", 0);
             let pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
-            fill(
-                up,
-                "policies",
-                json!([pods, {"type": "Percent", "value": 100, "periodSeconds": 15}]),
-            );
+            fill(up, "policies", json!([pods, {"type": "Percent", "value": 100, "periodSeconds": 15}]));
         }
         if let Some(down) = map_in(behavior, "scaleDown") {
             fill(down, "selectPolicy", "Max");
-            fill(
-                down,
-                "policies",
-                json!([{"type": "Percent", "value": 100, "periodSeconds": 15}]),
-            );
+            fill(down, "policies", json!([{"type": "Percent", "value": 100, "periodSeconds": 15}]));
         }
     }
 
     fn prepare_create(&self, object: &mut Value) {
-        object.set(
-            &["status"],
-            json!({"desiredReplicas": 0, "currentMetrics": null}),
-        );
+        object.set(&["status"], json!({"desiredReplicas": 0, "currentMetrics": null}));
     }
 
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
-        let groups = Groups {
-            target: target_group(object),
-            described: Group::MayBeEmpty,
-        };
+        let groups = Groups { target: target_group(object), described: Group::MayBeEmpty };
         validate(object, fewest_replicas(), groups, errors);
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         // What an old object has may stay, though it could not be created any more.
-        let fewest = old
-            .number(&["spec", "minReplicas"])
-            .unwrap_or(1)
-            .min(fewest_replicas());
+        let fewest = old.number(&["spec", "minReplicas"]).unwrap_or(1).min(fewest_replicas());
         let target = |object: &Value, field: &str| {
             let target = object.text(&["spec", "scaleTargetRef", field]);
             target.to_owned()
         };
-        let same = ["apiVersion", "kind"]
-            .iter()
-            .all(|field| target(object, field) == target(old, field));
+        let same = ["apiVersion", "kind"].iter().all(|field| target(object, field) == target(old, field));
         let described = old.list(&["spec", "metrics"]).iter();
         let mut versions = described
             .filter(|metric| metric.text(&["type"]) == "Object")
             .filter_map(|metric| metric.field(&["object", "describedObject"]))
             .map(|described| described.text(&["apiVersion"]));
         let groups = Groups {
-            target: if same {
-                Group::Any
-            } else {
-                target_group(object)
-            },
+            target: if same { Group::Any } else { target_group(object) },
             described: if versions.any(|v| Group::MayBeEmpty.rejection(v).is_some()) {
                 Group::Any
             } else {

@@ -5,9 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, format_time, go_quote,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, format_time, go_quote};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
@@ -57,14 +55,8 @@ impl RestStrategy for CertificateSigningRequest {
         certificate(object, old, errors);
         for decision in DECISIONS {
             if instances(object, decision).count() > instances(old, decision).count() {
-                let detail = format!(
-                    "updates may not add a condition of type {}",
-                    go_quote(decision)
-                );
-                errors.push(FieldError::forbidden(
-                    &FieldPath::root("status.conditions"),
-                    detail,
-                ));
+                let detail = format!("updates may not add a condition of type {}", go_quote(decision));
+                errors.push(FieldError::forbidden(&FieldPath::root("status.conditions"), detail));
             }
         }
     }
@@ -141,11 +133,7 @@ fn conditions(object: &Value, old: &Value, errors: &mut Errors) {
         if kind.is_empty() && !before.all.contains("") {
             errors.push(FieldError::required(&path.child("type"), ""));
         }
-        let allowed: &[&str] = if FINAL.contains(&kind) {
-            &["True"]
-        } else {
-            &["False", "True", "Unknown"]
-        };
+        let allowed: &[&str] = if FINAL.contains(&kind) { &["True"] } else { &["False", "True", "Unknown"] };
         super::checks::one_of(condition, "status", allowed, &path, errors);
         if !seen.insert(kind) && !before.doubled {
             errors.push(FieldError::duplicate(&path.child("type"), kind));
@@ -161,10 +149,7 @@ fn conditions(object: &Value, old: &Value, errors: &mut Errors) {
     }
     for kind in FINAL {
         if instances(object, kind).count() < instances(old, kind).count() {
-            let detail = format!(
-                "updates may not remove a condition of type {}",
-                go_quote(kind)
-            );
+            let detail = format!("updates may not remove a condition of type {}", go_quote(kind));
             errors.push(FieldError::forbidden(&path, detail));
         }
     }
@@ -215,9 +200,7 @@ fn certificate_error(text: &str) -> Option<String> {
         let Ok(block) = block else { break };
         if block.label != "CERTIFICATE" {
             let label = go_quote(&block.label);
-            return Some(format!(
-                "only CERTIFICATE PEM blocks are allowed, found {label}"
-            ));
+            return Some(format!("only CERTIFICATE PEM blocks are allowed, found {label}"));
         }
         if let Err(error) = block.parse_x509() {
             return Some(format!("x509: malformed certificate: {error}"));
@@ -234,8 +217,7 @@ mod tests {
     use super::*;
 
     fn request(types: &[&str], certificate: &str) -> Value {
-        let condition =
-            |kind: &&str| json!({"type": kind, "status": "True", "message": certificate});
+        let condition = |kind: &&str| json!({"type": kind, "status": "True", "message": certificate});
         let conditions: Vec<Value> = types.iter().map(condition).collect();
         let mut request = json!({"status": {"conditions": conditions}});
         if !certificate.is_empty() {
@@ -260,9 +242,7 @@ mod tests {
         assert_eq!(errors(&["Approved", "Failed"], &["Approved"]), [""; 0]);
         assert_eq!(
             errors(&["Denied"], &["Approved"]),
-            [
-                "status.conditions: Forbidden: updates may not remove a condition of type \"Approved\""
-            ]
+            ["status.conditions: Forbidden: updates may not remove a condition of type \"Approved\""]
         );
         assert_eq!(
             errors(&["Approved", "Denied", "Denied"], &["Approved"]),
@@ -297,9 +277,6 @@ mod tests {
             ]
         );
         let (_, found) = errors(request(&[], ""), &request(&[], "issued"));
-        assert_eq!(
-            found,
-            ["status.certificate: Forbidden: updates may not modify existing certificate content"]
-        );
+        assert_eq!(found, ["status.certificate: Forbidden: updates may not modify existing certificate content"]);
     }
 }

@@ -3,25 +3,16 @@
 //! Upstream: `pkg/apis/core/validation/validation.go`.
 
 use api_machinery::{
-    FieldError, FieldErrors, FieldPath, ObjectExt, label_value_errors, port_name_errors,
-    port_number_errors, qualified_name_errors,
+    FieldError, FieldErrors, FieldPath, ObjectExt, label_value_errors, port_name_errors, port_number_errors,
+    qualified_name_errors,
 };
 use serde_json::{Map, Value};
 
 pub(super) type Errors = FieldErrors;
 
 /// Adds one `Invalid` error for each of the messages about a value.
-pub(super) fn invalid_each(
-    path: &FieldPath<'_>,
-    value: &str,
-    messages: Vec<String>,
-    errors: &mut Errors,
-) {
-    errors.extend(
-        messages
-            .into_iter()
-            .map(|message| FieldError::invalid(path, value, message)),
-    );
+pub(super) fn invalid_each(path: &FieldPath<'_>, value: &str, messages: Vec<String>, errors: &mut Errors) {
+    errors.extend(messages.into_iter().map(|message| FieldError::invalid(path, value, message)));
 }
 
 /// Checks that the number in `field` is not negative. An unset field is valid.
@@ -40,13 +31,7 @@ pub(super) fn supported(text: &str, known: &[&str], path: &FieldPath<'_>, errors
 }
 
 /// Checks that the string in `field` is one of `supported`, which is given in the order in which upstream lists the values.
-pub(super) fn one_of(
-    object: &Value,
-    field: &str,
-    supported: &[&str],
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn one_of(object: &Value, field: &str, supported: &[&str], path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child(field);
     match object.text(&[field]) {
         "" => errors.push(FieldError::required(&path, "")),
@@ -77,10 +62,7 @@ pub(super) fn immutable(object: &Value, old: &Value, path: &[&str], errors: &mut
     let value = object.field(path);
     if value.filter(filled) != old.field(path).filter(filled) {
         let name = path.join(".");
-        errors.push(FieldError::immutable(
-            &FieldPath::root(&name),
-            value.unwrap_or(&Value::Null),
-        ));
+        errors.push(FieldError::immutable(&FieldPath::root(&name), value.unwrap_or(&Value::Null)));
     }
 }
 
@@ -94,11 +76,7 @@ pub(super) fn immutable_text(object: &Value, old: &Value, path: &[&str], errors:
 }
 
 /// Validates a map of labels, or any map with the same syntax.
-pub(super) fn labels(
-    labels: Option<&Map<String, Value>>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn labels(labels: Option<&Map<String, Value>>, path: &FieldPath<'_>, errors: &mut Errors) {
     for (key, value) in labels.into_iter().flatten() {
         invalid_each(path, key, qualified_name_errors(key), errors);
         let value = value.as_str().unwrap_or_default();
@@ -108,11 +86,7 @@ pub(super) fn labels(
 
 /// Validates a `LabelSelector` object.
 pub(super) fn label_selector(selector: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
-    labels(
-        selector.map(&["matchLabels"]),
-        &path.child("matchLabels"),
-        errors,
-    );
+    labels(selector.map(&["matchLabels"]), &path.child("matchLabels"), errors);
     let list = path.child("matchExpressions");
     for (i, expression) in selector.list(&["matchExpressions"]).iter().enumerate() {
         let path = list.index(i);
@@ -128,23 +102,14 @@ pub(super) fn label_selector(selector: &Value, path: &FieldPath<'_>, errors: &mu
             }
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
             other => {
-                errors.push(FieldError::invalid(
-                    &path.child("operator"),
-                    other,
-                    "not a valid selector operator",
-                ));
+                errors.push(FieldError::invalid(&path.child("operator"), other, "not a valid selector operator"));
             }
         }
         let key = expression.text(&["key"]);
         invalid_each(&path.child("key"), key, qualified_name_errors(key), errors);
         let values_path = path.child("values");
         for (j, value) in values.iter().filter_map(Value::as_str).enumerate() {
-            invalid_each(
-                &values_path.index(j),
-                value,
-                label_value_errors(value),
-                errors,
-            );
+            invalid_each(&values_path.index(j), value, label_value_errors(value), errors);
         }
     }
 }

@@ -9,12 +9,7 @@ use serde_json::{Value, json};
 use super::checks::{Errors, label_selector, supported};
 use super::names;
 
-const ACCESS_MODES: [&str; 4] = [
-    "ReadOnlyMany",
-    "ReadWriteMany",
-    "ReadWriteOnce",
-    "ReadWriteOncePod",
-];
+const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 const VOLUME_MODES: [&str; 2] = ["Block", "Filesystem"];
 const CLAIM: &str = "PersistentVolumeClaim";
 
@@ -49,9 +44,8 @@ pub(super) fn claim_spec_warnings(spec: &Value, path: &FieldPath<'_>) -> Vec<Str
         let amount = Quantity::parse(spec.text(&["resources", field, "storage"])).ok()?;
         let list = resources.child(field);
         let path = list.key("storage");
-        (!amount.is_whole()).then(|| {
-            format!("{path}: fractional byte value \"{amount}\" is invalid, must be an integer")
-        })
+        (!amount.is_whole())
+            .then(|| format!("{path}: fractional byte value \"{amount}\" is invalid, must be an integer"))
     };
     ["requests", "limits"].iter().filter_map(warning).collect()
 }
@@ -194,13 +188,10 @@ mod tests {
 
     #[test]
     fn fractional_byte_amounts_cause_a_warning() {
-        let spec =
-            json!({"resources": {"requests": {"storage": "500m"}, "limits": {"storage": "1Gi"}}});
+        let spec = json!({"resources": {"requests": {"storage": "500m"}, "limits": {"storage": "1Gi"}}});
         assert_eq!(
             claim_spec_warnings(&spec, &FieldPath::root("spec")),
-            [
-                "spec.resources.requests[storage]: fractional byte value \"500m\" is invalid, must be an integer"
-            ]
+            ["spec.resources.requests[storage]: fractional byte value \"500m\" is invalid, must be an integer"]
         );
     }
 }

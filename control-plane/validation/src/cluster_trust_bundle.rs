@@ -44,24 +44,17 @@ fn trust_anchors(bundle: &str, errors: &mut Errors) {
     }
     let blocks = pem::blocks(bundle);
     let entries = blocks.iter().enumerate();
-    let mut messages: Vec<String> = entries
-        .filter_map(|(index, block)| Some(format!("entry {index} {}", anchor_error(block)?)))
-        .collect();
+    let mut messages: Vec<String> =
+        entries.filter_map(|(index, block)| Some(format!("entry {index} {}", anchor_error(block)?))).collect();
     if blocks.is_empty() {
         messages.push("at least one trust anchor must be provided".to_owned());
     } else if messages.is_empty() {
         let mut indices: BTreeMap<&[u8], Vec<String>> = BTreeMap::new();
         for (index, block) in blocks.iter().enumerate() {
-            indices
-                .entry(&block.der)
-                .or_default()
-                .push(index.to_string());
+            indices.entry(&block.der).or_default().push(index.to_string());
         }
         let repeated = indices.values().filter(|indices| indices.len() > 1);
-        messages
-            .extend(repeated.map(|indices| {
-                format!("duplicate trust anchor (indices [{}])", indices.join(" "))
-            }));
+        messages.extend(repeated.map(|indices| format!("duplicate trust anchor (indices [{}])", indices.join(" "))));
     }
     invalid_each(&path, "<value omitted>", messages, errors);
 }
@@ -118,11 +111,7 @@ mod tests {
         ];
         for (bundle, expected) in cases {
             let errors = created(&ClusterTrustBundle, bundle);
-            assert_eq!(
-                errors.len(),
-                usize::from(!expected.is_empty()),
-                "{errors:?}"
-            );
+            assert_eq!(errors.len(), usize::from(!expected.is_empty()), "{errors:?}");
             assert!(errors.concat().ends_with(expected), "{errors:?}");
         }
     }

@@ -32,12 +32,7 @@ pub(super) fn check(conditions: &[Value], path: &FieldPath<'_>, errors: &mut Err
 
 fn one(condition: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let kind = condition.text(&["type"]);
-    invalid_each(
-        &path.child("type"),
-        kind,
-        qualified_name_errors(kind),
-        errors,
-    );
+    invalid_each(&path.child("type"), kind, qualified_name_errors(kind), errors);
     let status = condition.text(&["status"]);
     supported(status, &STATUSES, &path.child("status"), errors);
     let generation = condition.number(&["observedGeneration"]);
@@ -80,44 +75,21 @@ mod tests {
 
     #[test]
     fn each_invalid_field_of_a_status_condition_is_reported() {
-        let good = json!({"type": "Ready", "status": "True", "reason": "Fine", "lastTransitionTime": "2024-01-02T03:04:05Z"});
+        let good =
+            json!({"type": "Ready", "status": "True", "reason": "Fine", "lastTransitionTime": "2024-01-02T03:04:05Z"});
         for (field, value, expect) in [
-            (
-                "type",
-                json!("a b"),
-                "c[0].type: Invalid value: \"a b\": name part must",
-            ),
+            ("type", json!("a b"), "c[0].type: Invalid value: \"a b\": name part must"),
             (
                 "status",
                 json!(""),
                 "c[0].status: Unsupported value: \"\": supported values: \"False\", \"True\", \"Unknown\"",
             ),
-            (
-                "observedGeneration",
-                json!(-1),
-                "c[0].observedGeneration: Invalid value: -1: must be",
-            ),
-            (
-                "lastTransitionTime",
-                json!(null),
-                "c[0].lastTransitionTime: Required value",
-            ),
+            ("observedGeneration", json!(-1), "c[0].observedGeneration: Invalid value: -1: must be"),
+            ("lastTransitionTime", json!(null), "c[0].lastTransitionTime: Required value"),
             ("reason", json!(""), "c[0].reason: Required value"),
-            (
-                "reason",
-                json!("1a"),
-                "c[0].reason: Invalid value: \"1a\": a condition reason must",
-            ),
-            (
-                "reason",
-                json!("a:"),
-                "c[0].reason: Invalid value: \"a:\": a condition reason must",
-            ),
-            (
-                "message",
-                json!("x".repeat(40_000)),
-                "c[0].message: Too long: may not be more than 32768 bytes",
-            ),
+            ("reason", json!("1a"), "c[0].reason: Invalid value: \"1a\": a condition reason must"),
+            ("reason", json!("a:"), "c[0].reason: Invalid value: \"a:\": a condition reason must"),
+            ("message", json!("x".repeat(40_000)), "c[0].message: Too long: may not be more than 32768 bytes"),
         ] {
             let (mut condition, mut errors) = (good.clone(), Errors::new());
             condition[field] = value;
@@ -127,9 +99,6 @@ mod tests {
         }
         let mut errors = Errors::new();
         check(&[good.clone(), good], &FieldPath::root("c"), &mut errors);
-        assert_eq!(
-            errors[0].to_string(),
-            "c[1].type: Duplicate value: \"Ready\""
-        );
+        assert_eq!(errors[0].to_string(), "c[1].type: Duplicate value: \"Ready\"");
     }
 }

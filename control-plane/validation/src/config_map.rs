@@ -76,14 +76,8 @@ mod tests {
     fn immutable_config_maps_cannot_be_changed() {
         let old = json!({"metadata": {}, "immutable": true, "data": {"a": "1"}});
         let new = json!({"metadata": {}, "immutable": true, "data": {"a": "2"}});
-        assert_eq!(
-            updated(&ConfigMap, new, &old),
-            ["data: Forbidden: field is immutable when `immutable` is set"]
-        );
+        assert_eq!(updated(&ConfigMap, new, &old), ["data: Forbidden: field is immutable when `immutable` is set"]);
         let errors = created(&ConfigMap, json!({"metadata": {}, "data": {"a/b": ""}}));
-        assert!(
-            errors[0].starts_with("data[a/b]: Invalid value: \"a/b\": a valid config key must"),
-            "{errors:?}"
-        );
+        assert!(errors[0].starts_with("data[a/b]: Invalid value: \"a/b\": a valid config key must"), "{errors:?}");
     }
 }

@@ -43,18 +43,9 @@ mod tests {
         let good = revision(json!({"spec": {}}));
         assert_eq!(created(&ControllerRevision, good.clone()), [""; 0]);
         for (object, expect) in [
-            (
-                revision(Value::Null),
-                "data: Required value: data is mandatory",
-            ),
-            (
-                revision("text".into()),
-                "data: Required value: data must be a valid JSON object",
-            ),
-            (
-                json!({"revision": -1, "data": {}}),
-                "revision: Invalid value: -1: must be greater than or equal to 0",
-            ),
+            (revision(Value::Null), "data: Required value: data is mandatory"),
+            (revision("text".into()), "data: Required value: data must be a valid JSON object"),
+            (json!({"revision": -1, "data": {}}), "revision: Invalid value: -1: must be greater than or equal to 0"),
         ] {
             assert_eq!(created(&ControllerRevision, object), [expect]);
         }

@@ -63,12 +63,7 @@ impl RestStrategy for Version {
         self.validate_update(object, old, errors)
     }
 
-    fn ratchet_status_update(
-        &self,
-        object: &Value,
-        old: &Value,
-        errors: &mut FieldErrors,
-    ) -> Vec<String> {
+    fn ratchet_status_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) -> Vec<String> {
         self.validate_status_update(object, old, errors)
     }
 

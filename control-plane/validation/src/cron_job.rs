@@ -2,9 +2,7 @@
 //!
 //! Upstream: `pkg/registry/batch/cronjob`.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, Schedule, as_internal, is_time_zone,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Schedule, as_internal, is_time_zone};
 use jiff::tz::TimeZone;
 use serde_json::{Map, Value};
 
@@ -133,8 +131,7 @@ fn time_zone(zone: &str, path: &FieldPath<'_>, errors: &mut Errors) {
         return;
     }
     if zone.eq_ignore_ascii_case("local") {
-        let detail =
-            "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
+        let detail = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
         reject(detail.to_owned());
     }
     if !is_time_zone(zone) {
@@ -183,10 +180,7 @@ mod tests {
                 json!({"timeZone": "europe/berlin"}),
                 "spec.timeZone: Invalid value: \"europe/berlin\": unknown time zone europe/berlin",
             ),
-            (
-                json!({"timeZone": ""}),
-                "spec.timeZone: Invalid value: \"\": timeZone must be nil or non-empty string",
-            ),
+            (json!({"timeZone": ""}), "spec.timeZone: Invalid value: \"\": timeZone must be nil or non-empty string"),
         ] {
             let expect: Vec<&str> = [expect].into_iter().filter(|e| !e.is_empty()).collect();
             assert_eq!(created(&CronJob, cron_job(more)), expect);

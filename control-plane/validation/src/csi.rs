@@ -44,10 +44,7 @@ impl RestStrategy for CsiNode {
                 driver.remove_field(&["allocatable"]);
                 if driver != old {
                     let path = FieldPath::root("spec.drivers");
-                    errors.push(FieldError::immutable(
-                        &path,
-                        as_internal("storage.CSINodeDriver", &driver),
-                    ));
+                    errors.push(FieldError::immutable(&path, as_internal("storage.CSINodeDriver", &driver)));
                 }
             }
         }
@@ -110,9 +107,7 @@ impl RestStrategy for CsiStorageCapacity {
 
     fn warnings(&self, object: &Value, _: Option<&Value>) -> Vec<String> {
         let selector = object.field(&["nodeTopology"]);
-        selector.map_or_else(Vec::new, |selector| {
-            label_selector_warnings(selector, &FieldPath::root("nodeTopology"))
-        })
+        selector.map_or_else(Vec::new, |selector| label_selector_warnings(selector, &FieldPath::root("nodeTopology")))
     }
 }
 

@@ -24,12 +24,7 @@ impl RestStrategy for CsiDriver {
     fn default(&self, object: &mut Value) {
         if let Some(spec) = get_mut(object, &["spec"]) {
             fill(spec, "attachRequired", true);
-            for field in [
-                "podInfoOnMount",
-                "storageCapacity",
-                "requiresRepublish",
-                "seLinuxMount",
-            ] {
+            for field in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
                 fill(spec, field, false);
             }
             if features::enabled(Gate::VolumeLimitScaling) {
@@ -80,15 +75,8 @@ impl RestStrategy for CsiDriver {
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         self.validate_create(object, errors);
         // Earlier versions misspell the field in this error.
-        let attach = if since(KubernetesVersion::V1_37) {
-            "attachRequired"
-        } else {
-            "attachedRequired"
-        };
-        for (field, shown) in [
-            ("attachRequired", attach),
-            ("volumeLifecycleModes", "volumeLifecycleModes"),
-        ] {
+        let attach = if since(KubernetesVersion::V1_37) { "attachRequired" } else { "attachedRequired" };
+        for (field, shown) in [("attachRequired", attach), ("volumeLifecycleModes", "volumeLifecycleModes")] {
             let value = object.field(&["spec", field]);
             if value != old.field(&["spec", field]) {
                 let path = FieldPath::root("spec");
@@ -148,13 +136,7 @@ mod tests {
         let driver = |field: &str, value: Value| json!({"spec": {field: value}});
         let token = |audience: &str, seconds: i64| json!({"audience": audience, "expirationSeconds": seconds});
         for (driver, expected) in [
-            (
-                driver(
-                    "tokenRequests",
-                    json!([token("a", 600), token("b", 1 << 32)]),
-                ),
-                vec![],
-            ),
+            (driver("tokenRequests", json!([token("a", 600), token("b", 1 << 32)])), vec![]),
             (
                 driver("tokenRequests", json!([token("a", 599), token("a", 600)])),
                 vec![
@@ -189,10 +171,7 @@ mod tests {
 
     #[test]
     fn warning_about_csi_token_requests_is_given_on_create_but_not_on_an_unchanged_update() {
-        let driver = stored(
-            &CsiDriver,
-            json!({"spec": {"tokenRequests": [{"audience": "a"}]}}),
-        );
+        let driver = stored(&CsiDriver, json!({"spec": {"tokenRequests": [{"audience": "a"}]}}));
         assert_eq!(CsiDriver.warnings(&driver, None).len(), 1);
         assert_eq!(CsiDriver.warnings(&driver, Some(&driver)).len(), 0);
     }

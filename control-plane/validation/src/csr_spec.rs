@@ -48,11 +48,7 @@ const USAGES: [&str; 23] = [
 pub(super) fn check(spec: &Value, errors: &mut Errors) {
     let path = FieldPath::root("spec");
     if let Some(why) = request_error(spec.text(&["request"])) {
-        errors.push(FieldError::invalid(
-            &path.child("request"),
-            &spec["request"],
-            why,
-        ));
+        errors.push(FieldError::invalid(&path.child("request"), &spec["request"], why));
     }
     usages(spec.list(&["usages"]), &path.child("usages"), errors);
     let signer = path.child("signerName");
@@ -94,12 +90,7 @@ fn usages(usages: &[Value], path: &FieldPath<'_>, errors: &mut Errors) {
     if usages.is_empty() {
         errors.push(FieldError::required(path, ""));
     }
-    let texts = || {
-        usages
-            .iter()
-            .map(|usage| usage.as_str().unwrap_or_default())
-            .enumerate()
-    };
+    let texts = || usages.iter().map(|usage| usage.as_str().unwrap_or_default()).enumerate();
     for (i, usage) in texts().filter(|(_, usage)| !USAGES.contains(usage)) {
         errors.push(FieldError::not_supported(&path.index(i), usage, &USAGES));
     }
@@ -118,33 +109,23 @@ mod tests {
 
     fn problems(changes: Value) -> String {
         let key = KeyPair::generate().unwrap();
-        let request = CertificateParams::default()
-            .serialize_request(&key)
-            .unwrap();
+        let request = CertificateParams::default().serialize_request(&key).unwrap();
         let mut spec = json!({
             "request": STANDARD.encode(request.pem().unwrap()),
             "usages": ["client auth"],
             "signerName": "example.com/a",
         });
-        spec.as_object_mut()
-            .unwrap()
-            .extend(changes.as_object().unwrap().clone());
+        spec.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
         let mut errors = Errors::new();
         check(&spec, &mut errors);
-        errors
-            .iter()
-            .map(|error| format!("{}: {}", error.field, error.detail))
-            .collect()
+        errors.iter().map(|error| format!("{}: {}", error.field, error.detail)).collect()
     }
 
     #[test]
     fn invalid_csr_specs_get_the_same_error_messages_as_upstream() {
         for (changes, expected) in [
             (json!({}), ""),
-            (
-                json!({"request": ""}),
-                "spec.request: PEM block type must be CERTIFICATE REQUEST",
-            ),
+            (json!({"request": ""}), "spec.request: PEM block type must be CERTIFICATE REQUEST"),
             (json!({"usages": []}), "spec.usages: "),
             (json!({"usages": ["any", "any"]}), "spec.usages[1]: "),
             (
@@ -171,15 +152,11 @@ mod tests {
     #[test]
     fn certificate_request_must_be_signed_with_its_own_key() {
         let key = KeyPair::generate().unwrap();
-        let request = CertificateParams::default()
-            .serialize_request(&key)
-            .unwrap();
+        let request = CertificateParams::default().serialize_request(&key).unwrap();
         let mut der = request.der().to_vec();
         *der.last_mut().unwrap() ^= 1;
         let body = STANDARD.encode(der);
-        let pem = format!(
-            "-----BEGIN CERTIFICATE REQUEST-----\n{body}\n-----END CERTIFICATE REQUEST-----\n"
-        );
+        let pem = format!("-----BEGIN CERTIFICATE REQUEST-----\n{body}\n-----END CERTIFICATE REQUEST-----\n");
         let problem = request_error(&STANDARD.encode(pem));
         assert!(problem.unwrap().contains("signature"));
     }

@@ -2,9 +2,7 @@
 //!
 //! Upstream: `pkg/registry/apps/daemonset`.
 
-use api_machinery::{
-    FieldError, FieldPath, LabelSelector, ObjectExt, ObjectMutExt, Timestamp, as_internal,
-};
+use api_machinery::{FieldError, FieldPath, LabelSelector, ObjectExt, ObjectMutExt, Timestamp, as_internal};
 use serde_json::{Map, Value, json};
 
 use super::RestStrategy;
@@ -50,16 +48,8 @@ impl RestStrategy for DaemonSet {
     fn prepare_create(&self, object: &mut Value) {
         let count = template_generation(object).unwrap_or_default().max(1);
         set_template_generation(object, count);
-        let zero = [
-            "currentNumberScheduled",
-            "numberMisscheduled",
-            "desiredNumberScheduled",
-            "numberReady",
-        ];
-        let status: Map<String, Value> = zero
-            .into_iter()
-            .map(|field| (field.to_owned(), json!(0)))
-            .collect();
+        let zero = ["currentNumberScheduled", "numberMisscheduled", "desiredNumberScheduled", "numberReady"];
+        let status: Map<String, Value> = zero.into_iter().map(|field| (field.to_owned(), json!(0))).collect();
         object.set(&["status"], status);
     }
 
@@ -144,8 +134,7 @@ fn strategy(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
             };
             let unavailable = IntOrPercent::checked(rolling, "maxUnavailable", &path, errors);
             let surge = IntOrPercent::checked(rolling, "maxSurge", &path, errors);
-            let (unavailable_path, surge_path) =
-                (path.child("maxUnavailable"), path.child("maxSurge"));
+            let (unavailable_path, surge_path) = (path.child("maxUnavailable"), path.child("maxSurge"));
             unavailable.at_most_all(&unavailable_path, errors);
             surge.at_most_all(&surge_path, errors);
             match (unavailable.is_zero(), surge.is_zero()) {

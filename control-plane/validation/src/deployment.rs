@@ -116,8 +116,7 @@ fn strategy(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
             errors.push(FieldError::required(&rolling_path, detail));
         }
         ("RollingUpdate", Some(rolling)) => {
-            let unavailable =
-                IntOrPercent::checked(rolling, "maxUnavailable", &rolling_path, errors);
+            let unavailable = IntOrPercent::checked(rolling, "maxUnavailable", &rolling_path, errors);
             let surge = IntOrPercent::checked(rolling, "maxSurge", &rolling_path, errors);
             let path = rolling_path.child("maxUnavailable");
             if unavailable.is_zero() && surge.is_zero() {
@@ -155,43 +154,21 @@ mod tests {
             spec["strategy"],
             json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": "25%", "maxSurge": "25%"}})
         );
-        assert_eq!(
-            (&spec["replicas"], &spec["revisionHistoryLimit"]),
-            (&json!(1), &json!(10))
-        );
-        assert_eq!(
-            spec["template"]["spec"]["schedulerName"],
-            "default-scheduler"
-        );
-        assert_eq!(
-            spec["template"]["spec"]["containers"][0]["imagePullPolicy"],
-            "Always"
-        );
+        assert_eq!((&spec["replicas"], &spec["revisionHistoryLimit"]), (&json!(1), &json!(10)));
+        assert_eq!(spec["template"]["spec"]["schedulerName"], "default-scheduler");
+        assert_eq!(spec["template"]["spec"]["containers"][0]["imagePullPolicy"], "Always");
     }
 
     #[test]
     fn deployment_with_a_contradictory_or_unknown_strategy_is_rejected() {
         assert_eq!(
-            created(
-                &Deployment,
-                deployment(json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": 0}}))
-            ),
-            [
-                "spec.strategy.rollingUpdate.maxUnavailable: Invalid value: 0: may not be 0 when `maxSurge` is 0"
-            ]
+            created(&Deployment, deployment(json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": 0}}))),
+            ["spec.strategy.rollingUpdate.maxUnavailable: Invalid value: 0: may not be 0 when `maxSurge` is 0"]
         );
         assert_eq!(
-            created(
-                &Deployment,
-                deployment(json!({"type": "Recreate", "rollingUpdate": {}}))
-            ),
-            [
-                "spec.strategy.rollingUpdate: Forbidden: may not be specified when strategy `type` is 'Recreate'"
-            ]
+            created(&Deployment, deployment(json!({"type": "Recreate", "rollingUpdate": {}}))),
+            ["spec.strategy.rollingUpdate: Forbidden: may not be specified when strategy `type` is 'Recreate'"]
         );
-        assert_eq!(
-            created(&Deployment, deployment(json!({"type": "Other"}))).len(),
-            1
-        );
+        assert_eq!(created(&Deployment, deployment(json!({"type": "Other"}))).len(), 1);
     }
 }

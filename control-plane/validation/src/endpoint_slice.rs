@@ -5,8 +5,7 @@
 use std::collections::HashSet;
 
 use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, dns_label_errors, dns_subdomain_errors,
-    label_value_errors,
+    FieldError, FieldPath, ObjectExt, ObjectMutExt, dns_label_errors, dns_subdomain_errors, label_value_errors,
 };
 use serde_json::Value;
 
@@ -22,10 +21,7 @@ const MAX_PORTS: usize = 20_000;
 const MAX_HINTS: usize = 8;
 const HOSTNAME: &str = "kubernetes.io/hostname";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-const CONTROLLERS: [&str; 2] = [
-    "endpointslice-controller.k8s.io",
-    "endpointslicemirroring-controller.k8s.io",
-];
+const CONTROLLERS: [&str; 2] = ["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
 
 pub(super) struct EndpointSlice;
 
@@ -61,12 +57,7 @@ impl RestStrategy for EndpointSlice {
             return;
         }
         for (i, endpoint) in endpoints.iter().enumerate() {
-            self::endpoint(
-                endpoint,
-                object.text(&["addressType"]),
-                &list.index(i),
-                errors,
-            );
+            self::endpoint(endpoint, object.text(&["addressType"]), &list.index(i), errors);
         }
     }
 
@@ -80,23 +71,15 @@ impl RestStrategy for EndpointSlice {
         if old.is_none() && object.text(&["addressType"]) == "FQDN" {
             warnings.push("spec.addressType: FQDN endpoints are deprecated".to_owned());
         }
-        if object
-            .label(MANAGED_BY)
-            .is_some_and(|name| CONTROLLERS.contains(&name))
-        {
+        if object.label(MANAGED_BY).is_some_and(|name| CONTROLLERS.contains(&name)) {
             return warnings;
         }
         let list = FieldPath::root("endpoints");
         for (i, endpoint) in object.list(&["endpoints"]).iter().enumerate() {
             let path = list.index(i);
             let addresses = path.child("addresses");
-            let texts = endpoint
-                .list(&["addresses"])
-                .iter()
-                .map(|a| a.as_str().unwrap_or_default());
-            let each = texts
-                .enumerate()
-                .filter_map(|(j, text)| ip_warning(&addresses.index(j), text));
+            let texts = endpoint.list(&["addresses"]).iter().map(|a| a.as_str().unwrap_or_default());
+            let each = texts.enumerate().filter_map(|(j, text)| ip_warning(&addresses.index(j), text));
             warnings.extend(each);
         }
         warnings
@@ -121,10 +104,7 @@ fn endpoint(endpoint: &Value, kind: &str, path: &FieldPath<'_>, errors: &mut Err
     let list = path.child("addresses");
     let addresses = endpoint.list(&["addresses"]);
     if addresses.is_empty() {
-        errors.push(FieldError::required(
-            &list,
-            "must contain at least 1 address",
-        ));
+        errors.push(FieldError::required(&list, "must contain at least 1 address"));
     } else if addresses.len() > MAX_ADDRESSES {
         errors.push(FieldError::too_many(&list, addresses.len(), MAX_ADDRESSES));
     }
@@ -133,20 +113,10 @@ fn endpoint(endpoint: &Value, kind: &str, path: &FieldPath<'_>, errors: &mut Err
     }
     let text = |field: &str| endpoint.field(&[field]).and_then(Value::as_str);
     if let Some(name) = text("nodeName") {
-        invalid_each(
-            &path.child("nodeName"),
-            name,
-            dns_subdomain_errors(name),
-            errors,
-        );
+        invalid_each(&path.child("nodeName"), name, dns_subdomain_errors(name), errors);
     }
     if let Some(name) = text("hostname") {
-        invalid_each(
-            &path.child("hostname"),
-            name,
-            dns_label_errors(name),
-            errors,
-        );
+        invalid_each(&path.child("hostname"), name, dns_label_errors(name), errors);
     }
     if let Some(given) = endpoint.field(&["hints"]) {
         let path = path.child("hints");
@@ -195,10 +165,7 @@ fn domain(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     } else if !name.contains('.') {
         let why = "should be a domain with at least two segments separated by dots";
         errors.push(FieldError::invalid(path, name, why));
-    } else if let Some(label) = name
-        .split('.')
-        .find(|label| !dns_label_errors(label).is_empty())
-    {
+    } else if let Some(label) = name.split('.').find(|label| !dns_label_errors(label).is_empty()) {
         let why = dns_label_errors(label).join(",");
         errors.push(FieldError::invalid(path, label, why));
     }
@@ -265,11 +232,7 @@ mod tests {
         for (kind, endpoint, expected) in [
             ("IPv4", json!({"addresses": ["10.0.0.1"]}), ""),
             ("FQDN", json!({"addresses": ["a.example."]}), ""),
-            (
-                "IPv4",
-                json!({}),
-                ".addresses: Required value: must contain at least 1 address",
-            ),
+            ("IPv4", json!({}), ".addresses: Required value: must contain at least 1 address"),
             (
                 "IPv4",
                 json!({"addresses": ["127.0.0.1"]}),
@@ -309,30 +272,18 @@ mod tests {
             json!({"port": 80, "name": "", "protocol": "TCP"})
         );
         object["ports"] = json!([{"port": 80}, {"port": 81}]);
-        assert_eq!(
-            created(&EndpointSlice, object),
-            ["ports[1].name: Duplicate value: \"\""]
-        );
+        assert_eq!(created(&EndpointSlice, object), ["ports[1].name: Duplicate value: \"\""]);
     }
 
     #[test]
     fn deprecated_topology_of_endpoints_is_dropped_on_create_and_when_the_endpoints_change() {
-        let old = slice(
-            "IPv4",
-            json!({"addresses": ["10.0.0.1"], "deprecatedTopology": {HOSTNAME: "n"}}),
-        );
+        let old = slice("IPv4", json!({"addresses": ["10.0.0.1"], "deprecatedTopology": {HOSTNAME: "n"}}));
         let mut new = old.clone();
         EndpointSlice.prepare_update(&mut new, &old);
         assert_eq!(new, old);
         new["endpoints"][0]["addresses"] = json!(["10.0.0.2"]);
         EndpointSlice.prepare_update(&mut new, &old);
-        assert_eq!(
-            new["endpoints"][0],
-            json!({"addresses": ["10.0.0.2"], "nodeName": "n"})
-        );
-        assert_eq!(
-            stored(&EndpointSlice, old)["endpoints"][0],
-            json!({"addresses": ["10.0.0.1"]})
-        );
+        assert_eq!(new["endpoints"][0], json!({"addresses": ["10.0.0.2"], "nodeName": "n"}));
+        assert_eq!(stored(&EndpointSlice, old)["endpoints"][0], json!({"addresses": ["10.0.0.1"]}));
     }
 }

@@ -3,8 +3,7 @@
 //! Upstream: `pkg/registry/core/endpoint`.
 
 use api_machinery::{
-    FieldError, FieldPath, ObjectExt, dns_label_errors, dns_subdomain_errors, port_number_errors,
-    qualified_name_errors,
+    FieldError, FieldPath, ObjectExt, dns_label_errors, dns_subdomain_errors, port_number_errors, qualified_name_errors,
 };
 use serde_json::Value;
 
@@ -35,10 +34,7 @@ impl RestStrategy for Endpoints {
         let list = FieldPath::root("subsets");
         for (i, subset) in object.list(&["subsets"]).iter().enumerate() {
             let path = list.index(i);
-            if ADDRESSES
-                .iter()
-                .all(|field| subset.list(&[field]).is_empty())
-            {
+            if ADDRESSES.iter().all(|field| subset.list(&[field]).is_empty()) {
                 let why = "must specify `addresses` or `notReadyAddresses`";
                 errors.push(FieldError::required(&path, why));
             }
@@ -81,20 +77,10 @@ fn address(address: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     legacy_ip(ip, &location, errors);
     let name = address.text(&["hostname"]);
     if !name.is_empty() {
-        invalid_each(
-            &path.child("hostname"),
-            name,
-            dns_label_errors(name),
-            errors,
-        );
+        invalid_each(&path.child("hostname"), name, dns_label_errors(name), errors);
     }
     if let Some(name) = address.field(&["nodeName"]).and_then(Value::as_str) {
-        invalid_each(
-            &path.child("nodeName"),
-            name,
-            dns_subdomain_errors(name),
-            errors,
-        );
+        invalid_each(&path.child("nodeName"), name, dns_subdomain_errors(name), errors);
     }
     endpoint_ip(ip, &location, errors);
 }
@@ -115,12 +101,7 @@ fn port(port: &Value, is_named: bool, path: &FieldPath<'_>, errors: &mut Errors)
 /// Validates the `appProtocol` of a port, for every kind that has ports.
 pub(super) fn app_protocol(port: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if let Some(name) = port.field(&["appProtocol"]).and_then(Value::as_str) {
-        invalid_each(
-            &path.child("appProtocol"),
-            name,
-            qualified_name_errors(name),
-            errors,
-        );
+        invalid_each(&path.child("appProtocol"), name, qualified_name_errors(name), errors);
     }
 }
 
@@ -159,13 +140,9 @@ mod tests {
 
     #[test]
     fn non_canonical_endpoint_addresses_cause_a_warning() {
-        let mut object =
-            json!({"metadata": {"name": "e"}, "subsets": [{"addresses": [{"ip": "FE80::1"}]}]});
+        let mut object = json!({"metadata": {"name": "e"}, "subsets": [{"addresses": [{"ip": "FE80::1"}]}]});
         let warnings = Endpoints.warnings(&object, None);
-        assert!(
-            warnings[0].starts_with("subsets[0].addresses[0].ip: IPv6 address"),
-            "{warnings:?}"
-        );
+        assert!(warnings[0].starts_with("subsets[0].addresses[0].ip: IPv6 address"), "{warnings:?}");
         object["metadata"]["labels"] = json!({MANAGED_BY: "endpoint-controller"});
         assert!(Endpoints.warnings(&object, None).is_empty());
     }

@@ -34,8 +34,7 @@ impl SubresourceStrategy for EphemeralContainers {
         );
         let path = FieldPath::root("spec.ephemeralContainers");
         let containers = pod.list(&["spec", "ephemeralContainers"]).iter();
-        let containers: HashMap<&str, &Value> =
-            containers.map(|new| (new.text(&["name"]), new)).collect();
+        let containers: HashMap<&str, &Value> = containers.map(|new| (new.text(&["name"]), new)).collect();
         for old in old.list(&["spec", "ephemeralContainers"]) {
             let name = old.text(&["name"]);
             // A patch may have put them into another order.
@@ -80,16 +79,10 @@ mod tests {
         let more = json!({"name": "more", "image": "tools"});
         assert_eq!(errors(json!([look]), json!([])), [""; 0]);
         assert_eq!(errors(json!([more, look]), json!([look])), [""; 0]);
-        let found = errors(
-            json!([{"name": "look", "image": "other"}]),
-            json!([look, more]),
-        );
+        let found = errors(json!([{"name": "look", "image": "other"}]), json!([look, more]));
         let what = "spec.ephemeralContainers: Forbidden: existing ephemeral containers";
         assert!(found[0].starts_with(&format!("{what} \"look\" may not be changed\n")));
-        assert_eq!(
-            found[1..],
-            [format!("{what} \"more\" may not be removed\n")]
-        );
+        assert_eq!(found[1..], [format!("{what} \"more\" may not be removed\n")]);
     }
 
     #[test]

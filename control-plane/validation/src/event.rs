@@ -83,11 +83,7 @@ impl RestStrategy for StrictEvent {
             series(event, errors);
         }
         for (field, shown) in IMMUTABLE_FIELDS {
-            let stored = if field == REPORTER.0 {
-                REPORTER.1
-            } else {
-                field
-            };
+            let stored = if field == REPORTER.0 { REPORTER.1 } else { field };
             let shown = |event: &Value| as_internal(shown, event.field(&[stored]));
             if event.field(&[stored]) != old.field(&[stored]) && shown(event) != shown(old) {
                 let path = FieldPath::root(field);
@@ -185,26 +181,10 @@ mod tests {
         assert_eq!(created(&StrictEvent, new_event()), [""; 0]);
         for (field, value, expect) in [
             ("action", json!(""), "action: Required value"),
-            (
-                "reason",
-                json!("x".repeat(129)),
-                "reason: Invalid value: \"\": can have at most 128 characters",
-            ),
-            (
-                "type",
-                json!("Odd"),
-                "type: Invalid value: \"\": has invalid value: Odd",
-            ),
-            (
-                "count",
-                json!(1),
-                "count: Invalid value: \"\": needs to be unset",
-            ),
-            (
-                "reportingComponent",
-                json!("a b"),
-                "reportingController: Invalid value: \"a b\": name part must",
-            ),
+            ("reason", json!("x".repeat(129)), "reason: Invalid value: \"\": can have at most 128 characters"),
+            ("type", json!("Odd"), "type: Invalid value: \"\": has invalid value: Odd"),
+            ("count", json!(1), "count: Invalid value: \"\": needs to be unset"),
+            ("reportingComponent", json!("a b"), "reportingController: Invalid value: \"a b\": name part must"),
             (
                 "series",
                 json!({"count": 1, "lastObservedTime": "2024-01-02T03:04:05.000000Z"}),
@@ -227,10 +207,7 @@ mod tests {
         assert_eq!(updated(&StrictEvent, event, &old), [""; 0]);
         let mut event = new_event();
         event["type"] = Value::Null;
-        assert_eq!(
-            updated(&StrictEvent, event.clone(), &old),
-            ["type: Invalid value: \"\": field is immutable"]
-        );
+        assert_eq!(updated(&StrictEvent, event.clone(), &old), ["type: Invalid value: \"\": field is immutable"]);
         assert_eq!(updated(&Event, event, &old), [""; 0]);
     }
 }

@@ -92,10 +92,7 @@ pub struct ExpressionCompiler {
 impl ExpressionCompiler {
     /// Creates a compiler for the match conditions of a webhook.
     pub fn of_webhook() -> Self {
-        Self {
-            authorizer: true,
-            ..Self::default()
-        }
+        Self { authorizer: true, ..Self::default() }
     }
 
     /// Compiles an expression that must evaluate to the `expected` type.
@@ -103,15 +100,9 @@ impl ExpressionCompiler {
     /// # Errors
     ///
     /// Fails if the expression is invalid or has another type.
-    pub fn compile(
-        &self,
-        text: &str,
-        expected: ReturnType,
-    ) -> Result<CompiledExpression, CompileError> {
-        let mut environment = Environment::admission(AdmissionVariables {
-            params: self.params,
-            authorizer: self.authorizer,
-        });
+    pub fn compile(&self, text: &str, expected: ReturnType) -> Result<CompiledExpression, CompileError> {
+        let mut environment =
+            Environment::admission(AdmissionVariables { params: self.params, authorizer: self.authorizer });
         if let Some(variables) = &self.variables {
             environment = environment.composed(variables);
         }
@@ -119,21 +110,16 @@ impl ExpressionCompiler {
             environment = environment.with_patches();
         }
         let checked = environment.check(text);
-        let checked = checked
-            .map_err(|issues| CompileError::Invalid(format!("compilation failed: {issues}")))?;
+        let checked = checked.map_err(|issues| CompileError::Invalid(format!("compilation failed: {issues}")))?;
         let output = checked.output();
         if let Some(name) = unwanted(expected, output) {
             let why = format!("must evaluate to {name} but got {output}");
             return Err(CompileError::Invalid(why));
         }
-        let program = checked.program().map_err(|error| {
-            CompileError::Internal(format!("program instantiation failed: {error}"))
-        })?;
-        Ok(CompiledExpression {
-            program,
-            reads: UsedVariables::of(&checked),
-            kind: output.named_elsewhere(),
-        })
+        let program = checked
+            .program()
+            .map_err(|error| CompileError::Internal(format!("program instantiation failed: {error}")))?;
+        Ok(CompiledExpression { program, reads: UsedVariables::of(&checked), kind: output.named_elsewhere() })
     }
 
     /// Compiles a variable's expression. Later expressions can refer to it as `variables.NAME`, even if it is invalid.
@@ -141,11 +127,7 @@ impl ExpressionCompiler {
     /// # Errors
     ///
     /// Fails if the expression is invalid.
-    pub fn compile_variable(
-        &mut self,
-        name: &str,
-        text: &str,
-    ) -> Result<CompiledExpression, CompileError> {
+    pub fn compile_variable(&mut self, name: &str, text: &str) -> Result<CompiledExpression, CompileError> {
         let compiled = self.compile(text, ReturnType::Anything);
         let kind = match &compiled {
             Ok(compiled) => compiled.kind.clone(),
@@ -187,38 +169,18 @@ mod tests {
         let mut expressions = ExpressionCompiler::default();
         let _ = expressions.compile_variable("count", "1 + 1");
         let rejection = expressions.compile(text, expected).err();
-        assert_eq!(
-            rejection.as_ref().map_or("", CompileError::text),
-            expect,
-            "{text}"
-        );
+        assert_eq!(rejection.as_ref().map_or("", CompileError::text), expect, "{text}");
     }
 
     #[test]
     fn cel_expression_with_the_wrong_result_type_is_rejected() {
         check("variables.count > 1", ReturnType::Bool, "");
-        check(
-            "variables.count",
-            ReturnType::Bool,
-            "must evaluate to bool but got int",
-        );
+        check("variables.count", ReturnType::Bool, "must evaluate to bool but got int");
         check("null", ReturnType::TextOrNull, "");
-        check(
-            "1",
-            ReturnType::TextOrNull,
-            "must evaluate to one of [string null_type] but got int",
-        );
+        check("1", ReturnType::TextOrNull, "must evaluate to one of [string null_type] but got int");
         check("[JSONPatch{op: 'test'}]", ReturnType::Patches, "");
-        check(
-            "['x']",
-            ReturnType::Patches,
-            "must evaluate to list(JSONPatch) but got list(string)",
-        );
-        check(
-            "Object{spec: Object.spec{a: 1}}",
-            ReturnType::Configuration,
-            "",
-        );
+        check("['x']", ReturnType::Patches, "must evaluate to list(JSONPatch) but got list(string)");
+        check("Object{spec: Object.spec{a: 1}}", ReturnType::Configuration, "");
         check(
             "int('x') > 0",
             ReturnType::Bool,

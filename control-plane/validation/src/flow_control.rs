@@ -27,9 +27,7 @@ pub(super) fn is_same(one: &Value, other: &Value) -> bool {
             let mut keys = a.keys().chain(b.keys());
             keys.all(|key| is_same(&one[key.as_str()], &other[key.as_str()]))
         }
-        (Value::Array(a), Value::Array(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b))
-        }
+        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b)),
         _ => one == other || (is_empty(one) && is_empty(other)),
     }
 }

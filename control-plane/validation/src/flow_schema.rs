@@ -2,9 +2,7 @@
 //!
 //! Upstream: `pkg/registry/flowcontrol/flowschema`.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, as_internal, dns_label_errors, dns_subdomain_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal, dns_label_errors, dns_subdomain_errors};
 use serde_json::{Value, json};
 
 use super::RestStrategy;
@@ -17,22 +15,8 @@ const LAST_PRECEDENCE: i64 = 10_000;
 const DISTINGUISHERS: [&str; 2] = ["ByNamespace", "ByUser"];
 const SUBJECTS: [&str; 3] = ["Group", "ServiceAccount", "User"];
 /// The kinds of subject in a FlowSchema's rule, each with the field that names a subject of that kind.
-const SUBJECT_FIELDS: [(&str, &str); 3] = [
-    ("ServiceAccount", "serviceAccount"),
-    ("User", "user"),
-    ("Group", "group"),
-];
-const VERBS: [&str; 9] = [
-    "create",
-    "delete",
-    "deletecollection",
-    "get",
-    "list",
-    "patch",
-    "proxy",
-    "update",
-    "watch",
-];
+const SUBJECT_FIELDS: [(&str, &str); 3] = [("ServiceAccount", "serviceAccount"), ("User", "user"), ("Group", "group")];
+const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 
 pub(super) struct FlowSchema;
 
@@ -56,10 +40,7 @@ impl RestStrategy for FlowSchema {
         }
         let level = path.child("priorityLevelConfiguration.name");
         match spec.text(&["priorityLevelConfiguration", "name"]) {
-            "" => errors.push(FieldError::required(
-                &level,
-                "must reference a priority level",
-            )),
+            "" => errors.push(FieldError::required(&level, "must reference a priority level")),
             name => invalid_each(&level, name, dns_subdomain_errors(name), errors),
         }
         let list = path.child("rules");
@@ -111,9 +92,7 @@ fn precedence(name: &str, spec: &Value, path: &FieldPath<'_>, errors: &mut Error
     let precedence = spec.number(&["matchingPrecedence"]).unwrap_or_default();
     let why = match precedence {
         ..=0 => "must be a positive value".to_owned(),
-        1 if name != "exempt" => {
-            "only the schema named 'exempt' may have matchingPrecedence 1".to_owned()
-        }
+        1 if name != "exempt" => "only the schema named 'exempt' may have matchingPrecedence 1".to_owned(),
         1..=LAST_PRECEDENCE => return,
         _ => format!("must not be greater than {LAST_PRECEDENCE}"),
     };
@@ -130,10 +109,7 @@ fn rule_with_subjects(rule: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     for (i, subject) in rule.list(&["subjects"]).iter().enumerate() {
         self::subject(subject, &subjects.index(i), errors);
     }
-    let (resources, urls) = (
-        rule.list(&["resourceRules"]),
-        rule.list(&["nonResourceRules"]),
-    );
+    let (resources, urls) = (rule.list(&["resourceRules"]), rule.list(&["nonResourceRules"]));
     if resources.is_empty() && urls.is_empty() {
         let why = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.push(FieldError::required(path, why));
@@ -151,17 +127,12 @@ fn rule_with_subjects(rule: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
 fn subject(subject: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let kind = subject.text(&["kind"]);
     if !SUBJECTS.contains(&kind) {
-        errors.push(FieldError::not_supported(
-            &path.child("kind"),
-            kind,
-            &SUBJECTS,
-        ));
+        errors.push(FieldError::not_supported(&path.child("kind"), kind, &SUBJECTS));
         return;
     }
     // What its own kind asks for comes first.
     type Fields = Vec<(&'static str, &'static str)>;
-    let (own, others): (Fields, Fields) =
-        SUBJECT_FIELDS.into_iter().partition(|(of, _)| *of == kind);
+    let (own, others): (Fields, Fields) = SUBJECT_FIELDS.into_iter().partition(|(of, _)| *of == kind);
     for (other, field) in own.into_iter().chain(others) {
         let path = path.child(field);
         match subject.field(&[field]) {
@@ -219,19 +190,14 @@ fn verbs(rule: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if verbs.is_empty() {
         let why = "verbs must contain at least one value";
         errors.push(FieldError::required(&path, why));
-    } else if !has_wildcard(verbs, "verbs", &path, errors)
-        && !texts(verbs).all(|verb| VERBS.contains(&verb))
-    {
+    } else if !has_wildcard(verbs, "verbs", &path, errors) && !texts(verbs).all(|verb| VERBS.contains(&verb)) {
         errors.push(FieldError::not_supported(&path, verbs, &VERBS));
     }
 }
 
 fn resource_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     verbs(rule, path, errors);
-    for (field, one, others) in [
-        ("apiGroups", "api group", "api groups"),
-        ("resources", "resource", "resources"),
-    ] {
+    for (field, one, others) in [("apiGroups", "api group", "api groups"), ("resources", "resource", "resources")] {
         let (list, path) = (rule.list(&[field]), path.child(field));
         if list.is_empty() {
             let why = format!("resource rules must supply at least one {one}");
@@ -245,9 +211,9 @@ fn resource_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         errors.push(FieldError::required(&path, why));
     } else if !has_wildcard(list, "namespaces", &path, errors) {
         for (i, namespace) in texts(list).enumerate() {
-            let messages = dns_label_errors(namespace).into_iter().map(|message| {
-                format!("each member of this list must be '*' or a DNS-1123 label; {message}")
-            });
+            let messages = dns_label_errors(namespace)
+                .into_iter()
+                .map(|message| format!("each member of this list must be '*' or a DNS-1123 label; {message}"));
             invalid_each(&path.index(i), namespace, messages.collect(), errors);
         }
     }
@@ -255,10 +221,7 @@ fn resource_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
 
 fn url_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     verbs(rule, path, errors);
-    let (urls, path) = (
-        rule.list(&["nonResourceURLs"]),
-        path.child("nonResourceURLs"),
-    );
+    let (urls, path) = (rule.list(&["nonResourceURLs"]), path.child("nonResourceURLs"));
     if urls.is_empty() {
         let why = "nonResourceURLs must contain at least one value";
         errors.push(FieldError::required(&path, why));
@@ -305,10 +268,7 @@ mod tests {
                 json!({"kind": "Other"}),
                 "kind: Unsupported value: \"Other\": supported values: \"Group\", \"ServiceAccount\", \"User\"",
             ),
-            (
-                json!({"kind": "User"}),
-                "user: Required value: user is required when subject kind is 'User'",
-            ),
+            (json!({"kind": "User"}), "user: Required value: user is required when subject kind is 'User'"),
             (
                 json!({"kind": "User", "user": {"name": "a"}, "group": {"name": "b"}}),
                 "group: Forbidden: group is forbidden when subject kind is not 'Group'",
@@ -328,14 +288,8 @@ mod tests {
     fn flow_schema_rules_are_validated() {
         let subject = json!({"kind": "User", "user": {"name": "a"}});
         for (rules, expected) in [
-            (
-                json!({"nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["/a/*"]}]}),
-                "",
-            ),
-            (
-                json!({}),
-                ": Required value: at least one of resourceRules and nonResourceRules has to be non-empty",
-            ),
+            (json!({"nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["/a/*"]}]}), ""),
+            (json!({}), ": Required value: at least one of resourceRules and nonResourceRules has to be non-empty"),
             (
                 json!({"nonResourceRules": [{"verbs": ["*", "get"], "nonResourceURLs": ["/*/a"]}]}),
                 ".nonResourceRules[0].verbs: Invalid value: [\"*\",\"get\"]: if '*' is present, must not specify other verbs\
@@ -360,15 +314,9 @@ mod tests {
         assert_eq!(created(&FlowSchema, object.clone()), [""; 0]);
         object["spec"]["matchingPrecedence"] = 9000.into();
         let errors = created(&FlowSchema, object).concat();
-        assert!(
-            errors.ends_with("spec of 'catch-all' must equal the fixed value"),
-            "{errors}"
-        );
+        assert!(errors.ends_with("spec of 'catch-all' must equal the fixed value"), "{errors}");
         let first = json!({"metadata": {"name": "mine"}, "spec": mandatory("exempt")});
         let errors = created(&FlowSchema, first).concat();
-        assert!(
-            errors.contains("only the schema named 'exempt'"),
-            "{errors}"
-        );
+        assert!(errors.contains("only the schema named 'exempt'"), "{errors}");
     }
 }

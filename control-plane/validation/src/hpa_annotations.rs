@@ -25,10 +25,7 @@ pub fn drop_round_trip_annotations(object: &mut Value) {
     let Some(annotations) = object.annotations() else {
         return;
     };
-    if !ROUND_TRIP
-        .iter()
-        .any(|name| annotations.contains_key(*name))
-    {
+    if !ROUND_TRIP.iter().any(|name| annotations.contains_key(*name)) {
         return;
     }
     for name in ROUND_TRIP {

@@ -36,8 +36,7 @@ fn is_name(name: &str) -> bool {
         }
         _ => (None, name),
     };
-    let is_number =
-        name.len() == 64 && name.bytes().all(|byte| b"0123456789abcdef".contains(&byte));
+    let is_number = name.len() == 64 && name.bytes().all(|byte| b"0123456789abcdef".contains(&byte));
     !is_number
         && path.len() <= PATH_BYTES
         && registry.is_none_or(|registry| is_registry(registry) || is_component(registry))
@@ -47,13 +46,9 @@ fn is_name(name: &str) -> bool {
 /// Returns whether a path component consists of lower-case words separated by a dot, one or two underscores, or dashes.
 fn is_component(component: &str) -> bool {
     let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    let ends_well = component.bytes().next().is_some_and(is_word)
-        && component.bytes().last().is_some_and(is_word);
+    let ends_well = component.bytes().next().is_some_and(is_word) && component.bytes().last().is_some_and(is_word);
     let mut between = component.split(|character: char| u8::try_from(character).is_ok_and(is_word));
-    ends_well
-        && between.all(|part| {
-            matches!(part, "" | "." | "_" | "__") || part.bytes().all(|byte| byte == b'-')
-        })
+    ends_well && between.all(|part| matches!(part, "" | "." | "_" | "__") || part.bytes().all(|byte| byte == b'-'))
 }
 
 fn is_registry(registry: &str) -> bool {
@@ -62,18 +57,13 @@ fn is_registry(registry: &str) -> bool {
         _ => (registry, "0"),
     };
     let is_port = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
-    let is_ipv6 = |text: &str| {
-        text.bytes()
-            .all(|byte| byte.is_ascii_hexdigit() || byte == b':')
-    };
+    let is_ipv6 = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b':');
     let is_label = |label: &str| {
         let is_inside = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
         let ends_well = !label.is_empty() && !label.starts_with('-') && !label.ends_with('-');
         ends_well && label.bytes().all(is_inside)
     };
-    let address = host
-        .strip_prefix('[')
-        .and_then(|rest| rest.strip_suffix(']'));
+    let address = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     is_port && address.map_or_else(|| host.split('.').all(is_label), is_ipv6)
 }
 
@@ -81,21 +71,14 @@ fn is_tag(tag: &str) -> bool {
     let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     tag.len() <= TAG_BYTES
         && tag.bytes().next().is_some_and(is_word)
-        && tag
-            .bytes()
-            .all(|byte| is_word(byte) || b".-".contains(&byte))
+        && tag.bytes().all(|byte| is_word(byte) || b".-".contains(&byte))
 }
 
 fn is_digest(digest: &str) -> bool {
     DIGESTS.iter().any(|(algorithm, digits)| {
-        let number = digest
-            .strip_prefix(algorithm)
-            .and_then(|rest| rest.strip_prefix(':'));
+        let number = digest.strip_prefix(algorithm).and_then(|rest| rest.strip_prefix(':'));
         number.is_some_and(|number| {
-            number.len() == *digits
-                && number
-                    .bytes()
-                    .all(|byte| b"0123456789abcdef".contains(&byte))
+            number.len() == *digits && number.bytes().all(|byte| b"0123456789abcdef".contains(&byte))
         })
     })
 }

@@ -9,13 +9,7 @@ use serde_json::Value;
 use super::checks::Errors;
 
 /// Checks that the field at `path` has not changed. `go_type` is the field's type, as [`as_internal`] names it.
-pub(super) fn immutable_field(
-    go_type: &str,
-    object: &Value,
-    old: &Value,
-    path: &[&str],
-    errors: &mut Errors,
-) {
+pub(super) fn immutable_field(go_type: &str, object: &Value, old: &Value, path: &[&str], errors: &mut Errors) {
     let new = object.field(path);
     if new != old.field(path) {
         let name = path.join(".");

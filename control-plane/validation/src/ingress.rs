@@ -3,8 +3,8 @@
 //! Upstream: `pkg/registry/networking/ingress`.
 
 use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, dns_label_errors, dns_subdomain_errors,
-    port_name_errors, port_number_errors, wildcard_subdomain_errors,
+    FieldError, FieldPath, ObjectExt, ObjectMutExt, dns_label_errors, dns_subdomain_errors, port_name_errors,
+    port_number_errors, wildcard_subdomain_errors,
 };
 use serde_json::{Value, json};
 
@@ -74,9 +74,7 @@ pub(super) fn entry_points(object: &Value) -> &[Value] {
 pub(super) fn entry_point_warnings(object: &Value) -> Vec<String> {
     let list = FieldPath::root("status.loadBalancer.ingress");
     let addresses = entry_points(object).iter().map(|point| point.text(&["ip"]));
-    let warnings = addresses
-        .enumerate()
-        .map(|(i, ip)| ip_warning(&list.index(i), ip));
+    let warnings = addresses.enumerate().map(|(i, ip)| ip_warning(&list.index(i), ip));
     warnings.flatten().collect()
 }
 
@@ -131,11 +129,7 @@ fn spec(spec: &Value, errors: &mut Errors) {
 }
 
 fn host_errors(host: &str) -> Vec<String> {
-    if host.contains('*') {
-        wildcard_subdomain_errors(host)
-    } else {
-        dns_subdomain_errors(host)
-    }
+    if host.contains('*') { wildcard_subdomain_errors(host) } else { dns_subdomain_errors(host) }
 }
 
 fn tls(tls: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
@@ -174,10 +168,7 @@ fn rule(rule: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
 fn http_path(entry: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let location = path.child("pathType");
     let Some(kind) = entry.field(&["pathType"]).and_then(Value::as_str) else {
-        errors.push(FieldError::required(
-            &location,
-            "pathType must be specified",
-        ));
+        errors.push(FieldError::required(&location, "pathType must be specified"));
         return;
     };
     let text = entry.text(&["path"]);
@@ -191,13 +182,9 @@ fn http_path(entry: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
             reject("must be an absolute path".to_owned());
         }
         if !is_free {
-            let parts = INVALID_PATH_SEQUENCES
-                .iter()
-                .filter(|part| text.contains(**part));
+            let parts = INVALID_PATH_SEQUENCES.iter().filter(|part| text.contains(**part));
             parts.for_each(|part| reject(format!("must not contain '{part}'")));
-            let ends = INVALID_PATH_SUFFIXES
-                .iter()
-                .filter(|end| text.ends_with(**end));
+            let ends = INVALID_PATH_SUFFIXES.iter().filter(|end| text.ends_with(**end));
             ends.for_each(|end| reject(format!("cannot end with '{end}'")));
         }
     }
@@ -229,10 +216,7 @@ fn service(service: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
     let number = service.number(&["port", "number"]).unwrap_or_default();
     match (service.text(&["port", "name"]), number) {
-        ("", 0) => errors.push(FieldError::required(
-            path,
-            "port name or number is required",
-        )),
+        ("", 0) => errors.push(FieldError::required(path, "port name or number is required")),
         ("", number) => {
             let path = path.child("service.port.number");
             let messages = port_number_errors(number).into_iter();
@@ -261,27 +245,15 @@ mod tests {
     #[test]
     fn ingress_backends_are_validated() {
         for (backend, expected) in [
-            (
-                json!({"service": {"name": "s", "port": {"number": 80}}}),
-                "",
-            ),
-            (
-                json!({}),
-                ": Invalid value: \"\": resource or service backend is required",
-            ),
-            (
-                json!({"service": {"name": "s"}}),
-                ": Required value: port name or number is required",
-            ),
+            (json!({"service": {"name": "s", "port": {"number": 80}}}), ""),
+            (json!({}), ": Invalid value: \"\": resource or service backend is required"),
+            (json!({"service": {"name": "s"}}), ": Required value: port name or number is required"),
             (
                 json!({"service": {"port": {"name": "a--b"}}}),
                 ".service.name: Required value\
                  .service.port.name: Invalid value: \"a--b\": must not contain consecutive hyphens",
             ),
-            (
-                json!({"resource": {"kind": "K"}}),
-                ".resource.name: Required value",
-            ),
+            (json!({"resource": {"kind": "K"}}), ".resource.name: Required value"),
         ] {
             let errors = created(&Ingress, ingress(json!({"defaultBackend": backend}))).concat();
             assert_eq!(errors.replace("spec.defaultBackend", ""), expected);
@@ -293,22 +265,10 @@ mod tests {
         for (path, expected) in [
             (json!({"path": "/a", "pathType": "Prefix"}), ""),
             (json!({"pathType": "ImplementationSpecific"}), ""),
-            (
-                json!({"path": "/a"}),
-                "pathType: Required value: pathType must be specified",
-            ),
-            (
-                json!({"path": "a", "pathType": "Exact"}),
-                "path: Invalid value: \"a\": must be an absolute path",
-            ),
-            (
-                json!({"path": "/a//b", "pathType": "Exact"}),
-                "path: Invalid value: \"/a//b\": must not contain '//'",
-            ),
-            (
-                json!({"path": "/a/..", "pathType": "Exact"}),
-                "path: Invalid value: \"/a/..\": cannot end with '/..'",
-            ),
+            (json!({"path": "/a"}), "pathType: Required value: pathType must be specified"),
+            (json!({"path": "a", "pathType": "Exact"}), "path: Invalid value: \"a\": must be an absolute path"),
+            (json!({"path": "/a//b", "pathType": "Exact"}), "path: Invalid value: \"/a//b\": must not contain '//'"),
+            (json!({"path": "/a/..", "pathType": "Exact"}), "path: Invalid value: \"/a/..\": cannot end with '/..'"),
             (
                 json!({"pathType": ""}),
                 "pathType: Unsupported value: \"\": supported values: \"Exact\", \"ImplementationSpecific\", \"Prefix\"",

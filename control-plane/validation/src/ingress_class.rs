@@ -2,9 +2,7 @@
 //!
 //! Upstream: `pkg/registry/networking/ingressclass`.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, dns_label_errors, dns_subdomain_errors, path_segment_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, dns_label_errors, dns_subdomain_errors, path_segment_errors};
 use serde_json::Value;
 
 use super::RestStrategy;
@@ -45,12 +43,7 @@ impl RestStrategy for IngressClass {
 /// Validates a reference to another object by group, kind and name.
 pub(super) fn typed_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if let Some(group) = reference.field(&["apiGroup"]).and_then(Value::as_str) {
-        invalid_each(
-            &path.child("apiGroup"),
-            group,
-            dns_subdomain_errors(group),
-            errors,
-        );
+        invalid_each(&path.child("apiGroup"), group, dns_subdomain_errors(group), errors);
     }
     for field in ["kind", "name"] {
         let path = path.child(field);
@@ -76,12 +69,7 @@ fn parameters(parameters: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
             let why = "`parameters.scope` is set to 'Cluster'";
             errors.push(FieldError::forbidden(&location, why));
         }
-        (scope, _) => supported(
-            scope,
-            &["Cluster", "Namespace"],
-            &path.child("scope"),
-            errors,
-        ),
+        (scope, _) => supported(scope, &["Cluster", "Namespace"], &path.child("scope"), errors),
     }
 }
 
@@ -96,9 +84,7 @@ mod tests {
     fn ingress_class_validation_errors_match_upstream() {
         let parameters = |more: Value| {
             let mut all = json!({"kind": "K", "name": "n"});
-            all.as_object_mut()
-                .unwrap()
-                .extend(more.as_object().unwrap().clone());
+            all.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             json!({"controller": "a.io/b", "parameters": all})
         };
         for (spec, expected) in [
@@ -109,10 +95,7 @@ mod tests {
                 json!({"controller": "a.io"}),
                 "controller: Invalid value: \"a.io\": must be a domain-prefixed path (such as \"acme.io/foo\")",
             ),
-            (
-                parameters(json!({"name": ""})),
-                "parameters.name: Required value",
-            ),
+            (parameters(json!({"name": ""})), "parameters.name: Required value"),
             (
                 parameters(json!({"namespace": "a"})),
                 "parameters.namespace: Forbidden: `parameters.scope` is set to 'Cluster'",

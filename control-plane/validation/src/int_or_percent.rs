@@ -17,11 +17,7 @@ pub(super) struct IntOrPercent<'a> {
 impl<'a> IntOrPercent<'a> {
     fn of(shown: &'a Value) -> Self {
         let Value::String(text) = shown else {
-            return Self {
-                shown,
-                number: shown.as_i64().unwrap_or_default(),
-                is_percentage: false,
-            };
+            return Self { shown, number: shown.as_i64().unwrap_or_default(), is_percentage: false };
         };
         let digits = text.strip_suffix('%').filter(|digits| all_digits(digits));
         Self {
@@ -36,12 +32,7 @@ impl<'a> IntOrPercent<'a> {
     }
 
     /// Reads and validates `field` of `object`, which is a non-negative integer or a percentage. An unset field is zero.
-    pub fn checked(
-        object: &'a Value,
-        field: &str,
-        path: &FieldPath<'_>,
-        errors: &mut Errors,
-    ) -> Self {
+    pub fn checked(object: &'a Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors) -> Self {
         let Some(value) = object.field(&[field]) else {
             return Self::of(&Value::Null);
         };
@@ -92,11 +83,7 @@ mod tests {
             (json!("5"), false, "a valid percent string must be"),
             (json!("x%"), true, "a valid percent string must be"),
             (json!("101%"), false, "must not be greater than 100%"),
-            (
-                json!("99999999999999999999%"),
-                false,
-                "must not be greater than 100%",
-            ),
+            (json!("99999999999999999999%"), false, "must not be greater than 100%"),
         ] {
             let (object, mut errors) = (json!({"max": value}), Errors::new());
             let path = FieldPath::root("spec");
@@ -104,10 +91,7 @@ mod tests {
             amount.at_most_all(&path.child("max"), &mut errors);
             assert_eq!(amount.is_zero(), zero, "{object}");
             assert_eq!(errors.is_empty(), expect.is_empty(), "{object}");
-            assert!(
-                errors.iter().all(|error| error.detail.starts_with(expect)),
-                "{object}"
-            );
+            assert!(errors.iter().all(|error| error.detail.starts_with(expect)), "{object}");
         }
     }
 }

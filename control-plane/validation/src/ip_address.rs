@@ -2,9 +2,7 @@
 //!
 //! Upstream: `pkg/registry/networking/ipaddress`.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, as_internal, dns_subdomain_errors, path_segment_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal, dns_subdomain_errors, path_segment_errors};
 use serde_json::Value;
 
 use super::RestStrategy;
@@ -22,12 +20,7 @@ impl RestStrategy for IpAddress {
         let text = |field: &str| parent.text(&[field]);
         let group = text("group");
         if !group.is_empty() {
-            invalid_each(
-                &path.child("group"),
-                group,
-                dns_subdomain_errors(group),
-                errors,
-            );
+            invalid_each(&path.child("group"), group, dns_subdomain_errors(group), errors);
         }
         for field in ["resource", "name", "namespace"] {
             let path = path.child(field);
@@ -72,9 +65,6 @@ mod tests {
         let mut other = parent.clone();
         other["name"] = "c".into();
         let errors = updated(&IpAddress, address(other), &address(parent)).concat();
-        assert!(
-            errors.ends_with("\"Name\":\"c\"}: field is immutable"),
-            "{errors}"
-        );
+        assert!(errors.ends_with("\"Name\":\"c\"}: field is immutable"), "{errors}");
     }
 }

@@ -11,8 +11,8 @@ mod success_policy;
 mod template_update;
 
 use api_machinery::{
-    FieldError, FieldPath, LabelSelector, ObjectExt, ObjectMutExt, Timestamp, as_internal,
-    dns_label_errors, label_value_errors,
+    FieldError, FieldPath, LabelSelector, ObjectExt, ObjectMutExt, Timestamp, as_internal, dns_label_errors,
+    label_value_errors,
 };
 use serde_json::{Map, Value};
 
@@ -45,9 +45,7 @@ impl RestStrategy for Job {
 
     fn prepare_create(&self, job: &mut Value) {
         job.set(&["status"], Map::new());
-        let labelled = job
-            .map(&TEMPLATE_LABELS)
-            .is_some_and(|labels| !labels.is_empty());
+        let labelled = job.map(&TEMPLATE_LABELS).is_some_and(|labels| !labels.is_empty());
         if !job.flag(&["spec", "manualSelector"]) {
             generate_selector(job);
         }
@@ -164,17 +162,10 @@ pub(super) fn spec_warnings(spec: &Value, path: &FieldPath<'_>) -> Vec<String> {
 fn generate_selector(job: &mut Value) {
     let (name, uid) = (job.name().to_owned(), job.uid().to_owned());
     let labels = job.map_mut(&TEMPLATE_LABELS);
-    for (key, value) in [
-        (LEGACY_NAME, &name),
-        (NAME, &name),
-        (LEGACY_UID, &uid),
-        (UID, &uid),
-    ] {
+    for (key, value) in [(LEGACY_NAME, &name), (NAME, &name), (LEGACY_UID, &uid), (UID, &uid)] {
         labels.entry(key).or_insert_with(|| value.as_str().into());
     }
-    job.map_mut(&["spec", "selector", "matchLabels"])
-        .entry(UID)
-        .or_insert_with(|| uid.into());
+    job.map_mut(&["spec", "selector", "matchLabels"]).entry(UID).or_insert_with(|| uid.into());
 }
 
 /// Gives a Job without labels those of its pod template, including the generated ones.
@@ -182,10 +173,7 @@ fn labels_of_template(job: &mut Value) {
     if job.labels().is_some_and(|own| !own.is_empty()) {
         return;
     }
-    if let Some(labels) = job
-        .map(&TEMPLATE_LABELS)
-        .filter(|labels| !labels.is_empty())
-    {
+    if let Some(labels) = job.map(&TEMPLATE_LABELS).filter(|labels| !labels.is_empty()) {
         let labels = labels.clone();
         job.set(&["metadata", "labels"], labels);
     }

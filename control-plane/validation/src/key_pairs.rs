@@ -31,9 +31,7 @@ pub(super) fn key_pair_error(certificate: &[u8], key: &[u8]) -> Option<String> {
     if key.algorithm() != algorithm {
         return Some("tls: private key type does not match public key type".to_owned());
     }
-    let is_same = key
-        .public_key()
-        .is_none_or(|own| own.as_ref() == public.raw);
+    let is_same = key.public_key().is_none_or(|own| own.as_ref() == public.raw);
     (!is_same).then(|| "tls: private key does not match public key".to_owned())
 }
 
@@ -93,8 +91,7 @@ mod tests {
     #[test]
     fn key_pair_error_messages_match_those_of_go_crypto_tls() {
         let pair = || {
-            let CertifiedKey { cert, signing_key } =
-                generate_simple_self_signed(vec!["a".to_owned()]).unwrap();
+            let CertifiedKey { cert, signing_key } = generate_simple_self_signed(vec!["a".to_owned()]).unwrap();
             (cert.pem(), signing_key.serialize_pem())
         };
         let (certificate, key) = pair();
@@ -102,21 +99,9 @@ mod tests {
         for (certificate, key, expected) in [
             (&*certificate, &*key, ""),
             (&other, &key, "tls: private key does not match public key"),
-            (
-                "x",
-                &key,
-                "tls: failed to find any PEM data in certificate input",
-            ),
-            (
-                &certificate,
-                "",
-                "tls: failed to find any PEM data in key input",
-            ),
-            (
-                &certificate,
-                &certificate,
-                "tls: found a certificate rather than a key in the PEM for the private key",
-            ),
+            ("x", &key, "tls: failed to find any PEM data in certificate input"),
+            (&certificate, "", "tls: failed to find any PEM data in key input"),
+            (&certificate, &certificate, "tls: found a certificate rather than a key in the PEM for the private key"),
         ] {
             let problem = key_pair_error(certificate.as_bytes(), key.as_bytes());
             assert_eq!(problem.unwrap_or_default(), expected);

@@ -17,11 +17,7 @@ impl RestStrategy for Lease {
         let seconds = spec.number(&["leaseDurationSeconds"]);
         if let Some(seconds) = seconds.filter(|seconds| *seconds <= 0) {
             let path = path.child("leaseDurationSeconds");
-            errors.push(FieldError::invalid(
-                &path,
-                seconds,
-                "must be greater than 0",
-            ));
+            errors.push(FieldError::invalid(&path, seconds, "must be greater than 0"));
         }
         not_negative(spec, "leaseTransitions", &path, errors);
     }

@@ -102,19 +102,15 @@ use api_machinery::{FieldErrors, Form, ObjectExt, Schema, Timestamp, apply_defau
 use serde_json::Value;
 
 pub use addresses::canonical_ip_error;
-pub use expressions::{
-    CompileError, CompiledExpression, ExpressionCompiler, ReturnType, UsedVariables,
-};
+pub use expressions::{CompileError, CompiledExpression, ExpressionCompiler, ReturnType, UsedVariables};
 pub use pod_defaults::default_pod_level_resources;
 pub use size_limits::check_size_limits;
 pub use static_manifests::{STATIC_SUFFIX, reserved_name_error, reserved_name_warning};
 pub use strategy_options::{
-    CUSTOM_RESOURCE_OPTIONS, GarbageCollectionPolicy, GenerationPolicy, NameFormat,
-    StrategyOptions, metadata_checks, strategy_options_for,
+    CUSTOM_RESOURCE_OPTIONS, GarbageCollectionPolicy, GenerationPolicy, NameFormat, StrategyOptions, metadata_checks,
+    strategy_options_for,
 };
-pub use subresources::{
-    SubresourceStrategy, SubresourceUpdate, copy_field, subresource_update_for, with_members,
-};
+pub use subresources::{SubresourceStrategy, SubresourceUpdate, copy_field, subresource_update_for, with_members};
 pub use webhooks::is_review;
 
 /// The defaulting and validation of one kind. Objects are in the storage version, defaulted by the schema, with well-formed metadata.
@@ -155,12 +151,7 @@ pub trait RestStrategy: Send + Sync {
     }
 
     /// Validates an update through `/status`, tolerating errors that the old object already had. Returns warnings for the user.
-    fn ratchet_status_update(
-        &self,
-        object: &Value,
-        old: &Value,
-        errors: &mut FieldErrors,
-    ) -> Vec<String> {
+    fn ratchet_status_update(&self, object: &Value, old: &Value, errors: &mut FieldErrors) -> Vec<String> {
         only_new(self, Self::validate_status_update, object, old, errors);
         Vec::new()
     }
@@ -254,174 +245,67 @@ const TABLE: &[Row] = &[
     (CORE, "LimitRange", &limit_range::LimitRange),
     (CORE, "Namespace", &namespace::Namespace),
     (CORE, "Node", &node::Node),
-    (
-        CORE,
-        "PersistentVolume",
-        &persistent_volume::PersistentVolume,
-    ),
-    (
-        CORE,
-        "PersistentVolumeClaim",
-        &persistent_volume_claim::PersistentVolumeClaim,
-    ),
+    (CORE, "PersistentVolume", &persistent_volume::PersistentVolume),
+    (CORE, "PersistentVolumeClaim", &persistent_volume_claim::PersistentVolumeClaim),
     (CORE, "Pod", &pod::Pod),
     (CORE, "PodTemplate", &pod::PodTemplate),
-    (
-        CORE,
-        "ReplicationController",
-        &replica_set::ReplicationController,
-    ),
+    (CORE, "ReplicationController", &replica_set::ReplicationController),
     (CORE, "ResourceQuota", &resource_quota::ResourceQuota),
     (CORE, "Secret", &secret::Secret),
     (CORE, "Service", &service::Service),
     (CORE, "ServiceAccount", &service_account::ServiceAccount),
     (APPS, "DaemonSet", &daemon_set::DaemonSet),
     (APPS, "Deployment", &deployment::Deployment),
-    (
-        APPS,
-        "ControllerRevision",
-        &controller_revision::ControllerRevision,
-    ),
+    (APPS, "ControllerRevision", &controller_revision::ControllerRevision),
     (APPS, "ReplicaSet", &replica_set::ReplicaSet),
     (APPS, "StatefulSet", &stateful_set::StatefulSet),
-    (
-        "autoscaling",
-        "HorizontalPodAutoscaler",
-        &autoscaling::HorizontalPodAutoscaler,
-    ),
+    ("autoscaling", "HorizontalPodAutoscaler", &autoscaling::HorizontalPodAutoscaler),
     ("batch", "CronJob", &cron_job::CronJob),
     ("batch", "Job", &job::Job),
-    (
-        CERTIFICATES,
-        "CertificateSigningRequest",
-        &certificate_signing_request::CertificateSigningRequest,
-    ),
-    (
-        CERTIFICATES,
-        "ClusterTrustBundle",
-        &cluster_trust_bundle::ClusterTrustBundle,
-    ),
-    (
-        CERTIFICATES,
-        "PodCertificateRequest",
-        &pod_certificate_request::PodCertificateRequest,
-    ),
-    (
-        "storagemigration.k8s.io",
-        "StorageVersionMigration",
-        &storage_version_migration::StorageVersionMigration,
-    ),
+    (CERTIFICATES, "CertificateSigningRequest", &certificate_signing_request::CertificateSigningRequest),
+    (CERTIFICATES, "ClusterTrustBundle", &cluster_trust_bundle::ClusterTrustBundle),
+    (CERTIFICATES, "PodCertificateRequest", &pod_certificate_request::PodCertificateRequest),
+    ("storagemigration.k8s.io", "StorageVersionMigration", &storage_version_migration::StorageVersionMigration),
     ("coordination.k8s.io", "Lease", &lease::Lease),
-    (
-        "discovery.k8s.io",
-        "EndpointSlice",
-        &endpoint_slice::EndpointSlice,
-    ),
+    ("discovery.k8s.io", "EndpointSlice", &endpoint_slice::EndpointSlice),
     (FLOWCONTROL, "FlowSchema", &flow_schema::FlowSchema),
-    (
-        FLOWCONTROL,
-        "PriorityLevelConfiguration",
-        &priority_level::PriorityLevel,
-    ),
+    (FLOWCONTROL, "PriorityLevelConfiguration", &priority_level::PriorityLevel),
     (NETWORKING, "IPAddress", &ip_address::IpAddress),
     (NETWORKING, "Ingress", &ingress::Ingress),
     (NETWORKING, "IngressClass", &ingress_class::IngressClass),
     (NETWORKING, "NetworkPolicy", &network_policy::NetworkPolicy),
     (NETWORKING, "ServiceCIDR", &service_cidr::ServiceCidr),
     ("node.k8s.io", "RuntimeClass", &runtime_class::RuntimeClass),
-    (
-        "policy",
-        "PodDisruptionBudget",
-        &pod_disruption_budget::PodDisruptionBudget,
-    ),
+    ("policy", "PodDisruptionBudget", &pod_disruption_budget::PodDisruptionBudget),
     (RBAC, "ClusterRole", &role::Role { namespaced: false }),
-    (
-        RBAC,
-        "ClusterRoleBinding",
-        &role_binding::RoleBinding { namespaced: false },
-    ),
+    (RBAC, "ClusterRoleBinding", &role_binding::RoleBinding { namespaced: false }),
     (RBAC, "Role", &role::Role { namespaced: true }),
-    (
-        RBAC,
-        "RoleBinding",
-        &role_binding::RoleBinding { namespaced: true },
-    ),
-    (
-        "scheduling.k8s.io",
-        "PriorityClass",
-        &priority_class::PriorityClass,
-    ),
+    (RBAC, "RoleBinding", &role_binding::RoleBinding { namespaced: true }),
+    ("scheduling.k8s.io", "PriorityClass", &priority_class::PriorityClass),
     (RESOURCE, "DeviceClass", &devices::DeviceClass),
     (RESOURCE, "DeviceTaintRule", &devices::DeviceTaintRule),
     (RESOURCE, "ResourceClaim", &devices::ResourceClaim),
-    (
-        RESOURCE,
-        "ResourceClaimTemplate",
-        &devices::ResourceClaimTemplate,
-    ),
+    (RESOURCE, "ResourceClaimTemplate", &devices::ResourceClaimTemplate),
     (RESOURCE, "ResourceSlice", &devices::ResourceSlice),
     (STORAGE, "CSIDriver", &csi_driver::CsiDriver),
     (STORAGE, "CSINode", &csi::CsiNode),
     (STORAGE, "CSIStorageCapacity", &csi::CsiStorageCapacity),
     (STORAGE, "StorageClass", &storage_class::StorageClass),
-    (
-        STORAGE,
-        "VolumeAttachment",
-        &volume_attachment::VolumeAttachment,
-    ),
-    (
-        STORAGE,
-        "VolumeAttributesClass",
-        &storage_class::VolumeAttributesClass,
-    ),
-    (
-        ADMISSION,
-        "MutatingAdmissionPolicy",
-        &admission_policy::Policy { mutating: true },
-    ),
-    (
-        ADMISSION,
-        "MutatingAdmissionPolicyBinding",
-        &admission_policy::PolicyBinding { mutating: true },
-    ),
-    (
-        ADMISSION,
-        "MutatingWebhookConfiguration",
-        &webhooks::Webhooks { mutating: true },
-    ),
-    (
-        ADMISSION,
-        "ValidatingAdmissionPolicy",
-        &admission_policy::Policy { mutating: false },
-    ),
-    (
-        ADMISSION,
-        "ValidatingAdmissionPolicyBinding",
-        &admission_policy::PolicyBinding { mutating: false },
-    ),
-    (
-        ADMISSION,
-        "ValidatingWebhookConfiguration",
-        &webhooks::Webhooks { mutating: false },
-    ),
-    (
-        "apiextensions.k8s.io",
-        "CustomResourceDefinition",
-        &crd::CustomResourceDefinition,
-    ),
-    (
-        "apiregistration.k8s.io",
-        "APIService",
-        &api_service::ApiService,
-    ),
+    (STORAGE, "VolumeAttachment", &volume_attachment::VolumeAttachment),
+    (STORAGE, "VolumeAttributesClass", &storage_class::VolumeAttributesClass),
+    (ADMISSION, "MutatingAdmissionPolicy", &admission_policy::Policy { mutating: true }),
+    (ADMISSION, "MutatingAdmissionPolicyBinding", &admission_policy::PolicyBinding { mutating: true }),
+    (ADMISSION, "MutatingWebhookConfiguration", &webhooks::Webhooks { mutating: true }),
+    (ADMISSION, "ValidatingAdmissionPolicy", &admission_policy::Policy { mutating: false }),
+    (ADMISSION, "ValidatingAdmissionPolicyBinding", &admission_policy::PolicyBinding { mutating: false }),
+    (ADMISSION, "ValidatingWebhookConfiguration", &webhooks::Webhooks { mutating: false }),
+    ("apiextensions.k8s.io", "CustomResourceDefinition", &crd::CustomResourceDefinition),
+    ("apiregistration.k8s.io", "APIService", &api_service::ApiService),
 ];
 
 /// Returns the REST strategy of a kind, or the default strategy if the kind has none of its own.
 pub fn strategy_for(group: &str, kind: &str) -> &'static dyn RestStrategy {
-    TABLE
-        .iter()
-        .find(|(g, k, _)| *g == group && *k == kind)
-        .map_or(&DefaultStrategy, |(_, _, strategy)| *strategy)
+    TABLE.iter().find(|(g, k, _)| *g == group && *k == kind).map_or(&DefaultStrategy, |(_, _, strategy)| *strategy)
 }
 
 #[cfg(test)]

@@ -4,9 +4,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, Quantity, QuantityFormat, qualified_name_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Quantity, QuantityFormat, qualified_name_errors};
 use serde_json::Value;
 
 use super::RestStrategy;
@@ -108,8 +106,7 @@ fn names(limit: &Value, kind: &str, path: &FieldPath<'_>, errors: &mut Errors) {
 fn resources<'l>(limit: &'l Value, kind: &str) -> BTreeSet<&'l str> {
     let fields = FIELDS.iter().filter(|field| counts(kind, field));
     let maps = fields.filter_map(|field| limit.map(&[field]));
-    maps.flat_map(|map| map.keys().map(String::as_str))
-        .collect()
+    maps.flat_map(|map| map.keys().map(String::as_str)).collect()
 }
 
 /// The quantities that one LimitRange item sets for one resource.
@@ -166,9 +163,7 @@ impl<'l> Amounts<'l> {
             && !may_overcommit(self.name)
         {
             let name = self.name;
-            let why = format!(
-                "default value {default} must equal to defaultRequest value {request} in {name}"
-            );
+            let why = format!("default value {default} must equal to defaultRequest value {request} in {name}");
             self.reject("defaultRequest", request, why, path, errors);
         }
     }
@@ -182,19 +177,11 @@ impl<'l> Amounts<'l> {
         let (Some(min), Some(max)) = (self.min, self.max) else {
             return;
         };
-        let are_small = [ratio, min, max]
-            .iter()
-            .all(|amount| amount.value() < MAX_MILLI_VALUE);
+        let are_small = [ratio, min, max].iter().all(|amount| amount.value() < MAX_MILLI_VALUE);
         let (given, most) = if are_small {
-            (
-                ratio.milli_value() as f64 / 1000.0,
-                max.milli_value() as f64 / min.milli_value() as f64,
-            )
+            (ratio.milli_value() as f64 / 1000.0, max.milli_value() as f64 / min.milli_value() as f64)
         } else {
-            (
-                ratio.value() as f64,
-                max.value() as f64 / min.value() as f64,
-            )
+            (ratio.value() as f64, max.value() as f64 / min.value() as f64)
         };
         if given > most {
             let why = format!("ratio {ratio} is greater than max/min = {}", go_float(most));
@@ -202,20 +189,9 @@ impl<'l> Amounts<'l> {
         }
     }
 
-    fn reject(
-        &self,
-        field: &str,
-        shown: Quantity,
-        why: String,
-        path: &FieldPath<'_>,
-        errors: &mut Errors,
-    ) {
+    fn reject(&self, field: &str, shown: Quantity, why: String, path: &FieldPath<'_>, errors: &mut Errors) {
         let path = path.child(field);
-        errors.push(FieldError::invalid(
-            &path.key(self.name),
-            shown.to_string(),
-            why,
-        ));
+        errors.push(FieldError::invalid(&path.key(self.name), shown.to_string(), why));
     }
 }
 
@@ -256,10 +232,7 @@ mod tests {
     #[test]
     fn limit_range_validation_errors_match_upstream() {
         for (limit, expected) in [
-            (
-                json!({"type": "Pod", "max": {"cpu": "2"}, "min": {"cpu": "1"}}),
-                "",
-            ),
+            (json!({"type": "Pod", "max": {"cpu": "2"}, "min": {"cpu": "1"}}), ""),
             (
                 json!({"type": "Other"}),
                 "type: Invalid value: \"Other\": must be a standard limit type or fully qualified",

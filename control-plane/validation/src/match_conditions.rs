@@ -29,12 +29,7 @@ pub(super) fn match_conditions(
         let location = path.child("expression");
         match condition.text(&["expression"]).trim() {
             "" => errors.push(FieldError::required(&location, "")),
-            text => reject(
-                expressions.compile(text, ReturnType::Bool),
-                text,
-                &location,
-                errors,
-            ),
+            text => reject(expressions.compile(text, ReturnType::Bool), text, &location, errors),
         }
         let name = condition.text(&["name"]);
         let location = path.child("name");
@@ -50,12 +45,7 @@ pub(super) fn match_conditions(
 }
 
 /// Adds a field error if an expression failed to compile.
-pub(super) fn reject<T>(
-    compiled: Result<T, CompileError>,
-    shown: &str,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn reject<T>(compiled: Result<T, CompileError>, shown: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     match compiled {
         Ok(_) => {}
         Err(CompileError::Invalid(why)) => errors.push(FieldError::invalid(path, shown, why)),

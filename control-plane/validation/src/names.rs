@@ -3,8 +3,7 @@
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/validation`.
 
 use api_machinery::{
-    FieldError, FieldPath, ObjectExt, dns_label_errors, dns_subdomain_errors, label_value_errors,
-    qualified_name_errors,
+    FieldError, FieldPath, ObjectExt, dns_label_errors, dns_subdomain_errors, label_value_errors, qualified_name_errors,
 };
 use serde_json::Value;
 
@@ -60,12 +59,8 @@ pub(super) fn domain_and_path(text: &str, path: &FieldPath<'_>, errors: &mut Err
         errors.push(FieldError::invalid(path, text, why));
     } else {
         subdomain(domain, path, errors);
-        if !rest
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || PATH_CHARACTERS.contains(c))
-        {
-            let why =
-                "Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')";
+        if !rest.chars().all(|c| c.is_ascii_alphanumeric() || PATH_CHARACTERS.contains(c)) {
+            let why = "Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')";
             errors.push(FieldError::invalid(path, rest, why));
         }
     }

@@ -52,22 +52,12 @@ impl RestStrategy for Namespace {
     fn validate_status_update(&self, namespace: &Value, _old: &Value, errors: &mut Errors) {
         let phase = namespace.text(&["status", "phase"]);
         let (expected, detail) = if namespace.is_being_deleted() {
-            (
-                "Terminating",
-                "may only be 'Terminating' if `deletionTimestamp` is not empty",
-            )
+            ("Terminating", "may only be 'Terminating' if `deletionTimestamp` is not empty")
         } else {
-            (
-                "Active",
-                "may only be 'Active' if `deletionTimestamp` is empty",
-            )
+            ("Active", "may only be 'Active' if `deletionTimestamp` is empty")
         };
         if phase != expected {
-            errors.push(FieldError::invalid(
-                &FieldPath::root("status.Phase"),
-                phase,
-                detail,
-            ));
+            errors.push(FieldError::invalid(&FieldPath::root("status.Phase"), phase, detail));
         }
     }
 }

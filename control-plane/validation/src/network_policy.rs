@@ -2,9 +2,7 @@
 //!
 //! Upstream: `pkg/registry/networking/networkpolicy`.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, port_name_errors, port_number_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, port_name_errors, port_number_errors};
 use serde_json::{Value, json};
 
 use super::RestStrategy;
@@ -26,11 +24,7 @@ impl RestStrategy for NetworkPolicy {
         };
         if spec.list(&["policyTypes"]).is_empty() {
             let egress = !spec.list(&["egress"]).is_empty();
-            let types = if egress {
-                json!(TYPES)
-            } else {
-                json!(["Ingress"])
-            };
+            let types = if egress { json!(TYPES) } else { json!(["Ingress"]) };
             spec.set(&["policyTypes"], types);
         }
         for (direction, _) in DIRECTIONS {
@@ -51,10 +45,7 @@ impl RestStrategy for NetworkPolicy {
                 self::rule(rule, others, &list.index(i), errors);
             }
         }
-        let (types, path) = (
-            object.list(&["spec", "policyTypes"]),
-            path.child("policyTypes"),
-        );
+        let (types, path) = (object.list(&["spec", "policyTypes"]), path.child("policyTypes"));
         if types.len() > TYPES.len() {
             let why = "may not specify more than two policyTypes";
             errors.push(FieldError::invalid(&path, types, why));
@@ -109,11 +100,7 @@ fn port(port: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     match port.field(&["port"]) {
         Some(Value::String(name)) => {
             if let Some(end) = end {
-                reject_end(
-                    end,
-                    "may not be specified when `port` is non-numeric",
-                    errors,
-                );
+                reject_end(end, "may not be specified when `port` is non-numeric", errors);
             }
             invalid_each(&location, name, port_name_errors(name), errors);
         }
@@ -132,11 +119,7 @@ fn port(port: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         }
         None => {
             if let Some(end) = end {
-                reject_end(
-                    end,
-                    "may not be specified when `port` is not specified",
-                    errors,
-                );
+                reject_end(end, "may not be specified when `port` is not specified", errors);
             }
         }
     }
@@ -201,10 +184,7 @@ mod tests {
         for (rule, expected) in [
             (json!({"ports": [{"port": 80, "endPort": 90}]}), ""),
             (block("10.0.0.0/8", "10.1.0.0/16"), ""),
-            (
-                json!({"from": [{}]}),
-                "from[0]: Required value: must specify a peer",
-            ),
+            (json!({"from": [{}]}), "from[0]: Required value: must specify a peer"),
             (
                 json!({"from": [{"ipBlock": {"cidr": "10.0.0.0/8"}, "podSelector": {}}]}),
                 "from[0]: Forbidden: may not specify both ipBlock and another peer",

@@ -5,9 +5,7 @@
 use std::collections::HashSet;
 
 use api_machinery::versions::since;
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, as_internal, go_quote,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, as_internal, go_quote};
 use features::KubernetesVersion;
 use serde_json::Value;
 
@@ -57,11 +55,7 @@ impl RestStrategy for Node {
         let swap = object.number(&["status", "nodeInfo", "swap", "capacity"]);
         if let Some(swap) = swap.filter(|swap| *swap <= 0) {
             let path = FieldPath::root("metadata.nodeSwapStatus.capacity");
-            errors.push(FieldError::invalid(
-                &path,
-                swap,
-                "must be greater than zero",
-            ));
+            errors.push(FieldError::invalid(&path, swap, "must be greater than zero"));
         }
         features(object, errors);
         networks(object.list(&["spec", "podCIDRs"]), errors);
@@ -128,11 +122,7 @@ fn change(object: &Value, old: &Value, errors: &mut Errors) {
     let is_cleared = new.is_empty() && !before.is_empty() && since(KubernetesVersion::V1_37);
     if is_cleared {
         let why = "field cannot be cleared once set";
-        errors.push(FieldError::invalid(
-            &spec.child("podCIDRs"),
-            Value::Null,
-            why,
-        ));
+        errors.push(FieldError::invalid(&spec.child("podCIDRs"), Value::Null, why));
     }
     let mut keep = |field: &str, name: &str| {
         let why = format!("node updates may not change {name} except from \"\" to valid");
@@ -152,10 +142,7 @@ fn change(object: &Value, old: &Value, errors: &mut Errors) {
     }
     node_taints(object, errors);
     if object.text(&["spec", "externalID"]) != old.text(&["spec", "externalID"]) {
-        errors.push(FieldError::forbidden(
-            &spec.child("externalID"),
-            "may not be updated",
-        ));
+        errors.push(FieldError::forbidden(&spec.child("externalID"), "may not be updated"));
     }
 }
 
@@ -180,19 +167,12 @@ fn features(object: &Value, errors: &mut Errors) {
     let list = FieldPath::root("status.declaredFeatures");
     let names = object.list(&["status", "declaredFeatures"]).iter();
     let mut before: Option<&str> = None;
-    for (i, name) in names
-        .map(|name| name.as_str().unwrap_or_default())
-        .enumerate()
-    {
+    for (i, name) in names.map(|name| name.as_str().unwrap_or_default()).enumerate() {
         let path = list.index(i);
         match before {
             Some(before) if before == name => errors.push(FieldError::duplicate(&path, name)),
             Some(before) if before > name => {
-                errors.push(FieldError::invalid(
-                    &path,
-                    name,
-                    "list must be sorted alphabetically",
-                ));
+                errors.push(FieldError::invalid(&path, name, "list must be sorted alphabetically"));
             }
             _ => {}
         }
@@ -207,16 +187,12 @@ fn feature_error(name: &str) -> Option<String> {
     let quoted = go_quote(name);
     if name.len() > api_machinery::MAX_SUBDOMAIN_LENGTH {
         let max = api_machinery::MAX_SUBDOMAIN_LENGTH;
-        return Some(format!(
-            "invalid feature name {quoted}: must be no more than {max} characters"
-        ));
+        return Some(format!("invalid feature name {quoted}: must be no more than {max} characters"));
     }
     let is_word = |word: &str| {
-        word.starts_with(|c: char| c.is_ascii_alphabetic())
-            && word.chars().all(|c| c.is_ascii_alphanumeric())
+        word.starts_with(|c: char| c.is_ascii_alphabetic()) && word.chars().all(|c| c.is_ascii_alphanumeric())
     };
-    let is_right =
-        name.starts_with(|c: char| c.is_ascii_uppercase()) && name.split('/').all(is_word);
+    let is_right = name.starts_with(|c: char| c.is_ascii_uppercase()) && name.split('/').all(is_word);
     (!is_right).then(|| {
         format!(
             "invalid feature name {quoted}: must start with an UpperCamelCase segment, with subsequent segments separated \
@@ -231,9 +207,7 @@ fn networks(cidrs: &[Value], errors: &mut Errors) {
     for (i, text) in texts().enumerate() {
         legacy_cidr(text, &path.index(i), errors);
     }
-    let families: Vec<bool> = texts()
-        .filter_map(|text| Some(parse_cidr(text)?.0.is_ipv4()))
-        .collect();
+    let families: Vec<bool> = texts().filter_map(|text| Some(parse_cidr(text)?.0.is_ipv4())).collect();
     let is_pair = matches!(families[..], [one, other] if one != other);
     if cidrs.len() > 1 && !is_pair {
         let why = "may specify no more than one CIDR for each IP family";
@@ -252,19 +226,13 @@ mod tests {
     fn node_validation_errors_match_upstream() {
         let taint = json!({"key": "a", "effect": "NoSchedule"});
         for (object, expected) in [
-            (
-                json!({"spec": {"taints": [taint], "podCIDRs": ["10.0.0.0/24", "fd00::/64"]}}),
-                "",
-            ),
+            (json!({"spec": {"taints": [taint], "podCIDRs": ["10.0.0.0/24", "fd00::/64"]}}), ""),
             (
                 json!({"spec": {"taints": [taint, taint]}}),
                 "metadata.taints[1]: Duplicate value: {\"Key\":\"a\",\"Value\":\"\",\"Effect\":\"NoSchedule\",\"TimeAdded\":null}: \
                  taints must be unique by key and effect pair",
             ),
-            (
-                json!({"spec": {"taints": [{"key": "a"}]}}),
-                "metadata.taints[0].effect: Required value",
-            ),
+            (json!({"spec": {"taints": [{"key": "a"}]}}), "metadata.taints[0].effect: Required value"),
             (
                 json!({"status": {"capacity": {"pods": "500m"}}}),
                 "status.capacity.pods: Invalid value: \"500m\": must be an integer\
@@ -286,18 +254,9 @@ mod tests {
     #[test]
     fn singular_pod_cidr_field_overrides_a_conflicting_pod_cidrs_list() {
         for (spec, expected) in [
-            (
-                json!({"podCIDR": "a"}),
-                json!({"podCIDR": "a", "podCIDRs": ["a"]}),
-            ),
-            (
-                json!({"podCIDRs": ["a", "b"]}),
-                json!({"podCIDR": "a", "podCIDRs": ["a", "b"]}),
-            ),
-            (
-                json!({"podCIDR": "a", "podCIDRs": ["b", "c"]}),
-                json!({"podCIDR": "a", "podCIDRs": ["a"]}),
-            ),
+            (json!({"podCIDR": "a"}), json!({"podCIDR": "a", "podCIDRs": ["a"]})),
+            (json!({"podCIDRs": ["a", "b"]}), json!({"podCIDR": "a", "podCIDRs": ["a", "b"]})),
+            (json!({"podCIDR": "a", "podCIDRs": ["b", "c"]}), json!({"podCIDR": "a", "podCIDRs": ["a"]})),
         ] {
             assert_eq!(stored(&Node, json!({"spec": spec}))["spec"], expected);
         }

@@ -33,16 +33,12 @@ fn parsed(text: &str, fits: fn(&Value) -> bool, go_type: &str) -> Result<Value, 
     if text.is_empty() {
         return Ok(Value::Null);
     }
-    let value = parse_json(text.as_bytes())
-        .map_err(|error| error.to_string())?
-        .value;
+    let value = parse_json(text.as_bytes()).map_err(|error| error.to_string())?.value;
     if value.is_null() || fits(&value) {
         return Ok(value);
     }
     let found = value_name(&value);
-    Err(format!(
-        "json: cannot unmarshal {found} into Go value of type {go_type}"
-    ))
+    Err(format!("json: cannot unmarshal {found} into Go value of type {go_type}"))
 }
 
 fn avoid_pods(avoided: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
@@ -80,11 +76,7 @@ mod tests {
             (TAINTS, "null", String::new()),
             (AVOID_PODS, "{}", String::new()),
             (AVOID_PODS, &*owner(true), String::new()),
-            (
-                TAINTS,
-                taint,
-                format!("metadata.annotations.{TAINTS}[1].effect: Required value"),
-            ),
+            (TAINTS, taint, format!("metadata.annotations.{TAINTS}[1].effect: Required value")),
             (
                 TAINTS,
                 "{}",
@@ -99,24 +91,15 @@ mod tests {
                     "metadata.annotations.AvoidPods: Invalid value: \"{AVOID_PODS}\": invalid character 'x' looking for beginning of value"
                 ),
             ),
-            (
-                AVOID_PODS,
-                r#"{"preferAvoidPods": [{}]}"#,
-                format!("{location}: Required value"),
-            ),
+            (AVOID_PODS, r#"{"preferAvoidPods": [{}]}"#, format!("{location}: Required value")),
             (
                 AVOID_PODS,
                 &*owner(false),
-                format!(
-                    "{location}.PodController.Controller: Invalid value: false: must point to a controller"
-                ),
+                format!("{location}.PodController.Controller: Invalid value: false: must point to a controller"),
             ),
         ] {
             let mut errors = Errors::new();
-            annotations(
-                &json!({"metadata": {"annotations": {key: text}}}),
-                &mut errors,
-            );
+            annotations(&json!({"metadata": {"annotations": {key: text}}}), &mut errors);
             let found: Vec<String> = errors.iter().map(ToString::to_string).collect();
             assert_eq!(found.concat(), expected);
         }

@@ -10,35 +10,17 @@ use super::names;
 
 /// The deprecated node labels, which other labels have replaced.
 const DEPRECATED: [(&str, &str); 8] = [
-    (
-        "beta.kubernetes.io/arch",
-        r#"deprecated since v1.14; use "kubernetes.io/arch" instead"#,
-    ),
-    (
-        "beta.kubernetes.io/os",
-        r#"deprecated since v1.14; use "kubernetes.io/os" instead"#,
-    ),
+    ("beta.kubernetes.io/arch", r#"deprecated since v1.14; use "kubernetes.io/arch" instead"#),
+    ("beta.kubernetes.io/os", r#"deprecated since v1.14; use "kubernetes.io/os" instead"#),
     (
         "failure-domain.beta.kubernetes.io/region",
         r#"deprecated since v1.17; use "topology.kubernetes.io/region" instead"#,
     ),
-    (
-        "failure-domain.beta.kubernetes.io/zone",
-        r#"deprecated since v1.17; use "topology.kubernetes.io/zone" instead"#,
-    ),
-    (
-        "beta.kubernetes.io/instance-type",
-        r#"deprecated since v1.17; use "node.kubernetes.io/instance-type" instead"#,
-    ),
+    ("failure-domain.beta.kubernetes.io/zone", r#"deprecated since v1.17; use "topology.kubernetes.io/zone" instead"#),
+    ("beta.kubernetes.io/instance-type", r#"deprecated since v1.17; use "node.kubernetes.io/instance-type" instead"#),
     ("app.kubernetes.io/created-by", "deprecated since v1.9"),
-    (
-        "scheduler.alpha.kubernetes.io/preferAvoidPods",
-        "deprecated since v1.22; use Taints and Tolerations instead",
-    ),
-    (
-        "node-role.kubernetes.io/master",
-        r#"use "node-role.kubernetes.io/control-plane" instead"#,
-    ),
+    ("scheduler.alpha.kubernetes.io/preferAvoidPods", "deprecated since v1.22; use Taints and Tolerations instead"),
+    ("node-role.kubernetes.io/master", r#"use "node-role.kubernetes.io/control-plane" instead"#),
 ];
 
 /// Returns the warning for a deprecated node label, or `None` for any other key.
@@ -48,12 +30,7 @@ pub(super) fn deprecated_node_label(key: &str) -> Option<&'static str> {
 }
 
 /// Validates a `NodeSelector`. `any_values` accepts values that are not valid label values.
-pub(super) fn node_selector(
-    selector: &Value,
-    any_values: bool,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn node_selector(selector: &Value, any_values: bool, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("nodeSelectorTerms");
     let terms = selector.list(&["nodeSelectorTerms"]);
     if terms.is_empty() {
@@ -66,12 +43,7 @@ pub(super) fn node_selector(
 }
 
 /// Validates one term of a `NodeSelector`. With `any_values`, the values in its `matchExpressions` are not validated.
-pub(super) fn node_selector_term(
-    term: &Value,
-    any_values: bool,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn node_selector_term(term: &Value, any_values: bool, path: &FieldPath<'_>, errors: &mut Errors) {
     let list = path.child("matchExpressions");
     for (i, requirement) in term.list(&["matchExpressions"]).iter().enumerate() {
         label_requirement(requirement, any_values, &list.index(i), errors);
@@ -82,12 +54,7 @@ pub(super) fn node_selector_term(
     }
 }
 
-fn label_requirement(
-    requirement: &Value,
-    any_values: bool,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn label_requirement(requirement: &Value, any_values: bool, path: &FieldPath<'_>, errors: &mut Errors) {
     let values = requirement.list(&["values"]);
     let values_path = path.child("values");
     match requirement.text(&["operator"]) {
@@ -118,8 +85,7 @@ fn field_requirement(requirement: &Value, path: &FieldPath<'_>, errors: &mut Err
     let values_path = path.child("values");
     match requirement.text(&["operator"]) {
         "In" | "NotIn" if values.len() != 1 => {
-            let detail =
-                "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
+            let detail = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
             errors.push(FieldError::required(&values_path, detail));
         }
         "In" | "NotIn" => {}
@@ -132,21 +98,13 @@ fn field_requirement(requirement: &Value, path: &FieldPath<'_>, errors: &mut Err
                 names::subdomain(text, &values_path.index(i), errors);
             }
         }
-        key => errors.push(FieldError::invalid(
-            &path.child("key"),
-            key,
-            "not a valid field selector key",
-        )),
+        key => errors.push(FieldError::invalid(&path.child("key"), key, "not a valid field selector key")),
     }
 }
 
 fn unknown_operator(operator: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let detail = "not a valid selector operator";
-    errors.push(FieldError::invalid(
-        &path.child("operator"),
-        operator,
-        detail,
-    ));
+    errors.push(FieldError::invalid(&path.child("operator"), operator, detail));
 }
 
 /// Returns warnings for the deprecated node labels in a `LabelSelector` that selects nodes.
@@ -168,10 +126,7 @@ pub(super) fn term_warnings(term: &Value, path: &FieldPath<'_>) -> Vec<String> {
     let warning = |(i, expression): (usize, &Value)| {
         let key = expression.text(&["key"]);
         let message = deprecated_node_label(key)?;
-        Some(format!(
-            "{}: {key} is {message}",
-            list.index(i).child("key")
-        ))
+        Some(format!("{}: {key} is {message}", list.index(i).child("key")))
     };
     expressions.filter_map(warning).collect()
 }
@@ -200,24 +155,16 @@ mod tests {
                     "x.matchExpressions[0].values: Required value: must be specified single value when `operator` is 'Lt' or 'Gt'",
                 ],
             ),
-            (
-                json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a b"]}]}),
-                true,
-                vec![],
-            ),
+            (json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a b"]}]}), true, vec![]),
             (
                 json!({"matchFields": [{"key": "metadata.name", "operator": "Exists"}]}),
                 false,
-                vec![
-                    "x.matchFields[0].operator: Invalid value: \"Exists\": not a valid selector operator",
-                ],
+                vec!["x.matchFields[0].operator: Invalid value: \"Exists\": not a valid selector operator"],
             ),
             (
                 json!({"matchFields": [{"key": "spec.x", "operator": "In", "values": ["a"]}]}),
                 false,
-                vec![
-                    "x.matchFields[0].key: Invalid value: \"spec.x\": not a valid field selector key",
-                ],
+                vec!["x.matchFields[0].key: Invalid value: \"spec.x\": not a valid field selector key"],
             ),
         ] {
             let mut errors = Errors::new();

@@ -30,11 +30,7 @@ pub(super) fn blocks(text: &str) -> Vec<Block<'_>> {
             if open.take() == Some(label)
                 && let Ok(der) = STANDARD.decode(&body)
             {
-                blocks.push(Block {
-                    label,
-                    has_headers,
-                    der,
-                });
+                blocks.push(Block { label, has_headers, der });
             }
         } else if line.contains(':') {
             has_headers = true;

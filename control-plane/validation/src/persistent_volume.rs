@@ -3,8 +3,7 @@
 //! Upstream: `pkg/registry/core/persistentvolume`.
 
 use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, as_internal, format_time,
-    internal_diff,
+    FieldError, FieldPath, ObjectExt, ObjectMutExt, Timestamp, as_internal, format_time, internal_diff,
 };
 use serde_json::{Value, json};
 
@@ -39,20 +38,11 @@ const WITH_MOUNT_OPTIONS: [&str; 13] = [
 ];
 /// The deprecated node labels, each with its stable name.
 const RENAMED_LABELS: [(&str, &str); 5] = [
-    (
-        "failure-domain.beta.kubernetes.io/zone",
-        "topology.kubernetes.io/zone",
-    ),
-    (
-        "failure-domain.beta.kubernetes.io/region",
-        "topology.kubernetes.io/region",
-    ),
+    ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
+    ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
     ("beta.kubernetes.io/os", "kubernetes.io/os"),
     ("beta.kubernetes.io/arch", "kubernetes.io/arch"),
-    (
-        "beta.kubernetes.io/instance-type",
-        "node.kubernetes.io/instance-type",
-    ),
+    ("beta.kubernetes.io/instance-type", "node.kubernetes.io/instance-type"),
 ];
 
 pub(super) struct PersistentVolume;
@@ -93,9 +83,7 @@ impl RestStrategy for PersistentVolume {
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
         whole_spec(object, errors);
         let takes_options = |field: &&str| object.field(&["spec", field]).is_some();
-        if object.annotation(MOUNT_OPTIONS).is_some()
-            && !WITH_MOUNT_OPTIONS.iter().any(takes_options)
-        {
+        if object.annotation(MOUNT_OPTIONS).is_some() && !WITH_MOUNT_OPTIONS.iter().any(takes_options) {
             let path = FieldPath::root("metadata.annotations");
             let detail = "may not specify mount options for this volume type";
             errors.push(FieldError::forbidden(&path.child(MOUNT_OPTIONS), detail));
@@ -160,19 +148,13 @@ fn fixed_affinity(object: &Value, old: &Value, errors: &mut Errors) {
     let Some(old) = old.field(&["spec", "nodeAffinity"]) else {
         return;
     };
-    let new = object
-        .field(&["spec", "nodeAffinity"])
-        .unwrap_or(&Value::Null);
+    let new = object.field(&["spec", "nodeAffinity"]).unwrap_or(&Value::Null);
     let mut renamed = old.clone();
     apply_renamed_labels(&mut renamed, new);
     if renamed != *new {
         let detail = "field is immutable, except for updating from beta label to GA";
         let path = FieldPath::root("nodeAffinity");
-        errors.push(FieldError::invalid(
-            &path,
-            as_internal("*core.VolumeNodeAffinity", new),
-            detail,
-        ));
+        errors.push(FieldError::invalid(&path, as_internal("*core.VolumeNodeAffinity", new), detail));
     }
 }
 
@@ -238,15 +220,11 @@ mod tests {
             ),
             (
                 json!({"spec": {"nfs": null, "hostPath": {"path": "//"}, "persistentVolumeReclaimPolicy": "Recycle"}}),
-                vec![
-                    "spec.persistentVolumeReclaimPolicy: Forbidden: may not be 'recycle' for a hostPath mount of '/'",
-                ],
+                vec!["spec.persistentVolumeReclaimPolicy: Forbidden: may not be 'recycle' for a hostPath mount of '/'"],
             ),
             (
                 json!({"spec": {"volumeAttributesClassName": "gold"}}),
-                vec![
-                    "spec.csi: Required value: has to be specified when using volumeAttributesClassName",
-                ],
+                vec!["spec.csi: Required value: has to be specified when using volumeAttributesClassName"],
             ),
             (
                 json!({"metadata": {"annotations": {MOUNT_OPTIONS: "ro"}}, "spec": {"nfs": null, "hostPath": {"path": "/x"}}}),
@@ -268,48 +246,29 @@ mod tests {
         };
         let beta = volume(zone("failure-domain.beta.kubernetes.io/zone"));
         for (old, change, field) in [
-            (
-                volume(json!({})),
-                json!({"spec": {"nfs": {"path": "/x"}}}),
-                "spec.persistentvolumesource",
-            ),
-            (
-                volume(json!({})),
-                json!({"spec": {"volumeMode": "Block"}}),
-                "volumeMode",
-            ),
-            (
-                volume(json!({})),
-                json!({"spec": {"capacity": {"storage": "2Gi"}}}),
-                "",
-            ),
+            (volume(json!({})), json!({"spec": {"nfs": {"path": "/x"}}}), "spec.persistentvolumesource"),
+            (volume(json!({})), json!({"spec": {"volumeMode": "Block"}}), "volumeMode"),
+            (volume(json!({})), json!({"spec": {"capacity": {"storage": "2Gi"}}}), ""),
             (volume(json!({})), zone("zone"), ""),
             (beta.clone(), zone("topology.kubernetes.io/zone"), ""),
             (beta, zone("zone"), "nodeAffinity"),
         ] {
             let errors = updated(&PersistentVolume, volume(change), &old);
-            let found = errors
-                .first()
-                .map_or("", |error| error.split(':').next().unwrap_or_default());
+            let found = errors.first().map_or("", |error| error.split(':').next().unwrap_or_default());
             assert_eq!(found, field, "{errors:?}");
         }
     }
 
     #[test]
     fn last_phase_transition_time_of_a_persistent_volume_changes_with_its_phase() {
-        let status = |phase: &str, time: Option<&str>| json!({"status": {"phase": phase, "lastPhaseTransitionTime": time}});
+        let status =
+            |phase: &str, time: Option<&str>| json!({"status": {"phase": phase, "lastPhaseTransitionTime": time}});
         let old = status("Available", Some("2026-01-01T00:00:00Z"));
         for (mut new, time) in [
             (status("Available", None), "2026-01-01T00:00:00Z"),
             (status("Bound", None), "1970-01-01T00:00:00Z"),
-            (
-                status("Bound", Some("2026-01-01T00:00:00Z")),
-                "1970-01-01T00:00:00Z",
-            ),
-            (
-                status("Bound", Some("2026-02-02T00:00:00Z")),
-                "2026-02-02T00:00:00Z",
-            ),
+            (status("Bound", Some("2026-01-01T00:00:00Z")), "1970-01-01T00:00:00Z"),
+            (status("Bound", Some("2026-02-02T00:00:00Z")), "2026-02-02T00:00:00Z"),
         ] {
             PersistentVolume.prepare_status_update(&mut new, &old, Timestamp::UNIX_EPOCH);
             assert_eq!(new.text(&PHASE_TIME), time);

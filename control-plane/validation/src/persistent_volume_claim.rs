@@ -2,9 +2,7 @@
 //!
 //! Upstream: `pkg/registry/core/persistentvolumeclaim`.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, Quantity, internal_diff, qualified_name_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Quantity, internal_diff, qualified_name_errors};
 use serde_json::{Map, Value, json};
 
 use super::RestStrategy;
@@ -47,13 +45,9 @@ impl RestStrategy for PersistentVolumeClaim {
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         self.validate_create(object, errors);
         fixed_spec(object, old, errors);
-        let size = |object: &Value, path: &[&str]| {
-            Quantity::parse(object.text(path)).unwrap_or(Quantity::ZERO)
-        };
+        let size = |object: &Value, path: &[&str]| Quantity::parse(object.text(path)).unwrap_or(Quantity::ZERO);
         let new_size = size(object, &STORAGE);
-        if new_size < size(old, &STORAGE)
-            && new_size <= size(old, &["status", "capacity", "storage"])
-        {
+        if new_size < size(old, &STORAGE) && new_size <= size(old, &["status", "capacity", "storage"]) {
             let path = FieldPath::root("spec.resources.requests.storage");
             let detail = "field can not be less than status.capacity";
             errors.push(FieldError::forbidden(&path, detail));
@@ -120,10 +114,7 @@ fn settle_data_sources(object: &mut Value, old: Option<&Value>) {
         spec.remove_field(&["dataSourceRef"]);
     }
     let is_known = matches!(
-        (
-            spec.text(&["dataSource", "apiGroup"]),
-            spec.text(&["dataSource", "kind"])
-        ),
+        (spec.text(&["dataSource", "apiGroup"]), spec.text(&["dataSource", "kind"])),
         ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot")
     );
     if !is_known && spec.field(&["dataSourceRef"]).is_none() && !had("dataSource") {
@@ -139,9 +130,8 @@ fn copy_data_source(spec: &mut Value) {
         _ => return,
     };
     let fields = ["apiGroup", "kind", "name"].into_iter();
-    let copy: Map<String, Value> = fields
-        .filter_map(|field| Some((field.to_owned(), from.get(field)?.clone())))
-        .collect();
+    let copy: Map<String, Value> =
+        fields.filter_map(|field| Some((field.to_owned(), from.get(field)?.clone()))).collect();
     spec.set(&[to], copy);
 }
 
@@ -159,13 +149,9 @@ fn fixed_spec(object: &Value, old: &Value, errors: &mut Errors) {
         take(&mut old_spec, &new_spec, &["volumeName"]);
     }
     let class = |spec: &Value| spec.text(&["storageClassName"]).to_owned();
-    let gets_class = old_spec.field(&["storageClassName"]).is_none()
-        && new_spec.field(&["storageClassName"]).is_some();
+    let gets_class = old_spec.field(&["storageClassName"]).is_none() && new_spec.field(&["storageClassName"]).is_some();
     // Long ago the class stood in an annotation. It may move from there to its field.
-    let (old_note, new_note) = (
-        old.annotation(CLASS_ANNOTATION),
-        object.annotation(CLASS_ANNOTATION),
-    );
+    let (old_note, new_note) = (old.annotation(CLASS_ANNOTATION), object.annotation(CLASS_ANNOTATION));
     let is_moved = gets_class && new_note.is_none() && old_note == Some(&class(&new_spec));
     if !is_moved && new_note.unwrap_or_default() != old_note.unwrap_or_default() {
         let path = FieldPath::root("metadata.annotations");
@@ -195,11 +181,7 @@ fn fixed_spec(object: &Value, old: &Value, errors: &mut Errors) {
 fn keep_attributes_class(object: &Value, old: &Value, errors: &mut Errors) {
     const CLASS: [&str; 2] = ["spec", "volumeAttributesClassName"];
     let new = object.field(&CLASS);
-    if new == old.field(&CLASS)
-        || old
-            .field(&["status", "currentVolumeAttributesClassName"])
-            .is_none()
-    {
+    if new == old.field(&CLASS) || old.field(&["status", "currentVolumeAttributesClassName"]).is_none() {
         return;
     }
     let what = match new.and_then(Value::as_str) {
@@ -207,9 +189,7 @@ fn keep_attributes_class(object: &Value, old: &Value, errors: &mut Errors) {
         Some("") => "empty string",
         Some(_) => return,
     };
-    let detail = format!(
-        "update to {what} is forbidden when status.currentVolumeAttributesClassName is not nil"
-    );
+    let detail = format!("update to {what} is forbidden when status.currentVolumeAttributesClassName is not nil");
     let path = FieldPath::root("spec.volumeAttributesClassName");
     errors.push(FieldError::forbidden(&path, detail));
 }
@@ -218,11 +198,7 @@ fn amounts(object: &Value, field: &str, path: &FieldPath<'_>, errors: &mut Error
     let path = path.child(field);
     for (resource, amount) in object.map(&["status", field]).into_iter().flatten() {
         let amount = Quantity::parse(amount.as_str().unwrap_or_default());
-        if let Some(amount) = amount
-            .ok()
-            .map(Quantity::value)
-            .filter(|amount| *amount < 0)
-        {
+        if let Some(amount) = amount.ok().map(Quantity::value).filter(|amount| *amount < 0) {
             let detail = "must be a valid resource quantity";
             errors.push(FieldError::invalid(&path.key(resource), amount, detail));
         }
@@ -256,8 +232,7 @@ mod tests {
 
     #[test]
     fn a_claims_data_source_and_data_source_ref_are_filled_in_from_each_other() {
-        let snapshot =
-            json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
+        let snapshot = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
         let other = json!({"apiGroup": "example.com", "kind": "Disk", "name": "d"});
         let far = json!({"kind": "PersistentVolumeClaim", "name": "c", "namespace": "far"});
         let null = Value::Null;
@@ -270,13 +245,7 @@ mod tests {
             let claim = claim(json!({"spec": given}));
             assert_eq!(created(&PersistentVolumeClaim, claim.clone()), [""; 0]);
             let stored = stored(&PersistentVolumeClaim, claim);
-            assert_eq!(
-                (
-                    &stored["spec"]["dataSource"],
-                    &stored["spec"]["dataSourceRef"]
-                ),
-                (old, new)
-            );
+            assert_eq!((&stored["spec"]["dataSource"], &stored["spec"]["dataSourceRef"]), (old, new));
         }
     }
 
@@ -297,29 +266,13 @@ mod tests {
         let bound = || json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
         for (change, status, expected) in [
             (json!({"spec": {"volumeName": "v"}}), pending(), vec![]),
-            (
-                json!({"spec": {"storageClassName": "fast"}}),
-                pending(),
-                vec![],
-            ),
+            (json!({"spec": {"storageClassName": "fast"}}), pending(), vec![]),
             (size("3Gi"), pending(), vec!["spec"]),
             (size("3Gi"), bound(), vec![]),
             (size("1500Mi"), bound(), vec![]),
-            (
-                size("1Gi"),
-                bound(),
-                vec!["spec.resources.requests.storage"],
-            ),
-            (
-                json!({"spec": {"volumeMode": "Block"}}),
-                bound(),
-                vec!["spec", "volumeMode"],
-            ),
-            (
-                json!({"spec": {"volumeAttributesClassName": "gold"}}),
-                bound(),
-                vec![],
-            ),
+            (size("1Gi"), bound(), vec!["spec.resources.requests.storage"]),
+            (json!({"spec": {"volumeMode": "Block"}}), bound(), vec!["spec", "volumeMode"]),
+            (json!({"spec": {"volumeAttributesClassName": "gold"}}), bound(), vec![]),
         ] {
             assert_eq!(errors(change.clone(), &plain, status), expected, "{change}");
         }
@@ -328,10 +281,7 @@ mod tests {
             let change = json!({"spec": {"storageClassName": class}});
             assert_eq!(errors(change, &annotated, pending()), expected, "{class}");
         }
-        assert_eq!(
-            updated(&PersistentVolumeClaim, plain.clone(), &plain),
-            [""; 0]
-        );
+        assert_eq!(updated(&PersistentVolumeClaim, plain.clone(), &plain), [""; 0]);
     }
 
     #[test]
@@ -339,22 +289,10 @@ mod tests {
         let status = |field: &str, value: Value| json!({"status": {field: value}});
         for (object, count) in [
             (status("capacity", json!({"storage": "-1"})), 1),
-            (
-                status(
-                    "allocatedResourceStatuses",
-                    json!({"storage": "NodeResizePending"}),
-                ),
-                0,
-            ),
-            (
-                status("allocatedResourceStatuses", json!({"storage": "Growing"})),
-                1,
-            ),
+            (status("allocatedResourceStatuses", json!({"storage": "NodeResizePending"})), 0),
+            (status("allocatedResourceStatuses", json!({"storage": "Growing"})), 1),
             (status("allocatedResources", json!({"memory": "1"})), 1),
-            (
-                status("allocatedResources", json!({"example.com/iops": "1"})),
-                0,
-            ),
+            (status("allocatedResources", json!({"example.com/iops": "1"})), 0),
         ] {
             let mut errors = Errors::new();
             PersistentVolumeClaim.validate_status_update(&object, &object, &mut errors);

@@ -115,8 +115,7 @@ pub(super) fn keep_pod_level_resources(pod: &mut Value, old: &Value) {
 /// Returns whether the pod is the mirror of a static pod, which its node runs from a file.
 pub(super) fn is_static(pod: &Value) -> bool {
     let annotation = "kubernetes.io/config.mirror";
-    pod.field(&["metadata", "annotations", annotation])
-        .is_some()
+    pod.field(&["metadata", "annotations", annotation]).is_some()
 }
 
 pub(super) struct PodTemplate;
@@ -132,8 +131,7 @@ impl RestStrategy for PodTemplate {
     }
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
-        let [template, old] =
-            [object, old].map(|object| object.field(&["template"]).unwrap_or(&Value::Null));
+        let [template, old] = [object, old].map(|object| object.field(&["template"]).unwrap_or(&Value::Null));
         pod_checks::template(template, Some(old), &FieldPath::root("template"), errors);
     }
 
@@ -204,9 +202,7 @@ mod tests {
             ),
             (
                 json!({"containers": [{"name": "a", "image": "i", "livenessProbe": {}}]}),
-                vec![
-                    "spec.containers[0].livenessProbe: Required value: must specify a handler type",
-                ],
+                vec!["spec.containers[0].livenessProbe: Required value: must specify a handler type"],
             ),
         ] {
             assert_eq!(created(&Pod, pod(spec)), expected);
@@ -220,13 +216,8 @@ mod tests {
         assert_eq!(updated(&Pod, image, &old), [""; 0]);
         let command = pod(json!({"containers": [{"name": "a", "image": "i:1", "command": ["x"]}]}));
         let errors = updated(&Pod, command, &old);
-        assert!(
-            errors[0].starts_with("spec: Forbidden: pod updates may not change fields other than"),
-            "{errors:?}"
-        );
-        let more = pod(
-            json!({"containers": [{"name": "a", "image": "i:1"}, {"name": "b", "image": "i"}]}),
-        );
+        assert!(errors[0].starts_with("spec: Forbidden: pod updates may not change fields other than"), "{errors:?}");
+        let more = pod(json!({"containers": [{"name": "a", "image": "i:1"}, {"name": "b", "image": "i"}]}));
         assert_eq!(
             updated(&Pod, more, &old),
             ["spec.containers: Forbidden: pod updates may not add or remove containers"]
@@ -250,9 +241,7 @@ mod tests {
         let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(
             texts,
-            [
-                "status.containerStatuses[0].state: Forbidden: may not be transitioned to non-terminated state"
-            ]
+            ["status.containerStatuses[0].state: Forbidden: may not be transitioned to non-terminated state"]
         );
     }
 }

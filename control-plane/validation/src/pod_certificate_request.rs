@@ -35,34 +35,20 @@ impl RestStrategy for PodCertificateRequest {
         signers::signer_name(signer, &path.child("signerName"), errors);
         let annotations = "unverifiedUserAnnotations";
         signers::user_annotations(spec.map(&[annotations]), &path.child(annotations), errors);
-        for (name, uid) in [
-            ("podName", "podUID"),
-            ("serviceAccountName", "serviceAccountUID"),
-            ("nodeName", "nodeUID"),
-        ] {
+        for (name, uid) in [("podName", "podUID"), ("serviceAccountName", "serviceAccountUID"), ("nodeName", "nodeUID")]
+        {
             names::subdomain(spec.text(&[name]), &path.child(name), errors);
             match spec.text(&[uid]).len() {
-                0 => errors.push(FieldError::invalid(
-                    &path.child(uid),
-                    "",
-                    "must not be empty",
-                )),
+                0 => errors.push(FieldError::invalid(&path.child(uid), "", "must not be empty")),
                 1..=MAX_UID_BYTES => {}
                 _ => errors.push(FieldError::too_long(&path.child(uid), MAX_UID_BYTES)),
             }
         }
-        let (least, most) = (
-            signers::MIN_LIFETIME_SECONDS,
-            signers::max_lifetime_seconds(signer),
-        );
+        let (least, most) = (signers::MIN_LIFETIME_SECONDS, signers::max_lifetime_seconds(signer));
         let seconds = spec.number(&["maxExpirationSeconds"]).unwrap_or_default();
         if !(least..=most).contains(&seconds) {
             let why = format!("must be in the range [{least}, {most}]");
-            errors.push(FieldError::invalid(
-                &path.child("maxExpirationSeconds"),
-                seconds,
-                why,
-            ));
+            errors.push(FieldError::invalid(&path.child("maxExpirationSeconds"), seconds, why));
         }
         errors.extend(request_error(&request_of(object)));
     }
@@ -99,16 +85,10 @@ fn request_error(der: &[u8]) -> Option<FieldError> {
         return invalid(why);
     }
     // The parser cannot verify every supported kind of key. A signature that is valid under any algorithm is a proof.
-    let (key, signature) = (
-        &signed.subject_pki.subject_public_key,
-        &request.signature_value,
-    );
+    let (key, signature) = (&signed.subject_pki.subject_public_key, &request.signature_value);
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     let mut algorithms = provider.signature_verification_algorithms.all.iter();
-    if algorithms.any(|by| {
-        by.verify_signature(&key.data, signed.raw, &signature.data)
-            .is_ok()
-    }) {
+    if algorithms.any(|by| by.verify_signature(&key.data, signed.raw, &signature.data).is_ok()) {
         None
     } else {
         invalid("invalid signature")

@@ -39,12 +39,7 @@ use context::PodContext;
 pub(super) use context::each_container;
 
 /// Validates the pod template of an object. `old` is the template that an update replaces.
-pub(super) fn template(
-    template: &Value,
-    old: Option<&Value>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn template(template: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut Errors) {
     checks::labels(template.labels(), &path.child("labels"), errors);
     let annotations_path = path.child("annotations");
     annotations::annotation_keys(template, &annotations_path, errors);
@@ -88,10 +83,7 @@ fn tokens_of_nobody(spec: &Value, list: &FieldPath<'_>, errors: &mut Errors) {
             if source.field(&["serviceAccountToken"]).is_some() {
                 let path = path.index(j);
                 let detail = "must not be specified when serviceAccountName is not set";
-                errors.push(FieldError::forbidden(
-                    &path.child("serviceAccountToken"),
-                    detail,
-                ));
+                errors.push(FieldError::forbidden(&path.child("serviceAccountToken"), detail));
             }
         }
     }

@@ -51,10 +51,7 @@ pub(super) fn pod(pod: &mut Value) {
         return;
     };
     pod_spec(spec);
-    if spec
-        .number(&["terminationGracePeriodSeconds"])
-        .is_some_and(|seconds| seconds < 0)
-    {
+    if spec.number(&["terminationGracePeriodSeconds"]).is_some_and(|seconds| seconds < 0) {
         set(spec, "terminationGracePeriodSeconds", 1);
     }
     let host_network = spec.flag(&["hostNetwork"]);
@@ -131,8 +128,7 @@ fn whole_pod(pod: &mut Value, moment: Moment) {
     }
     for (name, sum) in container_limits() {
         let lists = ["containers", "initContainers"].map(|list| pod.list(&["spec", list]));
-        let has_limit =
-            |container: &Value| container.field(&["resources", "limits", &name]).is_some();
+        let has_limit = |container: &Value| container.field(&["resources", "limits", &name]).is_some();
         if let Some(request) = requests.get(&name)
             && is_creation
             && is_pod_level(&name)
@@ -153,15 +149,8 @@ fn whole_pod(pod: &mut Value, moment: Moment) {
 
 /// Keeps `serviceAccountName` and its old alias `serviceAccount` equal, because clients read either.
 pub(super) fn mirror_service_account(spec: &mut Value) {
-    let name = |field: &str| {
-        spec.get(field)
-            .and_then(Value::as_str)
-            .filter(|name| !name.is_empty())
-    };
-    if let Some(account) = name("serviceAccountName")
-        .or_else(|| name("serviceAccount"))
-        .map(str::to_owned)
-    {
+    let name = |field: &str| spec.get(field).and_then(Value::as_str).filter(|name| !name.is_empty());
+    if let Some(account) = name("serviceAccountName").or_else(|| name("serviceAccount")).map(str::to_owned) {
         set(spec, "serviceAccountName", account.as_str());
         set(spec, "serviceAccount", account.as_str());
     }
@@ -176,10 +165,7 @@ fn host_ports(container: &mut Value) {
 }
 
 fn container(container: &mut Value) {
-    let image = container
-        .get("image")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
+    let image = container.get("image").and_then(Value::as_str).unwrap_or_default();
     let policy = pull_policy(image);
     fill_text(container, "imagePullPolicy", policy);
     fill_text(container, "terminationMessagePath", "/dev/termination-log");
@@ -218,9 +204,7 @@ fn whole_thousandths(amounts: Option<&mut Value>) {
     let amounts = amounts.and_then(Value::as_object_mut);
     for (_, value) in amounts.into_iter().flatten() {
         // Most texts show that they are whole.
-        let text = value
-            .as_str()
-            .filter(|text| text.contains(['n', 'u', 'e', '.']));
+        let text = value.as_str().filter(|text| text.contains(['n', 'u', 'e', '.']));
         if let Some(Ok(amount)) = text.map(Quantity::parse) {
             let rounded = Quantity::from_milli(amount.milli_value(), amount.format());
             if rounded != amount && amount.sign() > 0 {
@@ -242,11 +226,7 @@ fn handler(handler: &mut Value) {
 
 /// Returns the default pull policy of an image: `Always` for `latest`, and `IfNotPresent` otherwise.
 pub(super) fn pull_policy(image: &str) -> &'static str {
-    if is_latest(image) {
-        "Always"
-    } else {
-        "IfNotPresent"
-    }
+    if is_latest(image) { "Always" } else { "IfNotPresent" }
 }
 
 #[cfg(test)]
@@ -255,13 +235,7 @@ mod tests {
 
     #[test]
     fn resource_quantities_are_rounded_up_to_thousandths() {
-        for (given, expect) in [
-            ("100u", "1m"),
-            ("1500u", "2m"),
-            ("1.5", "1.5"),
-            ("1e3", "1e3"),
-            ("1Gi", "1Gi"),
-        ] {
+        for (given, expect) in [("100u", "1m"), ("1500u", "2m"), ("1.5", "1.5"), ("1e3", "1e3"), ("1Gi", "1Gi")] {
             let mut amounts = json!({"cpu": given});
             whole_thousandths(Some(&mut amounts));
             assert_eq!(amounts["cpu"], expect, "{given}");

@@ -11,12 +11,7 @@ use super::values::get_mut;
 use super::workload_checks::counts;
 use super::{RestStrategy, conditions};
 
-const COUNTS: [&str; 4] = [
-    "disruptionsAllowed",
-    "currentHealthy",
-    "desiredHealthy",
-    "expectedPods",
-];
+const COUNTS: [&str; 4] = ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"];
 const EVICTION_POLICIES: [&str; 2] = ["AlwaysAllow", "IfHealthyBudget"];
 /// The label selector key that an earlier API version of PodDisruptionBudget used to mean all pods or no pods. A selector that has only
 /// this key still selects no pods.
@@ -114,9 +109,6 @@ mod tests {
         };
         let alone = json!([term(ALL_OR_NONE)]);
         assert_eq!(kept(alone.clone()), json!({"matchExpressions": alone}));
-        assert_eq!(
-            kept(json!([term(ALL_OR_NONE), term("a")])),
-            json!({"matchExpressions": [term("a")]})
-        );
+        assert_eq!(kept(json!([term(ALL_OR_NONE), term("a")])), json!({"matchExpressions": [term("a")]}));
     }
 }

@@ -25,62 +25,20 @@ const ANNOTATIONS: [(&str, &str); 3] = [
         "scheduler.alpha.kubernetes.io/critical-pod",
         r#"non-functional in v1.16+; use the "priorityClassName" field instead"#,
     ),
-    (
-        "security.alpha.kubernetes.io/sysctls",
-        r#"non-functional in v1.11+; use the "sysctls" field instead"#,
-    ),
-    (
-        "security.alpha.kubernetes.io/unsafe-sysctls",
-        r#"non-functional in v1.11+; use the "sysctls" field instead"#,
-    ),
+    ("security.alpha.kubernetes.io/sysctls", r#"non-functional in v1.11+; use the "sysctls" field instead"#),
+    ("security.alpha.kubernetes.io/unsafe-sysctls", r#"non-functional in v1.11+; use the "sysctls" field instead"#),
 ];
 /// The deprecated or removed volume sources, each as its field, its name in warnings, and the warning's text.
 const VOLUMES: [(&str, &str, &str); 9] = [
-    (
-        "photonPersistentDisk",
-        "photonPersistentDisk",
-        "deprecated in v1.11, non-functional in v1.16+",
-    ),
-    (
-        "gitRepo",
-        "gitRepo",
-        "deprecated in v1.11, and disabled by default in v1.33+",
-    ),
-    (
-        "scaleIO",
-        "scaleIO",
-        "deprecated in v1.16, non-functional in v1.22+",
-    ),
-    (
-        "flocker",
-        "flocker",
-        "deprecated in v1.22, non-functional in v1.25+",
-    ),
-    (
-        "storageos",
-        "storageOS",
-        "deprecated in v1.22, non-functional in v1.25+",
-    ),
-    (
-        "quobyte",
-        "quobyte",
-        "deprecated in v1.22, non-functional in v1.25+",
-    ),
-    (
-        "glusterfs",
-        "glusterfs",
-        "deprecated in v1.25, non-functional in v1.26+",
-    ),
-    (
-        "cephfs",
-        "cephfs",
-        "deprecated in v1.28, non-functional in v1.31+",
-    ),
-    (
-        "rbd",
-        "rbd",
-        "deprecated in v1.28, non-functional in v1.31+",
-    ),
+    ("photonPersistentDisk", "photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
+    ("gitRepo", "gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
+    ("scaleIO", "scaleIO", "deprecated in v1.16, non-functional in v1.22+"),
+    ("flocker", "flocker", "deprecated in v1.22, non-functional in v1.25+"),
+    ("storageos", "storageOS", "deprecated in v1.22, non-functional in v1.25+"),
+    ("quobyte", "quobyte", "deprecated in v1.22, non-functional in v1.25+"),
+    ("glusterfs", "glusterfs", "deprecated in v1.25, non-functional in v1.26+"),
+    ("cephfs", "cephfs", "deprecated in v1.28, non-functional in v1.31+"),
+    ("rbd", "rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
 /// The warnings about one pod or template.
@@ -124,21 +82,14 @@ fn all(holder: &Value, is_pod: bool, path: &FieldPath<'_>) -> Vec<String> {
     doubles(spec, &spec_path, &mut warnings);
     let overhead = spec_path.child("overhead");
     for resource in ["memory", "ephemeral-storage"] {
-        fraction(
-            spec.field(&["overhead", resource]),
-            &overhead.key(resource),
-            &mut warnings,
-        );
+        fraction(spec.field(&["overhead", resource]), &overhead.key(resource), &mut warnings);
     }
     containers::check(holder, is_pod, path, &mut warnings);
     ports::check(spec, &spec_path, &mut warnings);
     let grace = spec.number(&["terminationGracePeriodSeconds"]);
     if grace.is_some_and(|seconds| seconds < 0) {
         let path = spec_path.child("terminationGracePeriodSeconds");
-        warnings.add(
-            &path,
-            "must be >= 0; negative values are invalid and will be treated as 1",
-        );
+        warnings.add(&path, "must be >= 0; negative values are invalid and will be treated as 1");
     }
     matches_nothing(spec, &spec_path.child("affinity"), &mut warnings);
     addresses(spec, &spec_path, &mut warnings);
@@ -187,10 +138,7 @@ fn impossible_values(term: &Value, list: &FieldPath<'_>, warnings: &mut Warnings
     for (i, expression) in term.list(&["matchExpressions"]).iter().enumerate() {
         let path = list.index(i);
         let path = path.child("values");
-        let values = expression
-            .list(&["values"])
-            .iter()
-            .filter_map(Value::as_str);
+        let values = expression.list(&["values"]).iter().filter_map(Value::as_str);
         for (j, value) in values.enumerate() {
             for why in label_value_errors(value) {
                 warnings.add(&path.index(j), format!("{value} is invalid, {why}"));
@@ -282,9 +230,7 @@ fn addresses(spec: &Value, path: &FieldPath<'_>, warnings: &mut Warnings) {
     let list = path.child("hostAliases");
     for (i, alias) in spec.list(&["hostAliases"]).iter().enumerate() {
         let path = list.index(i);
-        warnings
-            .0
-            .extend(ip_warning(&path.child("ip"), alias.text(&["ip"])));
+        warnings.0.extend(ip_warning(&path.child("ip"), alias.text(&["ip"])));
     }
 }
 

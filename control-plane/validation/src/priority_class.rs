@@ -13,10 +13,8 @@ use super::values::fill;
 const HIGHEST_USER_PRIORITY: i64 = 1_000_000_000;
 /// The name prefix that is reserved for the system's own priority classes, whose names and values are fixed.
 const SYSTEM_PREFIX: &str = "system-";
-const SYSTEM_CLASSES: [(&str, i64); 2] = [
-    ("system-node-critical", 2_000_001_000),
-    ("system-cluster-critical", 2_000_000_000),
-];
+const SYSTEM_CLASSES: [(&str, i64); 2] =
+    [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
 
 pub(super) struct PriorityClass;
 
@@ -29,18 +27,12 @@ impl RestStrategy for PriorityClass {
         let value = object.number(&["value"]).unwrap_or_default();
         if object.name().starts_with(SYSTEM_PREFIX) {
             if let Some(why) = system_error(object, value) {
-                let reserved =
-                    "priority class names with 'system-' prefix are reserved for system use only";
+                let reserved = "priority class names with 'system-' prefix are reserved for system use only";
                 let path = FieldPath::root("metadata.name");
-                errors.push(FieldError::forbidden(
-                    &path,
-                    format!("{reserved}. error: {why}"),
-                ));
+                errors.push(FieldError::forbidden(&path, format!("{reserved}. error: {why}")));
             }
         } else if value > HIGHEST_USER_PRIORITY {
-            let why = format!(
-                "maximum allowed value of a user defined priority is {HIGHEST_USER_PRIORITY}"
-            );
+            let why = format!("maximum allowed value of a user defined priority is {HIGHEST_USER_PRIORITY}");
             errors.push(FieldError::forbidden(&FieldPath::root("value"), why));
         }
         let policies = ["PreemptLowerPriority", "Never"];
@@ -84,31 +76,12 @@ mod tests {
         for (name, value, expected) in [
             ("mine", 5, ""),
             ("system-node-critical", 2_000_001_000, ""),
-            (
-                "system-mine",
-                5,
-                "system-mine is not a known system priority class",
-            ),
-            (
-                "system-node-critical",
-                5,
-                "value of system-node-critical PriorityClass must be 2000001000",
-            ),
-            (
-                "mine",
-                2_000_000_000,
-                "maximum allowed value of a user defined priority is 1000000000",
-            ),
+            ("system-mine", 5, "system-mine is not a known system priority class"),
+            ("system-node-critical", 5, "value of system-node-critical PriorityClass must be 2000001000"),
+            ("mine", 2_000_000_000, "maximum allowed value of a user defined priority is 1000000000"),
         ] {
-            let errors = created(
-                &PriorityClass,
-                json!({"metadata": {"name": name}, "value": value}),
-            )
-            .concat();
-            assert!(
-                errors.ends_with(expected) && errors.is_empty() == expected.is_empty(),
-                "{errors}"
-            );
+            let errors = created(&PriorityClass, json!({"metadata": {"name": name}, "value": value})).concat();
+            assert!(errors.ends_with(expected) && errors.is_empty() == expected.is_empty(), "{errors}");
         }
     }
 }

@@ -116,11 +116,7 @@ fn shares(level: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let shares = level.number(&["nominalConcurrencyShares"]);
     if let Some(shares) = shares.filter(|shares| *shares < 0) {
         let path = path.child("nominalConcurrencyShares");
-        errors.push(FieldError::invalid(
-            &path,
-            shares,
-            "must be a non-negative integer",
-        ));
+        errors.push(FieldError::invalid(&path, shares, "must be a non-negative integer"));
     }
 }
 
@@ -128,21 +124,13 @@ fn lendable(level: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let percent = level.number(&["lendablePercent"]);
     if let Some(percent) = percent.filter(|percent| !(0..=100).contains(percent)) {
         let path = path.child("lendablePercent");
-        errors.push(FieldError::invalid(
-            &path,
-            percent,
-            "must be between 0 and 100, inclusive",
-        ));
+        errors.push(FieldError::invalid(&path, percent, "must be between 0 and 100, inclusive"));
     }
 }
 
 fn limited(limited: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     shares(limited, path, errors);
-    response(
-        &limited["limitResponse"],
-        &path.child("limitResponse"),
-        errors,
-    );
+    response(&limited["limitResponse"], &path.child("limitResponse"), errors);
     lendable(limited, path, errors);
     let borrowed = limited.number(&["borrowingLimitPercent"]);
     if let Some(percent) = borrowed.filter(|percent| *percent < 0) {
@@ -188,14 +176,10 @@ fn queuing(queuing: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if hand <= 0 {
         reject("handSize", "must be positive".to_owned());
     } else if hand > queues {
-        reject(
-            "handSize",
-            format!("should not be greater than queues ({queues})"),
-        );
+        reject("handSize", format!("should not be greater than queues ({queues})"));
     } else if ((queues as f64).log2() * hand as f64).ceil() > HASH_BITS {
         let bits = "required entropy bits of deckSize";
-        let why =
-            format!("{bits} {queues} and handSize {hand} should not be greater than {HASH_BITS}");
+        let why = format!("{bits} {queues} and handSize {hand} should not be greater than {HASH_BITS}");
         reject("handSize", why);
     }
 }
@@ -211,21 +195,13 @@ mod tests {
         for (name, spec, expected) in [
             ("a", queue(json!({})), ""),
             ("catch-all", catch_all(), ""),
-            (
-                "exempt",
-                json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 5}}),
-                "",
-            ),
+            ("exempt", json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 5}}), ""),
             (
                 "a",
                 json!({"type": "Exempt"}),
                 "type: Invalid value: \"Exempt\": must be 'Exempt' if and only if `name` is 'exempt'",
             ),
-            (
-                "a",
-                json!({"type": "Limited"}),
-                "limited: Required value: must not be empty when type is Limited",
-            ),
+            ("a", json!({"type": "Limited"}), "limited: Required value: must not be empty when type is Limited"),
             (
                 "a",
                 queue(json!({"queues": 4, "handSize": 5})),

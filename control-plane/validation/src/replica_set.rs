@@ -77,16 +77,10 @@ impl RestStrategy for ReplicationController {
             fill(spec, "replicas", 1);
         }
         pod_defaults::template(object, &["spec", "template"]);
-        let Some(labels) = object
-            .map(&["spec", "template", "metadata", "labels"])
-            .cloned()
-        else {
+        let Some(labels) = object.map(&["spec", "template", "metadata", "labels"]).cloned() else {
             return;
         };
-        if object
-            .map(&["spec", "selector"])
-            .is_none_or(|selector| selector.is_empty())
-        {
+        if object.map(&["spec", "selector"]).is_none_or(|selector| selector.is_empty()) {
             object.set(&["spec", "selector"], labels.clone());
         }
         if object.labels().is_none_or(|own| own.is_empty()) {
@@ -164,10 +158,7 @@ mod tests {
 
     #[test]
     fn replica_set_selector_must_match_the_template_and_is_immutable() {
-        let good = set(
-            json!({"app": "web"}),
-            json!({"matchLabels": {"app": "web"}}),
-        );
+        let good = set(json!({"app": "web"}), json!({"matchLabels": {"app": "web"}}));
         assert_eq!(created(&ReplicaSet, good.clone()), [""; 0]);
         let bad = set(json!({"app": "web"}), json!({"matchLabels": {"app": "db"}}));
         assert_eq!(
@@ -176,10 +167,7 @@ mod tests {
                 "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does not match template `labels`"
             ]
         );
-        let changed = set(
-            json!({"app": "web", "b": "c"}),
-            json!({"matchLabels": {"b": "c"}}),
-        );
+        let changed = set(json!({"app": "web", "b": "c"}), json!({"matchLabels": {"b": "c"}}));
         assert_eq!(
             updated(&ReplicaSet, changed, &good),
             ["spec.selector: Invalid value: {\"matchLabels\":{\"b\":\"c\"}}: field is immutable"]
@@ -196,9 +184,7 @@ mod tests {
         assert_eq!(kept["spec"]["replicas"], 1);
         assert_eq!(
             created(&ReplicationController, object),
-            [
-                "spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \"Always\""
-            ]
+            ["spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \"Always\""]
         );
     }
 }

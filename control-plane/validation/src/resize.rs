@@ -33,13 +33,7 @@ impl SubresourceStrategy for Resize {
             return;
         }
         // What was wrong before is not the error of who changes amounts.
-        only_new(
-            &pod::Pod,
-            |_, pod, old, errors| pod_checks::pod(pod, Some(old), errors),
-            pod,
-            old,
-            errors,
-        );
+        only_new(&pod::Pod, |_, pod, old, errors| pod_checks::pod(pod, Some(old), errors), pod, old, errors);
         let spec = FieldPath::root("spec");
         let class = old.text(&["status", "qosClass"]);
         if class != compute_pod_qos(pod).as_str() {
@@ -51,10 +45,7 @@ impl SubresourceStrategy for Resize {
             errors.push(FieldError::forbidden(&spec, detail));
         }
         whole_pod(pod, old, &spec, errors);
-        if !old
-            .list(&["status", "nodeAllocatableResourceClaimStatuses"])
-            .is_empty()
-        {
+        if !old.list(&["status", "nodeAllocatableResourceClaimStatuses"]).is_empty() {
             let detail = "pods with node allocatable resource claims cannot be resized";
             errors.push(FieldError::forbidden(&spec, detail));
         }
@@ -83,9 +74,7 @@ impl SubresourceStrategy for Resize {
 /// Returns whether the pod's node supports in-place resizing. Such a node reports the resources of its running containers.
 fn node_resizes(pod: &Value) -> bool {
     let statuses = pod.list(&["status", "containerStatuses"]);
-    let running = statuses
-        .iter()
-        .find(|status| status.field(&["state", "running"]).is_some());
+    let running = statuses.iter().find(|status| status.field(&["state", "running"]).is_some());
     running.is_none_or(|status| status.field(&["resources"]).is_some())
 }
 
@@ -96,13 +85,7 @@ fn whole_pod(pod: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors
         errors.push(FieldError::forbidden(&path.child("resources"), detail));
         return;
     }
-    removed(
-        pod,
-        old,
-        "pod-level resource",
-        &path.child("resources"),
-        errors,
-    );
+    removed(pod, old, "pod-level resource", &path.child("resources"), errors);
     if rest_of_resources(pod) != rest_of_resources(old) {
         let detail = "only cpu and memory resources are mutable at pod-level";
         errors.push(FieldError::forbidden(path, detail));
@@ -124,11 +107,7 @@ fn init_container(container: &Value, old: &Value, path: &FieldPath<'_>, errors: 
 fn removed(new: &Value, old: &Value, what: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     for list in LISTS {
         let amounts = new.map(&["resources", list]);
-        let mut names = old
-            .map(&["resources", list])
-            .into_iter()
-            .flatten()
-            .map(|(name, _)| name);
+        let mut names = old.map(&["resources", list]).into_iter().flatten().map(|(name, _)| name);
         if names.any(|name| amounts.is_none_or(|amounts| !amounts.contains_key(name))) {
             let detail = format!("{what} {list} cannot be removed");
             errors.push(FieldError::forbidden(&path.child(list), detail));
@@ -187,9 +166,7 @@ mod tests {
     #[test]
     fn pod_resize_may_change_cpu_and_memory_amounts_but_not_the_qos_class() {
         let old = pod(json!({"requests": {"cpu": "100m", "ephemeral-storage": "1Gi"}}));
-        let more = pod(
-            json!({"requests": {"cpu": "200m", "ephemeral-storage": "1Gi"}, "limits": {"memory": "1Gi"}}),
-        );
+        let more = pod(json!({"requests": {"cpu": "200m", "ephemeral-storage": "1Gi"}, "limits": {"memory": "1Gi"}}));
         assert_eq!(errors(&more, &old), [""; 0]);
         for (requested, expect) in [
             (
@@ -223,18 +200,12 @@ mod tests {
             with(&["metadata", "annotations", annotation], json!("x")),
             [": Forbidden: static pods cannot be resized"]
         );
-        assert_eq!(
-            with(&["spec", "os", "name"], json!("windows")),
-            [": Forbidden: windows pods cannot be resized"]
-        );
+        assert_eq!(with(&["spec", "os", "name"], json!("windows")), [": Forbidden: windows pods cannot be resized"]);
         let running = |status: Value| with(&["status", "containerStatuses"], json!([status]));
         assert_eq!(
             running(json!({"name": "c", "state": {"running": {}}})),
             ["spec: Forbidden: Pod running on node without support for resize"]
         );
-        assert_eq!(
-            running(json!({"name": "c", "state": {"running": {}}, "resources": {}})),
-            [""; 0]
-        );
+        assert_eq!(running(json!({"name": "c", "state": {"running": {}}, "resources": {}})), [""; 0]);
     }
 }

@@ -11,15 +11,7 @@ use super::RestStrategy;
 use super::checks::Errors;
 use super::resources::{amount, is_quota_resource, resource_amount, resource_name};
 
-const OF_PODS: [&str; 7] = [
-    "pods",
-    "cpu",
-    "memory",
-    "limits.cpu",
-    "limits.memory",
-    "requests.cpu",
-    "requests.memory",
-];
+const OF_PODS: [&str; 7] = ["pods", "cpu", "memory", "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"];
 /// The quota scopes, each with the resources that a quota with that scope can limit.
 const SCOPES: [(&str, &[&str]); 7] = [
     ("Terminating", &OF_PODS),
@@ -28,17 +20,11 @@ const SCOPES: [(&str, &[&str]); 7] = [
     ("NotBestEffort", &OF_PODS),
     ("PriorityClass", &OF_PODS),
     ("CrossNamespacePodAffinity", &OF_PODS),
-    (
-        "VolumeAttributesClass",
-        &["persistentvolumeclaims", "requests.storage"],
-    ),
+    ("VolumeAttributesClass", &["persistentvolumeclaims", "requests.storage"]),
 ];
 /// The ResourceQuota scopes that select objects by the name of their class. All other scopes take no values.
 const NAMED: [&str; 2] = ["PriorityClass", "VolumeAttributesClass"];
-const CONFLICTING_SCOPES: [[&str; 2]; 2] = [
-    ["BestEffort", "NotBestEffort"],
-    ["Terminating", "NotTerminating"],
-];
+const CONFLICTING_SCOPES: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
 
 pub(super) struct ResourceQuota;
 
@@ -61,16 +47,11 @@ impl RestStrategy for ResourceQuota {
         validate_spec(&object["spec"], old, errors);
         let scopes = |object: &Value| -> HashSet<String> {
             let scopes = object.list(&["spec", "scopes"]).iter();
-            scopes
-                .filter_map(|scope| Some(scope.as_str()?.to_owned()))
-                .collect()
+            scopes.filter_map(|scope| Some(scope.as_str()?.to_owned())).collect()
         };
         if scopes(object) != scopes(old) {
             let shown = object.field(&["spec", "scopes"]).unwrap_or(&Value::Null);
-            errors.push(FieldError::immutable(
-                &FieldPath::root("spec.scopes"),
-                shown,
-            ));
+            errors.push(FieldError::immutable(&FieldPath::root("spec.scopes"), shown));
         }
     }
 
@@ -84,12 +65,7 @@ impl RestStrategy for ResourceQuota {
         if old.is_some() {
             return Vec::new();
         }
-        let hard = |name: &str| {
-            Some((
-                name.to_owned(),
-                amount(object.field(&["spec", "hard", name])?)?,
-            ))
-        };
+        let hard = |name: &str| Some((name.to_owned(), amount(object.field(&["spec", "hard", name])?)?));
         let resources = ["cpu", "memory", "storage", "ephemeral-storage"].iter();
         let warnings = resources.filter_map(|name| {
             // Processors and memory are requests also without saying so.
@@ -97,9 +73,8 @@ impl RestStrategy for ResourceQuota {
             let request = hard(&format!("requests.{name}")).or_else(|| hard(short?))?;
             let limit = hard(&format!("limits.{name}"))?;
             let (request_name, request, limit_name, limit) = (request.0, request.1, limit.0, limit.1);
-            (request > limit).then(|| {
-                format!("ResourceQuota {request_name} ({request}) should be less than {limit_name} ({limit})")
-            })
+            (request > limit)
+                .then(|| format!("ResourceQuota {request_name} ({request}) should be less than {limit_name} ({limit})"))
         });
         warnings.collect()
     }
@@ -127,11 +102,7 @@ fn amounts(part: &Value, old: &Value, field: &str, path: &FieldPath<'_>, errors:
 fn misfits<'s>(spec: &'s Value, scope: &str) -> impl Iterator<Item = &'s String> {
     let allowed = SCOPES.iter().find(|(known, _)| *known == scope);
     let allowed = allowed.map(|(_, resources)| *resources);
-    let names = spec
-        .map(&["hard"])
-        .into_iter()
-        .flatten()
-        .map(|(name, _)| name);
+    let names = spec.map(&["hard"]).into_iter().flatten().map(|(name, _)| name);
     names.filter(move |name| {
         let fits = allowed.is_none_or(|allowed| allowed.contains(&name.as_str()));
         is_quota_resource(name) && !fits
@@ -144,19 +115,14 @@ fn is_known(scope: &str) -> bool {
 
 fn has_contrary(seen: &HashSet<&str>) -> usize {
     let pairs = CONFLICTING_SCOPES.iter();
-    pairs
-        .filter(|pair| pair.iter().all(|scope| seen.contains(scope)))
-        .count()
+    pairs.filter(|pair| pair.iter().all(|scope| seen.contains(scope))).count()
 }
 
 fn scopes(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let scopes = spec.list(&["scopes"]);
     let mut seen = HashSet::new();
     let problem = |why: &str| FieldError::invalid(path, scopes, why);
-    for scope in scopes
-        .iter()
-        .map(|scope| scope.as_str().unwrap_or_default())
-    {
+    for scope in scopes.iter().map(|scope| scope.as_str().unwrap_or_default()) {
         if errors.is_full() {
             return;
         }
@@ -185,12 +151,7 @@ fn scope_selector(spec: &Value, selector: &Value, path: &FieldPath<'_>, errors: 
             let shown = as_internal("*core.ScopeSelector", selector);
             FieldError::invalid(path, shown, "unsupported scope applied to resource")
         }));
-        operator(
-            term,
-            is_known(scope) && !NAMED.contains(&scope),
-            path,
-            errors,
-        );
+        operator(term, is_known(scope) && !NAMED.contains(&scope), path, errors);
         seen.insert(scope);
     }
     for _ in 0..has_contrary(&seen) {
@@ -212,13 +173,11 @@ fn operator(term: &Value, is_nameless: bool, path: &FieldPath<'_>, errors: &mut 
     let path = path.child("values");
     match operator {
         "In" | "NotIn" if values.is_empty() => {
-            let why =
-                "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
+            let why = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
             errors.push(FieldError::required(&path, why));
         }
         "Exists" | "DoesNotExist" if !values.is_empty() => {
-            let why =
-                "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
+            let why = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
             errors.push(FieldError::invalid(&path, values, why));
         }
         "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
@@ -244,18 +203,9 @@ mod tests {
     fn resource_quota_validation_errors_match_upstream() {
         let select = |term: Value| json!({"scopeSelector": {"matchExpressions": [term]}});
         for (spec, expected) in [
-            (
-                json!({"hard": {"pods": "5", "count/jobs.batch": "1"}, "scopes": ["BestEffort"]}),
-                "",
-            ),
-            (
-                select(json!({"scopeName": "PriorityClass", "operator": "In", "values": ["a"]})),
-                "",
-            ),
-            (
-                json!({"hard": {"pods": "500m"}}),
-                "hard[pods]: Invalid value: \"500m\": must be an integer",
-            ),
+            (json!({"hard": {"pods": "5", "count/jobs.batch": "1"}, "scopes": ["BestEffort"]}), ""),
+            (select(json!({"scopeName": "PriorityClass", "operator": "In", "values": ["a"]})), ""),
+            (json!({"hard": {"pods": "500m"}}), "hard[pods]: Invalid value: \"500m\": must be an integer"),
             (
                 json!({"hard": {"storage": "1"}}),
                 "hard[storage]: Invalid value: \"storage\": must be a standard resource for quota",
@@ -284,15 +234,8 @@ mod tests {
         let old = quota(json!({"scopes": ["Terminating", "BestEffort"]}));
         let same = quota(json!({"scopes": ["BestEffort", "Terminating", "BestEffort"]}));
         assert_eq!(updated(&ResourceQuota, same, &old), [""; 0]);
-        let errors = updated(
-            &ResourceQuota,
-            quota(json!({"scopes": ["Terminating"]})),
-            &old,
-        );
-        assert!(
-            errors.concat().ends_with("field is immutable"),
-            "{errors:?}"
-        );
+        let errors = updated(&ResourceQuota, quota(json!({"scopes": ["Terminating"]})), &old);
+        assert!(errors.concat().ends_with("field is immutable"), "{errors:?}");
     }
 
     #[test]
@@ -302,9 +245,6 @@ mod tests {
             warnings(json!({"cpu": "2", "limits.cpu": "1"})),
             ["ResourceQuota cpu (2) should be less than limits.cpu (1)"]
         );
-        assert_eq!(
-            warnings(json!({"requests.cpu": "1", "limits.cpu": "1"})),
-            [""; 0]
-        );
+        assert_eq!(warnings(json!({"requests.cpu": "1", "limits.cpu": "1"})), [""; 0]);
     }
 }

@@ -39,10 +39,7 @@ pub(super) fn is_quota_resource(name: &str) -> bool {
         rest.is_some_and(|rest| OF_CONTAINERS.contains(&rest))
     });
     let huge_pages = name.strip_prefix(REQUESTS).unwrap_or(name);
-    of_containers
-        || COUNTED.contains(&name)
-        || name == REQUESTED_STORAGE
-        || is_huge_pages(huge_pages)
+    of_containers || COUNTED.contains(&name) || name == REQUESTED_STORAGE || is_huge_pages(huge_pages)
 }
 
 fn is_standard(name: &str) -> bool {
@@ -98,12 +95,7 @@ pub(super) fn amount(value: &Value) -> Option<Quantity> {
 
 /// Validates a resource quantity. It must not be negative, and must be an integer if the resource is a number of objects or an extended
 /// resource.
-pub(super) fn resource_amount(
-    name: &str,
-    value: &Value,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn resource_amount(name: &str, value: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let Some(amount) = amount(value) else { return };
     let mut reject = |why: &str| errors.push(FieldError::invalid(path, amount.to_string(), why));
     if amount.sign() < 0 {
@@ -123,11 +115,7 @@ pub(super) fn huge_pages_error(name: &str, amount: Quantity) -> Option<String> {
 }
 
 /// Validates the resource names and quantities of a container's limits or requests.
-pub(super) fn container_amounts(
-    amounts: Option<&Map<String, Value>>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn container_amounts(amounts: Option<&Map<String, Value>>, path: &FieldPath<'_>, errors: &mut Errors) {
     for (name, value) in amounts.into_iter().flatten() {
         let path = path.key(name);
         container_resource_name(name, &path, errors);
@@ -141,20 +129,13 @@ pub(super) fn container_amounts(
 }
 
 /// Rejects huge pages that come without CPU or memory. `amounts` are the container's limits and requests.
-pub(super) fn huge_pages_alone(
-    amounts: &[Option<&Map<String, Value>>],
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn huge_pages_alone(amounts: &[Option<&Map<String, Value>>], path: &FieldPath<'_>, errors: &mut Errors) {
     let has = |expected: fn(&str) -> bool| {
         let mut names = amounts.iter().flatten().flat_map(|amounts| amounts.keys());
         names.any(|name| expected(name))
     };
     if has(is_huge_pages) && !has(|name| matches!(name, "cpu" | "memory")) {
-        errors.push(FieldError::forbidden(
-            path,
-            "HugePages require cpu or memory",
-        ));
+        errors.push(FieldError::forbidden(path, "HugePages require cpu or memory"));
     }
 }
 
@@ -206,19 +187,13 @@ mod tests {
             ("pods", "500m", NOT_AN_INTEGER),
             ("example.com/gpu", "1500m", NOT_AN_INTEGER),
             ("hugepages-2Mi", "4Mi", ""),
-            (
-                "hugepages-2Mi",
-                "3Mi",
-                "3Mi is not positive integer multiple of hugepages-2Mi",
-            ),
+            ("hugepages-2Mi", "3Mi", "3Mi is not positive integer multiple of hugepages-2Mi"),
         ] {
             let amounts = json!({name: amount});
             let path = FieldPath::root("x");
             let found = texts(|errors| {
                 resource_amount(name, &amounts[name], &path, errors);
-                let why = Quantity::parse(amount)
-                    .ok()
-                    .and_then(|a| huge_pages_error(name, a));
+                let why = Quantity::parse(amount).ok().and_then(|a| huge_pages_error(name, a));
                 errors.extend(why.map(|why| FieldError::invalid(&path, name, why)));
             });
             assert_eq!(found.concat(), expected, "{name} {amount}");

@@ -65,11 +65,7 @@ fn selectors(selectors: &[Value], errors: &mut Errors) {
         let path = list.index(i);
         label_selector(selector, &path, errors);
         if LabelSelector::from_object(Some(selector)).is_err() {
-            errors.push(FieldError::invalid(
-                &path,
-                Value::Null,
-                "invalid label selector.",
-            ));
+            errors.push(FieldError::invalid(&path, Value::Null, "invalid label selector."));
         }
     }
 }
@@ -106,12 +102,8 @@ mod tests {
         ] {
             assert_eq!(created(&Role { namespaced }, object).concat(), expected);
         }
-        let selector =
-            json!({"aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"/a": "b"}}]}});
+        let selector = json!({"aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"/a": "b"}}]}});
         let errors = created(&Role { namespaced: false }, selector).concat();
-        assert!(
-            errors.ends_with("[0]: Invalid value: null: invalid label selector."),
-            "{errors}"
-        );
+        assert!(errors.ends_with("[0]: Invalid value: null: invalid label selector."), "{errors}");
     }
 }

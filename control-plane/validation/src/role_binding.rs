@@ -2,9 +2,7 @@
 //!
 //! Upstream: `pkg/registry/rbac/rolebinding`.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, as_internal, dns_subdomain_errors, path_segment_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal, dns_subdomain_errors, path_segment_errors};
 use serde_json::Value;
 
 use super::RestStrategy;
@@ -32,11 +30,7 @@ impl RestStrategy for RoleBinding {
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
         let path = FieldPath::root("roleRef");
         let role = |field: &str| object.text(&["roleRef", field]);
-        let kinds: &[&str] = if self.namespaced {
-            &["Role", "ClusterRole"]
-        } else {
-            &["ClusterRole"]
-        };
+        let kinds: &[&str] = if self.namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
         for (field, known) in [("apiGroup", &[GROUP][..]), ("kind", kinds)] {
             if !known.contains(&role(field)) {
                 let error = FieldError::not_supported(&path.child(field), role(field), known);
@@ -84,11 +78,7 @@ impl RoleBinding {
             "User" | "Group" => GROUP,
             other => {
                 let kinds = ["ServiceAccount", "User", "Group"];
-                errors.push(FieldError::not_supported(
-                    &path.child("kind"),
-                    other,
-                    &kinds,
-                ));
+                errors.push(FieldError::not_supported(&path.child("kind"), other, &kinds));
                 return;
             }
         };
@@ -119,10 +109,7 @@ mod tests {
         let rules = RoleBinding { namespaced: true };
         let old = binding("a", user.clone());
         assert_eq!(created(&rules, old.clone()), [""; 0]);
-        assert_eq!(
-            stored(&rules, old.clone())["subjects"][0]["apiGroup"],
-            GROUP
-        );
+        assert_eq!(stored(&rules, old.clone())["subjects"][0]["apiGroup"], GROUP);
         assert_eq!(
             updated(&rules, binding("b", user), &old),
             [
@@ -155,9 +142,6 @@ mod tests {
             assert_eq!(errors.replace("subjects[0].", ""), expected);
         }
         let account = json!({"kind": "ServiceAccount", "name": "A"});
-        assert_eq!(
-            created(&RoleBinding { namespaced: true }, binding("a", account)).len(),
-            1
-        );
+        assert_eq!(created(&RoleBinding { namespaced: true }, binding("a", account)).len(), 1);
     }
 }

@@ -49,9 +49,7 @@ impl RestStrategy for RuntimeClass {
         let selector = object.map(&["scheduling", "nodeSelector"]);
         let old_names = selector.into_iter().flatten();
         let warnings = old_names.filter_map(|(key, _)| deprecated_node_label(key));
-        warnings
-            .map(|why| format!("scheduling.nodeSelector: {why}"))
-            .collect()
+        warnings.map(|why| format!("scheduling.nodeSelector: {why}")).collect()
     }
 }
 
@@ -79,10 +77,7 @@ mod tests {
     fn runtime_class_validation_errors_match_upstream() {
         let toleration = json!({"key": "a", "operator": "Exists"});
         for (object, expected) in [
-            (
-                json!({"handler": "a", "scheduling": {"tolerations": [toleration]}}),
-                "",
-            ),
+            (json!({"handler": "a", "scheduling": {"tolerations": [toleration]}}), ""),
             (json!({}), "handler: Required value"),
             (
                 json!({"handler": "a", "overhead": {"podFixed": {"cpu": "-1"}}}),
@@ -96,14 +91,7 @@ mod tests {
         ] {
             assert_eq!(created(&RuntimeClass, object).concat(), expected);
         }
-        let errors = updated(
-            &RuntimeClass,
-            json!({"handler": "b"}),
-            &json!({"handler": "a"}),
-        );
-        assert_eq!(
-            errors,
-            ["handler: Invalid value: \"b\": field is immutable"]
-        );
+        let errors = updated(&RuntimeClass, json!({"handler": "b"}), &json!({"handler": "a"}));
+        assert_eq!(errors, ["handler: Invalid value: \"b\": field is immutable"]);
     }
 }

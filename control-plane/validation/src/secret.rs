@@ -60,10 +60,7 @@ fn bytes(object: &Value, key: &str) -> Vec<u8> {
 
 /// Merges a Secret's `stringData` into its `data`, and removes `stringData`, which is a write-only field.
 fn merge_plain_data(object: &mut Value) {
-    let Some(plain) = object
-        .as_object_mut()
-        .and_then(|map| map.shift_remove("stringData"))
-    else {
+    let Some(plain) = object.as_object_mut().and_then(|map| map.shift_remove("stringData")) else {
         return;
     };
     let Value::Object(plain) = plain else { return };
@@ -94,17 +91,13 @@ fn typed(object: &Value, errors: &mut Errors) {
     match object.text(&["type"]) {
         "kubernetes.io/dockercfg" => registries(object, ".dockercfg", errors),
         "kubernetes.io/dockerconfigjson" => registries(object, ".dockerconfigjson", errors),
-        "kubernetes.io/basic-auth" if !has("username") && !has("password") => {
-            require(&["username", "password"])
-        }
+        "kubernetes.io/basic-auth" if !has("username") && !has("password") => require(&["username", "password"]),
         "kubernetes.io/ssh-auth" if object.text(&["data", "ssh-privatekey"]).is_empty() => {
             let path = path.key("ssh-privatekey");
             errors.push(FieldError::required(&path, ""));
         }
         TLS => require(&["tls.crt", "tls.key"]),
-        "kubernetes.io/service-account-token"
-            if object.annotation(ACCOUNT).is_none_or(str::is_empty) =>
-        {
+        "kubernetes.io/service-account-token" if object.annotation(ACCOUNT).is_none_or(str::is_empty) => {
             let annotations = FieldPath::root("metadata.annotations");
             errors.push(FieldError::required(&annotations.key(ACCOUNT), ""));
         }
@@ -134,11 +127,7 @@ fn registries(object: &Value, key: &str, errors: &mut Errors) {
         }
         Err(why) => why,
     };
-    errors.push(FieldError::invalid(
-        &path,
-        "<secret contents redacted>",
-        why,
-    ));
+    errors.push(FieldError::invalid(&path, "<secret contents redacted>", why));
 }
 
 #[cfg(test)]
@@ -150,36 +139,19 @@ mod tests {
 
     #[test]
     fn string_data_of_a_secret_is_base64_encoded_into_its_data() {
-        let object = stored(
-            &Secret,
-            json!({"metadata": {}, "data": {"a": "eA=="}, "stringData": {"a": "y", "b": "z"}}),
-        );
-        assert_eq!(
-            object,
-            json!({"metadata": {}, "data": {"a": "eQ==", "b": "eg=="}, "type": "Opaque"})
-        );
+        let object =
+            stored(&Secret, json!({"metadata": {}, "data": {"a": "eA=="}, "stringData": {"a": "y", "b": "z"}}));
+        assert_eq!(object, json!({"metadata": {}, "data": {"a": "eQ==", "b": "eg=="}, "type": "Opaque"}));
     }
 
     #[test]
     fn secret_must_have_the_data_keys_that_its_type_requires() {
         const REDACTED: &str = "Invalid value: \"<secret contents redacted>\"";
         for (kind, data, expected) in [
-            (
-                "tls",
-                json!({"tls.crt": ""}),
-                "data[tls.key]: Required value".to_owned(),
-            ),
-            (
-                "ssh-auth",
-                json!({"ssh-privatekey": ""}),
-                "data[ssh-privatekey]: Required value".to_owned(),
-            ),
+            ("tls", json!({"tls.crt": ""}), "data[tls.key]: Required value".to_owned()),
+            ("ssh-auth", json!({"ssh-privatekey": ""}), "data[ssh-privatekey]: Required value".to_owned()),
             ("dockercfg", json!({".dockercfg": "e30="}), String::new()),
-            (
-                "dockercfg",
-                json!({}),
-                "data[.dockercfg]: Required value".to_owned(),
-            ),
+            ("dockercfg", json!({}), "data[.dockercfg]: Required value".to_owned()),
             (
                 "dockerconfigjson",
                 json!({".dockerconfigjson": ""}),
@@ -193,15 +165,11 @@ mod tests {
                 ),
             ),
         ] {
-            let object =
-                json!({"metadata": {}, "type": format!("kubernetes.io/{kind}"), "data": data});
+            let object = json!({"metadata": {}, "type": format!("kubernetes.io/{kind}"), "data": data});
             assert_eq!(created(&Secret, object).concat(), expected);
         }
         let of_type = |kind: &str| json!({"metadata": {}, "type": kind});
-        assert_eq!(
-            updated(&Secret, of_type("b"), &of_type("a")),
-            ["type: Invalid value: \"b\": field is immutable"]
-        );
+        assert_eq!(updated(&Secret, of_type("b"), &of_type("a")), ["type: Invalid value: \"b\": field is immutable"]);
     }
 
     #[test]

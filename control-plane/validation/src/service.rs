@@ -95,8 +95,7 @@ pub(super) fn has_node_ports(service: &Value) -> bool {
 
 /// Returns whether the Service needs a health check node port, by which load balancers find the nodes that have an endpoint.
 pub(super) fn needs_health_check(service: &Value) -> bool {
-    service_type(service) == "LoadBalancer"
-        && service.text(&["spec", "externalTrafficPolicy"]) == "Local"
+    service_type(service) == "LoadBalancer" && service.text(&["spec", "externalTrafficPolicy"]) == "Local"
 }
 
 #[cfg(test)]

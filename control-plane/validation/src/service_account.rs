@@ -27,9 +27,7 @@ impl RestStrategy for ServiceAccount {
             return Vec::new();
         }
         let better = "prefer separate namespaces to isolate access to mounted secrets";
-        vec![format!(
-            "metadata.annotations[{MOUNTABLE_SECRETS}]: deprecated in v1.32+; {better}"
-        )]
+        vec![format!("metadata.annotations[{MOUNTABLE_SECRETS}]: deprecated in v1.32+; {better}")]
     }
 }
 
@@ -49,12 +47,8 @@ mod tests {
 
     #[test]
     fn secret_references_of_a_service_account_keep_only_their_name() {
-        let object =
-            json!({"metadata": {"name": "a"}, "secrets": [{"name": "s", "namespace": "other"}]});
-        assert_eq!(
-            stored(&ServiceAccount, object)["secrets"],
-            json!([{"name": "s"}])
-        );
+        let object = json!({"metadata": {"name": "a"}, "secrets": [{"name": "s", "namespace": "other"}]});
+        assert_eq!(stored(&ServiceAccount, object)["secrets"], json!([{"name": "s"}]));
     }
 
     #[test]

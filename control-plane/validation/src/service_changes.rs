@@ -27,24 +27,15 @@ pub(super) fn keep_allocated(service: &mut Value, old: &Value) {
     if gets_node_ports(service) && gets_node_ports(old) {
         keep_node_ports(service, old);
     }
-    let health = |service: &Value| {
-        service
-            .number(&["spec", "healthCheckNodePort"])
-            .unwrap_or(0)
-    };
-    if needs_health_check(service)
-        && needs_health_check(old)
-        && health(service) == 0
-        && health(old) != 0
-    {
+    let health = |service: &Value| service.number(&["spec", "healthCheckNodePort"]).unwrap_or(0);
+    if needs_health_check(service) && needs_health_check(old) && health(service) == 0 && health(old) != 0 {
         service.set(&["spec", "healthCheckNodePort"], health(old));
     }
 }
 
 fn gets_node_ports(service: &Value) -> bool {
     let expected = service.field(&["spec", "allocateLoadBalancerNodePorts"]);
-    let is_rejected =
-        service_type(service) == "LoadBalancer" && expected == Some(&Value::Bool(false));
+    let is_rejected = service_type(service) == "LoadBalancer" && expected == Some(&Value::Bool(false));
     has_node_ports(service) && !is_rejected
 }
 
@@ -61,17 +52,12 @@ fn node_ports(service: &Value) -> HashSet<i64> {
 fn keep_node_ports(service: &mut Value, old: &Value) {
     let (given, before) = (node_ports(service), node_ports(old));
     let old_ports = old.list(&["spec", "ports"]).iter();
-    let by_name: HashMap<&str, i64> = old_ports
-        .map(|port| (port.text(&["name"]), node_port(port)))
-        .collect();
+    let by_name: HashMap<&str, i64> = old_ports.map(|port| (port.text(&["name"]), node_port(port))).collect();
     let Some(spec) = get_mut(service, &["spec"]) else {
         return;
     };
     for port in each(spec, "ports").filter(|port| node_port(port) == 0) {
-        let number = by_name
-            .get(port.text(&["name"]))
-            .copied()
-            .unwrap_or_default();
+        let number = by_name.get(port.text(&["name"])).copied().unwrap_or_default();
         if number != 0 && !(given.contains(&number) && before.contains(&number)) {
             set(port, "nodePort", number);
         }

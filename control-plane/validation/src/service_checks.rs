@@ -5,8 +5,8 @@
 use std::collections::HashSet;
 
 use api_machinery::{
-    FieldError, FieldPath, ObjectExt, as_internal, dns_label_errors, dns_subdomain_errors,
-    port_number_errors, qualified_name_errors,
+    FieldError, FieldPath, ObjectExt, as_internal, dns_label_errors, dns_subdomain_errors, port_number_errors,
+    qualified_name_errors,
 };
 use serde_json::{Value, json};
 
@@ -93,13 +93,7 @@ fn by_type(service: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut Err
     }
 }
 
-fn port<'s>(
-    port: &'s Value,
-    is_named: bool,
-    names: &mut HashSet<&'s str>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn port<'s>(port: &'s Value, is_named: bool, names: &mut HashSet<&'s str>, path: &FieldPath<'_>, errors: &mut Errors) {
     let location = path.child("name");
     match port.text(&["name"]) {
         "" if is_named => errors.push(FieldError::required(&location, "")),
@@ -129,9 +123,7 @@ fn affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         }
         // The timeout has a default.
         ("ClientIP", Some(config)) => {
-            let seconds = config
-                .number(&["clientIP", "timeoutSeconds"])
-                .unwrap_or_default();
+            let seconds = config.number(&["clientIP", "timeoutSeconds"]).unwrap_or_default();
             if !(1..=MAX_AFFINITY_SECONDS).contains(&seconds) {
                 let why = format!("must be greater than 0 and less than {MAX_AFFINITY_SECONDS}");
                 let path = path.child("clientIP.timeoutSeconds");
@@ -144,12 +136,7 @@ fn affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
 
 fn unique_ports(ports: &[Value], kind: &str, list: &FieldPath<'_>, errors: &mut Errors) {
     let node_port = |port: &Value| port.number(&["nodePort"]).unwrap_or_default();
-    let on_nodes = || {
-        ports
-            .iter()
-            .enumerate()
-            .filter(|(_, port)| node_port(port) != 0)
-    };
+    let on_nodes = || ports.iter().enumerate().filter(|(_, port)| node_port(port) != 0);
     if kind == "ClusterIP" {
         for (i, _) in on_nodes() {
             let why = "may not be used when `type` is 'ClusterIP'";
@@ -161,10 +148,7 @@ fn unique_ports(ports: &[Value], kind: &str, list: &FieldPath<'_>, errors: &mut 
     for (i, port) in on_nodes() {
         if !seen.insert((port.text(&["protocol"]), node_port(port))) {
             let path = list.index(i);
-            errors.push(FieldError::duplicate(
-                &path.child("nodePort"),
-                node_port(port),
-            ));
+            errors.push(FieldError::duplicate(&path.child("nodePort"), node_port(port)));
         }
     }
     let mut seen = HashSet::new();
@@ -209,10 +193,7 @@ fn source_ranges(service: &Value, errors: &mut Errors) {
 fn balancer(service: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let field = "allocateLoadBalancerNodePorts";
     if service_type(service) != "LoadBalancer" && spec.field(&[field]).is_some() {
-        errors.push(FieldError::forbidden(
-            &path.child(field),
-            LOAD_BALANCER_ONLY,
-        ));
+        errors.push(FieldError::forbidden(&path.child(field), LOAD_BALANCER_ONLY));
     }
     balancer_class(service, errors);
 }
@@ -246,9 +227,7 @@ fn traffic(service: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut Err
         let messages = if needs_health_check(service) {
             port_number_errors(health)
         } else {
-            vec![
-                "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'".to_owned(),
-            ]
+            vec!["may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'".to_owned()]
         };
         let messages = messages.into_iter();
         errors.extend(messages.map(|why| FieldError::invalid(&path, health, why)));
@@ -261,9 +240,7 @@ fn traffic(service: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut Err
 /// Rejects changes to the immutable traffic settings of a Service, such as `loadBalancerClass`.
 pub(super) fn traffic_change(service: &Value, old: &Value, errors: &mut Errors) {
     let class = |service: &Value| service["spec"]["loadBalancerClass"].clone();
-    let are_balanced = [service, old]
-        .iter()
-        .all(|s| service_type(s) == "LoadBalancer");
+    let are_balanced = [service, old].iter().all(|s| service_type(s) == "LoadBalancer");
     if are_balanced && class(service) != class(old) {
         let path = FieldPath::root("spec.loadBalancerClass");
         let why = "may not change once set";

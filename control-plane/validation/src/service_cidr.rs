@@ -22,11 +22,7 @@ impl RestStrategy for ServiceCidr {
         }
         if cidrs.len() > 2 {
             let spec = as_internal("networking.ServiceCIDRSpec", &object["spec"]);
-            errors.push(FieldError::invalid(
-                &PATH,
-                spec,
-                "may only hold up to 2 values",
-            ));
+            errors.push(FieldError::invalid(&PATH, spec, "may only hold up to 2 values"));
             return;
         }
         for (i, cidr) in cidrs.iter().enumerate() {
@@ -92,10 +88,7 @@ mod tests {
         for (cidrs, expected) in [
             (&["10.0.0.0/24"][..], ""),
             (&["10.0.0.0/24", "fd00::/64"], ""),
-            (
-                &["10.1.0.0/24"],
-                "spec.cidrs[0]: Invalid value: \"10.1.0.0/24\": field is immutable",
-            ),
+            (&["10.1.0.0/24"], "spec.cidrs[0]: Invalid value: \"10.1.0.0/24\": field is immutable"),
             (&[], "spec.cidrs: Invalid value: []: field is immutable"),
         ] {
             assert_eq!(updated(&ServiceCidr, cidr(cidrs), &old).concat(), expected);

@@ -26,25 +26,15 @@ pub(super) fn address_errors(service: &Value, errors: &mut Errors) -> bool {
     }
     let before = errors.len();
     let path = FieldPath::root("spec");
-    let (ips, list) = (
-        service.list(&["spec", "clusterIPs"]),
-        path.child("clusterIPs"),
-    );
+    let (ips, list) = (service.list(&["spec", "clusterIPs"]), path.child("clusterIPs"));
     let mut reject = |why: &str| errors.push(FieldError::invalid(&list, ips, why));
     match (service.text(&["spec", "clusterIP"]), texts(ips).next()) {
         ("", Some(_)) => reject("must be empty when `clusterIP` is not specified"),
         (single, Some(first)) if first != single => reject("first value must match `clusterIP`"),
         _ => {}
     }
-    families(
-        service.list(&["spec", "ipFamilies"]),
-        &path.child("ipFamilies"),
-        errors,
-    );
-    if let Some(policy) = service
-        .field(&["spec", "ipFamilyPolicy"])
-        .and_then(Value::as_str)
-    {
+    families(service.list(&["spec", "ipFamilies"]), &path.child("ipFamilies"), errors);
+    if let Some(policy) = service.field(&["spec", "ipFamilyPolicy"]).and_then(Value::as_str) {
         supported(policy, &POLICIES, &path.child("ipFamilyPolicy"), errors);
     }
     if addresses(ips, &list, errors) && !is_headless(service) {
@@ -78,16 +68,9 @@ fn addresses(ips: &[Value], path: &FieldPath<'_>, errors: &mut Errors) -> bool {
         }
     }
     if ips.len() > 2 {
-        errors.push(FieldError::invalid(
-            path,
-            ips,
-            "may only hold up to 2 values",
-        ));
+        errors.push(FieldError::invalid(path, ips, "may only hold up to 2 values"));
     }
-    let kinds: HashSet<bool> = texts(ips)
-        .filter_map(parse_ip)
-        .map(|ip| ip.is_ipv4())
-        .collect();
+    let kinds: HashSet<bool> = texts(ips).filter_map(parse_ip).map(|ip| ip.is_ipv4()).collect();
     if are_right && ips.len() > 1 && !(ips.len() == 2 && kinds.len() == 2) {
         let why = "may specify no more than one IP for each IP family";
         errors.push(FieldError::invalid(path, ips, why));
@@ -111,9 +94,7 @@ fn keeps_addresses(service: &Value, old: &Value) -> bool {
 }
 
 fn single_stack(service: &Value, why: &str, errors: &mut Errors) {
-    let policy = service
-        .field(&["spec", "ipFamilyPolicy"])
-        .unwrap_or(&Value::Null);
+    let policy = service.field(&["spec", "ipFamilyPolicy"]).unwrap_or(&Value::Null);
     if policy != "SingleStack" {
         let path = FieldPath::root("spec.ipFamilyPolicy");
         errors.push(FieldError::invalid(&path, policy, why));
@@ -135,11 +116,7 @@ pub(super) fn address_change(service: &Value, old: &Value, errors: &mut Errors) 
     let compared = if new.len() == old.len() { new.len() } else { 1 };
     for (i, (ip, old)) in new.iter().zip(&old).take(compared).enumerate() {
         if ip != old {
-            errors.push(FieldError::invalid(
-                &path.index(i),
-                new.as_slice(),
-                UNCHANGED,
-            ));
+            errors.push(FieldError::invalid(&path.index(i), new.as_slice(), UNCHANGED));
         }
     }
     if new.len() == 1 && old.len() > 1 {
@@ -162,18 +139,10 @@ pub(super) fn family_change(service: &Value, old: &Value, errors: &mut Errors) {
     }
     let is_as_long = new.len() == old.len();
     let compared = if is_as_long { new.len() } else { 1 };
-    let changed = new
-        .iter()
-        .zip(&old)
-        .take(compared)
-        .filter(|(new, old)| new != old);
+    let changed = new.iter().zip(&old).take(compared).filter(|(new, old)| new != old);
     for _ in changed {
         // Of lists of other lengths upstream shows the addresses.
-        let shown = if is_as_long {
-            new.as_slice()
-        } else {
-            service.list(&["spec", "clusterIPs"])
-        };
+        let shown = if is_as_long { new.as_slice() } else { service.list(&["spec", "clusterIPs"]) };
         errors.push(FieldError::invalid(&path.index(0), shown, UNCHANGED));
     }
     if new.len() == 1 && old.len() > 1 {

@@ -24,18 +24,12 @@ pub(super) fn warnings(service: &Value) -> Vec<String> {
         }
     };
     let has_hints = service.annotation(TOPOLOGY_HINTS).is_some();
-    let why =
-        format!("annotation {TOPOLOGY_HINTS} is deprecated, please use {TOPOLOGY_MODE} instead");
+    let why = format!("annotation {TOPOLOGY_HINTS} is deprecated, please use {TOPOLOGY_MODE} instead");
     warn(has_hints, &why);
     let each_ip = |field: &'static str| {
-        let texts = spec
-            .list(&[field])
-            .iter()
-            .map(|ip| ip.as_str().unwrap_or_default());
+        let texts = spec.list(&[field]).iter().map(|ip| ip.as_str().unwrap_or_default());
         let list = path.child(field);
-        let found = texts
-            .enumerate()
-            .filter_map(|(i, ip)| ip_warning(&list.index(i), ip));
+        let found = texts.enumerate().filter_map(|(i, ip)| ip_warning(&list.index(i), ip));
         found.collect::<Vec<_>>()
     };
     if !address.is_empty() && address != "None" {
@@ -43,23 +37,16 @@ pub(super) fn warnings(service: &Value) -> Vec<String> {
     }
     let has_balancer_ip = !spec.text(&["loadBalancerIP"]).is_empty();
     let has_affinity = spec.text(&["sessionAffinity"]) != "None";
-    for (applies, field) in [
-        (has_balancer_ip, "loadBalancerIP"),
-        (has_external_ips, "externalIPs"),
-        (has_affinity, "SessionAffinity"),
-    ] {
+    for (applies, field) in
+        [(has_balancer_ip, "loadBalancerIP"), (has_external_ips, "externalIPs"), (has_affinity, "SessionAffinity")]
+    {
         let why = format!("spec.{field} is ignored for headless services");
         warn(is_headless && applies, &why);
     }
-    each_ip("externalIPs")
-        .iter()
-        .for_each(|why| warn(true, why));
+    each_ip("externalIPs").iter().for_each(|why| warn(true, why));
     let why = "spec.externalIPs is deprecated and may no longer be implemented in some clusters";
     warn(has_external_ips && !is_headless && !is_alias, why);
-    let balancer_ip = ip_warning(
-        &path.child("loadBalancerIP"),
-        spec.text(&["loadBalancerIP"]),
-    );
+    let balancer_ip = ip_warning(&path.child("loadBalancerIP"), spec.text(&["loadBalancerIP"]));
     balancer_ip.iter().for_each(|why| warn(true, why));
     let list = path.child("loadBalancerSourceRanges");
     for (i, range) in spec.list(&["loadBalancerSourceRanges"]).iter().enumerate() {

@@ -4,8 +4,8 @@
 //! Upstream: `pkg/apis/core/validation/names.go`.
 
 use api_machinery::{
-    FieldError, FieldPath, MAX_LABEL_LENGTH, MAX_SUBDOMAIN_LENGTH, TOTAL_ANNOTATION_SIZE_LIMIT,
-    dns_label_errors, dns_subdomain_errors, go_quote,
+    FieldError, FieldPath, MAX_LABEL_LENGTH, MAX_SUBDOMAIN_LENGTH, TOTAL_ANNOTATION_SIZE_LIMIT, dns_label_errors,
+    dns_subdomain_errors, go_quote,
 };
 use serde_json::{Map, Value};
 
@@ -19,19 +19,13 @@ pub(super) const MIN_LIFETIME_SECONDS: i64 = 60 * 60;
 pub(super) fn max_lifetime_seconds(signer: &str) -> i64 {
     const DAY: i64 = 24 * 60 * 60;
     let domain = signer.split('/').next().unwrap_or_default();
-    if domain == "kubernetes.io" || domain.ends_with(".kubernetes.io") {
-        DAY
-    } else {
-        91 * DAY
-    }
+    if domain == "kubernetes.io" || domain.ends_with(".kubernetes.io") { DAY } else { 91 * DAY }
 }
 
 /// Validates the name of a ClusterTrustBundle, which begins with the name of its signer if it has one.
 pub(super) fn bundle_name_errors(name: &str, signer: &str) -> Vec<String> {
     if signer.is_empty() && name.contains(':') {
-        return vec![
-            r#"ClusterTrustBundle without signer name must not have ":" in its name"#.into(),
-        ];
+        return vec![r#"ClusterTrustBundle without signer name must not have ":" in its name"#.into()];
     }
     let prefix = match signer {
         "" => String::new(),
@@ -39,18 +33,12 @@ pub(super) fn bundle_name_errors(name: &str, signer: &str) -> Vec<String> {
     };
     match name.strip_prefix(&prefix) {
         Some(rest) => dns_subdomain_errors(rest),
-        None => vec![format!(
-            "ClusterTrustBundle for signerName {signer} must be named with prefix {prefix}"
-        )],
+        None => vec![format!("ClusterTrustBundle for signerName {signer} must be named with prefix {prefix}")],
     }
 }
 
 /// Validates the annotations that a pod passes to a certificate signer. Each key needs a domain prefix.
-pub(super) fn user_annotations(
-    annotations: Option<&Map<String, Value>>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn user_annotations(annotations: Option<&Map<String, Value>>, path: &FieldPath<'_>, errors: &mut Errors) {
     let mut bytes = 0;
     for (key, value) in annotations.into_iter().flatten() {
         bytes += key.len() + value.as_str().map_or(0, str::len);
@@ -94,18 +82,11 @@ pub(super) fn signer_name(name: &str, path: &FieldPath<'_>, errors: &mut Errors)
 }
 
 /// Reports only the first invalid DNS label of `text`, because further labels would repeat the same errors.
-fn first_wrong_label(
-    text: &str,
-    label_errors: fn(&str) -> Vec<String>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn first_wrong_label(text: &str, label_errors: fn(&str) -> Vec<String>, path: &FieldPath<'_>, errors: &mut Errors) {
     let mut labels = text.split('.').map(|label| (label, label_errors(label)));
     if let Some((label, messages)) = labels.find(|(_, messages)| !messages.is_empty()) {
         let label = go_quote(label);
-        let messages = messages
-            .into_iter()
-            .map(|why| format!("validating label {label}: {why}"));
+        let messages = messages.into_iter().map(|why| format!("validating label {label}: {why}"));
         errors.extend(messages.map(|why| FieldError::invalid(path, text, why)));
     }
 }

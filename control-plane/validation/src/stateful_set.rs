@@ -2,9 +2,7 @@
 //!
 //! Upstream: `pkg/registry/apps/statefulset`.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal, dns_label_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, as_internal, dns_label_errors};
 use features::Gate;
 use serde_json::{Map, Value, json};
 
@@ -33,12 +31,7 @@ const COUNTS: [&str; 7] = [
     "observedGeneration",
     "collisionCount",
 ];
-const PARTS: [&str; 4] = [
-    "readyReplicas",
-    "currentReplicas",
-    "updatedReplicas",
-    "availableReplicas",
-];
+const PARTS: [&str; 4] = ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
 
 pub(super) struct StatefulSet;
 
@@ -113,11 +106,7 @@ impl RestStrategy for StatefulSet {
         let mut warnings = workload::template_warnings(object, old);
         let path = FieldPath::root("spec");
         let claims = path.child("volumeClaimTemplates");
-        for (i, claim) in object
-            .list(&["spec", "volumeClaimTemplates"])
-            .iter()
-            .enumerate()
-        {
+        for (i, claim) in object.list(&["spec", "volumeClaimTemplates"]).iter().enumerate() {
             let claim = claim.field(&["spec"]).unwrap_or(&Value::Null);
             let path = claims.index(i);
             // Upstream's path for updates has a step more.
@@ -196,11 +185,7 @@ fn pods(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut Er
             field.is_some_and(|field| field.starts_with(part))
         })
     };
-    let again: Vec<FieldError> = errors[before..]
-        .iter()
-        .filter(of_metadata)
-        .cloned()
-        .collect();
+    let again: Vec<FieldError> = errors[before..].iter().filter(of_metadata).cloned().collect();
     errors.extend(again);
 }
 
@@ -220,8 +205,7 @@ fn strategy(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
             not_negative(rolling, "partition", &rolling_path, errors);
             if let Some(value) = rolling.field(&["maxUnavailable"]) {
                 let path = rolling_path.child("maxUnavailable");
-                let amount =
-                    IntOrPercent::checked(rolling, "maxUnavailable", &rolling_path, errors);
+                let amount = IntOrPercent::checked(rolling, "maxUnavailable", &rolling_path, errors);
                 if amount.is_zero() {
                     errors.push(FieldError::invalid(&path, value, "cannot be 0"));
                 }
@@ -254,9 +238,7 @@ fn as_pods_are_made(spec: &Value) -> Value {
     }
     let own = pod.list(&["volumes"]).iter();
     let own = own.filter(|volume| !claims.iter().any(|c| c == volume.text(&["name"])));
-    let made = claims
-        .iter()
-        .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    let made = claims.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
     let volumes: Vec<Value> = made.chain(own.cloned()).collect();
     pod.set(&["volumes"], volumes);
     spec
@@ -282,25 +264,15 @@ mod tests {
     #[test]
     fn most_of_a_stateful_set_spec_is_immutable() {
         assert_eq!(created(&StatefulSet, set(json!({}))), [""; 0]);
-        assert_eq!(
-            updated(&StatefulSet, set(json!({"replicas": 3})), &set(json!({}))),
-            [""; 0]
-        );
-        let errors = updated(
-            &StatefulSet,
-            set(json!({"serviceName": "t"})),
-            &set(json!({})),
-        );
+        assert_eq!(updated(&StatefulSet, set(json!({"replicas": 3})), &set(json!({}))), [""; 0]);
+        let errors = updated(&StatefulSet, set(json!({"serviceName": "t"})), &set(json!({})));
         assert!(
-            errors[0]
-                .starts_with("spec: Forbidden: updates to statefulset spec for fields other than"),
+            errors[0].starts_with("spec: Forbidden: updates to statefulset spec for fields other than"),
             "{errors:?}"
         );
         assert_eq!(
             created(&StatefulSet, set(json!({"podManagementPolicy": "x"}))),
-            [
-                "spec.podManagementPolicy: Invalid value: \"x\": must be 'OrderedReady' or 'Parallel'"
-            ]
+            ["spec.podManagementPolicy: Invalid value: \"x\": must be 'OrderedReady' or 'Parallel'"]
         );
     }
 

@@ -47,12 +47,7 @@ impl RestStrategy for StorageClass {
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         self.validate_create(object, errors);
-        for field in [
-            "parameters",
-            "provisioner",
-            "reclaimPolicy",
-            "volumeBindingMode",
-        ] {
+        for field in ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"] {
             super::checks::immutable(object, old, &[field], errors);
         }
     }
@@ -117,9 +112,7 @@ fn parameters(object: &Value, errors: &mut Errors) {
     if parameters.contains_key("") {
         errors.push(FieldError::invalid(&path, "", "field can not be empty."));
     }
-    let sizes = parameters
-        .iter()
-        .map(|(key, value)| key.len() + value.as_str().map_or(0, str::len));
+    let sizes = parameters.iter().map(|(key, value)| key.len() + value.as_str().map_or(0, str::len));
     if sizes.sum::<usize>() > PARAMETERS_BYTES {
         errors.push(FieldError::too_long(&path, PARAMETERS_BYTES));
     }
@@ -188,7 +181,10 @@ mod tests {
             (
                 "reclaimPolicy",
                 json!("Recycle"),
-                vec!["reclaimPolicy: Unsupported value: \"Recycle\": supported values: \"Delete\", \"Retain\"".to_owned()],
+                vec![
+                    "reclaimPolicy: Unsupported value: \"Recycle\": supported values: \"Delete\", \"Retain\""
+                        .to_owned(),
+                ],
             ),
             ("provisioner", json!(""), vec!["provisioner: Required value".to_owned()]),
             ("provisioner", json!("Example.com/Disk"), vec![]),

@@ -2,9 +2,7 @@
 //!
 //! Upstream: `pkg/apis/storagemigration/validation`.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, dns_1035_label_errors, dns_subdomain_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, dns_1035_label_errors, dns_subdomain_errors};
 use serde_json::Value;
 
 use super::checks::{Errors, immutable, immutable_text};
@@ -17,24 +15,15 @@ pub(super) struct StorageVersionMigration;
 impl RestStrategy for StorageVersionMigration {
     fn validate_create(&self, object: &Value, errors: &mut Errors) {
         let path = FieldPath::root("spec.resource");
-        let [group, resource] =
-            ["group", "resource"].map(|field| object.text(&["spec", "resource", field]));
+        let [group, resource] = ["group", "resource"].map(|field| object.text(&["spec", "resource", field]));
         if resource.is_empty() {
-            errors.push(FieldError::required(
-                &path.child("resource"),
-                "resource is required to be set",
-            ));
+            errors.push(FieldError::required(&path.child("resource"), "resource is required to be set"));
         }
-        for (field, text, messages) in [
-            ("resource", resource, dns_1035_label_errors(resource)),
-            ("group", group, dns_subdomain_errors(group)),
-        ] {
+        for (field, text, messages) in
+            [("resource", resource, dns_1035_label_errors(resource)), ("group", group, dns_subdomain_errors(group))]
+        {
             if !text.is_empty() && !messages.is_empty() {
-                errors.push(FieldError::invalid(
-                    &path.child(field),
-                    text,
-                    messages.join(","),
-                ));
+                errors.push(FieldError::invalid(&path.child(field), text, messages.join(",")));
             }
         }
     }
@@ -47,16 +36,9 @@ impl RestStrategy for StorageVersionMigration {
         let version = object.text(&RESOURCE_VERSION);
         if version.starts_with('0') || !version.bytes().all(|byte| byte.is_ascii_digit()) {
             let why = format!("resource version is not well formed: {version}");
-            errors.push(FieldError::invalid(
-                &FieldPath::root("status.resourceVersion"),
-                version,
-                why,
-            ));
+            errors.push(FieldError::invalid(&FieldPath::root("status.resourceVersion"), version, why));
         }
-        let (list, path) = (
-            object.list(&["status", "conditions"]),
-            FieldPath::root("status.conditions"),
-        );
+        let (list, path) = (object.list(&["status", "conditions"]), FieldPath::root("status.conditions"));
         conditions::check(list, &path, errors);
         if !old.text(&RESOURCE_VERSION).is_empty() {
             immutable_text(object, old, &RESOURCE_VERSION, errors);
@@ -64,18 +46,9 @@ impl RestStrategy for StorageVersionMigration {
         let is_reverted = |kind| is_true(old, kind) && !is_true(object, kind);
         let is_both = is_true(object, "Succeeded") && is_true(object, "Failed");
         for (is_wrong, why) in [
-            (
-                is_both,
-                "Both success and failed conditions cannot be true at the same time",
-            ),
-            (
-                is_reverted("Succeeded"),
-                "Success condition cannot be set to false once it is true",
-            ),
-            (
-                is_reverted("Failed"),
-                "Failed condition cannot be set to false once it is true",
-            ),
+            (is_both, "Both success and failed conditions cannot be true at the same time"),
+            (is_reverted("Succeeded"), "Success condition cannot be set to false once it is true"),
+            (is_reverted("Failed"), "Failed condition cannot be set to false once it is true"),
         ] {
             if is_wrong {
                 errors.push(FieldError::invalid(&path, list, why));
@@ -98,8 +71,7 @@ mod tests {
 
     #[test]
     fn storage_version_migration_needs_a_valid_resource_that_is_immutable() {
-        let of =
-            |resource: &str| json!({"spec": {"resource": {"group": "", "resource": resource}}});
+        let of = |resource: &str| json!({"spec": {"resource": {"group": "", "resource": resource}}});
         assert_eq!(created(&StorageVersionMigration, of("secrets")), [""; 0]);
         assert_eq!(
             created(&StorageVersionMigration, of("")),
@@ -129,16 +101,8 @@ mod tests {
         for (old, new, expected) in cases {
             let mut errors = Errors::new();
             StorageVersionMigration.validate_status_update(&new, &old, &mut errors);
-            assert_eq!(
-                errors.len(),
-                usize::from(!expected.is_empty()),
-                "{errors:?}"
-            );
-            assert!(
-                errors
-                    .iter()
-                    .all(|error| error.to_string().ends_with(expected))
-            );
+            assert_eq!(errors.len(), usize::from(!expected.is_empty()), "{errors:?}");
+            assert!(errors.iter().all(|error| error.to_string().ends_with(expected)));
         }
     }
 }

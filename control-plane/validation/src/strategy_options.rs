@@ -74,75 +74,24 @@ const PLAIN: StrategyOptions = StrategyOptions {
     generation: GenerationPolicy::Desired,
 };
 /// The options of kinds whose `/status` subresource changes no metadata.
-const STATUS_ONLY: StrategyOptions = StrategyOptions {
-    status_keeps: METADATA,
-    ..PLAIN
-};
-const STATUS_ONLY_CONDITIONAL: StrategyOptions = StrategyOptions {
-    status_keeps: METADATA,
-    ..CONDITIONAL
-};
-const CREATED_BY_PUT: StrategyOptions = StrategyOptions {
-    creates_on_update: true,
-    ..PLAIN
-};
-const CONDITIONAL: StrategyOptions = StrategyOptions {
-    updates_unconditionally: false,
-    ..PLAIN
-};
-const RETURNED: StrategyOptions = StrategyOptions {
-    returns_deleted: true,
-    ..PLAIN
-};
-const RETURNED_CONDITIONAL: StrategyOptions = StrategyOptions {
-    returns_deleted: true,
-    ..CONDITIONAL
-};
-const RBAC: StrategyOptions = StrategyOptions {
-    names: NameFormat::PathSegment,
-    ..CREATED_BY_PUT
-};
-const ORPHANS: StrategyOptions = StrategyOptions {
-    dependents: GarbageCollectionPolicy::Orphan,
-    ..PLAIN
-};
-const EVENT: StrategyOptions = StrategyOptions {
-    dependents: GarbageCollectionPolicy::Unsupported,
-    ..CREATED_BY_PUT
-};
-const LABEL: StrategyOptions = StrategyOptions {
-    names: NameFormat::DnsLabel,
-    ..PLAIN
-};
+const STATUS_ONLY: StrategyOptions = StrategyOptions { status_keeps: METADATA, ..PLAIN };
+const STATUS_ONLY_CONDITIONAL: StrategyOptions = StrategyOptions { status_keeps: METADATA, ..CONDITIONAL };
+const CREATED_BY_PUT: StrategyOptions = StrategyOptions { creates_on_update: true, ..PLAIN };
+const CONDITIONAL: StrategyOptions = StrategyOptions { updates_unconditionally: false, ..PLAIN };
+const RETURNED: StrategyOptions = StrategyOptions { returns_deleted: true, ..PLAIN };
+const RETURNED_CONDITIONAL: StrategyOptions = StrategyOptions { returns_deleted: true, ..CONDITIONAL };
+const RBAC: StrategyOptions = StrategyOptions { names: NameFormat::PathSegment, ..CREATED_BY_PUT };
+const ORPHANS: StrategyOptions = StrategyOptions { dependents: GarbageCollectionPolicy::Orphan, ..PLAIN };
+const EVENT: StrategyOptions = StrategyOptions { dependents: GarbageCollectionPolicy::Unsupported, ..CREATED_BY_PUT };
+const LABEL: StrategyOptions = StrategyOptions { names: NameFormat::DnsLabel, ..PLAIN };
 
 /// The options of each kind, by group and plural name. Kinds that are not listed have the defaults.
 const TABLE: &[(&str, &str, StrategyOptions)] = &[
     ("", "endpoints", CREATED_BY_PUT),
-    (
-        "",
-        "events",
-        StrategyOptions {
-            names: NameFormat::PathSegment,
-            ..EVENT
-        },
-    ),
+    ("", "events", StrategyOptions { names: NameFormat::PathSegment, ..EVENT }),
     ("", "limitranges", CREATED_BY_PUT),
-    (
-        "",
-        "namespaces",
-        StrategyOptions {
-            returns_deleted: true,
-            ..LABEL
-        },
-    ),
-    (
-        "",
-        "nodes",
-        StrategyOptions {
-            created_with_status: true,
-            ..PLAIN
-        },
-    ),
+    ("", "namespaces", StrategyOptions { returns_deleted: true, ..LABEL }),
+    ("", "nodes", StrategyOptions { created_with_status: true, ..PLAIN }),
     ("", "persistentvolumeclaims", RETURNED),
     ("", "persistentvolumes", RETURNED),
     (
@@ -156,212 +105,60 @@ const TABLE: &[(&str, &str, StrategyOptions)] = &[
         },
     ),
     ("", "podtemplates", RETURNED),
-    (
-        "",
-        "replicationcontrollers",
-        StrategyOptions {
-            names: NameFormat::LongName,
-            ..ORPHANS
-        },
-    ),
+    ("", "replicationcontrollers", StrategyOptions { names: NameFormat::LongName, ..ORPHANS }),
     ("", "resourcequotas", RETURNED),
     ("", "serviceaccounts", RETURNED),
-    (
-        "",
-        "services",
-        StrategyOptions {
-            creates_on_update: true,
-            returns_deleted: true,
-            ..LABEL
-        },
-    ),
-    (
-        "admissionregistration.k8s.io",
-        "mutatingadmissionpolicies",
-        CONDITIONAL,
-    ),
-    (
-        "admissionregistration.k8s.io",
-        "mutatingadmissionpolicybindings",
-        CONDITIONAL,
-    ),
-    (
-        "admissionregistration.k8s.io",
-        "mutatingwebhookconfigurations",
-        CONDITIONAL,
-    ),
-    (
-        "admissionregistration.k8s.io",
-        "validatingadmissionpolicies",
-        STATUS_ONLY_CONDITIONAL,
-    ),
-    (
-        "admissionregistration.k8s.io",
-        "validatingadmissionpolicybindings",
-        CONDITIONAL,
-    ),
-    (
-        "admissionregistration.k8s.io",
-        "validatingwebhookconfigurations",
-        CONDITIONAL,
-    ),
-    (
-        "apiextensions.k8s.io",
-        "customresourcedefinitions",
-        CONDITIONAL,
-    ),
+    ("", "services", StrategyOptions { creates_on_update: true, returns_deleted: true, ..LABEL }),
+    ("admissionregistration.k8s.io", "mutatingadmissionpolicies", CONDITIONAL),
+    ("admissionregistration.k8s.io", "mutatingadmissionpolicybindings", CONDITIONAL),
+    ("admissionregistration.k8s.io", "mutatingwebhookconfigurations", CONDITIONAL),
+    ("admissionregistration.k8s.io", "validatingadmissionpolicies", STATUS_ONLY_CONDITIONAL),
+    ("admissionregistration.k8s.io", "validatingadmissionpolicybindings", CONDITIONAL),
+    ("admissionregistration.k8s.io", "validatingwebhookconfigurations", CONDITIONAL),
+    ("apiextensions.k8s.io", "customresourcedefinitions", CONDITIONAL),
     (
         "apiregistration.k8s.io",
         "apiservices",
         // That of the core group ends with a dot: `v1.`
-        StrategyOptions {
-            names: NameFormat::PathSegment,
-            ..STATUS_ONLY_CONDITIONAL
-        },
+        StrategyOptions { names: NameFormat::PathSegment, ..STATUS_ONLY_CONDITIONAL },
     ),
-    (
-        "apps",
-        "deployments",
-        StrategyOptions {
-            status_keeps: &["labels"],
-            ..PLAIN
-        },
-    ),
+    ("apps", "deployments", StrategyOptions { status_keeps: &["labels"], ..PLAIN }),
     ("apps", "statefulsets", LABEL),
     ("batch", "jobs", ORPHANS),
-    (
-        "certificates.k8s.io",
-        "certificatesigningrequests",
-        StrategyOptions {
-            names: NameFormat::PathSegment,
-            ..PLAIN
-        },
-    ),
+    ("certificates.k8s.io", "certificatesigningrequests", StrategyOptions { names: NameFormat::PathSegment, ..PLAIN }),
     // The strategy checks the name, which depends on the signer.
-    (
-        "certificates.k8s.io",
-        "clustertrustbundles",
-        StrategyOptions {
-            names: NameFormat::PathSegment,
-            ..CONDITIONAL
-        },
-    ),
-    (
-        "certificates.k8s.io",
-        "podcertificaterequests",
-        STATUS_ONLY_CONDITIONAL,
-    ),
-    (
-        "coordination.k8s.io",
-        "leases",
-        StrategyOptions {
-            updates_unconditionally: false,
-            ..CREATED_BY_PUT
-        },
-    ),
-    (
-        "discovery.k8s.io",
-        "endpointslices",
-        StrategyOptions {
-            generation: GenerationPolicy::DesiredAndLabels,
-            ..PLAIN
-        },
-    ),
+    ("certificates.k8s.io", "clustertrustbundles", StrategyOptions { names: NameFormat::PathSegment, ..CONDITIONAL }),
+    ("certificates.k8s.io", "podcertificaterequests", STATUS_ONLY_CONDITIONAL),
+    ("coordination.k8s.io", "leases", StrategyOptions { updates_unconditionally: false, ..CREATED_BY_PUT }),
+    ("discovery.k8s.io", "endpointslices", StrategyOptions { generation: GenerationPolicy::DesiredAndLabels, ..PLAIN }),
     ("events.k8s.io", "events", EVENT),
     ("flowcontrol.apiserver.k8s.io", "flowschemas", STATUS_ONLY),
-    (
-        "flowcontrol.apiserver.k8s.io",
-        "prioritylevelconfigurations",
-        STATUS_ONLY,
-    ),
-    (
-        "networking.k8s.io",
-        "ipaddresses",
-        StrategyOptions {
-            names: NameFormat::IpAddress,
-            ..PLAIN
-        },
-    ),
+    ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations", STATUS_ONLY),
+    ("networking.k8s.io", "ipaddresses", StrategyOptions { names: NameFormat::IpAddress, ..PLAIN }),
     ("networking.k8s.io", "servicecidrs", STATUS_ONLY),
-    (
-        "node.k8s.io",
-        "runtimeclasses",
-        StrategyOptions {
-            updates_unconditionally: false,
-            ..CREATED_BY_PUT
-        },
-    ),
-    (
-        "policy",
-        "poddisruptionbudgets",
-        StrategyOptions {
-            names: NameFormat::PathSegment,
-            ..CONDITIONAL
-        },
-    ),
+    ("node.k8s.io", "runtimeclasses", StrategyOptions { updates_unconditionally: false, ..CREATED_BY_PUT }),
+    ("policy", "poddisruptionbudgets", StrategyOptions { names: NameFormat::PathSegment, ..CONDITIONAL }),
     ("rbac.authorization.k8s.io", "clusterrolebindings", RBAC),
     ("rbac.authorization.k8s.io", "clusterroles", RBAC),
     ("rbac.authorization.k8s.io", "rolebindings", RBAC),
     ("rbac.authorization.k8s.io", "roles", RBAC),
-    (
-        "resource.k8s.io",
-        "deviceclasses",
-        StrategyOptions {
-            names: NameFormat::LongName,
-            ..RETURNED
-        },
-    ),
-    (
-        "resource.k8s.io",
-        "devicetaintrules",
-        StrategyOptions {
-            returns_deleted: true,
-            ..STATUS_ONLY
-        },
-    ),
-    (
-        "resource.k8s.io",
-        "resourceclaims",
-        StrategyOptions {
-            returns_deleted: true,
-            ..STATUS_ONLY
-        },
-    ),
+    ("resource.k8s.io", "deviceclasses", StrategyOptions { names: NameFormat::LongName, ..RETURNED }),
+    ("resource.k8s.io", "devicetaintrules", StrategyOptions { returns_deleted: true, ..STATUS_ONLY }),
+    ("resource.k8s.io", "resourceclaims", StrategyOptions { returns_deleted: true, ..STATUS_ONLY }),
     ("resource.k8s.io", "resourceclaimtemplates", RETURNED),
     ("resource.k8s.io", "resourceslices", RETURNED),
-    (
-        "scheduling.k8s.io",
-        "priorityclasses",
-        StrategyOptions {
-            generation: GenerationPolicy::Nothing,
-            ..PLAIN
-        },
-    ),
+    ("scheduling.k8s.io", "priorityclasses", StrategyOptions { generation: GenerationPolicy::Nothing, ..PLAIN }),
     (
         "storage.k8s.io",
         "csidrivers",
-        StrategyOptions {
-            generation: GenerationPolicy::FromFirstChange,
-            ..RETURNED_CONDITIONAL
-        },
+        StrategyOptions { generation: GenerationPolicy::FromFirstChange, ..RETURNED_CONDITIONAL },
     ),
     ("storage.k8s.io", "csinodes", RETURNED_CONDITIONAL),
     ("storage.k8s.io", "csistoragecapacities", CONDITIONAL),
     ("storage.k8s.io", "storageclasses", RETURNED),
-    (
-        "storage.k8s.io",
-        "volumeattachments",
-        StrategyOptions {
-            returns_deleted: true,
-            ..STATUS_ONLY_CONDITIONAL
-        },
-    ),
+    ("storage.k8s.io", "volumeattachments", StrategyOptions { returns_deleted: true, ..STATUS_ONLY_CONDITIONAL }),
     ("storage.k8s.io", "volumeattributesclasses", RETURNED),
-    (
-        "storagemigration.k8s.io",
-        "storageversionmigrations",
-        STATUS_ONLY_CONDITIONAL,
-    ),
+    ("storagemigration.k8s.io", "storageversionmigrations", STATUS_ONLY_CONDITIONAL),
 ];
 
 /// The options that control how the API server writes custom resources, such as whether a PUT may create one.
@@ -369,10 +166,7 @@ pub static CUSTOM_RESOURCE_OPTIONS: StrategyOptions = STATUS_ONLY_CONDITIONAL;
 
 /// Returns the strategy options of a kind.
 pub fn strategy_options_for(group: &str, plural: &str) -> &'static StrategyOptions {
-    TABLE
-        .iter()
-        .find(|(g, p, _)| *g == group && *p == plural)
-        .map_or(&PLAIN, |(_, _, strategy)| strategy)
+    TABLE.iter().find(|(g, p, _)| *g == group && *p == plural).map_or(&PLAIN, |(_, _, strategy)| strategy)
 }
 
 /// Returns how many times upstream validates the metadata of an object of this resource in an update. It does so twice for every kind, and

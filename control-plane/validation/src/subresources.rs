@@ -79,14 +79,9 @@ const TABLE: &[SubresourceUpdate] = &[
 ];
 
 /// Looks up the fields that a subresource may change.
-pub fn subresource_update_for(
-    group: &str,
-    plural: &str,
-    subresource: &str,
-) -> Option<&'static SubresourceUpdate> {
-    let named = |part: &&SubresourceUpdate| {
-        part.group == group && part.plural == plural && part.subresource == subresource
-    };
+pub fn subresource_update_for(group: &str, plural: &str, subresource: &str) -> Option<&'static SubresourceUpdate> {
+    let named =
+        |part: &&SubresourceUpdate| part.group == group && part.plural == plural && part.subresource == subresource;
     TABLE.iter().find(named)
 }
 
@@ -119,13 +114,7 @@ impl SubresourceUpdate {
 
     /// Checks that an update through a subresource does not add, remove, rename or reorder the elements of the list at the path `list`.
     /// Returns whether the check passed, because only then can the old and new elements be paired.
-    fn same_elements(
-        &self,
-        list: &[&str],
-        requested: &Value,
-        old: &Value,
-        errors: &mut Errors,
-    ) -> bool {
+    fn same_elements(&self, list: &[&str], requested: &Value, old: &Value, errors: &mut Errors) -> bool {
         let (new, old) = (requested.list(list), old.list(list));
         let (name, path) = (list.last().copied().unwrap_or_default(), list.join("."));
         let path = FieldPath::root(&path);
@@ -178,11 +167,7 @@ pub fn with_members(mut requested: Value, old: &Value, names: &[&str], keeps: &[
 fn is_identical(one: &Value, other: &Value) -> bool {
     match (one, other) {
         (Value::Object(one), Value::Object(other)) => {
-            one.len() == other.len()
-                && one
-                    .iter()
-                    .zip(other)
-                    .all(|(a, b)| a.0 == b.0 && is_identical(a.1, b.1))
+            one.len() == other.len() && one.iter().zip(other).all(|(a, b)| a.0 == b.0 && is_identical(a.1, b.1))
         }
         (Value::Array(one), Value::Array(other)) => {
             one.len() == other.len() && one.iter().zip(other).all(|(a, b)| is_identical(a, b))
@@ -194,10 +179,7 @@ fn is_identical(one: &Value, other: &Value) -> bool {
 /// Copies the field at `path` from another object, or removes it if that object lacks it.
 pub fn copy_field(object: &mut Value, from: &Value, path: &[&str]) {
     match from.field(path) {
-        Some(value)
-            if object
-                .field(path)
-                .is_some_and(|own| is_identical(own, value)) => {}
+        Some(value) if object.field(path).is_some_and(|own| is_identical(own, value)) => {}
         Some(value) => object.set(path, value.clone()),
         None => drop(object.remove_field(path)),
     }
@@ -214,9 +196,7 @@ mod tests {
     fn subresources_that_update_part_of_an_object_exist_and_have_that_objects_kind() {
         let kinds = KindTable::builtin();
         for part in TABLE {
-            let kind = kinds
-                .group_resource(part.group, part.plural)
-                .expect(part.plural);
+            let kind = kinds.group_resource(part.group, part.plural).expect(part.plural);
             let row = kind.subresource(part.subresource).expect(part.subresource);
             assert_eq!(row.kind, kind.kind, "{}", part.subresource);
         }
@@ -230,21 +210,15 @@ mod tests {
         };
         let resize = subresource_update_for("", "pods", "resize").expect("a row");
         let mut errors = Errors::new();
-        let changed = resize.of(
-            &pod("new", "2", "new"),
-            &pod("old", "1", "old"),
-            &mut errors,
-        );
+        let changed = resize.of(&pod("new", "2", "new"), &pod("old", "1", "old"), &mut errors);
         assert_eq!((changed, errors.len()), (pod("old", "2", "old"), 0));
     }
 
     #[test]
     fn pod_resize_rejects_added_removed_or_reordered_containers() {
         let pod = |names: &[&str]| {
-            let containers: Vec<Value> = names
-                .iter()
-                .map(|name| json!({"name": name, "resources": {"a": names.len()}}))
-                .collect();
+            let containers: Vec<Value> =
+                names.iter().map(|name| json!({"name": name, "resources": {"a": names.len()}})).collect();
             json!({"spec": {"containers": containers}})
         };
         let resize = subresource_update_for("", "pods", "resize").expect("a row");
@@ -256,12 +230,7 @@ mod tests {
                     "spec.containers[1].name: Forbidden: containers may not be renamed or reordered on resize",
                 ],
             ),
-            (
-                pod(&["a"]),
-                vec![
-                    "spec.containers: Forbidden: containers may not be added or removed on resize",
-                ],
-            ),
+            (pod(&["a"]), vec!["spec.containers: Forbidden: containers may not be added or removed on resize"]),
         ] {
             let (old, mut errors) = (pod(&["a", "b"]), Errors::new());
             assert_eq!(resize.of(&requested, &old, &mut errors), old);

@@ -4,9 +4,7 @@
 
 use std::collections::HashSet;
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, as_internal, label_value_errors, qualified_name_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, as_internal, label_value_errors, qualified_name_errors};
 use serde_json::Value;
 
 use super::checks::{Errors, invalid_each};

@@ -33,7 +33,8 @@ mod tests {
 
     #[test]
     fn claim_template_metadata_may_not_set_a_name() {
-        let metadata = json!({"labels": {"a": "b"}, "annotations": {"A": "x y"}, "name": "x", "creationTimestamp": null});
+        let metadata =
+            json!({"labels": {"a": "b"}, "annotations": {"A": "x y"}, "name": "x", "creationTimestamp": null});
         let mut errors = Errors::new();
         template_metadata(&metadata, &FieldPath::root("metadata"), &mut errors);
         let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();

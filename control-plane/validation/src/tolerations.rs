@@ -74,40 +74,20 @@ mod tests {
     fn toleration_validation_reports_errors_at_the_same_fields_as_upstream() {
         for (toleration, expected) in [
             (json!({"operator": "Exists"}), ""),
-            (
-                json!({"key": "a", "value": "b", "effect": "NoExecute", "tolerationSeconds": 1}),
-                "",
-            ),
+            (json!({"key": "a", "value": "b", "effect": "NoExecute", "tolerationSeconds": 1}), ""),
             (json!({"key": "a/b/c", "operator": "Exists"}), "key"),
             (json!({"operator": "Equal"}), "operator"),
             (json!({"key": "a", "value": "b c"}), "operator"),
-            (
-                json!({"key": "a", "operator": "Exists", "value": "b"}),
-                "operator",
-            ),
-            (
-                json!({"key": "a", "operator": "Lt", "value": "1"}),
-                "operator",
-            ),
+            (json!({"key": "a", "operator": "Exists", "value": "b"}), "operator"),
+            (json!({"key": "a", "operator": "Lt", "value": "1"}), "operator"),
             (json!({"key": "a", "operator": "In"}), "operator"),
             (json!({"key": "a", "effect": "Never"}), "effect"),
-            (
-                json!({"key": "a", "effect": "NoSchedule", "tolerationSeconds": 1}),
-                "effect",
-            ),
+            (json!({"key": "a", "effect": "NoSchedule", "tolerationSeconds": 1}), "effect"),
         ] {
             let mut errors = Errors::new();
-            tolerations(
-                std::slice::from_ref(&toleration),
-                &FieldPath::root("x"),
-                &mut errors,
-            );
+            tolerations(std::slice::from_ref(&toleration), &FieldPath::root("x"), &mut errors);
             let fields = errors.iter().map(|error| error.field.replace("x[0].", ""));
-            assert_eq!(
-                fields.collect::<Vec<_>>().concat(),
-                expected,
-                "{toleration}"
-            );
+            assert_eq!(fields.collect::<Vec<_>>().concat(), expected, "{toleration}");
         }
     }
 }

@@ -40,9 +40,7 @@ pub(super) fn set(object: &mut Value, field: &str, value: impl Into<Value>) {
 /// Returns a mutable reference to the value at `path`, if it is set.
 pub(super) fn get_mut<'v>(object: &'v mut Value, path: &[&str]) -> Option<&'v mut Value> {
     path.iter()
-        .try_fold(object, |value, step| {
-            member_mut(value.as_object_mut()?, step)
-        })
+        .try_fold(object, |value, step| member_mut(value.as_object_mut()?, step))
         .filter(|value| !value.is_null())
 }
 
@@ -54,10 +52,7 @@ pub(super) fn map_in<'v>(object: &'v mut Value, field: &str) -> Option<&'v mut V
 
 /// Every element of the list in `field`.
 pub(super) fn each<'v>(object: &'v mut Value, field: &str) -> impl Iterator<Item = &'v mut Value> {
-    get_mut(object, &[field])
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
+    get_mut(object, &[field]).and_then(Value::as_array_mut).into_iter().flatten()
 }
 
 /// Copies the entries of the map in the field `from` to the map in the field `to`, without overwriting existing entries.

@@ -51,13 +51,7 @@ impl RestStrategy for VolumeAttachment {
 
     fn validate_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
         self.validate_create(object, errors);
-        immutable_field(
-            "storage.VolumeAttachmentSpec",
-            object,
-            old,
-            &["spec"],
-            errors,
-        );
+        immutable_field("storage.VolumeAttachmentSpec", object, old, &["spec"], errors);
     }
 
     fn validate_status_update(&self, object: &Value, old: &Value, errors: &mut Errors) {
@@ -96,11 +90,7 @@ fn status(object: &Value, errors: &mut Errors) {
         let path = path.child(field);
         if error.text(&["message"]).len() > MESSAGE_BYTES {
             // Earlier versions report the other limit.
-            let limit = if since(KubernetesVersion::V1_37) {
-                MESSAGE_BYTES
-            } else {
-                METADATA_BYTES
-            };
+            let limit = if since(KubernetesVersion::V1_37) { MESSAGE_BYTES } else { METADATA_BYTES };
             errors.push(FieldError::too_long(&path.child("message"), limit));
         }
         if let Some(code) = error.number(&["errorCode"]).filter(|code| *code < 0) {
@@ -118,10 +108,8 @@ mod tests {
     #[test]
     fn volume_attachment_must_name_exactly_one_volume() {
         const SOURCE: &str = "spec.source";
-        let attachment =
-            |source: Value| json!({"spec": {"attacher": "d", "nodeName": "n", "source": source}});
-        let volume =
-            json!({"accessModes": ["ReadWriteOnce"], "csi": {"driver": "d", "volumeHandle": "h"}});
+        let attachment = |source: Value| json!({"spec": {"attacher": "d", "nodeName": "n", "source": source}});
+        let volume = json!({"accessModes": ["ReadWriteOnce"], "csi": {"driver": "d", "volumeHandle": "h"}});
         let mut claimed = volume.clone();
         claimed["claimRef"] = json!({"name": "c"});
         for (source, expected) in [

@@ -14,9 +14,7 @@ const TOKEN_SECONDS: i64 = 3600;
 
 /// Applies the defaults to one volume of a pod.
 pub(super) fn volume(volume: &mut Value) {
-    let has_source = volume
-        .as_object()
-        .is_some_and(|map| map.iter().any(|(k, v)| k != "name" && !v.is_null()));
+    let has_source = volume.as_object().is_some_and(|map| map.iter().any(|(k, v)| k != "name" && !v.is_null()));
     if !has_source {
         fill(volume, "emptyDir", Map::new());
     }
@@ -45,12 +43,7 @@ pub(super) fn volume(volume: &mut Value) {
         fill_text(claim, "volumeMode", "Filesystem");
     }
     if let Some(image) = get_mut(volume, &["image"]) {
-        let policy = pull_policy(
-            image
-                .get("reference")
-                .and_then(Value::as_str)
-                .unwrap_or_default(),
-        );
+        let policy = pull_policy(image.get("reference").and_then(Value::as_str).unwrap_or_default());
         fill_text(image, "pullPolicy", policy);
     }
     old_sources(volume);
@@ -100,10 +93,7 @@ mod tests {
     fn volume_defaults_are_applied() {
         for (mut input, expected) in [
             (json!({"name": "v"}), json!({"name": "v", "emptyDir": {}})),
-            (
-                json!({"name": "v", "secret": {}}),
-                json!({"name": "v", "secret": {"defaultMode": 420}}),
-            ),
+            (json!({"name": "v", "secret": {}}), json!({"name": "v", "secret": {"defaultMode": 420}})),
             (
                 json!({"name": "v", "hostPath": {"path": "/"}}),
                 json!({"name": "v", "hostPath": {"path": "/", "type": ""}}),

@@ -41,12 +41,7 @@ struct Source {
 }
 
 const fn source(field: &'static str, required: &'static [&'static str], check: Check) -> Source {
-    Source {
-        field,
-        shown: field,
-        required,
-        check,
-    }
+    Source { field, shown: field, required, check }
 }
 
 /// A no-op validator for the volume sources whose only rule is that their required fields are set.
@@ -54,10 +49,7 @@ fn nothing_more(_: &Value, _: VolumeOwner<'_>, _: &FieldPath<'_>, _: &mut Errors
 
 const SOURCES: &[Source] = &[
     source("hostPath", &["path"], host_path),
-    Source {
-        shown: "persistentDisk",
-        ..source("gcePersistentDisk", &["pdName"], block::partition)
-    },
+    Source { shown: "persistentDisk", ..source("gcePersistentDisk", &["pdName"], block::partition) },
     source("awsElasticBlockStore", &["volumeID"], block::partition),
     source("glusterfs", &["endpoints", "path"], shared::glusterfs),
     source("flocker", &[], shared::flocker),
@@ -74,11 +66,7 @@ const SOURCES: &[Source] = &[
     source("photonPersistentDisk", &["pdID"], nothing_more),
     source("portworxVolume", &["volumeID"], nothing_more),
     source("azureDisk", &["diskName", "diskURI"], cloud::azure_disk),
-    source(
-        "scaleIO",
-        &["gateway", "system", "volumeName"],
-        nothing_more,
-    ),
+    source("scaleIO", &["gateway", "system", "volumeName"], nothing_more),
     source("local", &["path"], local),
     source("storageos", &["volumeName"], storage_os),
     source("csi", &[], csi),
@@ -117,16 +105,8 @@ pub(super) fn no_climbing(text: &str, path: &FieldPath<'_>, errors: &mut Errors)
     }
 }
 
-const HOST_PATH_TYPES: [&str; 8] = [
-    "",
-    "BlockDevice",
-    "CharDevice",
-    "Directory",
-    "DirectoryOrCreate",
-    "File",
-    "FileOrCreate",
-    "Socket",
-];
+const HOST_PATH_TYPES: [&str; 8] =
+    ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 
 fn host_path(value: &Value, _: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     let text = value.text(&["path"]);
@@ -144,12 +124,7 @@ fn local(value: &Value, _: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut E
 
 /// Validates a volume source's optional `secretRef`, which names the Secret with the source's credentials. It must name a namespace too,
 /// unless the volume is in a pod, whose Secret is always in the pod's namespace.
-fn optional_secret(
-    value: &Value,
-    holder: VolumeOwner<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn optional_secret(value: &Value, holder: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     let Some(secret) = value.field(&["secretRef"]) else {
         return;
     };
@@ -175,9 +150,7 @@ fn storage_os(value: &Value, holder: VolumeOwner<'_>, path: &FieldPath<'_>, erro
 fn flex_volume(value: &Value, _: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     let options = value.map(&["options"]).into_iter().flatten();
     for (key, _) in options {
-        let domain = key
-            .split_once('/')
-            .map_or(key.as_str(), |(domain, _)| domain);
+        let domain = key.split_once('/').map_or(key.as_str(), |(domain, _)| domain);
         let domain = format!(".{}", domain.to_lowercase());
         if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
             let detail = "kubernetes.io and k8s.io namespaces are reserved";
@@ -205,12 +178,9 @@ fn csi(value: &Value, holder: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mu
         errors.push(FieldError::required(&path.child("volumeHandle"), ""));
     }
     // That for staging is not checked upstream either.
-    for field in [
-        "controllerPublishSecretRef",
-        "controllerExpandSecretRef",
-        "nodePublishSecretRef",
-        "nodeExpandSecretRef",
-    ] {
+    for field in
+        ["controllerPublishSecretRef", "controllerExpandSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"]
+    {
         if let Some(secret) = value.field(&[field]) {
             names::secret_reference(secret, &path.child(field), errors);
         }
@@ -228,13 +198,7 @@ mod tests {
     #[track_caller]
     fn wrong(field: &str, value: Value, holder: VolumeOwner<'_>, expected: &[&str]) {
         let mut errors = Errors::new();
-        assert!(check(
-            field,
-            &value,
-            holder,
-            &FieldPath::root("spec"),
-            &mut errors
-        ));
+        assert!(check(field, &value, holder, &FieldPath::root("spec"), &mut errors));
         let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(texts, expected, "{field} {value}");
     }
@@ -265,8 +229,7 @@ mod tests {
         wrong("cinder", disk.clone(), VolumeOwner::Pod, &[]);
         let error = "spec.cinder.secretRef.namespace: Required value";
         wrong("cinder", disk, VOLUME, &[error]);
-        let disk =
-            json!({"driver": "D.example.com", "volumeHandle": "h", "nodePublishSecretRef": {}});
+        let disk = json!({"driver": "D.example.com", "volumeHandle": "h", "nodePublishSecretRef": {}});
         wrong(
             "csi",
             disk.clone(),

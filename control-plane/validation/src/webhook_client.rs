@@ -2,9 +2,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/util/webhook/validation.go`.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, dns_subdomain_errors, go_quote, port_number_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, dns_subdomain_errors, go_quote, port_number_errors};
 use serde_json::Value;
 
 use super::checks::Errors;
@@ -40,10 +38,7 @@ fn url(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     };
     if host.contains(' ') {
         let why = "invalid character \" \" in host name";
-        let why = format!(
-            "url must be a valid URL: parse {}: {why}{FORM}",
-            go_quote(text)
-        );
+        let why = format!("url must be a valid URL: parse {}: {why}{FORM}", go_quote(text));
         errors.push(FieldError::required(path, why));
         return;
     }

@@ -4,9 +4,7 @@
 
 use std::collections::HashSet;
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, dns_1035_label_errors, dns_subdomain_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, dns_1035_label_errors, dns_subdomain_errors};
 use features::Gate;
 use serde_json::{Map, Value};
 
@@ -63,13 +61,14 @@ impl RestStrategy for Webhooks {
         }
         for (i, webhook) in object.list(&["webhooks"]).iter().enumerate() {
             for (j, rule) in webhook.list(&["rules"]).iter().enumerate() {
-                let has =
-                    |list: &str, name: &str| rule.list(&[list]).iter().any(|item| item == name);
+                let has = |list: &str, name: &str| rule.list(&[list]).iter().any(|item| item == name);
                 let named = REVIEWS.iter().filter(|(group, resource)| {
                     has("resources", resource) && (has("apiGroups", group) || has("apiGroups", "*"))
                 });
                 warnings.extend(named.map(|(group, resource)| {
-                    format!("webhooks[{i}].rules[{j}]: requests for {resource}.{group} are not sent to admission webhooks")
+                    format!(
+                        "webhooks[{i}].rules[{j}]: requests for {resource}.{group} are not sent to admission webhooks"
+                    )
                 }));
             }
         }
@@ -112,9 +111,7 @@ impl Grandfathered {
         let webhooks = old.list(&["webhooks"]);
         let mut names = HashSet::new();
         Self {
-            side_effects: webhooks
-                .iter()
-                .any(|w| !NO_SIDE_EFFECTS.contains(&w.text(&["sideEffects"]))),
+            side_effects: webhooks.iter().any(|w| !NO_SIDE_EFFECTS.contains(&w.text(&["sideEffects"]))),
             review_versions: webhooks.iter().any(|w| {
                 let versions = w.list(&["admissionReviewVersions"]);
                 !versions.is_empty() && !versions.iter().any(is_known_version)
@@ -145,36 +142,20 @@ impl Webhooks {
         }
     }
 
-    fn webhook(
-        &self,
-        webhook: &Value,
-        kept: Grandfathered,
-        path: &FieldPath<'_>,
-        errors: &mut Errors,
-    ) {
+    fn webhook(&self, webhook: &Value, kept: Grandfathered, path: &FieldPath<'_>, errors: &mut Errors) {
         full_name(webhook.text(&["name"]), &path.child("name"), errors);
         let rules = path.child("rules");
         for (i, rule) in webhook.list(&["rules"]).iter().enumerate() {
             rule_with_operations(rule, &rules.index(i), errors);
         }
         one_of_if_set(webhook, "failurePolicy", &["Fail", "Ignore"], path, errors);
-        one_of_if_set(
-            webhook,
-            "matchPolicy",
-            &["Equivalent", "Exact"],
-            path,
-            errors,
-        );
+        one_of_if_set(webhook, "matchPolicy", &["Equivalent", "Exact"], path, errors);
         side_effects(webhook, kept, path, errors);
         if let Some(seconds) = webhook.number(&["timeoutSeconds"])
             && !(1..=30).contains(&seconds)
         {
             let why = "the timeout value must be between 1 and 30 seconds";
-            errors.push(FieldError::invalid(
-                &path.child("timeoutSeconds"),
-                seconds,
-                why,
-            ));
+            errors.push(FieldError::invalid(&path.child("timeoutSeconds"), seconds, why));
         }
         if !kept.selectors {
             selectors(webhook, path, errors);
@@ -183,11 +164,7 @@ impl Webhooks {
             let policies = ["IfNeeded", "Never"];
             one_of_if_set(webhook, "reinvocationPolicy", &policies, path, errors);
         }
-        client_config(
-            &webhook["clientConfig"],
-            &path.child("clientConfig"),
-            errors,
-        );
+        client_config(&webhook["clientConfig"], &path.child("clientConfig"), errors);
         if !kept.conditions {
             let conditions = webhook.list(&["matchConditions"]);
             let expressions = ExpressionCompiler::of_webhook();
@@ -198,9 +175,7 @@ impl Webhooks {
 }
 
 fn is_known_version(version: &Value) -> bool {
-    version
-        .as_str()
-        .is_some_and(|v| REVIEW_VERSIONS.contains(&v))
+    version.as_str().is_some_and(|v| REVIEW_VERSIONS.contains(&v))
 }
 
 fn full_name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
@@ -216,11 +191,7 @@ fn full_name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
 }
 
 fn side_effects(webhook: &Value, kept: Grandfathered, path: &FieldPath<'_>, errors: &mut Errors) {
-    let allowed: &[&str] = if kept.side_effects {
-        &SIDE_EFFECTS
-    } else {
-        &NO_SIDE_EFFECTS
-    };
+    let allowed: &[&str] = if kept.side_effects { &SIDE_EFFECTS } else { &NO_SIDE_EFFECTS };
     let path = path.child("sideEffects");
     match webhook.field(&["sideEffects"]).and_then(Value::as_str) {
         None => {
@@ -239,12 +210,7 @@ fn selectors(webhook: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-fn review_versions(
-    webhook: &Value,
-    kept: Grandfathered,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn review_versions(webhook: &Value, kept: Grandfathered, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("admissionReviewVersions");
     let versions = webhook.list(&["admissionReviewVersions"]);
     let known = REVIEW_VERSIONS.join(", ");
@@ -256,18 +222,9 @@ fn review_versions(
     let mut seen = HashSet::new();
     for (i, version) in versions.iter().filter_map(Value::as_str).enumerate() {
         if seen.insert(version) {
-            invalid_each(
-                &path.index(i),
-                version,
-                dns_1035_label_errors(version),
-                errors,
-            )
+            invalid_each(&path.index(i), version, dns_1035_label_errors(version), errors)
         } else {
-            errors.push(FieldError::invalid(
-                &path.index(i),
-                version,
-                "duplicate version",
-            ))
+            errors.push(FieldError::invalid(&path.index(i), version, "duplicate version"))
         }
     }
     if !kept.review_versions && !versions.iter().any(is_known_version) {

@@ -2,9 +2,7 @@
 //!
 //! Upstream: `pkg/apis/apps/validation`.
 
-use api_machinery::{
-    FieldError, FieldPath, LabelSelector, ObjectExt, as_internal, dns_label_errors,
-};
+use api_machinery::{FieldError, FieldPath, LabelSelector, ObjectExt, as_internal, dns_label_errors};
 use serde_json::{Map, Value};
 
 use super::checks::{Errors, label_selector, not_negative};
@@ -74,13 +72,7 @@ pub(super) fn template_selected(
 
 /// Validates the pod template of a workload whose pods are always restarted. `old` is the spec that an update replaces, and `kind` is
 /// upstream's word for the workload.
-pub(super) fn template(
-    spec: &Value,
-    old: Option<&Value>,
-    kind: &str,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn template(spec: &Value, old: Option<&Value>, kind: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child("template");
     let Some(template) = spec.field(&["template"]) else {
         errors.push(FieldError::required(&path, ""));
@@ -117,11 +109,7 @@ pub(super) fn parts(object: &Value, fields: &[&str], ready: &str, errors: &mut E
     let mut at_most = |field: &str, limit: i64, name: &str| {
         if count(field) > limit {
             let detail = format!("cannot be greater than {name}");
-            errors.push(FieldError::invalid(
-                &path.child(field),
-                count(field),
-                detail,
-            ));
+            errors.push(FieldError::invalid(&path.child(field), count(field), detail));
         }
     };
     for field in fields {
@@ -190,14 +178,10 @@ mod tests {
             collisions(&object, &old, &mut errors);
             errors.iter().map(ToString::to_string).collect()
         };
-        let good =
-            json!({"replicas": 3, "readyReplicas": 2, "availableReplicas": 2, "collisionCount": 1});
+        let good = json!({"replicas": 3, "readyReplicas": 2, "availableReplicas": 2, "collisionCount": 1});
         assert_eq!(errors_of(good.clone(), good.clone()), [""; 0]);
         assert_eq!(
-            errors_of(
-                json!({"replicas": -1, "availableReplicas": 1}),
-                good.clone()
-            ),
+            errors_of(json!({"replicas": -1, "availableReplicas": 1}), good.clone()),
             [
                 "status.replicas: Invalid value: -1: must be greater than or equal to 0",
                 "status.readyReplicas: Invalid value: 0: cannot be greater than status.replicas",

@@ -37,14 +37,10 @@ impl<T: Clone + Send + Sync + 'static> ResponseCache<T> {
         let key = digest(&SHA256, request.as_bytes());
         let entry = {
             let mut entries = self.0.lock();
-            let known = entries
-                .get(key.as_ref())
-                .filter(|entry| is_live(entry))
-                .cloned();
+            let known = entries.get(key.as_ref()).filter(|entry| is_live(entry)).cloned();
             known.unwrap_or_else(|| {
                 make_room(&mut entries);
-                let call =
-                    call.map(|outcome| outcome.map(|(value, ttl)| (value, Instant::now(), ttl)));
+                let call = call.map(|outcome| outcome.map(|(value, ttl)| (value, Instant::now(), ttl)));
                 let entry = call.boxed().shared();
                 entries.insert(key.as_ref().to_vec(), entry.clone());
                 tokio::spawn(entry.clone());
@@ -56,9 +52,7 @@ impl<T: Clone + Send + Sync + 'static> ResponseCache<T> {
 }
 
 fn is_live<T>(entry: &Entry<T>) -> bool {
-    entry
-        .peek()
-        .is_none_or(|outcome| matches!(outcome, Ok((_, at, ttl)) if at.elapsed() < *ttl))
+    entry.peek().is_none_or(|outcome| matches!(outcome, Ok((_, at, ttl)) if at.elapsed() < *ttl))
 }
 
 fn make_room<T>(entries: &mut HashMap<Vec<u8>, Entry<T>>) {
@@ -88,10 +82,7 @@ mod tests {
     async fn webhook_response_cache_is_bounded() {
         let cache = ResponseCache::default();
         for number in 0..=ENTRIES_LIMIT {
-            cache
-                .get(&number.to_string(), async { Ok(((), HOUR)) })
-                .await
-                .unwrap();
+            cache.get(&number.to_string(), async { Ok(((), HOUR)) }).await.unwrap();
         }
         assert!(cache.0.lock().len() < ENTRIES_LIMIT);
     }

@@ -54,8 +54,7 @@ impl From<serde_json::Error> for CallError {
 
 pub(crate) fn builder(tls: ClientConfig, proxy: Option<Proxy>) -> ClientBuilder {
     let variables = ProxySettings::from_environment().or_all_proxy();
-    let by_variables =
-        Proxy::custom(move |url| variables.proxy_url(url.as_str()).map(str::to_owned));
+    let by_variables = Proxy::custom(move |url| variables.proxy_url(url.as_str()).map(str::to_owned));
     Client::builder()
         .tls_backend_preconfigured(tls)
         .connect_timeout(CONNECT_TIMEOUT)
@@ -74,10 +73,7 @@ pub(crate) async fn send(request: RequestBuilder) -> Result<Vec<u8>, CallError> 
     send_with_limit(request, RESPONSE_BYTES_LIMIT).await
 }
 
-pub(crate) async fn send_with_limit(
-    request: RequestBuilder,
-    limit_bytes: usize,
-) -> Result<Vec<u8>, CallError> {
+pub(crate) async fn send_with_limit(request: RequestBuilder, limit_bytes: usize) -> Result<Vec<u8>, CallError> {
     let mut response = request.send().await?;
     if !response.status().is_success() {
         return Err(CallError::Status(response.status().as_u16()));
@@ -86,10 +82,7 @@ pub(crate) async fn send_with_limit(
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);
         if body.len() > limit_bytes {
-            return Err(CallError::Response(format!(
-                "larger than {} MiB",
-                limit_bytes >> 20
-            )));
+            return Err(CallError::Response(format!("larger than {} MiB", limit_bytes >> 20)));
         }
     }
     Ok(body)

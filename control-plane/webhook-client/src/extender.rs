@@ -63,23 +63,15 @@ impl ExtenderClient {
         tls: &ExtenderTls,
         timeout: Duration,
     ) -> Result<Self, ConfigError> {
-        let url = Url::parse(url_prefix)
-            .ok()
-            .filter(|url| matches!(url.scheme(), "http" | "https"));
-        let url = url.ok_or_else(|| {
-            ConfigError::field("urlPrefix", "expected a URL such as https://HOST/PATH")
-        })?;
+        let url = Url::parse(url_prefix).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+        let url = url.ok_or_else(|| ConfigError::field("urlPrefix", "expected a URL such as https://HOST/PATH"))?;
         require(
             tls.server_name.is_empty(),
             "tlsConfig.serverName",
             "is not supported: use a name or address of the certificate in urlPrefix",
         )?;
         let ca = pem("ca", &tls.ca_data, &tls.ca_file)?;
-        require(
-            ca.is_empty() || !tls.insecure,
-            "tlsConfig.insecure",
-            "must not be set with a CA",
-        )?;
+        require(ca.is_empty() || !tls.insecure, "tlsConfig.insecure", "must not be set with a CA")?;
         let trust = if tls.insecure || (enable_https && ca.is_empty()) || url.scheme() == "http" {
             Trust::SkipVerify
         } else {
@@ -88,18 +80,12 @@ impl ExtenderClient {
         let chain = pem("cert", &tls.cert_data, &tls.cert_file)?;
         let key = pem("key", &tls.key_data, &tls.key_file)?;
         let has_identity = !chain.is_empty() || !key.is_empty();
-        let identity = has_identity
-            .then(|| identity(("tlsConfig.certFile", &chain), ("tlsConfig.keyFile", &key)));
-        let tls = client_tls(trust, identity.transpose()?)
-            .map_err(|error| ConfigError::field("tlsConfig.caFile", error))?;
-        let client = builder(tls, None)
-            .user_agent("kube-scheduler")
-            .redirect(Policy::none())
-            .timeout(timeout);
+        let identity = has_identity.then(|| identity(("tlsConfig.certFile", &chain), ("tlsConfig.keyFile", &key)));
+        let tls =
+            client_tls(trust, identity.transpose()?).map_err(|error| ConfigError::field("tlsConfig.caFile", error))?;
+        let client = builder(tls, None).user_agent("kube-scheduler").redirect(Policy::none()).timeout(timeout);
         Ok(Self {
-            client: client
-                .build()
-                .map_err(|error| ConfigError::field("tlsConfig", error))?,
+            client: client.build().map_err(|error| ConfigError::field("tlsConfig", error))?,
             url_prefix: url_prefix.trim_end_matches('/').to_owned(),
         })
     }

@@ -71,16 +71,10 @@ impl Connection {
         }
         let server = Url::parse(&cluster.server).ok();
         let server = server.filter(|url| matches!(url.scheme(), "http" | "https"));
-        let server = server.ok_or_else(|| {
-            ConfigError::field("cluster.server", "expected a URL such as https://HOST/PATH")
-        })?;
+        let server =
+            server.ok_or_else(|| ConfigError::field("cluster.server", "expected a URL such as https://HOST/PATH"))?;
         let field = "cluster.certificate-authority";
-        let ca = pem(
-            field,
-            &cluster.certificate_authority_data,
-            &cluster.certificate_authority,
-            file,
-        )?;
+        let ca = pem(field, &cluster.certificate_authority_data, &cluster.certificate_authority, file)?;
         require(
             ca.is_empty() || !cluster.insecure_skip_tls_verify,
             field,
@@ -92,19 +86,14 @@ impl Connection {
         } else {
             Trust::Bundle(&ca)
         };
-        let tls = client_tls(trust, user.identity(file)?)
-            .map_err(|error| ConfigError::field(field, error))?;
+        let tls = client_tls(trust, user.identity(file)?).map_err(|error| ConfigError::field(field, error))?;
         let proxy = cluster.proxy_url.map(Proxy::all).transpose();
         let proxy = proxy.map_err(|error| ConfigError::field("cluster.proxy-url", error))?;
         let client = crate::client::builder(tls, proxy)
             .redirect(Policy::none())
             .build()
             .map_err(|error| ConfigError::field("cluster", error))?;
-        Ok(Self {
-            server,
-            client,
-            user,
-        })
+        Ok(Self { server, client, user })
     }
 
     pub fn post(&self) -> RequestBuilder {
@@ -120,12 +109,7 @@ impl Connection {
 impl User {
     fn identity(&self, file: &Path) -> Result<Option<Arc<dyn ResolvesClientCert>>, ConfigError> {
         let (certificate_field, key_field) = ("user.client-certificate", "user.client-key");
-        let chain = pem(
-            certificate_field,
-            &self.client_certificate_data,
-            &self.client_certificate,
-            file,
-        )?;
+        let chain = pem(certificate_field, &self.client_certificate_data, &self.client_certificate, file)?;
         let key = pem(key_field, &self.client_key_data, &self.client_key, file)?;
         if chain.is_empty() && key.is_empty() {
             return Ok(None);
@@ -140,25 +124,15 @@ pub(crate) fn identity(
     (key_field, key): (&str, &[u8]),
 ) -> Result<Arc<dyn ResolvesClientCert>, ConfigError> {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(chain).flatten().collect();
-    require(
-        !chain.is_empty(),
-        certificate_field,
-        "expected a certificate in PEM",
-    )?;
+    require(!chain.is_empty(), certificate_field, "expected a certificate in PEM")?;
     let key = PrivateKeyDer::from_pem_slice(key).ok();
     let key = key.and_then(|key| rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).ok());
     let key = key.ok_or_else(|| ConfigError::field(key_field, "expected a private key in PEM"))?;
-    Ok(Arc::new(SingleCertAndKey::from(CertifiedKey::new(
-        chain, key,
-    ))))
+    Ok(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))))
 }
 
 /// Returns the kubeconfig's context, cluster or user called `name`, or the only one if no name is given.
-fn entry<T: DeserializeOwned>(
-    document: &Value,
-    what: &str,
-    name: &Value,
-) -> Result<T, ConfigError> {
+fn entry<T: DeserializeOwned>(document: &Value, what: &str, name: &Value) -> Result<T, ConfigError> {
     let list = format!("{what}s");
     let entries = document[&list].as_array().map_or(&[][..], Vec::as_slice);
     let found = match (name.as_str().unwrap_or_default(), entries) {

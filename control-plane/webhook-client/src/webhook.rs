@@ -47,10 +47,7 @@ impl Webhook {
             in_flight: Semaphore::new(IN_FLIGHT_LIMIT),
             failure: Mutex::default(),
         });
-        Ok(Self {
-            shared,
-            backoff: FIRST_BACKOFF,
-        })
+        Ok(Self { shared, backoff: FIRST_BACKOFF })
     }
 
     /// Sets the delay before a failed webhook call is first retried.
@@ -59,31 +56,16 @@ impl Webhook {
     }
 
     /// Posts a review, such as a TokenReview, to the webhook and returns the `status` of the response. `timeout` includes the retries.
-    pub async fn review<T: DeserializeOwned>(
-        &self,
-        review: &Value,
-        timeout: Duration,
-    ) -> Result<T, CallError> {
+    pub async fn review<T: DeserializeOwned>(&self, review: &Value, timeout: Duration) -> Result<T, CallError> {
         let call = async {
-            let _permit = self
-                .shared
-                .in_flight
-                .try_acquire()
-                .map_err(|_| CallError::Busy)?;
+            let _permit = self.shared.in_flight.try_acquire().map_err(|_| CallError::Busy)?;
             let body = self.post_with_retries(review.to_string().into()).await?;
             let response: Value = serde_json::from_slice(&body)?;
-            let status = response
-                .get("status")
-                .ok_or_else(|| CallError::Response("it has no status".into()))?;
+            let status = response.get("status").ok_or_else(|| CallError::Response("it has no status".into()))?;
             Ok(T::deserialize(status)?)
         };
-        let outcome = tokio::time::timeout(timeout, call)
-            .await
-            .unwrap_or(Err(CallError::Timeout));
-        *self.shared.failure.lock() = outcome
-            .as_ref()
-            .err()
-            .map(|error| (Instant::now(), error.clone()));
+        let outcome = tokio::time::timeout(timeout, call).await.unwrap_or(Err(CallError::Timeout));
+        *self.shared.failure.lock() = outcome.as_ref().err().map(|error| (Instant::now(), error.clone()));
         outcome
     }
 
@@ -108,10 +90,7 @@ impl Webhook {
 
     /// Posts JSON to the webhook once, without retries or a timeout, and returns the response body.
     pub async fn post(&self, body: Bytes) -> Result<Vec<u8>, CallError> {
-        let request = self
-            .connection()
-            .post()
-            .header(CONTENT_TYPE, "application/json");
+        let request = self.connection().post().header(CONTENT_TYPE, "application/json");
         send(request.header(ACCEPT, "application/json, */*").body(body)).await
     }
 
@@ -133,12 +112,7 @@ impl Webhook {
 impl fmt::Display for Webhook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let server = self.shared.connection.lock().1.server.clone();
-        write!(
-            f,
-            "{}{}",
-            server.origin().ascii_serialization(),
-            server.path()
-        )
+        write!(f, "{}{}", server.origin().ascii_serialization(), server.path())
     }
 }
 

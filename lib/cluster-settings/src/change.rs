@@ -8,10 +8,8 @@ use crate::values::{cidrs, dns};
 use crate::{ClusterSettings, Invalid, Values, joined, nth, refuse};
 
 /// The flags of the cluster's address ranges, each with its defaults for IPv4 and IPv6, which are those of k3s.
-const RANGES: [(&str, [&str; 2]); 2] = [
-    ("cluster-cidr", ["10.42.0.0/16", "fd00:42::/56"]),
-    ("service-cidr", ["10.43.0.0/16", "fd00:43::/112"]),
-];
+const RANGES: [(&str, [&str; 2]); 2] =
+    [("cluster-cidr", ["10.42.0.0/16", "fd00:42::/56"]), ("service-cidr", ["10.43.0.0/16", "fd00:43::/112"])];
 
 /// The cluster settings that can be changed freely while the cluster is running.
 const CHANGEABLE: [&str; 9] = [
@@ -57,10 +55,7 @@ impl ClusterSettings {
                 values.extend(flags.get(flag).map(|value| (flag.into(), value.clone())));
             }
         }
-        for (flag, held) in [
-            ("cluster-cidr", &self.cluster_cidrs),
-            ("service-cidr", &self.service_cidrs),
-        ] {
+        for (flag, held) in [("cluster-cidr", &self.cluster_cidrs), ("service-cidr", &self.service_cidrs)] {
             if flags.contains_key(flag) {
                 values.insert(flag.into(), extended(flag, held, &cidrs(flags, flag)?)?);
             }
@@ -123,10 +118,7 @@ pub(crate) fn families(cidrs: &[IpNet]) -> Vec<bool> {
 /// Extends the comma-separated list in the setting `flag` with default entries. If the list has `n` entries, all entries of `defaults`
 /// after the first `n` are appended.
 fn fill(values: &mut Values, flag: &str, defaults: impl Iterator<Item = String>) {
-    let held = values
-        .get(flag)
-        .into_iter()
-        .flat_map(|text| text.split(','));
+    let held = values.get(flag).into_iter().flat_map(|text| text.split(','));
     let mut items: Vec<String> = held.map(str::to_owned).collect();
     items.extend(defaults.skip(items.len()));
     values.insert(flag.into(), joined(items));
@@ -135,11 +127,7 @@ fn fill(values: &mut Values, flag: &str, defaults: impl Iterator<Item = String>)
 /// Merges a cluster's stored list of per-IP-family values, `held`, with the list `given` in the flag `flag`. Returns the longer list,
 /// joined by commas, and fails unless it begins with the shorter one. An IP family can thus be added while another master's flags still
 /// name only the first family.
-fn extended<T: PartialEq + std::fmt::Display>(
-    flag: &'static str,
-    held: &[T],
-    given: &[T],
-) -> Result<String, Invalid> {
+fn extended<T: PartialEq + std::fmt::Display>(flag: &'static str, held: &[T], given: &[T]) -> Result<String, Invalid> {
     match (held.starts_with(given), given.starts_with(held)) {
         (true, _) => Ok(joined(held)),
         (_, true) => Ok(joined(given)),
@@ -148,8 +136,6 @@ fn extended<T: PartialEq + std::fmt::Display>(
 }
 
 fn unchangeable<T>(flag: &'static str, held: &str, given: &str) -> Result<T, Invalid> {
-    let why = format!(
-        "the cluster has {held}, not {given}, and that cannot be changed: leave the flag out"
-    );
+    let why = format!("the cluster has {held}, not {given}, and that cannot be changed: leave the flag out");
     refuse(flag, why)
 }

@@ -13,16 +13,8 @@ use crate::values::range_text;
 use crate::{ClusterSettings, Invalid, joined, nth, refuse};
 
 /// Addresses that the kernel does not route as those of a host: "this network", loopback, link-local, multicast, IPv4-mapped.
-const RESERVED: [&str; 8] = [
-    "0.0.0.0/8",
-    "127.0.0.0/8",
-    "169.254.0.0/16",
-    "224.0.0.0/4",
-    "::/127",
-    "::ffff:0:0/96",
-    "fe80::/10",
-    "ff00::/8",
-];
+const RESERVED: [&str; 8] =
+    ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/4", "::/127", "::ffff:0:0/96", "fe80::/10", "ff00::/8"];
 
 type Range = RangeInclusive<IpAddr>;
 
@@ -39,12 +31,9 @@ impl ClusterSettings {
     /// that gave it.
     pub fn check_outside(&self, flag: &'static str, address: IpAddr) -> Result<(), Invalid> {
         match self.ranges().find(|row| row.2.contains(&address)) {
-            Some((other, text, _)) => refuse(
-                flag,
-                format!(
-                    "{address} is inside --{other} {text}: choose a range that no machine uses"
-                ),
-            ),
+            Some((other, text, _)) => {
+                refuse(flag, format!("{address} is inside --{other} {text}: choose a range that no machine uses"))
+            }
             None => Ok(()),
         }
     }
@@ -62,16 +51,12 @@ impl ClusterSettings {
     pub(crate) fn validate(&self) -> Result<(), Invalid> {
         let zone = &self.cron_time_zone;
         if !TimeZone::get(zone).is_ok_and(|zone| !zone.is_unknown()) {
-            return refuse(
-                crate::CRON_TIME_ZONE,
-                format!("{zone:?} is not a time zone such as Europe/Berlin"),
-            );
+            return refuse(crate::CRON_TIME_ZONE, format!("{zone:?} is not a time zone such as Europe/Berlin"));
         }
         if families(&self.cluster_cidrs) != self.families() {
             let (pods, services) = (joined(&self.cluster_cidrs), joined(&self.service_cidrs));
-            let why = format!(
-                "{services} must have the same address families as --cluster-cidr {pods}, in the same order"
-            );
+            let why =
+                format!("{services} must have the same address families as --cluster-cidr {pods}, in the same order");
             return refuse("service-cidr", why);
         }
         self.check_overlaps()?;
@@ -105,8 +90,7 @@ impl ClusterSettings {
         for (index, (flag, text, own)) in self.ranges().enumerate() {
             let mut reserved = RESERVED.iter().flat_map(|text| text.parse::<IpNet>());
             if let Some(cidr) = reserved.find(|cidr| overlap(&range(cidr), &own)) {
-                let why =
-                    format!("{text} overlaps {cidr}, which is reserved: choose another range");
+                let why = format!("{text} overlaps {cidr}, which is reserved: choose another range");
                 return refuse(flag, why);
             }
             let mut earlier = self.ranges().take(index);
@@ -130,9 +114,7 @@ impl ClusterSettings {
                 return refuse(flag, why);
             }
             if mask < cidr.prefix_len() {
-                let why = format!(
-                    "{cidr} is smaller than the /{mask} of one node: enlarge it, or raise --{flag}"
-                );
+                let why = format!("{cidr} is smaller than the /{mask} of one node: enlarge it, or raise --{flag}");
                 return refuse("cluster-cidr", why);
             }
         }
@@ -151,9 +133,7 @@ impl ClusterSettings {
             };
             let is_broadcast = address.is_ipv4() && *address == cidr.broadcast();
             if *address <= nth(*cidr, 1) || is_broadcast {
-                let why = format!(
-                    "{address} is the network, broadcast or API address of {cidr}: choose another"
-                );
+                let why = format!("{address} is the network, broadcast or API address of {cidr}: choose another");
                 return refuse("cluster-dns", why);
             }
         }

@@ -15,7 +15,8 @@ fn new(flags: &str) -> Result<ClusterSettings, Invalid> {
 
 #[test]
 fn default_settings_are_stored_in_the_same_form_as_in_xebec_0_2() {
-    let stored = "cluster-cidr=10.42.0.0/16 service-cidr=10.43.0.0/16 cluster-dns=10.43.0.10 cluster-domain=cluster.local";
+    let stored =
+        "cluster-cidr=10.42.0.0/16 service-cidr=10.43.0.0/16 cluster-dns=10.43.0.10 cluster-domain=cluster.local";
     assert_eq!(Values::from(new("").unwrap()), values(stored));
 }
 
@@ -33,10 +34,8 @@ fn unset_cluster_cidrs_default_to_the_ip_families_of_the_given_ones_and_round_tr
     for (flags, expected) in cases {
         let settings = new(flags).unwrap();
         let stored = Values::from(settings.clone());
-        let ranges: Vec<&str> = ["cluster-cidr", "service-cidr", "cluster-dns"]
-            .iter()
-            .map(|flag| &*stored[*flag])
-            .collect();
+        let ranges: Vec<&str> =
+            ["cluster-cidr", "service-cidr", "cluster-dns"].iter().map(|flag| &*stored[*flag]).collect();
         assert_eq!(ranges.join(" "), expected);
         assert_eq!(stored.try_into(), Ok(settings));
     }
@@ -76,9 +75,7 @@ fn invalid_settings_are_rejected_with_the_name_of_their_flag() {
         let error = new(flags).expect_err(flags).to_string();
         assert!(error.starts_with(expected), "{flags}: {error}");
     }
-    let inside = new("")
-        .unwrap()
-        .check_outside("node-ip", [10, 42, 0, 9].into());
+    let inside = new("").unwrap().check_outside("node-ip", [10, 42, 0, 9].into());
     let error = inside.unwrap_err().to_string();
     assert!(error.starts_with("--node-ip: 10.42.0.9 is inside --cluster-cidr"));
 }
@@ -112,7 +109,8 @@ fn master_restart_applies_only_the_flags_that_changed_since_its_last_start() {
 
 #[test]
 fn settings_that_version_0_2_accepted_are_still_accepted() {
-    let stored = "cluster-cidr=10.0.0.1/8 service-cidr=10.43.0.0/16 cluster-dns=10.43.0.10 cluster-domain=cluster.local";
+    let stored =
+        "cluster-cidr=10.0.0.1/8 service-cidr=10.43.0.0/16 cluster-dns=10.43.0.10 cluster-domain=cluster.local";
     let cluster = ClusterSettings::try_from(values(stored)).unwrap();
     let after = cluster.with_flags(&values(stored), &Values::new());
     assert_eq!(after, Ok(cluster));
@@ -123,15 +121,9 @@ fn the_time_zone_of_cron_jobs_stays_until_a_flag_changes_it() {
     assert_eq!(new("").unwrap().cron_time_zone, "UTC");
     let (tokyo, none) = (values("cronjob-time-zone=Asia/Tokyo"), Values::new());
     let changed = new("").unwrap().with_flags(&tokyo, &none).unwrap();
-    assert_eq!(
-        changed.with_flags(&none, &none).unwrap().cron_time_zone,
-        "Asia/Tokyo"
-    );
+    assert_eq!(changed.with_flags(&none, &none).unwrap().cron_time_zone, "Asia/Tokyo");
     let error = new("cronjob-time-zone=Tokio").unwrap_err().to_string();
-    assert!(
-        error.starts_with(r#"--cronjob-time-zone: "Tokio" is not a time zone"#),
-        "{error}"
-    );
+    assert!(error.starts_with(r#"--cronjob-time-zone: "Tokio" is not a time zone"#), "{error}");
 }
 
 #[test]

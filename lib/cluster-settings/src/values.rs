@@ -7,8 +7,7 @@ use features::{KubernetesVersion, Switch};
 use ipnet::IpNet;
 
 use crate::{
-    CRON_TIME_ZONE, ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NetworkBackend,
-    Values, joined, refuse,
+    CRON_TIME_ZONE, ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, NetworkBackend, Values, joined, refuse,
 };
 
 const BACKENDS: [(&str, NetworkBackend); 5] = [
@@ -40,21 +39,11 @@ fn text<'a>(values: &'a Values, flag: &str) -> &'a str {
     value.or(default.map(|row| row.1)).unwrap_or_default()
 }
 
-fn parsed<T>(
-    flag: &'static str,
-    text: &str,
-    what: &str,
-    parse: impl Fn(&str) -> Option<T>,
-) -> Result<T, Invalid> {
+fn parsed<T>(flag: &'static str, text: &str, what: &str, parse: impl Fn(&str) -> Option<T>) -> Result<T, Invalid> {
     parse(text).map_or_else(|| refuse(flag, format!("{text:?} is not {what}")), Ok)
 }
 
-fn one<T>(
-    values: &Values,
-    flag: &'static str,
-    what: &str,
-    parse: impl Fn(&str) -> Option<T>,
-) -> Result<T, Invalid> {
+fn one<T>(values: &Values, flag: &'static str, what: &str, parse: impl Fn(&str) -> Option<T>) -> Result<T, Invalid> {
     parsed(flag, text(values, flag), what, parse)
 }
 
@@ -87,9 +76,7 @@ pub(crate) fn dns(values: &Values) -> Result<Vec<IpAddr>, Invalid> {
 fn kubernetes_version(values: &Values) -> Result<KubernetesVersion, Invalid> {
     match text(values, KUBERNETES_VERSION) {
         "" => Ok(KubernetesVersion::IMPLIED),
-        text => text
-            .parse::<KubernetesVersion>()
-            .or_else(|error| refuse(KUBERNETES_VERSION, error.to_string())),
+        text => text.parse::<KubernetesVersion>().or_else(|error| refuse(KUBERNETES_VERSION, error.to_string())),
     }
 }
 
@@ -97,11 +84,7 @@ fn kubernetes_version(values: &Values) -> Result<KubernetesVersion, Invalid> {
 fn ports(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, second) = text.split_once(['-', '+'])?;
     let (first, second): (u16, u16) = (first.parse().ok()?, second.parse().ok()?);
-    let last = if text.contains('+') {
-        first.checked_add(second)?
-    } else {
-        second
-    };
+    let last = if text.contains('+') { first.checked_add(second)? } else { second };
     // Kubernetes accepts a range from 0, which is no port.
     let first = first.max(1);
     (first <= last).then_some(first..=last)
@@ -152,9 +135,7 @@ impl TryFrom<Values> for ClusterSettings {
             node_ports: one(values, "service-node-port-range", ports_are, ports)?,
             cron_time_zone: text(values, CRON_TIME_ZONE).to_owned(),
             kubernetes_version: kubernetes_version(values)?,
-            feature_gates: Switch::list(text(values, FEATURE_GATES))
-                .flatten()
-                .collect(),
+            feature_gates: Switch::list(text(values, FEATURE_GATES)).flatten().collect(),
             api_vip: match text(values, "api-vip") {
                 "" => None,
                 _ => Some(one(values, "api-vip", "an IP address", |a| a.parse().ok())?),

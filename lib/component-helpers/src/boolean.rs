@@ -31,11 +31,7 @@ mod tests {
             ("fALSE", false, None),
             ("0", false, Some(false)),
         ] {
-            assert_eq!(
-                (query_bool(text), parse_bool(text)),
-                (in_query, in_flag),
-                "{text}"
-            );
+            assert_eq!((query_bool(text), parse_bool(text)), (in_query, in_flag), "{text}");
         }
     }
 }

@@ -116,11 +116,7 @@ impl Fields {
     fn allows_date(&self, local: DateTime) -> bool {
         let by_day = self.day.allows(local.day());
         let by_weekday = self.weekday.allows(local.weekday().to_sunday_zero_offset());
-        let day = if self.day.star || self.weekday.star {
-            by_day && by_weekday
-        } else {
-            by_day || by_weekday
-        };
+        let day = if self.day.star || self.weekday.star { by_day && by_weekday } else { by_day || by_weekday };
         day && self.month.allows(local.month())
     }
 }

@@ -77,8 +77,9 @@ pub fn parse_duration_with_days(text: &str) -> Result<SignedDuration, DurationEr
     let (days, rest) = digits(text);
     let hours = days.parse::<u32>().ok().map(|days| u64::from(days) * 24);
     match hours.zip(rest.strip_prefix('d')) {
-        Some((hours, rest)) => parse_duration(&format!("{hours}h{rest}"))
-            .map_err(|_| DurationError::Invalid(text.into())),
+        Some((hours, rest)) => {
+            parse_duration(&format!("{hours}h{rest}")).map_err(|_| DurationError::Invalid(text.into()))
+        }
         None => parse_duration(text),
     }
 }
@@ -160,10 +161,7 @@ fn scale(unit: &str, text: &str) -> Result<i128, DurationError> {
     match UNITS.iter().find(|(name, _)| *name == unit) {
         Some((_, scale)) => Ok(*scale),
         None if unit.is_empty() => Err(DurationError::MissingUnit(text.into())),
-        None => Err(DurationError::UnknownUnit {
-            unit: unit.into(),
-            text: text.into(),
-        }),
+        None => Err(DurationError::UnknownUnit { unit: unit.into(), text: text.into() }),
     }
 }
 

@@ -20,9 +20,7 @@ mod resource_names;
 
 pub use boolean::{parse_bool, query_bool};
 pub use cron::{Schedule, ScheduleError, is_time_zone};
-pub use duration::{
-    DurationError, format_duration, parse_duration, parse_duration_with_days, parse_strfmt_duration,
-};
+pub use duration::{DurationError, format_duration, parse_duration, parse_duration_with_days, parse_strfmt_duration};
 pub use lru::Lru;
 pub use operator::Operator;
 pub use pod_phase::{is_pod_phase_terminal, is_pod_terminal};

@@ -16,12 +16,7 @@ pub struct Lru<K, V> {
 
 impl<K: Copy + Eq + Hash, V> Lru<K, V> {
     pub fn new(limit: usize) -> Self {
-        Self {
-            young: HashMap::default(),
-            old: HashMap::default(),
-            young_weight: 0,
-            limit,
-        }
+        Self { young: HashMap::default(), old: HashMap::default(), young_weight: 0, limit }
     }
 
     pub fn get(&mut self, key: K) -> Option<&V> {

@@ -40,24 +40,16 @@ impl Operator {
     /// Returns whether the value `label` satisfies this operator with the given `values`. An absent label satisfies only `NotIn`,
     /// `NotEquals` and `DoesNotExist`.
     #[inline]
-    pub fn matches<'v>(
-        self,
-        label: Option<&str>,
-        values: impl IntoIterator<Item = &'v str>,
-    ) -> bool {
+    pub fn matches<'v>(self, label: Option<&str>, values: impl IntoIterator<Item = &'v str>) -> bool {
         let mut values = values.into_iter();
         match self {
             Self::In | Self::Equals | Self::DoubleEquals => {
                 label.is_some_and(|label| values.any(|value| value == label))
             }
-            Self::NotIn | Self::NotEquals => {
-                label.is_none_or(|label| values.all(|value| value != label))
-            }
+            Self::NotIn | Self::NotEquals => label.is_none_or(|label| values.all(|value| value != label)),
             Self::Exists => label.is_some(),
             Self::DoesNotExist => label.is_none(),
-            Self::GreaterThan => {
-                integers(label, values).is_some_and(|(label, bound)| label > bound)
-            }
+            Self::GreaterThan => integers(label, values).is_some_and(|(label, bound)| label > bound),
             Self::LessThan => integers(label, values).is_some_and(|(label, bound)| label < bound),
         }
     }
@@ -65,10 +57,7 @@ impl Operator {
 
 /// Parses the operands of a selector's `Gt` or `Lt` operator: the label's value and the requirement's single value. Returns `None` unless
 /// both are integers.
-fn integers<'v>(
-    label: Option<&str>,
-    mut values: impl Iterator<Item = &'v str>,
-) -> Option<(i64, i64)> {
+fn integers<'v>(label: Option<&str>, mut values: impl Iterator<Item = &'v str>) -> Option<(i64, i64)> {
     let bound = values.next().filter(|_| values.next().is_none())?;
     Some((label?.parse().ok()?, bound.parse().ok()?))
 }

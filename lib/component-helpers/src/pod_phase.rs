@@ -22,13 +22,9 @@ mod tests {
 
     #[test]
     fn only_succeeded_and_failed_pods_are_terminal() {
-        for (phase, expected) in [
-            ("Pending", false),
-            ("Running", false),
-            ("Unknown", false),
-            ("Succeeded", true),
-            ("Failed", true),
-        ] {
+        for (phase, expected) in
+            [("Pending", false), ("Running", false), ("Unknown", false), ("Succeeded", true), ("Failed", true)]
+        {
             let pod = json!({"status": {"phase": phase}});
             assert_eq!(is_pod_terminal(&pod), expected, "{phase}");
         }

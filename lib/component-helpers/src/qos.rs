@@ -67,9 +67,7 @@ fn sums(pod: &impl PodView, field: Field) -> ([Quantity; 2], bool) {
     };
     match pod.pod_level(field).filter(|_| pod_level_decides(pod)) {
         Some(list) => count(list),
-        None => pod
-            .containers(field)
-            .for_each(|container| count(container.list)),
+        None => pod.containers(field).for_each(|container| count(container.list)),
     }
     (sums, complete)
 }
@@ -79,8 +77,7 @@ fn sums(pod: &impl PodView, field: Field) -> ([Quantity; 2], bool) {
 fn pod_level_decides(pod: &impl PodView) -> bool {
     let lists = [Field::Requests, Field::Limits].map(|field| pod.pod_level(field));
     let mut names = lists.iter().flatten().flat_map(|list| list.keys());
-    names.any(|name| is_pod_level(name))
-        || !features::enabled(Gate::PodLevelResourcesFixKubeletQOSClass)
+    names.any(|name| is_pod_level(name)) || !features::enabled(Gate::PodLevelResourcesFixKubeletQOSClass)
 }
 
 #[cfg(test)]
@@ -91,9 +88,8 @@ mod tests {
 
     #[test]
     fn requests_and_limits_determine_the_qos_class() {
-        let of = |resources: Value| {
-            compute_pod_qos(&json!({"spec": {"containers": [{"resources": resources}]}})).as_str()
-        };
+        let of =
+            |resources: Value| compute_pod_qos(&json!({"spec": {"containers": [{"resources": resources}]}})).as_str();
         let both = json!({"cpu": "1", "memory": "1Gi"});
         assert_eq!(of(json!({})), "BestEffort");
         assert_eq!(of(json!({"requests": {"cpu": "1"}})), "Burstable");
@@ -115,9 +111,7 @@ mod tests {
     fn empty_pod_level_resources_make_a_pod_best_effort_only_while_the_qos_fix_gate_is_off() {
         let pod = json!({"spec": {"resources": {}, "containers": [{"resources": {"requests": {"cpu": "1"}}}]}});
         for (is_fixed, expected) in [(false, "BestEffort"), (true, "Burstable")] {
-            features::set(
-                features::current().with(Gate::PodLevelResourcesFixKubeletQOSClass, is_fixed),
-            );
+            features::set(features::current().with(Gate::PodLevelResourcesFixKubeletQOSClass, is_fixed));
             assert_eq!(compute_pod_qos(&pod).as_str(), expected);
         }
     }

@@ -12,9 +12,7 @@ use std::fmt;
 /// The reason why a text is not a valid quantity. The messages are the API's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
-    #[error(
-        "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
-    )]
+    #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
     Format,
     #[error("unable to parse numeric part of quantity")]
     Numeric,
@@ -40,18 +38,8 @@ pub struct Quantity {
 const NANO: i128 = 1_000_000_000;
 /// The largest value of a quantity with a binary suffix such as `Gi`, in billionths of a unit.
 const MAX_BINARY: i128 = i64::MAX as i128 * NANO;
-const DECIMAL: [(&str, i32); 10] = [
-    ("n", -9),
-    ("u", -6),
-    ("m", -3),
-    ("", 0),
-    ("k", 3),
-    ("M", 6),
-    ("G", 9),
-    ("T", 12),
-    ("P", 15),
-    ("E", 18),
-];
+const DECIMAL: [(&str, i32); 10] =
+    [("n", -9), ("u", -6), ("m", -3), ("", 0), ("k", 3), ("M", 6), ("G", 9), ("T", 12), ("P", 15), ("E", 18)];
 const BINARY: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 
 /// The components of a quantity's text.
@@ -64,10 +52,7 @@ struct Parts<'a> {
 }
 
 impl Quantity {
-    pub const ZERO: Quantity = Quantity {
-        nanos: 0,
-        format: QuantityFormat::DecimalSi,
-    };
+    pub const ZERO: Quantity = Quantity { nanos: 0, format: QuantityFormat::DecimalSi };
 
     /// Parses a quantity; amounts finer than a billionth are rounded away from zero, as upstream does.
     pub fn parse(text: &str) -> Result<Quantity, QuantityError> {
@@ -88,17 +73,11 @@ impl Quantity {
     }
 
     pub fn from_integer(value: i64, format: QuantityFormat) -> Quantity {
-        Quantity {
-            nanos: i128::from(value) * NANO,
-            format,
-        }
+        Quantity { nanos: i128::from(value) * NANO, format }
     }
 
     pub fn from_milli(value: i64, format: QuantityFormat) -> Quantity {
-        Quantity {
-            nanos: i128::from(value) * 1_000_000,
-            format,
-        }
+        Quantity { nanos: i128::from(value) * 1_000_000, format }
     }
 
     /// Returns the quantity in whole units, rounded away from zero, like upstream's `Value`.
@@ -147,11 +126,7 @@ impl std::ops::Add for Quantity {
     fn add(self, other: Quantity) -> Quantity {
         Quantity {
             nanos: self.nanos.saturating_add(other.nanos),
-            format: if self.is_zero() {
-                other.format
-            } else {
-                self.format
-            },
+            format: if self.is_zero() { other.format } else { self.format },
         }
     }
 }
@@ -162,11 +137,7 @@ impl std::ops::Sub for Quantity {
     fn sub(self, other: Quantity) -> Quantity {
         Quantity {
             nanos: self.nanos.saturating_sub(other.nanos),
-            format: if self.is_zero() {
-                other.format
-            } else {
-                self.format
-            },
+            format: if self.is_zero() { other.format } else { self.format },
         }
     }
 }
@@ -210,11 +181,7 @@ impl fmt::Display for Quantity {
         let mut value = self.nanos;
         let mut step = 0;
         // Exponents have no largest suffix, so they take every factor of a thousand.
-        let limit = if self.format == QuantityFormat::DecimalExponent {
-            13
-        } else {
-            DECIMAL.len()
-        };
+        let limit = if self.format == QuantityFormat::DecimalExponent { 13 } else { DECIMAL.len() };
         while value % 1000 == 0 && step + 1 < limit {
             value /= 1000;
             step += 1;
@@ -245,17 +212,11 @@ pub fn canonical_quantity(text: &str) -> Result<Cow<'_, str>, QuantityError> {
         && digits <= 15
         && match interpret(parts.suffix)? {
             (QuantityFormat::BinarySi, _, _) => {
-                parts.fraction.is_empty()
-                    && parts.whole.parse::<i64>().is_ok_and(|value| value & 7 != 0)
+                parts.fraction.is_empty() && parts.whole.parse::<i64>().is_ok_and(|value| value & 7 != 0)
             }
             (_, _, exponent) => {
-                let last = if parts.fraction.is_empty() {
-                    parts.whole
-                } else {
-                    parts.fraction
-                };
-                (i64::from(exponent) - parts.fraction.len() as i64) % 3 == 0
-                    && !last.ends_with("000")
+                let last = if parts.fraction.is_empty() { parts.whole } else { parts.fraction };
+                (i64::from(exponent) - parts.fraction.len() as i64) % 3 == 0 && !last.ends_with("000")
             }
         };
     if keep {
@@ -277,21 +238,13 @@ fn split(text: &str) -> Result<Parts<'_>, QuantityError> {
     if let Some(after) = rest.strip_prefix('.') {
         (fraction, rest) = after.split_at(digits(after));
     }
-    let letters = rest
-        .bytes()
-        .take_while(|byte| b"eEinumkKMGTP".contains(byte))
-        .count();
+    let letters = rest.bytes().take_while(|byte| b"eEinumkKMGTP".contains(byte)).count();
     let tail = &rest[letters..];
     let tail = tail.strip_prefix(['-', '+']).unwrap_or(tail);
     if digits(tail) != tail.len() {
         return Err(QuantityError::Format);
     }
-    Ok(Parts {
-        negative,
-        whole,
-        fraction,
-        suffix: rest,
-    })
+    Ok(Parts { negative, whole, fraction, suffix: rest })
 }
 
 fn interpret(suffix: &str) -> Result<(QuantityFormat, u32, i32), QuantityError> {
@@ -302,9 +255,7 @@ fn interpret(suffix: &str) -> Result<(QuantityFormat, u32, i32), QuantityError> 
         return Ok((QuantityFormat::BinarySi, 2, power as i32 * 10));
     }
     if suffix.len() > 1 && suffix.starts_with(['e', 'E']) {
-        let exponent = suffix[1..]
-            .parse::<i32>()
-            .map_err(|_| QuantityError::Suffix)?;
+        let exponent = suffix[1..].parse::<i32>().map_err(|_| QuantityError::Suffix)?;
         return Ok((QuantityFormat::DecimalExponent, 10, exponent));
     }
     Err(QuantityError::Suffix)
@@ -317,9 +268,9 @@ fn decimal_nanos(parts: &Parts<'_>, exponent: i64) -> i128 {
     // What the last digit counts, as a power of ten of a billionth.
     let last = exponent + 9 - parts.fraction.len() as i64;
     let cut = usize::try_from(-last).unwrap_or(0).min(length);
-    let kept = digits().take(length - cut).try_fold(0i128, |all, digit| {
-        all.checked_mul(10)?.checked_add(i128::from(digit - b'0'))
-    });
+    let kept = digits()
+        .take(length - cut)
+        .try_fold(0i128, |all, digit| all.checked_mul(10)?.checked_add(i128::from(digit - b'0')));
     let rest = i128::from(digits().skip(length - cut).any(|digit| digit != b'0'));
     let zeros = u32::try_from(last.max(0)).unwrap_or(u32::MAX);
     match kept {
@@ -336,10 +287,8 @@ fn decimal_nanos(parts: &Parts<'_>, exponent: i64) -> i128 {
 /// is at most 60. The result is rounded up, and saturates on overflow.
 fn binary_nanos(parts: &Parts<'_>, power: u32) -> i128 {
     let unit = NANO << power;
-    let whole = parts.whole.bytes().fold(0i128, |all, digit| {
-        all.saturating_mul(10)
-            .saturating_add(i128::from(digit - b'0'))
-    });
+    let whole =
+        parts.whole.bytes().fold(0i128, |all, digit| all.saturating_mul(10).saturating_add(i128::from(digit - b'0')));
     // By hand from the last digit: what is carried is always less than a unit.
     let (mut carried, mut exact) = (0, true);
     for digit in parts.fraction.bytes().rev() {
@@ -347,9 +296,7 @@ fn binary_nanos(parts: &Parts<'_>, power: u32) -> i128 {
         exact &= sum % 10 == 0;
         carried = sum / 10;
     }
-    whole
-        .saturating_mul(unit)
-        .saturating_add(carried + i128::from(!exact))
+    whole.saturating_mul(unit).saturating_add(carried + i128::from(!exact))
 }
 
 fn divide_away_from_zero(value: i128, divisor: i128) -> i128 {
@@ -404,10 +351,7 @@ mod tests {
             ("1e-2147483648", "1e-9"),
             ("1e2147483648", "!suffix"),
             ("1e31", "1e31"),
-            (
-                "1.00000000000000000000000000000000000000000001",
-                "1000000001n",
-            ),
+            ("1.00000000000000000000000000000000000000000001", "1000000001n"),
             ("0.50000000000000000000000000000000000000000000Ki", "512"),
         ];
         for (text, expect) in table {
@@ -425,19 +369,13 @@ mod tests {
     fn very_large_quantities_count_as_whole_numbers_unless_they_have_a_fraction() {
         let is_whole = |text| Quantity::parse(text).expect("valid").is_whole();
         assert_eq!(["2", "10P", "8Ei", "1e40"].map(is_whole), [true; 4]);
-        assert_eq!(
-            ["1.5", "-1m", "10000000000000000.5"].map(is_whole),
-            [false; 3]
-        );
+        assert_eq!(["1.5", "-1m", "10000000000000000.5"].map(is_whole), [false; 3]);
     }
 
     #[test]
     fn integer_values_of_quantities_round_away_from_zero() {
         let milli = |text| Quantity::parse(text).expect("valid").milli_value();
-        assert_eq!(
-            (milli("1.5"), milli("1u"), milli("-1500m")),
-            (1500, 1, -1500)
-        );
+        assert_eq!((milli("1.5"), milli("1u"), milli("-1500m")), (1500, 1, -1500));
         assert_eq!(Quantity::parse("1m").expect("valid").value(), 1);
         assert_eq!(Quantity::parse("-1m").expect("valid").value(), -1);
         assert_eq!(Quantity::parse("1Gi").expect("valid").value(), 1 << 30);
@@ -447,8 +385,7 @@ mod tests {
     fn model(digits: &str, point: usize, base: u32, exponent: i32) -> i128 {
         let number = BigUint::parse_bytes(digits.as_bytes(), 10).expect("digits");
         let power = |base: u32, exponent: u32| BigUint::from(base).pow(exponent);
-        let places =
-            (digits.len() - point) as u32 + exponent.min(0).unsigned_abs() * (base == 10) as u32;
+        let places = (digits.len() - point) as u32 + exponent.min(0).unsigned_abs() * (base == 10) as u32;
         let amount = number * power(10, 9) * power(base, exponent.max(0).unsigned_abs());
         let divisor = power(10, places);
         let nanos = (amount + &divisor - 1u32) / divisor;

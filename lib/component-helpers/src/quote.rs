@@ -18,9 +18,7 @@ pub fn go_quote(text: &str) -> String {
             '\u{8}' => out.push_str("\\b"),
             '\u{b}' => out.push_str("\\v"),
             '\u{c}' => out.push_str("\\f"),
-            c if (c as u32) < 0x20 || c as u32 == 0x7f => {
-                push(&mut out, format_args!("\\x{:02x}", c as u32))
-            }
+            c if (c as u32) < 0x20 || c as u32 == 0x7f => push(&mut out, format_args!("\\x{:02x}", c as u32)),
             c if is_printable(c) => out.push(c),
             c if (c as u32) < 0x10000 => push(&mut out, format_args!("\\u{:04x}", c as u32)),
             c => push(&mut out, format_args!("\\U{:08x}", c as u32)),
@@ -31,8 +29,7 @@ pub fn go_quote(text: &str) -> String {
 }
 
 fn push(out: &mut String, args: std::fmt::Arguments<'_>) {
-    out.write_fmt(args)
-        .expect("writing to a String does not fail");
+    out.write_fmt(args).expect("writing to a String does not fail");
 }
 
 // Go asks for Unicode's printable categories; what differs in practice are invisible spaces and format characters.

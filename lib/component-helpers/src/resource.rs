@@ -139,8 +139,7 @@ pub fn pod_total(pod: &impl PodView, field: Field, options: Options<'_>) -> Reso
     if let Some(spec) = pod.pod_level(field) {
         let status = options.use_pod_level_status.then(|| pod.pod_status(field));
         let status = status.flatten();
-        let effective =
-            status.map(|status| effective(field, &spec, &status, is_resize_infeasible(pod)));
+        let effective = status.map(|status| effective(field, &spec, &status, is_resize_infeasible(pod)));
         for (resource, amount) in spec.into_iter().filter(|(name, _)| is_pod_level(name)) {
             let amount = match &effective {
                 Some(effective) => effective.get(&resource).copied().unwrap_or(Quantity::ZERO),
@@ -153,8 +152,7 @@ pub fn pod_total(pod: &impl PodView, field: Field, options: Options<'_>) -> Reso
         let mut overhead = pod.overhead();
         if field == Field::Limits {
             // Where there is no limit, overhead does not make one.
-            overhead
-                .retain(|resource, _| total.get(resource).is_some_and(|limit| !limit.is_zero()));
+            overhead.retain(|resource, _| total.get(resource).is_some_and(|limit| !limit.is_zero()));
         }
         add(&mut total, &overhead);
     }
@@ -163,24 +161,12 @@ pub fn pod_total(pod: &impl PodView, field: Field, options: Options<'_>) -> Reso
 
 /// Returns the peak requests or limits of a pod's containers. For each resource, that is the larger of two sums: all regular containers and
 /// sidecars, or one init container and the sidecars that start before it.
-pub fn aggregate_containers(
-    pod: &impl PodView,
-    field: Field,
-    options: Options<'_>,
-) -> ResourceList {
-    let statuses: HashMap<_, _> = if options.use_status_resources {
-        pod.container_statuses(field).collect()
-    } else {
-        HashMap::new()
-    };
+pub fn aggregate_containers(pod: &impl PodView, field: Field, options: Options<'_>) -> ResourceList {
+    let statuses: HashMap<_, _> =
+        if options.use_status_resources { pod.container_statuses(field).collect() } else { HashMap::new() };
     let infeasible = !statuses.is_empty() && is_resize_infeasible(pod);
     let [mut total, mut sidecars, mut init] = [const { ResourceList::new() }; 3];
-    for ContainerResources {
-        name,
-        kind,
-        mut list,
-    } in pod.containers(field)
-    {
+    for ContainerResources { name, kind, mut list } in pod.containers(field) {
         if let Some(status) = statuses.get(name).filter(|_| kind != ContainerType::Init) {
             list = effective(field, &list, status, infeasible);
         }
@@ -199,9 +185,7 @@ pub fn aggregate_containers(
             ContainerType::Init => {
                 // Of the resources that it does not name, the total has enough for the sidecars.
                 for (resource, amount) in &mut list {
-                    *amount = sidecars
-                        .get(resource)
-                        .map_or(*amount, |more| *amount + *more);
+                    *amount = sidecars.get(resource).map_or(*amount, |more| *amount + *more);
                 }
                 raise(&mut init, &list);
             }
@@ -217,17 +201,8 @@ fn is_resize_infeasible(pod: &impl PodView) -> bool {
 }
 
 /// Returns the resources that count during a resize: the larger of spec and status, or only the status if the resize is infeasible.
-fn effective(
-    field: Field,
-    spec: &ResourceList,
-    status: &StatusResources,
-    infeasible: bool,
-) -> ResourceList {
-    let mut list = if infeasible {
-        ResourceList::new()
-    } else {
-        spec.clone()
-    };
+fn effective(field: Field, spec: &ResourceList, status: &StatusResources, infeasible: bool) -> ResourceList {
+    let mut list = if infeasible { ResourceList::new() } else { spec.clone() };
     raise(&mut list, &status.actuated);
     if field == Field::Requests {
         raise(&mut list, &status.allocated);

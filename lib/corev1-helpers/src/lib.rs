@@ -16,8 +16,8 @@ pub use component_helpers::{is_extended_resource_name, is_pod_phase_terminal};
 pub use labels::{Labels, has_labels, selector_matches};
 pub use node::{is_node_ready, is_node_status_ready};
 pub use node_affinity::{
-    node_selector_matches, node_term_matches, pod_matches_node, required_node_affinity,
-    required_node_affinity_matches, selector_matches_node,
+    node_selector_matches, node_term_matches, pod_matches_node, required_node_affinity, required_node_affinity_matches,
+    selector_matches_node,
 };
 pub use pod::{TypedPod, is_pod_terminal, is_sidecar};
 pub use tolerations::{pod_tolerates, tolerates, tolerates_any, toleration_seconds};

@@ -3,9 +3,7 @@
 //! Upstream: `staging/src/k8s.io/component-helpers/scheduling/corev1/nodeaffinity`.
 
 use component_helpers::Operator;
-use k8s_openapi::api::core::v1::{
-    Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec,
-};
+use k8s_openapi::api::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec};
 
 use crate::{Labels, has_labels};
 
@@ -22,12 +20,8 @@ pub fn node_term_matches(term: &NodeSelectorTerm, name: &str, labels: &Labels) -
     if expressions.is_empty() && fields.is_empty() {
         return false;
     }
-    expressions
-        .iter()
-        .all(|r| requirement_matches(r, labels.get(&r.key).map(String::as_str)))
-        && fields
-            .iter()
-            .all(|r| r.key == "metadata.name" && requirement_matches(r, Some(name)))
+    expressions.iter().all(|r| requirement_matches(r, labels.get(&r.key).map(String::as_str)))
+        && fields.iter().all(|r| r.key == "metadata.name" && requirement_matches(r, Some(name)))
 }
 
 /// Returns whether a node with this name and these labels matches at least one term of the selector.
@@ -39,17 +33,14 @@ pub fn node_selector_matches(selector: &NodeSelector, name: &str, labels: &Label
 /// Returns the pod's required node affinity (`requiredDuringSchedulingIgnoredDuringExecution`), if it has one.
 pub fn required_node_affinity(spec: &PodSpec) -> Option<&NodeSelector> {
     let affinity = spec.affinity.as_ref()?.node_affinity.as_ref()?;
-    affinity
-        .required_during_scheduling_ignored_during_execution
-        .as_ref()
+    affinity.required_during_scheduling_ignored_during_execution.as_ref()
 }
 
 /// Whether both the `nodeSelector` and the required node affinity match a node with this name and these labels.
 pub fn required_node_affinity_matches(spec: &PodSpec, name: &str, labels: &Labels) -> bool {
     let selector = spec.node_selector.as_ref();
     selector.is_none_or(|required| has_labels(required, labels))
-        && required_node_affinity(spec)
-            .is_none_or(|required| node_selector_matches(required, name, labels))
+        && required_node_affinity(spec).is_none_or(|required| node_selector_matches(required, name, labels))
 }
 
 /// Returns whether `node` satisfies the pod's node selector and required node affinity. It calls [`required_node_affinity_matches`] with
@@ -85,43 +76,23 @@ mod tests {
             assert_eq!(node_term_matches(&term, "n1", &labels), expect, "{term:?}");
         };
         check(json!({}), false);
-        check(
-            json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a", "b"]}]}),
-            true,
-        );
-        check(
-            json!({"matchExpressions": [{"key": "zone", "operator": "NotIn", "values": ["a"]}]}),
-            false,
-        );
-        check(
-            json!({"matchExpressions": [{"key": "gpu", "operator": "NotIn", "values": ["a"]}]}),
-            true,
-        );
-        check(
-            json!({"matchExpressions": [{"key": "cores", "operator": "Gt", "values": ["4"]}]}),
-            true,
-        );
-        check(
-            json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n1"]}]}),
-            true,
-        );
-        check(
-            json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n2"]}]}),
-            false,
-        );
+        check(json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a", "b"]}]}), true);
+        check(json!({"matchExpressions": [{"key": "zone", "operator": "NotIn", "values": ["a"]}]}), false);
+        check(json!({"matchExpressions": [{"key": "gpu", "operator": "NotIn", "values": ["a"]}]}), true);
+        check(json!({"matchExpressions": [{"key": "cores", "operator": "Gt", "values": ["4"]}]}), true);
+        check(json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n1"]}]}), true);
+        check(json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n2"]}]}), false);
     }
 
     #[test]
     fn required_node_affinity_matches_labels_and_the_name() {
-        let node: Node = serde_json::from_value(
-            json!({"metadata": {"name": "n1", "labels": {"zone": "a", "cores": "8"}}}),
-        )
-        .expect("a node");
+        let node: Node =
+            serde_json::from_value(json!({"metadata": {"name": "n1", "labels": {"zone": "a", "cores": "8"}}}))
+                .expect("a node");
         let check = |term: Value, expect| {
-            let spec: PodSpec =
-                serde_json::from_value(json!({"containers": [], "affinity": {"nodeAffinity": {
+            let spec: PodSpec = serde_json::from_value(json!({"containers": [], "affinity": {"nodeAffinity": {
                 "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}}}))
-                .expect("a spec");
+            .expect("a spec");
             assert_eq!(pod_matches_node(&spec, &node), expect, "{term}");
         };
         let one = |key: &str, op: &str, value: &str| json!({"matchExpressions": [{"key": key, "operator": op, "values": [value]}]});
@@ -129,14 +100,8 @@ mod tests {
         check(one("zone", "NotIn", "a"), false);
         check(one("cores", "Gt", "4"), true);
         check(one("cores", "Lt", "4"), false);
-        check(
-            json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n1"]}]}),
-            true,
-        );
-        check(
-            json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n2"]}]}),
-            false,
-        );
+        check(json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n1"]}]}), true);
+        check(json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n2"]}]}), false);
         check(json!({}), false);
     }
 }

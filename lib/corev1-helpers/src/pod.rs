@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use component_helpers::resource::{
-    ContainerResources, ContainerType, Field, Options, PodView, ResourceList, StatusResources,
-    aggregate_containers,
+    ContainerResources, ContainerType, Field, Options, PodView, ResourceList, StatusResources, aggregate_containers,
 };
 use component_helpers::{Quantity, is_pod_phase_terminal};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
@@ -33,45 +32,29 @@ pub struct TypedPod<'a> {
 impl<'a> TypedPod<'a> {
     /// Creates a view of the pod as it is, without defaulting.
     pub fn new(pod: &'a Pod) -> Self {
-        Self {
-            pod,
-            default_requests: false,
-        }
+        Self { pod, default_requests: false }
     }
 
     /// Creates a view of the pod in which a missing request defaults to its limit, as the API server would set it.
     pub fn defaulted(pod: &'a Pod) -> Self {
-        Self {
-            pod,
-            default_requests: true,
-        }
+        Self { pod, default_requests: true }
     }
 
     /// Returns the requests to add by defaulting: the limit of each resource that has no request. The result is empty if `field` selects
     /// limits, or if this view of the pod does not default requests.
-    fn limits_without_request(
-        &self,
-        resources: &ResourceRequirements,
-        field: Field,
-    ) -> ResourceList {
+    fn limits_without_request(&self, resources: &ResourceRequirements, field: Field) -> ResourceList {
         if !self.default_requests || field == Field::Limits {
             return ResourceList::new();
         }
         let mut limits = list(resources, Field::Limits);
-        limits.retain(|name, _| {
-            resources
-                .requests
-                .as_ref()
-                .is_none_or(|r| !r.contains_key(name))
-        });
+        limits.retain(|name, _| resources.requests.as_ref().is_none_or(|r| !r.contains_key(name)));
         limits
     }
 }
 
 fn parse(list: Option<&ApiResourceList>) -> ResourceList {
     let pairs = list.into_iter().flatten();
-    let pairs =
-        pairs.filter_map(|(name, text)| Some((name.clone(), Quantity::parse(&text.0).ok()?)));
+    let pairs = pairs.filter_map(|(name, text)| Some((name.clone(), Quantity::parse(&text.0).ok()?)));
     pairs.collect()
 }
 
@@ -86,11 +69,7 @@ impl PodView for TypedPod<'_> {
     fn containers(&self, field: Field) -> impl Iterator<Item = ContainerResources<'_>> {
         let regular = self.pod.spec.iter().flat_map(|spec| &spec.containers);
         let regular = regular.map(|c| (c, ContainerType::Regular));
-        let init = self
-            .pod
-            .spec
-            .iter()
-            .flat_map(|spec| spec.init_containers.iter().flatten());
+        let init = self.pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
         let init = init.map(|c| (c, ContainerType::of_init(c.restart_policy.as_deref())));
         regular.chain(init).map(move |(container, kind)| {
             let list = container.resources.as_ref().map(|resources| {
@@ -98,11 +77,7 @@ impl PodView for TypedPod<'_> {
                 list.extend(self.limits_without_request(resources, field));
                 list
             });
-            ContainerResources {
-                name: &container.name,
-                kind,
-                list: list.unwrap_or_default(),
-            }
+            ContainerResources { name: &container.name, kind, list: list.unwrap_or_default() }
         })
     }
 
@@ -118,12 +93,7 @@ impl PodView for TypedPod<'_> {
     }
 
     fn overhead(&self) -> ResourceList {
-        parse(
-            self.pod
-                .spec
-                .as_ref()
-                .and_then(|spec| spec.overhead.as_ref()),
-        )
+        parse(self.pod.spec.as_ref().and_then(|spec| spec.overhead.as_ref()))
     }
 
     fn container_statuses(&self, field: Field) -> impl Iterator<Item = (&str, StatusResources)> {
@@ -148,10 +118,7 @@ impl PodView for TypedPod<'_> {
 
     fn condition_reason(&self, kind: &str) -> Option<&str> {
         let mut conditions = self.pod.status.as_ref()?.conditions.iter().flatten();
-        conditions
-            .find(|condition| condition.type_ == kind)?
-            .reason
-            .as_deref()
+        conditions.find(|condition| condition.type_ == kind)?.reason.as_deref()
     }
 
     fn qos_class(&self) -> Option<&str> {
@@ -169,17 +136,14 @@ mod tests {
 
     #[test]
     fn typed_pod_has_the_same_resource_totals_as_its_json() {
-        let resources =
-            |cpu: &str| json!({"requests": {"cpu": cpu, "memory": "1Ki"}, "limits": {"cpu": "9"}});
+        let resources = |cpu: &str| json!({"requests": {"cpu": cpu, "memory": "1Ki"}, "limits": {"cpu": "9"}});
         let status = |name: &str| {
             json!({"name": name, "image": "i", "imageID": "", "ready": true, "restartCount": 0,
             "resources": resources("3"), "allocatedResources": {"memory": "2Ki"}})
         };
-        for (pod_level, reason) in [
-            (json!(null), "Deferred"),
-            (json!(null), "Infeasible"),
-            (resources("8"), "Infeasible"),
-        ] {
+        for (pod_level, reason) in
+            [(json!(null), "Deferred"), (json!(null), "Infeasible"), (resources("8"), "Infeasible")]
+        {
             let json = json!({
                 "spec": {"resources": pod_level, "overhead": {"cpu": "1m"},
                     "containers": [{"name": "c", "resources": resources("4")}, {"name": "none"}],
@@ -192,21 +156,10 @@ mod tests {
             let pod: Pod = serde_json::from_value(json.clone()).expect("a pod");
             let typed = TypedPod::new(&pod);
             assert_eq!(pod_qos(&typed), pod_qos(&json));
-            for (field, status) in [
-                (Field::Requests, false),
-                (Field::Requests, true),
-                (Field::Limits, true),
-            ] {
-                let options = Options {
-                    use_status_resources: status,
-                    use_pod_level_status: status,
-                    ..Options::default()
-                };
-                assert_eq!(
-                    pod_total(&typed, field, options),
-                    pod_total(&json, field, options),
-                    "{json}"
-                );
+            for (field, status) in [(Field::Requests, false), (Field::Requests, true), (Field::Limits, true)] {
+                let options =
+                    Options { use_status_resources: status, use_pod_level_status: status, ..Options::default() };
+                assert_eq!(pod_total(&typed, field, options), pod_total(&json, field, options), "{json}");
             }
         }
     }

@@ -24,15 +24,9 @@ mod tests {
     fn quantities_convert_to_whole_units_and_thousandths() {
         let of = |text: &str| Quantity(text.into());
         assert_eq!([milli(&of("250m")), milli(&of("0.5"))], [250, 500]);
-        for (text, expected) in [
-            ("250m", 1),
-            ("64Mi", 64 << 20),
-            ("1.5Gi", 3 << 29),
-            ("1e3", 1000),
-            ("-1", -1),
-            ("x", 0),
-            ("", 0),
-        ] {
+        for (text, expected) in
+            [("250m", 1), ("64Mi", 64 << 20), ("1.5Gi", 3 << 29), ("1e3", 1000), ("-1", -1), ("x", 0), ("", 0)]
+        {
             assert_eq!(value(&of(text)), expected, "{text}");
         }
     }
@@ -41,11 +35,7 @@ mod tests {
     fn quantity_that_overflows_an_i64_saturates_instead_of_becoming_zero() {
         for text in ["8Ei", "100E", "1e40"] {
             let quantity = Quantity(text.into());
-            assert_eq!(
-                [value(&quantity), milli(&quantity)],
-                [i64::MAX; 2],
-                "{text}"
-            );
+            assert_eq!([value(&quantity), milli(&quantity)], [i64::MAX; 2], "{text}");
         }
     }
 }

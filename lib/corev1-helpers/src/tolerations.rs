@@ -16,19 +16,14 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     }
     match toleration.operator.as_deref().unwrap_or("Equal") {
         "Exists" => true,
-        "" | "Equal" => {
-            toleration.value.as_deref().unwrap_or_default()
-                == taint.value.as_deref().unwrap_or_default()
-        }
+        "" | "Equal" => toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default(),
         _ => false,
     }
 }
 
 /// Whether one of the tolerations covers the taint.
 pub fn tolerates_any(tolerations: &[Toleration], taint: &Taint) -> bool {
-    tolerations
-        .iter()
-        .any(|toleration| tolerates(toleration, taint))
+    tolerations.iter().any(|toleration| tolerates(toleration, taint))
 }
 
 /// Whether the pod has a toleration for the taint.
@@ -48,10 +43,7 @@ pub fn toleration_seconds(pod: &Pod, taint: &Taint) -> Option<i64> {
 }
 
 fn tolerations(pod: &Pod) -> &[Toleration] {
-    let tolerations = pod
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.tolerations.as_deref());
+    let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref());
     tolerations.unwrap_or_default()
 }
 
@@ -66,26 +58,14 @@ mod tests {
         let check = |toleration: Value, taint: Value, expect: bool| {
             let toleration: Toleration = serde_json::from_value(toleration).unwrap();
             let taint: Taint = serde_json::from_value(taint).unwrap();
-            assert_eq!(
-                tolerates(&toleration, &taint),
-                expect,
-                "{toleration:?} {taint:?}"
-            );
+            assert_eq!(tolerates(&toleration, &taint), expect, "{toleration:?} {taint:?}");
         };
         let taint = json!({"key": "k", "value": "v", "effect": "NoSchedule"});
         check(json!({"key": "k", "value": "v"}), taint.clone(), true);
         check(json!({"key": "k", "value": "w"}), taint.clone(), false);
-        check(
-            json!({"key": "k", "operator": "Exists"}),
-            taint.clone(),
-            true,
-        );
+        check(json!({"key": "k", "operator": "Exists"}), taint.clone(), true);
         check(json!({"operator": "Exists"}), taint.clone(), true);
         check(json!({"value": "v"}), taint.clone(), true);
-        check(
-            json!({"operator": "Exists", "effect": "NoExecute"}),
-            taint,
-            false,
-        );
+        check(json!({"operator": "Exists", "effect": "NoExecute"}), taint, false);
     }
 }

@@ -8,8 +8,8 @@ use proc_macro::TokenStream;
 use quote::{ToTokens, format_ident};
 use syn::visit_mut::VisitMut;
 use syn::{
-    Attribute, Block, FnArg, ImplItem, Item, Lifetime, ReturnType, Signature, Stmt, TraitItem,
-    Type, parse_macro_input, parse_quote,
+    Attribute, Block, FnArg, ImplItem, Item, Lifetime, ReturnType, Signature, Stmt, TraitItem, Type, parse_macro_input,
+    parse_quote,
 };
 
 /// Rewrites each `async fn` of a trait or of its implementation into a method that returns a boxed future, which is `Send`.
@@ -117,11 +117,7 @@ impl VisitMut for CallLifetime {
     }
 
     // The elided lifetimes in `Fn(&T)` and `fn(&T)` belong to those functions.
-    fn visit_parenthesized_generic_arguments_mut(
-        &mut self,
-        _: &mut syn::ParenthesizedGenericArguments,
-    ) {
-    }
+    fn visit_parenthesized_generic_arguments_mut(&mut self, _: &mut syn::ParenthesizedGenericArguments) {}
 
     fn visit_type_bare_fn_mut(&mut self, _: &mut syn::TypeBareFn) {}
 }

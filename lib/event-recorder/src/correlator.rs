@@ -85,8 +85,7 @@ impl Correlator {
     }
 
     pub fn object_of(&self, Occurrence { regarding, .. }: &Occurrence) -> ObjectId {
-        self.hasher
-            .hash_one((&regarding.kind, &regarding.namespace, &regarding.name))
+        self.hasher.hash_one((&regarding.kind, &regarding.namespace, &regarding.name))
     }
 
     pub fn observe(&mut self, mut latest: Occurrence) -> Observed {
@@ -107,11 +106,7 @@ impl Correlator {
         let known = known.filter(|series| latest.at.duration_since(series.last) < WINDOW);
         let mut series = known.unwrap_or_else(|| self.begin(latest.at));
         series.count = series.count.saturating_add(1);
-        let write = Write {
-            latest,
-            series,
-            unwritten: 1,
-        };
+        let write = Write { latest, series, unwritten: 1 };
         self.pending.insert(id, Box::new(write));
         let delay = match series.writes {
             0 if !is_combined => Duration::ZERO,
@@ -123,32 +118,14 @@ impl Correlator {
 
     fn begin(&mut self, at: Timestamp) -> Series {
         self.newest = at.max(self.newest + SignedDuration::from_nanos(1));
-        Series {
-            first: self.newest,
-            last: at,
-            count: 0,
-            writes: 0,
-        }
+        Series { first: self.newest, last: at, count: 0, writes: 0 }
     }
 
     /// Returns the Event series that an occurrence belongs to. Also returns whether it is the combined series, which collects similar
     /// occurrences once they have had too many different messages.
     fn series_of(&mut self, occurrence: &Occurrence) -> (SeriesId, bool) {
-        let Occurrence {
-            regarding,
-            event_type,
-            reason,
-            message,
-            at,
-            ..
-        } = occurrence;
-        let object = (
-            &regarding.kind,
-            &regarding.namespace,
-            &regarding.name,
-            &regarding.uid,
-            &regarding.field_path,
-        );
+        let Occurrence { regarding, event_type, reason, message, at, .. } = occurrence;
+        let object = (&regarding.kind, &regarding.namespace, &regarding.name, &regarding.uid, &regarding.field_path);
         let group = self.hasher.hash_one((object, event_type, reason));
         let own = self.hasher.hash_one((group, message));
         let known = self.similar.remove(group);
@@ -168,11 +145,7 @@ impl Correlator {
         if self.pending.is_empty() {
             self.pending.shrink_to_fit();
         }
-        let series = Series {
-            last: write.latest.at,
-            writes: write.series.writes.saturating_add(1),
-            ..write.series
-        };
+        let series = Series { last: write.latest.at, writes: write.series.writes.saturating_add(1), ..write.series };
         self.written.insert(id, series, 1);
         Some(write)
     }
@@ -191,10 +164,7 @@ mod tests {
 
     fn occurrence(object: usize, message: usize, minute: i64) -> Occurrence {
         Occurrence {
-            regarding: ObjectReference {
-                name: Some(object.to_string()),
-                ..ObjectReference::default()
-            },
+            regarding: ObjectReference { name: Some(object.to_string()), ..ObjectReference::default() },
             event_type: EventType::Normal,
             reason: "Created".into(),
             message: message.to_string(),
@@ -213,18 +183,14 @@ mod tests {
         writes.sort_by_key(|write| write.series.first);
         let counts = Vec::from_iter(writes.iter().map(|write| write.series.count));
         assert_eq!(counts, [1, 1, 1, 1, 1, 1, 1, 1, 1, 991]);
-        assert_eq!(
-            writes[9].latest.message,
-            "(combined from similar events): 999"
-        );
+        assert_eq!(writes[9].latest.message, "(combined from similar events): 999");
     }
 
     #[test]
     fn repeated_event_is_written_less_often_and_starts_a_new_series_after_a_pause() {
         let mut correlator = Correlator::new();
         let mut repeat = |minute| {
-            let Observed::WriteAfter(id, delay) = correlator.observe(occurrence(0, 0, minute))
-            else {
+            let Observed::WriteAfter(id, delay) = correlator.observe(occurrence(0, 0, minute)) else {
                 panic!("no write");
             };
             (correlator.take(id).unwrap().series.count, delay.as_secs())

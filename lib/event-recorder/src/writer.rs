@@ -44,12 +44,8 @@ impl Queue {
     /// most one write in flight, which keeps its Events in order.
     fn next(&mut self, in_flight: &HashSet<ObjectId>) -> Next {
         while !self.is_closed {
-            let first = self
-                .due
-                .iter()
-                .find(|(_, (object, _))| !in_flight.contains(object));
-            let Some((&key, &(object, id))) = first.filter(|(key, _)| key.0 <= Instant::now())
-            else {
+            let first = self.due.iter().find(|(_, (object, _))| !in_flight.contains(object));
+            let Some((&key, &(object, id))) = first.filter(|(key, _)| key.0 <= Instant::now()) else {
                 return Next::Wait(first.map(|(key, _)| key.0));
             };
             self.due.remove(&key);
@@ -78,12 +74,7 @@ impl Writer {
             is_closed: false,
             next_drop: Instant::now(),
         };
-        Self {
-            sink,
-            options,
-            queue: Mutex::new(queue),
-            changed: Notify::new(),
-        }
+        Self { sink, options, queue: Mutex::new(queue), changed: Notify::new() }
     }
 
     pub(crate) fn observe(&self, occurrence: Occurrence) {
@@ -92,9 +83,7 @@ impl Writer {
         match queue.correlator.observe(occurrence) {
             Observed::WriteAfter(id, delay) => {
                 queue.arrivals += 1;
-                queue
-                    .due
-                    .insert((Instant::now() + delay, queue.arrivals), (object, id));
+                queue.due.insert((Instant::now() + delay, queue.arrivals), (object, id));
                 self.changed.notify_one();
             }
             Observed::Counted => {}
@@ -109,8 +98,7 @@ impl Writer {
 
     /// Writes events until the last clone of the recorder is dropped. Each write that is still pending then is tried once.
     pub async fn run(self: Arc<Self>) {
-        let (this, mut in_flight, mut writes) =
-            (&*self, HashSet::default(), FuturesUnordered::new());
+        let (this, mut in_flight, mut writes) = (&*self, HashSet::default(), FuturesUnordered::new());
         loop {
             let next = if in_flight.len() < self.options.concurrency {
                 self.queue.lock().next(&in_flight)
@@ -151,11 +139,7 @@ impl Writer {
             let is_transient = error.code.is_none_or(|code| code >= 500 || code == 429);
             if !is_transient || (tried >= tries && self.may_drop(&error)) {
                 let component = self.options.component;
-                tracing::debug!(
-                    error = error.message,
-                    component,
-                    "failed to record an event"
-                );
+                tracing::debug!(error = error.message, component, "failed to record an event");
                 let reason = if is_transient { UNAVAILABLE } else { REJECTED };
                 return self.sink.dropped(reason, write.unwritten);
             }
@@ -202,10 +186,7 @@ impl Writer {
             involved_object: latest.regarding.clone(),
             reason: Some(latest.reason.clone()),
             message: Some(latest.message.clone()),
-            source: Some(EventSource {
-                component: Some(component.into()),
-                host: host.clone(),
-            }),
+            source: Some(EventSource { component: Some(component.into()), host: host.clone() }),
             reporting_component: Some(component.into()),
             reporting_instance: Some(host.clone().unwrap_or_default()),
             first_timestamp: Some(Time(series.first)),
@@ -238,25 +219,15 @@ mod tests {
     impl Sink for Api {
         async fn create(&self, _: &str, event: &Event) -> Result<(), WriteError> {
             if Instant::now() < self.returns_at {
-                return Err(WriteError {
-                    code: None,
-                    message: "no master".into(),
-                });
+                return Err(WriteError { code: None, message: "no master".into() });
             }
             sleep(Duration::from_secs(1)).await;
-            self.created.lock().push(format!(
-                "{} {}",
-                event.reason.as_ref().unwrap(),
-                event.count.unwrap()
-            ));
+            self.created.lock().push(format!("{} {}", event.reason.as_ref().unwrap(), event.count.unwrap()));
             Ok(())
         }
 
         async fn patch(&self, _: &str, _: &str, _: Value) -> Result<(), WriteError> {
-            Err(WriteError {
-                code: Some(404),
-                message: "not found".into(),
-            })
+            Err(WriteError { code: Some(404), message: "not found".into() })
         }
 
         fn dropped(&self, reason: &'static str, _: u64) {
@@ -266,30 +237,17 @@ mod tests {
 
     /// Records occurrences, each given as object and reason, and returns the events created or dropped within `seconds`. The API is down
     /// for `outage_seconds`, and then takes a second per write.
-    async fn created(
-        occurrences: &[(&str, &str)],
-        outage_seconds: u64,
-        seconds: f32,
-    ) -> Vec<String> {
+    async fn created(occurrences: &[(&str, &str)], outage_seconds: u64, seconds: f32) -> Vec<String> {
         let created = Arc::default();
-        let api = Api {
-            returns_at: Instant::now() + Duration::from_secs(outage_seconds),
-            created: Arc::clone(&created),
-        };
-        let options = Options {
-            component: "kubelet",
-            host: None,
-            concurrency: 2,
-            retry_delay: Duration::from_secs(10),
-        };
+        let api =
+            Api { returns_at: Instant::now() + Duration::from_secs(outage_seconds), created: Arc::clone(&created) };
+        let options =
+            Options { component: "kubelet", host: None, concurrency: 2, retry_delay: Duration::from_secs(10) };
         let (recorder, writer) = Recorder::new(Box::new(api), options);
         tokio::spawn(writer.run());
         for &(name, reason) in occurrences {
             recorder.record(Occurrence {
-                regarding: ObjectReference {
-                    name: Some(name.into()),
-                    ..Default::default()
-                },
+                regarding: ObjectReference { name: Some(name.into()), ..Default::default() },
                 event_type: EventType::Normal,
                 reason: reason.into(),
                 message: String::new(),
@@ -305,27 +263,18 @@ mod tests {
     async fn container_restart_events_are_still_written_after_many_warnings_and_an_api_outage() {
         let mut occurrences = vec![("a", "Unhealthy"); 100];
         occurrences.extend([("a", "Killing"), ("a", "Started")]);
-        assert_eq!(
-            created(&occurrences, 60, 70.0).await,
-            ["Unhealthy 100", "Killing 1", "Started 1"]
-        );
+        assert_eq!(created(&occurrences, 60, 70.0).await, ["Unhealthy 100", "Killing 1", "Started 1"]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn event_waits_only_for_earlier_events_of_its_own_object() {
         let occurrences = [("a", "Pulled"), ("a", "Started"), ("b", "Pulled")];
-        assert_eq!(
-            created(&occurrences, 0, 1.5).await,
-            ["Pulled 1", "Pulled 1"]
-        );
+        assert_eq!(created(&occurrences, 0, 1.5).await, ["Pulled 1", "Pulled 1"]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn api_outage_drops_events_one_at_a_time_even_though_they_are_written_concurrently() {
         let occurrences = [("a", "Pulled"), ("b", "Pulled"), ("c", "Pulled")];
-        assert_eq!(
-            created(&occurrences, 200, 220.0).await,
-            ["dropped: unavailable", "Pulled 1", "Pulled 1"]
-        );
+        assert_eq!(created(&occurrences, 200, 220.0).await, ["dropped: unavailable", "Pulled 1", "Pulled 1"]);
     }
 }

@@ -61,11 +61,7 @@ pub(crate) use {gates, spec};
 
 impl Spec {
     pub(crate) const fn new(stage: Stage, default: bool, locked: bool) -> Self {
-        Self {
-            stage,
-            default,
-            locked,
-        }
+        Self { stage, default, locked }
     }
 }
 

@@ -3,8 +3,7 @@
 
 use crate::{Gate, KubernetesVersion, Verdict};
 
-const MARKER: &str =
-    "<!-- Generated from lib/features: UPDATE_EXPECT=1 cargo test -p features -->\n";
+const MARKER: &str = "<!-- Generated from lib/features: UPDATE_EXPECT=1 cargo test -p features -->\n";
 
 fn cell(gate: Gate, version: KubernetesVersion) -> &'static str {
     match (gate.default_in(version), gate.is_switchable(version)) {
@@ -18,19 +17,11 @@ fn cell(gate: Gate, version: KubernetesVersion) -> &'static str {
 #[test]
 fn feature_gate_tables_in_the_manual_match_those_generated_from_the_code() {
     let file = expect_test::expect_file!["../../../docs/kubernetes-versions.md"];
-    let mut page = file
-        .data()
-        .split_inclusive(MARKER)
-        .next()
-        .unwrap()
-        .to_owned();
+    let mut page = file.data().split_inclusive(MARKER).next().unwrap().to_owned();
     let versions = KubernetesVersion::SUPPORTED;
     let header = versions.map(|version| version.to_string()).join(" | ");
     page += "\n### Gates that differ between versions, or can be switched\n\n";
-    page += &format!(
-        "| Gate | {header} |\n|---|{}\n",
-        "---|".repeat(versions.len())
-    );
+    page += &format!("| Gate | {header} |\n|---|{}\n", "---|".repeat(versions.len()));
     let (mut lacking, mut internal) = (Vec::new(), Vec::new());
     for gate in Gate::ALL.iter().copied() {
         let cells = versions.map(|version| cell(gate, version));
@@ -44,14 +35,8 @@ fn feature_gate_tables_in_the_manual_match_those_generated_from_the_code() {
         }
     }
     for (title, names) in [
-        (
-            "Gates that are on upstream, and whose features Xebec lacks",
-            lacking,
-        ),
-        (
-            "Gates of upstream's internals, which have no effect",
-            internal,
-        ),
+        ("Gates that are on upstream, and whose features Xebec lacks", lacking),
+        ("Gates of upstream's internals, which have no effect", internal),
     ] {
         let lines = Vec::from_iter(names.chunks(3).map(|line| line.join(", ")));
         page += &format!("\n### {title}\n\n{}\n", lines.join(",\n"));

@@ -18,10 +18,7 @@ pub struct Features {
 impl Features {
     /// Returns the features of `version` with every gate at its default.
     pub const fn of(version: KubernetesVersion) -> Self {
-        let mut features = Self {
-            version,
-            on: [0; WORDS],
-        };
+        let mut features = Self { version, on: [0; WORDS] };
         let mut index = 0;
         while index < Gate::ALL.len() {
             let gate = Gate::ALL[index];
@@ -48,9 +45,7 @@ impl Features {
 
     /// Returns the gates that differ from the version's defaults, with their values.
     pub fn switched(self) -> impl Iterator<Item = (Gate, bool)> {
-        let all = Gate::ALL
-            .iter()
-            .map(move |gate| (*gate, self.enabled(*gate)));
+        let all = Gate::ALL.iter().map(move |gate| (*gate, self.enabled(*gate)));
         all.filter(move |(gate, on)| *on != gate.default_in(self.version))
     }
 }

@@ -10,14 +10,10 @@ use crate::{Features, Gate, KubernetesVersion, Verdict};
 
 /// The feature gates whose feature restricts what is allowed, instead of adding a capability. It is unsafe to ignore a request to enable
 /// one of these gates.
-const RESTRICTING: [Gate; 2] = [
-    Gate::KubeletRegistrationGetOnExistsOnly,
-    Gate::ManifestBasedAdmissionControlConfig,
-];
+const RESTRICTING: [Gate; 2] = [Gate::KubeletRegistrationGetOnExistsOnly, Gate::ManifestBasedAdmissionControlConfig];
 
 /// Pairs of a feature gate and the gate that it depends on. The first is off whenever the second is off.
-const DEPENDENT: [(Gate, Gate); 1] =
-    [(Gate::ClusterTrustBundleProjection, Gate::ClusterTrustBundle)];
+const DEPENDENT: [(Gate, Gate); 1] = [(Gate::ClusterTrustBundleProjection, Gate::ClusterTrustBundle)];
 
 /// The reason why an item in a list of feature gates, such as `NAME=true`, is rejected. Each variant holds the gate's name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,9 +32,7 @@ pub enum Rejection {
     Group(String),
     #[error("{0} cannot be switched off, because Xebec has no mode without the feature; remove it")]
     FixedOn(String),
-    #[error(
-        "{0} cannot be switched off, because Kubernetes has locked or removed the gate; remove it"
-    )]
+    #[error("{0} cannot be switched off, because Kubernetes has locked or removed the gate; remove it")]
     Locked(String),
 }
 
@@ -50,9 +44,7 @@ impl Rejection {
     pub fn is_unsafe_to_ignore(&self) -> bool {
         match self {
             Self::Malformed(_) | Self::FixedOn(_) | Self::Locked(_) => true,
-            Self::Lacking(name) | Self::FixedOff(name) => {
-                RESTRICTING.iter().any(|gate| gate.name() == name)
-            }
+            Self::Lacking(name) | Self::FixedOff(name) => RESTRICTING.iter().any(|gate| gate.name() == name),
             Self::Unknown(_) | Self::Group(_) => false,
         }
     }
@@ -127,8 +119,7 @@ impl Switch {
     /// can turn the gate on and off or some supported Kubernetes version rejects the setting.
     pub fn concerns_the_cluster(&self) -> bool {
         let mut versions = KubernetesVersion::SUPPORTED.into_iter();
-        self.check_any().is_ok()
-            && (self.switchable_gate().is_some() || versions.any(|one| self.check(one).is_err()))
+        self.check_any().is_ok() && (self.switchable_gate().is_some() || versions.any(|one| self.check(one).is_err()))
     }
 
     fn switchable_gate(&self) -> Option<Gate> {
@@ -161,18 +152,11 @@ pub struct Switches(BTreeMap<Gate, bool>);
 impl Switches {
     /// Returns the features of `version`, with each configured gate value applied if that version allows it.
     pub fn features(&self, version: KubernetesVersion) -> Features {
-        let allowed = self
-            .0
-            .iter()
-            .filter(|(gate, _)| gate.is_switchable(version));
-        let given = allowed.fold(Features::of(version), |features, (gate, on)| {
-            features.with(*gate, *on)
-        });
-        DEPENDENT
-            .into_iter()
-            .fold(given, |features, (gate, needed)| {
-                features.with(gate, features.enabled(gate) && features.enabled(needed))
-            })
+        let allowed = self.0.iter().filter(|(gate, _)| gate.is_switchable(version));
+        let given = allowed.fold(Features::of(version), |features, (gate, on)| features.with(*gate, *on));
+        DEPENDENT.into_iter().fold(given, |features, (gate, needed)| {
+            features.with(gate, features.enabled(gate) && features.enabled(needed))
+        })
     }
 }
 
@@ -215,10 +199,7 @@ mod tests {
             ("AllBeta=true", Some(("name each gate", false))),
             ("EventedPLEG=true", Some(("Xebec lacks", false))),
             ("Nope=true", Some(("Nope is not", false))),
-            (
-                "KubeletRegistrationGetOnExistsOnly=true",
-                Some(("Xebec lacks", true)),
-            ),
+            ("KubeletRegistrationGetOnExistsOnly=true", Some(("Xebec lacks", true))),
         ] {
             let checked = item.parse::<Switch>().and_then(|item| item.check_any());
             match (checked, expected) {

@@ -237,10 +237,7 @@ mod tests {
         for gate in Gate::ALL.iter().copied() {
             let mut versions = KubernetesVersion::SUPPORTED.into_iter();
             let least = usize::from(versions.any(|version| gate.default_in(version)));
-            assert!(
-                (least..=1).contains(&rows(gate)),
-                "{gate:?} needs exactly one row in VERDICTS"
-            );
+            assert!((least..=1).contains(&rows(gate)), "{gate:?} needs exactly one row in VERDICTS");
         }
     }
 
@@ -249,10 +246,7 @@ mod tests {
         let (old, new) = (KubernetesVersion::OLDEST, KubernetesVersion::NEWEST);
         for gate in Gate::ALL.iter().filter(|gate| gate.verdict() == Has) {
             let is_new = gate.default_in(new) && !gate.default_in(old);
-            assert!(
-                !is_new || gate.is_locked(new),
-                "{gate:?} must be switchable"
-            );
+            assert!(!is_new || gate.is_locked(new), "{gate:?} must be switchable");
         }
     }
 }

@@ -82,9 +82,7 @@ impl FromStr for KubernetesVersion {
         let rest = text.strip_prefix("kube=").unwrap_or(text);
         let rest = rest.strip_prefix('v').unwrap_or(rest).strip_prefix("1.");
         let minor = rest.and_then(|rest| rest.split('.').next()?.parse().ok());
-        minor
-            .and_then(Self::from_minor)
-            .ok_or_else(|| UnsupportedVersion(text.to_owned()))
+        minor.and_then(Self::from_minor).ok_or_else(|| UnsupportedVersion(text.to_owned()))
     }
 }
 

@@ -47,16 +47,8 @@ impl Draft {
         path.push(DRAFT);
         // One that a crash left may have another mode.
         let _ = fs::remove_file(&path);
-        let file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&path);
-        Ok(Self {
-            file: explain("write", target, file)?,
-            path: path.into(),
-            target: target.to_owned(),
-        })
+        let file = File::options().write(true).create_new(true).mode(mode).open(&path);
+        Ok(Self { file: explain("write", target, file)?, path: path.into(), target: target.to_owned() })
     }
 
     pub fn path(&self) -> &Path {
@@ -88,11 +80,7 @@ impl Drop for Draft {
 }
 
 fn explain<T>(action: &'static str, path: &Path, outcome: io::Result<T>) -> Result<T> {
-    outcome.map_err(|source| Error {
-        action,
-        path: path.to_owned(),
-        source,
-    })
+    outcome.map_err(|source| Error { action, path: path.to_owned(), source })
 }
 
 /// Returns whether the file already has this content and `mode`, apart from the group and other bits that a umask may clear. If so, it
@@ -128,10 +116,7 @@ pub fn write_private(target: &Path, bytes: impl AsRef<[u8]>) -> Result<()> {
 
 /// Creates a directory and its missing parents, accessible only to their owner.
 pub fn private_folder(folder: &Path) -> Result<()> {
-    let made = fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(folder);
+    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
     explain("create the directory", folder, made)
 }
 
@@ -154,12 +139,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("key");
         write(&file, "old", 0o700).unwrap();
-        for (content, mode, replaced) in [
-            ("old", 0o700, false),
-            ("new", 0o700, true),
-            ("new", 0o600, true),
-            ("new", 0o700, true),
-        ] {
+        for (content, mode, replaced) in
+            [("old", 0o700, false), ("new", 0o700, true), ("new", 0o600, true), ("new", 0o700, true)]
+        {
             let before = fs::metadata(&file).unwrap().ino();
             write(&file, content, mode).unwrap();
             let after = fs::metadata(&file).unwrap().ino();

@@ -37,16 +37,8 @@ impl DiskSpace {
         let stat = rustix::fs::statvfs(path)?;
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
         Ok(Self {
-            bytes: Usage {
-                total: bytes(stat.f_blocks),
-                free: bytes(stat.f_bfree),
-                available: bytes(stat.f_bavail),
-            },
-            inodes: Usage {
-                total: stat.f_files,
-                free: stat.f_ffree,
-                available: stat.f_favail,
-            },
+            bytes: Usage { total: bytes(stat.f_blocks), free: bytes(stat.f_bfree), available: bytes(stat.f_bavail) },
+            inodes: Usage { total: stat.f_files, free: stat.f_ffree, available: stat.f_favail },
         })
     }
 
@@ -67,10 +59,7 @@ mod tests {
     fn disk_space_of_a_real_file_system_has_used_bytes_and_no_more_available_than_free_bytes() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
         let bytes = DiskSpace::of(folder).expect("exists").bytes;
-        assert!(
-            bytes.available <= bytes.free && bytes.used() > 0,
-            "{bytes:?}"
-        );
+        assert!(bytes.available <= bytes.free && bytes.used() > 0, "{bytes:?}");
         let error = DiskSpace::of(&folder.join("missing")).expect_err("does not exist");
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
     }

@@ -93,10 +93,7 @@ mod tests {
         let cases: [(&[u8], Result<&str, &str>); 7] = [
             (b"", Ok("")),
             (b"a\n\xef\xbb\xbfb", Ok("a\nb")),
-            (
-                b"# f\xfcr\na: 1 # \xe4",
-                Ok("# f\u{fffd}r\na: 1 # \u{fffd}"),
-            ),
+            (b"# f\xfcr\na: 1 # \xe4", Ok("# f\u{fffd}r\na: 1 # \u{fffd}")),
             (b"a: 1\nb: f\xfcr", Err("line 2 is not UTF-8")),
             (b"b: \"x # \xfc\"", Err("line 1 is not UTF-8")),
             (b"\xff\xfea\0b", Err("this is damaged UTF-16")),

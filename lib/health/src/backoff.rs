@@ -15,11 +15,7 @@ pub struct Backoff {
 
 impl Backoff {
     pub const fn new(first: Duration, max: Duration) -> Self {
-        Self {
-            first,
-            max,
-            failures: 0,
-        }
+        Self { first, max, failures: 0 }
     }
 
     /// Counts a failure, and returns the delay before the next attempt.

@@ -60,9 +60,7 @@ impl Health {
     pub async fn changed_from(&self, known: &[Problem]) {
         let mut checks = self.0.subscribe();
         // The sender lives in `self`.
-        let _ = checks
-            .wait_for(|checks| !checks.values().flatten().eq(known))
-            .await;
+        let _ = checks.wait_for(|checks| !checks.values().flatten().eq(known)).await;
     }
 }
 
@@ -91,9 +89,7 @@ impl Check {
             cause: describe_text(&cause.to_string()),
             fix: self.fix.to_owned(),
         });
-        self.health
-            .0
-            .send_modify(|checks| drop(checks.insert(self.name, problem)));
+        self.health.0.send_modify(|checks| drop(checks.insert(self.name, problem)));
     }
 
     /// Whether the last report was a pass.

@@ -23,10 +23,7 @@ impl Default for ClockSteps {
 
 impl ClockSteps {
     pub fn new() -> Self {
-        Self {
-            wall: SystemTime::now(),
-            monotonic: Instant::now(),
-        }
+        Self { wall: SystemTime::now(), monotonic: Instant::now() }
     }
 
     /// Waits until the system clock jumps forwards or backwards. This method is cancel safe: a jump that happens between two calls is not
@@ -59,13 +56,9 @@ mod tests {
     fn wall_clock_jump_in_either_direction_is_detected_once_and_a_process_pause_is_no_jump() {
         let mut steps = ClockSteps::new();
         let start = steps;
-        for (monotonic, wall, is_step) in [
-            (600, 600, false),
-            (601, 603, false),
-            (602, 9000, true),
-            (603, 9001, false),
-            (604, 604, true),
-        ] {
+        for (monotonic, wall, is_step) in
+            [(600, 600, false), (601, 603, false), (602, 9000, true), (603, 9001, false), (604, 604, true)]
+        {
             let now = ClockSteps {
                 wall: start.wall + Duration::from_secs(wall),
                 monotonic: start.monotonic + Duration::from_secs(monotonic),

@@ -41,11 +41,7 @@ impl Check {
             if began.elapsed() >= RESET_AFTER {
                 backoff.reset();
             }
-            if stop
-                .run_until_cancelled(sleep(backoff.next_delay()))
-                .await
-                .is_none()
-            {
+            if stop.run_until_cancelled(sleep(backoff.next_delay())).await.is_none() {
                 return;
             }
             tracing::debug!(task = self.name, "restarting task");
@@ -114,10 +110,7 @@ mod tests {
             seen.push(known.first().map(|p| p.cause.clone()).unwrap_or_default());
         }
         let ended = "the task ended unexpectedly";
-        assert_eq!(
-            seen,
-            ["nft is missing", "the task panicked: a bug", ended, ""]
-        );
+        assert_eq!(seen, ["nft is missing", "the task panicked: a bug", ended, ""]);
         stop.cancel();
         task.await.unwrap();
         assert_eq!(health.problems(), []);

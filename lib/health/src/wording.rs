@@ -8,12 +8,7 @@ use std::borrow::Cow;
 use std::error::Error;
 
 /// The names of the Rust enum variants with which the Kubernetes client prefixes its error messages.
-const PREFIXES: [&str; 4] = [
-    "ApiError: ",
-    "ServiceError: ",
-    "HyperError: ",
-    "HttpError: ",
-];
+const PREFIXES: [&str; 4] = ["ApiError: ", "ServiceError: ", "HyperError: ", "HttpError: "];
 const DUMP_START: &str = " (Status { status: ";
 /// The texts with which the `Debug` output of an API `Status` can end, used to find that output within an error message. They follow from
 /// its last field, `details`, which is either `None` or a struct whose last field is a number.
@@ -28,13 +23,8 @@ pub fn describe(error: &dyn Error) -> String {
 /// Joins a message and the messages of its causes. Many errors include their source in their own message, so a cause whose text is
 /// already there is left out.
 pub fn describe_chain(message: String, causes: impl Iterator<Item = String>) -> String {
-    let text = causes.fold(message, |text, cause| {
-        if text.contains(&cause) {
-            text
-        } else {
-            format!("{text}: {cause}")
-        }
-    });
+    let text =
+        causes.fold(message, |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") });
     without_debug_text(&text).into_owned()
 }
 
@@ -66,11 +56,7 @@ pub fn without_debug_text(text: &str) -> Cow<'_, str> {
     for prefix in PREFIXES {
         // A pod's own words may end in a prefix, as `MyServiceError: ` does.
         let begins_word = |text: &str, at: usize| !text[..at].ends_with(char::is_alphanumeric);
-        let find = |text: &str| {
-            text.match_indices(prefix)
-                .map(|(at, _)| at)
-                .find(|at| begins_word(text, *at))
-        };
+        let find = |text: &str| text.match_indices(prefix).map(|(at, _)| at).find(|at| begins_word(text, *at));
         while let Some(at) = find(&text) {
             text.to_mut().replace_range(at..at + prefix.len(), "");
         }
@@ -84,9 +70,7 @@ fn without_first_dump(text: &str) -> Option<String> {
     let ends = DUMP_ENDS.map(|end| Some(dump.find(end)? + end.len()));
     let after = &dump[ends.into_iter().flatten().min()?..];
     // The status is also the error's source, so a chain of causes repeats it.
-    let repeated = after
-        .strip_prefix(": ")
-        .and_then(|rest| rest.strip_prefix(message));
+    let repeated = after.strip_prefix(": ").and_then(|rest| rest.strip_prefix(message));
     Some(format!("{before}{}", repeated.unwrap_or(after)))
 }
 
@@ -100,10 +84,7 @@ mod tests {
             (&["sync", "read a", "denied"], "sync: read a: denied"),
             (&["read a: denied", "denied"], "read a: denied"),
             (&["denied", "denied"], "denied"),
-            (
-                &["sync", "a: b: full", "b: full", "full"],
-                "sync: a: b: full",
-            ),
+            (&["sync", "a: b: full", "b: full", "full"], "sync: a: b: full"),
         ];
         for (chain, expected) in chains {
             let causes = chain[1..].iter().map(|cause| (*cause).to_owned());

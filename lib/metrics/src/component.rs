@@ -83,7 +83,6 @@ impl Component {
         // A copy: a collector may use a metric for the first time.
         let all = COLLECTORS.lock().clone();
         let own = all.iter().filter(|(component, _)| *component == self);
-        own.filter_map(|(_, write)| write.upgrade())
-            .for_each(|write| write(page));
+        own.filter_map(|(_, write)| write.upgrade()).for_each(|write| write(page));
     }
 }

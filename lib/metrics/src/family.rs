@@ -72,13 +72,7 @@ impl<V: Value, const N: usize> Family<V, N> {
         buckets: &'static [f64],
     ) -> Self {
         Self {
-            description: Description {
-                component,
-                name,
-                help,
-                labels,
-                buckets,
-            },
+            description: Description { component, name, help, labels, buckets },
             registered: OnceLock::new(),
             root: OnceLock::new(),
             len: AtomicUsize::new(0),
@@ -145,8 +139,7 @@ mod tests {
         const THREADS: usize = 4;
         std::thread::scope(|scope| {
             for _ in 0..THREADS {
-                scope
-                    .spawn(|| (0..2 * MAX_SERIES).for_each(|n| CALLS.with([&n.to_string()]).inc()));
+                scope.spawn(|| (0..2 * MAX_SERIES).for_each(|n| CALLS.with([&n.to_string()]).inc()));
             }
         });
         let all = CALLS.series();

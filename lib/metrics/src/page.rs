@@ -39,14 +39,7 @@ impl Page {
     }
 
     /// Writes a metric that has a single series.
-    pub fn single(
-        &mut self,
-        name: &str,
-        kind: Kind,
-        help: &str,
-        labels: &[(&str, &str)],
-        value: f64,
-    ) {
+    pub fn single(&mut self, name: &str, kind: Kind, help: &str, labels: &[(&str, &str)], value: f64) {
         self.family(name, kind, help);
         self.series(name, labels, value, None);
     }
@@ -84,9 +77,7 @@ impl Page {
             let mut words = line.splitn(4, ' ');
             match std::array::from_fn(|_| words.next().unwrap_or_default()) {
                 ["#", "HELP", _, text] => help = text,
-                ["#", "TYPE", name, "counter"] => {
-                    self.family(&format!("{name}_total"), Kind::Counter, help)
-                }
+                ["#", "TYPE", name, "counter"] => self.family(&format!("{name}_total"), Kind::Counter, help),
                 ["#", "TYPE", name, "histogram"] => self.family(name, Kind::Histogram, help),
                 ["#", "TYPE", name, _] => self.family(name, Kind::Gauge, help),
                 ["#", ..] => {}
@@ -156,9 +147,6 @@ mod tests {
     fn open_metrics_counters_get_their_total_suffix() {
         let mut page = Page::default();
         page.open_metrics("# HELP a Of a.\n# TYPE a counter\na_total 1\n# EOF\n");
-        assert_eq!(
-            page.finish(),
-            "# HELP a_total Of a.\n# TYPE a_total counter\na_total 1\n"
-        );
+        assert_eq!(page.finish(), "# HELP a_total Of a.\n# TYPE a_total counter\na_total 1\n");
     }
 }

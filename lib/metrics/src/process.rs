@@ -20,13 +20,7 @@ pub fn panics() -> u64 {
 impl Page {
     /// Writes the number of asynchronous tasks as `go_goroutines`, the name that dashboards read.
     pub fn tasks(&mut self, count: usize) {
-        self.single(
-            "go_goroutines",
-            Gauge,
-            "Asynchronous tasks",
-            &[],
-            count as f64,
-        );
+        self.single("go_goroutines", Gauge, "Asynchronous tasks", &[], count as f64);
     }
 
     /// Adds the number of panics and, where `/proc` is available, the `process_*` metrics.
@@ -73,9 +67,7 @@ impl Process {
         let boot = file("stat")?;
         let boot = boot.lines().find_map(|line| line.strip_prefix("btime "))?;
         let limits = file("self/limits")?;
-        let limit = limits
-            .lines()
-            .find_map(|line| line.strip_prefix("Max open files"))?;
+        let limit = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
         Some(Self {
             cpu_seconds: (ticks(11)? + ticks(12)?) / TICKS_PER_SECOND,
             start_seconds: boot.parse::<f64>().ok()? + ticks(19)? / TICKS_PER_SECOND,

@@ -36,13 +36,7 @@ impl<V: Value, const N: usize> Removable<V, N> {
         buckets: &'static [f64],
     ) -> Self {
         Self {
-            description: Description {
-                component,
-                name,
-                help,
-                labels,
-                buckets,
-            },
+            description: Description { component, name, help, labels, buckets },
             registered: OnceLock::new(),
             series: RwLock::new(BTreeMap::new()),
         }
@@ -52,10 +46,7 @@ impl<V: Value, const N: usize> Removable<V, N> {
     pub fn with(&'static self, labels: [&str; N]) -> Arc<V> {
         let (hasher, _) = self.registered.get_or_init(|| {
             let component = self.description.component;
-            (
-                RandomState::default(),
-                component.collect(move |page| self.write(page)),
-            )
+            (RandomState::default(), component.collect(move |page| self.write(page)))
         });
         let hash = hasher.hash_one(labels);
         let find = |all: &BTreeMap<u64, Vec<Series<V, N>>>| {
@@ -102,8 +93,7 @@ mod tests {
 
     #[test]
     fn removed_metric_series_are_freed_and_no_longer_count_towards_the_series_limit() {
-        static CALLS: Removable<Counter, 1> =
-            Removable::new(Component::Store, "calls_total", "Calls", ["n"], &[]);
+        static CALLS: Removable<Counter, 1> = Removable::new(Component::Store, "calls_total", "Calls", ["n"], &[]);
         (0..MAX_SERIES + 2).for_each(|n| CALLS.with([&n.to_string()]).inc());
         assert_eq!(CALLS.with([OVERFLOW]).get(), 2);
         let removed = Arc::downgrade(&CALLS.with(["8"]));

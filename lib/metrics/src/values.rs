@@ -7,9 +7,7 @@ use std::time::Instant;
 use crate::{Kind, Page};
 
 /// The default histogram buckets of Prometheus' Go client, in seconds.
-pub const DEFAULT_BUCKETS: [f64; 11] = [
-    0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
-];
+pub const DEFAULT_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// Returns `N` histogram bucket bounds that begin at `start` and grow by `factor`. Their floating-point rounding is the same as in
 /// Prometheus' Go client, because alerting and recording rules select a bucket by the exact text of its bound.
@@ -70,10 +68,7 @@ impl Gauge {
     pub fn add(&self, value: f64) {
         let sum = |bits| (f64::from_bits(bits) + value).to_bits();
         let mut old = self.0.load(Relaxed);
-        while let Err(newer) = self
-            .0
-            .compare_exchange_weak(old, sum(old), Relaxed, Relaxed)
-        {
+        while let Err(newer) = self.0.compare_exchange_weak(old, sum(old), Relaxed, Relaxed) {
             old = newer;
         }
     }
@@ -151,11 +146,7 @@ impl Value for Histogram {
     const KIND: Kind = Kind::Histogram;
 
     fn new(bounds: &'static [f64]) -> Self {
-        Self {
-            bounds,
-            counts: (0..=bounds.len()).map(|_| Counter::default()).collect(),
-            sum: Gauge::default(),
-        }
+        Self { bounds, counts: (0..=bounds.len()).map(|_| Counter::default()).collect(), sum: Gauge::default() }
     }
 
     fn write(&self, page: &mut Page, name: &str, labels: &[(&str, &str)]) {

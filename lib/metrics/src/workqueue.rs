@@ -10,8 +10,7 @@ use parking_lot::Mutex;
 
 use crate::values::Value;
 use crate::{
-    Component, Counter, CounterVec, Family, Gauge, GaugeVec, Histogram, HistogramVec, Kind, Page,
-    exponential_buckets,
+    Component, Counter, CounterVec, Family, Gauge, GaugeVec, Histogram, HistogramVec, Kind, Page, exponential_buckets,
 };
 
 const BUCKETS: [f64; 10] = exponential_buckets(1e-8, 10.0);
@@ -51,10 +50,7 @@ impl Families {
             depth: self.depth.with([name]),
             waited: self.waited.with([name]),
             worked: self.worked.with([name]),
-            starts: [
-                &self.unfinished.with([name]).0,
-                &self.longest.with([name]).0,
-            ],
+            starts: [&self.unfinished.with([name]).0, &self.longest.with([name]).0],
         })
     }
 }
@@ -73,11 +69,7 @@ impl<const LONGEST: bool> Value for Starts<LONGEST> {
     fn write(&self, page: &mut Page, name: &str, labels: &[(&str, &str)]) {
         let starts = self.0.lock();
         let ages = starts.iter().map(Instant::elapsed);
-        let age = if LONGEST {
-            ages.max().unwrap_or_default()
-        } else {
-            ages.sum()
-        };
+        let age = if LONGEST { ages.max().unwrap_or_default() } else { ages.sum() };
         page.series(name, labels, age.as_secs_f64(), None);
     }
 }

@@ -137,9 +137,7 @@ fn combined(mut errors: Vec<(SocketAddr, io::Error)>) -> io::Error {
         [(_, earliest), ..] => earliest.kind(),
     };
     errors.sort_by_key(|(address, _)| *address);
-    let causes = errors
-        .iter()
-        .map(|(address, error)| format!("{address}: {error}"));
+    let causes = errors.iter().map(|(address, error)| format!("{address}: {error}"));
     io::Error::new(kind, Vec::from_iter(causes).join("; "))
 }
 
@@ -189,9 +187,6 @@ mod tests {
         let found = parsed(&["[::1]:1", "[::2]:1", SILENT, GOOD]);
         let alternating = parsed(&["[::1]:1", SILENT, "[::2]:1", GOOD]);
         assert_eq!(in_order(found.clone(), &[]), alternating);
-        assert_eq!(
-            in_order(found, &parsed(&[SILENT, "[::1]:1"])),
-            parsed(&["[::2]:1", GOOD, SILENT, "[::1]:1"])
-        );
+        assert_eq!(in_order(found, &parsed(&[SILENT, "[::1]:1"])), parsed(&["[::2]:1", GOOD, SILENT, "[::1]:1"]));
     }
 }

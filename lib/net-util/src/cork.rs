@@ -35,12 +35,7 @@ pub struct Cork<IO>(Arc<Mutex<Buffered<IO>>>);
 /// Wraps a connection so that its writes are buffered until the `Cork` flushes them. Once `limit` bytes are buffered, writing waits for the
 /// peer.
 pub fn cork<IO>(io: IO, limit: usize) -> (Corked<IO>, Cork<IO>) {
-    let buffered = Arc::new(Mutex::new(Buffered {
-        io,
-        out: Vec::new(),
-        written: 0,
-        limit,
-    }));
+    let buffered = Arc::new(Mutex::new(Buffered { io, out: Vec::new(), written: 0, limit }));
     (Corked(buffered.clone()), Cork(buffered))
 }
 
@@ -97,21 +92,13 @@ impl<IO: AsyncWrite + Unpin> Cork<IO> {
 }
 
 impl<IO: AsyncRead + Unpin> AsyncRead for Corked<IO> {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0.lock().io).poll_read(cx, buffer)
     }
 }
 
 impl<IO: AsyncWrite + Unpin> AsyncWrite for Corked<IO> {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 

@@ -76,8 +76,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn relay_delivers_the_last_bytes_to_a_client_that_reads_slowly_and_keeps_sending()
-    -> io::Result<()> {
+    async fn relay_delivers_the_last_bytes_to_a_client_that_reads_slowly_and_keeps_sending() -> io::Result<()> {
         for bytes in [1, 5_000, 100_000, 300_000] {
             let (mut client, near) = connection().await?;
             let (far, mut server) = duplex(bytes);

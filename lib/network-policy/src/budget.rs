@@ -26,8 +26,7 @@ impl Policy {
             }
         };
         let rules = self.ingress.iter().chain(&self.egress).flatten();
-        let rules =
-            rules.map(|rule| 1 + rule.ports.len() + rule.peers.iter().map(of_peer).sum::<usize>());
+        let rules = rules.map(|rule| 1 + rule.ports.len() + rule.peers.iter().map(of_peer).sum::<usize>());
         1 + self.pods.entries() + rules.sum::<usize>()
     }
 }
@@ -56,16 +55,11 @@ impl Budget {
             Update::Policy(policy) => (&policy.key, policy.entries()),
             Update::PolicyDeleted(key) => (key, 0),
             _ => {
-                return Some(Vec::from_iter(
-                    state.apply(update.clone()).then_some(update),
-                ));
+                return Some(Vec::from_iter(state.apply(update.clone()).then_some(update)));
             }
         };
         let namespace = &key.namespace;
-        let mut updates = match (
-            state.is_over_budget(namespace),
-            self.count(key, size) > MAX_NAMESPACE_ENTRIES,
-        ) {
+        let mut updates = match (state.is_over_budget(namespace), self.count(key, size) > MAX_NAMESPACE_ENTRIES) {
             (false, false) => vec![update],
             (false, true) => close(namespace, state),
             (true, true) => Vec::new(),
@@ -79,10 +73,8 @@ impl Budget {
     fn count(&mut self, key: &Key, size: usize) -> usize {
         let before = self.policies.remove(key).unwrap_or(0);
         let sum = self.namespaces.remove(&key.namespace).unwrap_or(0) + size - before;
-        self.policies
-            .extend((size > 0).then(|| (key.clone(), size)));
-        self.namespaces
-            .extend((sum > 0).then(|| (key.namespace.clone(), sum)));
+        self.policies.extend((size > 0).then(|| (key.clone(), size)));
+        self.namespaces.extend((sum > 0).then(|| (key.namespace.clone(), sum)));
         sum
     }
 }
@@ -96,14 +88,8 @@ fn close(namespace: &str, state: &State) -> Vec<Update> {
         ingress: Some(Vec::new()),
         egress: Some(Vec::new()),
     };
-    let own = state
-        .policies
-        .keys()
-        .filter(|key| key.namespace == namespace);
-    [Update::Policy(denial)]
-        .into_iter()
-        .chain(own.cloned().map(Update::PolicyDeleted))
-        .collect()
+    let own = state.policies.keys().filter(|key| key.namespace == namespace);
+    [Update::Policy(denial)].into_iter().chain(own.cloned().map(Update::PolicyDeleted)).collect()
 }
 
 #[cfg(test)]
@@ -114,10 +100,7 @@ mod tests {
     #[test]
     fn only_the_namespace_whose_network_policies_exceed_the_size_limit_is_denied_all_traffic() {
         let (mut budget, mut state) = (Budget::default(), State::default());
-        let rule = Rule {
-            peers: vec![Peer::Any; MAX_NAMESPACE_ENTRIES / 2],
-            ports: Vec::new(),
-        };
+        let rule = Rule { peers: vec![Peer::Any; MAX_NAMESPACE_ENTRIES / 2], ports: Vec::new() };
         for (namespace, name) in [("a", "1"), ("b", "1"), ("a", "2"), ("b", "1"), ("a", "3")] {
             let policy = Policy {
                 key: Key::new(namespace, name),
@@ -129,8 +112,7 @@ mod tests {
         }
         let kept: Vec<_> = state.policies.keys().map(Key::to_string).collect();
         assert_eq!(kept, ["a/(too large)", "b/1"]);
-        let mut delete =
-            |name| budget.apply(Update::PolicyDeleted(Key::new("a", name)), &mut state);
+        let mut delete = |name| budget.apply(Update::PolicyDeleted(Key::new("a", name)), &mut state);
         assert_eq!((delete("1"), delete("2")), (Some(Vec::new()), None));
     }
 }

@@ -153,13 +153,7 @@ fn word(is_allowed: bool) -> &'static str {
 
 impl fmt::Display for Explanation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Connection {
-            from,
-            to,
-            protocol,
-            port,
-            ..
-        } = self.connection;
+        let Connection { from, to, protocol, port, .. } = self.connection;
         let verdict = word(self.is_allowed());
         writeln!(f, "{from} to {to}, {protocol} port {port}: {verdict}")?;
         write_verdict(f, Direction::Egress, &self.egress)?;
@@ -167,11 +161,7 @@ impl fmt::Display for Explanation<'_> {
     }
 }
 
-fn write_verdict(
-    f: &mut fmt::Formatter<'_>,
-    direction: Direction,
-    verdict: &Verdict<'_>,
-) -> fmt::Result {
+fn write_verdict(f: &mut fmt::Formatter<'_>, direction: Direction, verdict: &Verdict<'_>) -> fmt::Result {
     let (end, preposition, other) = match direction {
         Direction::Egress => ("from the source", "to", "destination"),
         Direction::Ingress => ("to the destination", "from", "source"),
@@ -186,16 +176,8 @@ fn write_verdict(
     };
     writeln!(f)?;
     for Finding { policy, rules } in findings {
-        let empty = if rules.is_empty() {
-            " and has no rules"
-        } else {
-            ""
-        };
-        writeln!(
-            f,
-            "    NetworkPolicy {} isolates the pod{empty}",
-            policy.key
-        )?;
+        let empty = if rules.is_empty() { " and has no rules" } else { "" };
+        writeln!(f, "    NetworkPolicy {} isolates the pod{empty}", policy.key)?;
         for (index, RuleMatch { rule, peer, port }) in rules.iter().enumerate() {
             let outcome = match (peer, port) {
                 (true, true) => "allows it".to_owned(),
@@ -204,10 +186,7 @@ fn write_verdict(
                 (false, false) => format!("matches neither the {other} nor the port"),
             };
             let (peers, ports) = (list(&rule.peers, "nobody"), list(&rule.ports, "any port"));
-            writeln!(
-                f,
-                "      spec.{direction}[{index}] {outcome}: {preposition} {peers}, on {ports}"
-            )?;
+            writeln!(f, "      spec.{direction}[{index}] {outcome}: {preposition} {peers}, on {ports}")?;
         }
     }
     Ok(())
@@ -215,11 +194,7 @@ fn write_verdict(
 
 fn list(items: &[impl ToString], if_empty: &str) -> String {
     let texts: Vec<_> = items.iter().map(ToString::to_string).collect();
-    if texts.is_empty() {
-        if_empty.to_owned()
-    } else {
-        texts.join(" or ")
-    }
+    if texts.is_empty() { if_empty.to_owned() } else { texts.join(" or ") }
 }
 
 impl fmt::Display for Endpoint<'_> {
@@ -234,19 +209,13 @@ impl fmt::Display for Endpoint<'_> {
 impl fmt::Display for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let selected = |what: &str, selector: &crate::Selector| {
-            if selector.is_empty() {
-                format!("all {what}")
-            } else {
-                format!("{what} with {selector}")
-            }
+            if selector.is_empty() { format!("all {what}") } else { format!("{what} with {selector}") }
         };
         match self {
             Self::Any => f.write_str("anywhere"),
             Self::Block { cidr, except } => {
                 cidr.0.fmt(f)?;
-                except
-                    .iter()
-                    .try_for_each(|one| write!(f, " except {}", one.0))
+                except.iter().try_for_each(|one| write!(f, " except {}", one.0))
             }
             Self::Pods { namespace, pods } => {
                 write!(f, "{} in namespace {namespace}", selected("pods", pods))

@@ -20,10 +20,7 @@ pub struct Key {
 
 impl Key {
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
-        Self {
-            namespace: namespace.into(),
-            name: name.into(),
-        }
+        Self { namespace: namespace.into(), name: name.into() }
     }
 }
 
@@ -69,11 +66,7 @@ impl Pod {
     /// Returns a pod that represents the built-in cluster DNS as a NetworkPolicy peer. It has the namespace, label and ports that policies
     /// written for CoreDNS expect, and is on no particular node.
     pub fn cluster_dns(ips: Vec<IpAddr>) -> Self {
-        let port = |name: &str, protocol| NamedPort {
-            name: name.to_owned(),
-            protocol,
-            port: 53,
-        };
+        let port = |name: &str, protocol| NamedPort { name: name.to_owned(), protocol, port: 53 };
         Self {
             key: Key::new("kube-system", "kube-dns"),
             labels: Labels::from([("k8s-app".to_owned(), "kube-dns".to_owned())]),

@@ -100,10 +100,7 @@ pub enum Peer {
     /// `podSelector` alone: pods of the policy's namespace.
     Pods { namespace: String, pods: Selector },
     /// The pods in the namespaces that a `namespaceSelector` selects, optionally restricted by a `podSelector`.
-    Namespaces {
-        namespaces: Selector,
-        pods: Selector,
-    },
+    Namespaces { namespaces: Selector, pods: Selector },
 }
 
 /// Port numbers of one protocol.
@@ -180,9 +177,7 @@ impl From<&api::NetworkPolicy> for Policy {
     }
 }
 
-fn selector(
-    given: Option<&k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector>,
-) -> Selector {
+fn selector(given: Option<&k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector>) -> Selector {
     given.map(Selector::from).unwrap_or_default()
 }
 
@@ -213,14 +208,10 @@ fn peer(namespace: &str, peer: &api::NetworkPolicyPeer) -> Option<Peer> {
         });
     }
     Some(match &peer.namespace_selector {
-        Some(namespaces) => Peer::Namespaces {
-            namespaces: namespaces.into(),
-            pods: selector(peer.pod_selector.as_ref()),
-        },
-        None => Peer::Pods {
-            namespace: namespace.to_owned(),
-            pods: peer.pod_selector.as_ref()?.into(),
-        },
+        Some(namespaces) => {
+            Peer::Namespaces { namespaces: namespaces.into(), pods: selector(peer.pod_selector.as_ref()) }
+        }
+        None => Peer::Pods { namespace: namespace.to_owned(), pods: peer.pod_selector.as_ref()?.into() },
     })
 }
 

@@ -27,8 +27,7 @@ impl Selector {
         self.0.iter().all(|one| {
             let label = labels.get(&one.key).map(String::as_str);
             let values = one.values.iter().map(String::as_str);
-            Operator::of_label_selector(&one.operator)
-                .is_some_and(|operator| operator.matches(label, values))
+            Operator::of_label_selector(&one.operator).is_some_and(|operator| operator.matches(label, values))
         })
     }
 
@@ -53,11 +52,7 @@ impl From<&LabelSelector> for Selector {
         let expressions = selector.match_expressions.iter().flatten().map(|one| {
             let mut values = one.values.clone().unwrap_or_default();
             values.sort();
-            Requirement {
-                key: one.key.clone(),
-                operator: one.operator.clone(),
-                values,
-            }
+            Requirement { key: one.key.clone(), operator: one.operator.clone(), values }
         });
         let mut all: Vec<_> = labels.chain(expressions).collect();
         all.sort();

@@ -61,8 +61,7 @@ impl State {
     /// The pods of one namespace.
     pub fn pods_in<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Pod> {
         let from = self.pods.range(Key::new(namespace, "")..);
-        from.map(|(_, pod)| pod)
-            .take_while(move |pod| pod.key.namespace == namespace)
+        from.map(|(_, pod)| pod).take_while(move |pod| pod.key.namespace == namespace)
     }
 
     /// The policies that apply to `pod`.
@@ -79,13 +78,10 @@ impl State {
         match peer {
             Peer::Any => true,
             Peer::Block { .. } => pod.ips.iter().any(|ip| peer.contains(*ip)),
-            Peer::Pods { namespace, pods } => {
-                pod.key.namespace == *namespace && pods.matches(&pod.labels)
-            }
+            Peer::Pods { namespace, pods } => pod.key.namespace == *namespace && pods.matches(&pod.labels),
             Peer::Namespaces { namespaces, pods } => {
                 let namespace = self.namespaces.get(&pod.key.namespace);
-                namespace.is_some_and(|one| namespaces.matches(&one.labels))
-                    && pods.matches(&pod.labels)
+                namespace.is_some_and(|one| namespaces.matches(&one.labels)) && pods.matches(&pod.labels)
             }
         }
     }
@@ -96,9 +92,7 @@ impl Peer {
     pub fn contains(&self, ip: std::net::IpAddr) -> bool {
         match self {
             Self::Any => true,
-            Self::Block { cidr, except } => {
-                cidr.0.contains(&ip) && !except.iter().any(|one| one.0.contains(&ip))
-            }
+            Self::Block { cidr, except } => cidr.0.contains(&ip) && !except.iter().any(|one| one.0.contains(&ip)),
             Self::Pods { .. } | Self::Namespaces { .. } => false,
         }
     }

@@ -5,9 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
-use rustls::crypto::{
-    WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature,
-};
+use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -55,10 +53,7 @@ impl CaVerifier {
             (SYSTEM.clone(), CaBundleError::NoSystemRoots)
         } else {
             let certificates = CertificateDer::pem_slice_iter(bundle).flatten();
-            (
-                Arc::new(TrustedCas::new(certificates)),
-                CaBundleError::NoCertificate,
-            )
+            (Arc::new(TrustedCas::new(certificates)), CaBundleError::NoCertificate)
         };
         Self::of(cas).ok_or(if_empty)
     }
@@ -88,8 +83,7 @@ impl ServerCertVerifier for CaVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.cas
-            .verify(end_entity, intermediates, Usage::Server, now)?;
+        self.cas.verify(end_entity, intermediates, Usage::Server, now)?;
         let leaf = Normalized::new(end_entity, &[CERTIFICATE_POLICIES]);
         let leaf = leaf.ok_or(CertificateError::BadEncoding)?;
         verify_server_name(&ParsedCertificate::try_from(&leaf.copy)?, server_name)?;
@@ -102,12 +96,7 @@ impl ServerCertVerifier for CaVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(
-            message,
-            &with_parsable_key(certificate),
-            signature,
-            &self.algorithms,
-        )
+        verify_tls12_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -116,12 +105,7 @@ impl ServerCertVerifier for CaVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(
-            message,
-            &with_parsable_key(certificate),
-            signature,
-            &self.algorithms,
-        )
+        verify_tls13_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -131,9 +115,7 @@ impl ServerCertVerifier for CaVerifier {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{
-        BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    };
+    use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 
     use super::*;
 
@@ -141,25 +123,19 @@ mod tests {
     fn a_server_certificate_with_ca_true_is_accepted_only_if_all_other_checks_pass() {
         let params = |name: &str| {
             let mut params = CertificateParams::new(vec![name.to_owned()]).expect("a name");
-            params
-                .distinguished_name
-                .push(rcgen::DnType::CommonName, name);
+            params.distinguished_name.push(rcgen::DnType::CommonName, name);
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params
         };
         let key = || KeyPair::generate().expect("key");
         let ca_key = key();
         let bundle = params("ca").self_signed(&ca_key).expect("a CA").pem();
-        let (ca, impostor) = (
-            Issuer::new(params("ca"), ca_key),
-            Issuer::new(params("ca"), key()),
-        );
+        let (ca, impostor) = (Issuer::new(params("ca"), ca_key), Issuer::new(params("ca"), key()));
         let verifier = CaVerifier::new(bundle.as_bytes()).expect("a bundle");
         let accepts = |params: CertificateParams, issuer: &Issuer<'_, KeyPair>| {
             let certificate = params.signed_by(&key(), issuer).expect("signed");
             let name = ServerName::try_from("hook").expect("a name");
-            let verified =
-                verifier.verify_server_cert(certificate.der(), &[], &name, &[], UnixTime::now());
+            let verified = verifier.verify_server_cert(certificate.der(), &[], &name, &[], UnixTime::now());
             verified.is_ok()
         };
         assert!(accepts(params("hook"), &ca));

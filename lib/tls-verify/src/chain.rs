@@ -10,9 +10,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate, X509Version};
 
-use crate::normalized::{
-    BASIC_CONSTRAINTS, CERTIFICATE_POLICIES, EXTENDED_KEY_USAGE, Normalized, OverOriginals,
-};
+use crate::normalized::{BASIC_CONSTRAINTS, CERTIFICATE_POLICIES, EXTENDED_KEY_USAGE, Normalized, OverOriginals};
 
 /// The purpose for which a peer's certificate must be valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,9 +47,7 @@ fn check_usage(certificate: &X509Certificate<'_>, usage: Usage) -> Result<(), Ce
         Ok(Some(listed)) => listed.value.any || listed.value.client_auth,
         Err(_) => false,
     };
-    permits
-        .then_some(())
-        .ok_or(CertificateError::InvalidPurpose)
+    permits.then_some(()).ok_or(CertificateError::InvalidPurpose)
 }
 
 /// Returns whether a certificate may sign others. Only a version 1 certificate may do so without being marked as a CA.
@@ -68,16 +64,9 @@ impl TrustedCas {
             let (der, mut anchor) = (der.into_owned(), RootCertStore::empty());
             anchor.add(der.clone()).ok()?;
             let subject = parse(&der).ok()?.subject().as_raw().to_vec();
-            Some(Ca {
-                der,
-                subject,
-                anchor,
-            })
+            Some(Ca { der, subject, anchor })
         });
-        Self {
-            cas: cas.collect(),
-            checks_validity: true,
-        }
+        Self { cas: cas.collect(), checks_validity: true }
     }
 
     /// Ignores the validity period of the CAs, so that a wrong clock or an expired CA does not lock a cluster's administrators out.
@@ -118,10 +107,7 @@ impl TrustedCas {
         }
         check_usage(&parsed, usage)?;
         let mut issuers = vec![parsed.issuer().as_raw().to_vec()];
-        let copy = Normalized::new(
-            leaf,
-            &[EXTENDED_KEY_USAGE, CERTIFICATE_POLICIES, BASIC_CONSTRAINTS],
-        );
+        let copy = Normalized::new(leaf, &[EXTENDED_KEY_USAGE, CERTIFICATE_POLICIES, BASIC_CONSTRAINTS]);
         let mut chain = vec![copy.ok_or(CertificateError::BadEncoding)?];
         // A trusted CA that the peer sends along is no step of the path, and must not count against a path length.
         for der in intermediates.iter().filter(|der| !self.contains(der)) {
@@ -130,10 +116,7 @@ impl TrustedCas {
                 && check_usage(&parsed, usage).is_ok()
             {
                 issuers.push(parsed.issuer().as_raw().to_vec());
-                chain.extend(Normalized::new(
-                    der,
-                    &[EXTENDED_KEY_USAGE, CERTIFICATE_POLICIES],
-                ));
+                chain.extend(Normalized::new(der, &[EXTENDED_KEY_USAGE, CERTIFICATE_POLICIES]));
             }
         }
         let mut reason = Error::from(CertificateError::UnknownIssuer);
@@ -147,13 +130,7 @@ impl TrustedCas {
         Err(reason)
     }
 
-    fn verify_under(
-        &self,
-        ca: &Ca,
-        chain: &[Normalized<'_>],
-        usage: Usage,
-        now: UnixTime,
-    ) -> Result<(), Error> {
+    fn verify_under(&self, ca: &Ca, chain: &[Normalized<'_>], usage: Usage, now: UnixTime) -> Result<(), Error> {
         let parsed = parse(&ca.der)?;
         if !may_sign(&parsed) {
             return Err(CertificateError::UnknownIssuer.into());
@@ -161,36 +138,17 @@ impl TrustedCas {
         let constraints = parsed.basic_constraints().ok().flatten();
         let path_length = constraints.and_then(|constraints| constraints.value.path_len_constraint);
         // webpki does not show the path that it has built, so it gets no more intermediates than the CA allows.
-        let intermediates = chain[1..]
-            .iter()
-            .take(path_length.map_or(usize::MAX, |length| length as usize));
-        let intermediates: Vec<_> = intermediates
-            .map(|certificate| certificate.copy.clone())
-            .collect();
-        let algorithms = aws_lc_rs::default_provider()
-            .signature_verification_algorithms
-            .all;
-        let algorithms = algorithms.iter().map(|algorithm| OverOriginals {
-            algorithm: *algorithm,
-            certificates: chain,
-        });
+        let intermediates = chain[1..].iter().take(path_length.map_or(usize::MAX, |length| length as usize));
+        let intermediates: Vec<_> = intermediates.map(|certificate| certificate.copy.clone()).collect();
+        let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms.all;
+        let algorithms =
+            algorithms.iter().map(|algorithm| OverOriginals { algorithm: *algorithm, certificates: chain });
         let algorithms: Vec<_> = algorithms.collect();
-        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
-            algorithms.iter().map(|a| a as _).collect();
+        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> = algorithms.iter().map(|a| a as _).collect();
         // The copies have no extended key usage, so this also verifies clients.
         let leaf = ParsedCertificate::try_from(&chain[0].copy)?;
-        verify_server_cert_signed_by_trust_anchor(
-            &leaf,
-            &ca.anchor,
-            &intermediates,
-            now,
-            &algorithms,
-        )?;
-        Ok(check_trusted(
-            &parsed,
-            usage,
-            self.checks_validity.then_some(now),
-        )?)
+        verify_server_cert_signed_by_trust_anchor(&leaf, &ca.anchor, &intermediates, now, &algorithms)?;
+        Ok(check_trusted(&parsed, usage, self.checks_validity.then_some(now))?)
     }
 }
 
@@ -198,10 +156,7 @@ impl TrustedCas {
 /// rotation, and the error to report is that of the CA that did sign it.
 fn is_of_another_ca(error: &Error) -> bool {
     use CertificateError::{BadSignature, UnknownIssuer};
-    matches!(
-        error,
-        Error::InvalidCertificate(UnknownIssuer | BadSignature)
-    )
+    matches!(error, Error::InvalidCertificate(UnknownIssuer | BadSignature))
 }
 
 /// Checks a certificate that is a trust anchor, for example its validity period and its critical extensions. webpki makes these checks only
@@ -219,16 +174,8 @@ fn check_trusted(
         Some(now) if now > validity.not_after.timestamp() => return Err(CertificateError::Expired),
         _ => {}
     }
-    let mut critical = certificate
-        .extensions()
-        .iter()
-        .filter(|extension| extension.critical);
-    if critical.any(|e| {
-        matches!(
-            e.parsed_extension(),
-            ParsedExtension::UnsupportedExtension { .. }
-        )
-    }) {
+    let mut critical = certificate.extensions().iter().filter(|extension| extension.critical);
+    if critical.any(|e| matches!(e.parsed_extension(), ParsedExtension::UnsupportedExtension { .. })) {
         Err(CertificateError::UnhandledCriticalExtension)
     } else {
         check_usage(certificate, usage)

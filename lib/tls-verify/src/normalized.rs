@@ -3,9 +3,7 @@
 //! A copy has X.509 version 3, and lacks the extensions that Go treats differently from webpki. The issuer's signature is verified over the
 //! original. webpki makes every other check (path, validity, name constraints) on the copy.
 
-use rustls::pki_types::{
-    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
-};
+use rustls::pki_types::{AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm};
 use x509_parser::asn1_rs::{Any, FromDer};
 
 const SEQUENCE: u8 = 0x30;
@@ -84,11 +82,7 @@ impl<'a> Normalized<'a> {
             fields.push(&extensions);
         }
         let signed_copy = encode(SEQUENCE, &fields);
-        Some(Self {
-            copy: encode(SEQUENCE, &[&signed_copy, algorithm, signature]).into(),
-            signed,
-            signed_copy,
-        })
+        Some(Self { copy: encode(SEQUENCE, &[&signed_copy, algorithm, signature]).into(), signed, signed_copy })
     }
 }
 
@@ -96,10 +90,7 @@ impl<'a> Normalized<'a> {
 pub(super) fn with_parsable_key<'a>(certificate: &'a CertificateDer<'a>) -> CertificateDer<'a> {
     let all = Vec::from_iter(0..=ExtensionId::MAX);
     let normalized = Normalized::new(certificate, &all);
-    normalized.map_or_else(
-        || CertificateDer::from(&certificate[..]),
-        |normalized| normalized.copy,
-    )
+    normalized.map_or_else(|| CertificateDer::from(&certificate[..]), |normalized| normalized.copy)
 }
 
 /// A wrapper around a signature verification algorithm. webpki checks normalized copies of certificates, whose bytes differ from those that
@@ -111,16 +102,10 @@ pub(super) struct OverOriginals<'a> {
 }
 
 impl SignatureVerificationAlgorithm for OverOriginals<'_> {
-    fn verify_signature(
-        &self,
-        key: &[u8],
-        message: &[u8],
-        signature: &[u8],
-    ) -> Result<(), InvalidSignature> {
+    fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         let mut certificates = self.certificates.iter();
         let certificate = certificates.find(|certificate| certificate.signed_copy == message);
-        self.algorithm
-            .verify_signature(key, certificate.ok_or(InvalidSignature)?.signed, signature)
+        self.algorithm.verify_signature(key, certificate.ok_or(InvalidSignature)?.signed, signature)
     }
 
     fn public_key_alg_id(&self) -> AlgorithmIdentifier {

@@ -5,9 +5,7 @@
 //! its bearer token.
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{
-    WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature,
-};
+use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
@@ -55,12 +53,7 @@ impl ClientCertVerifier for RequestClientCert {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(
-            message,
-            &with_parsable_key(certificate),
-            signature,
-            &self.algorithms,
-        )
+        verify_tls12_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -69,12 +62,7 @@ impl ClientCertVerifier for RequestClientCert {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(
-            message,
-            &with_parsable_key(certificate),
-            signature,
-            &self.algorithms,
-        )
+        verify_tls13_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -20,11 +20,7 @@ pub struct RequireClientCert {
 impl RequireClientCert {
     pub fn new(cas: TrustedCas) -> Self {
         let handshake = RequestClientCert::new(cas.subjects());
-        Self {
-            cas,
-            handshake,
-            is_mandatory: true,
-        }
+        Self { cas, handshake, is_mandatory: true }
     }
 
     /// Also accepts clients without a certificate, as Go's `VerifyClientCertIfGiven` does.
@@ -60,8 +56,7 @@ impl ClientCertVerifier for RequireClientCert {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.handshake
-            .verify_tls12_signature(message, certificate, signature)
+        self.handshake.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -70,8 +65,7 @@ impl ClientCertVerifier for RequireClientCert {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.handshake
-            .verify_tls13_signature(message, certificate, signature)
+        self.handshake.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -4,9 +4,7 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{
-    WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature,
-};
+use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
@@ -22,19 +20,13 @@ pub struct SkipVerify {
 impl SkipVerify {
     /// Creates a verifier that accepts any certificate, but still requires the server to prove that it has the key.
     pub fn certificate() -> Self {
-        Self {
-            algorithms: aws_lc_rs::default_provider().signature_verification_algorithms,
-            skip_signature: false,
-        }
+        Self { algorithms: aws_lc_rs::default_provider().signature_verification_algorithms, skip_signature: false }
     }
 
     /// Creates a verifier that skips the handshake's signature too, and does not parse the certificate. Some servers use certificates that
     /// rustls cannot parse (unknown critical extensions, short keys), and an unverified key proves nothing anyway.
     pub fn certificate_and_signature() -> Self {
-        Self {
-            skip_signature: true,
-            ..Self::certificate()
-        }
+        Self { skip_signature: true, ..Self::certificate() }
     }
 
     /// Builds a TLS client configuration that uses this verifier and presents no client certificate.
@@ -69,12 +61,7 @@ impl ServerCertVerifier for SkipVerify {
         if self.skip_signature {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        verify_tls12_signature(
-            message,
-            &with_parsable_key(certificate),
-            signature,
-            &self.algorithms,
-        )
+        verify_tls12_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -86,12 +73,7 @@ impl ServerCertVerifier for SkipVerify {
         if self.skip_signature {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        verify_tls13_signature(
-            message,
-            &with_parsable_key(certificate),
-            signature,
-            &self.algorithms,
-        )
+        verify_tls13_signature(message, &with_parsable_key(certificate), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

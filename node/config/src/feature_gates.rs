@@ -6,14 +6,12 @@ use features::Switch;
 /// Returns a message that explains why items of a kubelet's `featureGates` list have no effect. Returns `None` if every item asks for what
 /// Xebec does anyway.
 pub(super) fn without_effect(list: &str) -> Option<String> {
-    let reasons = Switch::list(list).filter_map(|item| {
-        match item.and_then(|item| item.check_any().map(|()| item)) {
-            Ok(item) if item.concerns_the_cluster() => Some(format!(
-                "all nodes get their gates from the masters, which take --feature-gates={item}"
-            )),
-            Ok(_) => None,
-            Err(why) => Some(why.to_string()),
+    let reasons = Switch::list(list).filter_map(|item| match item.and_then(|item| item.check_any().map(|()| item)) {
+        Ok(item) if item.concerns_the_cluster() => {
+            Some(format!("all nodes get their gates from the masters, which take --feature-gates={item}"))
         }
+        Ok(_) => None,
+        Err(why) => Some(why.to_string()),
     });
     let reasons = Vec::from_iter(reasons);
     (!reasons.is_empty()).then(|| reasons.join("; "))

@@ -16,13 +16,8 @@ pub const DEFAULT_FOLDER: &str = "/etc/xebec/kubelet.conf.d";
 const KIND: &str = "KubeletConfiguration";
 const API_VERSION: &str = "kubelet.config.k8s.io/v1beta1";
 /// The KubeletConfiguration fields in which 0 means the default value. kubeadm writes 0 into them.
-const ZERO_IS_DEFAULT: [&str; 5] = [
-    "cpuManagerReconcilePeriod",
-    "evictionPressureTransitionPeriod",
-    "imageMinimumGCAge",
-    "maxPods",
-    "port",
-];
+const ZERO_IS_DEFAULT: [&str; 5] =
+    ["cpuManagerReconcilePeriod", "evictionPressureTransitionPeriod", "imageMinimumGCAge", "maxPods", "port"];
 
 /// A KubeletConfiguration field's value, merged from the files read so far, and the last file that set it.
 struct Field {
@@ -33,11 +28,7 @@ struct Field {
 
 /// Reads the kubelet settings from the KubeletConfiguration `file` and from the drop-in files in `folder`. A missing path is an error,
 /// unless it is the default drop-in folder.
-pub(super) fn read(
-    file: Option<&Path>,
-    folder: Option<&Path>,
-    notices: &mut Vec<Notice>,
-) -> Result<Vec<Given>> {
+pub(super) fn read(file: Option<&Path>, folder: Option<&Path>, notices: &mut Vec<Notice>) -> Result<Vec<Given>> {
     let mut files: Vec<PathBuf> = file.into_iter().map(Path::to_owned).collect();
     let default = Some(Path::new(DEFAULT_FOLDER)).filter(|folder| folder.exists());
     if let Some(folder) = folder.or(default) {
@@ -60,17 +51,10 @@ pub(super) fn read_all(files: &[PathBuf], ignored: &mut Vec<String>) -> Result<V
         let document = document(&text).with_context(|| format!("in {}", file.display()))?;
         merge(&mut fields, "", document, file, ignored)?;
     }
-    fields
-        .iter()
-        .filter_map(|f| f.given().transpose())
-        .collect()
+    fields.iter().filter_map(|f| f.given().transpose()).collect()
 }
 
-pub(super) fn add_drop_ins(
-    folder: &Path,
-    files: &mut Vec<PathBuf>,
-    notices: &mut Vec<Notice>,
-) -> std::io::Result<()> {
+pub(super) fn add_drop_ins(folder: &Path, files: &mut Vec<PathBuf>, notices: &mut Vec<Notice>) -> std::io::Result<()> {
     let mut entries = std::fs::read_dir(folder)?.collect::<Result<Vec<_>, _>>()?;
     entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
     entries.sort_by_key(std::fs::DirEntry::file_name);
@@ -164,8 +148,7 @@ fn merge(
             continue;
         };
         if let Some(place) = fields.iter().position(|field| field.row.field == name)
-            && let (Value::Object(mut all), Value::Object(later)) =
-                (fields.remove(place).value, &mut value)
+            && let (Value::Object(mut all), Value::Object(later)) = (fields.remove(place).value, &mut value)
         {
             all.append(later);
             *later = all;

@@ -49,11 +49,7 @@ impl Flag {
     }
 
     pub(super) fn given(&self, text: &str) -> Given {
-        Given {
-            row: self.row,
-            text: text.to_owned(),
-            source: format!("--{}", self.name),
-        }
+        Given { row: self.row, text: text.to_owned(), source: format!("--{}", self.name) }
     }
 }
 

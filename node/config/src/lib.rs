@@ -20,9 +20,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use node_core::config::{
-    CpuManagerPolicy, DEFAULT_HEALTHZ_PORT, DEFAULT_KUBELET_PORT, KubeletConfig, RuntimeConfig,
-};
+use node_core::config::{CpuManagerPolicy, DEFAULT_HEALTHZ_PORT, DEFAULT_KUBELET_PORT, KubeletConfig, RuntimeConfig};
 use node_core::sysctls::UnsafeSysctls;
 use node_core::thresholds::{Signal, Thresholds};
 use serde_json::{Map, Value};
@@ -320,10 +318,7 @@ impl Settings {
             let text = (access.get)(self);
             let is_shown = !row.field.is_empty() && !text.is_empty();
             is_shown.then(|| match row.field.split_once('.') {
-                Some((outer, inner)) => (
-                    outer.to_owned(),
-                    serde_json::json!({inner: row.syntax.json(&text)}),
-                ),
+                Some((outer, inner)) => (outer.to_owned(), serde_json::json!({inner: row.syntax.json(&text)})),
                 None => (row.field.to_owned(), row.syntax.json(&text)),
             })
         });
@@ -343,9 +338,7 @@ pub fn check_argument(name: &str, text: &str, rules: &LabelRules) -> Result<()> 
     if !matches!(name, "config" | "config-dir") {
         add_argument(&mut given, name, text)?;
     }
-    given
-        .iter()
-        .try_for_each(|one| Settings::default().apply(one, rules))
+    given.iter().try_for_each(|one| Settings::default().apply(one, rules))
 }
 
 /// Adds a `--kubelet-arg` to the given values. As with the kubelet, repeating a flag of key-value pairs adds to the earlier pairs.
@@ -367,11 +360,7 @@ fn add_argument(all: &mut Vec<Given>, name: &str, text: &str) -> Result<()> {
         (Some(earlier), Syntax::Pairs(sign)) => {
             earlier.text = syntax::merge_pairs(&earlier.text, text, sign);
         }
-        _ => all.push(Given {
-            row,
-            text: text.to_owned(),
-            source: format!("--kubelet-arg {name}"),
-        }),
+        _ => all.push(Given { row, text: text.to_owned(), source: format!("--kubelet-arg {name}") }),
     }
     Ok(())
 }

@@ -38,9 +38,7 @@ impl Syntax {
             (Self::Pairs(_) | Self::Labels, Value::Object(pairs)) => {
                 let sign = if self == Self::Pairs('<') { '<' } else { '=' };
                 let pairs = pairs.iter().filter(|(_, value)| !value.is_null());
-                pairs
-                    .map(|(key, value)| Ok(format!("{key}{sign}{}", scalar(value)?)))
-                    .collect()
+                pairs.map(|(key, value)| Ok(format!("{key}{sign}{}", scalar(value)?))).collect()
             }
             (Self::List | Self::Pairs(_) | Self::Taints | Self::Priorities, Value::Array(all)) => {
                 all.iter().map(|item| self.item(item)).collect()
@@ -67,11 +65,7 @@ impl Syntax {
             Self::Priorities if item.is_object() => {
                 let period = fields(&["priority", SECONDS])?;
                 let or_zero = |text: &String| {
-                    if text.is_empty() {
-                        "0".into()
-                    } else {
-                        text.clone()
-                    }
+                    if text.is_empty() { "0".into() } else { text.clone() }
                 };
                 Ok(format!("{}={}", or_zero(&period[0]), or_zero(&period[1])))
             }

@@ -7,26 +7,19 @@ use node_core::config::{CgroupDriver, CpuManagerPolicy};
 
 use super::Syntax::{Labels, List, Number, Pairs, Path, Priorities, Switch, Taints, Text};
 use super::values::{
-    add_labels, add_taints, choice, choice_text, cpus, duration, duration_text, enforced, factor,
-    grace_periods, interval, joined, limit, limit_text, number, optional, pairs_text, parsed, path,
-    path_text, plain, policy_options, policy_options_text, priorities, readable_file, reserved,
-    size, size_text, some_text, switch,
+    add_labels, add_taints, choice, choice_text, cpus, duration, duration_text, enforced, factor, grace_periods,
+    interval, joined, limit, limit_text, number, optional, pairs_text, parsed, path, path_text, plain, policy_options,
+    policy_options_text, priorities, readable_file, reserved, size, size_text, some_text, switch,
 };
 use super::{Access, Effect, OwnFlag, Row, Syntax};
 
 const TIME: Syntax = Syntax::Duration;
-const DRIVERS: [(&str, Option<CgroupDriver>); 3] = [
-    ("cgroupfs", Some(CgroupDriver::Cgroupfs)),
-    ("systemd", Some(CgroupDriver::Systemd)),
-    ("", None),
-];
-const POLICIES: [(&str, CpuManagerPolicy); 2] = [
-    ("none", CpuManagerPolicy::None),
-    ("static", CpuManagerPolicy::Static),
-];
+const DRIVERS: [(&str, Option<CgroupDriver>); 3] =
+    [("cgroupfs", Some(CgroupDriver::Cgroupfs)), ("systemd", Some(CgroupDriver::Systemd)), ("", None)];
+const POLICIES: [(&str, CpuManagerPolicy); 2] =
+    [("none", CpuManagerPolicy::None), ("static", CpuManagerPolicy::Static)];
 const SWAP: [(&str, bool); 3] = [("NoSwap", false), ("LimitedSwap", true), ("", false)];
-const VERIFICATION: [(&str, bool); 2] =
-    [("NeverVerifyPreloadedImages", true), ("NeverVerify", false)];
+const VERIFICATION: [(&str, bool); 2] = [("NeverVerifyPreloadedImages", true), ("NeverVerify", false)];
 const PROVIDERS: [(&str, bool); 2] = [("external", true), ("", false)];
 
 /// Builds the accessor for the setting at this field path of `Settings`, from the function that parses it and the function that prints it.
@@ -57,17 +50,8 @@ const fn row(
     access: Access,
     help: &'static str,
 ) -> Row {
-    let own = OwnFlag {
-        name: names[2],
-        value_name,
-        help,
-    };
-    Row {
-        field: names[0],
-        flag: names[1],
-        syntax,
-        effect: Effect::Sets(own, access),
-    }
+    let own = OwnFlag { name: names[2], value_name, help };
+    Row { field: names[0], flag: names[1], syntax, effect: Effect::Sets(own, access) }
 }
 
 /// Returns a setting's three names: its KubeletConfiguration field, and its flag in the kubelet and in Xebec. It is for settings whose flag

@@ -83,17 +83,11 @@ fn later_kubelet_setting_sources_override_earlier_ones_but_labels_and_taints_acc
         ("seccompDefault", json!(false)),
         ("kubeReserved", json!({"cpu": "2", "pid": "9"})),
         ("registerWithTaints", taints),
-        (
-            "evictionHard",
-            json!({"memory.available": "1Gi", "nodefs.available": "2%"}),
-        ),
+        ("evictionHard", json!({"memory.available": "1Gi", "nodefs.available": "2%"})),
     ] {
         assert_eq!(fields[field], expected, "{field}");
     }
-    assert_eq!(
-        json!(settings.config.node_labels),
-        json!({"a": "4", "b": "3"})
-    );
+    assert_eq!(json!(settings.config.node_labels), json!({"a": "4", "b": "3"}));
     assert!(settings.config.static_pod_path.unwrap().is_absolute());
     assert!(format!("{:?}", settings.notices).contains("30.yaml is not read"));
 }
@@ -136,13 +130,8 @@ fn kubeadm_configuration_is_accepted_with_warnings_for_fields_without_effect() {
         values::joined(changed.map(|(field, _)| field)),
         "staticPodPath,cgroupDriver,shutdownGracePeriod,shutdownGracePeriodCriticalPods"
     );
-    let warnings = settings
-        .warnings()
-        .filter_map(|line| line.split(' ').next());
-    assert_eq!(
-        values::joined(warnings),
-        "authentication.x509.clientCAFile,clusterDNS,logging,graceful"
-    );
+    let warnings = settings.warnings().filter_map(|line| line.split(' ').next());
+    assert_eq!(values::joined(warnings), "authentication.x509.clientCAFile,clusterDNS,logging,graceful");
 }
 
 #[test]
@@ -212,8 +201,7 @@ fn unsupported_settings_that_are_safe_to_ignore_give_a_warning() {
         ("reservedMemory: [{numaNode: 0}]", "has no effect: not supported"),
     ];
     for (text, expected) in files {
-        let notices =
-            of_file(&format!("{text}\nport: 1")).map(|settings| (settings.port, settings.notices));
+        let notices = of_file(&format!("{text}\nport: 1")).map(|settings| (settings.port, settings.notices));
         assert!(
             matches!(notices.unwrap(), (1, notices) if matches!(&notices[..], [Notice::Warning(line)] if line.contains(expected))),
             "{text}"
@@ -245,25 +233,10 @@ fn flags_and_files_of_an_existing_kubelet_are_translated_into_xebec_flags() {
     ];
     let arguments = arguments.map(|(name, text)| (name.to_owned(), text.to_owned()));
     let found = translate(&arguments, Vec::new(), &RULES).unwrap();
-    assert_eq!(
-        found.flags,
-        [
-            ("node-name", "edge-1".to_owned()),
-            ("kubelet-port", "10251".to_owned())
-        ]
-    );
-    assert_eq!(
-        found.notes,
-        ["these settings of the kubelet have no effect in Xebec: kubeconfig"]
-    );
-    let named = found
-        .unsupported
-        .iter()
-        .filter_map(|line| line.split(':').next());
-    assert_eq!(
-        values::joined(named),
-        "--kubelet-arg topology-manager-policy,--kubelet-arg max-pods"
-    );
+    assert_eq!(found.flags, [("node-name", "edge-1".to_owned()), ("kubelet-port", "10251".to_owned())]);
+    assert_eq!(found.notes, ["these settings of the kubelet have no effect in Xebec: kubeconfig"]);
+    let named = found.unsupported.iter().filter_map(|line| line.split(':').next());
+    assert_eq!(values::joined(named), "--kubelet-arg topology-manager-policy,--kubelet-arg max-pods");
 }
 
 #[test]

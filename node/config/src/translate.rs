@@ -17,11 +17,7 @@ pub struct Translated {
 
 /// Translates a kubelet's settings into Xebec's flags. `arguments` are the names and values of the kubelet's flags. `files` are read before
 /// the files that the flags name.
-pub fn translate(
-    arguments: &[(String, String)],
-    mut files: Vec<PathBuf>,
-    rules: &LabelRules,
-) -> Result<Translated> {
+pub fn translate(arguments: &[(String, String)], mut files: Vec<PathBuf>, rules: &LabelRules) -> Result<Translated> {
     let mut into = Translated::default();
     let (mut flags, mut drop_ins) = (Vec::new(), Vec::new());
     for (name, text) in arguments {
@@ -30,13 +26,10 @@ pub fn translate(
             "config-dir" => file::add_drop_ins(Path::new(text), &mut drop_ins, &mut Vec::new())
                 .with_context(|| format!("cannot read {text}"))?,
             "hostname-override" => into.flags.push(("node-name", text.to_lowercase())),
-            "node-ip" if !["", "0.0.0.0", "::"].contains(&text.as_str()) => {
-                into.flags.push(("node-ip", text.clone()))
-            }
+            "node-ip" if !["", "0.0.0.0", "::"].contains(&text.as_str()) => into.flags.push(("node-ip", text.clone())),
             _ => {
                 if let Err(error) = add_argument(&mut flags, name, text) {
-                    into.unsupported
-                        .push(format!("--{name} of the kubelet: {error:#}"));
+                    into.unsupported.push(format!("--{name} of the kubelet: {error:#}"));
                 }
             }
         }
@@ -52,25 +45,16 @@ pub fn translate(
             continue;
         }
         match (Settings::default().apply(&given, rules), &row.effect) {
-            (Err(error), _) => into
-                .unsupported
-                .push(format!("{}: {error:#}", given.source)),
+            (Err(error), _) => into.unsupported.push(format!("{}: {error:#}", given.source)),
             (Ok(()), Effect::Sets(flag, _)) => into.flags.push((flag.name, given.text.clone())),
             (Ok(()), Effect::Needless(_) | Effect::FeatureGates) => {
-                needless.push(if row.field.is_empty() {
-                    row.flag
-                } else {
-                    row.field
-                })
+                needless.push(if row.field.is_empty() { row.flag } else { row.field })
             }
             (Ok(()), Effect::Only(..)) => {}
         }
     }
     if !needless.is_empty() {
-        into.notes.push(format!(
-            "these settings of the kubelet have no effect in Xebec: {}",
-            needless.join(", ")
-        ));
+        into.notes.push(format!("these settings of the kubelet have no effect in Xebec: {}", needless.join(", ")));
     }
     Ok(into)
 }

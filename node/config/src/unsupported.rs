@@ -5,26 +5,11 @@
 use super::{Effect, Otherwise, Row, Syntax};
 
 const fn needless(field: &'static str, flag: &'static str, why: &'static str) -> Row {
-    Row {
-        field,
-        flag,
-        syntax: Syntax::Any,
-        effect: Effect::Needless(why),
-    }
+    Row { field, flag, syntax: Syntax::Any, effect: Effect::Needless(why) }
 }
 
-const fn only(
-    field: &'static str,
-    flag: &'static str,
-    accepted: &'static [&'static str],
-    advice: &'static str,
-) -> Row {
-    Row {
-        field,
-        flag,
-        syntax: Syntax::Any,
-        effect: Effect::Only(accepted, advice, Otherwise::Warn),
-    }
+const fn only(field: &'static str, flag: &'static str, accepted: &'static [&'static str], advice: &'static str) -> Row {
+    Row { field, flag, syntax: Syntax::Any, effect: Effect::Only(accepted, advice, Otherwise::Warn) }
 }
 
 /// Creates the table row of a kubelet setting for which Xebec supports only the `accepted` values. Any other value makes the agent fail to
@@ -35,10 +20,7 @@ const fn strict(
     accepted: &'static [&'static str],
     advice: &'static str,
 ) -> Row {
-    Row {
-        effect: Effect::Only(accepted, advice, Otherwise::Refuse),
-        ..only(field, flag, accepted, advice)
-    }
+    Row { effect: Effect::Only(accepted, advice, Otherwise::Refuse), ..only(field, flag, accepted, advice) }
 }
 
 const TRUE: &[&str] = &["true"];
@@ -49,8 +31,7 @@ const EVENTS: &str = "the agent acts on changes as they happen";
 const CERTIFICATES: &str = "the agent gets its certificates from the cluster's CA, and renews them";
 const CREDENTIALS: &str = "the agent gets its credentials by joining with a token";
 const CACHES: &str = "the agent caches reviews for the kubelet's default times";
-const ACCESS: &str =
-    "the agent's API always authenticates and authorizes; --read-only-port serves without that";
+const ACCESS: &str = "the agent's API always authenticates and authorizes; --read-only-port serves without that";
 const RATE: &str = "the agent does not limit this rate";
 const EVENT_RATE: &str = "the agent limits Events for each object";
 const PROFILING: &str = "the agent has no profiling or debug flags endpoints";

@@ -45,10 +45,7 @@ pub(super) fn joined<T: Display>(all: impl IntoIterator<Item = T>) -> String {
 
 pub(super) fn factor(text: &str) -> Result<Option<f64>> {
     let factor = text.parse().ok().filter(|f: &f64| *f > 0.0 && *f <= 1.0);
-    ensure!(
-        factor.is_some() || text.is_empty(),
-        "expected a number above 0 and at most 1, such as 0.9"
-    );
+    ensure!(factor.is_some() || text.is_empty(), "expected a number above 0 and at most 1, such as 0.9");
     Ok(factor)
 }
 
@@ -103,10 +100,7 @@ pub(super) fn duration_text(duration: &Duration) -> String {
 
 pub(super) fn interval(text: &str, least_seconds: u64) -> Result<Duration> {
     let interval = duration(text)?;
-    ensure!(
-        interval.as_secs() >= least_seconds,
-        "must be at least {least_seconds}s"
-    );
+    ensure!(interval.as_secs() >= least_seconds, "must be at least {least_seconds}s");
     Ok(interval)
 }
 
@@ -154,14 +148,9 @@ pub(super) fn reserved(text: &str) -> Result<Reserved> {
     let mut all = BTreeMap::new();
     for pair in complete_pairs(text) {
         let (resource, amount) = pair?;
-        ensure!(
-            RESOURCES.contains(&resource),
-            "cannot reserve {resource:?}, only {}",
-            RESOURCES.join(", ")
-        );
+        ensure!(RESOURCES.contains(&resource), "cannot reserve {resource:?}, only {}", RESOURCES.join(", "));
         let quantity = Quantity::parse(amount).ok().filter(|q| q.sign() >= 0);
-        let quantity = quantity
-            .with_context(|| format!("{resource}: {amount:?} is no quantity like 500m or 1Gi"))?;
+        let quantity = quantity.with_context(|| format!("{resource}: {amount:?} is no quantity like 500m or 1Gi"))?;
         ensure!(
             resource == "cpu" || !amount.ends_with('m'),
             "{resource}: \"m\" means thousandths; megabytes are \"Mi\""
@@ -175,9 +164,7 @@ pub(super) fn enforced(text: &str) -> Result<Vec<String>> {
     match items(text).collect::<Vec<_>>()[..] {
         [] | ["none"] => Ok(Vec::new()),
         ["pods"] => Ok(vec!["pods".into()]),
-        _ => bail!(
-            "only `pods` or `none` is supported; limit the system's services in their systemd units"
-        ),
+        _ => bail!("only `pods` or `none` is supported; limit the system's services in their systemd units"),
     }
 }
 
@@ -226,10 +213,7 @@ pub(super) fn policy_options(text: &str) -> Result<CpuManagerPolicyOptions> {
 }
 
 pub(super) fn policy_options_text(options: &CpuManagerPolicyOptions) -> String {
-    let all = [
-        (FULL_CORES, options.full_pcpus_only),
-        (STRICT, options.strict_cpu_reservation),
-    ];
+    let all = [(FULL_CORES, options.full_pcpus_only), (STRICT, options.strict_cpu_reservation)];
     pairs_text(all.into_iter().filter(|(_, on)| *on))
 }
 
@@ -241,11 +225,7 @@ fn check_label(key: &str, value: &str, rules: &LabelRules) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn add_labels(
-    labels: &mut BTreeMap<String, String>,
-    text: &str,
-    rules: &LabelRules,
-) -> Result<()> {
+pub(super) fn add_labels(labels: &mut BTreeMap<String, String>, text: &str, rules: &LabelRules) -> Result<()> {
     for (key, value) in pairs(text, '=') {
         let value = value.unwrap_or_default();
         check_label(key, value, rules)?;
@@ -259,11 +239,7 @@ pub(super) fn add_labels(
 }
 
 /// Parses taints and adds them to `taints`. A later taint replaces one with the same key and effect.
-pub(super) fn add_taints(
-    taints: &mut Vec<NodeTaint>,
-    text: &str,
-    rules: &LabelRules,
-) -> Result<()> {
+pub(super) fn add_taints(taints: &mut Vec<NodeTaint>, text: &str, rules: &LabelRules) -> Result<()> {
     for item in items(text) {
         let parts = item.rsplit_once(':');
         let parts = parts.filter(|(_, effect)| EFFECTS.contains(effect));
@@ -274,11 +250,7 @@ pub(super) fn add_taints(
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         check_label(key, value, rules)?;
         taints.retain(|taint| taint.key != key || taint.effect != effect);
-        taints.push(NodeTaint {
-            key: key.to_owned(),
-            value: value.to_owned(),
-            effect: effect.to_owned(),
-        });
+        taints.push(NodeTaint { key: key.to_owned(), value: value.to_owned(), effect: effect.to_owned() });
     }
     Ok(())
 }

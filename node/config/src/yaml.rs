@@ -3,9 +3,7 @@
 use std::fmt;
 
 use anyhow::{Result, anyhow};
-use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor,
-};
+use serde::de::{Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
 /// Parses a YAML or JSON document, and keeps its numbers and booleans as the strings that were written.
@@ -19,8 +17,7 @@ pub fn parse(text: &str) -> Result<(Value, Value)> {
         Value::Null
     } else {
         // The snippet would show the lines nearby, which may hold keys and tokens.
-        serde_saphyr::from_str(text)
-            .map_err(|error| anyhow!("this is not YAML: {}", error.without_snippet()))?
+        serde_saphyr::from_str(text).map_err(|error| anyhow!("this is not YAML: {}", error.without_snippet()))?
     };
     // A scalar with a tag is no text; it means what its tag says.
     let written = as_written(text, &typed).unwrap_or_else(|_| typed.clone());
@@ -30,9 +27,7 @@ pub fn parse(text: &str) -> Result<(Value, Value)> {
 /// Parses the YAML `text` a second time, and keeps every number and boolean as the string that was written. `typed` is the result of the
 /// first parse, and guides the second.
 fn as_written(text: &str, typed: &Value) -> Result<Value, serde_saphyr::Error> {
-    serde_saphyr::with_deserializer_from_str(text, |document| {
-        TypedSeed(typed).deserialize(document)
-    })
+    serde_saphyr::with_deserializer_from_str(text, |document| TypedSeed(typed).deserialize(document))
 }
 
 /// A deserialization seed for parsing a YAML document a second time, guided by the value from the first parse. The guide is needed because

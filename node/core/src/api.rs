@@ -49,19 +49,11 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub fn new(
-        urls: &[String],
-        ca: Pem,
-        identity: Identity,
-        health: &Health,
-    ) -> Result<Clients, AgentError> {
+    pub fn new(urls: &[String], ca: Pem, identity: Identity, health: &Health) -> Result<Clients, AgentError> {
         let connector = Connector::new(Servers::parse(urls)?, ca, identity)?;
         let checks = Checks {
             heartbeats: check(health),
-            requests: health.check(
-                "api-requests",
-                "see `xebec status` on a master, and its log",
-            ),
+            requests: health.check("api-requests", "see `xebec status` on a master, and its log"),
         };
         checks.requests.pass();
         Ok(Clients {
@@ -73,11 +65,7 @@ impl Clients {
 }
 
 /// Creates a client of the Kubernetes API, and returns it with the list of API servers that it may use.
-pub fn client(
-    urls: &[String],
-    ca: Pem,
-    identity: Identity,
-) -> Result<(kube::Client, Servers), AgentError> {
+pub fn client(urls: &[String], ca: Pem, identity: Identity) -> Result<(kube::Client, Servers), AgentError> {
     let connector = Connector::new(Servers::parse(urls)?, ca, identity)?;
     Ok((pooled(connector.clone(), None), connector.servers))
 }
@@ -131,9 +119,7 @@ fn pooled(connector: Connector, checks: Option<Checks>) -> kube::Client {
 }
 
 /// Runs a call with the heartbeat timeout, which is shorter than that of other requests.
-pub async fn with_heartbeat_timeout<T>(
-    call: impl Future<Output = kube::Result<T>>,
-) -> kube::Result<T> {
+pub async fn with_heartbeat_timeout<T>(call: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
     let late = |_| kube::Error::Service(format!("no response within {HEARTBEAT_TIMEOUT:?}").into());
     let outcome = tokio::time::timeout(HEARTBEAT_TIMEOUT, call).await;
     outcome.map_err(late)?
@@ -149,10 +135,9 @@ pub fn report(check: &Check, what: &str, error: &kube::Error) {
             format_args!("no master is trusted: {cause}"),
             "set the clock of this machine, or that of the masters",
         ),
-        None if cause.contains(NO_DESCRIPTORS) => check.fail_with_fix(
-            format_args!("no connection to a master can be opened: {cause}"),
-            NO_DESCRIPTORS_FIX,
-        ),
+        None if cause.contains(NO_DESCRIPTORS) => {
+            check.fail_with_fix(format_args!("no connection to a master can be opened: {cause}"), NO_DESCRIPTORS_FIX)
+        }
         None => check.fail(format_args!("no master responds: {cause}")),
         Some(401) => check.fail_with_fix(
             "the master does not accept this node's certificate",

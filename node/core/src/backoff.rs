@@ -24,10 +24,7 @@ impl Backoff {
     /// attempt necessary, such as a container's exit.
     pub fn next(previous: Option<Backoff>, event: Timestamp, now: Timestamp) -> Backoff {
         let recent = previous.filter(|previous| !previous.expired(event));
-        Backoff {
-            failures: recent.map_or(1, |recent| recent.failures.saturating_add(1)),
-            updated: now,
-        }
+        Backoff { failures: recent.map_or(1, |recent| recent.failures.saturating_add(1)), updated: now }
     }
 
     /// Returns when the backoff ends for a failure that happened at the time `event`, or `None` if a retry need not wait.
@@ -68,15 +65,9 @@ mod tests {
             backoff = Backoff::next(Some(backoff), at(i), at(i));
             seen.push(format_duration(backoff.delay()));
         }
-        assert_eq!(
-            seen,
-            ["10s", "20s", "40s", "1m20s", "2m40s", "5m0s", "5m0s"]
-        );
+        assert_eq!(seen, ["10s", "20s", "40s", "1m20s", "2m40s", "5m0s", "5m0s"]);
         assert_eq!(Backoff::next(Some(backoff), at(606), at(606)).delay(), MAX);
-        assert_eq!(
-            Backoff::next(Some(backoff), at(607), at(607)).delay(),
-            INITIAL
-        );
+        assert_eq!(Backoff::next(Some(backoff), at(607), at(607)).delay(), INITIAL);
     }
 
     #[test]

@@ -18,8 +18,8 @@ use node_network::{Backend, ProxyMode};
 use tokio::sync::watch;
 
 pub use self::kubelet::{
-    CgroupDriver, CpuManagerPolicy, CpuManagerPolicyOptions, KubeletConfig, PriorityGracePeriod,
-    Reserved, RuntimeConfig,
+    CgroupDriver, CpuManagerPolicy, CpuManagerPolicyOptions, KubeletConfig, PriorityGracePeriod, Reserved,
+    RuntimeConfig,
 };
 use crate::sysctls::UnsafeSysctls;
 
@@ -43,8 +43,9 @@ impl Pem {
     /// Returns the PEM text, reading it from its file if it is not inline.
     pub fn read(&self) -> std::io::Result<Vec<u8>> {
         match self {
-            Pem::Path(path) => std::fs::read(path)
-                .map_err(|e| std::io::Error::new(e.kind(), format!("{}: {e}", path.display()))),
+            Pem::Path(path) => {
+                std::fs::read(path).map_err(|e| std::io::Error::new(e.kind(), format!("{}: {e}", path.display())))
+            }
             Pem::Inline(text) => Ok(text.clone().into_bytes()),
         }
     }
@@ -89,15 +90,10 @@ impl std::fmt::Display for NodeTaint {
 /// A function that reads a static pod's manifest from a file, and decodes, defaults and validates it. Its arguments are the file's path and
 /// the node's name.
 pub type ReadStaticPod =
-    fn(
-        &std::path::Path,
-        &str,
-    ) -> Result<k8s_openapi::api::core::v1::Pod, Box<dyn std::error::Error + Send + Sync>>;
+    fn(&std::path::Path, &str) -> Result<k8s_openapi::api::core::v1::Pod, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Encodes a pod as a protobuf message, without an envelope.
-pub type EncodePod = fn(
-    &k8s_openapi::api::core::v1::Pod,
-) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>>;
+pub type EncodePod = fn(&k8s_openapi::api::core::v1::Pod) -> Result<Vec<u8>, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Everything an agent needs to run.
 #[derive(Debug, Clone)]

@@ -12,9 +12,7 @@ use std::time::Duration;
 use dyn_async::dyn_async;
 use event_recorder::{EventType, Occurrence, Options, Sink, WriteError, Writer};
 use features::KubernetesVersion;
-use k8s_openapi::api::core::v1::{
-    Container, Event, Node, ObjectReference, PersistentVolumeClaim, Pod,
-};
+use k8s_openapi::api::core::v1::{Container, Event, Node, ObjectReference, PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::Value;
@@ -38,12 +36,7 @@ pub struct Recorder {
 
 impl Recorder {
     /// Creates a recorder with `host` as the source of its Events, and starts the task that sends them.
-    pub fn start(
-        client: kube::Client,
-        host: &str,
-        node: watch::Receiver<Arc<Node>>,
-        tasks: &Tasks,
-    ) -> Recorder {
+    pub fn start(client: kube::Client, host: &str, node: watch::Receiver<Arc<Node>>, tasks: &Tasks) -> Recorder {
         let options = Options {
             component: "kubelet",
             host: Some(host.into()),
@@ -52,18 +45,12 @@ impl Recorder {
         };
         let (recorder, writer) = event_recorder::Recorder::new(Box::new(ApiSink(client)), options);
         tasks.keep_running("events", writer, Writer::run);
-        Recorder {
-            events: Some(recorder),
-            node: Some(node),
-        }
+        Recorder { events: Some(recorder), node: Some(node) }
     }
 
     /// A recorder that discards everything, for tests.
     pub fn silent() -> Recorder {
-        Recorder {
-            events: None,
-            node: None,
-        }
+        Recorder { events: None, node: None }
     }
 
     fn push(&self, mut occurrence: Occurrence) {
@@ -74,25 +61,13 @@ impl Recorder {
     }
 
     /// Records a Normal Event about a pod, or one of its containers.
-    pub fn normal(
-        &self,
-        pod: &Pod,
-        container: Option<&str>,
-        reason: &'static str,
-        message: impl Into<String>,
-    ) {
+    pub fn normal(&self, pod: &Pod, container: Option<&str>, reason: &'static str, message: impl Into<String>) {
         let about = pod_reference(pod, container);
         self.push(occurrence(about, false, reason.into(), message.into()));
     }
 
     /// Records a Warning Event about a pod, or one of its containers.
-    pub fn warning(
-        &self,
-        pod: &Pod,
-        container: Option<&str>,
-        reason: impl Into<String>,
-        message: impl Into<String>,
-    ) {
+    pub fn warning(&self, pod: &Pod, container: Option<&str>, reason: impl Into<String>, message: impl Into<String>) {
         let about = pod_reference(pod, container);
         self.push(occurrence(about, true, reason.into(), message.into()));
     }
@@ -117,13 +92,7 @@ impl Recorder {
     }
 
     /// Records an Event about a PersistentVolumeClaim.
-    pub fn claim(
-        &self,
-        claim: &PersistentVolumeClaim,
-        warning: bool,
-        reason: &'static str,
-        message: String,
-    ) {
+    pub fn claim(&self, claim: &PersistentVolumeClaim, warning: bool, reason: &'static str, message: String) {
         let metadata = &claim.metadata;
         let object = ObjectReference {
             api_version: Some("v1".into()),
@@ -139,13 +108,7 @@ impl Recorder {
 
     /// Records an Event about the node. The Event's object reference has the node's name in place of its uid if the Kubernetes version is
     /// older than 1.37, or if the Node object is not known yet.
-    pub fn node(
-        &self,
-        name: &str,
-        warning: bool,
-        reason: &'static str,
-        message: impl Into<String>,
-    ) {
+    pub fn node(&self, name: &str, warning: bool, reason: &'static str, message: impl Into<String>) {
         let has_uid = features::current().version() >= KubernetesVersion::V1_37;
         let node = self.node.as_ref().filter(|_| has_uid);
         let uid = node.and_then(|node| node.borrow().metadata.uid.clone());
@@ -182,19 +145,10 @@ fn pod_reference(pod: &Pod, container: Option<&str>) -> ObjectReference {
     }
 }
 
-fn occurrence(
-    regarding: ObjectReference,
-    warning: bool,
-    reason: String,
-    message: String,
-) -> Occurrence {
+fn occurrence(regarding: ObjectReference, warning: bool, reason: String, message: String) -> Occurrence {
     Occurrence {
         regarding,
-        event_type: if warning {
-            EventType::Warning
-        } else {
-            EventType::Normal
-        },
+        event_type: if warning { EventType::Warning } else { EventType::Normal },
         reason,
         message,
         annotations: None,
@@ -205,10 +159,7 @@ fn occurrence(
 struct ApiSink(kube::Client);
 
 fn failed(error: kube::Error) -> WriteError {
-    WriteError {
-        code: api::code(&error),
-        message: api::message(&error),
-    }
+    WriteError { code: api::code(&error), message: api::message(&error) }
 }
 
 #[dyn_async]
@@ -221,9 +172,7 @@ impl Sink for ApiSink {
 
     async fn patch(&self, namespace: &str, name: &str, patch: Value) -> Result<(), WriteError> {
         let events: Api<Event> = Api::namespaced(self.0.clone(), namespace);
-        let patched = events
-            .patch(name, &PatchParams::default(), &Patch::Merge(patch))
-            .await;
+        let patched = events.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await;
         patched.map(drop).map_err(failed)
     }
 

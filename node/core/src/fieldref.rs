@@ -5,9 +5,7 @@
 use std::sync::LazyLock;
 
 use corev1_helpers::quantity::{milli, value};
-use k8s_openapi::api::core::v1::{
-    ObjectFieldSelector, Pod, ResourceFieldSelector, ResourceRequirements,
-};
+use k8s_openapi::api::core::v1::{ObjectFieldSelector, Pod, ResourceFieldSelector, ResourceRequirements};
 use regex::{Captures, Regex};
 
 use crate::spec;
@@ -36,11 +34,7 @@ pub enum FieldRefError {
 }
 
 /// Returns the value of the pod field that a downward API selector names, as text.
-pub fn field(
-    pod: &Pod,
-    selector: &ObjectFieldSelector,
-    node: &NodeFields,
-) -> Result<String, FieldRefError> {
+pub fn field(pod: &Pod, selector: &ObjectFieldSelector, node: &NodeFields) -> Result<String, FieldRefError> {
     let path = selector.field_path.as_str();
     let spec = pod.spec.as_ref();
     let metadata = &pod.metadata;
@@ -50,11 +44,7 @@ pub fn field(
             "metadata.annotations" => &metadata.annotations,
             _ => return Err(FieldRefError::UnsupportedPath(path.into())),
         };
-        return Ok(map
-            .as_ref()
-            .and_then(|m| m.get(key))
-            .cloned()
-            .unwrap_or_default());
+        return Ok(map.as_ref().and_then(|m| m.get(key)).cloned().unwrap_or_default());
     }
     Ok(match path {
         "metadata.name" => spec::name(pod).into(),
@@ -63,9 +53,7 @@ pub fn field(
         "metadata.labels" => format_map(metadata.labels.as_ref()),
         "metadata.annotations" => format_map(metadata.annotations.as_ref()),
         "spec.nodeName" => spec.and_then(|s| s.node_name.clone()).unwrap_or_default(),
-        "spec.serviceAccountName" => spec
-            .and_then(|s| s.service_account_name.clone())
-            .unwrap_or_default(),
+        "spec.serviceAccountName" => spec.and_then(|s| s.service_account_name.clone()).unwrap_or_default(),
         "status.hostIP" => node.host_ips.first().cloned().unwrap_or_default(),
         "status.hostIPs" => node.host_ips.join(","),
         "status.podIP" => node.pod_ips.first().cloned().unwrap_or_default(),
@@ -81,11 +69,7 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
 
 /// Formats a map as `key="value"` lines, sorted by key.
 fn format_map(map: Option<&std::collections::BTreeMap<String, String>>) -> String {
-    map.into_iter()
-        .flatten()
-        .map(|(k, v)| format!("{k}={}", quote(v)))
-        .collect::<Vec<_>>()
-        .join("\n")
+    map.into_iter().flatten().map(|(k, v)| format!("{k}={}", quote(v))).collect::<Vec<_>>().join("\n")
 }
 
 /// Quotes text as Go's `%q` does, which is the format that applications parse. Letters of every script are left unescaped.
@@ -99,9 +83,7 @@ pub fn quote(text: &str) -> String {
         code @ ..0x1_0000 => format!("\\u{code:04x}"),
         code => format!("\\U{code:08x}"),
     };
-    let escaped = ESCAPED.replace_all(text, |found: &Captures<'_>| {
-        found[0].chars().map(escape).collect::<String>()
-    });
+    let escaped = ESCAPED.replace_all(text, |found: &Captures<'_>| found[0].chars().map(escape).collect::<String>());
     format!("\"{escaped}\"")
 }
 
@@ -112,13 +94,8 @@ pub fn resource(
     own_name: &str,
     node: &NodeFields,
 ) -> Result<String, FieldRefError> {
-    let name = selector
-        .container_name
-        .as_deref()
-        .filter(|n| !n.is_empty())
-        .unwrap_or(own_name);
-    let container = spec::any_container(pod, name)
-        .ok_or_else(|| FieldRefError::ContainerNotFound(name.into()))?;
+    let name = selector.container_name.as_deref().filter(|n| !n.is_empty()).unwrap_or(own_name);
+    let container = spec::any_container(pod, name).ok_or_else(|| FieldRefError::ContainerNotFound(name.into()))?;
     let unsupported = || FieldRefError::UnsupportedResource(selector.resource.clone());
     let (kind, resource) = selector.resource.split_once('.').ok_or_else(unsupported)?;
     let per = if resource == "cpu" { 1000 } else { 1 };
@@ -156,37 +133,15 @@ mod tests {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "labels": {"b": "x\"y", "a": "1"}},
             "spec": {"containers": [{"name": "c", "resources": {"limits": {"cpu": "1500m"}, "requests": {"memory": "64Mi"}}}]}}))
         .expect("a pod");
-        let node = NodeFields {
-            memory_bytes: 1 << 30,
-            ..Default::default()
-        };
-        let of = |path: &str| {
-            field(
-                &pod,
-                &ObjectFieldSelector {
-                    field_path: path.into(),
-                    ..Default::default()
-                },
-                &node,
-            )
-        };
+        let node = NodeFields { memory_bytes: 1 << 30, ..Default::default() };
+        let of =
+            |path: &str| field(&pod, &ObjectFieldSelector { field_path: path.into(), ..Default::default() }, &node);
         assert_eq!(of("metadata.labels"), Ok("a=\"1\"\nb=\"x\\\"y\"".into()));
         assert_eq!(of("metadata.labels['a']"), Ok("1".into()));
         assert!(of("spec.nonsense").is_err());
         let amount = |name: &str, divisor: &str| {
-            let divisor = Some(k8s_openapi::apimachinery::pkg::api::resource::Quantity(
-                divisor.into(),
-            ));
-            resource(
-                &pod,
-                &ResourceFieldSelector {
-                    resource: name.into(),
-                    divisor,
-                    ..Default::default()
-                },
-                "c",
-                &node,
-            )
+            let divisor = Some(k8s_openapi::apimachinery::pkg::api::resource::Quantity(divisor.into()));
+            resource(&pod, &ResourceFieldSelector { resource: name.into(), divisor, ..Default::default() }, "c", &node)
         };
         assert_eq!(amount("limits.cpu", "1"), Ok("2".into()));
         assert_eq!(amount("limits.cpu", "1m"), Ok("1500".into()));
@@ -213,10 +168,7 @@ mod tests {
         let containers = json!([{"name": "a"}, {"name": "b", "resources": limits("32")}]);
         let pod = json!({"spec": {"resources": limits("64"), "containers": containers}});
         let pod: Pod = serde_json::from_value(pod).expect("a pod");
-        let selector = ResourceFieldSelector {
-            resource: "limits.memory".into(),
-            ..Default::default()
-        };
+        let selector = ResourceFieldSelector { resource: "limits.memory".into(), ..Default::default() };
         let of = |name| resource(&pod, &selector, name, &NodeFields::default());
         assert_eq!([of("a"), of("b")], [Ok("64".into()), Ok("32".into())]);
     }

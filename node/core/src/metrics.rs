@@ -14,19 +14,13 @@ use parking_lot::Mutex;
 pub use timed::Timed;
 
 /// Histogram bucket bounds, in seconds, for operations that are usually short.
-const SHORT_BUCKETS: [f64; 13] = [
-    0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
-];
+const SHORT_BUCKETS: [f64; 13] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 /// Histogram bucket bounds for operations that may have to pull images.
-const LONG_BUCKETS: [f64; 16] = [
-    0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0, 900.0, 3600.0,
-];
+const LONG_BUCKETS: [f64; 16] =
+    [0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0, 900.0, 3600.0];
 
-static RUNTIME: CounterVec<1> = Kubelet.counter(
-    "kubelet_runtime_operations_total",
-    "Calls to the container runtime",
-    ["operation_type"],
-);
+static RUNTIME: CounterVec<1> =
+    Kubelet.counter("kubelet_runtime_operations_total", "Calls to the container runtime", ["operation_type"]);
 static RUNTIME_ERRORS: CounterVec<1> = Kubelet.counter(
     "kubelet_runtime_operations_errors_total",
     "Calls to the container runtime that failed",
@@ -55,18 +49,10 @@ static TERMINATIONS: CounterVec<3> = Kubelet.counter(
     "Containers that have ended",
     ["container_type", "exit_code", "reason"],
 );
-static RELIST: HistogramVec<0> = Kubelet.histogram(
-    "kubelet_pleg_relist_duration_seconds",
-    "Duration of a PLEG relist",
-    [],
-    &SHORT_BUCKETS,
-);
-static RELIST_INTERVAL: HistogramVec<0> = Kubelet.histogram(
-    "kubelet_pleg_relist_interval_seconds",
-    "Interval between PLEG relists",
-    [],
-    &SHORT_BUCKETS,
-);
+static RELIST: HistogramVec<0> =
+    Kubelet.histogram("kubelet_pleg_relist_duration_seconds", "Duration of a PLEG relist", [], &SHORT_BUCKETS);
+static RELIST_INTERVAL: HistogramVec<0> =
+    Kubelet.histogram("kubelet_pleg_relist_interval_seconds", "Interval between PLEG relists", [], &SHORT_BUCKETS);
 static STORAGE: HistogramVec<4> = Kubelet.histogram(
     "storage_operation_duration_seconds",
     "Time to set up a volume",
@@ -79,21 +65,12 @@ static DRIVERS: HistogramVec<4> = Kubelet.histogram(
     ["driver_name", "grpc_status_code", "method_name", "migrated"],
     &SHORT_BUCKETS,
 );
-static IMAGE_VOLUMES: CounterVec<0> = Kubelet.counter(
-    "kubelet_image_volume_requested_total",
-    "Image volumes requested",
-    [],
-);
-static IMAGE_VOLUMES_MOUNTED: CounterVec<0> = Kubelet.counter(
-    "kubelet_image_volume_mounted_succeed_total",
-    "Image volumes mounted",
-    [],
-);
-static IMAGE_VOLUME_ERRORS: CounterVec<0> = Kubelet.counter(
-    "kubelet_image_volume_mounted_errors_total",
-    "Image volumes that failed to mount",
-    [],
-);
+static IMAGE_VOLUMES: CounterVec<0> =
+    Kubelet.counter("kubelet_image_volume_requested_total", "Image volumes requested", []);
+static IMAGE_VOLUMES_MOUNTED: CounterVec<0> =
+    Kubelet.counter("kubelet_image_volume_mounted_succeed_total", "Image volumes mounted", []);
+static IMAGE_VOLUME_ERRORS: CounterVec<0> =
+    Kubelet.counter("kubelet_image_volume_mounted_errors_total", "Image volumes that failed to mount", []);
 static IMAGES_COLLECTED: CounterVec<1> = Kubelet.counter(
     "kubelet_image_garbage_collected_total",
     "Images that garbage collection has deleted, by reason",
@@ -126,9 +103,7 @@ pub fn register() {
 /// Records a completed call to the container runtime.
 fn runtime_called(operation_type: &'static str, failed: bool, took: Duration) {
     RUNTIME.with([operation_type]).inc();
-    RUNTIME_TIME
-        .with([operation_type])
-        .observe(took.as_secs_f64());
+    RUNTIME_TIME.with([operation_type]).observe(took.as_secs_f64());
     if failed {
         RUNTIME_ERRORS.with([operation_type]).inc();
     }
@@ -136,25 +111,19 @@ fn runtime_called(operation_type: &'static str, failed: bool, took: Duration) {
 
 /// Counts a terminated container. Called when the pod's status first shows the termination.
 pub fn container_terminated(container_type: &'static str, exit_code: i32, reason: &str) {
-    TERMINATIONS
-        .with([container_type, &exit_code.to_string(), reason])
-        .inc();
+    TERMINATIONS.with([container_type, &exit_code.to_string(), reason]).inc();
 }
 
 /// Records a request to the API server. `code` is `None` if there was no response.
 fn api_called(method: &http::Method, host: &str, code: Option<http::StatusCode>, took: Duration) {
     let code = code.as_ref().map_or("<error>", |code| code.as_str());
     API.with([code, host, method.as_str()]).inc();
-    API_TIME
-        .with([host, method.as_str()])
-        .observe(took.as_secs_f64());
+    API_TIME.with([host, method.as_str()]).observe(took.as_secs_f64());
 }
 
 /// Records the duration of one iteration of a pod worker; `operation_type` is `sync` or `terminating`.
 pub fn pod_worked(operation_type: &'static str, took: Duration) {
-    POD_WORKERS
-        .with([operation_type])
-        .observe(took.as_secs_f64());
+    POD_WORKERS.with([operation_type]).observe(took.as_secs_f64());
 }
 
 /// Records the time from a pod's `startTime` until its phase became `Running`.
@@ -176,17 +145,13 @@ pub fn relisted(begun: Instant) {
 pub fn volume_set_up(plugin: &str, ok: bool, took: Duration) {
     let status = if ok { "success" } else { "fail-unknown" };
     let plugin = format!("kubernetes.io/{plugin}");
-    STORAGE
-        .with(["false", "volume_mount", status, &plugin])
-        .observe(took.as_secs_f64());
+    STORAGE.with(["false", "volume_mount", status, &plugin]).observe(took.as_secs_f64());
 }
 
 /// Records a call to a volume driver, with its gRPC status code.
 pub fn driver_called(driver: &str, method: &str, code: tonic::Code, took: Duration) {
     let method = format!("/csi.v1.Node/{method}");
-    DRIVERS
-        .with([driver, &code_name(code), &method, "false"])
-        .observe(took.as_secs_f64());
+    DRIVERS.with([driver, &code_name(code), &method, "false"]).observe(took.as_secs_f64());
 }
 
 /// Returns the name of a gRPC status code as Go prints it.

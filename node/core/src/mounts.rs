@@ -72,9 +72,7 @@ pub fn at(path: &Path) -> Result<Option<Mount>, MountError> {
 pub fn is_mount_point(path: &Path) -> Result<bool, MountError> {
     const ROOT: StatxAttributes = StatxAttributes::MOUNT_ROOT;
     match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()) {
-        Ok(about) if about.stx_attributes_mask.contains(ROOT) => {
-            Ok(about.stx_attributes.contains(ROOT))
-        }
+        Ok(about) if about.stx_attributes_mask.contains(ROOT) => Ok(about.stx_attributes.contains(ROOT)),
         _ => Ok(at(path)?.is_some()),
     }
 }
@@ -84,9 +82,8 @@ fn parse(line: &str) -> Option<Mount> {
     let own: Vec<&str> = own.split(' ').collect();
     let of_all: Vec<&str> = of_all.split(' ').collect();
     // After an error, ext4 of newer kernels says `rw,emergency_ro`.
-    let is_read_only = |options: Option<&&str>| {
-        options.is_some_and(|o| o.split(',').any(|o| o == "ro" || o == "emergency_ro"))
-    };
+    let is_read_only =
+        |options: Option<&&str>| options.is_some_and(|o| o.split(',').any(|o| o == "ro" || o == "emergency_ro"));
     Some(Mount {
         id: own.first()?.parse().ok()?,
         parent: own.get(1)?.parse().ok()?,
@@ -101,20 +98,13 @@ fn parse(line: &str) -> Option<Mount> {
 
 /// Decodes the octal escapes with which the kernel writes whitespace in the paths of the mount table.
 fn unescape(text: &str) -> String {
-    text.replace("\\040", " ")
-        .replace("\\011", "\t")
-        .replace("\\012", "\n")
-        .replace("\\134", "\\")
+    text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }
 
 /// Creates a directory or an empty file to mount on. If the path already exists, it is not opened, since something may be mounted on it.
 pub fn create_mount_point(path: &Path, is_directory: bool) -> io::Result<()> {
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-    let created = if is_directory {
-        std::fs::create_dir(path)
-    } else {
-        std::fs::File::create_new(path).map(drop)
-    };
+    let created = if is_directory { std::fs::create_dir(path) } else { std::fs::File::create_new(path).map(drop) };
     match created {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         created => created,
@@ -124,17 +114,10 @@ pub fn create_mount_point(path: &Path, is_directory: bool) -> io::Result<()> {
 /// Bind-mounts `from` at the existing path `to`, unless something is already mounted there.
 pub fn bind(from: &Path, to: &Path, read_only: bool) -> Result<(), MountError> {
     let found = at(to)?;
-    if found
-        .as_ref()
-        .is_some_and(|mount| mount.read_only || !read_only)
-    {
+    if found.as_ref().is_some_and(|mount| mount.read_only || !read_only) {
         return Ok(());
     }
-    let failed = |source| MountError::Bind {
-        from: from.into(),
-        to: to.into(),
-        source,
-    };
+    let failed = |source| MountError::Bind { from: from.into(), to: to.into(), source };
     if found.is_none() {
         let flags = MsFlags::MS_BIND;
         nix::mount::mount(Some(from), to, NONE, flags, NONE).map_err(failed)?;
@@ -164,11 +147,7 @@ fn restrictions(path: &Path) -> MsFlags {
 /// the mount point.
 pub fn unmount(path: &Path) -> Result<(), MountError> {
     let tree = below(path)?;
-    if tree.iter().any(|mount| mount.point == path) {
-        unmount_trees(&tree)
-    } else {
-        Ok(())
-    }
+    if tree.iter().any(|mount| mount.point == path) { unmount_trees(&tree) } else { Ok(()) }
 }
 
 /// Unmounts everything below a directory. A mount at the directory itself stays.
@@ -187,15 +166,12 @@ fn unmount_trees(mounts: &[Mount]) -> Result<(), MountError> {
         let tree;
         (tree, rest) = rest.split_at(rest.partition_point(|mount| mount.point.starts_with(root)));
         // Below a directory that is bound to itself, such as `/run/netns`, the table also lists a hidden copy of each mount.
-        let first_child = tree
-            .iter()
-            .find(|mount| tree.iter().any(|other| other.id == mount.parent));
+        let first_child = tree.iter().find(|mount| tree.iter().any(|other| other.id == mount.parent));
         outcome = outcome.and(match first_child {
             None => detach(root),
             // The lower of two stacked mounts has no path by which it could be made private.
             Some(child) if child.point == *root => remove_busy_mount_point(root),
-            Some(_) => remove_busy_mount_point(root)
-                .or_else(|_| make_private(root).and_then(|()| detach(root))),
+            Some(_) => remove_busy_mount_point(root).or_else(|_| make_private(root).and_then(|()| detach(root))),
         });
     }
     outcome
@@ -207,8 +183,7 @@ fn remove_busy_mount_point(point: &Path) -> Result<(), MountError> {
     // The directory has several paths if the data directory is a bind mount.
     let is_here = |mount: &Mount| {
         let parents = mount.point.parent().zip(point.parent());
-        mount.point.file_name() == point.file_name()
-            && parents.is_some_and(|(a, b)| same_file(a, b))
+        mount.point.file_name() == point.file_name() && parents.is_some_and(|(a, b)| same_file(a, b))
     };
     let in_own_namespace = || {
         let root = Path::new("/");
@@ -257,10 +232,7 @@ fn remove_mount_point(path: &Path) -> Result<(), MountError> {
     };
     match removed {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(MountError::RemoveMountPoint {
-                path: path.into(),
-                source: error,
-            })
+            Err(MountError::RemoveMountPoint { path: path.into(), source: error })
         }
         _ => Ok(()),
     }
@@ -275,10 +247,7 @@ fn detach(point: &Path) -> Result<(), MountError> {
 }
 
 fn unmount_error(point: &Path) -> impl FnOnce(nix::Error) -> MountError {
-    move |source| MountError::Unmount {
-        path: point.into(),
-        source,
-    }
+    move |source| MountError::Unmount { path: point.into(), source }
 }
 
 #[cfg(test)]
@@ -301,16 +270,8 @@ mod tests {
             ["/a b", "/", "/dev/loop0", "ext4", "rw,prjquota"],
             false,
         );
-        check(
-            "52 32 7:0 /x /c ro - ext4 /dev/loop0 rw",
-            ["/c", "/x", "/dev/loop0", "ext4", "rw"],
-            true,
-        );
-        check(
-            "53 32 7:0 / /d rw - xfs /dev/loop0 ro,x",
-            ["/d", "/", "/dev/loop0", "xfs", "ro,x"],
-            true,
-        );
+        check("52 32 7:0 /x /c ro - ext4 /dev/loop0 rw", ["/c", "/x", "/dev/loop0", "ext4", "rw"], true);
+        check("53 32 7:0 / /d rw - xfs /dev/loop0 ro,x", ["/d", "/", "/dev/loop0", "xfs", "ro,x"], true);
         assert_eq!(parse("nonsense"), None);
     }
 
@@ -369,16 +330,11 @@ mod tests {
             let prelude = "disk() { mkdir -p $1; mount -t tmpfs disk $1; }; \
                 disk $0; mount --make-shared $0; cd $0; mkdir -p host data/pod/v";
             let mut shell = std::process::Command::new("sh");
-            shell
-                .args(["-ec", &format!("{prelude}; {script}")])
-                .arg(&root);
+            shell.args(["-ec", &format!("{prelude}; {script}")]).arg(&root);
             assert!(shell.status().unwrap().success(), "{script}");
             let (host, pod) = (root.join("host"), root.join("data/pod"));
             let disks = below(&host).unwrap();
-            assert!(
-                !disks.is_empty() && below(&pod).unwrap().len() > 1,
-                "{script}"
-            );
+            assert!(!disks.is_empty() && below(&pod).unwrap().len() > 1, "{script}");
             unmount_below(&pod).expect(script);
             assert_eq!(below(&host).unwrap(), disks, "{script}");
             assert_eq!(below(&pod).unwrap(), [], "{script}");

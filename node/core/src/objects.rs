@@ -67,31 +67,17 @@ where
         + 'static,
 {
     pub fn new(client: kube::Client) -> Self {
-        Objects {
-            client,
-            entries: Mutex::default(),
-        }
+        Objects { client, entries: Mutex::default() }
     }
 
     /// Sets the objects of this kind, such as Secrets, that are watched for a pod to exactly `names`. `changed` is notified whenever one of
     /// them changes.
-    pub fn hold(
-        &self,
-        pod_uid: &str,
-        namespace: &str,
-        names: &BTreeSet<String>,
-        changed: &Arc<Notify>,
-    ) {
+    pub fn hold(&self, pod_uid: &str, namespace: &str, names: &BTreeSet<String>, changed: &Arc<Notify>) {
         let mut entries = self.entries.lock();
         for name in names {
             let key = (namespace.to_string(), name.clone());
-            let entry = entries
-                .entry(key)
-                .or_insert_with(|| self.start_watch(namespace, name));
-            entry
-                .holders
-                .lock()
-                .insert(pod_uid.to_string(), changed.clone());
+            let entry = entries.entry(key).or_insert_with(|| self.start_watch(namespace, name));
+            entry.holders.lock().insert(pod_uid.to_string(), changed.clone());
         }
         entries.retain(|(ns, name), entry| {
             let mut holders = entry.holders.lock();
@@ -123,9 +109,7 @@ where
         let synced = tokio::time::timeout(SYNC_TIMEOUT, receiver.wait_for(Option::is_some)).await;
         match synced {
             Ok(Ok(value)) => Ok(value.clone().flatten()),
-            _ => Err(CacheError::NotSynced {
-                kind: K::kind(&()).to_lowercase(),
-            }),
+            _ => Err(CacheError::NotSynced { kind: K::kind(&()).to_lowercase() }),
         }
     }
 
@@ -150,10 +134,6 @@ where
                 to_wake.lock().values().for_each(|n| n.notify_one());
             }
         });
-        Entry {
-            value,
-            holders,
-            _watching: cancel.drop_guard(),
-        }
+        Entry { value, holders, _watching: cancel.drop_guard() }
     }
 }

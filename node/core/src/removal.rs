@@ -9,9 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::fs::{
-    AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat, openat2, renameat, unlinkat,
-};
+use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, ResolveFlags, openat, openat2, renameat, unlinkat};
 use rustix::io::Errno;
 
 /// The maximum recursion depth when a directory tree is removed. Each level uses open files and stack space, and pods may nest directories
@@ -35,12 +33,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 
 /// Removes the entry `name` of `parent` recursively. Directories that are nested too deeply are first moved to `top`, the directory at
 /// depth 0.
-fn remove_at(
-    parent: BorrowedFd<'_>,
-    name: &CStr,
-    top: Option<BorrowedFd<'_>>,
-    depth: usize,
-) -> io::Result<()> {
+fn remove_at(parent: BorrowedFd<'_>, name: &CStr, top: Option<BorrowedFd<'_>>, depth: usize) -> io::Result<()> {
     match unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         Err(Errno::ISDIR | Errno::PERM) => {}
@@ -79,10 +72,9 @@ fn bring_up(parent: BorrowedFd<'_>, name: &CStr, top: BorrowedFd<'_>) -> io::Res
 fn explain(name: &CStr, error: Errno) -> io::Error {
     let name = name.to_string_lossy();
     match error {
-        Errno::XDEV | Errno::BUSY => io::Error::new(
-            io::ErrorKind::ResourceBusy,
-            format!("something is still mounted at {name}"),
-        ),
+        Errno::XDEV | Errno::BUSY => {
+            io::Error::new(io::ErrorKind::ResourceBusy, format!("something is still mounted at {name}"))
+        }
         error => io::Error::new(io::Error::from(error).kind(), format!("{name}: {error}")),
     }
 }

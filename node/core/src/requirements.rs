@@ -15,9 +15,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 pub use component_helpers::QosClass;
 pub use qos::{oom_score_adj, qos_class};
-pub use sums::{
-    Amount, PodResources, amount, limit_as_a_whole, pod_requests, pod_resources, requested,
-};
+pub use sums::{Amount, PodResources, amount, limit_as_a_whole, pod_requests, pod_resources, requested};
 pub use swap::Swap;
 pub use throttling::Throttling;
 
@@ -51,20 +49,12 @@ pub fn limit(container: &Container, name: &str) -> Option<Quantity> {
 
 /// Converts millicores to the kernel's CPU shares.
 pub fn cpu_shares(milli_cpu: i64) -> i64 {
-    if milli_cpu == 0 {
-        MIN_SHARES
-    } else {
-        (milli_cpu.saturating_mul(1024) / 1000).clamp(MIN_SHARES, MAX_SHARES)
-    }
+    if milli_cpu == 0 { MIN_SHARES } else { (milli_cpu.saturating_mul(1024) / 1000).clamp(MIN_SHARES, MAX_SHARES) }
 }
 
 /// Converts millicores to a CFS quota per period; 0 means no quota.
 pub fn cpu_quota(milli_cpu: i64) -> i64 {
-    if milli_cpu == 0 {
-        0
-    } else {
-        (milli_cpu.saturating_mul(CPU_PERIOD_US) / 1000).max(MIN_QUOTA_US)
-    }
+    if milli_cpu == 0 { 0 } else { (milli_cpu.saturating_mul(CPU_PERIOD_US) / 1000).max(MIN_QUOTA_US) }
 }
 
 /// The resources of a container that can be resized while it runs: CPU in millicores and memory in bytes.
@@ -80,10 +70,7 @@ pub fn amounts(resources: &ResourceRequirements) -> Amounts {
         cpu: get(map, "cpu").map_or(0, |q| milli(&q)),
         memory: get(map, "memory").map_or(0, |q| value(&q)),
     };
-    Amounts {
-        requests: of(&resources.requests),
-        limits: of(&resources.limits),
-    }
+    Amounts { requests: of(&resources.requests), limits: of(&resources.limits) }
 }
 
 #[cfg(test)]
@@ -96,9 +83,6 @@ mod tests {
         // The API takes such amounts.
         assert_eq!(cpu_shares(i64::MAX), MAX_SHARES);
         assert!(cpu_quota(i64::MAX) > 0);
-        assert_eq!(
-            [cpu_quota(0), cpu_quota(1), cpu_quota(250)],
-            [0, 1000, 25_000]
-        );
+        assert_eq!([cpu_quota(0), cpu_quota(1), cpu_quota(250)], [0, 1000, 25_000]);
     }
 }

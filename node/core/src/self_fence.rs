@@ -70,11 +70,7 @@ impl Contact {
 
 /// Returns how long the pod tolerates an unreachable node, or `None` if it does so indefinitely.
 fn tolerates_for(pod: &Pod) -> Option<Duration> {
-    let unreachable = Taint {
-        key: UNREACHABLE.into(),
-        effect: "NoExecute".into(),
-        ..Default::default()
-    };
+    let unreachable = Taint { key: UNREACHABLE.into(), effect: "NoExecute".into(), ..Default::default() };
     let seconds = toleration_seconds(pod, &unreachable)?;
     Some(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
 }
@@ -106,14 +102,8 @@ mod tests {
         check(&json!([{"operator": "Exists"}]), None);
         check(&json!([{"key": UNREACHABLE}]), None);
         check(&json!([{"key": UNREACHABLE, "value": "x"}]), Some(0));
-        check(
-            &json!([{"operator": "Exists", "effect": "NoSchedule"}]),
-            Some(0),
-        );
-        check(
-            &json!([{"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": -1}]),
-            Some(0),
-        );
+        check(&json!([{"operator": "Exists", "effect": "NoSchedule"}]), Some(0));
+        check(&json!([{"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": -1}]), Some(0));
     }
 
     #[test]
@@ -121,10 +111,7 @@ mod tests {
         let check = |node: Value, expected: i64| {
             let (contact, now) = (Contact::now(), Timestamp::UNIX_EPOCH);
             contact.made(Instant::now().checked_sub(MIN_FENCE_DELAY).expect("uptime"));
-            contact.read_node(
-                &serde_json::from_value(node).expect("a node"),
-                Instant::now(),
-            );
+            contact.read_node(&serde_json::from_value(node).expect("a node"), Instant::now());
             let end = contact.end_of(&pod(&json!([])), now).expect("an end");
             assert_eq!((end.as_second() + 9) / 10 * 10, expected);
         };

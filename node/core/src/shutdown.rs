@@ -26,10 +26,7 @@ pub struct Shutdown {
 impl Shutdown {
     /// Creates the shutdown state for a master's node. `living` lists the masters that are alive.
     pub fn on_master(living: watch::Receiver<BTreeMap<String, SocketAddr>>) -> Self {
-        Self {
-            masters: Some(living),
-            ..Self::default()
-        }
+        Self { masters: Some(living), ..Self::default() }
     }
 
     /// Returns the maximum time that [`Self::stop_pods`] takes, or `None` if that call has nothing to do.
@@ -56,8 +53,7 @@ impl Shutdown {
 
     pub fn set(&self, shutting_down: bool) {
         let new = shutting_down || self.is_final.load(Ordering::Relaxed);
-        self.requested
-            .send_if_modified(|old| std::mem::replace(old, new) != new);
+        self.requested.send_if_modified(|old| std::mem::replace(old, new) != new);
     }
 
     pub async fn becomes(&self, shutting_down: bool) {

@@ -61,17 +61,11 @@ pub fn is_mirror_of(mirror: &Pod, pod: &Pod) -> bool {
 }
 
 pub fn containers(pod: &Pod) -> &[core::Container] {
-    pod.spec
-        .as_ref()
-        .map(|s| s.containers.as_slice())
-        .unwrap_or_default()
+    pod.spec.as_ref().map(|s| s.containers.as_slice()).unwrap_or_default()
 }
 
 pub fn init_containers(pod: &Pod) -> &[core::Container] {
-    pod.spec
-        .as_ref()
-        .and_then(|s| s.init_containers.as_deref())
-        .unwrap_or_default()
+    pod.spec.as_ref().and_then(|s| s.init_containers.as_deref()).unwrap_or_default()
 }
 
 /// Returns the pod's init containers, followed by its regular containers.
@@ -97,24 +91,15 @@ pub fn every_container(pod: &Pod) -> impl Iterator<Item = Cow<'_, core::Containe
 }
 
 pub fn volumes(pod: &Pod) -> &[core::Volume] {
-    pod.spec
-        .as_ref()
-        .and_then(|s| s.volumes.as_deref())
-        .unwrap_or_default()
+    pod.spec.as_ref().and_then(|s| s.volumes.as_deref()).unwrap_or_default()
 }
 
 pub fn restart_policy(pod: &Pod) -> &str {
-    pod.spec
-        .as_ref()
-        .and_then(|s| s.restart_policy.as_deref())
-        .unwrap_or("Always")
+    pod.spec.as_ref().and_then(|s| s.restart_policy.as_deref()).unwrap_or("Always")
 }
 
 pub fn host_network(pod: &Pod) -> bool {
-    pod.spec
-        .as_ref()
-        .and_then(|s| s.host_network)
-        .unwrap_or(false)
+    pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false)
 }
 
 /// Returns the pod-level security context, which applies to all containers.
@@ -132,15 +117,9 @@ pub fn app_armor_profile(pod: &Pod, container: &core::Container) -> Option<core:
         let (type_, name) = match pod.metadata.annotations.as_ref()?.get(&key)?.as_str() {
             "runtime/default" => ("RuntimeDefault", None),
             "unconfined" => ("Unconfined", None),
-            other => (
-                "Localhost",
-                Some(other.strip_prefix("localhost/")?.to_string()),
-            ),
+            other => ("Localhost", Some(other.strip_prefix("localhost/")?.to_string())),
         };
-        Some(core::AppArmorProfile {
-            type_: type_.into(),
-            localhost_profile: name,
-        })
+        Some(core::AppArmorProfile { type_: type_.into(), localhost_profile: name })
     };
     let of_pod = || security_context(pod)?.app_armor_profile.clone();
     own.or_else(annotated).or_else(of_pod)
@@ -189,11 +168,7 @@ pub fn restarts_when_unhealthy(pod: &Pod, container: &core::Container) -> bool {
 pub fn grace_period_seconds(pod: &Pod) -> i64 {
     pod.metadata
         .deletion_grace_period_seconds
-        .or_else(|| {
-            pod.spec
-                .as_ref()
-                .and_then(|s| s.termination_grace_period_seconds)
-        })
+        .or_else(|| pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds))
         .unwrap_or(30)
         .max(0)
 }
@@ -211,17 +186,12 @@ pub fn hash(container: &core::Container) -> String {
 pub fn claim_name(pod: &Pod, volume: &core::Volume) -> Option<String> {
     let named = volume.persistent_volume_claim.as_ref();
     let made = volume.ephemeral.as_ref();
-    named
-        .map(|source| source.claim_name.clone())
-        .or_else(|| made.map(|_| format!("{}-{}", name(pod), volume.name)))
+    named.map(|source| source.claim_name.clone()).or_else(|| made.map(|_| format!("{}-{}", name(pod), volume.name)))
 }
 
 /// Returns the `runAsUser` of the container, or else that of the pod.
 pub fn run_as_user(pod: &Pod, container: &core::Container) -> Option<i64> {
-    let own = container
-        .security_context
-        .as_ref()
-        .and_then(|c| c.run_as_user);
+    let own = container.security_context.as_ref().and_then(|c| c.run_as_user);
     own.or_else(|| security_context(pod)?.run_as_user)
 }
 
@@ -236,9 +206,6 @@ mod tests {
             {"name": "b", "restartPolicy": "OnFailure"}]}}))
         .expect("a pod");
         let check = |i: usize, code| restarts_after(&pod, &containers(&pod)[i], code);
-        assert_eq!(
-            [check(0, 42), check(0, 1), check(1, 1), check(1, 0)],
-            [true, false, true, false]
-        );
+        assert_eq!([check(0, 42), check(0, 1), check(1, 1), check(1, 0)], [true, false, true, false]);
     }
 }

@@ -9,8 +9,7 @@ use features::KubernetesVersion;
 
 /// The maximum length of a sysctl name, in bytes.
 const MAX_NAME_LENGTH: usize = 253;
-const PATTERN_REGEX: &str =
-    r"([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*([a-z0-9][-_a-z0-9]*)?[a-z0-9*]";
+const PATTERN_REGEX: &str = r"([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*([a-z0-9][-_a-z0-9]*)?[a-z0-9*]";
 
 /// The safe sysctls, which affect only their own pod, each with the first kernel version in which it is safe.
 const SAFE: [(&str, (u32, u32)); 12] = [
@@ -28,10 +27,8 @@ const SAFE: [(&str, (u32, u32)); 12] = [
     ("net.ipv4.tcp_wmem", (4, 15)),
 ];
 /// The sysctls that are safe from Kubernetes 1.37 on, each with the first kernel version in which it is safe.
-const SAFE_SINCE_1_37: [(&str, (u32, u32)); 2] = [
-    ("net.ipv4.tcp_slow_start_after_idle", (4, 15)),
-    ("net.ipv4.tcp_notsent_lowat", (4, 6)),
-];
+const SAFE_SINCE_1_37: [(&str, (u32, u32)); 2] =
+    [("net.ipv4.tcp_slow_start_after_idle", (4, 15)), ("net.ipv4.tcp_notsent_lowat", (4, 6))];
 
 /// Returns whether the sysctl is safe only in versions of Kubernetes after `version`.
 pub fn is_safe_only_after(name: &str, version: KubernetesVersion) -> bool {
@@ -98,20 +95,14 @@ struct Pattern {
 
 impl Pattern {
     fn covers(&self, name: &str) -> bool {
-        if self.is_prefix {
-            name.starts_with(&self.text)
-        } else {
-            name == self.text
-        }
+        if self.is_prefix { name.starts_with(&self.text) } else { name == self.text }
     }
 }
 
 /// An error for an invalid entry of `--allowed-unsafe-sysctls`. The messages are the same as the kubelet's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SysctlPatternError {
-    #[error(
-        "sysctl \"{0}\" must have at most {MAX_NAME_LENGTH} characters and match regex {PATTERN_REGEX}"
-    )]
+    #[error("sysctl \"{0}\" must have at most {MAX_NAME_LENGTH} characters and match regex {PATTERN_REGEX}")]
     Malformed(String),
     #[error("the sysctls \"{0}\" are not known to be namespaced")]
     NotNamespaced(String),
@@ -140,11 +131,7 @@ impl FromStr for Pattern {
         };
         let unknown = || SysctlPatternError::NotNamespaced(text.clone());
         let namespace = namespace(&text).ok_or_else(unknown)?;
-        Ok(Pattern {
-            text,
-            is_prefix,
-            namespace,
-        })
+        Ok(Pattern { text, is_prefix, namespace })
     }
 }
 
@@ -153,17 +140,13 @@ impl FromStr for Pattern {
 fn is_well_formed(pattern: &str) -> bool {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let segment = |text: &str| {
-        text.starts_with(plain)
-            && text.ends_with(plain)
-            && text.chars().all(|c| plain(c) || matches!(c, '-' | '_'))
+        text.starts_with(plain) && text.ends_with(plain) && text.chars().all(|c| plain(c) || matches!(c, '-' | '_'))
     };
     let mut segments: Vec<&str> = pattern.split(['.', '/']).collect();
     let last = segments.pop().unwrap_or_default();
     let last_is_good = match last.strip_suffix('*') {
         Some(rest) => {
-            rest.is_empty()
-                || rest.starts_with(plain)
-                    && rest.chars().all(|c| plain(c) || matches!(c, '-' | '_'))
+            rest.is_empty() || rest.starts_with(plain) && rest.chars().all(|c| plain(c) || matches!(c, '-' | '_'))
         }
         None => segment(last),
     };
@@ -179,10 +162,7 @@ impl FromStr for UnsafeSysctls {
 
     fn from_str(text: &str) -> Result<UnsafeSysctls, SysctlPatternError> {
         let patterns = text.split(',').filter(|p| !p.is_empty());
-        patterns
-            .map(str::parse)
-            .collect::<Result<_, _>>()
-            .map(UnsafeSysctls)
+        patterns.map(str::parse).collect::<Result<_, _>>().map(UnsafeSysctls)
     }
 }
 
@@ -206,12 +186,7 @@ impl Allowlist {
         Allowlist(safe.chain(others).collect())
     }
 
-    pub fn check(
-        &self,
-        name: &str,
-        host_network: bool,
-        host_ipc: bool,
-    ) -> Result<(), ForbiddenSysctl> {
+    pub fn check(&self, name: &str, host_network: bool, host_ipc: bool) -> Result<(), ForbiddenSysctl> {
         let name = normal_name(name);
         let version = features::current().version();
         let allowed = self.0.iter().filter(|(_, since)| version >= *since);
@@ -226,10 +201,7 @@ impl Allowlist {
             Namespace::Net => host_network,
         };
         if shared {
-            return Err(ForbiddenSysctl::HostNamespace {
-                name,
-                namespace: *namespace,
-            });
+            return Err(ForbiddenSysctl::HostNamespace { name, namespace: *namespace });
         }
         Ok(())
     }

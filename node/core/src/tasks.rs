@@ -28,23 +28,14 @@ impl Tasks {
     /// through [`Self::end`].
     pub fn new(health: Health, stop: CancellationToken) -> (Self, mpsc::Receiver<Outcome>) {
         let (outcome, ended) = mpsc::channel(1);
-        let tasks = Self {
-            tracker: TaskTracker::new(),
-            stop,
-            health,
-            outcome,
-        };
+        let tasks = Self { tracker: TaskTracker::new(), stop, health, outcome };
         (tasks, ended)
     }
 
     /// Spawns the task that `start` creates from a clone of `state`, and restarts the task whenever it ends or panics. The task is dropped
     /// at shutdown.
-    pub fn keep_running<S, F>(
-        &self,
-        name: &'static str,
-        state: S,
-        start: impl Fn(S) -> F + Send + 'static,
-    ) where
+    pub fn keep_running<S, F>(&self, name: &'static str, state: S, start: impl Fn(S) -> F + Send + 'static)
+    where
         S: Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
@@ -67,8 +58,7 @@ impl Tasks {
     {
         let (check, stop) = (self.health.check(name, FIX), self.stop.clone());
         let start = move || start(state.clone(), stop.clone()).map(Ok::<(), Infallible>);
-        self.tracker
-            .spawn(check.supervise(self.stop.clone(), start));
+        self.tracker.spawn(check.supervise(self.stop.clone(), start));
     }
 
     /// Ends the current run of the agent with `outcome`. If several tasks call this, only the first outcome is used. It never returns, so

@@ -36,24 +36,12 @@ pub struct Disruption {
 impl Termination {
     /// Creates a termination with the pod's own grace period and no `DisruptionTarget` condition.
     pub fn new(reason: &str, message: &str) -> Termination {
-        Termination {
-            reason: reason.into(),
-            message: message.into(),
-            grace_period: None,
-            disruption: None,
-        }
+        Termination { reason: reason.into(), message: message.into(), grace_period: None, disruption: None }
     }
 
     /// Merges this termination with a later one. The first reason is kept; the later termination can only shorten the grace period.
     pub fn followed_by(&self, later: &Termination) -> Termination {
-        Termination {
-            grace_period: self
-                .grace_period
-                .into_iter()
-                .chain(later.grace_period)
-                .min(),
-            ..self.clone()
-        }
+        Termination { grace_period: self.grace_period.into_iter().chain(later.grace_period).min(), ..self.clone() }
     }
 
     pub fn is_eviction(&self) -> bool {
@@ -112,10 +100,7 @@ mod tests {
     use super::*;
 
     fn within(seconds: u64, reason: &str) -> Termination {
-        Termination {
-            grace_period: Some(Duration::from_secs(seconds)),
-            ..Termination::new(reason, "why")
-        }
+        Termination { grace_period: Some(Duration::from_secs(seconds)), ..Termination::new(reason, "why") }
     }
 
     #[test]
@@ -127,8 +112,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn saved_decision_to_terminate_a_pod_survives_an_agent_restart_and_is_removed_with_the_pod()
-     {
+    async fn saved_decision_to_terminate_a_pod_survives_an_agent_restart_and_is_removed_with_the_pod() {
         let directory = tempfile::tempdir().expect("a directory");
         for uid in ["a", "b"] {
             let records = Records::new(directory.path());

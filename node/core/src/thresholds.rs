@@ -42,19 +42,11 @@ pub struct Supply {
 /// Each eviction signal with its kubelet name and its resource, in the order of [`Signal`].
 const SIGNALS: [(Signal, &str, Resource); 7] = [
     (Signal::Memory, "memory.available", Resource::Memory),
-    (
-        Signal::AllocatableMemory,
-        "allocatableMemory.available",
-        Resource::Memory,
-    ),
+    (Signal::AllocatableMemory, "allocatableMemory.available", Resource::Memory),
     (Signal::NodeFs, "nodefs.available", Resource::Disk),
     (Signal::ImageFs, "imagefs.available", Resource::Disk),
     (Signal::NodeFsInodes, "nodefs.inodesFree", Resource::Inodes),
-    (
-        Signal::ImageFsInodes,
-        "imagefs.inodesFree",
-        Resource::Inodes,
-    ),
+    (Signal::ImageFsInodes, "imagefs.inodesFree", Resource::Inodes),
     (Signal::Pid, "pid.available", Resource::Processes),
 ];
 
@@ -118,9 +110,7 @@ impl Amount {
             return u64::try_from(units).ok().map(Amount::Units);
         };
         let percent: f64 = percent.parse().ok()?;
-        (0.0..=100.0)
-            .contains(&percent)
-            .then_some(Amount::Percent(percent))
+        (0.0..=100.0).contains(&percent).then_some(Amount::Percent(percent))
     }
 }
 
@@ -183,9 +173,7 @@ pub enum ThresholdError {
     Syntax(String, char),
     #[error("unsupported eviction signal {signal:?}: one of {}", SIGNALS.map(|(_, name, _)| name).join(", "))]
     UnsupportedSignal { signal: String },
-    #[error(
-        "eviction signal {signal:?} cannot be set: containers are on the filesystem of images, so use imagefs"
-    )]
+    #[error("eviction signal {signal:?} cannot be set: containers are on the filesystem of images, so use imagefs")]
     ContainerFs { signal: String },
     #[error(
         "eviction threshold {signal}: {value:?} is neither a positive quantity like 100Mi nor a percentage like 5%"
@@ -195,22 +183,13 @@ pub enum ThresholdError {
     Duplicate(&'static str),
 }
 
-fn parse(
-    text: &str,
-    operator: char,
-    is_valid: fn(&Amount) -> bool,
-) -> Result<Vec<(Signal, Amount)>, ThresholdError> {
+fn parse(text: &str, operator: char, is_valid: fn(&Amount) -> bool) -> Result<Vec<(Signal, Amount)>, ThresholdError> {
     let mut all: Vec<(Signal, Amount)> = Vec::new();
     for part in text.split(',').filter(|part| !part.trim().is_empty()) {
-        let (signal, value) = part
-            .split_once(operator)
-            .ok_or_else(|| ThresholdError::Syntax(part.into(), operator))?;
+        let (signal, value) = part.split_once(operator).ok_or_else(|| ThresholdError::Syntax(part.into(), operator))?;
         let (signal, value): (Signal, _) = (signal.trim().parse()?, value.trim());
         let amount = Amount::parse(value).filter(is_valid);
-        let amount = amount.ok_or_else(|| ThresholdError::Value {
-            signal: signal.name(),
-            value: value.into(),
-        })?;
+        let amount = amount.ok_or_else(|| ThresholdError::Value { signal: signal.name(), value: value.into() })?;
         if all.iter().any(|(earlier, _)| *earlier == signal) {
             return Err(ThresholdError::Duplicate(signal.name()));
         }
@@ -284,9 +263,7 @@ mod tests {
 
     #[test]
     fn strictest_of_several_eviction_thresholds_for_a_resource_applies() {
-        let hard: Thresholds = "nodefs.available<10%, imagefs.available<1Gi"
-            .parse()
-            .expect("valid");
+        let hard: Thresholds = "nodefs.available<10%, imagefs.available<1Gi".parse().expect("valid");
         assert_eq!(hard.least(Resource::Disk, 100 << 30), 10 << 30);
         assert_eq!(hard.least(Resource::Disk, 5 << 30), 1 << 30);
         assert_eq!(hard.least(Resource::Memory, 1 << 30), 0);
@@ -303,15 +280,10 @@ mod tests {
     #[test]
     fn error_for_an_invalid_eviction_threshold_names_the_problem() {
         assert!(refused("nodefs.available").contains("expected SIGNAL<QUANTITY"));
-        assert!(
-            refused("nodefs.free<5%").starts_with("unsupported eviction signal \"nodefs.free\"")
-        );
+        assert!(refused("nodefs.free<5%").starts_with("unsupported eviction signal \"nodefs.free\""));
         assert!(refused("containerfs.available<5%").ends_with("use imagefs"));
         for amount in ["-5%", "101%", "0", "-1", "much", "NaN%", ""] {
-            assert!(
-                refused(&format!("memory.available<{amount}")).contains("neither"),
-                "{amount}"
-            );
+            assert!(refused(&format!("memory.available<{amount}")).contains("neither"), "{amount}");
         }
         assert_eq!(
             refused("pid.available<5%,pid.available<6%"),
@@ -321,10 +293,7 @@ mod tests {
 
     #[test]
     fn parsed_eviction_thresholds_print_as_the_same_text() {
-        assert_eq!(
-            Thresholds::default_hard().to_string(),
-            Thresholds::DEFAULT_HARD
-        );
+        assert_eq!(Thresholds::default_hard().to_string(), Thresholds::DEFAULT_HARD);
         let text = "memory.available=0,nodefs.available=1536Mi,pid.available=1024";
         assert_eq!(text.parse::<MinimumReclaim>().unwrap().to_string(), text);
         for (signal, name, _) in SIGNALS {

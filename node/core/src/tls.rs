@@ -19,18 +19,13 @@ fn invalid<E>(what: &'static str) -> impl FnOnce(E) -> AgentError
 where
     E: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    move |source| AgentError::Identity {
-        what,
-        source: source.into(),
-    }
+    move |source| AgentError::Identity { what, source: source.into() }
 }
 
 fn certificates(pem: &Pem) -> Result<Vec<CertificateDer<'static>>, AgentError> {
     let what = "certificate";
     let text = pem.read().map_err(invalid(what))?;
-    let list = CertificateDer::pem_slice_iter(text.as_slice())
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(invalid(what))?;
+    let list = CertificateDer::pem_slice_iter(text.as_slice()).collect::<Result<Vec<_>, _>>().map_err(invalid(what))?;
     if list.is_empty() {
         return Err(invalid(what)("no CERTIFICATE in the PEM data"));
     }
@@ -41,9 +36,7 @@ fn certificates(pem: &Pem) -> Result<Vec<CertificateDer<'static>>, AgentError> {
 pub fn seconds_left(pem: &Pem) -> Option<f64> {
     let own = certificates(pem).ok()?.into_iter().next()?;
     let (_, certificate) = X509Certificate::from_der(&own).ok()?;
-    let now = std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .ok()?;
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).ok()?;
     let end = certificate.validity().not_after.timestamp();
     // Whole seconds are few enough for floating point.
     Some(end as f64 - now.as_secs_f64())

@@ -17,10 +17,7 @@ pub(crate) struct WatchBackoff {
 
 impl Default for WatchBackoff {
     fn default() -> Self {
-        Self {
-            backoff: Backoff::new(FIRST, LONGEST),
-            last_failure: Instant::now(),
-        }
+        Self { backoff: Backoff::new(FIRST, LONGEST), last_failure: Instant::now() }
     }
 }
 

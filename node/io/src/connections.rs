@@ -92,11 +92,8 @@ pub async fn serve(listener: TcpListener, router: Router, stop: CancellationToke
 }
 
 /// Accepts connections and runs `serve` for each in a task of its own. Cancelling `stop` ends the loop and all these tasks.
-pub async fn accept<F>(
-    listener: TcpListener,
-    stop: CancellationToken,
-    serve: impl Fn(TcpStream) -> F,
-) where
+pub async fn accept<F>(listener: TcpListener, stop: CancellationToken, serve: impl Fn(TcpStream) -> F)
+where
     F: Future<Output = ()> + Send + 'static,
 {
     let peers = Peers::default();
@@ -174,10 +171,7 @@ impl Peers {
             return None;
         }
         *count += 1;
-        Some(Peer {
-            peers: self.clone(),
-            address,
-        })
+        Some(Peer { peers: self.clone(), address })
     }
 }
 
@@ -201,9 +195,8 @@ mod tests {
     fn http_listener_limits_the_connections_from_one_ip_address() {
         let peers = Peers::default();
         let address = |last: u8| IpAddr::from([10, 0, 0, last]);
-        let all: Vec<_> = (0..MAX_CONNECTIONS_FROM_ONE)
-            .map(|_| peers.enter(address(1)).expect("below the limit"))
-            .collect();
+        let all: Vec<_> =
+            (0..MAX_CONNECTIONS_FROM_ONE).map(|_| peers.enter(address(1)).expect("below the limit")).collect();
         assert!(peers.enter(address(1)).is_none());
         assert!(peers.enter(address(2)).is_some());
         drop(all);

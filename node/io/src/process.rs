@@ -5,9 +5,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::process::{
-    Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, pidfd_open, pidfd_send_signal, waitid,
-};
+use rustix::process::{Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, pidfd_open, pidfd_send_signal, waitid};
 use tokio::io::unix::AsyncFd;
 use tokio::net::UnixStream;
 
@@ -25,10 +23,7 @@ impl Process {
     pub fn of(pid: Pid) -> std::io::Result<Process> {
         // It is only polled, so it needs no `PIDFD_NONBLOCK`, which Linux before 5.10 refuses.
         let pidfd = pidfd_open(pid, PidfdFlags::empty())?;
-        Ok(Process {
-            pid,
-            pidfd: async_fd(pidfd)?,
-        })
+        Ok(Process { pid, pidfd: async_fd(pidfd)? })
     }
 
     /// Returns the process that listens on a Unix socket, if it accepts a connection.
@@ -57,10 +52,7 @@ impl Process {
         // A pidfd is readable once its process has ended; an error can only mean the same.
         let _ = self.pidfd.readable().await;
         // It fails for a process that is no child, or was reaped already.
-        let _ = waitid(
-            WaitId::PidFd(self.pidfd.as_fd()),
-            WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
-        );
+        let _ = waitid(WaitId::PidFd(self.pidfd.as_fd()), WaitIdOptions::EXITED | WaitIdOptions::NOHANG);
     }
 
     /// Sends a signal to the process. Does nothing if the process has exited.
@@ -72,10 +64,7 @@ impl Process {
     pub async fn terminate(&self) {
         self.signal(Signal::TERM);
         self.signal(Signal::CONT);
-        if tokio::time::timeout(STOP_TIMEOUT, self.ended())
-            .await
-            .is_err()
-        {
+        if tokio::time::timeout(STOP_TIMEOUT, self.ended()).await.is_err() {
             self.signal(Signal::KILL);
             self.ended().await;
         }
@@ -98,10 +87,7 @@ pub fn same_file(a: &Path, b: &Path) -> bool {
 }
 
 /// Makes a descriptor awaitable.
-#[expect(
-    deprecated,
-    reason = "its successor is unsafe; an owned descriptor stays open, which is all that it asks for"
-)]
+#[expect(deprecated, reason = "its successor is unsafe; an owned descriptor stays open, which is all that it asks for")]
 pub fn async_fd(fd: OwnedFd) -> std::io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::new(fd)
 }

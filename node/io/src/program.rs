@@ -3,14 +3,7 @@
 use std::path::PathBuf;
 
 /// Where programs are looked for besides `PATH`, which is short under systemd and cron.
-const PROGRAM_DIRS: [&str; 6] = [
-    "/usr/local/sbin",
-    "/usr/local/bin",
-    "/usr/sbin",
-    "/usr/bin",
-    "/sbin",
-    "/bin",
-];
+const PROGRAM_DIRS: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
 /// The directory of the programs in Xebec's node archive. They take precedence over the host's, whose `mount` and `losetup` may be those of
 /// busybox.
@@ -30,10 +23,7 @@ fn directories() -> Vec<PathBuf> {
 
 /// The path of an installed program.
 pub fn find_program(name: &str) -> Option<PathBuf> {
-    directories()
-        .into_iter()
-        .map(|dir| dir.join(name))
-        .find(|file| file.is_file())
+    directories().into_iter().map(|dir| dir.join(name)).find(|file| file.is_file())
 }
 
 /// Returns the `PATH` for containerd. It includes the sbin directories, which hold containerd's shim and runc and which a user's `PATH` may
@@ -44,9 +34,7 @@ pub fn program_path() -> std::ffi::OsString {
 
 /// Truncates text to at most `max_bytes`, at a character boundary.
 pub fn truncate(text: &mut String, max_bytes: usize) {
-    let end = (0..=max_bytes)
-        .rev()
-        .find(|end| text.is_char_boundary(*end));
+    let end = (0..=max_bytes).rev().find(|end| text.is_char_boundary(*end));
     if text.len() > max_bytes {
         text.truncate(end.unwrap_or(0));
     }

@@ -82,16 +82,10 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn watch_continues_after_a_pause_and_its_failures_count_as_repeated_until_a_list_completes()
-     {
+    async fn watch_continues_after_a_pause_and_its_failures_count_as_repeated_until_a_list_completes() {
         let failure = || Err(watcher::Error::NoResourceVersion);
-        let results: [watcher::Result<Event<()>>; 5] = [
-            failure(),
-            Ok(Event::Init),
-            failure(),
-            Ok(Event::InitDone),
-            failure(),
-        ];
+        let results: [watcher::Result<Event<()>>; 5] =
+            [failure(), Ok(Event::Init), failure(), Ok(Event::InitDone), failure()];
         let (sender, reports) = mpsc::channel();
         let report = move |failure: WatchFailure| sender.send(failure.is_repeated).unwrap();
         let start = tokio::time::Instant::now();

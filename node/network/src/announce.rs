@@ -62,9 +62,5 @@ pub enum AnnounceError {
 /// first announcements are frequent, because they may be lost or overridden by a response of the former holder. The later ones repair the
 /// caches of hosts that were cut off.
 fn announcement_interval(held_for: Duration) -> Duration {
-    if held_for < Duration::from_secs(5) {
-        Duration::from_millis(500)
-    } else {
-        Duration::from_secs(10)
-    }
+    if held_for < Duration::from_secs(5) { Duration::from_millis(500) } else { Duration::from_secs(10) }
 }

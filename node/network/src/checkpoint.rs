@@ -30,9 +30,8 @@ impl Checkpoint {
     pub(crate) fn load<T: DeserializeOwned>(&self) -> Option<T> {
         let parsed = serde_json::from_slice(&std::fs::read(&self.0).ok()?);
         let path = self.0.display();
-        let parsed = parsed.inspect_err(
-            |error| tracing::warn!(%path, %error, "ignoring an unreadable network checkpoint"),
-        );
+        let parsed =
+            parsed.inspect_err(|error| tracing::warn!(%path, %error, "ignoring an unreadable network checkpoint"));
         parsed.ok()
     }
 
@@ -50,11 +49,8 @@ impl Checkpoint {
 
     /// Periodically writes the value that `current` returns to this checkpoint file if it has changed, and does so once more when `stop` is
     /// cancelled. Nothing is written while `current` returns `None`.
-    pub(crate) async fn keep_saved<T>(
-        &self,
-        stop: &CancellationToken,
-        current: impl Fn() -> Option<T>,
-    ) where
+    pub(crate) async fn keep_saved<T>(&self, stop: &CancellationToken, current: impl Fn() -> Option<T>)
+    where
         T: Serialize + PartialEq + Send + 'static,
     {
         let (mut saved, mut interval, mut failing) = (None, MIN_INTERVAL, false);
@@ -88,10 +84,7 @@ mod tests {
     #[tokio::test]
     async fn network_checkpoint_is_saved_on_stop_and_ignored_if_its_file_is_corrupt() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (file, stop) = (
-            Checkpoint::new(dir.path(), "a.json"),
-            CancellationToken::new(),
-        );
+        let (file, stop) = (Checkpoint::new(dir.path(), "a.json"), CancellationToken::new());
         assert_eq!(file.load::<u8>(), None);
         tokio::join!(biased; file.keep_saved(&stop, || Some(7_u8)), async { stop.cancel() });
         assert_eq!(file.load(), Some(7_u8));

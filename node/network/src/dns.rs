@@ -93,10 +93,7 @@ pub async fn serve_here(
     services: std::sync::Arc<crate::services::ServiceCache>,
     stop: tokio_util::sync::CancellationToken,
 ) -> Result<(), DnsError> {
-    let settings = feed::Settings {
-        addresses: vec![address],
-        resolv_conf: "/dev/null".into(),
-    };
+    let settings = feed::Settings { addresses: vec![address], resolv_conf: "/dev/null".into() };
     let server = server::Server::new("cluster.local", address, settings)?;
     let snapshot = services.state().snapshot();
     for change in snapshot.changes_since(&Default::default()) {

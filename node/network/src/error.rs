@@ -78,9 +78,7 @@ pub enum NetworkError {
     #[error("the node {0} is behind a router, where --network-backend=routes does not lead")]
     NotOnLink(String),
     /// The named node has not published a WireGuard public key.
-    #[error(
-        "the node {0} has no WireGuard key: it runs an older version, or its check `routes` fails"
-    )]
+    #[error("the node {0} has no WireGuard key: it runs an older version, or its check `routes` fails")]
     NoPublicKey(String),
     /// The device that `--network-interface` names is missing or has no address.
     #[error("the device {0} of --network-interface is missing or has no address")]

@@ -36,9 +36,7 @@ impl IpFamily {
 
     /// All of these CIDRs that are of this family, without host bits.
     pub(crate) fn cidrs(self, cidrs: &[IpNet]) -> Vec<IpNet> {
-        let own = cidrs
-            .iter()
-            .filter(|cidr| IpFamily::of(cidr.addr()) == self);
+        let own = cidrs.iter().filter(|cidr| IpFamily::of(cidr.addr()) == self);
         own.map(IpNet::trunc).collect()
     }
 

@@ -89,11 +89,7 @@ impl From<LocalNode> for Stored {
 
 /// Parses the list of pod CIDRs, or the single pod CIDR if the list is empty.
 fn pod_cidrs(list: &[String], single: &Option<String>) -> Vec<IpNet> {
-    let texts = if list.is_empty() {
-        single.as_slice()
-    } else {
-        list
-    };
+    let texts = if list.is_empty() { single.as_slice() } else { list };
     texts.iter().filter_map(|text| text.parse().ok()).collect()
 }
 
@@ -109,17 +105,15 @@ impl LocalNode {
         let zone = metadata.labels.as_ref().and_then(|l| l.get(ZONE_LABEL));
         let mut taints = spec.and_then(|s| s.taints.as_ref()).into_iter().flatten();
         LocalNode {
-            pod_cidrs: spec.map_or_else(Vec::new, |s| {
-                pod_cidrs(s.pod_cidrs.as_deref().unwrap_or_default(), &s.pod_cidr)
-            }),
+            pod_cidrs: spec
+                .map_or_else(Vec::new, |s| pod_cidrs(s.pod_cidrs.as_deref().unwrap_or_default(), &s.pod_cidr)),
             zone: zone.cloned().unwrap_or_default(),
             excluded: metadata.labels.iter().any(|l| l.contains_key(EXCLUDED)),
             serves_all_addresses: metadata
                 .labels
                 .iter()
                 .any(|l| l.get(ALL_ADDRESSES).is_some_and(|value| value == "true")),
-            eligible: metadata.deletion_timestamp.is_none()
-                && !taints.any(|t| t.key == TO_BE_DELETED),
+            eligible: metadata.deletion_timestamp.is_none() && !taints.any(|t| t.key == TO_BE_DELETED),
         }
     }
 

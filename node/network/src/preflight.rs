@@ -12,8 +12,7 @@ use crate::proxy::{self, ProxyMode};
 use crate::report::fix;
 use crate::{policy, routes};
 
-const RULES_FIX: &str =
-    "install nftables 1.0.6 or newer, and the kernel modules that the check `kernel` names";
+const RULES_FIX: &str = "install nftables 1.0.6 or newer, and the kernel modules that the check `kernel` names";
 
 /// The settings that a node would be started with, for the network's preflight check.
 pub struct Preflight {
@@ -43,12 +42,9 @@ impl Preflight {
         let config = self.config();
         let observed = async { Observed::read(&connect()?).await };
         let observed = observed.await.unwrap_or_default();
-        let overlap = routes::overlapping_network(&(&config).into(), &observed)
-            .filter(|_| config.pod_network);
-        let interface = config
-            .interface
-            .clone()
-            .filter(|name| config.backend != Backend::None && observed.named(name).is_none());
+        let overlap = routes::overlapping_network(&(&config).into(), &observed).filter(|_| config.pod_network);
+        let interface =
+            config.interface.clone().filter(|name| config.backend != Backend::None && observed.named(name).is_none());
         let mut fatal = in_new_namespace(|| try_parts(config)).unwrap_or_default();
         fatal.extend(interface.map(NetworkError::NoInterface));
         let problem = |is_fatal| {
@@ -58,11 +54,7 @@ impl Preflight {
                 fix: fix(&error).unwrap_or_else(|| RULES_FIX.to_owned()),
             }
         };
-        let mut problems: Vec<_> = fatal
-            .into_iter()
-            .map(problem(true))
-            .chain(overlap.map(problem(false)))
-            .collect();
+        let mut problems: Vec<_> = fatal.into_iter().map(problem(true)).chain(overlap.map(problem(false))).collect();
         problems.dedup_by(|a, b| a.cause == b.cause);
         problems
     }
@@ -86,15 +78,9 @@ impl Preflight {
 }
 
 async fn try_parts(config: Config) -> Vec<NetworkError> {
-    let mut outcomes = vec![
-        routes::check_support(&(&config).into()).await,
-        proxy::check_support(&config).await,
-    ];
+    let mut outcomes = vec![routes::check_support(&(&config).into()).await, proxy::check_support(&config).await];
     if config.pod_network {
-        outcomes.push(
-            pod_network::check_support(&NetworkConfig::new(&config, config.cluster_cidrs.clone()))
-                .await,
-        );
+        outcomes.push(pod_network::check_support(&NetworkConfig::new(&config, config.cluster_cidrs.clone())).await);
     }
     if config.network_policy {
         outcomes.push(policy::check_support(&config).await);

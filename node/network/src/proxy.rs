@@ -78,21 +78,13 @@ impl ProxyConfig {
             let family = IpFamily::of(cluster_cidr.addr());
             ProxyConfig {
                 // The chains of mode iptables have the names of a kube-proxy that may run in our place.
-                mode: if services {
-                    config.proxy_mode
-                } else {
-                    ProxyMode::Nftables
-                },
+                mode: if services { config.proxy_mode } else { ProxyMode::Nftables },
                 services,
                 endpoint_maps,
                 node_name: config.node_name.clone(),
                 node_ip: family.address(&config.node_ips),
                 cluster_cidr: *cluster_cidr,
-                service_cidrs: if services {
-                    family.cidrs(&config.service_cidrs)
-                } else {
-                    Vec::new()
-                },
+                service_cidrs: if services { family.cidrs(&config.service_cidrs) } else { Vec::new() },
                 cluster_dns: family.address(&config.cluster_dns).filter(|_| config.dns),
             }
         };

@@ -18,10 +18,7 @@ pub(crate) const POLL_PERIOD: Duration = Duration::from_secs(3);
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// Runs a reconciliation round, reports its result in `check`, and returns whether it succeeded.
-pub(crate) async fn report(
-    check: &Check,
-    round: impl Future<Output = Result<(), NetworkError>>,
-) -> bool {
+pub(crate) async fn report(check: &Check, round: impl Future<Output = Result<(), NetworkError>>) -> bool {
     let mut round = pin!(round);
     let outcome = match tokio::time::timeout(SLOW_SYNC_THRESHOLD, &mut round).await {
         Ok(outcome) => outcome,

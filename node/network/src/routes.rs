@@ -100,8 +100,7 @@ pub(crate) async fn run(
     let saved: Nodes = checkpoint.load().unwrap_or_default();
     // A restart must not put a node back on a path that was found broken.
     let saved_paths = Checkpoint::new(&config.agent_dir, "paths.json");
-    let (findings, mut found) =
-        watch::channel::<plan::Findings>(saved_paths.load().unwrap_or_default());
+    let (findings, mut found) = watch::channel::<plan::Findings>(saved_paths.load().unwrap_or_default());
     let (targets, probed) = watch::channel(probe::Targets::default());
     let rounds = async {
         loop {
@@ -120,25 +119,14 @@ pub(crate) async fn run(
                 let state = paths.get(&peer.name).map(|finding| finding.state);
                 peer.candidates.is_empty() || matches!(state, Some(State::Silent | State::Broken))
             };
-            published.silent_nodes = plan
-                .peers
-                .iter()
-                .filter(is_silent)
-                .map(|peer| peer.name.clone())
-                .collect();
+            published.silent_nodes = plan.peers.iter().filter(is_silent).map(|peer| peer.name.clone()).collect();
             let is_known = |peer: &plan::Peer| {
                 let state = paths.get(&peer.name).map(|finding| finding.state);
                 matches!(state, Some(State::Working | State::Broken))
             };
-            let mut awaited = plan
-                .peers
-                .iter()
-                .filter(|peer| peer.is_probed && peer.is_ready);
+            let mut awaited = plan.peers.iter().filter(|peer| peer.is_probed && peer.is_ready);
             published.is_settled = awaited.all(is_known);
-            set(
-                &outputs.published,
-                (source == Source::Api).then_some(published),
-            );
+            set(&outputs.published, (source == Source::Api).then_some(published));
             set(&targets, reconciler.targets());
             links.neighbours_of.clone_from(&reconciler.tunnels);
             tokio::select! {

@@ -115,10 +115,7 @@ pub fn start(tasks: &TaskTracker, network: Network, stop: &CancellationToken) {
 }
 
 /// Removes the rules, routes, devices and the DNS address that a stopped agent has left. May be repeated.
-pub async fn cleanup(
-    agent_dir: &std::path::Path,
-    cluster_dns: &[IpAddr],
-) -> Result<(), NetworkError> {
+pub async fn cleanup(agent_dir: &std::path::Path, cluster_dns: &[IpAddr]) -> Result<(), NetworkError> {
     crate::announce::end_standby(agent_dir).await;
     crate::announce::unpark_all(&crate::announce::parked_checkpoint(agent_dir)).await;
     crate::policy::remove_rules().await?;
@@ -132,11 +129,7 @@ fn supervise<F: Future<Output = TaskResult> + Send + 'static>(
     name: &'static str,
     task: fn(Arc<Shared>) -> F,
 ) {
-    let (check, stop, shared) = (
-        shared.check(name, TASK_FIX),
-        shared.stop.clone(),
-        shared.clone(),
-    );
+    let (check, stop, shared) = (shared.check(name, TASK_FIX), shared.stop.clone(), shared.clone());
     let supervised = check.supervise(stop.clone(), move || task(shared.clone()));
     tasks.spawn(stop.run_until_cancelled_owned(supervised));
 }
@@ -148,10 +141,7 @@ impl Shared {
 
     async fn watch_services(self: Arc<Self>) -> TaskResult {
         let client = &self.network.client;
-        tokio::join!(
-            self.network.services.watch(client.clone()),
-            self.service_cidrs.watch(client.clone()),
-        );
+        tokio::join!(self.network.services.watch(client.clone()), self.service_cidrs.watch(client.clone()),);
         Ok(())
     }
 
@@ -180,11 +170,7 @@ impl Shared {
                 let updated = self.update_runtime(pod_cidr.as_deref());
                 tokio::try_join!(self.run_pod_network(&own), updated)
             };
-            let changed = async {
-                node.wait_for(|node| node.pod_cidr_text() != pod_cidr)
-                    .await
-                    .is_ok()
-            };
+            let changed = async { node.wait_for(|node| node.pod_cidr_text() != pod_cidr).await.is_ok() };
             tokio::select! {
                 running = running => return running.map(drop),
                 true = changed => {}
@@ -219,9 +205,7 @@ impl Shared {
             // As in the kubelet's Events, the name stands for the uid.
             let mut node = reference("Node", "", name, name);
             node.namespace = None;
-            self.network
-                .agent
-                .record_warning(node, "PodsCannotReachAPI", message);
+            self.network.agent.record_warning(node, "PodsCannotReachAPI", message);
         };
         pod_network::probe_api(network, &self.check("api-from-pods", KERNEL_FIX), warn).await;
     }

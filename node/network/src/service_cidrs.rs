@@ -28,11 +28,7 @@ impl ServiceCidrs {
     pub(crate) fn load(config: &Config) -> ServiceCidrs {
         let checkpoint = Checkpoint::new(&config.agent_dir, "service-cidrs.json");
         let saved: Vec<String> = checkpoint.load().unwrap_or_default();
-        ServiceCidrs {
-            ranges: watch::Sender::new(served(config, &saved)),
-            config: config.clone(),
-            checkpoint,
-        }
+        ServiceCidrs { ranges: watch::Sender::new(served(config, &saved)), config: config.clone(), checkpoint }
     }
 
     /// Runs `work` with a network configuration that includes all current Service CIDRs. Whenever those ranges change, it drops the running
@@ -40,10 +36,7 @@ impl ServiceCidrs {
     pub(crate) async fn follow<F: Future>(&self, work: impl Fn(Config) -> F) -> F::Output {
         let mut ranges = self.ranges.subscribe();
         loop {
-            let config = Config {
-                service_cidrs: ranges.borrow_and_update().clone(),
-                ..self.config.clone()
-            };
+            let config = Config { service_cidrs: ranges.borrow_and_update().clone(), ..self.config.clone() };
             tokio::select! {
                 output = work(config) => return output,
                 Ok(()) = ranges.changed() => {}
@@ -54,8 +47,7 @@ impl ServiceCidrs {
     /// Lists and watches the ServiceCIDR objects forever.
     pub(crate) async fn watch(&self, client: kube::Client) {
         let api = kube::Api::<ServiceCIDR>::all(client);
-        let mut events =
-            retrying_watch(api, watcher::Config::default(), warn_once!("ServiceCIDRs"));
+        let mut events = retrying_watch(api, watcher::Config::default(), warn_once!("ServiceCIDRs"));
         let mut objects = BTreeMap::new();
         while let Some(event) = events.next().await {
             let is_whole = is_complete(&event);
@@ -97,9 +89,7 @@ fn served(config: &Config, texts: &[String]) -> Vec<IpNet> {
     let mut ranges = config.service_cidrs.clone();
     for range in further.iter().map(IpNet::trunc) {
         let overlaps = |other: &IpNet| other.contains(&range) || range.contains(other);
-        if config.node_ips.iter().any(|ip| range.contains(ip))
-            || config.cluster_cidrs.iter().any(overlaps)
-        {
+        if config.node_ips.iter().any(|ip| range.contains(ip)) || config.cluster_cidrs.iter().any(overlaps) {
             tracing::warn!(%range, "ignoring a ServiceCIDR that includes addresses of this node or of pods");
         } else if !ranges.iter().any(|known| known.contains(&range)) {
             ranges.push(range);
@@ -128,32 +118,15 @@ mod tests {
     async fn node_keeps_its_saved_service_cidrs_after_a_restart_even_if_it_may_not_list_them() {
         let directory = tempfile::tempdir().unwrap();
         let config = config(directory.path());
-        let texts = [
-            "10.43.0.0/16",
-            "10.43.1.0/24",
-            "10.44.0.0/24",
-            "192.0.2.0/24",
-            "10.42.9.0/24",
-        ];
-        ServiceCidrs::load(&config)
-            .set(texts.map(String::from).into())
-            .await;
+        let texts = ["10.43.0.0/16", "10.43.1.0/24", "10.44.0.0/24", "192.0.2.0/24", "10.42.9.0/24"];
+        ServiceCidrs::load(&config).set(texts.map(String::from).into()).await;
 
         let restarted = ServiceCidrs::load(&config);
-        let forbidden = tower::service_fn(|_| async {
-            http::Response::builder()
-                .status(403)
-                .body(kube::client::Body::empty())
-        });
+        let forbidden =
+            tower::service_fn(|_| async { http::Response::builder().status(403).body(kube::client::Body::empty()) });
         let watching = restarted.watch(kube::Client::new(forbidden, "default"));
-        assert!(
-            tokio::time::timeout(Duration::from_secs(60), watching)
-                .await
-                .is_err()
-        );
-        let ranges = restarted
-            .follow(|config| async move { config.service_cidrs })
-            .await;
+        assert!(tokio::time::timeout(Duration::from_secs(60), watching).await.is_err());
+        let ranges = restarted.follow(|config| async move { config.service_cidrs }).await;
         assert_eq!(format!("{ranges:?}"), "[10.43.0.0/16, 10.44.0.0/24]");
     }
 }

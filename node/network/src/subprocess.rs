@@ -24,10 +24,7 @@ pub(crate) fn command(name: &str, subcommand: &str, agent_dir: &Path) -> io::Res
         .arg(subcommand)
         .arg(owner)
         .env_clear()
-        .envs(
-            std::env::vars_os()
-                .filter(|(name, _)| name == "LD_LIBRARY_PATH" || name == "XEBEC_PANIC_LOG"),
-        )
+        .envs(std::env::vars_os().filter(|(name, _)| name == "LD_LIBRARY_PATH" || name == "XEBEC_PANIC_LOG"))
         .current_dir("/")
         // Ctrl-C in the agent's terminal does not reach it.
         .process_group(0);

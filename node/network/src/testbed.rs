@@ -16,11 +16,7 @@ use crate::services::ServiceCache;
 /// Returns a test network configuration for a node with these pod CIDRs. The cluster has the same IP families as `pod_cidrs`. Its pods are
 /// in 10.42.0.0/16 and fd42::/56, its Services in 10.43.0.0/16 and fd43::/112, and its DNS is at 10.43.0.10 and fd43::a.
 pub fn network(agent_dir: &Path, pod_cidrs: &[&str]) -> NetworkConfig {
-    let by_family = |ipv4, ipv6| {
-        pod_cidrs
-            .iter()
-            .map(move |cidr| if cidr.contains(':') { ipv6 } else { ipv4 })
-    };
+    let by_family = |ipv4, ipv6| pod_cidrs.iter().map(move |cidr| if cidr.contains(':') { ipv6 } else { ipv4 });
     let cidr = |text: &str| text.parse().expect("a CIDR");
     let address = |text: &str| text.parse().expect("an address");
     NetworkConfig {
@@ -40,40 +36,21 @@ pub(crate) struct NoAgent;
 
 #[dyn_async::dyn_async]
 impl NodeAgent for NoAgent {
-    async fn update_pod_cidr(
-        &self,
-        _: &str,
-    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    async fn update_pod_cidr(&self, _: &str) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         Ok(())
     }
     fn set_dns_redirects(&self, _: Vec<HostPort>) {}
     async fn host_network_port_declared(&self, _: u16) {
         std::future::pending().await
     }
-    fn record_warning(
-        &self,
-        _: k8s_openapi::api::core::v1::ObjectReference,
-        _: &'static str,
-        _: String,
-    ) {
-    }
+    fn record_warning(&self, _: k8s_openapi::api::core::v1::ObjectReference, _: &'static str, _: String) {}
 }
 
 /// Runs the nftables Service proxy of a test node named `a` in the caller's network namespace.
-pub async fn run_proxy(
-    network: NetworkConfig,
-    services: Arc<ServiceCache>,
-) -> Result<(), NetworkError> {
-    let families = network
-        .cluster_cidrs
-        .iter()
-        .map(|cidr| crate::IpFamily::of(cidr.addr()));
+pub async fn run_proxy(network: NetworkConfig, services: Arc<ServiceCache>) -> Result<(), NetworkError> {
+    let families = network.cluster_cidrs.iter().map(|cidr| crate::IpFamily::of(cidr.addr()));
     let configs = families.map(|family| ProxyConfig::example(ProxyMode::Nftables, family));
-    proxy::run(
-        configs.collect(),
-        ProxyInputs::alone(services, Arc::new(NoAgent)),
-    )
-    .await
+    proxy::run(configs.collect(), ProxyInputs::alone(services, Arc::new(NoAgent))).await
 }
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -83,10 +60,7 @@ pub fn missing(programs: &[&str]) -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("it must run as root".to_owned());
     }
-    programs
-        .iter()
-        .find(|program| node_io::find_program(program).is_none())
-        .map(testbed_core::skip::missing_tool)
+    programs.iter().find(|program| node_io::find_program(program).is_none()).map(testbed_core::skip::missing_tool)
 }
 
 /// A thread in a network namespace of its own.
@@ -102,17 +76,12 @@ impl Namespace {
         let (ready, is_ready) = mpsc::channel();
         thread::spawn(move || {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("a network namespace");
-            ready
-                .send(nix::unistd::gettid().as_raw())
-                .expect("the creator waits");
+            ready.send(nix::unistd::gettid().as_raw()).expect("the creator waits");
             while let Ok(job) = queue.recv() {
                 job();
             }
         });
-        let namespace = Namespace {
-            jobs,
-            thread_id: is_ready.recv().expect("the thread lives"),
-        };
+        let namespace = Namespace { jobs, thread_id: is_ready.recv().expect("the thread lives") };
         namespace.ip("link set lo up");
         namespace
     }
@@ -134,9 +103,7 @@ impl Namespace {
         F::Output: Send + 'static,
     {
         self.run(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build();
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.expect("a runtime").block_on(make())
         })
     }
@@ -146,24 +113,15 @@ impl Namespace {
         let arguments = arguments.to_owned();
         self.run(move || {
             let program = node_io::find_program("ip").expect("checked before");
-            let output = Command::new(program)
-                .args(arguments.split(' '))
-                .output()
-                .expect("ip runs");
-            assert!(
-                output.status.success(),
-                "ip {arguments}: {}",
-                String::from_utf8_lossy(&output.stderr)
-            );
+            let output = Command::new(program).args(arguments.split(' ')).output().expect("ip runs");
+            assert!(output.status.success(), "ip {arguments}: {}", String::from_utf8_lossy(&output.stderr));
         });
     }
 
     /// Runs a shell script that must succeed, and gives its output.
     pub fn sh(&self, script: &str) -> String {
         let mut command = Command::new("sh");
-        command
-            .arg("-c")
-            .arg(format!("PATH=$PATH:/usr/sbin:/sbin; {script}"));
+        command.arg("-c").arg(format!("PATH=$PATH:/usr/sbin:/sbin; {script}"));
         let output = self.run(move || command.output()).expect("sh runs");
         let complaint = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{script}: {complaint}");
@@ -172,10 +130,7 @@ impl Namespace {
 
     /// Connects this network namespace to `other` with a veth pair. This end is named `device`, and the end in `other` is named `eth0`.
     pub fn plug(&self, device: &str, other: &Namespace) {
-        self.ip(&format!(
-            "link add {device} type veth peer name eth0 netns {}",
-            other.thread_id
-        ));
+        self.ip(&format!("link add {device} type veth peer name eth0 netns {}", other.thread_id));
         self.ip(&format!("link set {device} up"));
         other.ip("link set eth0 up");
     }

@@ -25,9 +25,7 @@ type Reply = Response<UnsyncBoxBody<Bytes, kube::Error>>;
 
 /// Wraps the masters' client in one that records responses in `store` and replays them while the node is offline.
 pub fn client(masters: kube::Client, store: Store, offline: watch::Receiver<bool>) -> kube::Client {
-    let service = tower::service_fn(move |request| {
-        handle(request, masters.clone(), store.clone(), offline.clone())
-    });
+    let service = tower::service_fn(move |request| handle(request, masters.clone(), store.clone(), offline.clone()));
     kube::Client::new(service, "default")
 }
 
@@ -74,22 +72,14 @@ fn replay(verb: Verb, key: &str, mut object: Value) -> Reply {
         let metadata = json!({"resourceVersion": REPLAYED});
         object = json!({"apiVersion": "v1", "kind": "List", "metadata": metadata, "items": items});
     } else if object.is_null() {
-        return reply(
-            StatusCode::NOT_FOUND,
-            &failure(StatusCode::NOT_FOUND, "NotFound"),
-        );
+        return reply(StatusCode::NOT_FOUND, &failure(StatusCode::NOT_FOUND, "NotFound"));
     } else if verb == Verb::CreateToken {
         object["spec"]["expirationSeconds"] = REPLAYED_TOKEN_SECONDS.into();
     }
     reply(StatusCode::OK, &object)
 }
 
-async fn record(
-    verb: Verb,
-    response: Response<Body>,
-    store: &Store,
-    key: &str,
-) -> kube::Result<Reply> {
+async fn record(verb: Verb, response: Response<Body>, store: &Store, key: &str) -> kube::Result<Reply> {
     let (head, body) = response.into_parts();
     let body = body.collect_bytes().await?;
     match (verb, serde_json::from_slice::<Value>(&body)) {

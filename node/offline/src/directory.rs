@@ -47,12 +47,7 @@ pub struct Directory {
 impl Directory {
     /// Creates a handle to the encrypted directory at `path`. If `key_file` is missing, the first [`Self::save`] creates it.
     pub fn new(path: PathBuf, key_file: PathBuf) -> Directory {
-        Directory {
-            path,
-            key_file,
-            written: Snapshot::new(),
-            secret: Vec::new(),
-        }
+        Directory { path, key_file, written: Snapshot::new(), secret: Vec::new() }
     }
 
     /// Reads all objects. A damaged file is skipped, so that it blocks only the pods that need it.
@@ -93,11 +88,7 @@ impl Directory {
             synced.map_err(unreadable(&self.path))?;
         }
         // A link to a key that is not there yet is not replaced.
-        if self
-            .key_file
-            .symlink_metadata()
-            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-        {
+        if self.key_file.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             let secret: [u8; MIN_KEY_BYTES] = rand::random();
             atomic_file::write_private(&self.key_file, hex::encode(secret) + "\n")?;
         }
@@ -119,9 +110,7 @@ impl Directory {
         };
         let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
         let files = files.filter(|entry| entry.path() != self.key_file);
-        Ok(files
-            .filter_map(|entry| entry.file_name().into_string().ok())
-            .collect())
+        Ok(files.filter_map(|entry| entry.file_name().into_string().ok()).collect())
     }
 
     fn cipher(&mut self) -> Result<LessSafeKey, DirectoryError> {
@@ -133,9 +122,7 @@ impl Directory {
             (self.secret, self.written) = (secret, Snapshot::new());
         }
         let key = UnboundKey::new(&AES_256_GCM, digest(&SHA256, &self.secret).as_ref());
-        Ok(LessSafeKey::new(
-            key.expect("SHA-256 has the length of the cipher's key"),
-        ))
+        Ok(LessSafeKey::new(key.expect("SHA-256 has the length of the cipher's key")))
     }
 }
 
@@ -147,11 +134,7 @@ fn seal(cipher: &LessSafeKey, key: &str, object: &[u8]) -> Vec<u8> {
     let nonce: [u8; NONCE_LEN] = rand::random();
     let mut text = [key.as_bytes(), b"\n", object].concat();
     cipher
-        .seal_in_place_append_tag(
-            Nonce::assume_unique_for_key(nonce),
-            Aad::from(file_name(key)),
-            &mut text,
-        )
+        .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(file_name(key)), &mut text)
         .expect("an object is far shorter than the cipher's limit");
     [&[FORMAT], nonce.as_slice(), &text].concat()
 }
@@ -161,11 +144,7 @@ fn open(cipher: &LessSafeKey, name: &str, mut file: Vec<u8>) -> Option<(String, 
         return None;
     };
     let (nonce, sealed) = rest.split_first_chunk_mut::<NONCE_LEN>()?;
-    let text = cipher.open_in_place(
-        Nonce::assume_unique_for_key(*nonce),
-        Aad::from(name),
-        sealed,
-    );
+    let text = cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(name), sealed);
     let (key, object) = str::from_utf8(text.ok()?).ok()?.split_once('\n')?;
     Some((key.to_owned(), Bytes::copy_from_slice(object.as_bytes())))
 }
@@ -175,9 +154,7 @@ mod tests {
     use super::*;
 
     fn objects(keys: &[&str]) -> Snapshot {
-        keys.iter()
-            .map(|key| (key.to_string(), Bytes::from("\"password\"")))
-            .collect()
+        keys.iter().map(|key| (key.to_string(), Bytes::from("\"password\""))).collect()
     }
 
     fn at(root: &tempfile::TempDir) -> Directory {

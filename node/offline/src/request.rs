@@ -5,13 +5,7 @@ use serde_json::Value;
 
 /// The resources whose objects the node saves for use while no master is reachable. VolumeAttachments, CSIDrivers and ResourceClaims are
 /// left out on purpose, because the volumes or devices that a saved copy gives access to may have been assigned to another node since.
-const RESOURCES: [&str; 5] = [
-    "configmaps",
-    "secrets",
-    "persistentvolumeclaims",
-    "persistentvolumes",
-    "runtimeclasses",
-];
+const RESOURCES: [&str; 5] = ["configmaps", "secrets", "persistentvolumeclaims", "persistentvolumes", "runtimeclasses"];
 /// The path and the store key of the list of all ClusterTrustBundles. It is stored whole, because pods select bundles by their labels.
 pub const TRUST_BUNDLES: &str = "/apis/certificates.k8s.io/v1/clustertrustbundles";
 /// The placeholder that a list response has as its resourceVersion if the node is offline and serves the list from its own stored objects.
@@ -51,9 +45,7 @@ pub(crate) fn classify(method: &Method, uri: &Uri, body: &[u8]) -> Option<(Verb,
     match (method.as_str(), rest) {
         ("GET", _) if uri.path() == TRUST_BUNDLES => Some((list_verb(), TRUST_BUNDLES.to_owned())),
         ("POST", ["serviceaccounts", _, "token"]) => Some((Verb::CreateToken, token_key(body)?)),
-        ("GET", [resource, _]) if RESOURCES.contains(resource) => {
-            Some((Verb::Get, uri.path().to_owned()))
-        }
+        ("GET", [resource, _]) if RESOURCES.contains(resource) => Some((Verb::Get, uri.path().to_owned())),
         ("GET", [resource]) if RESOURCES.contains(resource) => {
             let selector = parameter("fieldSelector")?;
             let name = selector.strip_prefix("metadata.name=")?;

@@ -35,10 +35,7 @@ pub struct Rejection {
 
 impl Rejection {
     fn new(reason: &str, message: impl Into<String>) -> Rejection {
-        Rejection {
-            reason: reason.into(),
-            message: message.into(),
-        }
+        Rejection { reason: reason.into(), message: message.into() }
     }
 
     /// Returns whether the rejection is based on the Node object, of which the agent may have a stale copy.
@@ -66,14 +63,8 @@ pub struct AdmitAttributes<'a> {
 
 type Check = fn(&Pod, &AdmitAttributes<'_>) -> Result<(), Rejection>;
 
-const CHECKS: [Check; 6] = [
-    pressure::check,
-    check_sysctls,
-    platform::system,
-    platform::groups,
-    fit::check,
-    platform::app_armor,
-];
+const CHECKS: [Check; 6] =
+    [pressure::check, check_sysctls, platform::system, platform::groups, fit::check, platform::app_armor];
 
 /// Runs the admission checks on a pod, and returns the rejection of the first that fails. A critical pod may still have to preempt others.
 pub(crate) fn admit(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), Rejection> {
@@ -84,11 +75,8 @@ fn check_sysctls(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), Reje
     let host_ipc = pod.spec.as_ref().and_then(|s| s.host_ipc) == Some(true);
     let requested = spec::security_context(pod).and_then(|c| c.sysctls.as_deref());
     for sysctl in requested.unwrap_or_default() {
-        let allowed = attributes
-            .sysctls
-            .check(&sysctl.name, spec::host_network(pod), host_ipc);
-        allowed
-            .map_err(|why| Rejection::new("SysctlForbidden", format!("forbidden sysctl: {why}")))?;
+        let allowed = attributes.sysctls.check(&sysctl.name, spec::host_network(pod), host_ipc);
+        allowed.map_err(|why| Rejection::new("SysctlForbidden", format!("forbidden sysctl: {why}")))?;
     }
     Ok(())
 }

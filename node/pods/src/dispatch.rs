@@ -54,21 +54,16 @@ impl Handle {
     /// API.
     fn pod(&self) -> Arc<Pod> {
         let pod = self.desired.borrow().pod.clone();
-        if spec::is_static(&pod) {
-            self.with_local_status()
-        } else {
-            pod
-        }
+        if spec::is_static(&pod) { self.with_local_status() } else { pod }
     }
 
     fn with_local_status(&self) -> Arc<Pod> {
         let pod = self.desired.borrow().pod.clone();
         let status = self.wakers.progress.borrow().status.clone();
         match status {
-            Some(status) => Arc::new(Pod {
-                status: Some(checkpoint::with_claims(&pod, &status)),
-                ..pod.as_ref().clone()
-            }),
+            Some(status) => {
+                Arc::new(Pod { status: Some(checkpoint::with_claims(&pod, &status)), ..pod.as_ref().clone() })
+            }
             None => pod,
         }
     }
@@ -129,11 +124,7 @@ impl Pods {
 
     /// Returns all pods, each with the latest status that its worker has computed. The API may not have that status yet.
     pub fn with_local_status(&self) -> Vec<Arc<Pod>> {
-        self.handles
-            .lock()
-            .values()
-            .map(Handle::with_local_status)
-            .collect()
+        self.handles.lock().values().map(Handle::with_local_status).collect()
     }
 
     /// Returns the same pods as [`Self::with_local_status`], each with a flag that is true if the pod's worker has already computed a local
@@ -163,11 +154,7 @@ impl Pods {
 
     /// Stops a pod for a shutdown within `grace_period`, without giving it a final phase: it runs again after the reboot, or after
     /// [`Self::resume`]. The future resolves when its containers have stopped and its volumes are unmounted.
-    pub(crate) fn suspend(
-        &self,
-        uid: &str,
-        grace_period: Duration,
-    ) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn suspend(&self, uid: &str, grace_period: Duration) -> impl Future<Output = ()> + Send + use<> {
         if let Some(handle) = self.handles.lock().get(uid) {
             let suspend = |desired: &mut Desired| desired.suspension = Some(grace_period);
             handle.desired.send_modify(suspend);
@@ -224,21 +211,13 @@ impl Pods {
         let admitted = self.admitter.admit(pod, &self.deps, self).await;
         let rejection = admitted.err()?;
         let recorder = &self.deps.recorder;
-        recorder.warning(
-            pod,
-            None,
-            rejection.reason.clone(),
-            rejection.message.clone(),
-        );
+        recorder.warning(pod, None, rejection.reason.clone(), rejection.message.clone());
         Some(rejection)
     }
 
     fn start(&self, mut desired: Desired, rejection: Option<Rejection>) -> Handle {
         let updates = self.updates.clone();
-        let wakers = Wakers {
-            updates: updates.clone(),
-            ..Wakers::default()
-        };
+        let wakers = Wakers { updates: updates.clone(), ..Wakers::default() };
         let pod = desired.pod.clone();
         let uid = spec::uid(&pod).to_string();
         if spec::has_ended(&pod) || rejection.is_some() {
@@ -264,10 +243,7 @@ impl Pods {
                 static_workers.send_replace(());
             }
         });
-        Handle {
-            desired: sender,
-            wakers,
-        }
+        Handle { desired: sender, wakers }
     }
 }
 
@@ -280,9 +256,7 @@ impl PodSet for Pods {
         let handles = self.handles.lock();
         let active = handles.values().filter(|h| h.is_active()).map(Handle::pod);
         // Nothing is known of an orphan but its name.
-        let pods: Vec<_> = active
-            .filter(|pod| !spec::containers(pod).is_empty())
-            .collect();
+        let pods: Vec<_> = active.filter(|pod| !spec::containers(pod).is_empty()).collect();
         drop(handles);
         let allocations = &self.deps.allocations;
         pods.iter().map(|pod| allocations.allocated(pod)).collect()
@@ -294,10 +268,7 @@ impl PodSet for Pods {
             spec::namespace(pod) == namespace && spec::name(pod) == name
         };
         let handles = self.handles.lock();
-        let found = handles
-            .values()
-            .filter(is_named)
-            .map(Handle::with_local_status);
+        let found = handles.values().filter(is_named).map(Handle::with_local_status);
         found.max_by_key(|p| (p.metadata.creation_timestamp.clone(), p.status.is_some()))
     }
 
@@ -311,10 +282,7 @@ impl PodSet for Pods {
 
     fn wake(&self, uid: &str) -> bool {
         let handles = self.handles.lock();
-        handles
-            .get(uid)
-            .map(|h| h.wakers.runtime.notify_one())
-            .is_some()
+        handles.get(uid).map(|h| h.wakers.runtime.notify_one()).is_some()
     }
 
     fn kill(&self, uid: &str, termination: Termination) -> BoxFuture<'static, ()> {

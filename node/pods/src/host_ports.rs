@@ -22,27 +22,13 @@ impl HostPorts {
     /// Returns an empty set of host ports, and a receiver that watches it.
     pub fn new() -> (HostPorts, watch::Receiver<Vec<HostPort>>) {
         let (sender, receiver) = watch::channel(Vec::new());
-        (
-            HostPorts {
-                by_pod: Mutex::default(),
-                on_host: watch::Sender::default(),
-                sender,
-            },
-            receiver,
-        )
+        (HostPorts { by_pod: Mutex::default(), on_host: watch::Sender::default(), sender }, receiver)
     }
 
     /// Sets the host ports of a pod. A pod without an address has none.
     pub fn set(&self, pod: &Pod, sandbox: Option<&Sandbox>) {
-        let ips = sandbox
-            .filter(|s| s.ready && !s.host_network)
-            .map(|s| s.ips.as_slice())
-            .unwrap_or_default();
-        let ports = ips
-            .iter()
-            .filter_map(|ip| ip.parse().ok())
-            .flat_map(|ip| host_ports(pod, ip))
-            .collect();
+        let ips = sandbox.filter(|s| s.ready && !s.host_network).map(|s| s.ips.as_slice()).unwrap_or_default();
+        let ports = ips.iter().filter_map(|ip| ip.parse().ok()).flat_map(|ip| host_ports(pod, ip)).collect();
         self.replace(spec::uid(pod), ports);
     }
 
@@ -50,8 +36,7 @@ impl HostPorts {
     pub fn declare(&self, pod: &Pod) {
         if pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true) {
             for port in spec::all_containers(pod).flat_map(|c| c.ports.iter().flatten()) {
-                self.on_host
-                    .send_if_modified(|all| all.insert(port.container_port));
+                self.on_host.send_if_modified(|all| all.insert(port.container_port));
             }
         }
     }
@@ -59,9 +44,7 @@ impl HostPorts {
     /// Returns once a pod with `hostNetwork` has declared this port.
     pub async fn declared_on_host(&self, port: u16) {
         let mut declared = self.on_host.subscribe();
-        let _ = declared
-            .wait_for(|all| all.contains(&i32::from(port)))
-            .await;
+        let _ = declared.wait_for(|all| all.contains(&i32::from(port))).await;
     }
 
     /// Removes the host ports of a pod that is gone.
@@ -76,14 +59,9 @@ impl HostPorts {
 
     fn replace(&self, uid: &str, ports: Vec<HostPort>) {
         let mut by_pod = self.by_pod.lock();
-        let before = if ports.is_empty() {
-            by_pod.remove(uid)
-        } else {
-            by_pod.insert(uid.to_string(), ports.clone())
-        };
+        let before = if ports.is_empty() { by_pod.remove(uid) } else { by_pod.insert(uid.to_string(), ports.clone()) };
         if before.unwrap_or_default() != ports {
-            self.sender
-                .send_replace(by_pod.values().flatten().cloned().collect());
+            self.sender.send_replace(by_pod.values().flatten().cloned().collect());
         }
     }
 }
@@ -92,8 +70,7 @@ fn host_ports(pod: &Pod, pod_ip: std::net::IpAddr) -> Vec<HostPort> {
     let ports = spec::all_containers(pod).flat_map(|c| c.ports.iter().flatten());
     ports
         .filter_map(|port| {
-            let host_ip: Option<std::net::IpAddr> =
-                port.host_ip.as_deref().and_then(|ip| ip.parse().ok());
+            let host_ip: Option<std::net::IpAddr> = port.host_ip.as_deref().and_then(|ip| ip.parse().ok());
             if host_ip.is_some_and(|ip| ip.is_ipv6() != pod_ip.is_ipv6()) {
                 return None;
             }

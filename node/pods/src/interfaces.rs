@@ -60,9 +60,7 @@ pub trait Clock: Send + Sync {
 
     /// Returns the duration until `time`, or zero if it has passed.
     fn until(&self, time: Timestamp) -> Duration {
-        time.duration_since(self.now())
-            .try_into()
-            .unwrap_or_default()
+        time.duration_since(self.now()).try_into().unwrap_or_default()
     }
 }
 
@@ -82,41 +80,21 @@ pub trait Runtime: Send + Sync {
     async fn network_error(&self) -> Option<String>;
     /// Returns the stream of runtime events, which ends when the connection does.
     fn events(&self) -> BoxStream<'static, Vec<Trigger>>;
-    async fn list_sandboxes(&self, labels: &[(&str, &str)])
-    -> Result<Vec<cri::PodSandbox>, Status>;
+    async fn list_sandboxes(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::PodSandbox>, Status>;
     async fn sandbox_status(&self, id: &str) -> Result<Option<cri::PodSandboxStatus>, Status>;
-    async fn run_sandbox(
-        &self,
-        config: cri::PodSandboxConfig,
-        handler: String,
-    ) -> Result<String, Status>;
+    async fn run_sandbox(&self, config: cri::PodSandboxConfig, handler: String) -> Result<String, Status>;
     async fn stop_sandbox(&self, id: &str) -> Result<(), Status>;
     async fn remove_sandbox(&self, id: &str) -> Result<(), Status>;
-    async fn list_containers(&self, labels: &[(&str, &str)])
-    -> Result<Vec<cri::Container>, Status>;
+    async fn list_containers(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::Container>, Status>;
     async fn container_status(&self, id: &str) -> Result<Option<cri::ContainerStatus>, Status>;
-    async fn create_container(
-        &self,
-        request: cri::CreateContainerRequest,
-    ) -> Result<String, Status>;
+    async fn create_container(&self, request: cri::CreateContainerRequest) -> Result<String, Status>;
     async fn start_container(&self, id: &str) -> Result<(), Status>;
     async fn stop_container(&self, id: &str, grace_seconds: i64) -> Result<(), Status>;
-    async fn update_container(
-        &self,
-        id: &str,
-        resources: cri::LinuxContainerResources,
-    ) -> Result<(), Status>;
+    async fn update_container(&self, id: &str, resources: cri::LinuxContainerResources) -> Result<(), Status>;
     async fn remove_container(&self, id: &str) -> Result<(), Status>;
-    async fn exec_sync(
-        &self,
-        id: &str,
-        command: Vec<String>,
-        limit: Duration,
-    ) -> Result<cri::ExecSyncResponse, Status>;
-    async fn list_container_stats(
-        &self,
-        labels: &[(&str, &str)],
-    ) -> Result<Vec<cri::ContainerStats>, Status>;
+    async fn exec_sync(&self, id: &str, command: Vec<String>, limit: Duration)
+    -> Result<cri::ExecSyncResponse, Status>;
+    async fn list_container_stats(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::ContainerStats>, Status>;
 }
 
 /// The directories and volumes of pods.

@@ -64,9 +64,7 @@ pub struct Container {
 
 /// Converts a container runtime's timestamp, in nanoseconds since 1970, to a `Timestamp`. Returns `None` for 0, which means "never".
 pub fn timestamp(nanoseconds: i64) -> Option<Timestamp> {
-    (nanoseconds > 0)
-        .then(|| Timestamp::from_nanosecond(nanoseconds.into()).ok())
-        .flatten()
+    (nanoseconds > 0).then(|| Timestamp::from_nanosecond(nanoseconds.into()).ok()).flatten()
 }
 
 impl Container {
@@ -75,16 +73,8 @@ impl Container {
         Container {
             id: status.id.clone(),
             sandbox_id: sandbox_id.to_string(),
-            name: status
-                .labels
-                .get(labels::CONTAINER_NAME)
-                .cloned()
-                .unwrap_or_default(),
-            image: status
-                .image
-                .as_ref()
-                .map(|i| i.image.clone())
-                .unwrap_or_default(),
+            name: status.labels.get(labels::CONTAINER_NAME).cloned().unwrap_or_default(),
+            image: status.image.as_ref().map(|i| i.image.clone()).unwrap_or_default(),
             image_id: status.image_ref.clone(),
             state: match status.state() {
                 cri::ContainerState::ContainerCreated => State::Created,
@@ -107,9 +97,7 @@ impl Container {
     }
 
     pub(crate) fn finished(&self) -> Timestamp {
-        timestamp(self.finished_at)
-            .or_else(|| timestamp(self.created_at))
-            .unwrap_or_default()
+        timestamp(self.finished_at).or_else(|| timestamp(self.created_at)).unwrap_or_default()
     }
 
     pub fn failed(&self) -> bool {
@@ -233,9 +221,7 @@ impl Observed {
 
     /// Returns the containers that may have a process: those that are running or in an unknown state.
     pub fn running(&self) -> impl Iterator<Item = &Container> {
-        self.containers
-            .iter()
-            .filter(|c| matches!(c.state, State::Running | State::Unknown))
+        self.containers.iter().filter(|c| matches!(c.state, State::Running | State::Unknown))
     }
 
     pub fn probe(&self, container: &Container) -> ProbeResults {

@@ -25,11 +25,7 @@ use crate::interfaces::{Runtime, Trigger};
 const SAFETY_PERIOD: Duration = Duration::from_secs(5);
 /// The delays after which the containers are listed again following an event from the container runtime. There are several, because what
 /// CRI lists may lag behind the event.
-const RELIST_DELAYS: [Duration; 3] = [
-    Duration::from_millis(20),
-    Duration::from_millis(200),
-    Duration::from_secs(1),
-];
+const RELIST_DELAYS: [Duration; 3] = [Duration::from_millis(20), Duration::from_millis(200), Duration::from_secs(1)];
 /// The time without a successful relist after which the node is not ready, as with the kubelet.
 const RELIST_THRESHOLD: Duration = Duration::from_secs(180);
 /// The delay before the container runtime's event stream is opened again after it has broken.
@@ -48,12 +44,7 @@ type Signature = Vec<(String, i32)>;
 /// Watches the container runtime for changes of pods and wakes their workers, until `stop` is cancelled.
 pub async fn run((pods, health): (Arc<Pods>, Health), stop: CancellationToken) {
     let listed = Arc::new(Notify::new());
-    let mut pleg = Pleg {
-        runtime: pods.deps.runtime.clone(),
-        pods,
-        seen: BTreeMap::new(),
-        listed: listed.clone(),
-    };
+    let mut pleg = Pleg { runtime: pods.deps.runtime.clone(), pods, seen: BTreeMap::new(), listed: listed.clone() };
     tokio::select! {
         biased;
         () = pleg.watch_events() => {}
@@ -65,10 +56,7 @@ pub async fn run((pods, health): (Arc<Pods>, Health), stop: CancellationToken) {
 /// Fails the PLEG health check when no relist has succeeded for too long. A runtime may answer version and status calls, and yet hang when
 /// it lists containers; no pod starts then.
 async fn report(listed: &Notify, health: &Health) {
-    let check = health.check(
-        "runtime-pleg",
-        "see the container runtime's log, and restart it",
-    );
+    let check = health.check("runtime-pleg", "see the container runtime's log, and restart it");
     loop {
         match tokio::time::timeout(RELIST_THRESHOLD, listed.notified()).await {
             Ok(()) => check.pass(),
@@ -153,38 +141,26 @@ impl Pleg {
     async fn list(&mut self) -> Option<Relist> {
         let begun = Instant::now();
         let mut now: BTreeMap<String, Signature> = BTreeMap::new();
-        let (sandboxes, containers) = match tokio::join!(
-            self.runtime.list_sandboxes(&[]),
-            self.runtime.list_containers(&[])
-        ) {
-            (Ok(sandboxes), Ok(containers)) => (sandboxes, containers),
-            (Err(error), _) | (_, Err(error)) => {
-                tracing::debug!(%error, "failed to list the runtime's containers");
-                return None;
-            }
-        };
+        let (sandboxes, containers) =
+            match tokio::join!(self.runtime.list_sandboxes(&[]), self.runtime.list_containers(&[])) {
+                (Ok(sandboxes), Ok(containers)) => (sandboxes, containers),
+                (Err(error), _) | (_, Err(error)) => {
+                    tracing::debug!(%error, "failed to list the runtime's containers");
+                    return None;
+                }
+            };
         metrics::relisted(begun);
         self.listed.notify_one();
-        let up = sandboxes
-            .iter()
-            .filter(|s| s.state() == PodSandboxState::SandboxReady)
-            .map(|s| &s.id);
-        let running = containers
-            .iter()
-            .filter(|c| c.state() == ContainerState::ContainerRunning)
-            .map(|c| &c.id);
+        let up = sandboxes.iter().filter(|s| s.state() == PodSandboxState::SandboxReady).map(|s| &s.id);
+        let running = containers.iter().filter(|c| c.state() == ContainerState::ContainerRunning).map(|c| &c.id);
         let alive = up.chain(running).cloned().collect();
         let mut add = |labels: &HashMap<String, String>, id: String, state: i32| {
             if let Some(uid) = labels.get(labels::POD_UID) {
                 now.entry(uid.clone()).or_default().push((id, state));
             }
         };
-        sandboxes
-            .into_iter()
-            .for_each(|s| add(&s.labels, s.id, s.state));
-        containers
-            .into_iter()
-            .for_each(|c| add(&c.labels, c.id, c.state));
+        sandboxes.into_iter().for_each(|s| add(&s.labels, s.id, s.state));
+        containers.into_iter().for_each(|c| add(&c.labels, c.id, c.state));
         now.values_mut().for_each(|signature| signature.sort());
         let changed: Vec<&String> = now
             .iter()

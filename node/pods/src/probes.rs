@@ -118,27 +118,17 @@ impl Probes {
 
     /// Starts and stops probe tasks so that exactly the running containers are probed.
     pub fn sync(&mut self, pod: &Arc<Pod>, observed: &Observed, status: &PodStatus, pod_ip: &str) {
-        let alive: Vec<&observed::Container> = observed
-            .containers
-            .iter()
-            .filter(|c| c.state == State::Running && !observed.awaits_hook(c))
-            .collect();
-        self.running
-            .retain(|id, _| alive.iter().any(|c| c.id == *id));
-        self.results
-            .lock()
-            .retain(|id, _| alive.iter().any(|c| c.id == *id));
+        let alive: Vec<&observed::Container> =
+            observed.containers.iter().filter(|c| c.state == State::Running && !observed.awaits_hook(c)).collect();
+        self.running.retain(|id, _| alive.iter().any(|c| c.id == *id));
+        self.results.lock().retain(|id, _| alive.iter().any(|c| c.id == *id));
         for container in alive {
             let Some(container_spec) = spec::container(pod, &container.name) else {
                 continue;
             };
             if !self.running.contains_key(&container.id) {
                 if has_started(status, &container.id) {
-                    self.results
-                        .lock()
-                        .entry(container.id.clone())
-                        .or_default()
-                        .startup = Some(true);
+                    self.results.lock().entry(container.id.clone()).or_default().startup = Some(true);
                 }
                 let running = self.start(pod, container_spec, container, pod_ip);
                 self.running.insert(container.id.clone(), running);
@@ -167,21 +157,13 @@ impl Probes {
         container: &observed::Container,
         pod_ip: &str,
     ) -> Running {
-        let (liveness_and_startup, readiness) =
-            (CancellationToken::new(), CancellationToken::new());
-        let known = self
-            .results
-            .lock()
-            .get(&container.id)
-            .and_then(|r| r.startup);
+        let (liveness_and_startup, readiness) = (CancellationToken::new(), CancellationToken::new());
+        let known = self.results.lock().get(&container.id).and_then(|r| r.startup);
         let has_startup = container_spec.startup_probe.is_some() && known != Some(true);
         let (started, startup_done) = watch::channel(!has_startup);
         let started = Arc::new(started);
         for kind in [Kind::Startup, Kind::Liveness, Kind::Readiness] {
-            let Some(probe) = kind
-                .of(container_spec)
-                .filter(|_| has_startup || kind != Kind::Startup)
-            else {
+            let Some(probe) = kind.of(container_spec).filter(|_| has_startup || kind != Kind::Startup) else {
                 continue;
             };
             let task = Task {
@@ -190,8 +172,7 @@ impl Probes {
                 pod: pod.clone(),
                 container_spec: container_spec.clone(),
                 id: container.id.clone(),
-                started_at: observed::timestamp(container.started_at)
-                    .unwrap_or_else(|| self.deps.clock.now()),
+                started_at: observed::timestamp(container.started_at).unwrap_or_else(|| self.deps.clock.now()),
                 is_resumed: !self.has_synced && (kind == Kind::Startup || !has_startup),
                 pod_ip: pod_ip.to_string(),
                 deps: self.deps.clone(),
@@ -214,10 +195,7 @@ impl Probes {
                 .in_current_span(),
             );
         }
-        Running {
-            liveness_and_startup: Some(liveness_and_startup.drop_guard()),
-            _readiness: readiness.drop_guard(),
-        }
+        Running { liveness_and_startup: Some(liveness_and_startup.drop_guard()), _readiness: readiness.drop_guard() }
     }
 }
 
@@ -225,11 +203,7 @@ impl Probes {
 /// of the agent.
 fn has_started(status: &PodStatus, id: &str) -> bool {
     let lists = [&status.init_container_statuses, &status.container_statuses];
-    let mut started = lists
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter(|c| c.started == Some(true));
+    let mut started = lists.into_iter().flatten().flatten().filter(|c| c.started == Some(true));
     started.any(|c| c.container_id.as_ref().is_some_and(|own| own.ends_with(id)))
 }
 
@@ -249,12 +223,7 @@ struct Task {
 }
 
 fn seconds(value: Option<i32>, default: u64) -> Duration {
-    Duration::from_secs(
-        value
-            .and_then(|v| u64::try_from(v).ok())
-            .filter(|v| *v > 0)
-            .unwrap_or(default),
-    )
+    Duration::from_secs(value.and_then(|v| u64::try_from(v).ok()).filter(|v| *v > 0).unwrap_or(default))
 }
 
 impl Task {
@@ -314,10 +283,7 @@ impl Task {
             if streak.add(success) < needed.max(1) {
                 continue;
             }
-            if self.kind.set(
-                self.results.lock().entry(self.id.clone()).or_default(),
-                success,
-            ) {
+            if self.kind.set(self.results.lock().entry(self.id.clone()).or_default(), success) {
                 self.changed.notify_one();
             }
             if self.kind == Kind::Startup {
@@ -333,27 +299,13 @@ impl Task {
 
     /// How long the container has run.
     fn age(&self) -> Duration {
-        self.deps
-            .clock
-            .now()
-            .duration_since(self.started_at)
-            .try_into()
-            .unwrap_or_default()
+        self.deps.clock.now().duration_since(self.started_at).try_into().unwrap_or_default()
     }
 
     async fn check(&self) -> Outcome {
         let limit = seconds(self.probe.timeout_seconds, 1);
         let (runtime, container) = (&*self.deps.runtime, &self.container_spec);
-        let once = || {
-            check::check(
-                runtime,
-                &self.probe,
-                container,
-                &self.id,
-                &self.pod_ip,
-                limit,
-            )
-        };
+        let once = || check::check(runtime, &self.probe, container, &self.id, &self.pod_ip, limit);
         for _ in 1..TRIES {
             match once().await {
                 Outcome::Unknown(_) => {}
@@ -377,19 +329,12 @@ impl Task {
             }
             Outcome::Failure(why) => {
                 let message = format!("{} probe failed: {why}", self.kind.name());
-                self.deps
-                    .recorder
-                    .warning(&self.pod, name, "Unhealthy", message);
+                self.deps.recorder.warning(&self.pod, name, "Unhealthy", message);
                 Some(false)
             }
             Outcome::Unknown(why) => {
-                let message = format!(
-                    "{} probe errored and resulted in unknown state: {why}",
-                    self.kind.name()
-                );
-                self.deps
-                    .recorder
-                    .warning(&self.pod, name, "Unhealthy", message);
+                let message = format!("{} probe errored and resulted in unknown state: {why}", self.kind.name());
+                self.deps.recorder.warning(&self.pod, name, "Unhealthy", message);
                 None
             }
         }
@@ -405,11 +350,7 @@ struct Streak {
 
 impl Streak {
     fn add(&mut self, success: bool) -> i32 {
-        self.length = if self.last == Some(success) {
-            self.length.saturating_add(1)
-        } else {
-            1
-        };
+        self.length = if self.last == Some(success) { self.length.saturating_add(1) } else { 1 };
         self.last = Some(success);
         self.length
     }

@@ -38,13 +38,8 @@ fn run(seed: u64) -> (Option<String>, String) {
         }));
     });
     // Checkpoints are synced, which takes no time in memory.
-    let directory = tempfile::tempdir_in("/dev/shm")
-        .or_else(|_| tempfile::tempdir())
-        .expect("a directory");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build();
+    let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.expect("a runtime").block_on(async {
         let world = World::new(seed, directory.path());
         scenario::run(&world).await;
@@ -59,9 +54,7 @@ fn seeds() -> Range<u64> {
         let (start, end) = text.split_once("..")?;
         Some(start.parse().ok()?..end.parse().ok()?)
     };
-    std::env::var("SIM_SEEDS").map_or(DEFAULT_SEEDS, |text| {
-        parse(text).expect("SIM_SEEDS is FROM..TO")
-    })
+    std::env::var("SIM_SEEDS").map_or(DEFAULT_SEEDS, |text| parse(text).expect("SIM_SEEDS is FROM..TO"))
 }
 
 #[test]
@@ -107,11 +100,7 @@ fn simulation_detects_every_deliberately_planted_bug() {
         (Fault::TrustedSandboxStop, invariants::NOTHING_TAKEN),
     ] {
         PLANTED.set(Some(fault));
-        let seed = (0..2000).find(|seed| {
-            run(*seed)
-                .0
-                .is_some_and(|found| found.starts_with(invariant))
-        });
+        let seed = (0..2000).find(|seed| run(*seed).0.is_some_and(|found| found.starts_with(invariant)));
         let seed = seed.unwrap_or_else(|| panic!("{fault:?} was not found"));
         println!("{fault:?} is found by seed {seed}");
         PLANTED.set(None);

@@ -38,13 +38,7 @@ struct StaticPods {
 
 /// Starts the pods of the manifests, and the tasks that watch the folder and maintain the mirror pods. `saved` are the static pods of an
 /// earlier run; those that no longer have a manifest are terminated.
-pub async fn start(
-    tasks: &Tasks,
-    config: &AgentConfig,
-    client: &kube::Client,
-    pods: &Arc<Pods>,
-    saved: Vec<Pod>,
-) {
+pub async fn start(tasks: &Tasks, config: &AgentConfig, client: &kube::Client, pods: &Arc<Pods>, saved: Vec<Pod>) {
     let path = config.kubelet.static_pod_path.clone().unwrap_or_else(|| {
         let folder = config.data_dir.join(STATIC_POD_FOLDER);
         // Whoever wants to put a file there learns why it is missing.
@@ -64,9 +58,7 @@ pub async fn start(
         tasks.keep_running("static-pod-watch", source, StaticPods::run);
     }
     let state = (client.clone(), config.health.clone(), pods.clone());
-    tasks.keep_running("mirror-pods-task", state, |(client, health, pods)| {
-        mirror::run(client, health, pods)
-    });
+    tasks.keep_running("mirror-pods-task", state, |(client, health, pods)| mirror::run(client, health, pods));
 }
 
 impl StaticPods {
@@ -115,10 +107,6 @@ impl StaticPods {
             let name = spec::full_name(&pod);
             problems.push(format!("pod {name} was rejected: {}", rejection.message));
         }
-        if problems.is_empty() {
-            self.check.pass()
-        } else {
-            self.check.fail(problems.join("; "))
-        }
+        if problems.is_empty() { self.check.pass() } else { self.check.fail(problems.join("; ")) }
     }
 }

@@ -65,11 +65,7 @@ impl TunnelTargets {
 fn declared_ports(pod: &Pod) -> impl Iterator<Item = Target> {
     let ports = spec::all_containers(pod).flat_map(|c| c.ports.iter().flatten());
     let tcp = ports.filter(|port| matches!(port.protocol.as_deref(), None | Some("TCP")));
-    tcp.filter_map(|port| {
-        u16::try_from(port.container_port)
-            .ok()
-            .map(Target::HostPort)
-    })
+    tcp.filter_map(|port| u16::try_from(port.container_port).ok().map(Target::HostPort))
 }
 
 #[cfg(test)]
@@ -93,10 +89,7 @@ mod tests {
     #[test]
     fn master_can_reach_only_this_nodes_own_pods_through_the_node_tunnel() {
         let pem = || Pem::Inline(String::new());
-        let identity = || Identity {
-            cert: pem(),
-            key: pem(),
-        };
+        let identity = || Identity { cert: pem(), key: pem() };
         let node = [192, 0, 2, 5].into();
         let config = AgentConfig::new("", pem(), identity(), identity(), "n", node, "");
         let pod = json!({

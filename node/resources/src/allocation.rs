@@ -118,15 +118,8 @@ impl Allocations {
             let own = resources.entry(POD_LEVEL.into());
             own.or_insert_with(|| pod_level(pod));
         }
-        self.cpu_manager
-            .add(&with_resources(pod, &allocation.allocated));
-        let entry = Entry {
-            pod: pod.clone(),
-            allocation,
-            pending: None,
-            since: 0,
-            worker: worker.clone(),
-        };
+        self.cpu_manager.add(&with_resources(pod, &allocation.allocated));
+        let entry = Entry { pod: pod.clone(), allocation, pending: None, since: 0, worker: worker.clone() };
         self.state.lock().pods.insert(uid.into(), entry);
     }
 
@@ -143,10 +136,7 @@ impl Allocations {
     pub fn allocated(&self, pod: &Arc<Pod>) -> Arc<Pod> {
         let state = self.state.lock();
         let entry = state.pods.get(spec::uid(pod));
-        entry.map_or_else(
-            || pod.clone(),
-            |e| with_resources(pod, &e.allocation.allocated),
-        )
+        entry.map_or_else(|| pod.clone(), |e| with_resources(pod, &e.allocation.allocated))
     }
 
     /// Allocates the resources that the pod requests now, if they fit. Returns its allocation, and the reason if the request is still
@@ -156,11 +146,7 @@ impl Allocations {
         let mut state = self.state.lock();
         let Some(entry) = state.pods.get_mut(uid) else {
             let own = defined(pod);
-            let allocation = Allocation {
-                allocated: own.clone(),
-                actuated: own,
-                ..Allocation::default()
-            };
+            let allocation = Allocation { allocated: own.clone(), actuated: own, ..Allocation::default() };
             return (allocation, None);
         };
         entry.pod = pod.clone();
@@ -252,10 +238,7 @@ impl Allocations {
         let others = state.pods.iter().filter(|(other, _)| *other != uid);
         let used = others.fold(Amount::default(), |sum, (_, e)| {
             let one = requests(e);
-            Amount {
-                cpu: sum.cpu.saturating_add(one.cpu),
-                memory: sum.memory.saturating_add(one.memory),
-            }
+            Amount { cpu: sum.cpu.saturating_add(one.cpu), memory: sum.memory.saturating_add(one.memory) }
         });
         state.sequence += 1;
         let sequence = state.sequence;
@@ -264,22 +247,13 @@ impl Allocations {
         };
         let allocated = with_resources(&entry.pod, &entry.allocation.allocated);
         let forbidden = self.swap.forbids_resize(&allocated, &entry.pod);
-        let forbidden =
-            forbidden.or_else(|| self.cpu_manager.forbids_resize(&allocated, &entry.pod));
+        let forbidden = forbidden.or_else(|| self.cpu_manager.forbids_resize(&allocated, &entry.pod));
         let fits = if let Some(why) = forbidden {
             Err(waiting("Infeasible", why))
         } else if complete {
-            fits(
-                self.capacity,
-                used,
-                requests(entry),
-                pod_requests(&entry.pod),
-            )
+            fits(self.capacity, used, requests(entry), pod_requests(&entry.pod))
         } else {
-            Err(waiting(
-                "Deferred",
-                "The node has not synced its pods yet".into(),
-            ))
+            Err(waiting("Deferred", "The node has not synced its pods yet".into()))
         };
         let next = Allocation {
             allocated: desired,
@@ -287,12 +261,8 @@ impl Allocations {
             ..entry.allocation.clone()
         };
         let saved = fits.and_then(|()| {
-            write(&self.pods_dir.join(uid), &next).map_err(|e| {
-                waiting(
-                    "Deferred",
-                    format!("failed to checkpoint the pod's allocated resources: {e}"),
-                )
-            })
+            write(&self.pods_dir.join(uid), &next)
+                .map_err(|e| waiting("Deferred", format!("failed to checkpoint the pod's allocated resources: {e}")))
         });
         match saved {
             Ok(()) => {
@@ -310,10 +280,7 @@ impl Allocations {
 }
 
 fn waiting(reason: &str, message: String) -> Waiting {
-    Waiting {
-        reason: reason.into(),
-        message,
-    }
+    Waiting { reason: reason.into(), message }
 }
 
 /// Checks whether a pod may be resized from the resources that it `had` to the `desired` ones, on a node with this `capacity` of which
@@ -321,13 +288,7 @@ fn waiting(reason: &str, message: String) -> Waiting {
 fn fits(capacity: Amount, used: Amount, had: Amount, desired: Amount) -> Result<(), Waiting> {
     let rows = [
         ("cpu", capacity.cpu, used.cpu, had.cpu, desired.cpu),
-        (
-            "memory",
-            capacity.memory,
-            used.memory,
-            had.memory,
-            desired.memory,
-        ),
+        ("memory", capacity.memory, used.memory, had.memory, desired.memory),
     ];
     let mut more = rows.iter().filter(|(_, _, _, had, desired)| desired > had);
     match more.find(|r| r.2.saturating_add(r.4) > r.1) {
@@ -347,9 +308,7 @@ fn requests(entry: &Entry) -> Amount {
 
 /// Returns the resource requests and limits in the pod's spec, for each container and at the pod level.
 fn defined(pod: &Pod) -> Resources {
-    let one = |c: &k8s_openapi::api::core::v1::Container| {
-        (c.name.clone(), c.resources.clone().unwrap_or_default())
-    };
+    let one = |c: &k8s_openapi::api::core::v1::Container| (c.name.clone(), c.resources.clone().unwrap_or_default());
     let own = (POD_LEVEL.to_string(), pod_level(pod));
     spec::all_containers(pod).map(one).chain([own]).collect()
 }
@@ -400,7 +359,9 @@ pub fn replaced<'a>(pod: &'a Pod, resources: &Resources) -> Cow<'a, Pod> {
 fn read(directory: &Path) -> Option<Allocation> {
     let text = std::fs::read(directory.join(FILE_NAME)).ok()?;
     serde_json::from_slice(&text)
-        .inspect_err(|error| tracing::warn!(%error, path = %directory.display(), "failed to read the pod's allocated resources"))
+        .inspect_err(
+            |error| tracing::warn!(%error, path = %directory.display(), "failed to read the pod's allocated resources"),
+        )
         .ok()
 }
 

@@ -4,10 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-const CAPACITY: Amount = Amount {
-    cpu: 1000,
-    memory: 1 << 30,
-};
+const CAPACITY: Amount = Amount { cpu: 1000, memory: 1 << 30 };
 
 fn pod(uid: &str, cpu: &str, priority: i32, generation: i64) -> Arc<Pod> {
     let pod = json!({"metadata": {"name": uid, "uid": uid, "generation": generation},
@@ -39,11 +36,7 @@ impl Node {
     /// the message are appended: `CPU REASON: MESSAGE`.
     fn ask(&self, pod: &Arc<Pod>) -> String {
         let (allocation, pending) = self.allocations.allocate(pod);
-        let cpu = &allocation.allocated["c"]
-            .requests
-            .as_ref()
-            .expect("requests")["cpu"]
-            .0;
+        let cpu = &allocation.allocated["c"].requests.as_ref().expect("requests")["cpu"].0;
         match pending {
             Some(why) => format!("{cpu} {}: {}", why.reason, why.message),
             None => cpu.clone(),
@@ -56,10 +49,7 @@ fn resize_is_deferred_unless_the_node_has_enough_free_resources() {
     let node = Node::new();
     node.add(&pod("a", "300m", 0, 1));
     node.add(&pod("b", "500m", 0, 1));
-    assert!(
-        node.ask(&pod("a", "400m", 0, 2))
-            .starts_with("300m Deferred")
-    );
+    assert!(node.ask(&pod("a", "400m", 0, 2)).starts_with("300m Deferred"));
     node.allocations.complete();
     assert_eq!(node.ask(&pod("a", "400m", 0, 2)), "400m");
     assert_eq!(
@@ -96,11 +86,7 @@ fn allocated_pod_resources_survive_a_restart_of_the_agent() {
     node.add(&pod("a", "300m", 0, 1));
     node.allocations.complete();
     assert_eq!(node.ask(&pod("a", "400m", 0, 2)), "400m");
-    let again = Allocations::new(
-        node.directory.path().into(),
-        CAPACITY,
-        CpuManager::default(),
-    );
+    let again = Allocations::new(node.directory.path().into(), CAPACITY, CpuManager::default());
     let newer = pod("a", "500m", 0, 3);
     again.add(&newer, &node.worker);
     let state = again.state.lock().pods["a"].allocation.clone();

@@ -53,15 +53,9 @@ static DURATIONS: HistogramVec<1> = Component::Kubelet.histogram(
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
     #[error("cannot write {}: {source}", path.display())]
-    File {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    File { path: PathBuf, source: std::io::Error },
     #[error("systemd unit {slice}: {source}")]
-    Systemd {
-        slice: String,
-        source: private_socket::CallError,
-    },
+    Systemd { slice: String, source: private_socket::CallError },
     #[error("{path} uses {used} bytes of memory; its limit of {limit} is set once it uses less")]
     InUse { path: String, used: u64, limit: u64 },
 }
@@ -94,28 +88,17 @@ fn swap_for_pods(config: &AgentConfig, machine: &Machine) -> Swap {
         return Swap::default();
     }
     if !Tree::detect().unified || machine.swap_bytes == 0 {
-        tracing::warn!(
-            "LimitedSwap has no effect: it needs cgroup v2, and swap that is on when the agent starts"
-        );
+        tracing::warn!("LimitedSwap has no effect: it needs cgroup v2, and swap that is on when the agent starts");
         return Swap::default();
     }
-    Swap {
-        swap_bytes: machine.swap_bytes,
-        memory_bytes: machine.memory_bytes,
-    }
+    Swap { swap_bytes: machine.swap_bytes, memory_bytes: machine.memory_bytes }
 }
 
-fn throttling(
-    config: &AgentConfig,
-    machine: &Machine,
-    reservations: Reservations,
-) -> Option<Throttling> {
+fn throttling(config: &AgentConfig, machine: &Machine, reservations: Reservations) -> Option<Throttling> {
     let factor = config.kubelet.memory_throttling_factor?;
     let unified = Tree::detect().unified;
     if !unified || !features::enabled(Gate::MemoryQoS) {
-        tracing::warn!(
-            "--memory-throttling-factor has no effect: it needs cgroup v2 and the feature gate MemoryQoS"
-        );
+        tracing::warn!("--memory-throttling-factor has no effect: it needs cgroup v2 and the feature gate MemoryQoS");
     }
     let reserved = reservations.total().memory_bytes;
     let node_bytes = machine.memory_bytes.saturating_sub(reserved);
@@ -152,17 +135,11 @@ impl Cgroups {
             throttling: throttling(config, machine, reservations),
             ..Cgroups::detect(driver)
         };
-        tracing::info!(
-            ?driver,
-            unified = cgroups.tree.unified,
-            "found the cgroup tree"
-        );
+        tracing::info!(?driver, unified = cgroups.tree.unified, "found the cgroup tree");
         // Until the pods are known, Burstable ones may have as much as they can have requested.
         let burstable = i64::try_from(machine.cpus * 1000).unwrap_or(0);
         // `enforce` tries again at once, and reports.
-        let _ = cgroups
-            .restore_shared(burstable, enforce::Lower::Raise)
-            .await;
+        let _ = cgroups.restore_shared(burstable, enforce::Lower::Raise).await;
         cgroups
     }
 
@@ -236,11 +213,7 @@ impl Cgroups {
         let resources = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
         let limits = resources.and_then(|resources| resources.limits.as_ref());
         let has_own_limits = limits.is_some_and(|limits| !limits.is_empty());
-        if self.tree.exists(&cgroup.path(self.driver)) && !has_own_limits {
-            Ok(())
-        } else {
-            outcome
-        }
+        if self.tree.exists(&cgroup.path(self.driver)) && !has_own_limits { Ok(()) } else { outcome }
     }
 
     /// Sets the limits of the pod's cgroup to `sum`, the total resources of the pod.
@@ -312,17 +285,10 @@ impl Cgroups {
     async fn set(&self, pod: &Pod, driver: Driver, sum: PodResources) -> Result<(), CgroupError> {
         let limits = self.expressible(driver, self.pod_limits(pod, sum));
         let outcome = self.apply(&Cgroup::of(pod), driver, &limits).await;
-        outcome.inspect_err(
-            |error| tracing::warn!(%error, "failed to set the limits of the pod's cgroup"),
-        )
+        outcome.inspect_err(|error| tracing::warn!(%error, "failed to set the limits of the pod's cgroup"))
     }
 
-    async fn apply(
-        &self,
-        cgroup: &Cgroup,
-        driver: Driver,
-        limits: &[Limit],
-    ) -> Result<(), CgroupError> {
+    async fn apply(&self, cgroup: &Cgroup, driver: Driver, limits: &[Limit]) -> Result<(), CgroupError> {
         match driver {
             Driver::Cgroupfs => self.tree.apply(&cgroup.path(driver), limits),
             Driver::Systemd => systemd::apply(&cgroup.slice(), self.tree.unified, limits).await,

@@ -93,27 +93,15 @@ impl CpuManager {
             reserved = taken.unwrap_or_else(|| topology.cpus.clone());
         }
         tracing::info!(cpus = %topology.cpus, %reserved, "starting the static CPU manager");
-        let policy = StaticPolicy {
-            topology,
-            reserved,
-            options: kubelet.cpu_manager_policy_options,
-        };
+        let policy = StaticPolicy { topology, reserved, options: kubelet.cpu_manager_policy_options };
         CpuManager::new(policy, config.data_dir.join(checkpoint::FILE_NAME))
     }
 
     fn new(policy: StaticPolicy, checkpoint: PathBuf) -> CpuManager {
         let mut assignments = checkpoint::read(&checkpoint);
         policy.validate(&mut assignments);
-        let state = State {
-            assignments,
-            is_saved: false,
-        };
-        CpuManager(Some(Arc::new(Pinning {
-            policy,
-            checkpoint,
-            state: Mutex::new(state),
-            changed: Notify::new(),
-        })))
+        let state = State { assignments, is_saved: false };
+        CpuManager(Some(Arc::new(Pinning { policy, checkpoint, state: Mutex::new(state), changed: Notify::new() })))
     }
 
     /// Checks that [`Self::add`] would find the exclusive CPUs that the pod needs.
@@ -183,10 +171,7 @@ impl CpuManager {
         let assignments = &pinning.state.lock().assignments;
         let own = assignments.get(uid).and_then(|pod| pod.get(container));
         let shared_pool = || pinning.policy.shared_pool(assignments);
-        Some(ContainerCpus {
-            set: own.cloned().unwrap_or_else(shared_pool),
-            is_exclusive: own.is_some(),
-        })
+        Some(ContainerCpus { set: own.cloned().unwrap_or_else(shared_pool), is_exclusive: own.is_some() })
     }
 
     pub(crate) fn has_exclusive_cpus(&self, uid: &str) -> bool {
@@ -209,17 +194,13 @@ impl CpuManager {
     /// Returns the reason if the CPU policy forbids resizing the pod from its allocated resources to the desired ones.
     pub(crate) fn forbids_resize(&self, allocated: &Pod, desired: &Pod) -> Option<String> {
         let requests = |pod: &Pod| -> Vec<i64> {
-            let resources =
-                spec::all_containers(pod).map(|c| c.resources.clone().unwrap_or_default());
-            resources
-                .map(|r| requirements::amounts(&r).requests.cpu)
-                .collect()
+            let resources = spec::all_containers(pod).map(|c| c.resources.clone().unwrap_or_default());
+            resources.map(|r| requirements::amounts(&r).requests.cpu).collect()
         };
         let forbids = self.0.is_some()
             && requirements::qos_class(allocated) == QosClass::Guaranteed
             && requests(allocated) != requests(desired);
-        let message =
-            "Resize is infeasible for Guaranteed Pods alongside CPU Manager policy \"static\"";
+        let message = "Resize is infeasible for Guaranteed Pods alongside CPU Manager policy \"static\"";
         forbids.then(|| message.to_owned())
     }
 }

@@ -14,8 +14,7 @@ use node_runtime::cri::describe;
 use crate::cgroups::enforce::Dependencies;
 use crate::cpu_manager::{CpuSet, checkpoint, usable_cpus};
 
-const FIX: &str =
-    "check that the kernel has the cpuset controller, and that the data directory is writable";
+const FIX: &str = "check that the kernel has the cpuset controller, and that the data directory is writable";
 /// The minimum reconcile period of the CPU manager. The kubelet accepts any period, but a shorter one would keep a CPU busy.
 const MIN_PERIOD: Duration = Duration::from_secs(1);
 
@@ -55,10 +54,7 @@ pub async fn run(deps: Arc<Dependencies>) {
 
 /// Makes one pass over the running containers, and sets each one's cpuset to the CPUs that the CPU manager has assigned to it. Returns
 /// whether every container now has the right CPUs. The result is also false while a container's pod is unknown.
-async fn reconcile(
-    deps: &Dependencies,
-    sent: &mut HashMap<String, CpuSet>,
-) -> Result<bool, ReconcileError> {
+async fn reconcile(deps: &Dependencies, sent: &mut HashMap<String, CpuSet>) -> Result<bool, ReconcileError> {
     let manager = &deps.allocations.cpu_manager;
     // A runtime that does not respond has a check of its own.
     let Some(running) = list_running(deps).await else {
@@ -82,10 +78,7 @@ async fn reconcile(
             continue;
         }
         // The runtime leaves alone what is zero.
-        let resources = cri::LinuxContainerResources {
-            cpuset_cpus: wanted.to_string(),
-            ..Default::default()
-        };
+        let resources = cri::LinuxContainerResources { cpuset_cpus: wanted.to_string(), ..Default::default() };
         match deps.cri.update_container(&container.id, resources).await {
             Ok(()) => drop(sent.insert(container.id, wanted)),
             Err(status) => failures.push((container.id, status)),

@@ -120,11 +120,7 @@ impl Devices {
 
     /// Returns the device settings with which to create the container. Call it before each start, since a plugin may reset its devices
     /// then.
-    pub async fn run_options(
-        &self,
-        pod: &Pod,
-        container: &Container,
-    ) -> Result<RunOptions, DeviceError> {
+    pub async fn run_options(&self, pod: &Pod, container: &Container) -> Result<RunOptions, DeviceError> {
         if !may_use_devices(pod) {
             return Ok(RunOptions::default());
         }
@@ -228,9 +224,7 @@ pub fn start(tasks: &Tasks, deps: &Arc<Dependencies>, pods: &Arc<dyn PodSet>) {
     tasks.supervise("plugin-manager", manager, PluginManager::run);
     tasks.keep_running("device-plugin-socket", registry, plugins::Registry::serve);
     let state = (deps.clone(), pods.clone());
-    tasks.keep_running("pod-resources-socket", state.clone(), |(deps, pods)| {
-        pod_resources::serve(deps, pods)
-    });
+    tasks.keep_running("pod-resources-socket", state.clone(), |(deps, pods)| pod_resources::serve(deps, pods));
     tasks.keep_running("devices-task", state, |(deps, pods)| async move {
         let devices = &deps.devices;
         tokio::join!(

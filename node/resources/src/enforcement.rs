@@ -12,11 +12,7 @@ use crate::machine::Machine;
 use crate::{cgroups, cpu_manager, cpu_reconcile};
 
 /// Rejects reservations and CPU settings that the machine cannot meet.
-pub fn check(
-    kubelet: &KubeletConfig,
-    is_master: bool,
-    machine: &Machine,
-) -> Result<(), AgentError> {
+pub fn check(kubelet: &KubeletConfig, is_master: bool, machine: &Machine) -> Result<(), AgentError> {
     let capacity = Reserve::capacity(machine);
     let reservations = Reservations::new(kubelet, capacity, is_master);
     let cpus = cpu_manager::check(kubelet, reservations.total().cpu_millis);
@@ -28,8 +24,6 @@ pub fn check(
 /// Starts the tasks that reconcile the limits of cgroups and the CPUs of containers.
 pub fn start(tasks: &Tasks, deps: &Arc<Dependencies>) {
     let state = (deps.clone(), tasks.clone());
-    tasks.keep_running("cgroups-task", state, |(deps, tasks)| {
-        cgroups::enforce::run(deps, tasks)
-    });
+    tasks.keep_running("cgroups-task", state, |(deps, tasks)| cgroups::enforce::run(deps, tasks));
     tasks.keep_running("cpu-manager-task", deps.clone(), cpu_reconcile::run);
 }

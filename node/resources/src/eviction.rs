@@ -69,21 +69,12 @@ pub fn start(
     let disk_fills = Arc::default();
     if evictor.deps.config.kubelet.local_storage_capacity_isolation {
         let state = (evictor.clone(), Arc::clone(&disk_fills));
-        tasks.keep_running("storage-limits", state, |(evictor, disk_fills)| {
-            limits::enforce(evictor, disk_fills)
-        });
+        tasks.keep_running("storage-limits", state, |(evictor, disk_fills)| limits::enforce(evictor, disk_fills));
     }
-    let manager = manager::Manager {
-        evictor,
-        collector,
-        conditions,
-        disk_fills,
-    };
-    for (name, pressure) in [
-        ("eviction-memory", Pressure::Memory),
-        ("eviction-disk", Pressure::Disk),
-        ("eviction-pid", Pressure::Pid),
-    ] {
+    let manager = manager::Manager { evictor, collector, conditions, disk_fills };
+    for (name, pressure) in
+        [("eviction-memory", Pressure::Memory), ("eviction-disk", Pressure::Disk), ("eviction-pid", Pressure::Pid)]
+    {
         tasks.keep_running(name, manager.clone(), move |manager| manager.run(pressure));
     }
 }

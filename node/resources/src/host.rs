@@ -91,17 +91,9 @@ pub fn boot_time() -> Option<Timestamp> {
 
 /// Returns the maximum number of tasks on the machine, and their current number.
 pub fn processes() -> (u64, u64) {
-    let limit = |name| {
-        text(&format!("/proc/sys/kernel/{name}"))
-            .trim()
-            .parse()
-            .unwrap_or(u64::MAX)
-    };
+    let limit = |name| text(&format!("/proc/sys/kernel/{name}")).trim().parse().unwrap_or(u64::MAX);
     let load = text("/proc/loadavg");
-    let tasks = load
-        .split(' ')
-        .nth(3)
-        .and_then(|tasks| tasks.split_once('/'));
+    let tasks = load.split(' ').nth(3).and_then(|tasks| tasks.split_once('/'));
     let now = tasks.and_then(|(_, all)| all.parse().ok()).unwrap_or(0);
     (limit("pid_max").min(limit("threads-max")), now)
 }
@@ -139,18 +131,9 @@ fn parse_interfaces(text: &str) -> Vec<Interface> {
             let all: Vec<u64> = counters.collect();
             let traffic = |from: usize| {
                 let at = |i: usize| all.get(from + i).copied().unwrap_or(0);
-                Traffic {
-                    bytes: at(0),
-                    packets: at(1),
-                    errors: at(2),
-                    dropped: at(3),
-                }
+                Traffic { bytes: at(0), packets: at(1), errors: at(2), dropped: at(3) }
             };
-            Interface {
-                name: name.to_owned(),
-                received: traffic(0),
-                sent: traffic(8),
-            }
+            Interface { name: name.to_owned(), received: traffic(0), sent: traffic(8) }
         })
         .collect()
 }
@@ -204,12 +187,7 @@ mod tests {
     fn host_memory_usage_is_the_total_minus_the_free_memory() {
         let text = "MemTotal: 100 kB\nMemFree: 40 kB\nCached: 30 kB\nInactive(file): 10 kB\nSwapTotal: 5 kB\nSwapFree: 3 kB\nAnonPages: 20 kB\n";
         let memory = HostMemory::parse(text);
-        let kilobytes = [
-            memory.usage,
-            memory.working_set,
-            memory.rss,
-            memory.swap_usage,
-        ];
+        let kilobytes = [memory.usage, memory.working_set, memory.rss, memory.swap_usage];
         assert_eq!(kilobytes.map(|bytes| bytes / 1024), [60, 50, 20, 2]);
     }
 

@@ -29,10 +29,7 @@ pub struct Machine {
 }
 
 fn read(path: &str) -> String {
-    std::fs::read_to_string(path)
-        .unwrap_or_default()
-        .trim()
-        .to_string()
+    std::fs::read_to_string(path).unwrap_or_default().trim().to_string()
 }
 
 impl Machine {
@@ -49,15 +46,10 @@ impl Machine {
             swap_bytes: HostMemory::read().swap_total,
             disk_bytes: disk.map_or(0, |d| d.bytes.total),
             huge_pages: huge_pages(),
-            machine_id: machine_id
-                .into_iter()
-                .find(|id| !id.is_empty())
-                .unwrap_or_default(),
+            machine_id: machine_id.into_iter().find(|id| !id.is_empty()).unwrap_or_default(),
             system_uuid: read("/sys/class/dmi/id/product_uuid"),
             boot_id: read("/proc/sys/kernel/random/boot_id"),
-            kernel: uname
-                .map(|u| u.release().to_string_lossy().into_owned())
-                .unwrap_or_default(),
+            kernel: uname.map(|u| u.release().to_string_lossy().into_owned()).unwrap_or_default(),
             os_image: pretty.map_or("Linux".into(), |p| p.trim_matches('"').to_string()),
             in_user_namespace: maps_users(&read("/proc/self/uid_map")),
             architecture: match std::env::consts::ARCH {
@@ -76,22 +68,11 @@ fn maps_users(uid_map: &str) -> bool {
 }
 
 fn huge_pages() -> BTreeMap<String, u64> {
-    let entries = std::fs::read_dir("/sys/kernel/mm/hugepages")
-        .into_iter()
-        .flatten()
-        .flatten();
+    let entries = std::fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten().flatten();
     let one = |entry: std::fs::DirEntry| {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let kilobytes: u64 = name
-            .strip_prefix("hugepages-")?
-            .strip_suffix("kB")?
-            .parse()
-            .ok()?;
-        let count: u64 = std::fs::read_to_string(entry.path().join("nr_hugepages"))
-            .ok()?
-            .trim()
-            .parse()
-            .ok()?;
+        let kilobytes: u64 = name.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
+        let count: u64 = std::fs::read_to_string(entry.path().join("nr_hugepages")).ok()?.trim().parse().ok()?;
         let size = match kilobytes {
             k if k % (1 << 20) == 0 => format!("{}Gi", k >> 20),
             k if k % (1 << 10) == 0 => format!("{}Mi", k >> 10),

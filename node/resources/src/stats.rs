@@ -42,11 +42,6 @@ pub struct Provider {
 
 impl Provider {
     pub fn new(deps: Arc<Dependencies>, pods: Arc<dyn PodSet>) -> Provider {
-        Provider {
-            deps,
-            pods,
-            samples: Arc::default(),
-            sizes: volumes::Sizes::default(),
-        }
+        Provider { deps, pods, samples: Arc::default(), sizes: volumes::Sizes::default() }
     }
 }

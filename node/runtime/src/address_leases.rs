@@ -56,9 +56,7 @@ pub async fn reconcile(agent_dir: PathBuf, cri: Cri) {
         // In this order: a lease that was read belongs to a creation that is still under way, or to a sandbox that is listed.
         let leases = read(&dir);
         let is_settled = !cri.gate().is_creating_sandbox() && cri.gate().lists_are_complete();
-        confirmed.take_if(|(known, at)| {
-            !is_settled || *known != leases || at.elapsed() >= RESYNC_PERIOD
-        });
+        confirmed.take_if(|(known, at)| !is_settled || *known != leases || at.elapsed() >= RESYNC_PERIOD);
         if is_settled
             && confirmed.is_none()
             && let Ok(now) = list_sandboxes_with_ips(&cri, &sandboxes).await
@@ -84,9 +82,7 @@ pub async fn reconcile(agent_dir: PathBuf, cri: Cri) {
 fn repairs(leases: &Leases, sandboxes: &Sandboxes) -> BTreeSet<Repair> {
     let mut found = BTreeSet::new();
     let mut in_use = BTreeSet::new();
-    let held = sandboxes
-        .iter()
-        .flat_map(|(id, addresses)| addresses.iter().map(move |address| (id, *address)));
+    let held = sandboxes.iter().flat_map(|(id, addresses)| addresses.iter().map(move |address| (id, *address)));
     for (sandbox, address) in held {
         in_use.insert(address);
         if leases.get(&address) != Some(sandbox) {
@@ -104,10 +100,7 @@ fn repairs(leases: &Leases, sandboxes: &Sandboxes) -> BTreeSet<Repair> {
 }
 
 /// Lists the current sandboxes with their addresses. Addresses that are in `cached` are not requested again.
-async fn list_sandboxes_with_ips(
-    cri: &Cri,
-    cached: &Sandboxes,
-) -> Result<Sandboxes, tonic::Status> {
+async fn list_sandboxes_with_ips(cri: &Cri, cached: &Sandboxes) -> Result<Sandboxes, tonic::Status> {
     let mut sandboxes = Sandboxes::new();
     for sandbox in cri.list_sandboxes(&[]).await? {
         let is_ready = sandbox.state() == PodSandboxState::SandboxReady;
@@ -118,11 +111,7 @@ async fn list_sandboxes_with_ips(
                 let status = cri.sandbox_status(&sandbox.id).await?;
                 let network = status.and_then(|status| status.network).unwrap_or_default();
                 let further = network.additional_ips.into_iter().map(|further| further.ip);
-                [network.ip]
-                    .into_iter()
-                    .chain(further)
-                    .filter_map(|ip| ip.parse().ok())
-                    .collect()
+                [network.ip].into_iter().chain(further).filter_map(|ip| ip.parse().ok()).collect()
             }
             None => {
                 remove_torn_results(&sandbox);
@@ -173,11 +162,7 @@ fn apply(dir: &Path, repair: &Repair) -> io::Result<()> {
         }
         Repair::Free { address, sandbox } => {
             let lease = dir.join(address.to_string());
-            if holder(&lease)? == *sandbox {
-                std::fs::remove_file(lease)
-            } else {
-                Ok(())
-            }
+            if holder(&lease)? == *sandbox { std::fs::remove_file(lease) } else { Ok(()) }
         }
     }
 }

@@ -33,10 +33,7 @@ pub struct Runtime {
 impl Runtime {
     /// Creates the handle to the container runtime for this configuration, without starting anything. `own_driver` chooses the cgroup
     /// driver, and is called only if the agent runs its own containerd.
-    pub fn new(
-        config: &AgentConfig,
-        own_driver: impl FnOnce() -> CgroupDriver,
-    ) -> Result<Runtime, AgentError> {
+    pub fn new(config: &AgentConfig, own_driver: impl FnOnce() -> CgroupDriver) -> Result<Runtime, AgentError> {
         if let Some(endpoint) = &config.container_runtime_endpoint {
             warn_of_unused_options(&config.runtime);
             return Ok(Runtime {
@@ -47,10 +44,7 @@ impl Runtime {
             });
         }
         let driver = own_driver();
-        let options = Options {
-            runtime: config.runtime.clone(),
-            systemd_cgroup: driver == CgroupDriver::Systemd,
-        };
+        let options = Options { runtime: config.runtime.clone(), systemd_cgroup: driver == CgroupDriver::Systemd };
         Ok(Runtime {
             cgroup_driver: Some(driver),
             ..Runtime::own(&config.data_dir, config.backend, options, &config.health)?
@@ -64,11 +58,8 @@ impl Runtime {
         options: Options,
         health: &Health,
     ) -> Result<Runtime, AgentError> {
-        let containerd =
-            Containerd::new(agent_dir, options, health).map_err(|e| AgentError::Runtime {
-                endpoint: "containerd".into(),
-                source: e.into(),
-            })?;
+        let containerd = Containerd::new(agent_dir, options, health)
+            .map_err(|e| AgentError::Runtime { endpoint: "containerd".into(), source: e.into() })?;
         let containerd = match backend {
             node_network::Backend::None => containerd.with_cni_provider(),
             _ => containerd,
@@ -80,12 +71,7 @@ impl Runtime {
         };
         let cri = containerd.cri().clone();
         cri.gate().hold(Hold::Images);
-        Ok(Runtime {
-            cri,
-            cgroup_driver: None,
-            own: Some((Arc::new(containerd), images)),
-            health: health.clone(),
-        })
+        Ok(Runtime { cri, cgroup_driver: None, own: Some((Arc::new(containerd), images)), health: health.clone() })
     }
 
     /// Returns the runtime handlers of the agent's own containerd, or `None` for an external runtime.
@@ -106,9 +92,7 @@ impl Runtime {
         let Some((containerd, images)) = self.own.clone() else {
             let fix = "start the runtime that --container-runtime-endpoint names";
             let check = self.health.check("runtime", fix);
-            self.spawn(tasks, stop, "cri-probe", move |cri| {
-                probe(cri, check.clone())
-            });
+            self.spawn(tasks, stop, "cri-probe", move |cri| probe(cri, check.clone()));
             return;
         };
         let has_own_leases = !containerd.has_cni_provider();
@@ -119,9 +103,7 @@ impl Runtime {
         self.spawn(tasks, stop, "shim-sweep", crate::containerd::sweep_shims);
         let agent_dir = images.agent_dir.clone();
         if has_own_leases {
-            self.spawn(tasks, stop, "address-leases", move |cri| {
-                address_leases::reconcile(agent_dir.clone(), cri)
-            });
+            self.spawn(tasks, stop, "address-leases", move |cri| address_leases::reconcile(agent_dir.clone(), cri));
         }
         let fix = "check that the disk has free space, and that containerd's ctr is installed";
         let check = self.health.check("runtime-images", fix);

@@ -66,11 +66,7 @@ pub enum ContainerdError {
     #[error(
         "data directory path is too long for containerd's sockets: {path} has {length} bytes, at most {limit} are possible"
     )]
-    PathTooLong {
-        path: String,
-        length: usize,
-        limit: usize,
-    },
+    PathTooLong { path: String, length: usize, limit: usize },
     #[error("{action} {path}: {source}")]
     File {
         /// The file operation that failed, as a verb for the error message.
@@ -92,16 +88,9 @@ pub enum ContainerdError {
 }
 
 impl ContainerdError {
-    fn file(
-        action: &'static str,
-        path: &Path,
-    ) -> impl FnOnce(std::io::Error) -> ContainerdError + use<> {
+    fn file(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> ContainerdError + use<> {
         let path = path.to_owned();
-        move |source| ContainerdError::File {
-            action,
-            path,
-            source,
-        }
+        move |source| ContainerdError::File { action, path, source }
     }
 
     /// Returns advice on how an operator can fix this error, when it keeps containerd from starting.
@@ -110,9 +99,7 @@ impl ContainerdError {
             ContainerdError::NotInstalled { package, .. } => {
                 format!("install the package {package}")
             }
-            ContainerdError::UnknownDefaultRuntime { .. } => {
-                "install that runtime, or name another".into()
-            }
+            ContainerdError::UnknownDefaultRuntime { .. } => "install that runtime, or name another".into(),
             _ => format!(
                 "the agent starts it again; if this lasts, check that the disk has free space, and read {}",
                 log.display()
@@ -163,11 +150,7 @@ impl Containerd {
     }
 
     /// Creates the supervisor of containerd without starting anything. `agent_dir` is `DATA_DIR/agent`, and must exist.
-    pub fn new(
-        agent_dir: &Path,
-        options: Options,
-        health: &Health,
-    ) -> Result<Containerd, ContainerdError> {
+    pub fn new(agent_dir: &Path, options: Options, health: &Health) -> Result<Containerd, ContainerdError> {
         let paths = config::Paths::new(agent_dir)?;
         let cri = Cri::new(&paths.socket.to_string_lossy());
         cri.gate().hold(Hold::Containers);
@@ -175,7 +158,7 @@ impl Containerd {
             cri,
             snapshotter: snapshotter::choose(&paths.root, options.runtime.snapshotter.as_deref()),
             options,
-rewriter: registries::Rewriter::default(),
+            rewriter: registries::Rewriter::default(),
             search: Mutex::default(),
             has_responded: AtomicBool::new(false),
             handlers: watch::Sender::new(None),

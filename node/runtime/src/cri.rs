@@ -63,12 +63,12 @@ impl Cri {
     /// A client of the runtime at `endpoint` (`unix:///path`); connects when first used, and again when the runtime restarts.
     pub fn new(endpoint: &str) -> Cri {
         let path = socket_path(endpoint);
-        let channel = Endpoint::from_static("http://cri.invalid").connect_with_connector_lazy(
-            tower::service_fn(move |_: Uri| {
+        let channel = Endpoint::from_static("http://cri.invalid").connect_with_connector_lazy(tower::service_fn(
+            move |_: Uri| {
                 let path = path.clone();
                 async move { UnixStream::connect(path).await.map(TokioIo::new) }
-            }),
-        );
+            },
+        ));
         Cri::with_channel(&socket_path(endpoint), channel)
     }
 
@@ -99,15 +99,8 @@ impl Cri {
     }
 
     pub async fn version(&self) -> Result<cri::VersionResponse> {
-        let message = cri::VersionRequest {
-            version: "0.1.0".into(),
-        };
-        Ok(self
-            .runtime
-            .clone()
-            .version(timed(message, REQUEST_TIMEOUT))
-            .await?
-            .into_inner())
+        let message = cri::VersionRequest { version: "0.1.0".into() };
+        Ok(self.runtime.clone().version(timed(message, REQUEST_TIMEOUT)).await?.into_inner())
     }
 
     pub async fn status(&self, verbose: bool) -> Result<cri::StatusResponse> {
@@ -137,59 +130,26 @@ impl Cri {
     }
 
     /// Creates a sandbox with one of the runtime's handlers; the empty name selects the default handler.
-    pub async fn run_sandbox(
-        &self,
-        config: cri::PodSandboxConfig,
-        runtime_handler: String,
-    ) -> Result<String> {
+    pub async fn run_sandbox(&self, config: cri::PodSandboxConfig, runtime_handler: String) -> Result<String> {
         let _creating = self.gate.pass_sandbox().await?;
-        let message = cri::RunPodSandboxRequest {
-            config: Some(config),
-            runtime_handler,
-        };
-        let response = self
-            .runtime
-            .clone()
-            .run_pod_sandbox(timed(message, SANDBOX_TIMEOUT))
-            .await?;
+        let message = cri::RunPodSandboxRequest { config: Some(config), runtime_handler };
+        let response = self.runtime.clone().run_pod_sandbox(timed(message, SANDBOX_TIMEOUT)).await?;
         Ok(response.into_inner().pod_sandbox_id)
     }
 
     pub async fn stop_sandbox(&self, id: &str) -> Result<()> {
-        let message = cri::StopPodSandboxRequest {
-            pod_sandbox_id: id.into(),
-        };
-        ignore_not_found(
-            self.runtime
-                .clone()
-                .stop_pod_sandbox(timed(message, REQUEST_TIMEOUT))
-                .await,
-        )
+        let message = cri::StopPodSandboxRequest { pod_sandbox_id: id.into() };
+        ignore_not_found(self.runtime.clone().stop_pod_sandbox(timed(message, REQUEST_TIMEOUT)).await)
     }
 
     pub async fn remove_sandbox(&self, id: &str) -> Result<()> {
-        let message = cri::RemovePodSandboxRequest {
-            pod_sandbox_id: id.into(),
-        };
-        ignore_not_found(
-            self.runtime
-                .clone()
-                .remove_pod_sandbox(timed(message, REQUEST_TIMEOUT))
-                .await,
-        )
+        let message = cri::RemovePodSandboxRequest { pod_sandbox_id: id.into() };
+        ignore_not_found(self.runtime.clone().remove_pod_sandbox(timed(message, REQUEST_TIMEOUT)).await)
     }
 
     pub async fn sandbox_status(&self, id: &str) -> Result<Option<cri::PodSandboxStatus>> {
-        let message = cri::PodSandboxStatusRequest {
-            pod_sandbox_id: id.into(),
-            verbose: false,
-        };
-        match self
-            .runtime
-            .clone()
-            .pod_sandbox_status(timed(message, REQUEST_TIMEOUT))
-            .await
-        {
+        let message = cri::PodSandboxStatusRequest { pod_sandbox_id: id.into(), verbose: false };
+        match self.runtime.clone().pod_sandbox_status(timed(message, REQUEST_TIMEOUT)).await {
             Ok(response) => Ok(response.into_inner().status),
             Err(status) if status.code() == Code::NotFound => Ok(None),
             Err(status) => Err(status),
@@ -198,51 +158,21 @@ impl Cri {
 
     /// The sandboxes that carry all `labels`; an empty list of labels means every sandbox.
     pub async fn list_sandboxes(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::PodSandbox>> {
-        let filter = cri::PodSandboxFilter {
-            label_selector: owned(labels),
-            ..Default::default()
-        };
-        let message = cri::ListPodSandboxRequest {
-            filter: Some(filter),
-        };
-        Ok(self
-            .runtime
-            .clone()
-            .list_pod_sandbox(timed(message, REQUEST_TIMEOUT))
-            .await?
-            .into_inner()
-            .items)
+        let filter = cri::PodSandboxFilter { label_selector: owned(labels), ..Default::default() };
+        let message = cri::ListPodSandboxRequest { filter: Some(filter) };
+        Ok(self.runtime.clone().list_pod_sandbox(timed(message, REQUEST_TIMEOUT)).await?.into_inner().items)
     }
 
     /// The containers, running or not, that carry all `labels`.
     pub async fn list_containers(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::Container>> {
-        let filter = cri::ContainerFilter {
-            label_selector: owned(labels),
-            ..Default::default()
-        };
-        let message = cri::ListContainersRequest {
-            filter: Some(filter),
-        };
-        Ok(self
-            .runtime
-            .clone()
-            .list_containers(timed(message, REQUEST_TIMEOUT))
-            .await?
-            .into_inner()
-            .containers)
+        let filter = cri::ContainerFilter { label_selector: owned(labels), ..Default::default() };
+        let message = cri::ListContainersRequest { filter: Some(filter) };
+        Ok(self.runtime.clone().list_containers(timed(message, REQUEST_TIMEOUT)).await?.into_inner().containers)
     }
 
     pub async fn container_status(&self, id: &str) -> Result<Option<cri::ContainerStatus>> {
-        let message = cri::ContainerStatusRequest {
-            container_id: id.into(),
-            verbose: false,
-        };
-        match self
-            .runtime
-            .clone()
-            .container_status(timed(message, REQUEST_TIMEOUT))
-            .await
-        {
+        let message = cri::ContainerStatusRequest { container_id: id.into(), verbose: false };
+        match self.runtime.clone().container_status(timed(message, REQUEST_TIMEOUT)).await {
             Ok(response) => Ok(response.into_inner().status),
             Err(status) if status.code() == Code::NotFound => Ok(None),
             Err(status) => Err(status),
@@ -251,98 +181,50 @@ impl Cri {
 
     pub async fn create_container(&self, message: cri::CreateContainerRequest) -> Result<String> {
         self.gate.pass().await?;
-        let response = self
-            .runtime
-            .clone()
-            .create_container(timed(message, REQUEST_TIMEOUT))
-            .await?;
+        let response = self.runtime.clone().create_container(timed(message, REQUEST_TIMEOUT)).await?;
         Ok(response.into_inner().container_id)
     }
 
     pub async fn start_container(&self, id: &str) -> Result<()> {
-        let message = cri::StartContainerRequest {
-            container_id: id.into(),
-        };
-        self.runtime
-            .clone()
-            .start_container(timed(message, REQUEST_TIMEOUT))
-            .await
-            .map(|_| ())
+        let message = cri::StartContainerRequest { container_id: id.into() };
+        self.runtime.clone().start_container(timed(message, REQUEST_TIMEOUT)).await.map(|_| ())
     }
 
     /// Asks the container to end and kills it after `grace_seconds`.
     pub async fn stop_container(&self, id: &str, grace_seconds: i64) -> Result<()> {
-        let message = cri::StopContainerRequest {
-            container_id: id.into(),
-            timeout: grace_seconds,
-        };
+        let message = cri::StopContainerRequest { container_id: id.into(), timeout: grace_seconds };
         // gRPC has no word for the longest grace periods that the API takes.
         let grace = Duration::from_secs(grace_seconds.max(0).unsigned_abs());
         let limit = REQUEST_TIMEOUT + grace.min(MAX_GRACE_PERIOD);
-        ignore_not_found(
-            self.runtime
-                .clone()
-                .stop_container(timed(message, limit))
-                .await,
-        )
+        ignore_not_found(self.runtime.clone().stop_container(timed(message, limit)).await)
     }
 
     /// Updates the resources of a running container.
-    pub async fn update_container(
-        &self,
-        id: &str,
-        resources: cri::LinuxContainerResources,
-    ) -> Result<()> {
+    pub async fn update_container(&self, id: &str, resources: cri::LinuxContainerResources) -> Result<()> {
         let message = cri::UpdateContainerResourcesRequest {
             container_id: id.into(),
             linux: Some(resources),
             ..Default::default()
         };
-        self.runtime
-            .clone()
-            .update_container_resources(timed(message, REQUEST_TIMEOUT))
-            .await
-            .map(|_| ())
+        self.runtime.clone().update_container_resources(timed(message, REQUEST_TIMEOUT)).await.map(|_| ())
     }
 
     /// Removes a container through CRI. Prefer `containerd::remove_container`, which also handles a leaked task.
     pub(crate) async fn try_remove_container(&self, id: &str) -> Result<()> {
-        let message = cri::RemoveContainerRequest {
-            container_id: id.into(),
-        };
-        ignore_not_found(
-            self.runtime
-                .clone()
-                .remove_container(timed(message, REQUEST_TIMEOUT))
-                .await,
-        )
+        let message = cri::RemoveContainerRequest { container_id: id.into() };
+        ignore_not_found(self.runtime.clone().remove_container(timed(message, REQUEST_TIMEOUT)).await)
     }
 
     pub(crate) async fn reopen_log(&self, id: &str) -> Result<()> {
-        let message = cri::ReopenContainerLogRequest {
-            container_id: id.into(),
-        };
-        self.runtime
-            .clone()
-            .reopen_container_log(timed(message, REQUEST_TIMEOUT))
-            .await
-            .map(|_| ())
+        let message = cri::ReopenContainerLogRequest { container_id: id.into() };
+        self.runtime.clone().reopen_container_log(timed(message, REQUEST_TIMEOUT)).await.map(|_| ())
     }
 
     /// Runs a command in a container to completion, with the timeout `limit`. It returns `DeadlineExceeded` only if the runtime itself
     /// still responds, so that a stalled runtime does not make a liveness probe fail.
-    pub async fn exec_sync(
-        &self,
-        id: &str,
-        cmd: Vec<String>,
-        limit: Duration,
-    ) -> Result<cri::ExecSyncResponse> {
+    pub async fn exec_sync(&self, id: &str, cmd: Vec<String>, limit: Duration) -> Result<cri::ExecSyncResponse> {
         let timeout = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX);
-        let message = cri::ExecSyncRequest {
-            container_id: id.into(),
-            cmd,
-            timeout,
-        };
+        let message = cri::ExecSyncRequest { container_id: id.into(), cmd, timeout };
         // The runtime reports a timeout only once all processes have closed the command's output, which may be never.
         let overdue = async {
             tokio::time::sleep(limit).await;
@@ -362,111 +244,48 @@ impl Cri {
 
     /// Asks the runtime to prepare an exec request, and returns the URL at which it serves the command's stdin, stdout and stderr.
     pub async fn exec_url(&self, request: cri::ExecRequest) -> Result<String> {
-        Ok(self
-            .runtime
-            .clone()
-            .exec(timed(request, REQUEST_TIMEOUT))
-            .await?
-            .into_inner()
-            .url)
+        Ok(self.runtime.clone().exec(timed(request, REQUEST_TIMEOUT)).await?.into_inner().url)
     }
 
     /// Returns the URL at which the runtime serves an attach to the container's standard input, output and error.
     pub async fn attach_url(&self, request: cri::AttachRequest) -> Result<String> {
-        Ok(self
-            .runtime
-            .clone()
-            .attach(timed(request, REQUEST_TIMEOUT))
-            .await?
-            .into_inner()
-            .url)
+        Ok(self.runtime.clone().attach(timed(request, REQUEST_TIMEOUT)).await?.into_inner().url)
     }
 
     /// Returns the URL at which the runtime serves port forwarding for a sandbox.
     pub async fn port_forward_url(&self, request: cri::PortForwardRequest) -> Result<String> {
-        Ok(self
-            .runtime
-            .clone()
-            .port_forward(timed(request, REQUEST_TIMEOUT))
-            .await?
-            .into_inner()
-            .url)
+        Ok(self.runtime.clone().port_forward(timed(request, REQUEST_TIMEOUT)).await?.into_inner().url)
     }
 
     /// Returns the resource usage of the containers that carry all `labels`; an empty list of labels means every container.
-    pub async fn list_container_stats(
-        &self,
-        labels: &[(&str, &str)],
-    ) -> Result<Vec<cri::ContainerStats>> {
-        let filter = cri::ContainerStatsFilter {
-            label_selector: owned(labels),
-            ..Default::default()
-        };
-        let message = cri::ListContainerStatsRequest {
-            filter: Some(filter),
-        };
-        Ok(self
-            .runtime
-            .clone()
-            .list_container_stats(timed(message, REQUEST_TIMEOUT))
-            .await?
-            .into_inner()
-            .stats)
+    pub async fn list_container_stats(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::ContainerStats>> {
+        let filter = cri::ContainerStatsFilter { label_selector: owned(labels), ..Default::default() };
+        let message = cri::ListContainerStatsRequest { filter: Some(filter) };
+        Ok(self.runtime.clone().list_container_stats(timed(message, REQUEST_TIMEOUT)).await?.into_inner().stats)
     }
 
     /// Sends the node's pod CIDR to the runtime.
     pub async fn update_pod_cidr(&self, pod_cidr: &str) -> Result<()> {
-        let network_config = Some(cri::NetworkConfig {
-            pod_cidr: pod_cidr.into(),
-        });
-        let message = cri::UpdateRuntimeConfigRequest {
-            runtime_config: Some(cri::RuntimeConfig { network_config }),
-        };
-        self.runtime
-            .clone()
-            .update_runtime_config(timed(message, REQUEST_TIMEOUT))
-            .await
-            .map(|_| ())
+        let network_config = Some(cri::NetworkConfig { pod_cidr: pod_cidr.into() });
+        let message = cri::UpdateRuntimeConfigRequest { runtime_config: Some(cri::RuntimeConfig { network_config }) };
+        self.runtime.clone().update_runtime_config(timed(message, REQUEST_TIMEOUT)).await.map(|_| ())
     }
 
     pub async fn container_events(&self) -> Result<tonic::Streaming<cri::ContainerEventResponse>> {
-        Ok(self
-            .runtime
-            .clone()
-            .get_container_events(cri::GetEventsRequest {})
-            .await?
-            .into_inner())
+        Ok(self.runtime.clone().get_container_events(cri::GetEventsRequest {}).await?.into_inner())
     }
 
     /// Returns the image if it is present on this node.
     pub(crate) async fn image_status(&self, image: &str) -> Result<Option<cri::Image>> {
-        let image = Some(cri::ImageSpec {
-            image: image.into(),
-            ..Default::default()
-        });
-        let message = cri::ImageStatusRequest {
-            image,
-            verbose: false,
-        };
-        Ok(self
-            .images
-            .clone()
-            .image_status(timed(message, REQUEST_TIMEOUT))
-            .await?
-            .into_inner()
-            .image)
+        let image = Some(cri::ImageSpec { image: image.into(), ..Default::default() });
+        let message = cri::ImageStatusRequest { image, verbose: false };
+        Ok(self.images.clone().image_status(timed(message, REQUEST_TIMEOUT)).await?.into_inner().image)
     }
 
     /// Returns the status of an image, including the runtime's verbose information about it.
     pub async fn image_details(&self, image: &str) -> Result<cri::ImageStatusResponse> {
-        let image = Some(cri::ImageSpec {
-            image: image.into(),
-            ..Default::default()
-        });
-        let message = cri::ImageStatusRequest {
-            image,
-            verbose: true,
-        };
+        let image = Some(cri::ImageSpec { image: image.into(), ..Default::default() });
+        let message = cri::ImageStatusRequest { image, verbose: true };
         let mut images = self.images.clone();
         let response = images.image_status(timed(message, REQUEST_TIMEOUT));
         Ok(response.await?.into_inner())
@@ -478,23 +297,14 @@ impl Cri {
         let all = self.images.clone().image_fs_info(message).await?;
         let value = |value: Option<cri::UInt64Value>| value.map_or(0, |v| v.value);
         let all = all.into_inner().image_filesystems;
-        Ok(all.into_iter().fold((0, 0), |(bytes, inodes), one| {
-            (
-                bytes + value(one.used_bytes),
-                inodes + value(one.inodes_used),
-            )
-        }))
+        Ok(all
+            .into_iter()
+            .fold((0, 0), |(bytes, inodes), one| (bytes + value(one.used_bytes), inodes + value(one.inodes_used))))
     }
 
     pub async fn list_images(&self) -> Result<Vec<cri::Image>> {
         let message = cri::ListImagesRequest { filter: None };
-        Ok(self
-            .images
-            .clone()
-            .list_images(timed(message, REQUEST_TIMEOUT))
-            .await?
-            .into_inner()
-            .images)
+        Ok(self.images.clone().list_images(timed(message, REQUEST_TIMEOUT)).await?.into_inner().images)
     }
 
     /// Pulls an image. No timeout is set here, since the runtime itself ends a pull that makes no progress.
@@ -504,39 +314,19 @@ impl Cri {
         auth: Option<cri::AuthConfig>,
         sandbox: cri::PodSandboxConfig,
     ) -> Result<String> {
-        let image = Some(cri::ImageSpec {
-            image: image.into(),
-            ..Default::default()
-        });
-        let message = cri::PullImageRequest {
-            image,
-            auth,
-            sandbox_config: Some(sandbox),
-        };
-        Ok(self
-            .images
-            .clone()
-            .pull_image(message)
-            .await?
-            .into_inner()
-            .image_ref)
+        let image = Some(cri::ImageSpec { image: image.into(), ..Default::default() });
+        let message = cri::PullImageRequest { image, auth, sandbox_config: Some(sandbox) };
+        Ok(self.images.clone().pull_image(message).await?.into_inner().image_ref)
     }
 }
 
 /// Formats a gRPC error as Go's gRPC library does, so that the message matches the kubelet's.
 pub fn describe(status: &Status) -> String {
-    format!(
-        "rpc error: code = {:?} desc = {}",
-        status.code(),
-        status.message()
-    )
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
 fn owned(labels: &[(&str, &str)]) -> std::collections::HashMap<String, String> {
-    labels
-        .iter()
-        .map(|(k, v)| (k.to_string(), v.to_string()))
-        .collect()
+    labels.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect()
 }
 
 fn ignore_not_found<T>(response: std::result::Result<T, Status>) -> Result<()> {

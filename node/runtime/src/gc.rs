@@ -49,11 +49,7 @@ pub struct Collector {
 
 /// Starts the periodic garbage collection of the node's images and of what finished pods leave behind.
 pub fn start(tasks: &Tasks, deps: Arc<Dependencies>, pods: Arc<dyn PodSet>) -> Collector {
-    let collector = Collector {
-        deps,
-        pods,
-        images: Arc::default(),
-    };
+    let collector = Collector { deps, pods, images: Arc::default() };
     tasks.keep_running("garbage-collection", collector.clone(), Collector::run);
     collector
 }

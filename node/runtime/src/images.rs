@@ -32,19 +32,14 @@ const RECORD: &str = "containerd/root/xebec-imported.json";
 /// Returns whether the agent whose data directory is `agent_dir` has imported every file in its folder of image archives.
 pub fn has_imported_archives(agent_dir: &Path) -> bool {
     let record = record::Record::load(&agent_dir.join(RECORD));
-    let mut files = std::fs::read_dir(agent_dir.join(ARCHIVES))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let mut files = std::fs::read_dir(agent_dir.join(ARCHIVES)).into_iter().flatten().flatten();
     files.all(|file| record.contains(&file.file_name().to_string_lossy()))
 }
 
 /// Returns the names of the imported images whose archive files are still in the archive folder below `agent_dir`.
 pub(crate) fn archived_images(agent_dir: &Path) -> Vec<String> {
     let record = record::Record::load(&agent_dir.join(RECORD));
-    let present = record
-        .images()
-        .filter(|(archive, _)| agent_dir.join(ARCHIVES).join(archive).exists());
+    let present = record.images().filter(|(archive, _)| agent_dir.join(ARCHIVES).join(archive).exists());
     present.flat_map(|(_, images)| images.to_vec()).collect()
 }
 
@@ -68,8 +63,7 @@ impl ImagesConfig {
     }
 
     fn synced_layers(&self) -> PathBuf {
-        self.agent_dir
-            .join("containerd/root/xebec-synced-layers.json")
+        self.agent_dir.join("containerd/root/xebec-synced-layers.json")
     }
 }
 
@@ -105,10 +99,6 @@ pub enum ImageError {
 
 impl ImageError {
     fn file(action: &'static str, path: &Path, source: std::io::Error) -> ImageError {
-        ImageError::File {
-            action,
-            path: path.to_owned(),
-            source,
-        }
+        ImageError::File { action, path: path.to_owned(), source }
     }
 }

@@ -51,9 +51,7 @@ async fn run(cri: Cri, limits: Limits) {
         for (id, path, size) in logs.unwrap_or_default() {
             let outcome = match size {
                 Ok(size) if size >= limits.bytes => rotate(&cri, &id, &path, limits.files).await,
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                    recreate(&cri, &id, &path).await
-                }
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => recreate(&cri, &id, &path).await,
                 _ => Ok(()),
             };
             if let Err(error) = outcome {
@@ -78,14 +76,9 @@ fn log_sizes(mut containers: Vec<Container>) -> Vec<(String, PathBuf, std::io::R
 fn log_path(container: &Container) -> Option<PathBuf> {
     let get = |map: &HashMap<String, String>, key: &str| map.get(key).cloned();
     let label = |key: &str| get(&container.labels, key);
-    let directory = logs::log_directory(
-        &label(labels::POD_NAMESPACE)?,
-        &label(labels::POD_NAME)?,
-        &label(labels::POD_UID)?,
-    );
-    let count: u32 = get(&container.annotations, labels::RESTART_COUNT)?
-        .parse()
-        .ok()?;
+    let directory =
+        logs::log_directory(&label(labels::POD_NAMESPACE)?, &label(labels::POD_NAME)?, &label(labels::POD_UID)?);
+    let count: u32 = get(&container.annotations, labels::RESTART_COUNT)?.parse().ok()?;
     let file = logs::log_path(&label(labels::CONTAINER_NAME)?, count);
     Some(Path::new(&directory).join(file))
 }
@@ -114,19 +107,13 @@ async fn rotate(cri: &Cri, id: &str, path: &Path, files: usize) -> Result<(), Ro
     let pruned = tokio::task::spawn_blocking(move || prune(&log, files)).await;
     let stamp = Timestamp::now().strftime("%Y%m%d-%H%M%S").to_string();
     let aside = PathBuf::from(format!("{}.{stamp}", path.display()));
-    tokio::fs::rename(path, &aside)
-        .await
-        .map_err(RotateError::Rename)?;
+    tokio::fs::rename(path, &aside).await.map_err(RotateError::Rename)?;
     if let Err(status) = cri.reopen_log(id).await {
         // The runtime still writes to the old file: it must be found under its name.
-        tokio::fs::rename(&aside, path)
-            .await
-            .map_err(RotateError::Rename)?;
+        tokio::fs::rename(&aside, path).await.map_err(RotateError::Rename)?;
         return Err(RotateError::Reopen(status));
     }
-    pruned
-        .unwrap_or_else(|error| Err(error.into()))
-        .map_err(RotateError::RemoveOld)
+    pruned.unwrap_or_else(|error| Err(error.into())).map_err(RotateError::RemoveOld)
 }
 
 /// Prepares the rotation of the log at `path`. It deletes the oldest rotated logs, so that at most `files` log files exist after the
@@ -135,9 +122,7 @@ fn prune(path: &Path, files: usize) -> std::io::Result<()> {
     let rotated = rotated(path)?;
     let (surplus, kept) = rotated.split_at(rotated.len().saturating_sub(files.saturating_sub(2)));
     surplus.iter().try_for_each(std::fs::remove_file)?;
-    let mut plain = kept
-        .iter()
-        .filter(|log| log.extension().is_none_or(|e| e != "gz"));
+    let mut plain = kept.iter().filter(|log| log.extension().is_none_or(|e| e != "gz"));
     plain.try_for_each(|log| compress(log))
 }
 
@@ -179,8 +164,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("0.log");
         for stamp in 1..=6 {
-            std::fs::write(dir.path().join(format!("0.log.2024010{stamp}-000000")), "")
-                .expect("written");
+            std::fs::write(dir.path().join(format!("0.log.2024010{stamp}-000000")), "").expect("written");
         }
         std::fs::write(dir.path().join("10.log.20240101-000000"), "").expect("written");
         prune(&path, 4).expect("pruned");

@@ -29,13 +29,7 @@ fn link_path(namespace: &str, pod: &str, container: &str, id: &str) -> PathBuf {
 }
 
 /// Creates a symbolic link to a container's log in `/var/log/containers`, where log collectors look for logs.
-pub fn link(
-    namespace: &str,
-    pod: &str,
-    container: &str,
-    id: &str,
-    log: &Path,
-) -> std::io::Result<()> {
+pub fn link(namespace: &str, pod: &str, container: &str, id: &str, log: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(LINKS)?;
     std::os::unix::fs::symlink(log, link_path(namespace, pod, container, id))
 }
@@ -75,12 +69,7 @@ pub fn parse(line: &[u8]) -> Option<Entry<'_>> {
     let text = parts.next().unwrap_or_default();
     let is_valid = matches!(stream, "stdout" | "stderr") && time.len() >= 20;
     let partial = tags.split(|b| *b == b':').next() == Some(b"P");
-    is_valid.then_some(Entry {
-        time,
-        stream,
-        partial,
-        text,
-    })
+    is_valid.then_some(Entry { time, stream, partial, text })
 }
 
 /// Returns the text of the last `lines` lines of a container's log, truncated to its last `limit` bytes.
@@ -116,14 +105,8 @@ mod tests {
     #[test]
     fn cri_log_line_is_parsed_into_its_stream_partial_flag_and_text() {
         let entry = parse(b"2024-01-01T00:00:00.000000000Z stderr P a b").expect("an entry");
-        assert_eq!(
-            (entry.stream, entry.partial, entry.text),
-            ("stderr", true, b"a b".as_slice())
-        );
-        assert_eq!(
-            parse(b"2024-01-01T00:00:00.000000000Z stdout F").map(|e| e.text),
-            Some(b"".as_slice())
-        );
+        assert_eq!((entry.stream, entry.partial, entry.text), ("stderr", true, b"a b".as_slice()));
+        assert_eq!(parse(b"2024-01-01T00:00:00.000000000Z stdout F").map(|e| e.text), Some(b"".as_slice()));
         assert_eq!(parse(b"garbage"), None);
     }
 
@@ -131,19 +114,9 @@ mod tests {
     fn log_tail_is_limited_in_lines_and_bytes() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("0.log");
-        let line =
-            |tag: &str, text: &str| format!("2024-01-01T00:00:00.000000000Z stdout {tag} {text}\n");
-        std::fs::write(
-            &path,
-            [
-                line("F", "one"),
-                line("P", "tw"),
-                line("F", "o"),
-                line("F", "three"),
-            ]
-            .concat(),
-        )
-        .expect("written");
+        let line = |tag: &str, text: &str| format!("2024-01-01T00:00:00.000000000Z stdout {tag} {text}\n");
+        std::fs::write(&path, [line("F", "one"), line("P", "tw"), line("F", "o"), line("F", "three")].concat())
+            .expect("written");
         assert_eq!(tail_text(&path, 3, 100), "two\nthree\n");
         assert_eq!(tail_text(&path, 80, 6), "three\n");
     }

@@ -46,10 +46,7 @@ pub trait Handler: Send + Sync {
     /// Returns the plugin type that this handler accepts: `CSIPlugin`, `DRAPlugin` or `DevicePlugin`.
     fn plugin_type(&self) -> &'static str;
 
-    async fn register(
-        self: Arc<Self>,
-        plugin: PluginInfo,
-    ) -> Result<Box<dyn Registered>, HandlerError>;
+    async fn register(self: Arc<Self>, plugin: PluginInfo) -> Result<Box<dyn Registered>, HandlerError>;
 }
 
 /// A kubelet plugin, such as a CSI driver, that the handler for its plugin type has accepted and registered.
@@ -112,15 +109,12 @@ impl PluginManager {
     }
 
     async fn watch(&self, stop: &CancellationToken) -> std::io::Result<()> {
-        let events =
-            WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVED_TO | WatchFlags::MOVED_FROM;
+        let events = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVED_TO | WatchFlags::MOVED_FROM;
         let watch = DirWatch::new(&self.directory, events)?;
         let mut known: HashMap<PathBuf, (Identity, DropGuard)> = HashMap::new();
         loop {
             // A subdirectory that cannot be watched has just been removed.
-            let found = sockets_below(&self.directory, &|directory| {
-                drop(watch.add(directory, events))
-            });
+            let found = sockets_below(&self.directory, &|directory| drop(watch.add(directory, events)));
             known.retain(|path, (identity, _)| found.get(path) == Some(identity));
             for (path, identity) in found {
                 known.entry(path.clone()).or_insert_with(|| {
@@ -153,8 +147,7 @@ impl PluginManager {
                     tracing::warn!(%error, socket = %socket.display(), "plugin registration failed");
                 }
             }
-            gone.run_until_cancelled(tokio::time::sleep(backoff.next_delay()))
-                .await;
+            gone.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await;
         }
     }
 
@@ -218,14 +211,8 @@ pub fn sockets(directory: &Path) -> HashMap<PathBuf, Identity> {
     sockets.collect()
 }
 
-async fn notify(
-    client: &mut RegistrationClient<Channel>,
-    error: String,
-) -> Result<(), RegistrationError> {
-    let status = pb::RegistrationStatus {
-        plugin_registered: error.is_empty(),
-        error,
-    };
+async fn notify(client: &mut RegistrationClient<Channel>, error: String) -> Result<(), RegistrationError> {
+    let status = pb::RegistrationStatus { plugin_registered: error.is_empty(), error };
     let notified = client.notify_registration_status(status);
     let notified = timeout(REGISTRATION_TIMEOUT, notified).await;
     notified.map_err(|_| RegistrationError::Timeout("NotifyRegistrationStatus"))??;

@@ -25,8 +25,7 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, YamlError> {
 /// Returns whether a YAML key looks like a plain field name, and is therefore safe to show in an error. If the space after a colon is
 /// missing, YAML parses the value, which may be a secret, as part of the key.
 pub fn is_field_name(key: &str) -> bool {
-    key.chars()
-        .all(|c| c.is_ascii_alphabetic() || matches!(c, '_' | '-'))
+    key.chars().all(|c| c.is_ascii_alphabetic() || matches!(c, '_' | '-'))
 }
 
 /// Extracts the part of a YAML parser's error message that names a field.
@@ -37,10 +36,6 @@ fn about_field(message: &str) -> Option<String> {
     ["unknown field", "missing field"].iter().find_map(|what| {
         let (_, rest) = message.split_once(&format!("{what} `"))?;
         let (name, _) = rest.split_once('`')?;
-        Some(if is_field_name(name) {
-            format!("{what} `{name}`")
-        } else {
-            (*what).to_owned()
-        })
+        Some(if is_field_name(name) { format!("{what} `{name}`") } else { (*what).to_owned() })
     })
 }

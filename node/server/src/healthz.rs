@@ -27,11 +27,7 @@ pub fn startup_check(health: &Health) -> Check {
 /// # Errors
 ///
 /// Fails if the port is in use.
-pub async fn serve_healthz(
-    port: u16,
-    health: Health,
-    stop: CancellationToken,
-) -> Result<JoinHandle<()>, AgentError> {
+pub async fn serve_healthz(port: u16, health: Health, stop: CancellationToken) -> Result<JoinHandle<()>, AgentError> {
     startup_check(&health).pending("the agent is starting");
     if port == 0 {
         return Ok(tokio::spawn(async {}));

@@ -47,11 +47,7 @@ pub async fn serve(directory: PathBuf, pods: Arc<Pods>, encode: EncodePod) {
         return std::future::pending().await;
     }
     let path = directory.join(SOCKET);
-    let routes = Routes::new(PodsServer::new(Service {
-        pods,
-        encode,
-        rate_limit: RateLimit::default(),
-    }));
+    let routes = Routes::new(PodsServer::new(Service { pods, encode, rate_limit: RateLimit::default() }));
     if let Err(error) = socket::serve(&path, routes).await {
         tracing::warn!(%error, path = %path.display(), "failed to serve the socket of the pods API");
     }
@@ -73,20 +69,14 @@ impl Service {
 impl pb::pods_server::Pods for Service {
     type WatchPodsStream = BoxStream<'static, Result<pb::WatchPodsEvent, Status>>;
 
-    async fn list_pods(
-        &self,
-        _: Request<pb::ListPodsRequest>,
-    ) -> Result<Response<pb::ListPodsResponse>, Status> {
+    async fn list_pods(&self, _: Request<pb::ListPodsRequest>) -> Result<Response<pb::ListPodsResponse>, Status> {
         let all = self.admit()?;
         let pods = all.values().map(|pod| encoded(self.encode, pod));
         let pods = pods.collect::<Result<_, _>>()?;
         Ok(Response::new(pb::ListPodsResponse { pods }))
     }
 
-    async fn get_pod(
-        &self,
-        request: Request<pb::GetPodRequest>,
-    ) -> Result<Response<pb::GetPodResponse>, Status> {
+    async fn get_pod(&self, request: Request<pb::GetPodRequest>) -> Result<Response<pb::GetPodResponse>, Status> {
         let uid = request.into_inner().pod_uid;
         let missing = || Status::not_found(format!("pod with UID {uid} not found"));
         let pod = self.admit()?.remove(&uid).ok_or_else(missing)?;
@@ -94,10 +84,7 @@ impl pb::pods_server::Pods for Service {
         Ok(Response::new(pb::GetPodResponse { pod }))
     }
 
-    async fn watch_pods(
-        &self,
-        _: Request<pb::WatchPodsRequest>,
-    ) -> Result<Response<Self::WatchPodsStream>, Status> {
+    async fn watch_pods(&self, _: Request<pb::WatchPodsRequest>) -> Result<Response<Self::WatchPodsStream>, Status> {
         let updates = self.pods.updates();
         let known = self.admit()?;
         let mut first = events(&Snapshot::new(), &known);
@@ -113,10 +100,7 @@ impl pb::pods_server::Pods for Service {
         let encode = self.encode;
         let message = move |(kind, pod): Event| -> Result<pb::WatchPodsEvent, Status> {
             let pod = pod.map(|pod| encoded(encode, &pod)).transpose()?;
-            Ok(pb::WatchPodsEvent {
-                r#type: kind.into(),
-                pod: pod.unwrap_or_default(),
-            })
+            Ok(pb::WatchPodsEvent { r#type: kind.into(), pod: pod.unwrap_or_default() })
         };
         let all = stream::iter(first).chain(later.flatten());
         Ok(Response::new(all.map(message).boxed()))
@@ -164,10 +148,7 @@ fn events(before: &Snapshot, now: &Snapshot) -> Vec<Event> {
             uid: Some(uid.clone()),
             ..Default::default()
         };
-        let pod = Pod {
-            metadata,
-            ..Default::default()
-        };
+        let pod = Pod { metadata, ..Default::default() };
         (EventType::Deleted, Some(Arc::new(pod)))
     });
     let changed = now.iter().filter_map(|(uid, pod)| {
@@ -207,8 +188,7 @@ mod tests {
             ("b=Running", "a=Pending", "Deleted b, Added a"),
         ] {
             let found = events(&pods(before), &pods(now)).into_iter();
-            let found =
-                found.filter_map(|(kind, pod)| Some(format!("{kind:?} {}", spec::uid(&*pod?))));
+            let found = found.filter_map(|(kind, pod)| Some(format!("{kind:?} {}", spec::uid(&*pod?))));
             assert_eq!(Vec::from_iter(found).join(", "), expected);
         }
     }

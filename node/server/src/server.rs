@@ -123,20 +123,11 @@ pub async fn serve(
     stats: node_resources::stats::Provider,
     stop: CancellationToken,
 ) {
-    let access = Arc::new(auth::Access::new(
-        deps.client.clone(),
-        &deps.config.node_name,
-    ));
-    let context = Context {
-        deps: deps.clone(),
-        stats,
-        pods,
-        limits: Arc::default(),
-    };
-    for (listener, router) in [
-        (listeners.read_only, routes::read_only(routes::readable())),
-        (listeners.cadvisor, routes::cadvisor()),
-    ] {
+    let access = Arc::new(auth::Access::new(deps.client.clone(), &deps.config.node_name));
+    let context = Context { deps: deps.clone(), stats, pods, limits: Arc::default() };
+    for (listener, router) in
+        [(listeners.read_only, routes::read_only(routes::readable())), (listeners.cadvisor, routes::cadvisor())]
+    {
         if let Some(listener) = listener {
             let router = router.with_state(context.clone());
             tokio::spawn(connections::serve(listener, router, stop.clone()));
@@ -185,38 +176,16 @@ fn error_response(code: StatusCode, message: impl Into<String>) -> Response {
 
 impl Context {
     /// Returns the id of the newest running container with this name, or the kubelet's error response if there is none.
-    async fn running_container(
-        &self,
-        namespace: &str,
-        pod: &str,
-        container: &str,
-    ) -> Result<String, Box<Response>> {
+    async fn running_container(&self, namespace: &str, pod: &str, container: &str) -> Result<String, Box<Response>> {
         let not_found = |message: String| Box::new(error_response(StatusCode::NOT_FOUND, message));
-        let found = self
-            .pods
-            .find(namespace, pod)
-            .ok_or_else(|| not_found("pod does not exist".into()))?;
-        let selector = [
-            (node_core::labels::POD_UID, spec::uid(&found)),
-            (node_core::labels::CONTAINER_NAME, container),
-        ];
-        let listed = self
-            .deps
-            .cri
-            .list_containers(&selector)
-            .await
-            .map_err(|status| {
-                Box::new(error_response(
-                    StatusCode::INTERNAL_SERVER_ERROR,
-                    status.message().to_string(),
-                ))
-            })?;
-        let running = listed
-            .iter()
-            .filter(|c| c.state() == k8s_cri::v1::ContainerState::ContainerRunning);
+        let found = self.pods.find(namespace, pod).ok_or_else(|| not_found("pod does not exist".into()))?;
+        let selector =
+            [(node_core::labels::POD_UID, spec::uid(&found)), (node_core::labels::CONTAINER_NAME, container)];
+        let listed = self.deps.cri.list_containers(&selector).await.map_err(|status| {
+            Box::new(error_response(StatusCode::INTERNAL_SERVER_ERROR, status.message().to_string()))
+        })?;
+        let running = listed.iter().filter(|c| c.state() == k8s_cri::v1::ContainerState::ContainerRunning);
         let newest = running.max_by_key(|c| c.created_at);
-        newest
-            .map(|c| c.id.clone())
-            .ok_or_else(|| not_found(format!("container not found (\"{container}\")")))
+        newest.map(|c| c.id.clone()).ok_or_else(|| not_found(format!("container not found (\"{container}\")")))
     }
 }

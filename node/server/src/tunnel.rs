@@ -89,12 +89,7 @@ pub async fn run(deps: Arc<Dependencies>, servers: Servers, stop: CancellationTo
 }
 
 /// Keeps opening a tunnel to one server until `unlisted` is cancelled. A tunnel that is open at that point is left for the master to close.
-async fn run_one(
-    deps: Arc<Dependencies>,
-    url: String,
-    unlisted: CancellationToken,
-    stop: CancellationToken,
-) {
+async fn run_one(deps: Arc<Dependencies>, url: String, unlisted: CancellationToken, stop: CancellationToken) {
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     while !unlisted.is_cancelled() {
         let opened = timeout(OPEN_TIMEOUT, open(&deps.config, &url)).await;
@@ -102,8 +97,7 @@ async fn run_one(
             Ok(stream) => {
                 tracing::debug!(url, "opened a tunnel to the master");
                 let since = Instant::now();
-                let carried =
-                    tokio::spawn(connect::serve_tunnel(stream, deps.clone(), stop.clone()));
+                let carried = tokio::spawn(connect::serve_tunnel(stream, deps.clone(), stop.clone()));
                 tokio::select! {
                     _ = carried => {}
                     () = sleep(RENEW_PERIOD) => {}
@@ -144,9 +138,7 @@ async fn open(config: &AgentConfig, url: &str) -> Result<Upgraded, OpenError> {
     let stream = net_util::connect::tcp(host, port).await;
     let stream = stream.map_err(OpenError::unreachable)?;
     stream.set_nodelay(true).map_err(OpenError::unreachable)?;
-    let stream = TlsConnector::from(Arc::new(tls))
-        .connect(name, stream)
-        .await;
+    let stream = TlsConnector::from(Arc::new(tls)).connect(name, stream).await;
     let stream = TokioIo::new(stream.map_err(OpenError::unreachable)?);
     let shaken = hyper::client::conn::http1::handshake(stream).await;
     let (mut sender, connection) = shaken.map_err(OpenError::unreachable)?;
@@ -160,12 +152,10 @@ async fn open(config: &AgentConfig, url: &str) -> Result<Upgraded, OpenError> {
     let answer = sender.send_request(request).await;
     let answer = answer.map_err(OpenError::unreachable)?;
     match answer.status() {
-        StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(answer)
-            .await
-            .map_err(OpenError::unreachable),
-        status @ (StatusCode::FORBIDDEN
-        | StatusCode::NOT_FOUND
-        | StatusCode::METHOD_NOT_ALLOWED) => Err(OpenError::Refused(status)),
+        StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(answer).await.map_err(OpenError::unreachable),
+        status @ (StatusCode::FORBIDDEN | StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) => {
+            Err(OpenError::Refused(status))
+        }
         // It lives, but is not ready.
         status => Err(OpenError::unreachable(status)),
     }

@@ -41,8 +41,7 @@ impl NodeAgent for Callbacks {
 /// Starts the node's networking components as tasks of the agent.
 pub(super) fn start(agent: &Agent, host_ports: watch::Receiver<Vec<HostPort>>) {
     let config = &agent.config;
-    let pod_network = config.container_runtime_endpoint.is_none()
-        && config.backend != node_network::Backend::None;
+    let pod_network = config.container_runtime_endpoint.is_none() && config.backend != node_network::Backend::None;
     let has_bandwidth_plugin = cni_bin_dir().is_some_and(|dir| dir.join("bandwidth").exists());
     if pod_network && !has_bandwidth_plugin {
         tracing::warn!(

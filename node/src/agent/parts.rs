@@ -14,9 +14,7 @@ use node_core::sysctls::Allowlist;
 use node_core::termination::Records;
 use node_pods::admission::Admitter;
 use node_pods::dispatch::Pods;
-use node_pods::host::{
-    ApiClient, HostLauncher, HostNetwork, HostResources, HostVolumes, SystemClock,
-};
+use node_pods::host::{ApiClient, HostLauncher, HostNetwork, HostResources, HostVolumes, SystemClock};
 use node_pods::interfaces::{Dependencies, NodeFacts};
 use node_pods::kuberuntime::container_resources::Kernel;
 use node_pods::kuberuntime::user_ids::UserIds;
@@ -52,37 +50,25 @@ fn signed(value: u64) -> i64 {
 }
 
 impl Parts {
-    pub(super) async fn open(
-        agent: &Agent,
-        version: &VersionResponse,
-    ) -> Result<Parts, AgentError> {
+    pub(super) async fn open(agent: &Agent, version: &VersionResponse) -> Result<Parts, AgentError> {
         let (config, runtime, machine) = (&agent.config, &agent.runtime, &agent.machine);
         let (cpu_millis, memory_bytes, disk_bytes) = allocatable(machine, config);
         let host_ips: Vec<_> = config.node_ips.iter().map(ToString::to_string).collect();
         let (volumes, local_volumes) = open_volumes(agent).await?;
-        let capacity = Amount {
-            cpu: signed(cpu_millis),
-            memory: signed(memory_bytes),
-        };
+        let capacity = Amount { cpu: signed(cpu_millis), memory: signed(memory_bytes) };
         let runtime_status = runtime.cri.status(true).await.unwrap_or_default();
         *agent.runtime_features.write() = RuntimeFeatures::of(&runtime_status);
         let cgroups = Cgroups::open(config, machine, runtime).await;
-        let (pods_dir, cpu_manager) =
-            (volumes.pods_dir().to_owned(), cgroups.cpu_manager().clone());
+        let (pods_dir, cpu_manager) = (volumes.pods_dir().to_owned(), cgroups.cpu_manager().clone());
         let pulls = config.data_dir.join("image-pulls");
         Ok(Parts {
             volumes: Arc::new(volumes),
             local_volumes,
-            allocations: Arc::new(
-                Allocations::new(pods_dir, capacity, cpu_manager).with_swap(cgroups.swap()),
-            ),
+            allocations: Arc::new(Allocations::new(pods_dir, capacity, cpu_manager).with_swap(cgroups.swap())),
             cgroups,
             pull_records: Arc::new(PullRecords::open(&pulls, &runtime.cri).await),
             tunnel_targets: Arc::default(),
-            facts: NodeFacts {
-                host_ips: host_ips.clone(),
-                runtime_name: version.runtime_name.clone(),
-            },
+            facts: NodeFacts { host_ips: host_ips.clone(), runtime_name: version.runtime_name.clone() },
             node_fields: NodeFields {
                 host_ips,
                 pod_ips: Vec::new(),
@@ -106,10 +92,7 @@ impl Parts {
             user_ids: UserIds::new(pods_dir),
             node_fields: self.node_fields.clone(),
         });
-        let resources = Arc::new(HostResources {
-            cgroups: self.cgroups.clone(),
-            devices: agent.devices.clone(),
-        });
+        let resources = Arc::new(HostResources { cgroups: self.cgroups.clone(), devices: agent.devices.clone() });
         let launcher = Arc::new(HostLauncher {
             config: config.clone(),
             client: agent.pods_client.clone(),
@@ -132,10 +115,7 @@ impl Parts {
         let deps = Arc::new(Dependencies {
             runtime: Arc::new(runtime.cri.clone()),
             volumes,
-            api: Arc::new(ApiClient {
-                client: agent.client.clone(),
-                node_name: config.node_name.clone(),
-            }),
+            api: Arc::new(ApiClient { client: agent.client.clone(), node_name: config.node_name.clone() }),
             clock: Arc::new(SystemClock),
             launcher,
             resources,
@@ -146,11 +126,7 @@ impl Parts {
             facts: self.facts.clone(),
             self_fence: agent.contact.clone(),
         });
-        let admitter = admitter(
-            agent,
-            self.capacity,
-            self.node_fields.ephemeral_storage_bytes,
-        );
+        let admitter = admitter(agent, self.capacity, self.node_fields.ephemeral_storage_bytes);
         Pods::new(deps, admitter, agent.tasks.stop.clone())
     }
 }
@@ -166,9 +142,7 @@ async fn open_volumes(agent: &Agent) -> Result<(Volumes, LocalVolumes), AgentErr
     let (selinux, stop) = (agent.config.runtime.selinux, &agent.tasks.stop);
     let volumes = Volumes::open(directory, client, store, recorder, node, selinux, stop);
     let volumes = volumes.map_err(AgentError::io(directory))?;
-    volumes
-        .drivers()
-        .add(node_volumes::LOCAL, Arc::new(local.clone()));
+    volumes.drivers().add(node_volumes::LOCAL, Arc::new(local.clone()));
     Ok((volumes, local))
 }
 
@@ -208,6 +182,5 @@ fn allocatable_resources(
 
 fn has_app_armor() -> bool {
     let enabled = std::fs::read_to_string("/sys/module/apparmor/parameters/enabled");
-    Path::new("/sys/kernel/security/apparmor").exists()
-        && enabled.is_ok_and(|text| text.starts_with('Y'))
+    Path::new("/sys/kernel/security/apparmor").exists() && enabled.is_ok_and(|text| text.starts_with('Y'))
 }

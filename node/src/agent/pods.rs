@@ -45,19 +45,13 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     tasks.keep_running("clock-watch", pods.clone(), Pods::watch_clock_steps);
     tasks.supervise("pleg", (pods.clone(), config.health.clone()), pleg::run);
     let directory = (parts.volumes.kubelet_dir().clone(), config.health.clone());
-    tasks.keep_running(
-        "kubelet-directory-task",
-        directory,
-        |(directory, health)| directory.keep_linked(health),
-    );
+    tasks.keep_running("kubelet-directory-task", directory, |(directory, health)| directory.keep_linked(health));
     shutdown::start(tasks, config, &pods);
     start_resources(agent, &parts, pods.clone());
     serve(agent, &parts, listeners, pods.clone());
     let state = (parts.volumes.kubelet_dir().pods_api(), pods.clone());
     let encode = config.encode_pod;
-    tasks.keep_running("pods-api-socket", state, move |(directory, pods)| {
-        pods_api::serve(directory, pods, encode)
-    });
+    tasks.keep_running("pods-api-socket", state, move |(directory, pods)| pods_api::serve(directory, pods, encode));
     static_pods::start(tasks, config, &agent.client, &pods, saved).await;
     let offline = Offline {
         config: config.clone(),
@@ -73,11 +67,7 @@ pub(super) async fn start(agent: &Agent, listeners: Listeners) {
     agent.registrar.registered().await;
     start_registered(agent, &parts, pods);
     startup.pass();
-    tracing::info!(
-        node = config.node_name,
-        port = config.kubelet_port,
-        "the node agent is running"
-    );
+    tracing::info!(node = config.node_name, port = config.kubelet_port, "the node agent is running");
 }
 
 /// Starts the management of devices, garbage collection, eviction and the enforcement of limits.
@@ -108,11 +98,7 @@ fn start_resources(agent: &Agent, parts: &Parts, pods: Arc<dyn PodSet>) {
     });
     let local_volumes = parts.local_volumes.clone();
     local_volumes.record_events(agent.recorder.clone());
-    tasks.keep_running(
-        "kept-volumes",
-        local_volumes,
-        node_volumes::LocalVolumes::expire,
-    );
+    tasks.keep_running("kept-volumes", local_volumes, node_volumes::LocalVolumes::expire);
     eviction::start(tasks, deps, pods, collector, agent.conditions.clone());
     let deps = Arc::new(enforce::Dependencies {
         config: agent.config.clone(),
@@ -131,14 +117,10 @@ fn start_registered(agent: &Agent, parts: &Parts, pods: Arc<Pods>) {
         // The first renewal may come after the first list of pods.
         contact.made(Instant::now());
     }
-    let deps = Arc::new(tunnel::Dependencies {
-        config: agent.config.clone(),
-        tunnel_targets: parts.tunnel_targets.clone(),
-    });
+    let deps =
+        Arc::new(tunnel::Dependencies { config: agent.config.clone(), tunnel_targets: parts.tunnel_targets.clone() });
     let tunnels = (deps, agent.servers.clone());
-    tasks.supervise("tunnels", tunnels, |(deps, servers), stop| {
-        tunnel::run(deps, servers, stop)
-    });
+    tasks.supervise("tunnels", tunnels, |(deps, servers), stop| tunnel::run(deps, servers, stop));
     tasks.supervise("volumes-task", parts.volumes.clone(), Volumes::run);
     let deps = Arc::new(CapacityDependencies {
         config: agent.config.clone(),
@@ -149,9 +131,7 @@ fn start_registered(agent: &Agent, parts: &Parts, pods: Arc<Pods>) {
     let weak = Arc::downgrade(&pods);
     parts.local_volumes.leave_to_pods(move || {
         let active = weak.upgrade().map(|pods| pods.active()).unwrap_or_default();
-        let requests = active
-            .iter()
-            .map(|pod| node_core::requirements::requested(pod, "ephemeral-storage"));
+        let requests = active.iter().map(|pod| node_core::requirements::requested(pod, "ephemeral-storage"));
         requests.fold(0, u64::saturating_add_signed)
     });
     let state = (deps, agent.volume_bytes.clone());

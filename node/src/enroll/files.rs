@@ -74,9 +74,7 @@ impl Certificate {
 impl Files {
     /// Returns a handle to the certificate files in `directory`, which is created with the first file.
     pub(super) fn at(directory: &Path) -> Self {
-        Self {
-            directory: directory.to_owned(),
-        }
+        Self { directory: directory.to_owned() }
     }
 
     pub(super) fn ca(&self) -> PathBuf {
@@ -119,14 +117,8 @@ impl Files {
     /// Returns the hashes of the CA certificates that the node trusts.
     pub(super) fn ca_hashes(&self) -> Result<Vec<[u8; 32]>, EnrollError> {
         let path = self.ca();
-        let held = fs::read_to_string(&path).map_err(|source| EnrollError::File {
-            path: path.clone(),
-            source,
-        })?;
-        let bad = |source| EnrollError::CertificateFile {
-            path: path.to_path_buf(),
-            source,
-        };
+        let held = fs::read_to_string(&path).map_err(|source| EnrollError::File { path: path.clone(), source })?;
+        let bad = |source| EnrollError::CertificateFile { path: path.to_path_buf(), source };
         let hashed = super::trust::hashed(&held).map_err(bad)?;
         Ok(hashed.into_iter().map(|(hash, _)| hash).collect())
     }
@@ -134,8 +126,7 @@ impl Files {
     /// Writes `pem` to the CA file if it differs, and returns whether it did.
     pub(super) fn replace_ca(&self, pem: &str) -> Result<bool, EnrollError> {
         let path = self.ca();
-        let held =
-            fs::read_to_string(&path).map_err(|source| EnrollError::File { path, source })?;
+        let held = fs::read_to_string(&path).map_err(|source| EnrollError::File { path, source })?;
         if held == pem {
             return Ok(false);
         }
@@ -157,9 +148,7 @@ impl Files {
     /// Returns whether the cluster should accept the certificate, assuming that this machine's clock is right.
     pub(super) fn is_usable(&self, certificate: &Certificate, now: SystemTime) -> bool {
         let ca = self.ca_certificate().ok().flatten();
-        certificate.is_valid_at(now)
-            && !certificate.self_signed
-            && !ca.is_some_and(|ca| certificate.is_of_another(&ca))
+        certificate.is_valid_at(now) && !certificate.self_signed && !ca.is_some_and(|ca| certificate.is_of_another(&ca))
     }
 
     pub(super) fn has_usable_client(&self, now: SystemTime) -> Result<bool, EnrollError> {
@@ -179,10 +168,7 @@ impl Files {
     }
 
     pub(super) fn write_serving(&self, pair: &Pair) -> Result<(), EnrollError> {
-        write(
-            &self.serving_pair().0,
-            &format!("{}{}", pair.certificate, pair.key),
-        )
+        write(&self.serving_pair().0, &format!("{}{}", pair.certificate, pair.key))
     }
 
     /// Returns the saved cluster settings, or `None` if they cannot be read.
@@ -197,10 +183,7 @@ impl Files {
 }
 
 fn write(path: &Path, text: &str) -> Result<(), EnrollError> {
-    atomic_file::write_private(path, text).map_err(|error| EnrollError::File {
-        path: error.path,
-        source: error.source,
-    })
+    atomic_file::write_private(path, text).map_err(|error| EnrollError::File { path: error.path, source: error.source })
 }
 
 fn read(path: &Path) -> Result<Option<Certificate>, EnrollError> {
@@ -208,29 +191,18 @@ fn read(path: &Path) -> Result<Option<Certificate>, EnrollError> {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(source) => {
-            return Err(EnrollError::File {
-                path: path.to_owned(),
-                source,
-            });
+            return Err(EnrollError::File { path: path.to_owned(), source });
         }
     };
-    let bad = |source| EnrollError::CertificateFile {
-        path: path.to_path_buf(),
-        source,
-    };
+    let bad = |source| EnrollError::CertificateFile { path: path.to_path_buf(), source };
     parse(&bytes).map(Some).map_err(bad)
 }
 
 fn parse(bytes: &[u8]) -> Result<Certificate, CertificateError> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(bytes)?;
     let (_, x509) = X509Certificate::from_der(&pem.contents)?;
-    let common_name = x509
-        .subject()
-        .iter_common_name()
-        .next()
-        .and_then(|name| name.as_str().ok())
-        .unwrap_or_default()
-        .to_owned();
+    let common_name =
+        x509.subject().iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned();
     let (mut names, mut addresses) = (Vec::new(), Vec::new());
     let alternatives = x509.subject_alternative_name().ok().flatten();
     for name in alternatives.iter().flat_map(|a| &a.value.general_names) {
@@ -252,9 +224,7 @@ fn parse(bytes: &[u8]) -> Result<Certificate, CertificateError> {
         addresses,
         self_signed: x509.subject() == x509.issuer(),
         signed_by: key_identifier(&x509, |found| match found {
-            ParsedExtension::AuthorityKeyIdentifier(by) => {
-                by.key_identifier.as_ref().map(|id| id.0.to_vec())
-            }
+            ParsedExtension::AuthorityKeyIdentifier(by) => by.key_identifier.as_ref().map(|id| id.0.to_vec()),
             _ => None,
         }),
         key: key_identifier(&x509, |found| match found {
@@ -270,9 +240,7 @@ fn key_identifier(
     x509: &X509Certificate<'_>,
     pick: impl Fn(&ParsedExtension<'_>) -> Option<Vec<u8>>,
 ) -> Option<Vec<u8>> {
-    x509.extensions()
-        .iter()
-        .find_map(|extension| pick(extension.parsed_extension()))
+    x509.extensions().iter().find_map(|extension| pick(extension.parsed_extension()))
 }
 
 #[cfg(test)]
@@ -289,15 +257,10 @@ mod tests {
         let [key, ca_key] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
         let ca = rcgen::Issuer::new(rcgen::CertificateParams::default(), ca_key);
         let mut params = rcgen::CertificateParams::default();
-        params
-            .distinguished_name
-            .push(rcgen::DnType::CommonName, "n1");
+        params.distinguished_name.push(rcgen::DnType::CommonName, "n1");
         params.not_before = rcgen::date_time_ymd(year, 1, 1);
         params.not_after = rcgen::date_time_ymd(year + 1, 1, 1);
-        Pair {
-            certificate: params.signed_by(&key, &ca).unwrap().pem(),
-            key: key.serialize_pem(),
-        }
+        Pair { certificate: params.signed_by(&key, &ca).unwrap().pem(), key: key.serialize_pem() }
     }
 
     #[test]
@@ -329,15 +292,9 @@ mod tests {
         };
         let pair = self_signed(&Subject::of(&config, Purpose::Serving)).expect("a pair");
         files.write_serving(&pair).expect("written");
-        let read = files
-            .serving_certificate()
-            .expect("readable")
-            .expect("there");
+        let read = files.serving_certificate().expect("readable").expect("there");
         assert!(read.self_signed && read.is_for(&config, Purpose::Serving));
-        let moved = EnrollConfig {
-            node_ip: [192, 0, 2, 2].into(),
-            ..config
-        };
+        let moved = EnrollConfig { node_ip: [192, 0, 2, 2].into(), ..config };
         assert!(!read.is_for(&moved, Purpose::Serving));
         assert!(read.is_for(&moved, Purpose::Client));
         fs::write(files.client_pair().0, "no PEM").expect("written");

@@ -35,9 +35,7 @@ impl Enrolled {
         startup_check(&self.config.health).pending(format_args!("waiting to join at {server}"));
         loop {
             match self.join(server).await {
-                Err(error) if error.is_transient() => {
-                    check.fail_with_fix(&error, advice(&error, server))
-                }
+                Err(error) if error.is_transient() => check.fail_with_fix(&error, advice(&error, server)),
                 outcome => return outcome.inspect(|()| check.pass()),
             }
             tokio::time::sleep(RETRY).await;
@@ -52,9 +50,7 @@ impl Enrolled {
         for _ in 1..ATTEMPTS_PER_EXCHANGE {
             match self.join_with(server, &token).await {
                 // Behind a load balancer, another master may not know the new token yet.
-                Err(error)
-                    if error.is_transient() || matches!(error, EnrollError::UnknownToken) =>
-                {
+                Err(error) if error.is_transient() || matches!(error, EnrollError::UnknownToken) => {
                     self.check().fail_with_fix(&error, advice(&error, server))
                 }
                 outcome => return outcome,
@@ -67,16 +63,10 @@ impl Enrolled {
     /// Requests a client certificate from `server` with `token`. Nothing on the disk is replaced before the cluster has issued it.
     async fn join_with(&self, server: &str, token: &EnrollToken) -> Result<(), EnrollError> {
         let ca = trust::cluster_ca_once(server, &token.ca_hash).await?;
-        let client = TokenClient {
-            server,
-            ca: &ca,
-            token: &token.bootstrap,
-            headers: Vec::new(),
-            read_timeout: READ_TIMEOUT,
-        };
+        let client =
+            TokenClient { server, ca: &ca, token: &token.bootstrap, headers: Vec::new(), read_timeout: READ_TIMEOUT };
         let client = client.build()?;
-        let pair =
-            request::certificate(&client, &Subject::of(&self.config, Purpose::Client)).await?;
+        let pair = request::certificate(&client, &Subject::of(&self.config, Purpose::Client)).await?;
         let trusted = self.files.ca_hashes().unwrap_or_default();
         if !trusted.contains(&token.ca_hash) {
             self.files.write_ca(&ca)?;
@@ -120,9 +110,7 @@ impl Enrolled {
             Some(_) => Ok(()),
         };
         match &outcome {
-            Err(error @ EnrollError::MasterUnavailable(_)) => {
-                self.check().fail_with_fix(error, UNAVAILABLE_FIX)
-            }
+            Err(error @ EnrollError::MasterUnavailable(_)) => self.check().fail_with_fix(error, UNAVAILABLE_FIX),
             outcome => self.check().record(outcome),
         }
         match outcome {
@@ -135,9 +123,7 @@ impl Enrolled {
         let urls = servers.urls();
         let answers = join_all(urls.iter().map(|url| trust::ca_hashes(url))).await;
         let answers = urls.iter().zip(answers);
-        let answers: Vec<_> = answers
-            .filter_map(|(url, found)| Some((url, found.ok()?)))
-            .collect();
+        let answers: Vec<_> = answers.filter_map(|(url, found)| Some((url, found.ok()?))).collect();
         let with_ca = |hashes: &[[u8; 32]]| {
             let mut answers = answers.iter();
             answers.find(|(_, found)| found.iter().any(|hash| hashes.contains(hash)))
@@ -160,10 +146,7 @@ impl Enrolled {
                 }
             }
             (None, Some((server, found))) => {
-                let changed = || EnrollError::CaChanged {
-                    server: (*server).clone(),
-                    found: trust::hex_list(found),
-                };
+                let changed = || EnrollError::CaChanged { server: (*server).clone(), found: trust::hex_list(found) };
                 self.join(of_token.ok_or_else(changed)?.0).await?;
             }
             (Some(_), _) | (None, None) => return Ok(()),

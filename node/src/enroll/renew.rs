@@ -27,11 +27,8 @@ static CLIENT_ERRORS: CounterVec<0> = Kubelet.counter(
     "Failed renewals of the client certificate",
     [],
 );
-static SERVING_ERRORS: CounterVec<0> = Kubelet.counter(
-    "kubelet_server_expiration_renew_errors",
-    "Failed renewals of the serving certificate",
-    [],
-);
+static SERVING_ERRORS: CounterVec<0> =
+    Kubelet.counter("kubelet_server_expiration_renew_errors", "Failed renewals of the serving certificate", []);
 
 impl Enrolled {
     /// Renews the node's certificates in time. The files are replaced, so whoever reads them again gets the new certificates. Never
@@ -80,8 +77,7 @@ impl Enrolled {
                 }
             }
             // Also after a success: whoever signs may not have the new CA yet.
-            self.sleep_undisturbed(backoff.next_delay().min(longest))
-                .await;
+            self.sleep_undisturbed(backoff.next_delay().min(longest)).await;
         }
     }
 
@@ -112,10 +108,7 @@ impl Enrolled {
         if !self.files.is_usable(&certificate, now) || !has_its_names {
             return Duration::ZERO;
         }
-        let lifetime = certificate
-            .not_after
-            .duration_since(certificate.not_before)
-            .unwrap_or_default();
+        let lifetime = certificate.not_after.duration_since(certificate.not_before).unwrap_or_default();
         let percent = rand::Rng::random_range(&mut rand::rng(), RENEW_AFTER_PERCENT);
         let at = certificate.not_before + lifetime * percent / 100;
         at.duration_since(now).unwrap_or_default()
@@ -125,10 +118,7 @@ impl Enrolled {
         let subject = Subject::of(&self.config, purpose);
         let pair = request::certificate(client, &subject).await?;
         let issued = Certificate::parse(pair.certificate.as_bytes());
-        if !issued
-            .map_err(|e| EnrollError::Certificate(e.into()))?
-            .is_valid_at(SystemTime::now())
-        {
+        if !issued.map_err(|e| EnrollError::Certificate(e.into()))?.is_valid_at(SystemTime::now()) {
             return Err(EnrollError::Clock);
         }
         match purpose {

@@ -5,9 +5,7 @@ use std::path::PathBuf;
 
 use futures::StreamExt;
 use k8s_openapi::ByteString;
-use k8s_openapi::api::certificates::v1::{
-    CertificateSigningRequest, CertificateSigningRequestSpec,
-};
+use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, PostParams};
 use kube::{Client, ResourceExt};
@@ -67,20 +65,12 @@ impl Subject {
     fn params(&self) -> Result<CertificateParams, EnrollError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
-        params
-            .distinguished_name
-            .push(DnType::OrganizationName, "system:nodes");
-        params.distinguished_name.push(
-            DnType::CommonName,
-            format!("system:node:{}", self.node_name),
-        );
+        params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
+        params.distinguished_name.push(DnType::CommonName, format!("system:node:{}", self.node_name));
         if self.purpose == Purpose::Serving {
             let name = self.node_name.clone().try_into().map_err(failed)?;
             let addresses = self.addresses.iter().copied().map(SanType::IpAddress);
-            params.subject_alt_names = [SanType::DnsName(name)]
-                .into_iter()
-                .chain(addresses)
-                .collect();
+            params.subject_alt_names = [SanType::DnsName(name)].into_iter().chain(addresses).collect();
         }
         Ok(params)
     }
@@ -97,10 +87,7 @@ impl Subject {
 pub(super) fn self_signed(subject: &Subject) -> Result<Pair, EnrollError> {
     let key = KeyPair::generate().map_err(failed)?;
     let certificate = subject.params()?.self_signed(&key).map_err(failed)?;
-    Ok(Pair {
-        certificate: certificate.pem(),
-        key: key.serialize_pem(),
-    })
+    Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
 /// Makes a key, asks the cluster to certify it, and waits until it has.
@@ -108,10 +95,8 @@ pub(super) async fn certificate(client: &Client, subject: &Subject) -> Result<Pa
     let key = KeyPair::generate().map_err(failed)?;
     let request = subject.params()?.serialize_request(&key).map_err(failed)?;
     let request = request.pem().map_err(failed)?.into_bytes();
-    let node_key = NodeKey::open(&subject.agent_dir).map_err(|source| EnrollError::File {
-        path: subject.agent_dir.clone(),
-        source,
-    })?;
+    let node_key = NodeKey::open(&subject.agent_dir)
+        .map_err(|source| EnrollError::File { path: subject.agent_dir.clone(), source })?;
     let (signer, usage) = subject.signer();
     let expected = CertificateSigningRequest {
         metadata: ObjectMeta {
@@ -131,16 +116,9 @@ pub(super) async fn certificate(client: &Client, subject: &Subject) -> Result<Pa
     let made = api::with_heartbeat_timeout(api.create(&PostParams::default(), &expected)).await;
     let name = made.map_err(refused)?.name_any();
     let issued = tokio::time::timeout(ISSUE_TIMEOUT, issued(api, &name, &subject.node_name));
-    let late = |_| {
-        EnrollError::Unavailable(format!(
-            "the request {name} was not approved and signed in time"
-        ))
-    };
+    let late = |_| EnrollError::Unavailable(format!("the request {name} was not approved and signed in time"));
     let certificate = issued.await.map_err(late)??;
-    Ok(Pair {
-        certificate,
-        key: key.serialize_pem(),
-    })
+    Ok(Pair { certificate, key: key.serialize_pem() })
 }
 
 fn refused(error: kube::Error) -> EnrollError {
@@ -152,11 +130,7 @@ fn refused(error: kube::Error) -> EnrollError {
     }
 }
 
-async fn issued(
-    api: Api<CertificateSigningRequest>,
-    name: &str,
-    node: &str,
-) -> Result<String, EnrollError> {
+async fn issued(api: Api<CertificateSigningRequest>, name: &str, node: &str) -> Result<String, EnrollError> {
     let gone = || EnrollError::Unavailable(format!("the request {name} was deleted"));
     let mut stream = retrying_object_watch(api, name, |failure| {
         tracing::info!(error = %failure.error, "waiting for the certificate");
@@ -177,8 +151,7 @@ async fn issued(
             }
         }
         if let Some(certificate) = status.certificate {
-            return String::from_utf8(certificate.0)
-                .map_err(|e| EnrollError::Certificate(e.into()));
+            return String::from_utf8(certificate.0).map_err(|e| EnrollError::Certificate(e.into()));
         }
     }
 }

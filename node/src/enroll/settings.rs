@@ -53,10 +53,7 @@ impl Enrolled {
         }
         startup_check(&self.config.health).pending("waiting for the cluster's settings");
         let (client, servers) = api::client(&self.servers(), self.ca(), self.client_identity())?;
-        let (check, what) = (
-            api::check(&self.config.health),
-            format!("{}/{}", SETTINGS.0, SETTINGS.1),
-        );
+        let (check, what) = (api::check(&self.config.health), format!("{}/{}", SETTINGS.0, SETTINGS.1));
         loop {
             match fetch(&client).await.map(|map| settings_in(&map)) {
                 Ok(Ok(settings)) => {
@@ -80,12 +77,7 @@ impl Enrolled {
     }
 
     /// Keeps the CA and the settings on the disk in sync with the cluster. It restarts the agent if `in_use` becomes outdated.
-    pub(crate) async fn follow_settings(
-        self,
-        client: Client,
-        in_use: ClusterSettings,
-        tasks: Tasks,
-    ) {
+    pub(crate) async fn follow_settings(self, client: Client, in_use: ClusterSettings, tasks: Tasks) {
         let fix = "free space in the data directory";
         let check = self.config.health.check("settings", fix);
         let mut changes = pin!(watch(&client));
@@ -114,10 +106,7 @@ impl Enrolled {
             self.ca_changed.notify_waiters();
         }
         let settings = settings_in(map).ok();
-        if let Some(new) = settings
-            .as_ref()
-            .filter(|_| settings != self.files.settings())
-        {
+        if let Some(new) = settings.as_ref().filter(|_| settings != self.files.settings()) {
             self.files.write_settings(new)?;
         }
         Ok(settings)

@@ -50,27 +50,18 @@ enum KubeconfigCaError {
 /// Fails if the server does not respond, or has another CA.
 pub async fn cluster_ca(server: &str, expected: &[u8; 32]) -> Result<String, EnrollError> {
     // A master that joins and a preflight check ask only once, so the client must outlast an election.
-    let advertised = reconnect(
-        || advertised_cas(server, true),
-        |error| matches!(error, EnrollError::Unreachable { .. }),
-    );
+    let advertised =
+        reconnect(|| advertised_cas(server, true), |error| matches!(error, EnrollError::Unreachable { .. }));
     ca_with_hash(server, expected, advertised.await?)
 }
 
 /// Fetches and verifies the cluster's CA like [`cluster_ca`], but without retries. It is for a caller that retries by itself and reports
 /// why it waits.
-pub(super) async fn cluster_ca_once(
-    server: &str,
-    expected: &[u8; 32],
-) -> Result<String, EnrollError> {
+pub(super) async fn cluster_ca_once(server: &str, expected: &[u8; 32]) -> Result<String, EnrollError> {
     ca_with_hash(server, expected, advertised_cas(server, false).await?)
 }
 
-fn ca_with_hash(
-    server: &str,
-    expected: &[u8; 32],
-    advertised: Vec<([u8; 32], String)>,
-) -> Result<String, EnrollError> {
+fn ca_with_hash(server: &str, expected: &[u8; 32], advertised: Vec<([u8; 32], String)>) -> Result<String, EnrollError> {
     // While the CA is changed there are two. Only the one that the hash names is trusted: the other is unverified here.
     let mut others = Vec::new();
     for (hash, certificate) in advertised {
@@ -79,20 +70,12 @@ fn ca_with_hash(
         }
         others.push(hash);
     }
-    Err(EnrollError::WrongCa {
-        server: server.to_owned(),
-        found: hex_list(&others),
-        expected: hex::encode(expected),
-    })
+    Err(EnrollError::WrongCa { server: server.to_owned(), found: hex_list(&others), expected: hex::encode(expected) })
 }
 
 /// Returns the public key hashes of the CAs that a server advertises.
 pub(super) async fn ca_hashes(server: &str) -> Result<Vec<[u8; 32]>, EnrollError> {
-    Ok(advertised_cas(server, false)
-        .await?
-        .into_iter()
-        .map(|(hash, _)| hash)
-        .collect())
+    Ok(advertised_cas(server, false).await?.into_iter().map(|(hash, _)| hash).collect())
 }
 
 /// Formats CA hashes in hexadecimal, joined by "and", for messages.
@@ -102,17 +85,9 @@ pub(super) fn hex_list(hashes: &[[u8; 32]]) -> String {
 }
 
 /// Returns the CAs that a server advertises in `kube-public/cluster-info`, in PEM, each with its hash. They are unverified.
-async fn advertised_cas(
-    server: &str,
-    retries: bool,
-) -> Result<Vec<([u8; 32], String)>, EnrollError> {
-    let unusable = |reason: String| EnrollError::ClusterInfo {
-        server: server.to_owned(),
-        reason,
-    };
-    let url = server
-        .parse()
-        .map_err(|_| unusable("the address is not of the form https://HOST:PORT".to_owned()))?;
+async fn advertised_cas(server: &str, retries: bool) -> Result<Vec<([u8; 32], String)>, EnrollError> {
+    let unusable = |reason: String| EnrollError::ClusterInfo { server: server.to_owned(), reason };
+    let url = server.parse().map_err(|_| unusable("the address is not of the form https://HOST:PORT".to_owned()))?;
     let mut config = Config::new(url);
     // Trust comes from a hash, not from this connection.
     config.accept_invalid_certs = true;
@@ -122,10 +97,7 @@ async fn advertised_cas(
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     let client = master_client(&config).map_err(|e| unusable(e.to_string()))?;
     let api: Api<ConfigMap> = Api::namespaced(client, "kube-public");
-    let unreachable = |message: String| EnrollError::Unreachable {
-        server: server.to_owned(),
-        message,
-    };
+    let unreachable = |message: String| EnrollError::Unreachable { server: server.to_owned(), message };
     let info = tokio::time::timeout(REQUEST_TIMEOUT, api.get("cluster-info"))
         .await
         .map_err(|_| unreachable(format!("no response within {}s", REQUEST_TIMEOUT.as_secs())))?
@@ -142,9 +114,7 @@ async fn advertised_cas(
 
 /// Returns each certificate in a PEM text, as the hash of its public key and its own PEM.
 pub(super) fn hashed(pem: &str) -> Result<Vec<([u8; 32], String)>, CertificateError> {
-    pem_certificates(pem)
-        .map(|certificate| Ok((pem_key_hash(certificate.as_bytes())?, certificate)))
-        .collect()
+    pem_certificates(pem).map(|certificate| Ok((pem_key_hash(certificate.as_bytes())?, certificate))).collect()
 }
 
 /// Splits a PEM text into one PEM text for each certificate.
@@ -155,8 +125,7 @@ fn pem_certificates(pem: &str) -> impl Iterator<Item = String> + '_ {
 }
 
 fn ca_of(kubeconfig: &str) -> Result<String, KubeconfigCaError> {
-    let kubeconfig =
-        Kubeconfig::from_yaml(kubeconfig).map_err(|e| KubeconfigCaError::Yaml(e.into()))?;
+    let kubeconfig = Kubeconfig::from_yaml(kubeconfig).map_err(|e| KubeconfigCaError::Yaml(e.into()))?;
     let cluster = kubeconfig.clusters.into_iter().next();
     let data = cluster
         .and_then(|named| named.cluster)
@@ -205,8 +174,7 @@ mod tests {
         let certificate = rcgen::CertificateParams::new(vec!["a".to_owned()])
             .and_then(|params| params.self_signed(&key))
             .expect("a certificate");
-        let expected: [u8; 32] =
-            Sha256::digest(rcgen::PublicKeyData::subject_public_key_info(&key)).into();
+        let expected: [u8; 32] = Sha256::digest(rcgen::PublicKeyData::subject_public_key_info(&key)).into();
         assert_eq!(key_hash(certificate.der()).unwrap(), expected);
         assert!(key_hash(b"nothing").is_err());
     }

@@ -23,23 +23,11 @@ struct ProcessInfo {
 fn list_processes(folder: &Path) -> Vec<ProcessInfo> {
     let one = |(name, path): (String, std::path::PathBuf)| {
         let pid = name.parse().ok()?;
-        let read = |file| {
-            Some(String::from_utf8_lossy(&std::fs::read(path.join(file)).ok()?).into_owned())
-        };
-        let parent = read("stat")?
-            .rsplit_once(") ")?
-            .1
-            .split(' ')
-            .nth(1)?
-            .parse()
-            .ok()?;
+        let read = |file| Some(String::from_utf8_lossy(&std::fs::read(path.join(file)).ok()?).into_owned());
+        let parent = read("stat")?.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?;
         let line = read("cmdline")?;
         let mut words = line.split('\0').map(Path::new);
-        let program = words
-            .next()?
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy();
+        let program = words.next()?.file_name().unwrap_or_default().to_string_lossy();
         // Seen from the process's own root: in a container the same path is another folder.
         let is_here = |word: &Path| {
             let named = word.parent().and_then(|named| named.strip_prefix("/").ok());
@@ -48,27 +36,17 @@ fn list_processes(folder: &Path) -> Vec<ProcessInfo> {
         // Not an operator's snapshotter, such as `containerd-stargz-grpc`, which may name the socket too.
         let is_containerd = program == "containerd" || program.starts_with("containerd-shim");
         let is_runtime = is_containerd && words.any(is_here);
-        Some(ProcessInfo {
-            pid,
-            parent,
-            is_runtime,
-        })
+        Some(ProcessInfo { pid, parent, is_runtime })
     };
     entries("/proc").filter_map(one).collect()
 }
 
 /// Returns the pids of the container runtime's processes in `all`, followed by the pids of their descendants.
 fn family(all: &[ProcessInfo]) -> Vec<i32> {
-    let mut found: Vec<i32> = all
-        .iter()
-        .filter(|seen| seen.is_runtime)
-        .map(|seen| seen.pid)
-        .collect();
+    let mut found: Vec<i32> = all.iter().filter(|seen| seen.is_runtime).map(|seen| seen.pid).collect();
     let mut next = 0;
     while let Some(&parent) = found.get(next) {
-        let children = all
-            .iter()
-            .filter(|seen| seen.parent == parent && !seen.is_runtime);
+        let children = all.iter().filter(|seen| seen.parent == parent && !seen.is_runtime);
         found.extend(children.map(|seen| seen.pid));
         next += 1;
     }
@@ -82,18 +60,14 @@ pub(super) async fn end(folder: &Path) -> io::Result<()> {
     loop {
         let is_new = |pid: &i32| stopped.iter().all(|process| process.pid() != *pid);
         let new = family(&list_processes(folder)).into_iter().filter(is_new);
-        let new: Vec<_> = new
-            .filter_map(|pid| Process::of(Pid::from_raw(pid)?).ok())
-            .collect();
+        let new: Vec<_> = new.filter_map(|pid| Process::of(Pid::from_raw(pid)?).ok()).collect();
         if new.is_empty() {
             break;
         }
         new.iter().for_each(|process| process.signal(Signal::STOP));
         stopped.extend(new);
     }
-    stopped
-        .iter()
-        .for_each(|process| process.signal(Signal::KILL));
+    stopped.iter().for_each(|process| process.signal(Signal::KILL));
     for process in stopped {
         let ended = timeout(EXIT_TIMEOUT, process.ended()).await;
         ended.map_err(|_| io::Error::other(format!("process {} did not exit", process.pid())))?;

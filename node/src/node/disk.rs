@@ -60,27 +60,15 @@ mod tests {
     #[test]
     fn disk_health_check_fails_on_too_few_free_bytes_or_inodes_even_without_eviction_thresholds() {
         let check = |thresholds: &str, mebibytes: u64, (free, all), expected: Option<&str>| {
-            let usage = |available, total| file_util::disk_space::Usage {
-                total,
-                free: available,
-                available,
-            };
-            let disk = DiskSpace {
-                bytes: usage(mebibytes << 20, 1000 << 20),
-                inodes: usage(free, all),
-            };
+            let usage = |available, total| file_util::disk_space::Usage { total, free: available, available };
+            let disk = DiskSpace { bytes: usage(mebibytes << 20, 1000 << 20), inodes: usage(free, all) };
             let found = shortage(&thresholds.parse().unwrap(), disk);
             assert_eq!(found.as_deref(), expected);
         };
         let usual = Thresholds::DEFAULT_HARD;
         check(usual, 50, (500, 10_000), None);
         check(usual, 49, (500, 10_000), Some("less than 50 MiB are free"));
-        check(
-            usual,
-            50,
-            (499, 10_000),
-            Some("fewer than 500 inodes are free"),
-        );
+        check(usual, 50, (499, 10_000), Some("fewer than 500 inodes are free"));
         check(usual, 50, (0, 0), None);
         check("", 5, (100, 10_000), None);
         check("", 0, (100, 10_000), Some("less than 4 MiB are free"));

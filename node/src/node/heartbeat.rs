@@ -81,10 +81,7 @@ impl Heartbeat {
             let problems = self.config.health.problems();
             let local = LocalState {
                 pressures: pressures.borrow_and_update().clone(),
-                disk_shortage: shortage_at(
-                    &self.config.kubelet.eviction_hard,
-                    &self.config.data_dir,
-                ),
+                disk_shortage: shortage_at(&self.config.kubelet.eviction_hard, &self.config.data_dir),
                 devices: self.devices.borrow_and_update().clone(),
                 volume_bytes: *self.volume_bytes.borrow_and_update(),
                 is_shutting_down: *shutdown.borrow_and_update(),
@@ -116,17 +113,8 @@ impl Heartbeat {
 
     /// Computes the Node's status and writes it if necessary. Returns true if the node is Ready and no part of its status remains to be
     /// written.
-    async fn update(
-        &self,
-        seen: Arc<Node>,
-        problems: &[Problem],
-        local: &LocalState,
-        memory: &mut Memory,
-    ) -> bool {
-        let is_recent = memory
-            .written
-            .as_ref()
-            .is_some_and(|(_, at)| at.elapsed() < WATCH_DELAY);
+    async fn update(&self, seen: Arc<Node>, problems: &[Problem], local: &LocalState, memory: &mut Memory) -> bool {
+        let is_recent = memory.written.as_ref().is_some_and(|(_, at)| at.elapsed() < WATCH_DELAY);
         let response = memory.response.take();
         memory.response = response.filter(|response| is_recent && is_newer(response, &seen));
         let node = memory.response.clone().unwrap_or(seen);
@@ -147,9 +135,10 @@ impl Heartbeat {
         if is_covered && is_node_status_ready(&stored) && !local.is_shutting_down {
             return false;
         }
-        let is_written = memory.written.as_ref().is_some_and(|(written, at)| {
-            at.elapsed() < REPORT_PERIOD.unsigned_abs() && status::same(&status, written)
-        });
+        let is_written = memory
+            .written
+            .as_ref()
+            .is_some_and(|(written, at)| at.elapsed() < REPORT_PERIOD.unsigned_abs() && status::same(&status, written));
         if is_written && status::is_stored(&status, &stored) {
             return ready;
         }
@@ -159,8 +148,7 @@ impl Heartbeat {
             Ok(response) => {
                 if memory.written.is_none() {
                     let name = &self.config.node_name;
-                    self.recorder
-                        .node(name, false, "Starting", "Starting kubelet.");
+                    self.recorder.node(name, false, "Starting", "Starting kubelet.");
                 }
                 self.record_events(&stored, &status);
                 memory.response = Some(Arc::new(response));
@@ -204,8 +192,7 @@ impl Heartbeat {
         // With the uid, so that the Node of another machine is never written.
         let body = json!({"metadata": {"uid": node.metadata.uid}, "status": status});
         let (params, patch) = (PatchParams::default(), Patch::Strategic(body));
-        api::with_heartbeat_timeout(nodes.patch_status(&self.config.node_name, &params, &patch))
-            .await
+        api::with_heartbeat_timeout(nodes.patch_status(&self.config.node_name, &params, &patch)).await
     }
 
     fn record_events(&self, before: &NodeStatus, status: &NodeStatus) {
@@ -221,10 +208,7 @@ impl Heartbeat {
 
     fn record_cordon(&self, node: &Node, memory: &mut Memory) {
         let is_cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
-        match (
-            std::mem::replace(&mut memory.is_cordoned, is_cordoned),
-            is_cordoned,
-        ) {
+        match (std::mem::replace(&mut memory.is_cordoned, is_cordoned), is_cordoned) {
             (false, true) => self.record_change("NodeNotSchedulable"),
             (true, false) => self.record_change("NodeSchedulable"),
             _ => {}

@@ -56,9 +56,7 @@ impl LeaseHolder {
             let is_due = renewed.is_none_or(|at| at.elapsed() >= 2 * PERIOD);
             let outcome = match node.as_deref().filter(|_| is_due) {
                 Some(node) => {
-                    let outcome = self
-                        .timed(self.renew(&api, node, cached_lease.take()))
-                        .await;
+                    let outcome = self.timed(self.renew(&api, node, cached_lease.take())).await;
                     renewed = outcome.is_ok().then_some(sent_at);
                     outcome.map(Some)
                 }
@@ -102,34 +100,21 @@ impl LeaseHolder {
         // A known cause says more than this one.
         if self.check.passes() {
             let server = self.servers.current_url();
-            self.check.fail(format_args!(
-                "no response from {server} within {SLOW_CALL_THRESHOLD:?}"
-            ));
+            self.check.fail(format_args!("no response from {server} within {SLOW_CALL_THRESHOLD:?}"));
         }
         call.await
     }
 
-    async fn renew(
-        &self,
-        api: &Api<Lease>,
-        node: &Node,
-        cached_lease: Option<Lease>,
-    ) -> kube::Result<Lease> {
+    async fn renew(&self, api: &Api<Lease>, node: &Node, cached_lease: Option<Lease>) -> kube::Result<Lease> {
         let params = PostParams::default();
         if let Some(lease) = cached_lease {
-            match api
-                .replace(&self.name, &params, &renewed(lease, node))
-                .await
-            {
+            match api.replace(&self.name, &params, &renewed(lease, node)).await {
                 Err(error) if api::is_conflict(&error) || api::is_not_found(&error) => {}
                 outcome => return outcome,
             }
         }
         match api.get_opt(&self.name).await? {
-            Some(lease) => {
-                api.replace(&self.name, &params, &renewed(lease, node))
-                    .await
-            }
+            Some(lease) => api.replace(&self.name, &params, &renewed(lease, node)).await,
             None => api.create(&params, &renewed(Lease::default(), node)).await,
         }
     }

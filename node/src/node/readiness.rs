@@ -22,9 +22,7 @@ const RUNTIME_GRACE: Duration = Duration::from_secs(25);
 /// fix for each.
 pub(super) fn causes(problems: &[Problem]) -> Vec<String> {
     let counts = |check: &str| {
-        let mut rests = REQUIRED_CHECKS
-            .iter()
-            .filter_map(|name| check.strip_prefix(name));
+        let mut rests = REQUIRED_CHECKS.iter().filter_map(|name| check.strip_prefix(name));
         check == STARTUP || rests.any(|rest| rest.is_empty() || rest.starts_with('-'))
     };
     let counted = problems.iter().filter(|problem| counts(&problem.check));
@@ -62,23 +60,13 @@ mod tests {
     use super::*;
 
     fn problem(check: &str) -> Problem {
-        Problem {
-            check: check.into(),
-            cause: "broken".into(),
-            fix: "repair it".into(),
-        }
+        Problem { check: check.into(), cause: "broken".into(), fix: "repair it".into() }
     }
 
     #[test]
     fn node_readiness_depends_only_on_the_health_checks_of_components_that_pods_need() {
         let checks = ["api-server", "disk", "dns", "dnssec", "proxy-task"];
-        assert_eq!(
-            causes(&checks.map(problem)),
-            [
-                "dns: broken. Fix: repair it",
-                "proxy-task: broken. Fix: repair it"
-            ]
-        );
+        assert_eq!(causes(&checks.map(problem)), ["dns: broken. Fix: repair it", "proxy-task: broken. Fix: repair it"]);
     }
 
     #[test]

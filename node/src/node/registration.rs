@@ -97,10 +97,7 @@ struct Restores {
 
 impl Restores {
     fn present(&mut self, cluster_id: Option<String>) {
-        *self = Self {
-            seen_under: cluster_id.or(self.seen_under.take()),
-            ..Self::default()
-        };
+        *self = Self { seen_under: cluster_id.or(self.seen_under.take()), ..Self::default() };
     }
 
     /// Returns whether the Node object is missing because the cluster was restored, and not because the Node was deleted. A restore shows
@@ -184,8 +181,7 @@ impl Registrar {
     pub(crate) async fn run(self: Arc<Self>, tasks: Tasks) {
         let name = &self.config.node_name;
         let changes = retrying_object_watch(self.nodes(), name, drop);
-        let changes =
-            futures::stream::select(changes.map(drop), settings::watch(&self.client).map(drop));
+        let changes = futures::stream::select(changes.map(drop), settings::watch(&self.client).map(drop));
         let mut changes = pin!(changes.ready_chunks(64));
         let mut first_uid = self.seen.borrow().uid();
         loop {
@@ -215,8 +211,7 @@ impl Registrar {
         match outcome {
             Ok(()) => self.check.pass(),
             Err(error @ Error::Deleted) => {
-                let fix =
-                    "restart the agent to register again, or remove it with `xebec uninstall`";
+                let fix = "restart the agent to register again, or remove it with `xebec uninstall`";
                 self.check.fail_with_fix(error, fix);
             }
             Err(Error::NameTaken(taken)) => {
@@ -247,10 +242,7 @@ impl Registrar {
         if found.is_none() {
             // The restore may happen between the two reads.
             cluster_id = self.cluster_id().await?;
-            restored = self
-                .restores
-                .lock()
-                .explain_absence(cluster_id.as_deref(), Instant::now());
+            restored = self.restores.lock().explain_absence(cluster_id.as_deref(), Instant::now());
         }
         let (key, state) = (self.public_key(), self.state.borrow().clone());
         let public = key.as_ref().ok().copied();
@@ -300,15 +292,11 @@ impl Registrar {
     fn publish(&self, node: Node) {
         let own = self.own.borrow().updated(&node);
         own.save(&self.config.data_dir);
-        let is_news =
-            self.state.borrow().node().is_none() || self.own.borrow().pod_cidrs != own.pod_cidrs;
-        if let Some(line) =
-            spec::small_range(self.config.kubelet.max_pods, &own.pod_cidrs).filter(|_| is_news)
-        {
+        let is_news = self.state.borrow().node().is_none() || self.own.borrow().pod_cidrs != own.pod_cidrs;
+        if let Some(line) = spec::small_range(self.config.kubelet.max_pods, &own.pod_cidrs).filter(|_| is_news) {
             tracing::warn!("{line}");
         }
-        self.own
-            .send_if_modified(|known| std::mem::replace(known, own.clone()) != own);
+        self.own.send_if_modified(|known| std::mem::replace(known, own.clone()) != own);
         let node = Arc::new(node);
         if self.state.borrow().node().as_ref() != Some(&node) {
             self.seen.send_replace(node.clone());
@@ -329,8 +317,7 @@ impl Registrar {
             spec: Some(spec::initial(&self.config.kubelet)),
             status: None,
         };
-        let node =
-            api::with_heartbeat_timeout(self.nodes().create(&PostParams::default(), &node)).await?;
+        let node = api::with_heartbeat_timeout(self.nodes().create(&PostParams::default(), &node)).await?;
         tracing::info!(node = self.config.node_name, "registered the node");
         Ok(node)
     }
@@ -347,15 +334,14 @@ impl Registrar {
         let mut described = None;
         if !labels.is_empty() || !annotations.is_empty() || provider_id.is_some() {
             // With the version, so that of two machines only one gets a Node that names no key.
-            let metadata = json!({"resourceVersion": node.resource_version(), "labels": labels, "annotations": annotations});
+            let metadata =
+                json!({"resourceVersion": node.resource_version(), "labels": labels, "annotations": annotations});
             let (mut patch, params) = (json!({"metadata": metadata}), PatchParams::default());
             if let Some(id) = provider_id {
                 patch["spec"] = json!({"providerID": id});
             }
             let (nodes, patch) = (self.nodes(), Patch::Merge(patch));
-            described = Some(
-                api::with_heartbeat_timeout(nodes.patch(&node.name_any(), &params, &patch)).await?,
-            );
+            described = Some(api::with_heartbeat_timeout(nodes.patch(&node.name_any(), &params, &patch)).await?);
         }
         if !is_labelled {
             for line in spec::unapplied(&self.config.kubelet, node) {
@@ -370,8 +356,7 @@ impl Registrar {
     async fn report_name_conflict(&self, key: &str) {
         let patch = Patch::Merge(json!({"metadata": {"annotations": {node_key::ANNOTATION: key}}}));
         let (nodes, params) = (self.nodes(), PatchParams::default().dry_run());
-        let _ =
-            api::with_heartbeat_timeout(nodes.patch(&self.config.node_name, &params, &patch)).await;
+        let _ = api::with_heartbeat_timeout(nodes.patch(&self.config.node_name, &params, &patch)).await;
     }
 
     /// Returns the annotations that the agent sets on its Node. `key` is the node's public key, if it has one. A value of `None` means that
@@ -381,10 +366,7 @@ impl Registrar {
         let addresses: Vec<String> = config.node_ips.iter().map(ToString::to_string).collect();
         let is_external = config.kubelet.external_cloud_provider;
         BTreeMap::from([
-            (
-                self_fence::ANNOTATION,
-                config.self_fence.then(|| "true".into()),
-            ),
+            (self_fence::ANNOTATION, config.self_fence.then(|| "true".into())),
             (CONTROLLER_ATTACHES, Some("true".into())),
             (node_key::ANNOTATION, key.map(str::to_owned)),
             (PROVIDED_NODE_IP, is_external.then(|| addresses.join(","))),

@@ -13,8 +13,8 @@ use features::{Gate, KubernetesVersion};
 use jiff::Timestamp;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::{
-    ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
-    NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSwapStatus, NodeSystemInfo,
+    ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures, NodeRuntimeHandler,
+    NodeRuntimeHandlerFeatures, NodeStatus, NodeSwapStatus, NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::jiff;
@@ -75,33 +75,24 @@ impl RuntimeView {
         if let Some(error) = &self.error {
             return vec![format!("container runtime is down: {error}")];
         }
-        let problem =
-            |kind: &str, what: &str| match self.conditions.iter().find(|c| c.r#type == kind) {
-                None => Some(format!("{what} status check may not have completed yet")),
-                Some(c) if !c.status => Some(format!(
-                    "{what} not ready: {kind}=false reason:{} message:{}",
-                    c.reason, c.message
-                )),
-                Some(_) => None,
-            };
-        [
-            problem("RuntimeReady", "container runtime"),
-            problem("NetworkReady", "container runtime network"),
-        ]
-        .into_iter()
-        .flatten()
-        .collect()
+        let problem = |kind: &str, what: &str| match self.conditions.iter().find(|c| c.r#type == kind) {
+            None => Some(format!("{what} status check may not have completed yet")),
+            Some(c) if !c.status => {
+                Some(format!("{what} not ready: {kind}=false reason:{} message:{}", c.reason, c.message))
+            }
+            Some(_) => None,
+        };
+        [problem("RuntimeReady", "container runtime"), problem("NetworkReady", "container runtime network")]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 }
 
 type Quantities = BTreeMap<String, Quantity>;
 
 fn quantities(machine: &Machine, pods: u32, millis: u64, memory: u64, disk: u64) -> Quantities {
-    let cpu = if millis.is_multiple_of(1000) {
-        (millis / 1000).to_string()
-    } else {
-        format!("{millis}m")
-    };
+    let cpu = if millis.is_multiple_of(1000) { (millis / 1000).to_string() } else { format!("{millis}m") };
     let disk = if features::current().version() >= KubernetesVersion::V1_37 {
         disk.to_string()
     } else {
@@ -109,19 +100,12 @@ fn quantities(machine: &Machine, pods: u32, millis: u64, memory: u64, disk: u64)
     };
     let mut map = BTreeMap::from([
         ("cpu".to_string(), Quantity(cpu)),
-        (
-            "memory".to_string(),
-            Quantity(format!("{}Ki", memory / 1024)),
-        ),
+        ("memory".to_string(), Quantity(format!("{}Ki", memory / 1024))),
         ("ephemeral-storage".to_string(), Quantity(disk)),
         ("pods".to_string(), Quantity(pods.to_string())),
     ]);
     for (size, bytes) in &machine.huge_pages {
-        let amount = if *bytes == 0 {
-            "0".to_string()
-        } else {
-            format!("{}Ki", bytes / 1024)
-        };
+        let amount = if *bytes == 0 { "0".to_string() } else { format!("{}Ki", bytes / 1024) };
         map.insert(format!("hugepages-{size}"), Quantity(amount));
     }
     map
@@ -139,11 +123,7 @@ pub(super) fn status(
     let (pods, (millis, memory, disk)) = (config.kubelet.max_pods, allocatable(machine, config));
     let disk = disk.saturating_sub(local.volume_bytes);
     let mut allocatable = quantities(machine, pods, millis, memory, disk);
-    let (millis, memory, disk) = (
-        machine.cpus * 1000,
-        machine.memory_bytes,
-        machine.disk_bytes,
-    );
+    let (millis, memory, disk) = (machine.cpus * 1000, machine.memory_bytes, machine.disk_bytes);
     let mut capacity = quantities(machine, pods, millis, memory, disk);
     for (name, devices) in &local.devices {
         capacity.insert(name.clone(), Quantity(devices.total.to_string()));
@@ -159,18 +139,14 @@ pub(super) fn status(
         addresses: (!are_the_clouds).then(|| addresses(config)),
         conditions: Some(conditions::conditions(local, problems, previous, now)),
         daemon_endpoints: Some(NodeDaemonEndpoints {
-            kubelet_endpoint: Some(DaemonEndpoint {
-                port: config.kubelet_port.into(),
-            }),
+            kubelet_endpoint: Some(DaemonEndpoint { port: config.kubelet_port.into() }),
         }),
         images: Some(images(&runtime.images)),
         node_info: Some(info(machine, runtime)),
         features: runtime
             .runtime_features
             .supplemental_groups_policy
-            .map(|features| NodeFeatures {
-                supplemental_groups_policy: Some(features),
-            }),
+            .map(|features| NodeFeatures { supplemental_groups_policy: Some(features) }),
         runtime_handlers: handlers(&runtime.runtime_features),
         declared_features: Some(DECLARED_FEATURES.map(String::from).into()),
         ..Default::default()
@@ -178,21 +154,10 @@ pub(super) fn status(
 }
 
 fn addresses(config: &AgentConfig) -> Vec<NodeAddress> {
-    let internal = config
-        .node_ips
-        .iter()
-        .map(|ip| ("InternalIP", ip.to_string()));
-    let external = config
-        .node_external_ips
-        .iter()
-        .map(|ip| ("ExternalIP", ip.to_string()));
-    let all = internal
-        .chain(external)
-        .chain([("Hostname", config.node_name.clone())]);
-    let address = |(kind, address): (&str, String)| NodeAddress {
-        type_: kind.into(),
-        address,
-    };
+    let internal = config.node_ips.iter().map(|ip| ("InternalIP", ip.to_string()));
+    let external = config.node_external_ips.iter().map(|ip| ("ExternalIP", ip.to_string()));
+    let all = internal.chain(external).chain([("Hostname", config.node_name.clone())]);
+    let address = |(kind, address): (&str, String)| NodeAddress { type_: kind.into(), address };
     all.map(address).collect()
 }
 
@@ -239,12 +204,9 @@ fn info(machine: &Machine, runtime: &RuntimeView) -> NodeSystemInfo {
         machine_id: machine.machine_id.clone(),
         operating_system: "linux".into(),
         os_image: machine.os_image.clone(),
-        running_in_user_namespace: features::enabled(Gate::KubeletInUserNamespace)
-            .then_some(machine.in_user_namespace),
+        running_in_user_namespace: features::enabled(Gate::KubeletInUserNamespace).then_some(machine.in_user_namespace),
         system_uuid: machine.system_uuid.clone(),
-        swap: (machine.swap_bytes > 0).then(|| NodeSwapStatus {
-            capacity: i64::try_from(machine.swap_bytes).ok(),
-        }),
+        swap: (machine.swap_bytes > 0).then(|| NodeSwapStatus { capacity: i64::try_from(machine.swap_bytes).ok() }),
     }
 }
 
@@ -252,17 +214,8 @@ fn images(images: &[cri::Image]) -> Vec<ContainerImage> {
     let mut sorted: Vec<&cri::Image> = images.iter().collect();
     sorted.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| a.id.cmp(&b.id)));
     let one = |image: &cri::Image| {
-        let names = image
-            .repo_digests
-            .iter()
-            .chain(&image.repo_tags)
-            .take(MAX_NAMES_PER_IMAGE)
-            .cloned()
-            .collect();
-        ContainerImage {
-            names: Some(names),
-            size_bytes: i64::try_from(image.size).ok(),
-        }
+        let names = image.repo_digests.iter().chain(&image.repo_tags).take(MAX_NAMES_PER_IMAGE).cloned().collect();
+        ContainerImage { names: Some(names), size_bytes: i64::try_from(image.size).ok() }
     };
     sorted.into_iter().take(MAX_IMAGES).map(one).collect()
 }
@@ -296,9 +249,7 @@ pub(super) fn is_stored(own: &NodeStatus, stored: &NodeStatus) -> bool {
         // A webhook may scale CPU and memory on purpose, so those are only written again with the periodic report.
         let mut devices = own.iter().flatten().filter(|(name, _)| name.contains('/'));
         // The API writes 1000 as 1k.
-        devices.all(|(name, count)| {
-            stored.as_ref().and_then(|all| all.get(name)).map(value) == Some(value(count))
-        })
+        devices.all(|(name, count)| stored.as_ref().and_then(|all| all.get(name)).map(value) == Some(value(count)))
     };
     own.conditions.iter().flatten().all(has_condition)
         && own.addresses.iter().flatten().all(has_address)
@@ -315,15 +266,8 @@ pub(super) fn extended_changes<'a>(
     stored: &'a NodeStatus,
 ) -> BTreeMap<&'a str, Option<&'a Quantity>> {
     let (capacity, allocatable) = (stored.capacity.as_ref(), stored.allocatable.as_ref());
-    let names = capacity
-        .into_iter()
-        .chain(allocatable)
-        .flat_map(BTreeMap::keys);
-    let is_own = |name: &String| {
-        own.capacity
-            .as_ref()
-            .is_some_and(|all| all.contains_key(name))
-    };
+    let names = capacity.into_iter().chain(allocatable).flat_map(BTreeMap::keys);
+    let is_own = |name: &String| own.capacity.as_ref().is_some_and(|all| all.contains_key(name));
     let names = names.filter(|name| name.contains('/') && !is_own(name));
     let changes = names.filter_map(|name| {
         let [desired, shown] = [capacity, allocatable].map(|all| all?.get(name));
@@ -346,36 +290,17 @@ mod tests {
             message: "cni plugin not initialized".into(),
         };
         RuntimeView {
-            conditions: vec![
-                condition("RuntimeReady", true),
-                condition("NetworkReady", network),
-            ],
+            conditions: vec![condition("RuntimeReady", true), condition("NetworkReady", network)],
             ..Default::default()
         }
     }
 
     fn build(runtime: &RuntimeView, previous: &NodeStatus, second: i64) -> NodeStatus {
         let pem = Pem::Inline(String::new());
-        let identity = Identity {
-            cert: pem.clone(),
-            key: pem.clone(),
-        };
+        let identity = Identity { cert: pem.clone(), key: pem.clone() };
         let ip = std::net::IpAddr::from([1, 2, 3, 4]);
-        let config = AgentConfig::new(
-            "https://a:1",
-            pem,
-            identity.clone(),
-            identity,
-            "n",
-            ip,
-            "/d",
-        );
-        let machine = Machine {
-            cpus: 2,
-            memory_bytes: 1 << 30,
-            disk_bytes: 1 << 40,
-            ..Default::default()
-        };
+        let config = AgentConfig::new("https://a:1", pem, identity.clone(), identity, "n", ip, "/d");
+        let machine = Machine { cpus: 2, memory_bytes: 1 << 30, disk_bytes: 1 << 40, ..Default::default() };
         status(
             &config,
             &machine,
@@ -388,10 +313,9 @@ mod tests {
 
     #[test]
     fn storage_capacity_unit_and_user_namespace_field_depend_on_the_kubernetes_version() {
-        for (version, storage, in_user_namespace) in [
-            (KubernetesVersion::V1_37, "1099511627776", Some(false)),
-            (KubernetesVersion::V1_36, "1073741824Ki", None),
-        ] {
+        for (version, storage, in_user_namespace) in
+            [(KubernetesVersion::V1_37, "1099511627776", Some(false)), (KubernetesVersion::V1_36, "1073741824Ki", None)]
+        {
             features::set(features::Features::of(version));
             let status = build(&runtime(true), &NodeStatus::default(), 1);
             let capacity = status.capacity.expect("a capacity");
@@ -404,30 +328,22 @@ mod tests {
     #[test]
     fn node_is_ready_only_when_the_runtime_network_is_ready() {
         let ready = |s: &NodeStatus| {
-            let c = s
-                .conditions
-                .iter()
-                .flatten()
-                .find(|c| c.type_ == "Ready")
-                .cloned()
-                .expect("a condition");
-            (
-                c.status,
-                c.message.unwrap_or_default(),
-                c.last_transition_time.expect("a time").0.as_second(),
-            )
+            let c = s.conditions.iter().flatten().find(|c| c.type_ == "Ready").cloned().expect("a condition");
+            (c.status, c.message.unwrap_or_default(), c.last_transition_time.expect("a time").0.as_second())
         };
         let first = build(&runtime(false), &NodeStatus::default(), 1);
         assert_eq!(
             ready(&first),
-            ("False".into(), "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady \
-              message:cni plugin not initialized".into(), 1)
+            (
+                "False".into(),
+                "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady \
+              message:cni plugin not initialized"
+                    .into(),
+                1
+            )
         );
         let second = build(&runtime(true), &first, 2);
-        assert_eq!(
-            ready(&second),
-            ("True".into(), "kubelet is posting ready status".into(), 2)
-        );
+        assert_eq!(ready(&second), ("True".into(), "kubelet is posting ready status".into(), 2));
         let third = build(&runtime(true), &second, 3);
         assert!(same(&second, &third) && !same(&first, &second));
         assert_eq!(ready(&third).2, 2);
@@ -441,17 +357,9 @@ mod tests {
             change(&mut stored);
             is_stored(&own, &stored)
         };
-        assert!(shown_after(|s| s
-            .conditions
-            .as_mut()
-            .unwrap()
-            .push(NodeCondition::default())));
-        assert!(!shown_after(
-            |s| s.conditions.as_mut().unwrap()[3].status = "Unknown".into()
-        ));
-        assert!(!shown_after(
-            |s| s.addresses.as_mut().unwrap()[0].address = "1.1.1.1".into()
-        ));
+        assert!(shown_after(|s| s.conditions.as_mut().unwrap().push(NodeCondition::default())));
+        assert!(!shown_after(|s| s.conditions.as_mut().unwrap()[3].status = "Unknown".into()));
+        assert!(!shown_after(|s| s.addresses.as_mut().unwrap()[0].address = "1.1.1.1".into()));
         assert!(!shown_after(|s| s.node_info = None));
     }
 

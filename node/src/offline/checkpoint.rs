@@ -51,11 +51,7 @@ pub(super) fn remove_unused(config: &AgentConfig) {
     let is_durable = config.offline_key_file.is_some();
     let durable = (!is_durable).then(|| durable_path(config));
     let volatile = (is_durable || config.self_fence).then(|| volatile_path(config));
-    for path in durable
-        .into_iter()
-        .chain(volatile)
-        .filter(|path| path.exists())
-    {
+    for path in durable.into_iter().chain(volatile).filter(|path| path.exists()) {
         if let Err(error) = std::fs::remove_dir_all(&path) {
             tracing::warn!(%error, path = %path.display(), "failed to remove the objects that were stored for an outage");
         }
@@ -130,10 +126,7 @@ impl Checkpoint {
     ) -> Option<T> {
         let directory = self.directory.clone()?;
         let outcome = tokio::task::spawn_blocking(move || call(&mut directory.lock()));
-        let outcome = outcome
-            .await
-            .ok()?
-            .map_err(|error| health::describe(&error));
+        let outcome = outcome.await.ok()?.map_err(|error| health::describe(&error));
         match (&self.check, &outcome) {
             (Some(check), _) => check.record(&outcome),
             (None, Err(error)) => tracing::debug!(error, "failed to use the objects in /run"),
@@ -175,8 +168,7 @@ impl Checkpoint {
         }
         store.put(NODE_LABELS, json!(self.node.node.borrow().metadata.labels));
         let generation = store.generation();
-        let is_saved =
-            |(saved, at): (u64, Instant)| saved == generation && at.elapsed() < RESYNC_PERIOD;
+        let is_saved = |(saved, at): (u64, Instant)| saved == generation && at.elapsed() < RESYNC_PERIOD;
         if self.saved.is_some_and(is_saved) && before.len() == self.pods.len() {
             return;
         }
@@ -192,10 +184,7 @@ impl Checkpoint {
     /// Removes the objects that no pod needs from the node's local object store, and returns a snapshot of the remaining objects.
     fn needed_objects(&self) -> Snapshot {
         let (store, pods) = (&self.node.store, &self.node.pods);
-        let needed = self
-            .pods
-            .values()
-            .flat_map(|pod| keys::needed_by(pod, store));
+        let needed = self.pods.values().flat_map(|pod| keys::needed_by(pod, store));
         let needed: BTreeSet<String> = needed.collect();
         store.retain(|key| match (key.strip_prefix(PODS), pod_of_token(key)) {
             (Some(uid), _) => self.pods.contains_key(uid),

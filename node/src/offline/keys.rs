@@ -16,12 +16,7 @@ pub(super) fn needed_by(pod: &Pod, store: &Store) -> Vec<String> {
     let (found, namespace) = (references(pod), spec::namespace(pod));
     let path = |resource, name| format!("/api/v1/namespaces/{namespace}/{resource}/{name}");
     let mut keys = Vec::new();
-    keys.extend(
-        found
-            .config_maps
-            .iter()
-            .map(|name| path("configmaps", name)),
-    );
+    keys.extend(found.config_maps.iter().map(|name| path("configmaps", name)));
     keys.extend(found.secrets.iter().map(|name| path("secrets", name)));
     for name in &found.claims {
         let key = path("persistentvolumeclaims", name);
@@ -31,10 +26,7 @@ pub(super) fn needed_by(pod: &Pod, store: &Store) -> Vec<String> {
         keys.push(key);
     }
     keys.extend(found.has_trust_bundles.then(|| TRUST_BUNDLES.to_owned()));
-    let class = pod
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.runtime_class_name.as_ref());
+    let class = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_ref());
     keys.extend(class.map(|name| format!("/apis/node.k8s.io/v1/runtimeclasses/{name}")));
     keys
 }

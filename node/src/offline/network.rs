@@ -27,8 +27,7 @@ pub(super) async fn run(node: Offline) {
                 pods: &node.pods.serving(),
                 are_preferred: is_offline && node.config.offline_key_file.is_some(),
             };
-            node.services
-                .set_local_endpoints(&local, &node.config.data_dir);
+            node.services.set_local_endpoints(&local, &node.config.data_dir);
             sleep(PERIOD).await;
             if is_offline || !node.pods.is_synced() || !node.services.is_listed() {
                 last_offline = Instant::now();

@@ -19,9 +19,9 @@ pub(super) async fn watch(node: Offline) {
     let set = |offline: bool| {
         let replace = |old: &mut bool| std::mem::replace(old, offline) != offline;
         match (config.offline.send_if_modified(replace), offline) {
-            (true, true) => tracing::warn!(
-                "no master responds: the node works offline, with the objects that it has stored"
-            ),
+            (true, true) => {
+                tracing::warn!("no master responds: the node works offline, with the objects that it has stored")
+            }
             (true, false) => tracing::info!("a master responds: the node is online again"),
             (false, _) => {}
         }

@@ -31,9 +31,7 @@ pub type Files = BTreeMap<String, File>;
 
 /// Atomically updates the volume at `target` to contain exactly `files`. Does nothing if it already does.
 pub fn write(target: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
-    let cleaned = files
-        .iter()
-        .map(|(name, file)| Ok((cleaned(name)?, file.clone())));
+    let cleaned = files.iter().map(|(name, file)| Ok((cleaned(name)?, file.clone())));
     let files = &cleaned.collect::<io::Result<Files>>()?;
     let data = target.join(DATA);
     if data.is_dir() && same(&data, files, group) && links_exist(target, files) {
@@ -54,9 +52,7 @@ pub fn write(target: &Path, files: &Files, group: Option<i64>) -> io::Result<()>
 }
 
 fn new_directory(target: &Path) -> io::Result<String> {
-    let stamp = k8s_openapi::jiff::Timestamp::now()
-        .strftime("..%Y_%m_%d_%H_%M_%S.%N")
-        .to_string();
+    let stamp = k8s_openapi::jiff::Timestamp::now().strftime("..%Y_%m_%d_%H_%M_%S.%N").to_string();
     let path = target.join(&stamp);
     std::fs::create_dir(&path)?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))?;
@@ -87,24 +83,16 @@ fn cleaned(name: &str) -> io::Result<String> {
     if is_inside && parts.first().is_some_and(|first| !first.starts_with("..")) {
         return Ok(parts.join("/"));
     }
-    Err(io::Error::new(
-        io::ErrorKind::InvalidInput,
-        format!("invalid path: {name}"),
-    ))
+    Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid path: {name}")))
 }
 
 /// Returns the first component of each path in `files`. These are the names that are visible in the volume's top directory.
 fn visible(files: &Files) -> BTreeSet<&str> {
-    files
-        .keys()
-        .filter_map(|name| name.split('/').next())
-        .collect()
+    files.keys().filter_map(|name| name.split('/').next()).collect()
 }
 
 fn links_exist(target: &Path, files: &Files) -> bool {
-    visible(files)
-        .iter()
-        .all(|name| target.join(name).symlink_metadata().is_ok())
+    visible(files).iter().all(|name| target.join(name).symlink_metadata().is_ok())
 }
 
 fn link(target: &Path, files: &Files) -> io::Result<()> {
@@ -140,26 +128,15 @@ fn same(directory: &Path, files: &Files, group: Option<i64>) -> bool {
     let equal = |(name, file): (&String, &File)| {
         let path = directory.join(name);
         let added = if group.is_some() { 0o440 } else { 0 };
-        let mode = std::fs::metadata(&path)
-            .map(|m| m.permissions().mode() & 0o777)
-            .ok();
-        mode == Some((file.mode | added) & 0o777)
-            && std::fs::read(&path).is_ok_and(|data| data == file.data)
+        let mode = std::fs::metadata(&path).map(|m| m.permissions().mode() & 0o777).ok();
+        mode == Some((file.mode | added) & 0o777) && std::fs::read(&path).is_ok_and(|data| data == file.data)
     };
     count(directory) == files.len() && files.iter().all(equal)
 }
 
 fn count(directory: &Path) -> usize {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    entries
-        .map(|e| {
-            if e.path().is_dir() {
-                count(&e.path())
-            } else {
-                1
-            }
-        })
-        .sum()
+    entries.map(|e| if e.path().is_dir() { count(&e.path()) } else { 1 }).sum()
 }
 
 #[cfg(test)]
@@ -167,24 +144,14 @@ mod tests {
     use super::*;
 
     fn files(list: &[(&str, &str)]) -> Files {
-        let file = |data: &str| File {
-            data: data.into(),
-            mode: 0o644,
-            uid: None,
-        };
-        list.iter()
-            .map(|(name, data)| (name.to_string(), file(data)))
-            .collect()
+        let file = |data: &str| File { data: data.into(), mode: 0o644, uid: None };
+        list.iter().map(|(name, data)| (name.to_string(), file(data))).collect()
     }
 
     #[test]
     fn failed_atomic_write_leaves_no_files() {
         let volume = tempfile::tempdir().unwrap();
-        let file = File {
-            data: Vec::new(),
-            mode: 0o644,
-            uid: None,
-        };
+        let file = File { data: Vec::new(), mode: 0o644, uid: None };
         let conflicting = Files::from(["a", "a/b"].map(|name| (name.to_owned(), file.clone())));
         assert!(write(volume.path(), &conflicting, None).is_err());
         assert_eq!(volume.path().read_dir().unwrap().count(), 0);
@@ -195,17 +162,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).ok();
         write(dir.path(), &files(&[("a", "1"), ("d/b", "2")]), None).expect("written");
-        assert_eq!(
-            (read("a").as_deref(), read("d/b").as_deref()),
-            (Some("1"), Some("2"))
-        );
+        assert_eq!((read("a").as_deref(), read("d/b").as_deref()), (Some("1"), Some("2")));
         let first = std::fs::read_link(dir.path().join(DATA)).expect("a link");
         write(dir.path(), &files(&[("a", "1"), ("d/b", "2")]), None).expect("written");
-        assert_eq!(
-            std::fs::read_link(dir.path().join(DATA)).expect("a link"),
-            first,
-            "unchanged"
-        );
+        assert_eq!(std::fs::read_link(dir.path().join(DATA)).expect("a link"), first, "unchanged");
         write(dir.path(), &files(&[("a", "3")]), None).expect("written");
         assert_eq!((read("a").as_deref(), read("d/b")), (Some("3"), None));
         let names = std::fs::read_dir(dir.path()).expect("a directory").count();
@@ -216,10 +176,7 @@ mod tests {
     fn atomic_writer_rejects_file_paths_that_leave_the_volume() {
         let dir = tempfile::tempdir().expect("a directory");
         for bad in ["../x", "/etc/x", "..data", ""] {
-            assert!(
-                write(dir.path(), &files(&[(bad, "")]), None).is_err(),
-                "{bad}"
-            );
+            assert!(write(dir.path(), &files(&[(bad, "")]), None).is_err(), "{bad}");
         }
     }
 
@@ -238,12 +195,7 @@ mod tests {
 
     #[test]
     fn volume_file_paths_are_normalized_and_reserved_names_are_rejected() {
-        for (path, expected) in [
-            ("./a", Some("a")),
-            ("a//b/./c/", Some("a/b/c")),
-            ("./..data", None),
-            (".", None),
-        ] {
+        for (path, expected) in [("./a", Some("a")), ("a//b/./c/", Some("a/b/c")), ("./..data", None), (".", None)] {
             assert_eq!(cleaned(path).ok().as_deref(), expected, "{path}");
         }
     }

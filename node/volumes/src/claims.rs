@@ -21,9 +21,7 @@ use std::sync::Arc;
 
 use features::Gate;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{
-    Node, PersistentVolumeClaim, Pod, Secret, SecretReference, Volume,
-};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, Secret, SecretReference, Volume};
 use k8s_openapi::api::storage::v1::CSIDriver;
 use k8s_openapi::jiff;
 use kube::Api;
@@ -140,8 +138,7 @@ impl Claims {
         if to_mount.source.is_plugin && !to_mount.block {
             let allowed = policy.allows(&to_mount.source.driver, to_mount.claim.is_none());
             let step = "kubernetes.io/csi: mounter.SetupAt failed to check volume lifecycle mode";
-            allowed
-                .map_err(|why| to_mount.failed("MountVolume.SetUp", format!("{step}: {why}")))?;
+            allowed.map_err(|why| to_mount.failed("MountVolume.SetUp", format!("{step}: {why}")))?;
         }
         let earlier = self.records.get(spec::uid(pod), &volume.name);
         let earlier = earlier.filter(|record| record.begun);
@@ -167,19 +164,8 @@ impl Claims {
         }
         let saved = self.records.put(spec::uid(pod), record.clone());
         saved.map_err(|error| to_mount.failed("MountVolume.SetUp", error))?;
-        let publish_context = if must_attach {
-            self.attached(&record.volume_data).await?
-        } else {
-            Context::new()
-        };
-        let work = MountOperation {
-            claims: self.clone(),
-            pod: pod.clone(),
-            to_mount,
-            policy,
-            publish_context,
-            record,
-        };
+        let publish_context = if must_attach { self.attached(&record.volume_data).await? } else { Context::new() };
+        let work = MountOperation { claims: self.clone(), pod: pod.clone(), to_mount, policy, publish_context, record };
         let record = tokio::spawn(work.run()).await??;
         Ok(self.ready(pod, &record))
     }
@@ -194,9 +180,7 @@ impl Claims {
         record: Record,
     ) -> Ready {
         let now = Timestamp::now();
-        let driver = self
-            .policies
-            .get(&ObjectRef::new(&record.volume_data.driver));
+        let driver = self.policies.get(&ObjectRef::new(&record.volume_data.driver));
         let requires_republish = driver.is_some_and(|d| d.spec.requires_republish == Some(true));
         let expands = claim.as_deref().is_some_and(expansion::is_requested);
         // What nobody wants any more wakes nobody.
@@ -215,8 +199,7 @@ impl Claims {
             Ok(record) => self.ready(pod, &record),
             Err(failure) => {
                 let error = failure.into_error(&volume.name);
-                self.recorder
-                    .warning(pod, None, error.reason, error.message);
+                self.recorder.warning(pod, None, error.reason, error.message);
                 let later = Record {
                     refresh_at: requires_republish.then(|| now + RETRY),
                     expand_at: expands.then(|| now + RETRY),
@@ -238,17 +221,12 @@ impl Claims {
         publish: bool,
     ) -> Result<Record, Failure> {
         let node = self.node.borrow().clone();
-        let ResolvedVolume::Driver(to_mount) =
-            find(&self.client, pod, volume, claim, &node).await?
-        else {
+        let ResolvedVolume::Driver(to_mount) = find(&self.client, pod, volume, claim, &node).await? else {
             return Ok(record.clone());
         };
         let publish_context = match record.volume_data.attachment.as_str() {
             "" => Context::new(),
-            attachment => {
-                self.attachment(attachment, &record.volume_data.spec_name)
-                    .await?
-            }
+            attachment => self.attachment(attachment, &record.volume_data.spec_name).await?,
         };
         let work = MountOperation {
             claims: self.clone(),
@@ -263,23 +241,16 @@ impl Claims {
 
     fn ready(&self, pod: &Pod, record: &Record) -> Ready {
         Ready {
-            path: self
-                .records
-                .paths
-                .target(spec::uid(pod), &record.volume_data),
+            path: self.records.paths.target(spec::uid(pod), &record.volume_data),
             // It becomes part of a path, so it must not come from the claim, which a tenant can replace.
-            persistent_volume: (!record.volume_data.claim.is_empty())
-                .then(|| record.volume_data.spec_name.clone()),
+            persistent_volume: (!record.volume_data.claim.is_empty()).then(|| record.volume_data.spec_name.clone()),
             is_device: record.volume_data.block,
             read_only: record.volume_data.read_only,
             keeps_labels: record.volume_data.read_only
                 || record.volume_data.driver == NFS
                 || !record.volume_data.selinux_label.is_empty(),
             group: record.volume_data.group,
-            refresh_at: [record.refresh_at, record.expand_at]
-                .into_iter()
-                .flatten()
-                .min(),
+            refresh_at: [record.refresh_at, record.expand_at].into_iter().flatten().min(),
         }
     }
 
@@ -290,11 +261,7 @@ impl Claims {
             driver: to_mount.source.driver.clone(),
             node_name: self.node_name(),
             volume: to_mount.volume.clone(),
-            claim: to_mount
-                .claim
-                .as_ref()
-                .and_then(|claim| claim.metadata.name.clone())
-                .unwrap_or_default(),
+            claim: to_mount.claim.as_ref().and_then(|claim| claim.metadata.name.clone()).unwrap_or_default(),
             block: to_mount.block,
             in_tree: !to_mount.source.is_plugin && !to_mount.block,
             read_only: to_mount.read_only,
@@ -320,8 +287,7 @@ impl Claims {
         let in_use = self.records.selinux_mount_gate(&data.unique_name());
         data.selinux_mount_gate = in_use.unwrap_or_else(|| features::enabled(Gate::SELinuxMount));
         let features = features::current().with(Gate::SELinuxMount, data.selinux_mount_gate);
-        let label =
-            selinux::mount_label(pod, &to_mount.volume, &to_mount.modes, contexts, features);
+        let label = selinux::mount_label(pod, &to_mount.volume, &to_mount.modes, contexts, features);
         data.selinux_label = label.map_err(|why| to_mount.rejected(&why.to_string()))?;
         Ok(())
     }
@@ -356,19 +322,14 @@ impl Claims {
         let name = reference.name.as_deref().unwrap_or_default();
         let namespace = reference.namespace.as_deref().unwrap_or_default();
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
-        let secret = secrets
-            .get(name)
-            .await
-            .map_err(|error| OperationError::DriverSecret {
-                field,
-                namespace: namespace.into(),
-                name: name.into(),
-                source: Box::new(error),
-            })?;
+        let secret = secrets.get(name).await.map_err(|error| OperationError::DriverSecret {
+            field,
+            namespace: namespace.into(),
+            name: name.into(),
+            source: Box::new(error),
+        })?;
         let data = secret.data.unwrap_or_default().into_iter();
-        Ok(data
-            .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))
-            .collect())
+        Ok(data.map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned())).collect())
     }
 }
 

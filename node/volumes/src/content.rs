@@ -34,11 +34,7 @@ struct Size(usize);
 impl Size {
     fn add(&mut self, bytes: usize) -> Result<(), OperationError> {
         self.0 += bytes;
-        if self.0 <= MAX_MIB << 20 {
-            Ok(())
-        } else {
-            Err(OperationError::TooLarge { max_mib: MAX_MIB })
-        }
+        if self.0 <= MAX_MIB << 20 { Ok(()) } else { Err(OperationError::TooLarge { max_mib: MAX_MIB }) }
     }
 }
 
@@ -55,31 +51,16 @@ struct Content {
 
 impl From<Files> for Content {
     fn from(files: Files) -> Self {
-        Self {
-            files,
-            ..Self::default()
-        }
+        Self { files, ..Self::default() }
     }
 }
 
 /// Sets up a volume whose files the agent generates, such as a ConfigMap or Secret volume. It writes the files, or brings them up to date.
 pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
-    let Request {
-        volumes,
-        pod,
-        volume,
-        node,
-        ..
-    } = request;
+    let Request { volumes, pod, volume, node, .. } = request;
     request.pod_size.check()?;
-    let Content {
-        files,
-        refresh_at,
-        credentials,
-    } = content(request).await?;
-    request
-        .pod_size
-        .add(files.values().map(|file| file.data.len()))?;
+    let Content { files, refresh_at, credentials } = content(request).await?;
+    request.pod_size.add(files.values().map(|file| file.data.len()))?;
     let group = spec::security_context(pod).and_then(|c| c.fs_group);
     // What is secret never reaches a disk.
     let in_memory = volume.config_map.is_none();
@@ -99,21 +80,11 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
         atomic::write(&at, &files, group).map_err(Into::into)
     })
     .await?;
-    Ok(Ready {
-        path,
-        refresh_at,
-        ..Ready::default()
-    })
+    Ok(Ready { path, refresh_at, ..Ready::default() })
 }
 
 async fn content(request: Request<'_>) -> Result<Content, OperationError> {
-    let Request {
-        pod,
-        volume,
-        sources,
-        node,
-        ..
-    } = request;
+    let Request { pod, volume, sources, node, .. } = request;
     if let Some(v) = &volume.config_map {
         let optional = v.optional == Some(true);
         let mode = v.default_mode.unwrap_or(DEFAULT_MODE);
@@ -150,14 +121,7 @@ async fn projection(
     source: &VolumeProjection,
     mode: i32,
 ) -> Result<Content, OperationError> {
-    let Request {
-        volumes,
-        pod,
-        volume,
-        sources,
-        node,
-        ..
-    } = request;
+    let Request { volumes, pod, volume, sources, node, .. } = request;
     let file = |(path, text): (String, String)| (path, private_file(pod, text, mode));
     if let Some(s) = &source.config_map {
         let items = s.items.as_deref().unwrap_or_default();
@@ -204,11 +168,7 @@ fn private_file(pod: &Pod, text: String, mode: i32) -> File {
     let user = common_user(pod);
     let group = spec::security_context(pod).and_then(|c| c.fs_group);
     let is_known = user.is_some() || group.is_some();
-    File {
-        data: text.into_bytes(),
-        mode: if is_known { 0o600 } else { mode as u32 },
-        uid: user,
-    }
+    File { data: text.into_bytes(), mode: if is_known { 0o600 } else { mode as u32 }, uid: user }
 }
 
 /// The user that all containers run as, if it is the same for all.
@@ -226,16 +186,9 @@ fn pick(
     mode: i32,
     kind: &'static str,
 ) -> Result<Files, OperationError> {
-    let file = |data: &[u8], mode: i32| File {
-        data: data.to_vec(),
-        mode: mode as u32,
-        uid: None,
-    };
+    let file = |data: &[u8], mode: i32| File { data: data.to_vec(), mode: mode as u32, uid: None };
     if items.is_empty() {
-        return Ok(data
-            .iter()
-            .map(|(key, value)| (key.clone(), file(value, mode)))
-            .collect());
+        return Ok(data.iter().map(|(key, value)| (key.clone(), file(value, mode))).collect());
     }
     let (mut files, mut size) = (Files::new(), Size::default());
     for item in items {
@@ -246,10 +199,7 @@ fn pick(
             }
             None if optional => {}
             None => {
-                return Err(OperationError::KeyNotFound {
-                    kind,
-                    key: item.key.clone(),
-                });
+                return Err(OperationError::KeyNotFound { kind, key: item.key.clone() });
             }
         }
     }
@@ -267,29 +217,12 @@ fn config_map(
         return if optional {
             Ok(Files::new())
         } else {
-            Err(OperationError::ObjectNotFound {
-                kind: "configmap",
-                name: name.into(),
-            })
+            Err(OperationError::ObjectNotFound { kind: "configmap", name: name.into() })
         };
     };
-    let texts = map
-        .data
-        .iter()
-        .flatten()
-        .map(|(k, v)| (k.clone(), v.clone().into_bytes()));
-    let binary = map
-        .binary_data
-        .iter()
-        .flatten()
-        .map(|(k, v)| (k.clone(), v.0.clone()));
-    pick(
-        &texts.chain(binary).collect(),
-        items,
-        optional,
-        mode,
-        "config",
-    )
+    let texts = map.data.iter().flatten().map(|(k, v)| (k.clone(), v.clone().into_bytes()));
+    let binary = map.binary_data.iter().flatten().map(|(k, v)| (k.clone(), v.0.clone()));
+    pick(&texts.chain(binary).collect(), items, optional, mode, "config")
 }
 
 fn secret(
@@ -303,49 +236,26 @@ fn secret(
         return if optional {
             Ok(Files::new())
         } else {
-            Err(OperationError::ObjectNotFound {
-                kind: "secret",
-                name: name.into(),
-            })
+            Err(OperationError::ObjectNotFound { kind: "secret", name: name.into() })
         };
     };
-    let data = secret
-        .data
-        .iter()
-        .flatten()
-        .map(|(k, v)| (k.clone(), v.0.clone()))
-        .collect();
+    let data = secret.data.iter().flatten().map(|(k, v)| (k.clone(), v.0.clone())).collect();
     pick(&data, items, optional, mode, "secret")
 }
 
-fn downward(
-    pod: &Pod,
-    items: &[DownwardAPIVolumeFile],
-    mode: i32,
-    node: &NodeFields,
-) -> Result<Files, OperationError> {
+fn downward(pod: &Pod, items: &[DownwardAPIVolumeFile], mode: i32, node: &NodeFields) -> Result<Files, OperationError> {
     let (mut files, mut size) = (Files::new(), Size::default());
     for item in items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
             (Some(selector), _) => fieldref::field(pod, selector, node)?,
-            (None, Some(selector)) => fieldref::resource(
-                pod,
-                selector,
-                selector.container_name.as_deref().unwrap_or_default(),
-                node,
-            )?,
+            (None, Some(selector)) => {
+                fieldref::resource(pod, selector, selector.container_name.as_deref().unwrap_or_default(), node)?
+            }
             (None, None) => continue,
         };
         size.add(text.len())?;
         let mode = item.mode.unwrap_or(mode) as u32;
-        files.insert(
-            item.path.clone(),
-            File {
-                data: text.into_bytes(),
-                mode,
-                uid: None,
-            },
-        );
+        files.insert(item.path.clone(), File { data: text.into_bytes(), mode, uid: None });
     }
     Ok(files)
 }
@@ -358,48 +268,26 @@ mod tests {
 
     #[test]
     fn config_map_volume_files_honor_items_and_modes_and_a_missing_key_or_source_is_an_error() {
-        let map: ConfigMap =
-            serde_json::from_value(json!({"data": {"a": "1", "b": "2"}})).expect("a map");
-        let sources = Sources {
-            config_maps: [("m".to_string(), map.into())].into(),
-            ..Default::default()
-        };
-        let item = |key: &str| KeyToPath {
-            key: key.into(),
-            path: format!("p/{key}"),
-            mode: Some(0o600),
-            user: None,
-        };
+        let map: ConfigMap = serde_json::from_value(json!({"data": {"a": "1", "b": "2"}})).expect("a map");
+        let sources = Sources { config_maps: [("m".to_string(), map.into())].into(), ..Default::default() };
+        let item = |key: &str| KeyToPath { key: key.into(), path: format!("p/{key}"), mode: Some(0o600), user: None };
         let all = config_map(&sources, "m", &[], false, 0o644).expect("files");
         assert_eq!(all.keys().collect::<Vec<_>>(), ["a", "b"]);
         let one = config_map(&sources, "m", &[item("a")], false, 0o644).expect("files");
         assert_eq!(one.get("p/a").map(|f| f.mode), Some(0o600));
         let missing = config_map(&sources, "m", &[item("x")], false, 0o644);
+        assert_eq!(missing.expect_err("no key").to_string(), "configmap references non-existent config key: x");
         assert_eq!(
-            missing.expect_err("no key").to_string(),
-            "configmap references non-existent config key: x"
-        );
-        assert_eq!(
-            config_map(&sources, "x", &[], false, 0o644)
-                .expect_err("no map")
-                .to_string(),
+            config_map(&sources, "x", &[], false, 0o644).expect_err("no map").to_string(),
             "configmap \"x\" not found"
         );
-        assert_eq!(
-            config_map(&sources, "x", &[], true, 0o644).expect("optional"),
-            Files::new()
-        );
+        assert_eq!(config_map(&sources, "x", &[], true, 0o644).expect("optional"), Files::new());
     }
 
     #[test]
     fn volume_that_repeats_one_key_beyond_the_size_limit_is_rejected() {
         let data = BTreeMap::from([("key".to_owned(), vec![0; 1 << 20])]);
-        let item = |n: usize| KeyToPath {
-            key: "key".into(),
-            path: n.to_string(),
-            mode: None,
-            user: None,
-        };
+        let item = |n: usize| KeyToPath { key: "key".into(), path: n.to_string(), mode: None, user: None };
         let items: Vec<_> = (0..=MAX_MIB).map(item).collect();
         assert!(pick(&data, &items[1..], false, 0, "config").is_ok());
         assert!(pick(&data, &items, false, 0, "config").is_err());

@@ -27,11 +27,7 @@ enum Medium {
 
 /// Chooses an emptyDir's medium and size, based on the volume's spec, its pod's limits, and the memory that the node makes available to all
 /// pods. It does no I/O.
-fn medium(
-    pod: &Pod,
-    source: &EmptyDirVolumeSource,
-    node_memory_bytes: i64,
-) -> Result<Medium, OperationError> {
+fn medium(pod: &Pod, source: &EmptyDirVolumeSource, node_memory_bytes: i64) -> Result<Medium, OperationError> {
     match source.medium.as_deref().unwrap_or_default() {
         "" => Ok(Medium::Disk),
         "Memory" => {
@@ -46,11 +42,7 @@ fn medium(
 /// Returns the size of a memory-backed emptyDir: the smallest of the volume's own limit, the pod's memory limit and the node's memory. A
 /// limit of 0 counts as unset.
 pub(super) fn tmpfs_size(pod: &Pod, own_bytes: i64, node_memory_bytes: i64) -> Option<i64> {
-    let limits = [
-        own_bytes,
-        pod_resources(pod).memory_limit,
-        node_memory_bytes,
-    ];
+    let limits = [own_bytes, pod_resources(pod).memory_limit, node_memory_bytes];
     limits.into_iter().filter(|bytes| *bytes > 0).min()
 }
 
@@ -58,14 +50,9 @@ pub(super) fn tmpfs_size(pod: &Pod, own_bytes: i64, node_memory_bytes: i64) -> O
 fn page_size(pod: &Pod, medium: &str) -> Result<i64, OperationError> {
     let whole = pod.spec.as_ref().and_then(|s| s.resources.as_ref());
     let containers = spec::all_containers(pod).filter_map(|c| c.resources.as_ref());
-    let requests = whole
-        .into_iter()
-        .chain(containers)
-        .flat_map(|r| r.requests.iter().flatten());
+    let requests = whole.into_iter().chain(containers).flat_map(|r| r.requests.iter().flatten());
     let size = |text: &str| Quantity::parse(text).ok().map(Quantity::value);
-    let mut sizes: Vec<i64> = requests
-        .filter_map(|(name, _)| size(name.strip_prefix("hugepages-")?))
-        .collect();
+    let mut sizes: Vec<i64> = requests.filter_map(|(name, _)| size(name.strip_prefix("hugepages-")?)).collect();
     sizes.sort_unstable();
     sizes.dedup();
     if let Some(own) = medium.strip_prefix("HugePages-") {
@@ -86,10 +73,7 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let path = request.directory();
     let at = path.clone();
     blocking(move || make(&at, &medium, group)).await?;
-    Ok(Ready {
-        path,
-        ..Ready::default()
-    })
+    Ok(Ready { path, ..Ready::default() })
 }
 
 /// Creates the emptyDir if it does not exist yet. A memory-backed volume is mounted again after a reboot.
@@ -107,11 +91,7 @@ fn make(path: &Path, medium: &Medium, group: Option<i64>) -> Result<(), Operatio
         Medium::Memory(limit) => tmpfs::mount(path, *limit)?,
         Medium::HugePages(size) => tmpfs::mount_huge_pages(path, *size)?,
     };
-    if is_new {
-        ownership::apply_fs_group(path, group, false).map_err(Into::into)
-    } else {
-        Ok(())
-    }
+    if is_new { ownership::apply_fs_group(path, group, false).map_err(Into::into) } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -124,8 +104,7 @@ mod tests {
     fn empty_dir_medium_and_size_follow_the_volume_and_the_pod_limits() {
         let check = |volume: Value, resources: Value, expect: Result<Medium, &str>| {
             let containers = json!([{"name": "c", "resources": resources}]);
-            let pod: Pod =
-                serde_json::from_value(json!({"spec": {"containers": containers}})).expect("a pod");
+            let pod: Pod = serde_json::from_value(json!({"spec": {"containers": containers}})).expect("a pod");
             let source = serde_json::from_value(volume.clone()).expect("a source");
             let found = medium(&pod, &source, 1000).map_err(|error| error.to_string());
             assert_eq!(found, expect.map_err(str::to_string), "{volume}");
@@ -141,16 +120,8 @@ mod tests {
         let one = json!({"requests": {"hugepages-2Mi": "4Mi"}});
         let two = json!({"requests": {"hugepages-2Mi": "4Mi", "hugepages-1Gi": "1Gi"}});
         let pages = |medium: &str| json!({ "medium": medium });
-        check(
-            pages("HugePages"),
-            one.clone(),
-            Ok(Medium::HugePages(2 << 20)),
-        );
-        check(
-            pages("HugePages-1Gi"),
-            two.clone(),
-            Ok(Medium::HugePages(1 << 30)),
-        );
+        check(pages("HugePages"), one.clone(), Ok(Medium::HugePages(2 << 20)));
+        check(pages("HugePages-1Gi"), two.clone(), Ok(Medium::HugePages(1 << 30)));
         check(
             pages("HugePages"),
             two,
@@ -159,9 +130,7 @@ mod tests {
         check(
             pages("HugePages-1Gi"),
             one,
-            Err(
-                "medium HugePages-1Gi: hugePages storage requested, but there is no resource request for huge pages",
-            ),
+            Err("medium HugePages-1Gi: hugePages storage requested, but there is no resource request for huge pages"),
         );
     }
 }

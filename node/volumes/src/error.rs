@@ -44,9 +44,7 @@ pub enum OperationError {
     UnsupportedProjection,
     #[error("failed to fetch token: {}", api::message(.0))]
     Token(#[source] Box<kube::Error>),
-    #[error(
-        "while getting ClusterTrustBundle: clustertrustbundle.certificates.k8s.io {0:?} not found"
-    )]
+    #[error("while getting ClusterTrustBundle: clustertrustbundle.certificates.k8s.io {0:?} not found")]
     TrustBundleNotFound(String),
     #[error("combination of signerName and labelSelector matched zero ClusterTrustBundles")]
     NoTrustBundles,
@@ -56,17 +54,12 @@ pub enum OperationError {
     Certificate(Arc<CertificateError>),
     #[error("unknown storage medium \"{0}\"")]
     UnknownMedium(String),
-    #[error(
-        "medium {0}: hugePages storage requested, but there is no resource request for huge pages"
-    )]
+    #[error("medium {0}: hugePages storage requested, but there is no resource request for huge pages")]
     NoHugePages(String),
     #[error("medium: {0} can't be used if container requests multiple huge page sizes")]
     AmbiguousPageSize(String),
     #[error("hostPath type check failed: {} is not a {expected}", path.display())]
-    HostPathType {
-        path: PathBuf,
-        expected: &'static str,
-    },
+    HostPathType { path: PathBuf, expected: &'static str },
     #[error("the container runtime does not report the layers of image {0}")]
     NoImageLayers(String),
     #[error("driver name {0} not found in the list of registered CSI drivers")]
@@ -76,12 +69,7 @@ pub enum OperationError {
          namespace {namespace} with error: {}",
         api::message(source)
     )]
-    DriverSecret {
-        field: &'static str,
-        namespace: String,
-        name: String,
-        source: Box<kube::Error>,
-    },
+    DriverSecret { field: &'static str, namespace: String, name: String, source: Box<kube::Error> },
     #[error("the pod has terminated")]
     PodTerminated,
     #[error("the agent is shutting down")]
@@ -98,15 +86,8 @@ impl From<Status> for OperationError {
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     #[error("PodCertificateRequest {request} {}, reason={reason:?}, message={message:?}", if *is_denied { "was denied" } else { "failed" })]
-    Refused {
-        request: String,
-        is_denied: bool,
-        reason: String,
-        message: String,
-    },
-    #[error(
-        "unknown keyType {0:?}: use RSA3072, RSA4096, ECDSAP256, ECDSAP384, ECDSAP521 or ED25519"
-    )]
+    Refused { request: String, is_denied: bool, reason: String, message: String },
+    #[error("unknown keyType {0:?}: use RSA3072, RSA4096, ECDSAP256, ECDSAP384, ECDSAP521 or ED25519")]
     KeyType(String),
     #[error("failed to generate a key: {0}")]
     Key(#[from] rcgen::Error),
@@ -134,10 +115,7 @@ pub(super) enum Failure {
     /// pod's spec.
     SetUp(OperationError),
     /// A failure of a volume that already has the reason and the message for its Event. They are reported unchanged.
-    Other {
-        reason: &'static str,
-        message: String,
-    },
+    Other { reason: &'static str, message: String },
 }
 
 impl<E: Into<OperationError>> From<E> for Failure {

@@ -51,20 +51,14 @@ pub(super) fn outcome(program: &str, arguments: &[&str]) -> Result<(i32, String)
 
 /// Runs a program, and returns its exit code and output as `outcome` does. The program inherits `file`, and so keeps the file's lock held.
 /// If the program outlives the agent, the next agent finds the file locked.
-pub(super) fn outcome_with(
-    file: &File,
-    program: &str,
-    arguments: &[&str],
-) -> Result<(i32, String)> {
+pub(super) fn outcome_with(file: &File, program: &str, arguments: &[&str]) -> Result<(i32, String)> {
     let file = file.try_clone();
     let file = file.map_err(|error| Status::internal(format!("{program}: {error}")))?;
     end(program, command(program, arguments)?.stdin(file))
 }
 
 fn end(program: &str, command: &mut Command) -> Result<(i32, String)> {
-    let output = command
-        .output()
-        .map_err(|error| Status::internal(format!("{program}: {error}")))?;
+    let output = command.output().map_err(|error| Status::internal(format!("{program}: {error}")))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_string();
     let code = output.status.code().unwrap_or(-1);
     if code == 0 {
@@ -74,10 +68,7 @@ fn end(program: &str, command: &mut Command) -> Result<(i32, String)> {
         nothing if nothing.is_empty() => text(&output.stdout),
         message => message,
     };
-    Ok((
-        code,
-        complaint(program, &output.status.to_string(), &message),
-    ))
+    Ok((code, complaint(program, &output.status.to_string(), &message)))
 }
 
 /// Formats the error output `message` of a failed program as one line, `PROGRAM: MESSAGE`. If `message` is empty, `ended` is used instead,
@@ -106,9 +97,7 @@ fn missing(program: &str) -> Status {
 }
 
 /// Runs blocking work on a thread where it does not stall the async runtime.
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
+pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
     done.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
 }
@@ -130,10 +119,7 @@ mod tests {
             assert_eq!(message.message(), expect);
             assert_eq!(message.code(), tonic::Code::FailedPrecondition);
         };
-        check(
-            "mkfs.ext4",
-            "mkfs.ext4 is missing on this node; install the package e2fsprogs",
-        );
+        check("mkfs.ext4", "mkfs.ext4 is missing on this node; install the package e2fsprogs");
         check(
             "mount.nfs",
             "mount.nfs is missing on this node; install the package nfs-common (Debian, Ubuntu) or nfs-utils (others)",

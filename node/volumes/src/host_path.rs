@@ -14,23 +14,14 @@ use crate::request::Request;
 pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let source = request.volume.host_path.clone().unwrap_or_default();
     let path = blocking(move || check(&source)).await?;
-    Ok(Ready {
-        path,
-        keeps_labels: true,
-        ..Ready::default()
-    })
+    Ok(Ready { path, keeps_labels: true, ..Ready::default() })
 }
 
 /// Checks that a hostPath has the expected type, and returns the path. Creates it first if its type requests that.
 pub(super) fn check(source: &HostPathVolumeSource) -> Result<PathBuf, OperationError> {
     let path = Path::new(&source.path);
     let kind = source.type_.as_deref().unwrap_or_default();
-    let failed = |expected| {
-        Err(OperationError::HostPathType {
-            path: path.into(),
-            expected,
-        })
-    };
+    let failed = |expected| Err(OperationError::HostPathType { path: path.into(), expected });
     match kind {
         "DirectoryOrCreate" if !path.exists() => create_directory(path)?,
         "FileOrCreate" if !path.exists() => create_file(path)?,
@@ -69,11 +60,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let check = |name: &str, kind: &str| {
             let path = dir.path().join(name).display().to_string();
-            check(&HostPathVolumeSource {
-                path,
-                type_: Some(kind.into()),
-            })
-            .is_ok()
+            check(&HostPathVolumeSource { path, type_: Some(kind.into()) }).is_ok()
         };
         assert!(!check("d", "Directory"));
         assert!(check("d", "DirectoryOrCreate"));

@@ -60,12 +60,7 @@ pub struct ImageVolumes {
 
 impl ImageVolumes {
     /// Creates the manager of image volumes for pods with a directory below `pods_dir`. `status` is the runtime's verbose status.
-    pub fn new(
-        pods_dir: &Path,
-        cri: &Cri,
-        runtime: &str,
-        status: &cri::StatusResponse,
-    ) -> ImageVolumes {
+    pub fn new(pods_dir: &Path, cri: &Cri, runtime: &str, status: &cri::StatusResponse) -> ImageVolumes {
         let is_containerd = runtime == CONTAINERD;
         ImageVolumes {
             pods_dir: std::path::absolute(pods_dir).unwrap_or_else(|_| pods_dir.to_path_buf()),
@@ -185,17 +180,11 @@ mod tests {
     fn snapshotter_is_read_from_the_status_of_containerd() {
         let check = |config: Option<&str>, expect: &str| {
             let info = config.map(|c| ("config".to_string(), c.to_string()));
-            let status = cri::StatusResponse {
-                info: info.into_iter().collect(),
-                ..Default::default()
-            };
+            let status = cri::StatusResponse { info: info.into_iter().collect(), ..Default::default() };
             assert_eq!(snapshotter(&status), expect);
         };
         check(None, "overlayfs");
-        check(
-            Some(r#"{"containerd": {"snapshotter": "native"}}"#),
-            "native",
-        );
+        check(Some(r#"{"containerd": {"snapshotter": "native"}}"#), "native");
         check(Some(r#"{"containerd": {}}"#), "overlayfs");
     }
 }

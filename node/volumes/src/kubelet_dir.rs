@@ -38,9 +38,7 @@ impl KubeletDir {
         std::fs::create_dir_all(agent_dir)?;
         // The kernel's table of mounts has no links.
         let agent_dir = std::fs::canonicalize(agent_dir)?;
-        let kubelet_dir = KubeletDir {
-            root: make_root(&agent_dir)?,
-        };
+        let kubelet_dir = KubeletDir { root: make_root(&agent_dir)? };
         // As a kubelet's: what pods keep is not for every user of the machine.
         std::fs::set_permissions(&kubelet_dir.root, Permissions::from_mode(0o750))?;
         for part in PARTS {
@@ -174,23 +172,14 @@ mod tests {
 
     #[test]
     fn paths_are_translated_between_the_agents_directory_and_var_lib_kubelet_for_drivers() {
-        let kubelet_dir = KubeletDir {
-            root: "/data/agent/kubelet".into(),
-        };
+        let kubelet_dir = KubeletDir { root: "/data/agent/kubelet".into() };
         let check = |endpoint: &str, socket: &str, shown: &str| {
             let (found, root) = kubelet_dir.resolve(endpoint);
             assert_eq!(found, Path::new(socket));
-            assert_eq!(
-                kubelet_dir.shown(&kubelet_dir.pods(), &root),
-                Path::new(shown)
-            );
+            assert_eq!(kubelet_dir.shown(&kubelet_dir.pods(), &root), Path::new(shown));
         };
         let own = "/data/agent/kubelet/plugins/a/csi.sock";
-        check(
-            "/var/lib/kubelet/plugins/a/csi.sock",
-            own,
-            "/var/lib/kubelet/pods",
-        );
+        check("/var/lib/kubelet/plugins/a/csi.sock", own, "/var/lib/kubelet/pods");
         check(own, own, "/data/agent/kubelet/pods");
         check("/run/a.sock", "/run/a.sock", "/data/agent/kubelet/pods");
     }

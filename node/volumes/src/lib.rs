@@ -72,8 +72,8 @@ pub use error::{OperationError, VolumeError};
 pub use image::{ImageSource, ImageVolume, ImageVolumes, is_read_only_overlay};
 pub use kubelet_dir::leave as unlink_kubelet_dir;
 pub use local::{
-    Dependencies as CapacityDependencies, KeepRequest, LocalVolumes, NAME as LOCAL,
-    ProvisionedVolume, VolumeRequest, outside_volumes, publish_capacity, remove_kept_volumes,
+    Dependencies as CapacityDependencies, KeepRequest, LocalVolumes, NAME as LOCAL, ProvisionedVolume, VolumeRequest,
+    outside_volumes, publish_capacity, remove_kept_volumes,
 };
 pub use release::release;
 pub use subpath::bind as bind_subpath;
@@ -150,8 +150,7 @@ impl Volumes {
         for (name, driver) in built_in() {
             drivers.add(name, driver);
         }
-        let certificates =
-            PodCertificates::new(client.clone(), offline, recorder.clone(), node.clone());
+        let certificates = PodCertificates::new(client.clone(), offline, recorder.clone(), node.clone());
         let claims = Claims {
             client: client.clone(),
             recorder,
@@ -160,8 +159,7 @@ impl Volumes {
             drivers: drivers.clone(),
             policies: watch_csi_drivers(client.clone(), stop.clone()),
             records: claims::Records::load(claims::VolumePaths::new(&kubelet_dir)),
-            selinux_contexts: node_core::selinux::container_contexts()
-                .filter(|_| selinux != Some(false)),
+            selinux_contexts: node_core::selinux::container_contexts().filter(|_| selinux != Some(false)),
             host_paths: Default::default(),
             locks: Default::default(),
             usage_cache: Default::default(),
@@ -223,28 +221,17 @@ impl Volumes {
 
     /// Returns the uids of the pods that have a directory in the agent's `kubelet/pods`.
     pub fn known_pods(&self) -> Vec<String> {
-        let entries = std::fs::read_dir(&self.pods_dir)
-            .into_iter()
-            .flatten()
-            .flatten();
-        entries
-            .map(|e| e.file_name().to_string_lossy().into_owned())
-            .collect()
+        let entries = std::fs::read_dir(&self.pods_dir).into_iter().flatten().flatten();
+        entries.map(|e| e.file_name().to_string_lossy().into_owned()).collect()
     }
 
     /// Starts to request and renew the certificates of the pod's projected volumes. `changed` is notified of each new one.
     pub fn request_certificates(&self, pod: &Pod, changed: &Arc<Notify>) {
-        self.certificates
-            .track(pod, &self.pod_dir(spec::uid(pod)), changed);
+        self.certificates.track(pod, &self.pod_dir(spec::uid(pod)), changed);
     }
 
     /// Sets up all volumes that the pod's containers use, or brings their content up to date. The volumes are handled concurrently.
-    pub async fn set_up(
-        &self,
-        pod: &Pod,
-        sources: &Sources,
-        node: &NodeFields,
-    ) -> Result<Mounted, VolumeError> {
+    pub async fn set_up(&self, pod: &Pod, sources: &Sources, node: &NodeFields) -> Result<Mounted, VolumeError> {
         // Images come with the containers that have them: they may have to be pulled first.
         let all = spec::volumes(pod).iter();
         let all = all.filter(|v| v.image.is_none() && is_used(pod, &v.name));
@@ -318,18 +305,13 @@ fn is_used(pod: &Pod, volume: &str) -> bool {
         let mut devices = container.volume_devices.iter().flatten();
         let sources = container.env.iter().flatten().flat_map(|v| &v.value_from);
         let mut files = sources.flat_map(|source| &source.file_key_ref);
-        files.any(|f| f.volume_name == volume)
-            || mounts.any(|m| m.name == volume)
-            || devices.any(|d| d.name == volume)
+        files.any(|f| f.volume_name == volume) || mounts.any(|m| m.name == volume) || devices.any(|d| d.name == volume)
     })
 }
 
 /// Returns the agent's built-in volume drivers with their names, for the volume types that need no plugin.
 fn built_in() -> [(&'static str, Arc<dyn Driver>); 2] {
-    [
-        (claims::NFS, Arc::new(nfs::Nfs)),
-        (claims::LOCAL_PATH, Arc::new(local_path::LocalPath)),
-    ]
+    [(claims::NFS, Arc::new(nfs::Nfs)), (claims::LOCAL_PATH, Arc::new(local_path::LocalPath))]
 }
 
 /// Starts watching the CSIDriver objects until `stop` is cancelled, and returns their cache.

@@ -114,28 +114,17 @@ impl LocalVolumes {
     pub async fn open(config: &AgentConfig) -> Result<LocalVolumes> {
         let keep = Reserved {
             eviction: config.kubelet.eviction_hard.clone(),
-            system: config
-                .kubelet
-                .system_reserved
-                .value("ephemeral-storage")
-                .unwrap_or(0),
+            system: config.kubelet.system_reserved.value("ephemeral-storage").unwrap_or(0),
         };
         let (name, agent_dir) = (config.node_name.clone(), config.data_dir.clone());
         let configured = config.local_storage_path.clone();
         blocking(move || Self::open_roots(&name, &agent_dir, configured.as_deref(), &keep)).await
     }
 
-    fn open_roots(
-        name: &str,
-        agent_dir: &Path,
-        configured: Option<&Path>,
-        keep: &Reserved,
-    ) -> Result<LocalVolumes> {
+    fn open_roots(name: &str, agent_dir: &Path, configured: Option<&Path>, keep: &Reserved) -> Result<LocalVolumes> {
         let roots = roots::open(agent_dir, configured)?;
         let kept = Arc::new(Kept::new(&roots));
-        let open = |root: &PathBuf| {
-            Node::open(name, root, agent_dir, keep.clone(), kept.clone()).map(Arc::new)
-        };
+        let open = |root: &PathBuf| Node::open(name, root, agent_dir, keep.clone(), kept.clone()).map(Arc::new);
         let mut nodes = roots.iter().map(open).collect::<Result<Vec<_>>>()?;
         // Two directories of one filesystem share its project ids.
         let next = |node: &Arc<Node>| node.next_project.load(Ordering::Relaxed);
@@ -163,8 +152,7 @@ impl LocalVolumes {
     /// Expands the volume to at least `bytes`, even while pods use it.
     pub async fn expand(&self, handle: &str, bytes: u64) -> Result<ProvisionedVolume> {
         let own = handle.to_string();
-        self.work(handle, move |node| node.expand(&own, bytes))
-            .await
+        self.work(handle, move |node| node.expand(&own, bytes)).await
     }
 
     /// Deletes the volume with its data, unless it is still in use.
@@ -196,13 +184,7 @@ impl LocalVolumes {
 }
 
 impl Node {
-    fn open(
-        name: &str,
-        root: &Path,
-        agent_dir: &Path,
-        keep: Reserved,
-        kept: Arc<Kept>,
-    ) -> Result<Node> {
+    fn open(name: &str, root: &Path, agent_dir: &Path, keep: Reserved, kept: Arc<Kept>) -> Result<Node> {
         let folders = Folders::open(root)?;
         for (device, file) in loop_device::below(folders.root()) {
             let handle = file.parent().and_then(Path::file_name);
@@ -214,19 +196,11 @@ impl Node {
                 Err(status) => status.code() != Code::InvalidArgument,
             };
             if !may_be_raw && let Err(error) = loop_device::detach(&device, &file) {
-                tracing::warn!(
-                    error = error.message(),
-                    "failed to detach an unused loop device"
-                );
+                tracing::warn!(error = error.message(), "failed to detach an unused loop device");
             }
         }
-        folders
-            .sweep()
-            .map_err(|e| Status::internal(format!("{}: {e}", root.display())))?;
-        let all = folders
-            .all()
-            .into_iter()
-            .chain(Folders::kept_in(root).all());
+        folders.sweep().map_err(|e| Status::internal(format!("{}: {e}", root.display())))?;
+        let all = folders.all().into_iter().chain(Folders::kept_in(root).all());
         let last = all.filter_map(|(_, volume)| volume.project).max();
         Ok(Node {
             is_on_node_fs: device_of(root) == device_of(agent_dir),
@@ -270,12 +244,10 @@ impl Node {
         let description = self.plan(request)?;
         // What a quota promises counts once the volume is there.
         let alone = description.project.map(|_| self.space.lock());
-        let made = self
-            .folders
-            .create(handle, &description, |folder| match description.project {
-                Some(project) => self.make_directory(&folder.join(DATA), project, &description),
-                None => self.make_image(&folder.join(IMAGE), &description),
-            });
+        let made = self.folders.create(handle, &description, |folder| match description.project {
+            Some(project) => self.make_directory(&folder.join(DATA), project, &description),
+            None => self.make_image(&folder.join(IMAGE), &description),
+        });
         drop(alone);
         self.changed.notify_one();
         made?;
@@ -285,8 +257,7 @@ impl Node {
     /// Chooses the metadata of a new local volume: its size, its file system, and whether it uses a quota.
     fn plan(&self, request: &VolumeRequest) -> Result<Description> {
         let (requested_type, claim) = (request.fs_type.as_str(), request.claim.clone());
-        let suits =
-            |quotas: &&Quotas| requested_type.is_empty() || requested_type == quotas.fs_type;
+        let suits = |quotas: &&Quotas| requested_type.is_empty() || requested_type == quotas.fs_type;
         let quotas = self.quotas.as_ref().filter(|_| !request.block);
         if let Some(quotas) = quotas.filter(suits) {
             return Ok(Description {
@@ -322,12 +293,7 @@ impl Node {
         take()
     }
 
-    fn make_directory(
-        &self,
-        directory: &Path,
-        project: u32,
-        description: &Description,
-    ) -> Result<()> {
+    fn make_directory(&self, directory: &Path, project: u32, description: &Description) -> Result<()> {
         let bytes = description.bytes;
         self.admit(bytes, &description.claim)?;
         let made = std::fs::create_dir(directory);
@@ -338,11 +304,8 @@ impl Node {
     }
 
     fn quotas(&self) -> Result<&Quotas> {
-        let message =
-            "project quotas are switched off for this node's disk, or setquota is missing";
-        self.quotas
-            .as_ref()
-            .ok_or_else(|| Status::failed_precondition(message))
+        let message = "project quotas are switched off for this node's disk, or setquota is missing";
+        self.quotas.as_ref().ok_or_else(|| Status::failed_precondition(message))
     }
 
     fn expand(&self, handle: &str, bytes: u64) -> Result<ProvisionedVolume> {
@@ -363,19 +326,12 @@ impl Node {
             self.changed.notify_one();
         }
         match self.fill(&image, &description) {
-            Err(status) if status.code() == Code::Unavailable => {
-                self.made(handle, description, false)
-            }
+            Err(status) if status.code() == Code::Unavailable => self.made(handle, description, false),
             fs_usage => fs_usage.and_then(|()| self.made(handle, description, true)),
         }
     }
 
-    fn made(
-        &self,
-        handle: &str,
-        description: Description,
-        ready: bool,
-    ) -> Result<ProvisionedVolume> {
+    fn made(&self, handle: &str, description: Description, ready: bool) -> Result<ProvisionedVolume> {
         Ok(ProvisionedVolume {
             bytes: description.bytes,
             fs_type: description.fs_type,
@@ -401,8 +357,7 @@ impl Node {
     fn release(&self, handle: &str) -> Result<()> {
         let folder = self.folders.path(handle)?;
         let (image, data) = (folder.join(IMAGE), Path::new(handle).join(DATA));
-        let in_use =
-            || Status::failed_precondition(format!("volume {handle} is still in use on this node"));
+        let in_use = || Status::failed_precondition(format!("volume {handle} is still in use on this node"));
         let device = loop_device::of(&image);
         let name = device.as_deref().and_then(Path::file_name);
         // A directory with a quota, a file system, a raw device that a pod has, or what a pod has mounted in its volume.
@@ -454,13 +409,8 @@ impl Node {
         let _guard = self.space.lock();
         let admit = |more| self.keep.admit_restored(self.unpromised()?, more);
         let image = self.folders.path(handle).map(|folder| folder.join(IMAGE));
-        if let Err(error) = image.and_then(|image| image::reserve(&image, description.bytes, admit))
-        {
-            tracing::warn!(
-                volume = handle,
-                error = error.message(),
-                "failed to reserve all blocks of a local volume"
-            );
+        if let Err(error) = image.and_then(|image| image::reserve(&image, description.bytes, admit)) {
+            tracing::warn!(volume = handle, error = error.message(), "failed to reserve all blocks of a local volume");
         }
     }
 
@@ -479,15 +429,7 @@ impl Node {
     /// Returns how many bytes the local volumes in this storage directory take away from the pods' ephemeral storage. Returns zero if the
     /// directory is not on the file system that holds the ephemeral storage.
     fn reserved_on_node_fs(&self) -> u64 {
-        if self.is_on_node_fs {
-            self.folders
-                .all()
-                .iter()
-                .map(|(_, volume)| volume.bytes)
-                .sum()
-        } else {
-            0
-        }
+        if self.is_on_node_fs { self.folders.all().iter().map(|(_, volume)| volume.bytes).sum() } else { 0 }
     }
 
     /// Returns the total and the free space of the disk that holds the volumes. A volume with a quota counts as using its whole quota, even
@@ -502,10 +444,7 @@ impl Node {
         let promised: u64 = with_quota.filter_map(|(handle, _)| rest(handle)).sum();
         let disk = DiskSpace::of(self.folders.root());
         let disk = disk.map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Supply {
-            free: disk.bytes.available.saturating_sub(promised),
-            all: disk.bytes.total,
-        })
+        Ok(Supply { free: disk.bytes.available.saturating_sub(promised), all: disk.bytes.total })
     }
 
     /// Returns the disk space that is available for new volumes. The space of deleted volumes that are still kept counts as free, and the
@@ -522,11 +461,7 @@ impl Node {
 }
 
 fn kind_of(description: &Description) -> Result<Option<&'static Kind>> {
-    description
-        .fs_type
-        .as_deref()
-        .map(filesystem::kind)
-        .transpose()
+    description.fs_type.as_deref().map(filesystem::kind).transpose()
 }
 
 fn mount_of(device: &Path) -> Result<Option<mounts::Mount>> {

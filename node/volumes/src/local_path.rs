@@ -31,12 +31,7 @@ impl Driver for LocalPath {
     }
 
     async fn capabilities(&self) -> Result<Capabilities> {
-        Ok(Capabilities {
-            stage: true,
-            usage: true,
-            expand: true,
-            ..Capabilities::default()
-        })
+        Ok(Capabilities { stage: true, usage: true, expand: true, ..Capabilities::default() })
     }
 
     /// Stages a `local` PersistentVolume. A disk is mounted at the staging path, and a directory needs no staging.
@@ -44,9 +39,7 @@ impl Driver for LocalPath {
         let (path, access_type) = (path(volume)?, volume.access_type.clone());
         let staging = staging.to_path_buf();
         blocking(move || match access_type {
-            AccessType::Mount { fs_type, flags, .. } if is_disk(&path)? => {
-                mount(&path, &fs_type, &flags, &staging)
-            }
+            AccessType::Mount { fs_type, flags, .. } if is_disk(&path)? => mount(&path, &fs_type, &flags, &staging),
             _ => Ok(()),
         })
         .await
@@ -95,9 +88,7 @@ fn path(volume: &VolumeUse) -> Result<PathBuf> {
 
 fn is_disk(path: &Path) -> Result<bool> {
     let about = std::fs::metadata(path).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => {
-            Status::not_found(format!("path \"{}\" does not exist", path.display()))
-        }
+        io::ErrorKind::NotFound => Status::not_found(format!("path \"{}\" does not exist", path.display())),
         _ => Status::internal(format!("{}: {error}", path.display())),
     })?;
     Ok(about.file_type().is_block_device())
@@ -161,9 +152,9 @@ fn mount(disk: &Path, fs_type: &str, flags: &[String], staging: &Path) -> Result
 fn repair(disk: &str) -> Result<()> {
     const ERRORS_REMAIN: i32 = 4;
     match outcome("fsck", &["-a", disk]) {
-        Ok((ERRORS_REMAIN, output)) => Err(Status::internal(format!(
-            "'fsck' found errors on device {disk} but could not correct them: {output}"
-        ))),
+        Ok((ERRORS_REMAIN, output)) => {
+            Err(Status::internal(format!("'fsck' found errors on device {disk} but could not correct them: {output}")))
+        }
         _ => Ok(()),
     }
 }
@@ -176,11 +167,8 @@ fn is_empty(disk: &str) -> Result<bool> {
         return Ok(false);
     }
     // It says the same of a disk that it could not open or read: what is there may be data.
-    read_ends(Path::new(disk)).map_err(|error| {
-        Status::internal(format!(
-            "{disk} cannot be read, so it is not formatted: {error}"
-        ))
-    })?;
+    read_ends(Path::new(disk))
+        .map_err(|error| Status::internal(format!("{disk} cannot be read, so it is not formatted: {error}")))?;
     look()
 }
 

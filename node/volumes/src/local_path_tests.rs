@@ -25,20 +25,14 @@ impl Disk {
         file.set_len(32 << 20).expect("a size");
         let image = image.to_str().expect("text");
         let device = run("losetup", &["--find", "--show", image]).expect("attached");
-        Some(Disk {
-            device: device.into(),
-            directory,
-        })
+        Some(Disk { device: device.into(), directory })
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
         let _ = mounts::unmount_below(self.directory.path());
-        let _ = run(
-            "losetup",
-            &["--detach", self.device.to_str().expect("text")],
-        );
+        let _ = run("losetup", &["--detach", self.device.to_str().expect("text")]);
     }
 }
 
@@ -55,22 +49,14 @@ fn volume(path: &Path, access_type: AccessType) -> VolumeUse {
 }
 
 fn mounted() -> AccessType {
-    AccessType::Mount {
-        fs_type: String::new(),
-        flags: vec!["noatime".into()],
-        group: None,
-    }
+    AccessType::Mount { fs_type: String::new(), flags: vec!["noatime".into()], group: None }
 }
 
 /// Returns the staging and publish paths for a pod below `directory`.
 fn target(directory: &Path) -> Target {
     let staging = directory.join("staging");
     std::fs::create_dir_all(&staging).expect("made");
-    Target {
-        staging: Some(staging),
-        path: directory.join("pod"),
-        read_only: false,
-    }
+    Target { staging: Some(staging), path: directory.join("pod"), read_only: false }
 }
 
 #[tokio::test]
@@ -119,15 +105,8 @@ async fn file_system_grows_when_its_disk_is_enlarged() {
         run("losetup", &["--set-capacity", device]).expect("success");
     };
     enlarge(320 << 20);
-    let access_type = AccessType::Mount {
-        fs_type: "xfs".into(),
-        flags: Vec::new(),
-        group: None,
-    };
-    let (volume, target) = (
-        volume(&disk.device, access_type),
-        target(disk.directory.path()),
-    );
+    let access_type = AccessType::Mount { fs_type: "xfs".into(), flags: Vec::new(), group: None };
+    let (volume, target) = (volume(&disk.device, access_type), target(disk.directory.path()));
     let staging = target.staging.clone().expect("staged");
     LocalPath.stage(&volume, &staging).await.expect("staged");
     enlarge(640 << 20);

@@ -30,10 +30,7 @@ impl Driver for Nfs {
     }
 
     async fn capabilities(&self) -> Result<Capabilities> {
-        Ok(Capabilities {
-            usage: true,
-            ..Capabilities::default()
-        })
+        Ok(Capabilities { usage: true, ..Capabilities::default() })
     }
 
     async fn stage(&self, _: &VolumeUse, _: &Path) -> Result<()> {
@@ -97,11 +94,7 @@ fn source(volume: &VolumeUse) -> Result<String> {
     }
     // As `mount` wants an address of IPv6.
     let is_bare = server.contains(':') && !server.starts_with('[');
-    Ok(if is_bare {
-        format!("[{server}]:{path}")
-    } else {
-        format!("{server}:{path}")
-    })
+    Ok(if is_bare { format!("[{server}]:{path}") } else { format!("{server}:{path}") })
 }
 
 fn options(flags: &[String], read_only: bool) -> String {

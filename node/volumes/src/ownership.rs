@@ -26,11 +26,7 @@ pub(super) fn open_to_all(path: &Path) -> io::Result<()> {
 pub(super) fn open_if_unused(path: &Path) -> io::Result<()> {
     let about = std::fs::metadata(path)?;
     let is_as_made = (about.uid(), about.gid(), about.mode() & 0o7777) == (0, 0, 0o755);
-    if is_as_made && std::fs::read_dir(path)?.next().is_none() {
-        open_to_all(path)
-    } else {
-        Ok(())
-    }
+    if is_as_made && std::fs::read_dir(path)?.next().is_none() { open_to_all(path) } else { Ok(()) }
 }
 
 /// Changes the group of a tree, as Kubernetes does for fsGroup: the group can read it (and write it, unless `read_only`), and new files
@@ -44,11 +40,7 @@ pub(super) fn apply_fs_group(path: &Path, group: Option<i64>, read_only: bool) -
 
 /// Applies fsGroup to a volume that outlives its pods. With `only_if_needed`, nothing happens if the volume's root directory already
 /// belongs to the group. The root is changed last, so this shows that everything in it was changed too.
-pub(super) fn set_volume_ownership(
-    path: &Path,
-    group: i64,
-    only_if_needed: bool,
-) -> io::Result<()> {
+pub(super) fn set_volume_ownership(path: &Path, group: i64, only_if_needed: bool) -> io::Result<()> {
     let gid = u32::try_from(group).map_err(io::Error::other)?;
     let about = std::fs::symlink_metadata(path)?;
     let is_given = about.gid() == gid && with_group_permissions(&about, false) == about.mode();
@@ -66,13 +58,7 @@ fn give_tree(path: &Path, gid: u32, read_only: bool) -> io::Result<()> {
 /// Recursively changes the owning group of the files under `name` to `gid`. Another pod may be using the volume, and could replace a
 /// directory with a symbolic link to the node's files. So each file is opened once, and is afterwards accessed only through its descriptor.
 /// Files that cannot be changed are left as they are, because some file servers do not allow ownership changes.
-fn give_all(
-    parent: BorrowedFd<'_>,
-    name: &CStr,
-    gid: u32,
-    read_only: bool,
-    depth: usize,
-) -> io::Result<()> {
+fn give_all(parent: BorrowedFd<'_>, name: &CStr, gid: u32, read_only: bool, depth: usize) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = File::from(openat(parent, name, flags, Mode::empty())?);
     let about = file.metadata()?;
@@ -136,9 +122,7 @@ mod tests {
         let group = || std::fs::metadata(&file).expect("a file").gid();
         set_volume_ownership(volume.path(), 1234, true).expect("given");
         assert_eq!(group(), 1234);
-        let mode = std::fs::metadata(volume.path())
-            .expect("a directory")
-            .mode();
+        let mode = std::fs::metadata(volume.path()).expect("a directory").mode();
         assert_eq!(mode & 0o7770, 0o2770);
         std::os::unix::fs::chown(&file, None, Some(0)).expect("changed");
         set_volume_ownership(volume.path(), 1234, true).expect("nothing to do");

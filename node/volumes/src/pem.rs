@@ -12,10 +12,7 @@ const LINE_BYTES: usize = 48;
 pub(crate) fn certificates(text: &str) -> impl Iterator<Item = String> {
     let parsed = CertificateDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok);
     parsed.map(|der| {
-        let lines: String = der
-            .chunks(LINE_BYTES)
-            .map(|line| STANDARD.encode(line) + "\n")
-            .collect();
+        let lines: String = der.chunks(LINE_BYTES).map(|line| STANDARD.encode(line) + "\n").collect();
         format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
     })
 }

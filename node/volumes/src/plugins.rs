@@ -35,11 +35,7 @@ const PLUGINS: &[VolumePlugin] = &[
         is: |v| v.config_map.is_some(),
         set_up: |request| Box::pin(content::set_up(request)),
     },
-    VolumePlugin {
-        name: "secret",
-        is: |v| v.secret.is_some(),
-        set_up: |request| Box::pin(content::set_up(request)),
-    },
+    VolumePlugin { name: "secret", is: |v| v.secret.is_some(), set_up: |request| Box::pin(content::set_up(request)) },
     VolumePlugin {
         name: "downward-api",
         is: |v| v.downward_api.is_some(),
@@ -52,12 +48,7 @@ const PLUGINS: &[VolumePlugin] = &[
     },
     VolumePlugin {
         name: "csi",
-        is: |v| {
-            v.persistent_volume_claim.is_some()
-                || v.ephemeral.is_some()
-                || v.csi.is_some()
-                || v.nfs.is_some()
-        },
+        is: |v| v.persistent_volume_claim.is_some() || v.ephemeral.is_some() || v.csi.is_some() || v.nfs.is_some(),
         set_up: |request| Box::pin(claims::set_up(request)),
     },
 ];

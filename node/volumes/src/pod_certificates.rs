@@ -68,19 +68,10 @@ fn write_metrics(pods: &HashMap<String, PodSources>, page: &mut Page) {
         *counts.entry((source.signer.as_str(), state)).or_default() += 1.0;
     }
     if !counts.is_empty() {
-        page.family(
-            NAME,
-            Kind::Gauge,
-            "The podCertificate sources of this node's pods",
-        );
+        page.family(NAME, Kind::Gauge, "The podCertificate sources of this node's pods");
     }
     for ((signer, state), count) in counts {
-        page.series(
-            NAME,
-            &[("signer_name", signer), ("state", state)],
-            count,
-            None,
-        );
+        page.series(NAME, &[("signer_name", signer), ("state", state)], count, None);
     }
 }
 
@@ -106,39 +97,33 @@ impl PodCertificates {
     /// whenever a source has a new result.
     pub(crate) fn track(&self, pod: &Pod, pod_dir: &Path, changed: &Arc<Notify>) {
         for volume in spec::volumes(pod) {
-            let sources = volume
-                .projected
-                .iter()
-                .flat_map(|projected| projected.sources.iter().flatten());
+            let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
             for (index, source) in sources.enumerate() {
                 let Some(source) = &source.pod_certificate else {
                     continue;
                 };
                 let mut pods = self.pods.lock();
                 let tracked = pods.entry(spec::uid(pod).to_owned()).or_default();
-                tracked
-                    .entry((volume.name.clone(), index))
-                    .or_insert_with(|| {
-                        let saved = self.load(pod, pod_dir, &volume.name, index);
-                        let (sender, state) =
-                            watch::channel(saved.map_or(State::Waiting(None), State::Issued));
-                        let check_clock = Arc::new(Notify::new());
-                        let renewal = Renewal {
-                            requests: self.requests.clone(),
-                            recorder: self.recorder.clone(),
-                            pod: pod.clone(),
-                            source: source.clone(),
-                            state: sender,
-                            changed: changed.clone(),
-                            check_clock: check_clock.clone(),
-                        };
-                        Source {
-                            signer: source.signer_name.clone(),
-                            state,
-                            check_clock,
-                            _task: AbortOnDropHandle::new(tokio::spawn(renewal.run())),
-                        }
-                    });
+                tracked.entry((volume.name.clone(), index)).or_insert_with(|| {
+                    let saved = self.load(pod, pod_dir, &volume.name, index);
+                    let (sender, state) = watch::channel(saved.map_or(State::Waiting(None), State::Issued));
+                    let check_clock = Arc::new(Notify::new());
+                    let renewal = Renewal {
+                        requests: self.requests.clone(),
+                        recorder: self.recorder.clone(),
+                        pod: pod.clone(),
+                        source: source.clone(),
+                        state: sender,
+                        changed: changed.clone(),
+                        check_clock: check_clock.clone(),
+                    };
+                    Source {
+                        signer: source.signer_name.clone(),
+                        state,
+                        check_clock,
+                        _task: AbortOnDropHandle::new(tokio::spawn(renewal.run())),
+                    }
+                });
             }
         }
     }
@@ -148,12 +133,7 @@ impl PodCertificates {
     }
 
     /// Returns the current key and certificate for the `podCertificate` source at `index` in the pod's projected volume `volume`.
-    pub(crate) async fn get(
-        &self,
-        pod: &Pod,
-        volume: &str,
-        index: usize,
-    ) -> Result<Arc<Credential>, OperationError> {
+    pub(crate) async fn get(&self, pod: &Pod, volume: &str, index: usize) -> Result<Arc<Credential>, OperationError> {
         let subscribe = || {
             let pods = self.pods.lock();
             let source = pods.get(spec::uid(pod))?.get(&(volume.to_owned(), index))?;
@@ -161,49 +141,30 @@ impl PodCertificates {
             Some(source.state.clone())
         };
         let mut state = subscribe().ok_or(OperationError::PodTerminated)?;
-        let has_result = async {
-            state
-                .wait_for(|state| !matches!(state, State::Waiting(_)))
-                .await
-                .is_ok()
-        };
+        let has_result = async { state.wait_for(|state| !matches!(state, State::Waiting(_))).await.is_ok() };
         let _ = tokio::time::timeout(FIRST_CERTIFICATE_WAIT, has_result).await;
         let result = state.borrow().clone();
         match result {
             State::Issued(credential) => {
                 if let Some(store) = &self.offline {
-                    store.put(
-                        &certificate_key(spec::uid(pod), volume, index),
-                        serde_json::json!(*credential),
-                    );
+                    store.put(&certificate_key(spec::uid(pod), volume, index), serde_json::json!(*credential));
                 }
                 Ok(credential)
             }
             State::Waiting(None) => Err(OperationError::CertificateNotIssued),
-            State::Waiting(Some(error)) | State::Refused(error) => {
-                Err(OperationError::Certificate(error))
-            }
+            State::Waiting(Some(error)) | State::Refused(error) => Err(OperationError::Certificate(error)),
         }
     }
 
     /// Loads a pod certificate and its key that the agent saved before it was restarted. After a reboot, they can come only from the node's
     /// offline store, which keeps objects for starting without a master.
-    fn load(
-        &self,
-        pod: &Pod,
-        pod_dir: &Path,
-        volume: &str,
-        index: usize,
-    ) -> Option<Arc<Credential>> {
+    fn load(&self, pod: &Pod, pod_dir: &Path, volume: &str, index: usize) -> Option<Arc<Credential>> {
         let in_memory = || {
             let text = std::fs::read(saved_in(pod_dir, volume).join(index.to_string())).ok()?;
             serde_json::from_slice::<Credential>(&text).ok()
         };
         let offline = || {
-            let stored =
-                self.offline
-                    .as_ref()?
-                    .get(&certificate_key(spec::uid(pod), volume, index))?;
+            let stored = self.offline.as_ref()?.get(&certificate_key(spec::uid(pod), volume, index))?;
             serde_json::from_value(stored).ok()
         };
         in_memory().or_else(offline).map(Arc::new)
@@ -229,14 +190,7 @@ pub(crate) fn save(
     }
     let file = |(index, credential): &(usize, Arc<Credential>)| {
         let data = serde_json::json!(**credential).to_string().into_bytes();
-        (
-            index.to_string(),
-            File {
-                data,
-                mode: 0o600,
-                uid: None,
-            },
-        )
+        (index.to_string(), File { data, mode: 0o600, uid: None })
     };
     let files: Files = credentials.iter().map(file).collect();
     let directory = saved_in(pod_dir, volume);

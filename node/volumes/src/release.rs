@@ -13,10 +13,8 @@ pub fn release(folder: &Path) -> Result<(), MountError> {
     mounts::unmount_below(folder)?;
     let devices = loop_device::below(folder);
     for (device, file) in &devices {
-        loop_device::detach(device, file).map_err(|error| MountError::Detach {
-            device: device.into(),
-            source: error.into(),
-        })?;
+        loop_device::detach(device, file)
+            .map_err(|error| MountError::Detach { device: device.into(), source: error.into() })?;
     }
     Ok(())
 }

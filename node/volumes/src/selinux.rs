@@ -29,8 +29,7 @@ pub(super) fn mount_label(
 ) -> Result<String, MultipleLabels> {
     let of_pod = spec::security_context(pod);
     let policy = of_pod.and_then(|context| context.se_linux_change_policy.as_deref());
-    let is_supported =
-        features.enabled(Gate::SELinuxMount) || matches!(modes, [AccessMode::ReadWriteOncePod]);
+    let is_supported = features.enabled(Gate::SELinuxMount) || matches!(modes, [AccessMode::ReadWriteOncePod]);
     if !is_supported || policy == Some("Recursive") {
         return Ok(String::new());
     }
@@ -121,12 +120,7 @@ mod tests {
             (None, AccessMode::ReadWriteMany, true, "u:r:t:s0"),
             (None, AccessMode::ReadWriteOnce, false, ""),
             (None, AccessMode::ReadWriteOncePod, false, "u:r:t:s0"),
-            (
-                Some("MountOption"),
-                AccessMode::ReadWriteOnce,
-                true,
-                "u:r:t:s0",
-            ),
+            (Some("MountOption"), AccessMode::ReadWriteOnce, true, "u:r:t:s0"),
             (Some("Recursive"), AccessMode::ReadWriteOnce, true, ""),
             (Some("Recursive"), AccessMode::ReadWriteOncePod, false, ""),
         ] {

@@ -16,10 +16,7 @@ use node_io::same_file;
 /// Binds `volume/subpath` to `target` and returns the target; a missing directory is created. As with the kubelet, the bind mount
 /// does not include what is mounted below the subPath.
 pub fn bind(volume: &Path, subpath: &str, target: &Path) -> Result<PathBuf, MountError> {
-    try_bind(volume, subpath, target).map_err(|source| MountError::SubPath {
-        subpath: subpath.into(),
-        source,
-    })?;
+    try_bind(volume, subpath, target).map_err(|source| MountError::SubPath { subpath: subpath.into(), source })?;
     Ok(target.to_path_buf())
 }
 
@@ -38,13 +35,7 @@ fn try_bind(volume: &Path, subpath: &str, target: &Path) -> Result<(), Cause> {
     }
     mounts::create_mount_point(target, source.is_dir())?;
     let none = None::<&str>;
-    Ok(nix::mount::mount(
-        Some(&source),
-        target,
-        none,
-        MsFlags::MS_BIND,
-        none,
-    )?)
+    Ok(nix::mount::mount(Some(&source), target, none, MsFlags::MS_BIND, none)?)
 }
 
 /// Resolves the symbolic links in the existing part of `subpath`, and returns the resulting path relative to `volume`. A link may be
@@ -52,19 +43,11 @@ fn try_bind(volume: &Path, subpath: &str, target: &Path) -> Result<(), Cause> {
 /// check the result.
 fn without_links(volume: &Path, subpath: &str) -> Result<String, Cause> {
     let whole = volume.join(subpath);
-    let existing = whole
-        .ancestors()
-        .find(|path| path.exists())
-        .unwrap_or(volume);
+    let existing = whole.ancestors().find(|path| path.exists()).unwrap_or(volume);
     let mut real = existing.canonicalize()?;
     real.extend(whole.strip_prefix(existing)?);
-    let inside = real
-        .strip_prefix(volume)
-        .map_err(|_| "a symbolic link leads out of the volume")?;
-    Ok(format!(
-        "./{}",
-        inside.to_str().ok_or("the path is not UTF-8")?
-    ))
+    let inside = real.strip_prefix(volume).map_err(|_| "a symbolic link leads out of the volume")?;
+    Ok(format!("./{}", inside.to_str().ok_or("the path is not UTF-8")?))
 }
 
 fn resolve(root: &OwnedFd, volume: &Path, subpath: &str) -> nix::Result<OwnedFd> {
@@ -87,9 +70,8 @@ fn resolve(root: &OwnedFd, volume: &Path, subpath: &str) -> nix::Result<OwnedFd>
 /// Creates the missing directories of a subPath one by one, each below a directory that was resolved safely. They get the permissions of
 /// the volume itself, so whoever may write to the volume may write to them.
 fn create(root: &OwnedFd, volume: &Path, subpath: &str) -> nix::Result<()> {
-    let mode = std::fs::metadata(volume)
-        .map(|m| std::os::unix::fs::PermissionsExt::mode(&m.permissions()))
-        .unwrap_or(0o750);
+    let mode =
+        std::fs::metadata(volume).map(|m| std::os::unix::fs::PermissionsExt::mode(&m.permissions())).unwrap_or(0o750);
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
@@ -126,11 +108,7 @@ mod tests {
         let volume = tempfile::tempdir().expect("a directory");
         let set = |mode| std::fs::set_permissions(volume.path(), PermissionsExt::from_mode(mode));
         set(0o2777).expect("a mode");
-        let root = open(
-            volume.path(),
-            OFlag::O_PATH | OFlag::O_CLOEXEC,
-            Mode::empty(),
-        );
+        let root = open(volume.path(), OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty());
         let root = root.expect("the volume");
         create(&root, volume.path(), "app/data").expect("folders");
         set(0o700).expect("a mode");
@@ -153,11 +131,7 @@ mod tests {
         let [volume, read_only, target] = ["volume", "ro", "pod/0"].map(|name| root.join(name));
         std::fs::create_dir_all(volume.join("a/b")).unwrap();
         std::fs::write(volume.join("file"), "text").unwrap();
-        for (link, to) in [
-            ("absolute", volume.join("a")),
-            ("a/b/up", "..".into()),
-            ("out", root.clone()),
-        ] {
+        for (link, to) in [("absolute", volume.join("a")), ("a/b/up", "..".into()), ("out", root.clone())] {
             std::os::unix::fs::symlink(to, volume.join(link)).unwrap();
         }
         std::fs::create_dir(&read_only).unwrap();

@@ -42,10 +42,7 @@ pub struct Tokens {
 
 impl Tokens {
     pub fn new(client: kube::Client) -> Tokens {
-        Tokens {
-            client,
-            cached: Mutex::default(),
-        }
+        Tokens { client, cached: Mutex::default() }
     }
 
     pub(super) fn forget(&self, pod_uid: &str) {
@@ -71,19 +68,12 @@ impl Tokens {
         projection: &ServiceAccountTokenProjection,
     ) -> Result<(String, Timestamp), OperationError> {
         let audience = projection.audience.clone().unwrap_or_default();
-        let seconds = projection
-            .expiration_seconds
-            .unwrap_or(DEFAULT_EXPIRATION_SECONDS);
+        let seconds = projection.expiration_seconds.unwrap_or(DEFAULT_EXPIRATION_SECONDS);
         let (token, refresh_at) = self.valid(pod, audience, seconds).await?;
         Ok((token.text, refresh_at))
     }
 
-    async fn valid(
-        &self,
-        pod: &Pod,
-        audience: String,
-        seconds: i64,
-    ) -> Result<(Token, Timestamp), OperationError> {
+    async fn valid(&self, pod: &Pod, audience: String, seconds: i64) -> Result<(Token, Timestamp), OperationError> {
         let key = (spec::uid(pod).to_string(), audience, seconds);
         let now = Timestamp::now();
         let cached = self.cached.lock().get(&key).cloned();
@@ -104,18 +94,9 @@ impl Tokens {
         }
     }
 
-    async fn request(
-        &self,
-        pod: &Pod,
-        audience: &str,
-        seconds: i64,
-        now: Timestamp,
-    ) -> Result<Token, kube::Error> {
-        let account = pod
-            .spec
-            .as_ref()
-            .and_then(|s| s.service_account_name.clone())
-            .unwrap_or_else(|| "default".into());
+    async fn request(&self, pod: &Pod, audience: &str, seconds: i64, now: Timestamp) -> Result<Token, kube::Error> {
+        let account =
+            pod.spec.as_ref().and_then(|s| s.service_account_name.clone()).unwrap_or_else(|| "default".into());
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), spec::namespace(pod));
         let request = TokenRequest {
             spec: Some(TokenRequestSpec {
@@ -131,9 +112,7 @@ impl Tokens {
             }),
             ..Default::default()
         };
-        let response = api
-            .create_token_request(&account, &PostParams::default(), &request)
-            .await?;
+        let response = api.create_token_request(&account, &PostParams::default(), &request).await?;
         let status = response.status.unwrap_or_default();
         // Not from the time of expiry: that is by the master's clock, which may differ from ours.
         let granted = response.spec.and_then(|spec| spec.expiration_seconds);

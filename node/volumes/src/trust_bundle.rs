@@ -17,19 +17,14 @@ pub(crate) fn trust_anchors(
     source: &ClusterTrustBundleProjection,
     bundles: &[Arc<ClusterTrustBundle>],
 ) -> Result<String, OperationError> {
-    let selected: Vec<_> = bundles
-        .iter()
-        .filter(|bundle| selects(source, bundle))
-        .collect();
+    let selected: Vec<_> = bundles.iter().filter(|bundle| selects(source, bundle)).collect();
     if selected.is_empty() && source.optional != Some(true) {
         return Err(match &source.name {
             Some(name) => OperationError::TrustBundleNotFound(name.clone()),
             None => OperationError::NoTrustBundles,
         });
     }
-    let anchors = selected
-        .into_iter()
-        .flat_map(|bundle| pem::certificates(&bundle.spec.trust_bundle));
+    let anchors = selected.into_iter().flat_map(|bundle| pem::certificates(&bundle.spec.trust_bundle));
     Ok(BTreeSet::from_iter(anchors).into_iter().collect())
 }
 
@@ -39,8 +34,7 @@ fn selects(source: &ClusterTrustBundleProjection, bundle: &ClusterTrustBundle) -
     }
     let none = Labels::new();
     let labels = bundle.metadata.labels.as_ref().unwrap_or(&none);
-    source.signer_name == bundle.spec.signer_name
-        && selector_matches(source.label_selector.as_ref(), labels)
+    source.signer_name == bundle.spec.signer_name && selector_matches(source.label_selector.as_ref(), labels)
 }
 
 #[cfg(test)]
@@ -56,10 +50,7 @@ mod tests {
     #[test]
     fn trust_bundle_source_contains_each_certificate_of_the_selected_bundles_once() {
         let bundle = |name: &str, signer: &str, anchors: &[&str]| {
-            let text: String = anchors
-                .iter()
-                .map(|one| "A comment\n".to_owned() + &block(one))
-                .collect();
+            let text: String = anchors.iter().map(|one| "A comment\n".to_owned() + &block(one)).collect();
             let bundle = json!({"metadata": {"name": name, "labels": {"name": name}}, "spec": {"signerName": signer, "trustBundle": text}});
             Arc::new(serde_json::from_value(bundle).unwrap())
         };
@@ -72,18 +63,9 @@ mod tests {
             (json!({"name": "c"}), Some(&["DDDD"])),
             (json!({"name": "d"}), None),
             (json!({"name": "d", "optional": true}), Some(&[])),
-            (
-                json!({"signerName": "x/s", "labelSelector": {}}),
-                Some(&["AAAA", "BBBB", "CCCC"]),
-            ),
-            (
-                json!({"signerName": "x/s", "labelSelector": {"matchLabels": {"name": "b"}}}),
-                Some(&["BBBB", "CCCC"]),
-            ),
-            (
-                json!({"signerName": "x/s", "labelSelector": {"matchLabels": {"name": "c"}}}),
-                None,
-            ),
+            (json!({"signerName": "x/s", "labelSelector": {}}), Some(&["AAAA", "BBBB", "CCCC"])),
+            (json!({"signerName": "x/s", "labelSelector": {"matchLabels": {"name": "b"}}}), Some(&["BBBB", "CCCC"])),
+            (json!({"signerName": "x/s", "labelSelector": {"matchLabels": {"name": "c"}}}), None),
             (json!({"signerName": "x/s"}), None),
             (json!({"signerName": "x/s", "optional": true}), Some(&[])),
         ];

@@ -19,11 +19,7 @@ pub(super) fn fs_usage(path: &Path) -> Result<Usage> {
         used: signed(usage.used()),
         available: signed(usage.available),
     };
-    Ok(Usage {
-        bytes: Some(amount(disk.bytes)),
-        inodes: Some(amount(disk.inodes)),
-        condition_message: None,
-    })
+    Ok(Usage { bytes: Some(amount(disk.bytes)), inodes: Some(amount(disk.inodes)), condition_message: None })
 }
 
 /// Converts an amount to the signed integer that the API uses.

@@ -40,17 +40,11 @@ pub struct Issuing {
 /// Fetches the CAs and service account keys from the master that `client` is connected to.
 pub async fn ask(client: &Client) -> Result<Certificates> {
     let request = http::Request::get(PATH).body(Vec::new())?;
-    client
-        .request(request)
-        .await
-        .context("failed to get the certificate status from the API")
+    client.request(request).await.context("failed to get the certificate status from the API")
 }
 
 /// Returns each master's name with the CAs and keys that it reports, or with `None` if it does not respond.
-async fn all(
-    cluster: &ClusterAccess,
-    client: &Client,
-) -> Result<Vec<(String, Option<Certificates>)>> {
+async fn all(cluster: &ClusterAccess, client: &Client) -> Result<Vec<(String, Option<Certificates>)>> {
     let mut masters = member::list(client).await?.members;
     // It has no certificate of the cluster CA.
     masters.retain(|member| !member.witness);
@@ -59,10 +53,7 @@ async fn all(
             let client = cluster.client_of(master.api_url.as_deref()?).await.ok()?;
             ask(&client).await.ok()
         };
-        let said = tokio::time::timeout(MASTER_TIMEOUT, ask)
-            .await
-            .ok()
-            .flatten();
+        let said = tokio::time::timeout(MASTER_TIMEOUT, ask).await.ok().flatten();
         (master.name, said)
     });
     Ok(join_all(asked).await)
@@ -72,10 +63,7 @@ pub async fn rotate(cluster: &ClusterAccess, client: &Client) -> Result<()> {
     let mut missed = Vec::new();
     for master in member::list(client).await?.members {
         if master.witness {
-            println!(
-                "{}: restart this witness to reissue its certificate",
-                master.name
-            );
+            println!("{}: restart this witness to reissue its certificate", master.name);
             continue;
         }
         let issued = async {
@@ -86,11 +74,7 @@ pub async fn rotate(cluster: &ClusterAccess, client: &Client) -> Result<()> {
         };
         match issued.await {
             Ok(_) => println!("{}: certificates reissued", master.name),
-            Err(error) => missed.push(format!(
-                "{}: {}",
-                master.name,
-                crate::errors::describe(&error)
-            )),
+            Err(error) => missed.push(format!("{}: {}", master.name, crate::errors::describe(&error))),
         }
     }
     if missed.is_empty() {
@@ -112,12 +96,7 @@ pub enum Step {
     Revert,
 }
 
-pub async fn change(
-    cluster: &ClusterAccess,
-    client: &Client,
-    what: &str,
-    step: Step,
-) -> Result<()> {
+pub async fn change(cluster: &ClusterAccess, client: &Client, what: &str, step: Step) -> Result<()> {
     let step_name = match step {
         Step::Begin => "begin",
         Step::Finish { .. } => "finish",
@@ -136,10 +115,7 @@ pub async fn change(
         }
     }
     let request = http::Request::post(format!("{PATH}/{what}/{step_name}")).body(Vec::new())?;
-    let changed: Certificates = client
-        .request(request)
-        .await
-        .context("nothing was changed")?;
+    let changed: Certificates = client.request(request).await.context("nothing was changed")?;
     println!("{}", table(&changed));
     Ok(())
 }
@@ -148,9 +124,7 @@ pub async fn show(cluster: &ClusterAccess, client: &Client) -> Result<()> {
     let own = ask(client).await?;
     println!("{}\n", table(&own));
     let mut masters = Table::new();
-    masters
-        .load_preset(NOTHING)
-        .set_header(["MASTER", "CERTIFICATES"]);
+    masters.load_preset(NOTHING).set_header(["MASTER", "CERTIFICATES"]);
     for (name, said) in all(cluster, client).await? {
         let state = match said {
             Some(said) if said == own => "up to date",
@@ -166,18 +140,12 @@ pub async fn show(cluster: &ClusterAccess, client: &Client) -> Result<()> {
 /// Formats the CAs and keys as a table for the terminal.
 pub fn table(certificates: &Certificates) -> Table {
     let mut table = Table::new();
-    table
-        .load_preset(NOTHING)
-        .set_header(["CERTIFICATES", "ID", "STATE", "EXPIRES"]);
+    table.load_preset(NOTHING).set_header(["CERTIFICATES", "ID", "STATE", "EXPIRES"]);
     let authorities = certificates.authorities.iter().map(|row| ("CA", row));
     let keys = certificates.service_account_keys.iter();
     for (kind, row) in authorities.chain(keys.map(|row| ("service-account key", row))) {
-        let end = row
-            .not_after
-            .and_then(|end| Timestamp::from_second(end).ok());
-        let end = end.map_or("<never>".to_owned(), |end| {
-            end.strftime("%Y-%m-%d").to_string()
-        });
+        let end = row.not_after.and_then(|end| Timestamp::from_second(end).ok());
+        let end = end.map_or("<never>".to_owned(), |end| end.strftime("%Y-%m-%d").to_string());
         table.add_row([kind, &row.id, &row.state, &end]);
     }
     table

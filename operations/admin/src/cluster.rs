@@ -37,17 +37,8 @@ impl ClusterAccess {
     pub async fn config(&self) -> Result<Config> {
         let path = self.path();
         let mut kubeconfig = locate::read(&path)?;
-        let context = self
-            .context
-            .clone()
-            .or(kubeconfig.current_context.clone())
-            .unwrap_or_default();
-        let contexts = Vec::from_iter(
-            kubeconfig
-                .contexts
-                .iter()
-                .map(|context| context.name.as_str()),
-        );
+        let context = self.context.clone().or(kubeconfig.current_context.clone()).unwrap_or_default();
+        let contexts = Vec::from_iter(kubeconfig.contexts.iter().map(|context| context.name.as_str()));
         ensure!(
             contexts.contains(&context.as_str()),
             "{} has no context {context:?}; --context takes one of: {}",
@@ -55,35 +46,22 @@ impl ClusterAccess {
             contexts.join(", ")
         );
         for cluster in kubeconfig.clusters.iter_mut().flat_map(|c| &mut c.cluster) {
-            if cluster
-                .proxy_url
-                .as_ref()
-                .is_some_and(|url| !url.is_empty())
-            {
+            if cluster.proxy_url.as_ref().is_some_and(|url| !url.is_empty()) {
                 eprintln!("warning: proxy-url in {} is not used", path.display());
             }
             // `kube` reads the environment unless the kubeconfig names a proxy, and fails on values that it cannot parse.
             cluster.proxy_url = Some("http://unused".to_owned());
         }
-        let options = KubeConfigOptions {
-            context: Some(context),
-            ..KubeConfigOptions::default()
-        };
+        let options = KubeConfigOptions { context: Some(context), ..KubeConfigOptions::default() };
         let config = Config::from_custom_kubeconfig(kubeconfig, &options).await;
-        let mut config =
-            config.map_err(|error| anyhow!("{}: {}", path.display(), health::describe(&error)))?;
+        let mut config = config.map_err(|error| anyhow!("{}: {}", path.display(), health::describe(&error)))?;
         config.proxy_url = None;
         Ok(config)
     }
 
     /// Returns a client for the kubeconfig's user. It connects to another master if the kubeconfig's master is not ready.
     pub async fn client(&self) -> Result<Client> {
-        let Connection {
-            client,
-            server,
-            detour,
-            ..
-        } = Connection::open(self).await?;
+        let Connection { client, server, detour, .. } = Connection::open(self).await?;
         if let Some(why) = detour {
             eprintln!("warning: {why}; using the master at {server}");
         }
@@ -105,9 +83,7 @@ impl ClusterAccess {
     /// SHA-256 of the public key of the cluster's CA.
     pub async fn ca_hash(&self) -> Result<[u8; 32]> {
         let config = self.config().await?;
-        let ca = config
-            .root_cert
-            .and_then(|certificates| certificates.into_iter().next());
+        let ca = config.root_cert.and_then(|certificates| certificates.into_iter().next());
         let ca = ca.with_context(|| format!("{} contains no CA", self.path().display()))?;
         node::key_hash(&ca).map_err(anyhow::Error::msg)
     }

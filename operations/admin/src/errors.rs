@@ -19,9 +19,7 @@ pub fn describe(error: &anyhow::Error) -> String {
 
 /// Returns the advice that applies to `error` whichever command has failed with it, if there is any.
 pub fn advice(error: &anyhow::Error) -> Option<&'static str> {
-    let mut io_errors = error
-        .chain()
-        .filter_map(|cause| cause.downcast_ref::<io::Error>());
+    let mut io_errors = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
     if io_errors.any(|error| error.kind() == io::ErrorKind::StorageFull) {
         return Some("free some space on that disk, and run the command again");
     }
@@ -31,13 +29,8 @@ pub fn advice(error: &anyhow::Error) -> Option<&'static str> {
 /// Returns whether `error` was caused by a master that responds but cannot use its datastore, as when the cluster has no quorum.
 pub fn is_unavailable(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
-        cause
-            .downcast_ref::<kube::Error>()
-            .is_some_and(node::is_unavailable)
-            || matches!(
-                cause.downcast_ref::<node::EnrollError>(),
-                Some(node::EnrollError::MasterUnavailable(_))
-            )
+        cause.downcast_ref::<kube::Error>().is_some_and(node::is_unavailable)
+            || matches!(cause.downcast_ref::<node::EnrollError>(), Some(node::EnrollError::MasterUnavailable(_)))
     })
 }
 
@@ -55,8 +48,7 @@ mod tests {
     #[test]
     fn error_gets_advice_about_lost_quorum_based_on_its_http_status_and_not_its_message() {
         for (code, is_advised) in [(503, true), (504, true), (403, false)] {
-            let status =
-                json!({"status": "Failure", "code": code, "reason": "", "message": "no leader"});
+            let status = json!({"status": "Failure", "code": code, "reason": "", "message": "no leader"});
             let error = kube::Error::Api(serde_json::from_value(status).unwrap());
             let error = anyhow::Error::from(error).context("cannot list");
             assert_eq!(advice(&error).is_some(), is_advised, "{code}");
@@ -75,8 +67,7 @@ mod tests {
     /// version of the client words them differently.
     #[test]
     fn kubernetes_client_errors_are_described_without_debug_text() {
-        let details =
-            json!({"name": "a", "causes": [{"reason": "FieldValueInvalid", "field": "x"}]});
+        let details = json!({"name": "a", "causes": [{"reason": "FieldValueInvalid", "field": "x"}]});
         for details in [json!(null), details] {
             let status = json!({"status": "Failure", "code": 422, "reason": "Invalid", "message": "Node \"a\" (1) is {bad}", "details": details});
             let error = || kube::Error::Api(serde_json::from_value(status.clone()).unwrap());

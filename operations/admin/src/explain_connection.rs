@@ -53,10 +53,7 @@ pub async fn run(args: Options) -> Result<()> {
     let from = resolve(&client, &args.from).await?;
     let to = resolve(&client, &args.to).await?;
     let state = policies(&client, from.pod.iter().chain(&to.pod)).await?;
-    if settings(&client)
-        .await
-        .is_some_and(|all| !all.network_policy)
-    {
+    if settings(&client).await.is_some_and(|all| !all.network_policy) {
         eprintln!("warning: with --disable-network-policy, Xebec does not enforce these policies");
     }
     let mut verdicts = Vec::new();
@@ -73,10 +70,7 @@ pub async fn run(args: Options) -> Result<()> {
             verdicts.push(explanation.is_allowed());
         }
     }
-    ensure!(
-        !verdicts.is_empty(),
-        "the two ends have no IP family in common"
-    );
+    ensure!(!verdicts.is_empty(), "the two ends have no IP family in common");
     ensure!(!verdicts.contains(&false), "the connection is denied");
     Ok(())
 }
@@ -95,10 +89,7 @@ async fn resolve(client: &Client, target: &Target) -> Result<End> {
             let api: Api<core::Pod> = Api::namespaced(client.clone(), &key.namespace);
             let pod = api.get_opt(&key.name).await?;
             let end = of_pod(&pod.with_context(|| format!("pod {key} not found"))?);
-            ensure!(
-                !end.ips.is_empty(),
-                "pod {key} has no IP address: it has not started, or it has finished"
-            );
+            ensure!(!end.ips.is_empty(), "pod {key} has no IP address: it has not started, or it has finished");
             Ok(end)
         }
     }
@@ -111,43 +102,25 @@ fn of_pod(pod: &core::Pod) -> End {
     let mut node_ips: Vec<IpAddr> = node_ips.filter_map(|ip| ip.parse().ok()).collect();
     node_ips.dedup();
     if pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true) {
-        return End {
-            ips: node_ips,
-            ..End::default()
-        };
+        return End { ips: node_ips, ..End::default() };
     }
     let pod = Pod::from(pod);
-    End {
-        ips: pod.ips.clone(),
-        pod: Some(pod),
-        node_ips,
-    }
+    End { ips: pod.ips.clone(), pod: Some(pod), node_ips }
 }
 
 async fn at_address(client: &Client, ip: IpAddr) -> Result<End> {
     let (ips, all) = (vec![ip], ListParams::default());
     let unknown = || format!("cannot tell whose address {ip} is");
     let pods = Api::<core::Pod>::all(client.clone()).list(&all).await;
-    let mut ends = pods
-        .with_context(unknown)?
-        .into_iter()
-        .map(|pod| of_pod(&pod));
+    let mut ends = pods.with_context(unknown)?.into_iter().map(|pod| of_pod(&pod));
     if let Some(end) = ends.find(|end| end.pod.is_some() && end.ips.contains(&ip)) {
         return Ok(End { ips, ..end });
     }
     let services = Api::<Service>::all(client.clone()).list(&all).await;
     let mut pod = None;
     for service in services.with_context(unknown)? {
-        let (key, spec) = (
-            Key::from(&service.metadata),
-            service.spec.unwrap_or_default(),
-        );
-        if !spec
-            .cluster_ips
-            .iter()
-            .flatten()
-            .any(|one| one.parse() == Ok(ip))
-        {
+        let (key, spec) = (Key::from(&service.metadata), service.spec.unwrap_or_default());
+        if !spec.cluster_ips.iter().flatten().any(|one| one.parse() == Ok(ip)) {
             continue;
         }
         let cidrs = settings(client).await.map(|all| all.cluster_cidrs);
@@ -159,11 +132,7 @@ async fn at_address(client: &Client, ip: IpAddr) -> Result<End> {
         }
         pod = Some(dns);
     }
-    Ok(End {
-        ips,
-        pod,
-        ..End::default()
-    })
+    Ok(End { ips, pod, ..End::default() })
 }
 
 /// Fetches the namespaces of `pods` and their NetworkPolicies.
@@ -171,9 +140,7 @@ async fn policies(client: &Client, pods: impl Iterator<Item = &Pod>) -> Result<S
     let (mut state, mut budget) = (State::default(), Budget::default());
     let names: BTreeSet<_> = pods.map(|pod| pod.key.namespace.as_str()).collect();
     for name in names {
-        let namespace = Api::<core::Namespace>::all(client.clone())
-            .get(name)
-            .await?;
+        let namespace = Api::<core::Namespace>::all(client.clone()).get(name).await?;
         state.apply(Update::Namespace((&namespace).into()));
         let api: Api<NetworkPolicy> = Api::namespaced(client.clone(), name);
         for policy in api.list(&ListParams::default()).await? {

@@ -34,36 +34,21 @@ pub struct Options {
 }
 
 pub async fn run(args: Options) -> Result<()> {
-    let mut query = Query {
-        show_secrets: args.show_secrets,
-        ..args.query
-    };
+    let mut query = Query { show_secrets: args.show_secrets, ..args.query };
     let client = args.cluster.client().await?;
-    let namespace = args
-        .namespace
-        .as_deref()
-        .unwrap_or(client.default_namespace());
+    let namespace = args.namespace.as_deref().unwrap_or(client.default_namespace());
     let namespace = (!args.all_namespaces).then_some(namespace);
     if args.purge {
         return purge(&client, namespace, query, args.yes).await;
     }
     let is_named = query.objects.iter().any(|object| object.name.is_some());
     query.diff = args.diff || args.show_secrets || is_named || !query.changes.is_empty();
-    let limit = if args.limit == 0 {
-        usize::MAX
-    } else {
-        args.limit
-    };
-    let mut list = ChangeList {
-        more: true,
-        ..ChangeList::default()
-    };
+    let limit = if args.limit == 0 { usize::MAX } else { args.limit };
+    let mut list = ChangeList { more: true, ..ChangeList::default() };
     while list.more && list.items.len() < limit {
         query.limit = Some((limit - list.items.len()).min(i32::MAX as usize));
         query.before = list.items.last().map(|change| change.id);
-        let page: ChangeList = send(&client, Method::GET, query.url(namespace, CHANGES))
-            .await
-            .map_err(explained)?;
+        let page: ChangeList = send(&client, Method::GET, query.url(namespace, CHANGES)).await.map_err(explained)?;
         list.items.extend(page.items);
         (list.more, list.paused) = (page.more, page.paused);
     }
@@ -76,9 +61,7 @@ pub async fn run(args: Options) -> Result<()> {
             eprintln!("No changes found in namespace {namespace}; -A searches the whole cluster.")
         }
         (_, None) if list.items.is_empty() => eprintln!("No changes found."),
-        _ if query.diff => {
-            output::print(&Vec::from_iter(list.items.iter().map(output::with_diff)).join("\n\n"))
-        }
+        _ if query.diff => output::print(&Vec::from_iter(list.items.iter().map(output::with_diff)).join("\n\n")),
         _ => output::print(&output::changes(&list.items, namespace.is_none())),
     }
     if list.more && args.output == Output::Text {
@@ -87,43 +70,23 @@ pub async fn run(args: Options) -> Result<()> {
     Ok(())
 }
 
-async fn purge(
-    client: &Client,
-    namespace: Option<&str>,
-    query: Query,
-    is_confirmed: bool,
-) -> Result<()> {
+async fn purge(client: &Client, namespace: Option<&str>, query: Query, is_confirmed: bool) -> Result<()> {
     let purge = async |dry_run| {
-        let url = Query {
-            dry_run,
-            ..query.clone()
-        }
-        .url(namespace, CHANGES);
+        let url = Query { dry_run, ..query.clone() }.url(namespace, CHANGES);
         let purged: Purged = send(client, Method::DELETE, url).await.map_err(explained)?;
         anyhow::Ok(output::counted(purged.changes, "change"))
     };
     if !is_confirmed {
         confirm(&format!("Purge {} for good?", purge(true).await?))?;
     }
-    println!(
-        "Purged {}. Existing snapshots and backups are not changed.",
-        purge(false).await?
-    );
+    println!("Purged {}. Existing snapshots and backups are not changed.", purge(false).await?);
     Ok(())
 }
 
-async fn send<T: DeserializeOwned>(
-    client: &Client,
-    method: Method,
-    url: String,
-) -> kube::Result<T> {
-    let request = Request::builder()
-        .method(method)
-        .uri(url)
-        .header(USER_AGENT, concat!("xebec/", env!("CARGO_PKG_VERSION")));
-    client
-        .request(request.body(Vec::new()).map_err(kube::Error::HttpError)?)
-        .await
+async fn send<T: DeserializeOwned>(client: &Client, method: Method, url: String) -> kube::Result<T> {
+    let request =
+        Request::builder().method(method).uri(url).header(USER_AGENT, concat!("xebec/", env!("CARGO_PKG_VERSION")));
+    client.request(request.body(Vec::new()).map_err(kube::Error::HttpError)?).await
 }
 
 /// Converts a failed request to an error for the user. If the master is unavailable, the error stays a `kube::Error`, so that
@@ -144,16 +107,10 @@ fn explained(error: kube::Error) -> anyhow::Error {
 }
 
 pub fn confirm(question: &str) -> Result<()> {
-    ensure!(
-        std::io::stdin().is_terminal(),
-        "nothing was changed, because there is no terminal to ask at; add --yes"
-    );
+    ensure!(std::io::stdin().is_terminal(), "nothing was changed, because there is no terminal to ask at; add --yes");
     eprint!("{question} [y/N] ");
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
-    ensure!(
-        matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"),
-        "nothing was changed"
-    );
+    ensure!(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"), "nothing was changed");
     Ok(())
 }

@@ -81,9 +81,7 @@ pub async fn run(args: Options) -> Result<()> {
         Destination::DefaultFile => Some(default_file()?),
         Destination::File(file) => Some(file),
     };
-    let target = file
-        .map(|file| merge::Target::open(&file, &name, &cluster, &context_name))
-        .transpose()?;
+    let target = file.map(|file| merge::Target::open(&file, &name, &cluster, &context_name)).transpose()?;
     let credentials = match &args.user {
         Some(user) => {
             let client = args.cluster.client().await?;
@@ -116,16 +114,10 @@ pub async fn run(args: Options) -> Result<()> {
 /// Returns a name for the cluster, derived from the UID of `kube-system`. That UID is the usual identity of a cluster, and a restore keeps
 /// it. It is read from the master's cache, which needs no quorum.
 async fn cluster_name(client: &Client) -> Result<String> {
-    let found = Api::<Namespace>::all(client.clone())
-        .get_with("kube-system", &GetParams::any())
-        .await;
-    let found =
-        found.context("cannot read the namespace kube-system; give the cluster a --name")?;
+    let found = Api::<Namespace>::all(client.clone()).get_with("kube-system", &GetParams::any()).await;
+    let found = found.context("cannot read the namespace kube-system; give the cluster a --name")?;
     let uid = found.metadata.uid.unwrap_or_default();
-    Ok(format!(
-        "xebec-{}",
-        String::from_iter(uid.chars().take(NAME_CHARACTERS))
-    ))
+    Ok(format!("xebec-{}", String::from_iter(uid.chars().take(NAME_CHARACTERS))))
 }
 
 fn default_file() -> Result<PathBuf> {
@@ -135,13 +127,8 @@ fn default_file() -> Result<PathBuf> {
 
 fn pem(certificate: &[u8]) -> String {
     // These many bytes make a line of 64 characters.
-    let lines = certificate
-        .chunks(48)
-        .map(|line| BASE64_STANDARD.encode(line) + "\n");
-    format!(
-        "-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n",
-        String::from_iter(lines)
-    )
+    let lines = certificate.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n");
+    format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", String::from_iter(lines))
 }
 
 fn yaml(kubeconfig: &Value) -> Result<String> {

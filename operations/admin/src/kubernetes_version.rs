@@ -31,16 +31,13 @@ pub struct Options {
 
 pub async fn run(options: Options) -> Result<()> {
     let client = options.cluster.client().await?;
-    let mut listing = get(&client).await?.with_context(|| {
-        format!("this command needs masters of Xebec {SINCE} or later: run `xebec upgrade` first")
-    })?;
+    let mut listing = get(&client)
+        .await?
+        .with_context(|| format!("this command needs masters of Xebec {SINCE} or later: run `xebec upgrade` first"))?;
     if let Some(version) = options.version {
         let dry_run = options.dry_run;
         let body = serde_json::to_vec(&Change { version, dry_run })?;
-        match client
-            .request::<Listing>(Request::post(PATH).body(body)?)
-            .await
-        {
+        match client.request::<Listing>(Request::post(PATH).body(body)?).await {
             Err(error) if node::is_unavailable(&error) => bail!(error),
             Err(kube::Error::Api(status)) => bail!("{}", status.message),
             response => drop(response.context("the API does not respond")?),
@@ -80,10 +77,7 @@ async fn wait(options: &Options, version: KubernetesVersion) -> Result<Listing> 
         let listing = listing.context("the responding master is too old")?;
         for master in listing.masters.iter().filter(|master| master.restarting) {
             if !announced.contains(&master.name) {
-                eprintln!(
-                    "{}: restarting with Kubernetes {}",
-                    master.name, listing.version
-                );
+                eprintln!("{}: restarting with Kubernetes {}", master.name, listing.version);
                 announced.push(master.name.clone());
             }
         }
@@ -91,8 +85,7 @@ async fn wait(options: &Options, version: KubernetesVersion) -> Result<Listing> 
             // A master that has just started responds before it has a heartbeat, so one master at least must be done.
             let is_begun = listing.masters.iter().any(|one| one.done);
             let awaited = listing.masters.iter();
-            let awaited =
-                awaited.filter(|one| one.restarting || !one.done && (one.up || !is_begun));
+            let awaited = awaited.filter(|one| one.restarting || !one.done && (one.up || !is_begun));
             ensure_none("masters", awaited.map(|master| master.name.as_str()))?;
         }
         Ok(listing)
@@ -112,10 +105,7 @@ async fn wait(options: &Options, version: KubernetesVersion) -> Result<Listing> 
     let nodes = every(POLL, options.timeout, async || {
         let nodes = status::nodes(&connect().await?).await?;
         let awaited = nodes.iter().filter(|node| is_awaited(node, version));
-        ensure_none(
-            "nodes",
-            awaited.filter_map(|node| node.metadata.name.as_deref()),
-        )
+        ensure_none("nodes", awaited.filter_map(|node| node.metadata.name.as_deref()))
     });
     nodes.await.context(GOES_ON)?;
     Ok(listing)
@@ -130,10 +120,7 @@ fn ensure_none<'a>(what: &str, awaited: impl Iterator<Item = &'a str>) -> Result
 /// Returns whether the node is Ready and is expected to report the Kubernetes `version`, but does not yet. This is never expected of a
 /// kubelet, which reports its own version, or of an agent that is too old to know `version`.
 fn is_awaited(node: &Node, version: KubernetesVersion) -> bool {
-    let info = node
-        .status
-        .as_ref()
-        .and_then(|status| status.node_info.as_ref());
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     let reported = info.map_or("", |info| &info.kubelet_version);
     corev1_helpers::is_node_ready(node)
         && version::in_git_version(reported).is_some_and(|has| has >= version::first_with(version))
@@ -142,9 +129,7 @@ fn is_awaited(node: &Node, version: KubernetesVersion) -> bool {
 
 fn text(listing: &Listing) -> String {
     let mut table = Table::new();
-    table
-        .load_preset(NOTHING)
-        .set_header(["MASTER", "KUBERNETES", "STATE"]);
+    table.load_preset(NOTHING).set_header(["MASTER", "KUBERNETES", "STATE"]);
     for master in &listing.masters {
         let state = match (master.restarting, master.up, master.done) {
             (true, ..) => "restarting",
@@ -159,9 +144,7 @@ fn text(listing: &Listing) -> String {
     let mut lines = vec![summary(listing.version, is_newest), table.trim_fmt()];
     if !listing.undone_by.is_empty() {
         let objects = listing.undone_by.join("\n  ");
-        lines.push(format!(
-            "The last lowering was undone because of:\n  {objects}"
-        ));
+        lines.push(format!("The last lowering was undone because of:\n  {objects}"));
     }
     lines.join("\n")
 }

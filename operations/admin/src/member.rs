@@ -88,11 +88,7 @@ pub async fn list(client: &Client) -> Result<Members> {
 
 /// Removes a member by its id or name, and returns the remaining members.
 pub async fn remove(client: &Client, member: &str) -> Result<Members> {
-    ask(
-        client,
-        Request::delete(format!("{PATH}/{member}")).body(Vec::new())?,
-    )
-    .await
+    ask(client, Request::delete(format!("{PATH}/{member}")).body(Vec::new())?).await
 }
 
 /// Promotes a learner to a voting member, and returns all members.
@@ -112,14 +108,7 @@ async fn ask(client: &Client, request: Request<Vec<u8>>) -> Result<Members> {
 
 pub fn table(members: &Members) -> Table {
     let mut table = Table::new();
-    table.load_preset(NOTHING).set_header([
-        "ID",
-        "NAME",
-        "ROLE",
-        "API",
-        "PEER ADDRS",
-        "CLIENT ADDRS",
-    ]);
+    table.load_preset(NOTHING).set_header(["ID", "NAME", "ROLE", "API", "PEER ADDRS", "CLIENT ADDRS"]);
     for member in &members.members {
         table.add_row([
             member.id.clone(),

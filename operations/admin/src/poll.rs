@@ -17,18 +17,10 @@ pub async fn until<T>(deadline: Duration, attempt: impl AsyncFnMut() -> Result<T
 }
 
 /// Polls like [`until`], but with the given `period`, for attempts that are expensive.
-pub async fn every<T>(
-    period: Duration,
-    deadline: Duration,
-    mut attempt: impl AsyncFnMut() -> Result<T>,
-) -> Result<T> {
+pub async fn every<T>(period: Duration, deadline: Duration, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let begun = Instant::now();
     loop {
-        match timeout(ATTEMPT_TIMEOUT, attempt())
-            .await
-            .context("timed out")
-            .flatten()
-        {
+        match timeout(ATTEMPT_TIMEOUT, attempt()).await.context("timed out").flatten() {
             Err(_) if begun.elapsed() < deadline => sleep(period).await,
             outcome => return outcome,
         }

@@ -41,18 +41,12 @@ pub async fn run(args: Options) -> Result<()> {
     // Users' text must not steer the terminal of whoever reads it.
     text.retain(|c| !c.is_control() || c == '\n' || c == '\t');
     let text = ui::redact(&text);
-    let file = args
-        .file
-        .unwrap_or_else(|| format!("xebec-report-{now}.txt").into());
+    let file = args.file.unwrap_or_else(|| format!("xebec-report-{now}.txt").into());
     if file == Path::new("-") {
         print!("{text}");
         return Ok(());
     }
-    let created = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&file);
+    let created = File::options().write(true).create_new(true).mode(0o600).open(&file);
     created
         .and_then(|mut file| file.write_all(text.as_bytes()))
         .with_context(|| format!("cannot create {}", file.display()))?;
@@ -64,18 +58,14 @@ pub async fn run(args: Options) -> Result<()> {
 }
 
 fn section(title: impl ToString, text: Result<String>) -> Section {
-    (
-        title.to_string(),
-        text.unwrap_or_else(|error| format!("not available: {}", crate::errors::describe(&error))),
-    )
+    (title.to_string(), text.unwrap_or_else(|error| format!("not available: {}", crate::errors::describe(&error))))
 }
 
 async fn sections(args: &Options) -> Result<Vec<Section>> {
     let data_dir = args.cluster.data_dir();
     let mut logs = Vec::from(machine::logs(&data_dir).await);
     for file in &args.log_files {
-        let log = machine::tail(file)
-            .with_context(|| format!("--log-file: cannot read {}", file.display()))?;
+        let log = machine::tail(file).with_context(|| format!("--log-file: cannot read {}", file.display()))?;
         logs.push((file.display().to_string(), log));
     }
     let (status, cluster) = tokio::join!(Status::gather(&args.cluster), read_cluster(args));
@@ -87,29 +77,20 @@ async fn sections(args: &Options) -> Result<Vec<Section>> {
         }
     }
     let secrets = KnownSecrets::new(secrets);
-    let mut sections = vec![section(
-        "xebec status",
-        status.map(|(status, _)| secrets.remove_from(&status.text())),
-    )];
+    let mut sections = vec![section("xebec status", status.map(|(status, _)| secrets.remove_from(&status.text())))];
     match cluster {
         Ok((_, rows)) => sections.extend(ui::sections(&rows, &secrets)),
         Err(error) => sections.push(section("Cluster", Err(error))),
     }
     sections.extend(machine::state(&data_dir).await);
-    sections.extend(
-        logs.into_iter()
-            .map(|(title, log)| (title, secrets.remove_from(&log))),
-    );
+    sections.extend(logs.into_iter().map(|(title, log)| (title, secrets.remove_from(&log))));
     Ok(sections)
 }
 
 async fn read_cluster(args: &Options) -> Result<(Sources, Rows)> {
     let connection = Connection::open(&args.cluster).await?;
     let sources = Sources::new(connection.client.clone(), args.namespace.clone()).await;
-    sources.set(
-        "masters",
-        status::rows(&args.cluster, &connection, sources.namespace()).await,
-    );
+    sources.set("masters", status::rows(&args.cluster, &connection, sources.namespace()).await);
     let rows = sources.read().await;
     Ok((sources, rows))
 }

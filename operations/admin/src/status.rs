@@ -47,8 +47,7 @@ struct Problems(BTreeSet<(String, String)>);
 
 impl Problems {
     fn add(&mut self, who: &str, problem: impl Display) {
-        self.0
-            .insert((who.to_owned(), problem.to_string().replace('\n', " ")));
+        self.0.insert((who.to_owned(), problem.to_string().replace('\n', " ")));
     }
 }
 
@@ -84,10 +83,7 @@ pub async fn check_api(mut cluster: ClusterAccess) -> Result<()> {
 /// Fails unless at least one node is Ready.
 pub async fn check_node(cluster: &ClusterAccess) -> Result<()> {
     let nodes = in_time(nodes(&cluster.client().await?)).await?;
-    ensure!(
-        nodes.iter().any(corev1_helpers::is_node_ready),
-        "no node is Ready"
-    );
+    ensure!(nodes.iter().any(corev1_helpers::is_node_ready), "no node is Ready");
     Ok(())
 }
 
@@ -99,11 +95,7 @@ async fn in_time<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
 /// Fails unless the master is ready.
 pub async fn api(client: &Client) -> Result<()> {
     let readyz = masters::readyz(client).await?;
-    ensure!(
-        readyz.is_ready,
-        "the API is not ready: {}",
-        readyz.problems.join("; ")
-    );
+    ensure!(readyz.is_ready, "the API is not ready: {}", readyz.problems.join("; "));
     Ok(())
 }
 
@@ -133,65 +125,35 @@ impl Status {
             status.summary = local.summary().to_owned();
             return Ok((status, None));
         }
-        let Connection {
-            client,
-            server,
-            detour,
-            ..
-        } = Connection::open(cluster).await?;
+        let Connection { client, server, detour, .. } = Connection::open(cluster).await?;
         if let Some(why) = detour {
-            status.problems.add(
-                "API",
-                format_args!("{why}, so {server} was asked. Fix: {}", local.api_fix()),
-            );
+            status.problems.add("API", format_args!("{why}, so {server} was asked. Fix: {}", local.api_fix()));
         }
         status.api.server = Some(format!("https://{server}"));
         match in_time(async { Ok(client.apiserver_version().await?) }).await {
-            Ok(version) => {
-                status
-                    .add_cluster(cluster, &client, version.git_version, &local)
-                    .await
-            }
+            Ok(version) => status.add_cluster(cluster, &client, version.git_version, &local).await,
             Err(error) => {
                 let (state, fix) = match error.downcast_ref() {
-                    Some(kube::Error::Api(status)) if status.code == 401 => (
-                        "rejects your credentials",
-                        "get a new kubeconfig, and check the clock",
-                    ),
+                    Some(kube::Error::Api(status)) if status.code == 401 => {
+                        ("rejects your credentials", "get a new kubeconfig, and check the clock")
+                    }
                     _ => ("does not respond", &*local.api_fix()),
                 };
                 status.summary = format!("API: {state}");
-                status
-                    .problems
-                    .add("API", format_args!("{}. Fix: {fix}", describe(&error)));
+                status.problems.add("API", format_args!("{}. Fix: {fix}", describe(&error)));
             }
         }
         Ok((status, Some(client)))
     }
 
-    async fn add_cluster(
-        &mut self,
-        cluster: &ClusterAccess,
-        client: &Client,
-        version: String,
-        local: &Local,
-    ) {
+    async fn add_cluster(&mut self, cluster: &ClusterAccess, client: &Client, version: String, local: &Local) {
         let readyz = self.unless_failed("health checks", in_time(masters::readyz(client)).await);
         let is_ready = readyz.as_ref().is_some_and(|readyz| readyz.is_ready);
-        self.summary = format!(
-            "API: {}, {version}",
-            if is_ready { "ready" } else { "not ready" }
-        );
+        self.summary = format!("API: {}, {version}", if is_ready { "ready" } else { "not ready" });
         (self.api.ready, self.api.version) = (is_ready, Some(version));
         let (masters, nodes, certificates, held_back) = tokio::join!(
             masters::ask(cluster, client),
-            in_time(async {
-                if is_ready {
-                    nodes(client).await
-                } else {
-                    nodes::list_cached(client).await
-                }
-            }),
+            in_time(async { if is_ready { nodes(client).await } else { nodes::list_cached(client).await } }),
             in_time(certificate::ask(client)),
             in_time(workloads::held_back(client)),
         );
@@ -221,8 +183,7 @@ impl Status {
             if is_forbidden(&error) {
                 self.notes.push(format!("You may not see the {part}."))
             } else {
-                self.problems
-                    .add("API", format_args!("{}. Fix: {FIX}", describe(&error)))
+                self.problems.add("API", format_args!("{}. Fix: {FIX}", describe(&error)))
             }
         };
         outcome.map_err(record).ok()

@@ -12,9 +12,7 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, ResourceExt};
-use masters::join_token::{
-    BootstrapToken, JoinToken, NAME_PREFIX, NAMESPACE, Role, SECRET_TYPE, is_id,
-};
+use masters::join_token::{BootstrapToken, JoinToken, NAME_PREFIX, NAMESPACE, Role, SECRET_TYPE, is_id};
 use masters::pre_shared::{self, PreSharedToken};
 use masters::settings;
 
@@ -70,19 +68,11 @@ fn expiration(ttl: &str, now: Timestamp) -> Result<Option<Timestamp>> {
 }
 
 pub async fn rotate(client: &kube::Client, new_token: Option<String>, agent: bool) -> Result<()> {
-    let path = format!(
-        "{}/{}",
-        pre_shared::PATH,
-        if agent { "agent" } else { "server" }
-    );
+    let path = format!("{}/{}", pre_shared::PATH, if agent { "agent" } else { "server" });
     let (request, done) = match new_token {
         None => (Request::delete(path).body(Vec::new())?, "disabled"),
         Some(text) => {
-            if let Some(weakness) = text
-                .parse::<PreSharedToken>()
-                .context("--new-token")?
-                .weakness()
-            {
+            if let Some(weakness) = text.parse::<PreSharedToken>().context("--new-token")?.weakness() {
                 eprintln!("warning: {weakness}");
             }
             (Request::put(path).body(text.into_bytes())?, "changed")
@@ -105,30 +95,14 @@ pub async fn list(client: kube::Client) -> Result<()> {
     let api: Api<Secret> = Api::namespaced(client, NAMESPACE);
     let of_type = ListParams::default().fields(&format!("type={SECRET_TYPE}"));
     let mut table = Table::new();
-    table.load_preset(NOTHING).set_header([
-        "TOKEN",
-        "TTL",
-        "EXPIRES",
-        "USAGES",
-        "DESCRIPTION",
-        "EXTRA GROUPS",
-    ]);
+    table.load_preset(NOTHING).set_header(["TOKEN", "TTL", "EXPIRES", "USAGES", "DESCRIPTION", "EXTRA GROUPS"]);
     let now = Timestamp::now();
     for secret in api.list(&of_type).await?.items {
         let data = secret.data.unwrap_or_default();
-        let text = |key: &str| {
-            data.get(key)
-                .map(|value| String::from_utf8_lossy(&value.0).into_owned())
-        };
-        let uses = [
-            ("usage-bootstrap-authentication", "authentication"),
-            ("usage-bootstrap-signing", "signing"),
-        ];
-        let usages: Vec<&str> = uses
-            .iter()
-            .filter(|(key, _)| text(key).as_deref() == Some("true"))
-            .map(|(_, usage)| *usage)
-            .collect();
+        let text = |key: &str| data.get(key).map(|value| String::from_utf8_lossy(&value.0).into_owned());
+        let uses = [("usage-bootstrap-authentication", "authentication"), ("usage-bootstrap-signing", "signing")];
+        let usages: Vec<&str> =
+            uses.iter().filter(|(key, _)| text(key).as_deref() == Some("true")).map(|(_, usage)| *usage).collect();
         let or_none = |value: Option<String>| value.unwrap_or_else(|| "<none>".to_owned());
         let expires = text("expiration");
         table.add_row([
@@ -176,8 +150,7 @@ pub async fn delete(client: kube::Client, token: &str) -> Result<()> {
     match api.get_opt(&name).await? {
         None => bail!("there is no token {id:?}"),
         Some(found) => {
-            api.delete(&found.name_any(), &DeleteParams::default())
-                .await?;
+            api.delete(&found.name_any(), &DeleteParams::default()).await?;
             println!("token {id:?} deleted");
             Ok(())
         }

@@ -27,22 +27,16 @@ const WHOLE_LISTS: [&str; 8] = [
 
 /// Reads a configuration file, and returns its keys and values.
 pub fn read(file: &Path, command: &Flags) -> Result<Map<String, Value>> {
-    let text = text_file::read(file)
-        .with_context(|| format!("cannot read the configuration file {}", file.display()))?;
+    let text =
+        text_file::read(file).with_context(|| format!("cannot read the configuration file {}", file.display()))?;
     parse(&text, command).with_context(|| in_file(file))
 }
 
 /// Renders a configuration file with these entries. Values are written as JSON, which is valid YAML, and whose quotes keep strings from
 /// being read as other types.
 pub fn render(command: &str, entries: &Map<String, Value>) -> String {
-    let mut text = format!(
-        "# The flags of `xebec {command}`. After a change, restart the service xebec-{command}.\n"
-    );
-    text.extend(
-        entries
-            .iter()
-            .map(|(name, value)| format!("{name}: {value}\n")),
-    );
+    let mut text = format!("# The flags of `xebec {command}`. After a change, restart the service xebec-{command}.\n");
+    text.extend(entries.iter().map(|(name, value)| format!("{name}: {value}\n")));
     text
 }
 
@@ -75,9 +69,7 @@ pub fn parse(text: &str, command: &Flags) -> Result<Map<String, Value>> {
 fn meant(flag: &Flag, typed: &Value, written: &Value) -> Value {
     if let (Value::Array(typed), Value::Array(written)) = (typed, written) {
         let items = typed.iter().zip(written);
-        return items
-            .map(|(typed, written)| meant(flag, typed, written))
-            .collect();
+        return items.map(|(typed, written)| meant(flag, typed, written)).collect();
     }
     let Some(text) = written.as_str() else {
         return written.clone();
@@ -92,11 +84,7 @@ fn meant(flag: &Flag, typed: &Value, written: &Value) -> Value {
         "false" => typed.clone(),
         word if flag.has_choices => word.into(),
         _ if is_text => text.into(),
-        digits => digits
-            .parse::<u64>()
-            .ok()
-            .filter(|_| !typed.is_string())
-            .map_or_else(|| typed.clone(), Value::from),
+        digits => digits.parse::<u64>().ok().filter(|_| !typed.is_string()).map_or_else(|| typed.clone(), Value::from),
     }
 }
 
@@ -109,11 +97,7 @@ pub fn flags_of(entries: Map<String, Value>, command: &Flags) -> Result<Vec<Stri
             continue;
         }
         match value {
-            Value::Bool(false)
-                if command
-                    .find(&name)
-                    .is_some_and(|flag| flag.takes == Takes::OptionalValue) =>
-            {
+            Value::Bool(false) if command.find(&name).is_some_and(|flag| flag.takes == Takes::OptionalValue) => {
                 flags.push(format!("--{name}=false"));
             }
             // The translation reports the key.

@@ -7,9 +7,7 @@ pub struct Flags(pub Vec<Flag>);
 impl Flags {
     /// Returns the flag that has `name` as its name or as an alias.
     pub fn find(&self, name: &str) -> Option<&Flag> {
-        self.0
-            .iter()
-            .find(|flag| flag.names().any(|one| one == name))
+        self.0.iter().find(|flag| flag.names().any(|one| one == name))
     }
 }
 

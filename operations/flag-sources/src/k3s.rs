@@ -20,13 +20,7 @@ use table::{ANY_COMPONENT, COMMANDS, Effect, FLAGS, NO_SUCH_SETTING, Row};
 /// The maximum edit distance at which an unknown key is assumed to be a misspelling of a flag.
 const MAX_TYPO_EDITS: usize = 2;
 /// The flags that take one value for each IP family. k3s also accepts the two values as two occurrences of the flag.
-const DUAL_STACK: [&str; 5] = [
-    "cluster-cidr",
-    "cluster-dns",
-    "node-external-ip",
-    "node-ip",
-    "service-cidr",
-];
+const DUAL_STACK: [&str; 5] = ["cluster-cidr", "cluster-dns", "node-external-ip", "node-ip", "service-cidr"];
 
 pub type Environment = BTreeMap<OsString, OsString>;
 
@@ -85,8 +79,7 @@ impl std::fmt::Display for Origin<'_> {
 
 /// Splits `name=value` or `name` into the name and the optional value.
 pub fn split(flag: &str) -> (&str, Option<&str>) {
-    flag.split_once('=')
-        .map_or((flag, None), |(name, value)| (name, Some(value)))
+    flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value)))
 }
 
 fn is_false(value: Option<&str>) -> bool {
@@ -112,23 +105,12 @@ fn both_families(first: &str, second: &str) -> Option<String> {
 
 impl<'c> Translation<'c> {
     pub fn new(role: &'c Role, environment: &Environment) -> Self {
-        let mut translation = Self {
-            role,
-            line: Line::default(),
-            errors: Vec::new(),
-        };
-        let is_set = |name: &str| {
-            environment
-                .get(OsStr::new(name))
-                .is_some_and(|value| !value.is_empty())
-        };
-        let variables = environment
-            .iter()
-            .filter_map(|(name, value)| name.to_str().zip(value.to_str()));
-        for (word, value) in variables.filter(|(name, _)| name.starts_with("K3S_") && is_set(name))
-        {
-            let is_overridden = (word.starts_with("K3S_TOKEN") || word == "K3S_CLUSTER_SECRET")
-                && is_set("XEBEC_TOKEN");
+        let mut translation = Self { role, line: Line::default(), errors: Vec::new() };
+        let is_set = |name: &str| environment.get(OsStr::new(name)).is_some_and(|value| !value.is_empty());
+        let variables = environment.iter().filter_map(|(name, value)| name.to_str().zip(value.to_str()));
+        for (word, value) in variables.filter(|(name, _)| name.starts_with("K3S_") && is_set(name)) {
+            let is_overridden =
+                (word.starts_with("K3S_TOKEN") || word == "K3S_CLUSTER_SECRET") && is_set("XEBEC_TOKEN");
             if let Some(name) = table::long_name(word).filter(|_| !is_overridden) {
                 translation.flag(Origin { word, file: None }, name, Some(value));
             }
@@ -156,17 +138,11 @@ impl<'c> Translation<'c> {
         let mut addresses = BTreeMap::new();
         let mut rest = arguments.iter().peekable();
         while let Some(argument) = rest.next() {
-            let (word, mut value) = split(
-                argument
-                    .to_str()
-                    .filter(|text| text.starts_with('-'))
-                    .unwrap_or_default(),
-            );
+            let (word, mut value) = split(argument.to_str().filter(|text| text.starts_with('-')).unwrap_or_default());
             // In a file, a key of one letter is the short flag.
             let short = file.and(word.strip_prefix('-'));
-            let name = table::long_name(word)
-                .or_else(|| table::long_name(short?))
-                .unwrap_or(word.trim_start_matches('-'));
+            let name =
+                table::long_name(word).or_else(|| table::long_name(short?)).unwrap_or(word.trim_start_matches('-'));
             let origin = Origin { word, file };
             if table::effect(FLAGS, name, "").is_none() {
                 if file.is_some() && self.role.flags.find(name).is_none() {
@@ -178,10 +154,8 @@ impl<'c> Translation<'c> {
                 continue;
             }
             // No command has positional arguments, so a word without dashes is a value.
-            let is_value = |next: &&OsString| {
-                next.to_str()
-                    .is_some_and(|next| !next.starts_with('-') || name.ends_with("-arg"))
-            };
+            let is_value =
+                |next: &&OsString| next.to_str().is_some_and(|next| !next.starts_with('-') || name.ends_with("-arg"));
             value = value.or_else(|| rest.next_if(is_value)?.to_str());
             let both = value
                 .filter(|value| DUAL_STACK.contains(&name) && !value.is_empty())
@@ -194,8 +168,7 @@ impl<'c> Translation<'c> {
     /// so existing files often have some.
     fn skip_unknown(&mut self, origin: Origin<'_>, name: &str) {
         let flags = self.role.flags.0.iter().map(|flag| flag.name.as_str());
-        let mut similar =
-            flags.filter(|flag| strsim::damerau_levenshtein(flag, name) <= MAX_TYPO_EDITS);
+        let mut similar = flags.filter(|flag| strsim::damerau_levenshtein(flag, name) <= MAX_TYPO_EDITS);
         let why = match (self.role.master_flags.find(name), similar.next()) {
             (Some(_), _) => "it is a setting of masters".to_owned(),
             (None, Some(flag)) => format!("there is no such setting; did you mean {flag}?"),
@@ -213,16 +186,8 @@ impl<'c> Translation<'c> {
         if self.errors.len() + invalid.len() > 1 {
             self.errors.extend(invalid);
         }
-        let separator = if self.errors.len() > 1 {
-            "change these settings:\n  "
-        } else {
-            ""
-        };
-        ensure!(
-            self.errors.is_empty(),
-            "{separator}{}",
-            self.errors.join("\n  ")
-        );
+        let separator = if self.errors.len() > 1 { "change these settings:\n  " } else { "" };
+        ensure!(self.errors.is_empty(), "{separator}{}", self.errors.join("\n  "));
         Ok(self.line)
     }
 
@@ -230,8 +195,8 @@ impl<'c> Translation<'c> {
     /// that runs no node agent.
     fn lower_node_name(&mut self) {
         let arguments = &mut self.line.arguments;
-        let has_node = self.role.flags.find("kubelet-arg").is_some()
-            && !arguments.iter().any(|word| word == "--disable-agent");
+        let has_node =
+            self.role.flags.find("kubelet-arg").is_some() && !arguments.iter().any(|word| word == "--disable-agent");
         for word in arguments {
             if has_node && word.as_encoded_bytes().starts_with(b"--node-name=") {
                 word.make_ascii_lowercase();
@@ -253,23 +218,15 @@ impl<'c> Translation<'c> {
         if value == Some("") && self.may_be_left_empty(name) {
             self.no_effect(origin, "its value is empty");
         } else if let ("disable", Some(items)) = (name, value) {
-            for item in items
-                .split(',')
-                .map(str::trim)
-                .filter(|item| !item.is_empty())
-            {
+            for item in items.split(',').map(str::trim).filter(|item| !item.is_empty()) {
                 let word = &format!("{} {item}", origin.word);
                 self.apply(FLAGS, Origin { word, ..origin }, name, Some(item));
             }
-        } else if let Some((flag, value)) =
-            value.filter(|_| name == "kubelet-arg").and_then(identity)
-        {
+        } else if let Some((flag, value)) = value.filter(|_| name == "kubelet-arg").and_then(identity) {
             self.set(origin, flag, Some(value));
         } else if self.role.flags.find(name).is_some() {
             self.set(origin, name, value);
-        } else if !is_false(value)
-            || matches!(table::effect(FLAGS, name, ""), Some(Effect::Renamed(_)))
-        {
+        } else if !is_false(value) || matches!(table::effect(FLAGS, name, ""), Some(Effect::Renamed(_))) {
             self.apply(FLAGS, origin, name, value);
         }
     }
@@ -300,8 +257,7 @@ impl<'c> Translation<'c> {
                     }
                 }
             }
-            Some(Effect::TokenFile) => match config_files::read(value.unwrap_or_default().as_ref())
-            {
+            Some(Effect::TokenFile) => match config_files::read(value.unwrap_or_default().as_ref()) {
                 Ok(token) => self.set(origin, name.trim_end_matches("-file"), Some(token.trim())),
                 Err(error) => self.errors.push(format!("{origin}: {error}")),
             },
@@ -311,8 +267,7 @@ impl<'c> Translation<'c> {
                 let mut items = value.unwrap_or_default().split(',').map(split);
                 // Alpha versions are off in any case.
                 if items.any(|(api, is_on)| is_false(is_on) && !api.contains("alpha")) {
-                    self.errors
-                        .push(format!("{origin}: {why}; deny an API with RBAC"))
+                    self.errors.push(format!("{origin}: {why}; deny an API with RBAC"))
                 } else {
                     self.no_effect(origin, why)
                 }
@@ -335,9 +290,7 @@ impl<'c> Translation<'c> {
                     self.set(origin, FLAG, Some(&item.to_string()));
                 }
                 Ok(_) => self.no_effect(origin, "feature gates are a setting of masters"),
-                Err(why) if why.is_unsafe_to_ignore() => {
-                    self.errors.push(format!("{origin}: {why}"))
-                }
+                Err(why) if why.is_unsafe_to_ignore() => self.errors.push(format!("{origin}: {why}")),
                 Err(why) => self.no_effect(origin, why),
             }
         }
@@ -358,12 +311,10 @@ impl<'c> Translation<'c> {
             // As with k3s, all machines may share one file and one environment.
             let is_shared = origin.file.is_some() || origin.word.starts_with("K3S_");
             return match (self.role.master_flags.find(name), is_shared) {
-                (Some(_), true) => self.line.notices.push(format!(
-                    "{origin} has no effect: it is a setting of masters"
-                )),
-                (Some(_), false) => self
-                    .errors
-                    .push(format!("{origin}: this is a setting of masters; remove it")),
+                (Some(_), true) => {
+                    self.line.notices.push(format!("{origin} has no effect: it is a setting of masters"))
+                }
+                (Some(_), false) => self.errors.push(format!("{origin}: this is a setting of masters; remove it")),
                 (None, _) => self.errors.push(format!("{origin}: {NO_SUCH_SETTING}")),
             };
         };
@@ -371,9 +322,7 @@ impl<'c> Translation<'c> {
         self.record_source(origin, name);
         let is_switch = flag.takes == Takes::Nothing;
         match value {
-            Some(_) if is_switch && is_false(value) => {
-                self.line.arguments.retain(|earlier| *earlier != bare)
-            }
+            Some(_) if is_switch && is_false(value) => self.line.arguments.retain(|earlier| *earlier != bare),
             Some(value) if !is_switch || boolean(value).is_err() => {
                 self.line.arguments.push(format!("--{name}={value}").into())
             }

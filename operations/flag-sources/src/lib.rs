@@ -12,6 +12,5 @@ pub use flags::{Flag, Flags, Takes, ValueType};
 
 /// Parses a boolean as Go does.
 pub fn boolean(text: &str) -> anyhow::Result<bool> {
-    component_helpers::parse_bool(text)
-        .ok_or_else(|| anyhow::anyhow!("{text:?} is neither true nor false"))
+    component_helpers::parse_bool(text).ok_or_else(|| anyhow::anyhow!("{text:?} is neither true nor false"))
 }

@@ -14,23 +14,14 @@ pub struct Component {
 }
 
 const fn replaced(name: &'static str, advice: &'static str) -> Component {
-    Component {
-        name,
-        is_replaced: true,
-        advice,
-    }
+    Component { name, is_replaced: true, advice }
 }
 
 const fn lacking(name: &'static str, advice: &'static str) -> Component {
-    Component {
-        name,
-        is_replaced: false,
-        advice,
-    }
+    Component { name, is_replaced: false, advice }
 }
 
-const RETIRED_LATER: &str =
-    "It keeps running. When all nodes run Xebec, `xebec migrate addons` retires it.";
+const RETIRED_LATER: &str = "It keeps running. When all nodes run Xebec, `xebec migrate addons` retires it.";
 
 static COREDNS: Component = replaced("CoreDNS", RETIRED_LATER);
 static KUBE_PROXY: Component = replaced("kube-proxy", RETIRED_LATER);
@@ -42,10 +33,8 @@ static K3S_NETWORK: Component = replaced(
     "flannel and kube-proxy of k3s",
     "End with k3s on each node. Pods of old and new nodes do not reach each other meanwhile.",
 );
-static SERVICE_LB: Component = replaced(
-    "ServiceLB",
-    "Xebec serves LoadBalancer Services without pods. `xebec migrate addons` deletes these.",
-);
+static SERVICE_LB: Component =
+    replaced("ServiceLB", "Xebec serves LoadBalancer Services without pods. `xebec migrate addons` deletes these.");
 static METRICS_SERVER: Component = replaced("metrics-server", RETIRED_LATER);
 static LOCAL_PATH: Component = replaced("local-path", RETIRED_LATER);
 static LOCAL_PATH_DATA: Component = replaced(
@@ -85,37 +74,18 @@ pub fn find(resource: &str, object: &Value) -> Option<(&'static Component, Strin
         ("daemonsets", "kube-system", "kube-proxy") => &KUBE_PROXY,
         ("daemonsets", _, name) if name.starts_with("kube-flannel") => &FLANNEL,
         ("daemonsets", _, name) if name.starts_with("svclb-") => &SERVICE_LB,
-        ("nodes", ..)
-            if has("k3s.io/node-args") && has("flannel.alpha.coreos.com/backend-type") =>
-        {
-            &K3S_NETWORK
-        }
-        ("pods", ..) if is_mirror(object) && object.label("tier") != Some("control-plane") => {
-            &STATIC_PODS
-        }
+        ("nodes", ..) if has("k3s.io/node-args") && has("flannel.alpha.coreos.com/backend-type") => &K3S_NETWORK,
+        ("pods", ..) if is_mirror(object) && object.label("tier") != Some("control-plane") => &STATIC_PODS,
         ("helmcharts.helm.cattle.io", ..) => &HELM_CHARTS,
-        ("persistentvolumes", ..)
-            if MIGRATED_TO_CSI
-                .iter()
-                .any(|source| object.field(&["spec", source]).is_some()) =>
-        {
+        ("persistentvolumes", ..) if MIGRATED_TO_CSI.iter().any(|source| object.field(&["spec", source]).is_some()) => {
             &VOLUMES
         }
-        ("persistentvolumes", ..)
-            if object
-                .annotation("pv.kubernetes.io/provisioned-by")?
-                .contains("local-path") =>
-        {
-            let path = ["hostPath", "local"]
-                .map(|source| object.text(&["spec", source, "path"]))
-                .concat();
+        ("persistentvolumes", ..) if object.annotation("pv.kubernetes.io/provisioned-by")?.contains("local-path") => {
+            let path = ["hostPath", "local"].map(|source| object.text(&["spec", source, "path"])).concat();
             return Some((&LOCAL_PATH_DATA, path.rsplit_once('/')?.0.to_owned()));
         }
         _ => return None,
     };
     let name = format!("{}/{}", object.namespace(), object.name());
-    Some((
-        component,
-        format!("{} {}", object.kind(), name.trim_start_matches('/')),
-    ))
+    Some((component, format!("{} {}", object.kind(), name.trim_start_matches('/'))))
 }

@@ -39,9 +39,7 @@ const HELM_MANAGER: &str = "helmcharts.cattle.io/managed-by";
 pub enum ConvertError {
     #[error(transparent)]
     Encryption(#[from] EncryptionError),
-    #[error(
-        "it is neither protobuf nor JSON: if the old cluster stores CBOR, turn that off and rewrite the objects"
-    )]
+    #[error("it is neither protobuf nor JSON: if the old cluster stores CBOR, turn that off and rewrite the objects")]
     Encoding,
     #[error("it is stored as {0}")]
     Version(String),
@@ -73,10 +71,7 @@ impl Converter {
     pub fn new(prefix: &str, encryption: EncryptionConfig) -> Self {
         let table = KindTable::all();
         let kinds = table.iter().filter_map(|kind| {
-            let below = kind
-                .storage_prefix
-                .as_ref()?
-                .get(STORAGE_ROOT.len() + 1..)?;
+            let below = kind.storage_prefix.as_ref()?.get(STORAGE_ROOT.len() + 1..)?;
             Some((below.to_owned(), kind.clone()))
         });
         Self {
@@ -93,19 +88,12 @@ impl Converter {
     }
 
     /// Returns the key and the plain value for Xebec's store, or `None` if the entry is left out or is returned later by [`Self::finish`].
-    pub fn convert(
-        &mut self,
-        key: &[u8],
-        value: &[u8],
-    ) -> Result<Option<(Bytes, Bytes)>, ConvertError> {
+    pub fn convert(&mut self, key: &[u8], value: &[u8]) -> Result<Option<(Bytes, Bytes)>, ConvertError> {
         let text = String::from_utf8_lossy(key);
         let Some(path) = text.strip_prefix(&self.prefix) else {
             if !INTERNAL_OUTSIDE.iter().any(|start| text.starts_with(start)) {
                 let top = segments(&text, 1 + usize::from(text.starts_with('/')));
-                count(
-                    &mut self.survey.unsupported,
-                    &format!("keys that begin with {top:?}"),
-                );
+                count(&mut self.survey.unsupported, &format!("keys that begin with {top:?}"));
             }
             return Ok(None);
         };
@@ -119,9 +107,7 @@ impl Converter {
             _ if INTERNAL.contains(&first) => {
                 // A range that cannot be read is asked for later.
                 let plain = self.encryption.decrypt(key, value).unwrap_or_default();
-                self.survey
-                    .sources
-                    .note_range(path, plain.as_deref().unwrap_or(value));
+                self.survey.sources.note_range(path, plain.as_deref().unwrap_or(value));
                 return Ok(None);
             }
             (Some(kind), _) => kind.plural.to_string(),
@@ -139,10 +125,7 @@ impl Converter {
         let key = Bytes::from(format!("{STORAGE_ROOT}/{path}"));
         let object = match kind.as_ref().map(|kind| versions::built_in(kind, value)) {
             Some(Err(ConvertError::Version(version))) => {
-                count(
-                    &mut self.survey.unsupported,
-                    &format!("{resource} that are stored as {version}"),
-                );
+                count(&mut self.survey.unsupported, &format!("{resource} that are stored as {version}"));
                 return Ok(None);
             }
             Some(object) => object?,
@@ -154,9 +137,7 @@ impl Converter {
         if let Some(kind) = kind {
             self.survey.note_kind(&kind);
         }
-        Ok(self
-            .admit(&resource, &key, object)
-            .map(|value| (key, value)))
+        Ok(self.admit(&resource, &key, object).map(|value| (key, value)))
     }
 
     fn admit(&mut self, resource: &str, key: &Bytes, mut object: Value) -> Option<Bytes> {
@@ -167,27 +148,18 @@ impl Converter {
         match resource {
             "services" => self.allocations.extend(api_server::allocations_of(&object)),
             "daemonsets" => {
-                let label = |name: &str| {
-                    object
-                        .label(&format!("svccontroller.k3s.cattle.io/{name}"))
-                        .map(str::to_owned)
-                };
-                self.served_by_k3s
-                    .extend(label("svcnamespace").zip(label("svcname")));
+                let label =
+                    |name: &str| object.label(&format!("svccontroller.k3s.cattle.io/{name}")).map(str::to_owned);
+                self.served_by_k3s.extend(label("svcnamespace").zip(label("svcname")));
             }
-            "helmcharts.helm.cattle.io"
-                if object.annotation(HELM_MANAGER) == Some("helm-controller") =>
-            {
+            "helmcharts.helm.cattle.io" if object.annotation(HELM_MANAGER) == Some("helm-controller") => {
                 object.set(&["metadata", "annotations", HELM_MANAGER], "xebec");
             }
             "ipaddresses" => drop(self.addresses.insert(key.clone())),
             _ => {}
         }
         if remove_finalizers(&mut object, &K3S_FINALIZERS) {
-            count(
-                &mut self.survey.left_out,
-                &format!("finalizers of k3s on {resource}"),
-            );
+            count(&mut self.survey.left_out, &format!("finalizers of k3s on {resource}"));
         }
         self.survey.note(resource, &object);
         if resource == "services" && object.text(&["spec", "type"]) == "LoadBalancer" {
@@ -201,12 +173,9 @@ impl Converter {
     /// the name of the category of such an object, or `None` for any other object.
     fn obsolete(&self, resource: &str, object: &Value) -> Option<&'static str> {
         match resource {
-            "leases" => object
-                .label("apiserver.kubernetes.io/identity")
-                .map(|_| "Leases of the old API servers"),
+            "leases" => object.label("apiserver.kubernetes.io/identity").map(|_| "Leases of the old API servers"),
             "apiservices" => {
-                let is_local =
-                    object.label("kube-aggregator.kubernetes.io/automanaged") == Some("onstart");
+                let is_local = object.label("kube-aggregator.kubernetes.io/automanaged") == Some("onstart");
                 let served = self.table.versions(object.text(&["spec", "group"]));
                 let is_gone = is_local && !served.contains(&object.text(&["spec", "version"]));
                 is_gone.then_some("APIServices of alpha and beta versions")
@@ -218,21 +187,14 @@ impl Converter {
     /// Ends the conversion. Returns the remaining keys and values to store, which are the allocations of Service addresses and ports, and
     /// the LoadBalancer Services. Also returns the counts and findings about the source cluster.
     pub fn finish(mut self) -> (BTreeMap<Bytes, Bytes>, Survey) {
-        self.allocations
-            .retain(|key, _| !self.addresses.contains(key));
+        self.allocations.retain(|key, _| !self.addresses.contains(key));
         for (key, mut service) in self.load_balancers {
             let name = (service.namespace().to_owned(), service.name().to_owned());
             // Xebec leaves a Service that has addresses to whoever gave them.
             if self.served_by_k3s.contains(&name) {
                 service.remove_field(&["status", "loadBalancer", "ingress"]);
-                remove_finalizers(
-                    &mut service,
-                    &["service.kubernetes.io/load-balancer-cleanup"],
-                );
-                count(
-                    &mut self.survey.left_out,
-                    "addresses of ServiceLB, which Xebec gives again",
-                );
+                remove_finalizers(&mut service, &["service.kubernetes.io/load-balancer-cleanup"]);
+                count(&mut self.survey.left_out, "addresses of ServiceLB, which Xebec gives again");
             }
             self.allocations.insert(key, encode(&service));
         }
@@ -261,7 +223,5 @@ fn remove_finalizers(object: &mut Value, names: &[&str]) -> bool {
 
 /// Returns the first `number` slash-separated segments of a key.
 fn segments(key: &str, number: usize) -> &str {
-    key.match_indices('/')
-        .nth(number - 1)
-        .map_or(key, |(at, _)| &key[..at])
+    key.match_indices('/').nth(number - 1).map_or(key, |(at, _)| &key[..at])
 }

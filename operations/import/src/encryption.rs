@@ -17,11 +17,7 @@ use salsa20::cipher::{KeyIvInit, StreamCipher};
 /// and the data that follows the prefix `k8s:enc:PROVIDER:v1:KEY:`.
 type Decrypt = fn(&[u8], &[u8], &[u8]) -> Option<Vec<u8>>;
 
-const PROVIDERS: [(&str, Decrypt); 3] = [
-    ("aescbc", aes_cbc),
-    ("aesgcm", aes_gcm),
-    ("secretbox", secretbox),
-];
+const PROVIDERS: [(&str, Decrypt); 3] = [("aescbc", aes_cbc), ("aesgcm", aes_gcm), ("secretbox", secretbox)];
 
 /// The reason why the old cluster's `EncryptionConfiguration` cannot be read, or a value from its datastore cannot be decrypted.
 #[derive(Debug, thiserror::Error)]
@@ -41,9 +37,7 @@ pub enum EncryptionError {
         "it is encrypted with the {0} key {1:?}: pass the API server's file that has this key as --encryption-provider-config"
     )]
     UnknownKey(String, String),
-    #[error(
-        "the {0} key {1:?} does not decrypt it: pass this cluster's --encryption-provider-config"
-    )]
+    #[error("the {0} key {1:?} does not decrypt it: pass this cluster's --encryption-provider-config")]
     WrongKey(String, String),
 }
 
@@ -60,8 +54,7 @@ pub struct EncryptionConfig(Vec<Key>);
 
 impl EncryptionConfig {
     pub fn parse(text: &str) -> Result<Self, EncryptionError> {
-        let (config, _) =
-            api_server::parse_yaml(text.as_bytes()).map_err(|_| EncryptionError::Syntax)?;
+        let (config, _) = api_server::parse_yaml(text.as_bytes()).map_err(|_| EncryptionError::Syntax)?;
         if !config.kind().starts_with("EncryptionConfig") {
             return Err(EncryptionError::Syntax);
         }
@@ -71,18 +64,11 @@ impl EncryptionConfig {
             for (provider, decrypt) in PROVIDERS {
                 for key in entry.list(&[provider, "keys"]) {
                     let name = key.text(&["name"]).to_owned();
-                    let secret = STANDARD
-                        .decode(key.text(&["secret"]).trim())
-                        .unwrap_or_default();
+                    let secret = STANDARD.decode(key.text(&["secret"]).trim()).unwrap_or_default();
                     if !matches!(secret.len(), 16 | 24 | 32) {
                         return Err(EncryptionError::Secret(provider, name));
                     }
-                    keys.push(Key {
-                        provider,
-                        name,
-                        secret,
-                        decrypt,
-                    });
+                    keys.push(Key { provider, name, secret, decrypt });
                 }
             }
         }
@@ -90,11 +76,7 @@ impl EncryptionConfig {
     }
 
     /// Decrypts the value that is stored under the key `stored_at`. Returns `None` if the value is not encrypted.
-    pub(crate) fn decrypt(
-        &self,
-        stored_at: &[u8],
-        value: &[u8],
-    ) -> Result<Option<Vec<u8>>, EncryptionError> {
+    pub(crate) fn decrypt(&self, stored_at: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, EncryptionError> {
         let Some(value) = value.strip_prefix(b"k8s:enc:") else {
             return Ok(None);
         };
@@ -110,8 +92,7 @@ impl EncryptionConfig {
             }
         }
         let mut parts = value.split(|byte| *byte == b':');
-        let mut part =
-            |skip| String::from_utf8_lossy(parts.nth(skip).unwrap_or_default()).into_owned();
+        let mut part = |skip| String::from_utf8_lossy(parts.nth(skip).unwrap_or_default()).into_owned();
         let (provider, name) = (part(0), part(1));
         Err(if is_known {
             EncryptionError::WrongKey(provider, name)
@@ -129,15 +110,10 @@ fn aes_cbc(secret: &[u8], _: &[u8], data: &[u8]) -> Option<Vec<u8>> {
         24 => &cipher::AES_192,
         _ => &cipher::AES_256,
     };
-    let key =
-        PaddedBlockDecryptingKey::cbc_pkcs7(UnboundCipherKey::new(algorithm, secret).ok()?).ok()?;
-    let (iv, data) = data
-        .split_first_chunk::<16>()
-        .filter(|(_, data)| !data.is_empty())?;
+    let key = PaddedBlockDecryptingKey::cbc_pkcs7(UnboundCipherKey::new(algorithm, secret).ok()?).ok()?;
+    let (iv, data) = data.split_first_chunk::<16>().filter(|(_, data)| !data.is_empty())?;
     let mut data = data.to_vec();
-    let plain = key
-        .decrypt(&mut data, DecryptionContext::Iv128(iv.into()))
-        .ok()?;
+    let plain = key.decrypt(&mut data, DecryptionContext::Iv128(iv.into())).ok()?;
     // Nothing authenticates it, and one in 256 wrong keys leaves a valid padding.
     (is_protobuf(plain) || plain.starts_with(b"{\"")).then(|| plain.to_vec())
 }
@@ -161,12 +137,8 @@ fn secretbox(secret: &[u8], _: &[u8], data: &[u8]) -> Option<Vec<u8>> {
     let (nonce, data) = data.split_at_checked(24)?;
     let (tag, data) = data.split_at_checked(16)?;
     let mut plain = [&[0; 32], data].concat();
-    XSalsa20::new_from_slices(secret, nonce)
-        .ok()?
-        .apply_keystream(&mut plain);
-    let computed = Poly1305::new_from_slice(&plain[..32])
-        .ok()?
-        .compute_unpadded(data);
+    XSalsa20::new_from_slices(secret, nonce).ok()?.apply_keystream(&mut plain);
+    let computed = Poly1305::new_from_slice(&plain[..32]).ok()?.compute_unpadded(data);
     verify_slices_are_equal(&computed, tag).ok()?;
     Some(plain.split_off(32))
 }

@@ -6,21 +6,16 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 use url::Url;
 
-const LATEST: &str =
-    "FROM kine WHERE id IN (SELECT MAX(id) FROM kine GROUP BY name) AND deleted = 0";
+const LATEST: &str = "FROM kine WHERE id IN (SELECT MAX(id) FROM kine GROUP BY name) AND deleted = 0";
 
 /// The reason why a kine SQLite database file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum KineError {
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    #[error(
-        "it is an SQLite file without the table `kine`: k3s' is /var/lib/rancher/k3s/server/db/state.db"
-    )]
+    #[error("it is an SQLite file without the table `kine`: k3s' is /var/lib/rancher/k3s/server/db/state.db")]
     Foreign,
-    #[error(
-        "it is cut off or damaged ({0}): stop k3s, and copy it again together with its -wal file"
-    )]
+    #[error("it is cut off or damaged ({0}): stop k3s, and copy it again together with its -wal file")]
     Damaged(String),
     #[error("{0}: stop k3s, and try again")]
     Sqlite(rusqlite::Error),
@@ -63,10 +58,7 @@ impl Kine {
     }
 
     /// Calls `visit` with each key in k3s' SQLite datastore that is not deleted, and with its latest value.
-    pub fn read<E: From<KineError>>(
-        &self,
-        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
-    ) -> Result<(), E> {
+    pub fn read<E: From<KineError>>(&self, mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>) -> Result<(), E> {
         let query = format!("SELECT CAST(name AS BLOB), CAST(IFNULL(value, '') AS BLOB) {LATEST}");
         let mut statement = self.connection.prepare(&query).map_err(KineError::from)?;
         let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)));
@@ -125,17 +117,12 @@ mod tests {
             }
             let files = || names.map(|name| fs::read(copy.path().join(name)).ok());
             let (before, mut found) = (files(), BTreeMap::new());
-            let read = Kine::open(&copy.path().join("db"))
-                .unwrap()
-                .read(|key, value| {
-                    found.insert(key.to_vec(), value.to_vec());
-                    Ok::<_, KineError>(())
-                });
+            let read = Kine::open(&copy.path().join("db")).unwrap().read(|key, value| {
+                found.insert(key.to_vec(), value.to_vec());
+                Ok::<_, KineError>(())
+            });
             read.unwrap();
-            assert_eq!(
-                (found.len(), &found[&b"/a"[..]][..]),
-                (2, expect.as_bytes())
-            );
+            assert_eq!((found.len(), &found[&b"/a"[..]][..]), (2, expect.as_bytes()));
             assert!(files() == before, "{copied} files");
         }
         let whole = fs::read(live.path().join("db")).unwrap();

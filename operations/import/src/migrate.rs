@@ -56,10 +56,7 @@ pub struct MachineState {
 
 /// Reads the old installation, and plans the migration of `part` of it to Xebec: the control plane or the node.
 pub fn plan(part: Part, join: Option<&str>, token: Option<&str>, own: OwnFlags) -> Result<Plan> {
-    ensure!(
-        machine::is_root(),
-        "reading the old installation needs root: use sudo"
-    );
+    ensure!(machine::is_root(), "reading the old installation needs root: use sudo");
     let mut plan = survey(part, own)?;
     ensure!(
         part == Part::Node || plan.service == Service::SERVER,
@@ -67,9 +64,7 @@ pub fn plan(part: Part, join: Option<&str>, token: Option<&str>, own: OwnFlags) 
     );
     keep_installed_settings(&mut plan)?;
     for (name, value) in [("join", join), ("token", token)] {
-        plan.settings
-            .flags
-            .extend(value.map(|value| Setting::new(name, value)));
+        plan.settings.flags.extend(value.map(|value| Setting::new(name, value)));
     }
     Ok(plan)
 }
@@ -79,11 +74,10 @@ fn survey(part: Part, own: OwnFlags) -> Result<Plan> {
     for name in ["k3s", "k3s-agent", "k3s-node", "kubelet"] {
         units.extend(Unit::read(name)?);
     }
-    let unit = units
-        .iter()
-        .find(|unit| unit.is_enabled())
-        .or(units.first());
-    let unit = unit.context("this machine has no systemd unit of k3s or of the kubelet; give their settings to `xebec install` instead")?;
+    let unit = units.iter().find(|unit| unit.is_enabled()).or(units.first());
+    let unit = unit.context(
+        "this machine has no systemd unit of k3s or of the kubelet; give their settings to `xebec install` instead",
+    )?;
     match unit.name {
         "kubelet" => kubeadm::plan(unit, part, own),
         _ => k3s::plan(unit, part, own),
@@ -95,13 +89,8 @@ fn keep_installed_settings(plan: &mut Plan) -> Result<()> {
     let file = plan.service.config_file();
     if file.exists() {
         let installed = Configuration::WithDropIns(&file).entries(&plan.role().flags)?;
-        plan.settings
-            .flags
-            .retain(|flag| !installed.contains_key(&flag.name));
-        plan.note(format!(
-            "the settings that {} has already stay as they are",
-            file.display()
-        ));
+        plan.settings.flags.retain(|flag| !installed.contains_key(&flag.name));
+        plan.note(format!("the settings that {} has already stay as they are", file.display()));
     } else if plan.part == Part::ControlPlane {
         plan.settings.flags.push(Setting::switch("disable-agent"));
     }
@@ -127,8 +116,7 @@ impl Plan {
     /// Completes the migration plan. It applies the flags that the operator gave in `overrides`. If the machine's `state` shows that the
     /// operator must do something else first, such as run `xebec import`, it adds that as a precondition.
     pub fn complete(&mut self, overrides: &[String], state: MachineState) {
-        self.preconditions
-            .extend(precondition(self.part, state).map(str::to_owned));
+        self.preconditions.extend(precondition(self.part, state).map(str::to_owned));
         for (name, value) in unit::flags(overrides) {
             self.set(&name, &value);
         }
@@ -173,9 +161,7 @@ fn precondition(part: Part, state: MachineState) -> Option<&'static str> {
         Part::ControlPlane if !state.has_master => {
             Some("run `xebec import` on the first master; give further masters --join and --token")
         }
-        _ if !state.has_token => {
-            Some("pass --token, which `xebec token create` prints on a master")
-        }
+        _ if !state.has_token => Some("pass --token, which `xebec token create` prints on a master"),
         _ => None,
     }
 }
@@ -191,16 +177,8 @@ mod tests {
             (Part::ControlPlane, "master begun", None),
             (Part::ControlPlane, "master url", Some("pass --token")),
             (Part::ControlPlane, "master url token", None),
-            (
-                Part::Node,
-                "master begun",
-                Some("run `xebec migrate control-plane"),
-            ),
-            (
-                Part::Node,
-                "master installed",
-                Some("run `xebec migrate control-plane"),
-            ),
+            (Part::Node, "master begun", Some("run `xebec migrate control-plane")),
+            (Part::Node, "master installed", Some("run `xebec migrate control-plane")),
             (Part::Node, "master installed begun", None),
             (Part::Node, "url", Some("pass --token")),
             (Part::Node, "url token", None),

@@ -49,11 +49,7 @@ impl Report<'_> {
             }
         }
         let sources = &self.survey.sources;
-        flags.extend(
-            sources
-                .disables("local-storage")
-                .then(|| "--disable=local-storage".into()),
-        );
+        flags.extend(sources.disables("local-storage").then(|| "--disable=local-storage".into()));
         if self.credentials.is_k3s && !sources.disables("servicelb") {
             flags.push(format!("--allowed-unsafe-sysctls={K3S_SYSCTLS}"));
         }
@@ -61,15 +57,8 @@ impl Report<'_> {
     }
 
     fn node_flags(&self) -> Vec<String> {
-        let nodes = self
-            .survey
-            .sources
-            .node_flags
-            .iter()
-            .filter(|(_, names)| !names.is_empty());
-        nodes
-            .map(|(node, names)| format!("{node}: {}", joined(names).replace(',', ", ")))
-            .collect()
+        let nodes = self.survey.sources.node_flags.iter().filter(|(_, names)| !names.is_empty());
+        nodes.map(|(node, names)| format!("{node}: {}", joined(names).replace(',', ", "))).collect()
     }
 
     fn components(&self, is_replaced: bool) -> Vec<String> {
@@ -77,15 +66,8 @@ impl Report<'_> {
         let all = all.filter(|(component, _)| component.is_replaced == is_replaced);
         let lines = all.map(|(component, places)| {
             let mut shown: Vec<_> = places.iter().take(EXAMPLES).cloned().collect();
-            shown.extend(
-                (places.len() > EXAMPLES).then(|| format!("{} more", places.len() - EXAMPLES)),
-            );
-            format!(
-                "{}: {}\n    {}",
-                component.name,
-                shown.join(", "),
-                component.advice
-            )
+            shown.extend((places.len() > EXAMPLES).then(|| format!("{} more", places.len() - EXAMPLES)));
+            format!("{}: {}\n    {}", component.name, shown.join(", "), component.advice)
         });
         lines.collect()
     }
@@ -103,9 +85,7 @@ impl Report<'_> {
         }
         if !self.survey.no_longer_encrypted.is_empty() {
             let resources = joined(&self.survey.no_longer_encrypted);
-            lines.push(format!(
-                "Xebec encrypts only Secrets at rest, not {resources}."
-            ));
+            lines.push(format!("Xebec encrypts only Secrets at rest, not {resources}."));
         }
         if let dropped @ 1.. = self.credentials.dropped_keys {
             lines.push(format!(
@@ -123,10 +103,7 @@ impl Report<'_> {
 }
 
 fn counted(counts: &Counts) -> Vec<String> {
-    counts
-        .iter()
-        .map(|(what, count)| format!("{count:>7}  {what}"))
-        .collect()
+    counts.iter().map(|(what, count)| format!("{count:>7}  {what}")).collect()
 }
 
 impl Display for Report<'_> {
@@ -143,10 +120,7 @@ impl Display for Report<'_> {
                 "Settings that `xebec migrate` translates on each machine, with its registries and manifests",
                 self.node_flags(),
             ),
-            (
-                "Flags for each master that you set up without `xebec migrate`",
-                self.server_flags(),
-            ),
+            ("Flags for each master that you set up without `xebec migrate`", self.server_flags()),
         ];
         for (title, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
             writeln!(f, "{title}:\n  {}\n", lines.join("\n  "))?;

@@ -14,11 +14,7 @@ pub enum SettingsError {
     #[error(transparent)]
     Invalid(#[from] Invalid),
     #[error("{what} is outside of {ranges}: pass the old cluster's range as --{flag}")]
-    Outside {
-        what: String,
-        ranges: String,
-        flag: &'static str,
-    },
+    Outside { what: String, ranges: String, flag: &'static str },
 }
 
 /// The hints about the imported cluster's settings that were found in its objects, such as kubeadm's configuration and the flags of its
@@ -81,9 +77,7 @@ impl Sources {
         match (path, range.filter(|range| !range.is_empty())) {
             ("ranges/serviceips", range) => self.service_ranges[0] = range,
             ("ranges/secondaryserviceips", range) => self.service_ranges[1] = range,
-            ("ranges/servicenodeports", Some(range)) => {
-                set(&mut self.in_effect, "service-node-port-range", &range)
-            }
+            ("ranges/servicenodeports", Some(range)) => set(&mut self.in_effect, "service-node-port-range", &range),
             _ => {}
         }
     }
@@ -91,34 +85,25 @@ impl Sources {
     pub fn note(&mut self, resource: &str, object: &Value) {
         let spec = |field| texts(object.list(&["spec", field]));
         match (resource, object.namespace(), object.name()) {
-            ("servicecidrs", _, "kubernetes") => {
-                set(&mut self.in_effect, "service-cidr", &joined(spec("cidrs")))
+            ("servicecidrs", _, "kubernetes") => set(&mut self.in_effect, "service-cidr", &joined(spec("cidrs"))),
+            ("services", "kube-system", "kube-dns") => {
+                set(&mut self.in_effect, "cluster-dns", &joined(spec("clusterIPs")))
             }
-            ("services", "kube-system", "kube-dns") => set(
-                &mut self.in_effect,
-                "cluster-dns",
-                &joined(spec("clusterIPs")),
-            ),
             ("services", "default", "kubernetes") => {
                 self.api_address = object.text(&["spec", "clusterIP"]).parse().ok()
             }
             ("configmaps", "kube-system", "kubeadm-config") => {
                 let text = object.text(&["data", "ClusterConfiguration"]);
                 let (config, _) = api_server::parse_yaml(text.as_bytes()).unwrap_or_default();
-                for (flag, field) in [
-                    ("cluster-cidr", "podSubnet"),
-                    ("service-cidr", "serviceSubnet"),
-                    ("cluster-domain", "dnsDomain"),
-                ] {
+                for (flag, field) in
+                    [("cluster-cidr", "podSubnet"), ("service-cidr", "serviceSubnet"), ("cluster-domain", "dnsDomain")]
+                {
                     set(&mut self.kubeadm, flag, config.text(&["networking", field]));
                 }
             }
             ("pods", "kube-system", _)
                 if is_mirror(object)
-                    && matches!(
-                        object.label("component"),
-                        Some("kube-apiserver" | "kube-controller-manager")
-                    ) =>
+                    && matches!(object.label("component"), Some("kube-apiserver" | "kube-controller-manager")) =>
             {
                 for container in object.list(&["spec", "containers"]) {
                     self.note_flags(container.list(&["command"]));
@@ -126,14 +111,10 @@ impl Sources {
                 }
             }
             ("nodes", ..) => {
-                self.pod_cidrs
-                    .extend(spec("podCIDRs").filter_map(|cidr| cidr.parse::<IpNet>().ok()));
-                let line = object
-                    .annotation("k3s.io/node-args")
-                    .and_then(|json| parse_stored(json.as_bytes()));
+                self.pod_cidrs.extend(spec("podCIDRs").filter_map(|cidr| cidr.parse::<IpNet>().ok()));
+                let line = object.annotation("k3s.io/node-args").and_then(|json| parse_stored(json.as_bytes()));
                 if let Some(Value::Array(line)) = &line {
-                    self.node_flags
-                        .insert(object.name().to_owned(), flag_names(line));
+                    self.node_flags.insert(object.name().to_owned(), flag_names(line));
                 }
                 if let Some(Value::Array(line)) = line.filter(|line| line[0] == "server") {
                     self.note_flags(&line);
@@ -150,46 +131,26 @@ impl Sources {
             let Some(flag) = word.strip_prefix("--") else {
                 continue;
             };
-            let apart = || {
-                (
-                    flag,
-                    words
-                        .next_if(|next| !next.starts_with("--"))
-                        .unwrap_or("true"),
-                )
-            };
+            let apart = || (flag, words.next_if(|next| !next.starts_with("--")).unwrap_or("true"));
             let (flag, value) = match flag.split_once('=').unwrap_or_else(apart) {
                 ("kube-apiserver-arg", inner) => inner.split_once('=').unwrap_or((inner, "true")),
                 own => own,
             };
             let held = flags.entry(flag.trim_start_matches('-').to_owned());
-            held.and_modify(|held| *held = format!("{held},{value}"))
-                .or_insert_with(|| value.to_owned());
+            held.and_modify(|held| *held = format!("{held},{value}")).or_insert_with(|| value.to_owned());
         }
         self.flags.extend(flags);
     }
 
     pub fn settings(&self, is_k3s: bool, given: &Values) -> Result<ClusterSettings, SettingsError> {
         let mut values = self.kubeadm.clone();
-        for flag in [
-            "cluster-cidr",
-            "service-cidr",
-            "cluster-dns",
-            "cluster-domain",
-        ] {
+        for flag in ["cluster-cidr", "service-cidr", "cluster-dns", "cluster-domain"] {
             set(&mut values, flag, self.flag(flag));
         }
-        set(
-            &mut values,
-            "service-cidr",
-            &joined(self.service_ranges.iter().flatten()),
-        );
+        set(&mut values, "service-cidr", &joined(self.service_ranges.iter().flatten()));
         for cidr in &self.pod_cidrs {
             let family = if cidr.addr().is_ipv4() { 4 } else { 6 };
-            values.insert(
-                format!("node-cidr-mask-size-ipv{family}"),
-                cidr.prefix_len().to_string(),
-            );
+            values.insert(format!("node-cidr-mask-size-ipv{family}"), cidr.prefix_len().to_string());
         }
         values.extend(self.in_effect.clone());
         values.extend(self.network(is_k3s));
@@ -199,37 +160,21 @@ impl Sources {
             if ranges.iter().any(|range| range.contains(used)) {
                 Ok(())
             } else {
-                Err(SettingsError::Outside {
-                    what: format!("{what} {used}"),
-                    ranges: joined(ranges),
-                    flag,
-                })
+                Err(SettingsError::Outside { what: format!("{what} {used}"), ranges: joined(ranges), flag })
             }
         };
         for cidr in &self.pod_cidrs {
-            inside(
-                "cluster-cidr",
-                &settings.cluster_cidrs,
-                "a Node's podCIDR",
-                cidr,
-            )?;
+            inside("cluster-cidr", &settings.cluster_cidrs, "a Node's podCIDR", cidr)?;
         }
         if let Some(address) = self.api_address {
-            inside(
-                "service-cidr",
-                &settings.service_cidrs,
-                "the Service `kubernetes` at",
-                &address.into(),
-            )?;
+            inside("service-cidr", &settings.service_cidrs, "the Service `kubernetes` at", &address.into())?;
         }
         Ok(settings)
     }
 
     /// Whether k3s' `--disable` names this component.
     pub fn disables(&self, component: &str) -> bool {
-        self.flag("disable")
-            .split(',')
-            .any(|name| name.trim() == component)
+        self.flag("disable").split(',').any(|name| name.trim() == component)
     }
 
     fn flag(&self, name: &str) -> &str {
@@ -247,10 +192,7 @@ impl Sources {
         };
         set(&mut values, "network-backend", backend);
         for flag in ["disable-kube-proxy", "disable-network-policy"] {
-            values.insert(
-                flag.into(),
-                (!is_k3s || self.flag(flag) == "true").to_string(),
-            );
+            values.insert(flag.into(), (!is_k3s || self.flag(flag) == "true").to_string());
         }
         if !is_k3s || self.disables("servicelb") {
             set(&mut values, "disable", "servicelb");

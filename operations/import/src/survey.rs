@@ -32,9 +32,7 @@ pub enum SurveyError {
         newest = KubernetesVersion::NEWEST
     )]
     Newer { minor: u32 },
-    #[error(
-        "the CA in --pki-dir is another cluster's: it is not in the ConfigMap kube-system/kube-root-ca.crt"
-    )]
+    #[error("the CA in --pki-dir is another cluster's: it is not in the ConfigMap kube-system/kube-root-ca.crt")]
     OtherCa,
     #[error(transparent)]
     Settings(#[from] SettingsError),
@@ -73,25 +71,15 @@ impl Survey {
                 self.root_ca = Some(object.text(&["data", "ca.crt"]).to_owned());
             }
             ("configmaps", "kube-system", "kubeadm-config") => {
-                self.note_version(
-                    object.text(&["data", "ClusterConfiguration"]),
-                    "kubernetesVersion: v1.",
-                );
+                self.note_version(object.text(&["data", "ClusterConfiguration"]), "kubernetesVersion: v1.");
             }
             ("storageclasses", _, name) => {
                 self.has_local_class |= name == "local";
-                let marks = [
-                    "storageclass.kubernetes.io/is-default-class",
-                    "storageclass.beta.kubernetes.io/is-default-class",
-                ];
-                self.has_default_class |= marks
-                    .iter()
-                    .any(|mark| object.annotation(mark) == Some("true"));
+                let marks =
+                    ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+                self.has_default_class |= marks.iter().any(|mark| object.annotation(mark) == Some("true"));
             }
-            ("nodes", ..) => self.note_version(
-                object.text(&["status", "nodeInfo", "kubeletVersion"]),
-                "v1.",
-            ),
+            ("nodes", ..) => self.note_version(object.text(&["status", "nodeInfo", "kubeletVersion"]), "v1."),
             ("pods", "kube-system", _) => {
                 for container in object.list(&["spec", "containers"]) {
                     self.note_version(container.text(&["image"]), "kube-apiserver:v1.");
@@ -110,9 +98,7 @@ impl Survey {
     }
 
     fn note_version(&mut self, text: &str, before_minor: &str) {
-        let minor = text
-            .split_once(before_minor)
-            .and_then(|(_, rest)| rest.split('.').next()?.parse().ok());
+        let minor = text.split_once(before_minor).and_then(|(_, rest)| rest.split('.').next()?.parse().ok());
         self.minor = self.minor.max(minor.unwrap_or(0));
     }
 
@@ -120,8 +106,7 @@ impl Survey {
     /// no default class. Without it, Xebec's first start would create `local` as the default class, and claims without a class would no
     /// longer bind to the volumes that were prepared for them.
     pub fn local_class(&self) -> Option<(Bytes, Bytes)> {
-        if self.has_default_class || self.has_local_class || self.sources.disables("local-storage")
-        {
+        if self.has_default_class || self.has_local_class || self.sources.disables("local-storage") {
             return None;
         }
         let class = json!({
@@ -133,10 +118,7 @@ impl Survey {
             "allowVolumeExpansion": true,
             "volumeBindingMode": "WaitForFirstConsumer",
         });
-        Some((
-            format!("{STORAGE_ROOT}/storageclasses/local").into(),
-            class.to_string().into(),
-        ))
+        Some((format!("{STORAGE_ROOT}/storageclasses/local").into(), class.to_string().into()))
     }
 
     /// Returns whether the cluster that is being imported has something that Xebec does not support.
@@ -145,26 +127,15 @@ impl Survey {
     }
 
     /// Determines the settings of the new cluster. The values in `given` take precedence.
-    pub fn conclude(
-        &self,
-        credentials: &Credentials,
-        given: &Values,
-    ) -> Result<ClusterSettings, SurveyError> {
+    pub fn conclude(&self, credentials: &Credentials, given: &Values) -> Result<ClusterSettings, SurveyError> {
         if !self.has_kube_system {
             return Err(SurveyError::NoCluster);
         }
         let minor = self.minor.max(KubernetesVersion::OLDEST.minor());
         let version = KubernetesVersion::from_minor(minor).ok_or(SurveyError::Newer { minor })?;
-        if self
-            .root_ca
-            .as_ref()
-            .is_some_and(|trusted| !credentials.is_trusted_by(trusted))
-        {
+        if self.root_ca.as_ref().is_some_and(|trusted| !credentials.is_trusted_by(trusted)) {
             return Err(SurveyError::OtherCa);
         }
-        Ok(ClusterSettings {
-            kubernetes_version: version,
-            ..self.sources.settings(credentials.is_k3s, given)?
-        })
+        Ok(ClusterSettings { kubernetes_version: version, ..self.sources.settings(credentials.is_k3s, given)? })
     }
 }

@@ -28,56 +28,14 @@ fn protobuf(api_version: &str, kind: &str) -> Vec<u8> {
 #[test]
 fn import_converts_an_object_stored_in_an_older_api_version_or_reports_that_it_cannot() {
     for (resource, group, kind, stored, expect) in [
-        (
-            "endpointslices",
-            "discovery.k8s.io",
-            "EndpointSlice",
-            "v1beta1",
-            Some("v1"),
-        ),
-        (
-            "mutatingadmissionpolicies",
-            "admissionregistration.k8s.io",
-            "MutatingAdmissionPolicy",
-            "v1beta1",
-            Some("v1"),
-        ),
-        (
-            "ipaddresses",
-            "networking.k8s.io",
-            "IPAddress",
-            "v1beta1",
-            Some("v1"),
-        ),
-        (
-            "horizontalpodautoscalers",
-            "autoscaling",
-            "HorizontalPodAutoscaler",
-            "v1",
-            Some("v2"),
-        ),
-        (
-            "resourceclaims",
-            "resource.k8s.io",
-            "ResourceClaim",
-            "v1beta2",
-            Some("v1"),
-        ),
-        (
-            "resourceclaims",
-            "resource.k8s.io",
-            "ResourceClaim",
-            "v1beta1",
-            None,
-        ),
+        ("endpointslices", "discovery.k8s.io", "EndpointSlice", "v1beta1", Some("v1")),
+        ("mutatingadmissionpolicies", "admissionregistration.k8s.io", "MutatingAdmissionPolicy", "v1beta1", Some("v1")),
+        ("ipaddresses", "networking.k8s.io", "IPAddress", "v1beta1", Some("v1")),
+        ("horizontalpodautoscalers", "autoscaling", "HorizontalPodAutoscaler", "v1", Some("v2")),
+        ("resourceclaims", "resource.k8s.io", "ResourceClaim", "v1beta2", Some("v1")),
+        ("resourceclaims", "resource.k8s.io", "ResourceClaim", "v1beta1", None),
         ("ingress", "networking.k8s.io", "Ingress", "v1beta1", None),
-        (
-            "podgroups",
-            "scheduling.k8s.io",
-            "PodGroup",
-            "v1alpha2",
-            None,
-        ),
+        ("podgroups", "scheduling.k8s.io", "PodGroup", "v1alpha2", None),
     ] {
         let stored = format!("{group}/{stored}");
         let json = json!({"apiVersion": stored, "kind": kind, "metadata": {"name": "a"}});
@@ -138,25 +96,13 @@ fn import_clears_load_balancer_addresses_only_of_services_that_k3s_servicelb_ser
     for name in ["a", "b"] {
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"namespace": "n", "name": name},
             "spec": {"type": "LoadBalancer"}, "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}});
-        convert(
-            &mut converter,
-            &format!("services/specs/n/{name}"),
-            service.to_string(),
-        );
+        convert(&mut converter, &format!("services/specs/n/{name}"), service.to_string());
     }
     let labels = json!({"svccontroller.k3s.cattle.io/svcnamespace": "n", "svccontroller.k3s.cattle.io/svcname": "a"});
     let set = json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "svclb-a", "labels": labels}});
-    convert(
-        &mut converter,
-        "daemonsets/kube-system/svclb-a",
-        set.to_string(),
-    );
+    convert(&mut converter, "daemonsets/kube-system/svclb-a", set.to_string());
     let services = converter.finish().0.into_values();
-    assert!(
-        services
-            .map(|json| String::from_utf8_lossy(&json).contains("192.0.2.1"))
-            .eq([false, true])
-    );
+    assert!(services.map(|json| String::from_utf8_lossy(&json).contains("192.0.2.1")).eq([false, true]));
 }
 
 #[test]

@@ -8,8 +8,8 @@
 mod endpoint_slice;
 
 use api_machinery::{
-    Form, Kind, ObjectExt, ObjectMutExt, ProtobufError, Schema, apply_defaults, decode,
-    decode_protobuf, is_protobuf, parse_stored,
+    Form, Kind, ObjectExt, ObjectMutExt, ProtobufError, Schema, apply_defaults, decode, decode_protobuf, is_protobuf,
+    parse_stored,
 };
 use features::KubernetesVersion;
 use prost::Message;
@@ -62,9 +62,7 @@ pub fn built_in(kind: &Kind, stored: &[u8]) -> Result<Value, ConvertError> {
     let (mut object, written_as) = if is_protobuf(stored) {
         from_protobuf(stored, &v1)?
     } else {
-        let object = parse_stored(stored)
-            .filter(Value::is_object)
-            .ok_or(ConvertError::Encoding)?;
+        let object = parse_stored(stored).filter(Value::is_object).ok_or(ConvertError::Encoding)?;
         let api_version = object.api_version().to_owned();
         (object, api_version)
     };
@@ -102,9 +100,7 @@ fn from_protobuf(stored: &[u8], v1: &str) -> Result<(Value, String), ConvertErro
             if api_version != BETA_CRD && reads_as_v1(&api_version, &kind) =>
         {
             let mut bytes = match api_version.as_str() {
-                endpoint_slice::BETA => {
-                    endpoint_slice::renumbered(stored).ok_or(ConvertError::Encoding)?
-                }
+                endpoint_slice::BETA => endpoint_slice::renumbered(stored).ok_or(ConvertError::Encoding)?,
                 _ => stored.to_vec(),
             };
             // Field 1 of the envelope's field 1 is the apiVersion, and in protobuf the last occurrence counts.
@@ -129,24 +125,15 @@ fn crd_to_v1(crd: &mut Value) {
     };
     spec.set_default(&["preserveUnknownFields"], true);
     if let Some(name) = spec.remove_field(&["version"]) {
-        spec.set_default(
-            &["versions"],
-            json!([{"name": name, "served": true, "storage": true}]),
-        );
+        spec.set_default(&["versions"], json!([{"name": name, "served": true, "storage": true}]));
     }
-    for (from, to) in [
-        ("webhookClientConfig", "clientConfig"),
-        ("conversionReviewVersions", "conversionReviewVersions"),
-    ] {
+    for (from, to) in
+        [("webhookClientConfig", "clientConfig"), ("conversionReviewVersions", "conversionReviewVersions")]
+    {
         rename(spec, &["conversion", from], &["conversion", "webhook", to]);
     }
     rename(spec, &["validation"], &["schema"]);
-    let common = [
-        "schema",
-        "subresources",
-        "additionalPrinterColumns",
-        "selectableFields",
-    ];
+    let common = ["schema", "subresources", "additionalPrinterColumns", "selectableFields"];
     let common = common.map(|field| Some((field, spec.remove_field(&[field])?)));
     for version in items(spec, "versions") {
         for (field, value) in common.iter().flatten() {
@@ -159,11 +146,7 @@ fn crd_to_v1(crd: &mut Value) {
 }
 
 fn items<'a>(object: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut Value> {
-    object
-        .get_mut(field)
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
+    object.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten()
 }
 
 /// Converts a PodDisruptionBudget's selector from `v1beta1` to `v1`. An empty selector selects no pods in `v1beta1`, but all pods in `v1`.

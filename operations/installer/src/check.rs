@@ -105,8 +105,7 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
     found.push(("network", network::check(&options).await));
     let role = &options.role;
     if let Some(url) = role.master.as_deref() {
-        let master =
-            master::check(url, role.has_begun() || role.pre_shared_token().is_some()).await;
+        let master = master::check(url, role.has_begun() || role.pre_shared_token().is_some()).await;
         let can_join = !role.has_begun() && !master.iter().any(|failure| failure.is_fatal);
         found.push(("master", master));
         if let Some(token) = role.token.as_deref().filter(|_| can_join) {
@@ -126,10 +125,7 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
         }
     }
     if let Some(weakness) = role.pre_shared_token().and_then(|token| token.weakness()) {
-        found.push((
-            "token",
-            vec![PreflightFailure::warning(weakness, WEAKNESS_FIX)],
-        ));
+        found.push(("token", vec![PreflightFailure::warning(weakness, WEAKNESS_FIX)]));
     }
     let mut errors = Vec::new();
     for (name, mut lacks) in found.into_iter().filter(|(name, _)| counts(name)) {
@@ -140,22 +136,12 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
             println!("ok       {name}");
         }
         errors.extend(lacks.iter().any(|lack| lack.is_fatal).then_some(name));
-        for PreflightFailure {
-            is_fatal,
-            what,
-            fix,
-            ..
-        } in lacks
-        {
+        for PreflightFailure { is_fatal, what, fix, .. } in lacks {
             let level = if is_fatal { "ERROR" } else { "warning" };
             println!("{level:8} {name}: {what}\n         fix: {fix}");
         }
     }
-    ensure!(
-        errors.is_empty(),
-        "this machine is not ready: {}",
-        errors.join(", ")
-    );
+    ensure!(errors.is_empty(), "this machine is not ready: {}", errors.join(", "));
     Ok(())
 }
 
@@ -170,29 +156,21 @@ fn excuse_missing_permission(failure: &mut PreflightFailure) {
 fn flags(options: &Options) -> Vec<PreflightFailure> {
     let peer_port = options.peer_address().map_or(0, |peer| peer.port());
     let master = options.master.as_ref();
-    let of_master =
-        master.and_then(|master| masters::preflight::check_start(master, peer_port).err());
+    let of_master = master.and_then(|master| masters::preflight::check_start(master, peer_port).err());
     let errors = options.flag_error.iter().chain(&of_master);
     errors
-        .map(|error| {
-            PreflightFailure::fatal(describe(error), "correct the flags").caused_by(error.as_ref())
-        })
+        .map(|error| PreflightFailure::fatal(describe(error), "correct the flags").caused_by(error.as_ref()))
         .collect()
 }
 
 fn programs(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
     role.node.as_ref().map_or_else(Vec::new, |node| {
-        node::check_programs(
-            node.kubelet.container_runtime_endpoint.is_none(),
-            node.proxy_mode == ProxyMode::Iptables,
-        )
+        node::check_programs(node.kubelet.container_runtime_endpoint.is_none(), node.proxy_mode == ProxyMode::Iptables)
     })
 }
 
 fn kernel(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
-    role.node
-        .as_ref()
-        .map_or_else(Vec::new, |_| node::check_kernel())
+    role.node.as_ref().map_or_else(Vec::new, |_| node::check_kernel())
 }
 
 /// Checks that the node's name is valid, since a Node whose name the API rejects would never register.
@@ -218,9 +196,7 @@ fn node_name(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
 
 fn kubelet(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
     let warnings = role.node.iter().flat_map(|node| node.kubelet.warnings());
-    Vec::from_iter(
-        warnings.map(|what| PreflightFailure::warning(what, "change or remove that setting")),
-    )
+    Vec::from_iter(warnings.map(|what| PreflightFailure::warning(what, "change or remove that setting")))
 }
 
 fn resources(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
@@ -231,19 +207,15 @@ fn resources(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
 
 fn registries(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
     let kubelet = role.node.as_ref().map(|node| &node.kubelet);
-    let Some(kubelet) = kubelet.filter(|kubelet| kubelet.container_runtime_endpoint.is_none())
-    else {
+    let Some(kubelet) = kubelet.filter(|kubelet| kubelet.container_runtime_endpoint.is_none()) else {
         return Vec::new();
     };
     let found = node::check_registries(kubelet.runtime.private_registry.as_deref());
-    let errors = found.errors.into_iter().map(|what| PreflightFailure {
-        kind: found.read_error,
-        ..PreflightFailure::fatal(what, "correct the file")
-    });
-    let warnings = found
-        .warnings
+    let errors = found
+        .errors
         .into_iter()
-        .map(|what| PreflightFailure::warning(what, "correct or remove that key"));
+        .map(|what| PreflightFailure { kind: found.read_error, ..PreflightFailure::fatal(what, "correct the file") });
+    let warnings = found.warnings.into_iter().map(|what| PreflightFailure::warning(what, "correct or remove that key"));
     errors.chain(warnings).collect()
 }
 
@@ -260,17 +232,12 @@ fn address(options: &Options) -> Vec<PreflightFailure> {
         _ => ("--advertise-address", options.advertise_address),
     };
     if let Some(error) = &options.address_error {
-        return vec![
-            PreflightFailure::fatal(describe(error), "correct the flag").caused_by(error.as_ref()),
-        ];
+        return vec![PreflightFailure::fatal(describe(error), "correct the flag").caused_by(error.as_ref())];
     }
     if given.is_some() || options.address_search.find().is_some() {
         return Vec::new();
     }
-    vec![PreflightFailure::fatal(
-        "there is neither a default route nor exactly one address",
-        format!("add {flag} IP"),
-    )]
+    vec![PreflightFailure::fatal("there is neither a default route nor exactly one address", format!("add {flag} IP"))]
 }
 
 fn disk(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
@@ -278,11 +245,7 @@ fn disk(Options { role, .. }: &Options) -> Vec<PreflightFailure> {
     let disk = folders.find_map(|folder| DiskSpace::of(folder).ok());
     let free = disk.map(|disk| disk.bytes.available);
     Vec::from_iter(free.filter(|free| *free < MIN_FREE_BYTES).map(|free| {
-        let what = format!(
-            "{} has only {} MiB free",
-            role.data_dir.display(),
-            free >> 20
-        );
+        let what = format!("{} has only {} MiB free", role.data_dir.display(), free >> 20);
         PreflightFailure::warning(what, "free up space, or add --data-dir DIR")
     }))
 }
@@ -295,11 +258,7 @@ mod tests {
 
     #[test]
     fn only_preflight_failures_caused_by_a_missing_permission_are_made_non_fatal() {
-        for (errno, is_fatal) in [
-            (Errno::EACCES, false),
-            (Errno::EPERM, false),
-            (Errno::ENOENT, true),
-        ] {
+        for (errno, is_fatal) in [(Errno::EACCES, false), (Errno::EPERM, false), (Errno::ENOENT, true)] {
             let error = anyhow::Error::from(std::io::Error::from(errno));
             let error = error.context("cannot read the file \"permission denied\"");
             let failure = PreflightFailure::fatal(describe(&error), "correct the flag");

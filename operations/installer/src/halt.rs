@@ -6,10 +6,7 @@ use anyhow::{Context, Result, ensure};
 use masters::data_dir;
 
 pub async fn run(data_dir: &Path, purge: bool) -> Result<()> {
-    ensure!(
-        machine::is_root(),
-        "stopping containers needs root: use sudo"
-    );
+    ensure!(machine::is_root(), "stopping containers needs root: use sudo");
     if !data_dir.exists() {
         return Ok(());
     }

@@ -50,22 +50,15 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     refuse_what_cannot_be(&args)?;
     let token = role.token.as_deref();
     Token::from_flag(token).context("--token")?;
-    preflight()
-        .await
-        .context("nothing was installed (use --skip-checks to continue anyway)")?;
+    preflight().await.context("nothing was installed (use --skip-checks to continue anyway)")?;
     let program = install_binary(service)?;
     let mut changed = !service.init().pid().is_some_and(|pid| {
         // The kernel adds "(deleted)" once the file was replaced.
         fs::read_link(format!("/proc/{pid}/exe"))
             .is_ok_and(|runs| fs::canonicalize(program).is_ok_and(|file| file == runs))
     });
-    let local_storage = role
-        .node
-        .as_ref()
-        .and_then(|n| n.kubelet.local_storage_path.as_deref());
-    changed |= service
-        .init()
-        .install(program, &role.data_dir, local_storage)?;
+    let local_storage = role.node.as_ref().and_then(|n| n.kubelet.local_storage_path.as_deref());
+    changed |= service.init().install(program, &role.data_dir, local_storage)?;
     if let Some(settings) = &args.settings {
         install_config(service, &config_file::render(service.role, settings))?;
         changed = true;
@@ -81,11 +74,7 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
         provide_images(&role.data_dir)?;
     }
     service.init().enable()?;
-    println!(
-        "{} is installed; its configuration is {}.",
-        service.name(),
-        service.config_file().display()
-    );
+    println!("{} is installed; its configuration is {}.", service.name(), service.config_file().display());
     if args.no_start {
         return Ok(());
     }
@@ -170,16 +159,10 @@ fn refuse_what_cannot_be(args: &Options) -> Result<()> {
         service.role
     );
     if let Some(other) = Service::configured().find(|other| *other != service) {
-        bail!(
-            "{} is installed here: remove it first with `xebec uninstall --purge`",
-            other.name()
-        );
+        bail!("{} is installed here: remove it first with `xebec uninstall --purge`", other.name());
     }
 
-    ensure!(
-        !args.cluster_reset,
-        "--cluster-reset runs once: use `xebec cluster reset`"
-    );
+    ensure!(!args.cluster_reset, "--cluster-reset runs once: use `xebec cluster reset`");
     match DataDisk::new(service, Some(&service.config_file()), &role.data_dir).check() {
         Err(Missing::Data { .. }) if role.token.is_some() && role.master.is_some() => {}
         Err(missing) => bail!("{missing}: {}", missing.fix()),
@@ -230,29 +213,17 @@ fn set_token(service: Service, token: Option<&str>) -> Result<()> {
 
 /// Quotes a value so that both systemd's `EnvironmentFile` and a shell read it correctly.
 fn quoted(value: &str) -> String {
-    if value
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || ":._-".contains(c))
-    {
+    if value.chars().all(|c| c.is_ascii_alphanumeric() || ":._-".contains(c)) {
         return value.to_owned();
     }
-    let escaped = ['\\', '"', '$', '`']
-        .iter()
-        .fold(value.to_owned(), |text, c| {
-            text.replace(*c, &format!("\\{c}"))
-        });
+    let escaped = ['\\', '"', '$', '`'].iter().fold(value.to_owned(), |text, c| text.replace(*c, &format!("\\{c}")));
     format!("\"{escaped}\"")
 }
 
 fn provide_images(data_dir: &Path) -> Result<()> {
     let images = data_dir.join("agent/images");
     atomic_file::private_folder(&images)?;
-    for archive in IMAGES
-        .into_iter()
-        .flat_map(fs::read_dir)
-        .flatten()
-        .flatten()
-    {
+    for archive in IMAGES.into_iter().flat_map(fs::read_dir).flatten().flatten() {
         let link = images.join(archive.file_name());
         if link.symlink_metadata().is_err() {
             std::os::unix::fs::symlink(archive.path(), link)?;
@@ -270,11 +241,7 @@ struct Progress {
 
 impl Progress {
     fn new(data_dir: &Path) -> Self {
-        Self {
-            cluster: ClusterAccess::at(data_dir),
-            next: Instant::now() + PROGRESS_PERIOD,
-            shown: BTreeSet::new(),
-        }
+        Self { cluster: ClusterAccess::at(data_dir), next: Instant::now() + PROGRESS_PERIOD, shown: BTreeSet::new() }
     }
 
     async fn show(&mut self) {
@@ -310,30 +277,20 @@ pub async fn start(service: Service) -> Result<()> {
         Ok(false) => "has exited",
         Err(_) => "is still starting",
     };
-    bail!(
-        "{name} {what}. Its log ({}) ends with:\n{}",
-        init.log_hint(),
-        service.log()
-    )
+    bail!("{name} {what}. Its log ({}) ends with:\n{}", init.log_hint(), service.log())
 }
 
 /// Waits until this master's Node is Ready, if it has one.
 async fn wait_for_own_node(args: &Options, cluster: &ClusterAccess) -> Result<()> {
     if args.role.node.is_some() {
-        let name = args
-            .role
-            .node_name
-            .clone()
-            .map_or_else(machine::node_name, Ok)?;
+        let name = args.role.node_name.clone().map_or_else(machine::node_name, Ok)?;
         let client = cluster.client().await?;
         println!("The API is ready; waiting for the node {name}.");
         let mut progress = Progress::new(&args.role.data_dir);
         poll::until(START_TIMEOUT, async || {
             progress.show().await;
             let nodes = status::nodes(&client).await?;
-            let own = nodes
-                .iter()
-                .find(|node| node.metadata.name.as_ref() == Some(&name));
+            let own = nodes.iter().find(|node| node.metadata.name.as_ref() == Some(&name));
             ensure!(
                 own.is_some_and(corev1_helpers::is_node_ready),
                 "the node {name} is not Ready: `xebec status` shows why"

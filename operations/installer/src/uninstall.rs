@@ -36,9 +36,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
     }
     init.uninstall()?;
     halt::run(&data_dir, purge).await?;
-    let mut files = Vec::from(
-        [PACKAGED, LOCAL, OPT].map(|program| PathBuf::from(format!("{program}.previous"))),
-    );
+    let mut files = Vec::from([PACKAGED, LOCAL, OPT].map(|program| PathBuf::from(format!("{program}.previous"))));
     if purge {
         kubeconfig::root::remove(&ClusterAccess::at(&data_dir).path())?;
         files.extend([
@@ -52,10 +50,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
             OPT.into(),
         ]);
     }
-    files
-        .iter()
-        .filter(|file| !service::is_read_only(file))
-        .try_for_each(|file| atomic_file::remove(file))?;
+    files.iter().filter(|file| !service::is_read_only(file)).try_for_each(|file| atomic_file::remove(file))?;
     if purge {
         // Only empty ones go.
         let _ = [Path::new(CONFIG_DIR), &data_dir].map(std::fs::remove_dir);
@@ -63,9 +58,7 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
             Service::WITNESS => "xebec member remove",
             _ => "kubectl delete node",
         };
-        println!(
-            "{name} and its data were removed. If the cluster still exists, run: {forget} NAME"
-        );
+        println!("{name} and its data were removed. If the cluster still exists, run: {forget} NAME");
     } else {
         println!(
             "{name} and its pods are stopped. {CONFIG_DIR} and {} are kept: `xebec install {}` reuses them, `xebec uninstall \
@@ -83,26 +76,15 @@ async fn leave_cluster(data_dir: &Path) -> Result<()> {
     let client = cluster.client().await?;
     let masters = poll::until(Duration::ZERO, async || member::list(&client).await).await?;
     let own = &masters.own.id;
-    if masters
-        .members
-        .iter()
-        .all(|master| master.id == *own || !master.votes || master.witness)
-    {
+    if masters.members.iter().all(|master| master.id == *own || !master.votes || master.witness) {
         return Ok(());
     }
     // This one ends when it is removed, so another one is asked.
     let mut others = masters.members.iter().filter(|master| master.id != *own);
     let other = others.find_map(|master| master.api_url.as_deref());
-    let other = cluster
-        .client_of(other.context("no other master is running")?)
-        .await?;
+    let other = cluster.client_of(other.context("no other master is running")?).await?;
     poll::until(LEAVE_TIMEOUT, async || {
-        if member::list(&other)
-            .await?
-            .members
-            .iter()
-            .any(|master| master.id == *own)
-        {
+        if member::list(&other).await?.members.iter().any(|master| master.id == *own) {
             member::remove(&other, own).await?;
         }
         Ok(())

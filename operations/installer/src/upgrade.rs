@@ -58,28 +58,13 @@ pub async fn run(args: Options) -> Result<()> {
         cluster.are_healthy(|_| true).await.map(|()| cluster)
     });
     let cluster = cluster.await.context(UNCHANGED)?;
-    let machines = cluster
-        .machines
-        .iter()
-        .filter(|machine| !args.skip.contains(&machine.name));
-    let remotes: Vec<_> = machines
-        .map(|machine| Remote {
-            machine,
-            ssh: &args.ssh,
-        })
-        .collect();
-    let _locked = remotes
-        .first()
-        .context("--skip excludes every machine")?
-        .lock()
-        .await
-        .context(UNCHANGED)?;
+    let machines = cluster.machines.iter().filter(|machine| !args.skip.contains(&machine.name));
+    let remotes: Vec<_> = machines.map(|machine| Remote { machine, ssh: &args.ssh }).collect();
+    let _locked = remotes.first().context("--skip excludes every machine")?.lock().await.context(UNCHANGED)?;
     let outcome = upgrade(&args, &cluster, &remotes).await;
     // The next run clears what stays.
     let clear = async |remote: Remote<'_>| drop(remote.run(&["clear"]).await);
-    stream::iter(remotes)
-        .for_each_concurrent(AT_ONCE, clear)
-        .await;
+    stream::iter(remotes).for_each_concurrent(AT_ONCE, clear).await;
     outcome
 }
 
@@ -99,10 +84,7 @@ async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> R
     for (done, change) in changes.iter().enumerate() {
         if let Err(failure) = change.carry_out(cluster, args).await {
             let (advice, failure) = (change.advice(&failure), describe(&failure));
-            bail!(
-                "stopped after {done} of {} machines: {failure}\n{advice}",
-                changes.len()
-            );
+            bail!("stopped after {done} of {} machines: {failure}\n{advice}", changes.len());
         }
     }
     println!("Done.");
@@ -110,18 +92,9 @@ async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> R
 }
 
 /// Copies the new version to every machine and validates the whole change, before any machine restarts.
-async fn plan<'a>(
-    args: &Options,
-    cluster: &Cluster,
-    remotes: &[Remote<'a>],
-) -> Result<Vec<Change<'a>>> {
-    let staged = stream::iter(remotes.iter().copied()).map(|remote| async move {
-        anyhow::Ok((
-            remote,
-            remote.running().await?,
-            stage(remote, &args.files).await?,
-        ))
-    });
+async fn plan<'a>(args: &Options, cluster: &Cluster, remotes: &[Remote<'a>]) -> Result<Vec<Change<'a>>> {
+    let staged = stream::iter(remotes.iter().copied())
+        .map(|remote| async move { anyhow::Ok((remote, remote.running().await?, stage(remote, &args.files).await?)) });
     let (mut changes, mut seen) = (Vec::new(), BTreeMap::new());
     for staged in staged.buffered(AT_ONCE).collect::<Vec<_>>().await {
         let (remote, running, to) = staged?;
@@ -130,23 +103,11 @@ async fn plan<'a>(
             bail!("the addresses of {other} and {name} lead to the same machine");
         }
         version::check_step(&running.build.version, &to.version).with_context(|| name.clone())?;
-        changes.push(Change {
-            remote,
-            from: running.build,
-            to,
-        });
+        changes.push(Change { remote, from: running.build, to });
     }
-    let is_one_version = changes
-        .iter()
-        .all(|change| change.to.version == changes[0].to.version);
-    ensure!(
-        args.rollback || is_one_version,
-        "the files contain different versions"
-    );
-    let steps: BTreeSet<_> = changes
-        .iter()
-        .map(|change| (&change.from.version, &change.to.version))
-        .collect();
+    let is_one_version = changes.iter().all(|change| change.to.version == changes[0].to.version);
+    ensure!(args.rollback || is_one_version, "the files contain different versions");
+    let steps: BTreeSet<_> = changes.iter().map(|change| (&change.from.version, &change.to.version)).collect();
     for (from, to) in steps.into_iter().filter(|(from, to)| to < from) {
         let client = cluster.client().await?;
         features::check_kubernetes(&client, to).await?;
@@ -181,11 +142,7 @@ async fn stage(remote: Remote<'_>, files: &[PathBuf]) -> Result<Build> {
 
 async fn prepare_rollback(args: &Options, changes: &[Change<'_>]) -> Result<()> {
     let mut remotes = changes.iter().map(|change| change.remote);
-    if !args.no_snapshot
-        && remotes
-            .clone()
-            .any(|remote| remote.machine.service == Service::SERVER)
-    {
+    if !args.no_snapshot && remotes.clone().any(|remote| remote.machine.service == Service::SERVER) {
         let found = remotes.find_map(|remote| Some((remote, remote.machine.store_url.as_ref()?)));
         let (remote, url) = found.context(
             "a snapshot needs a master with a --store-client-port; use --no-snapshot to continue without one",
@@ -224,10 +181,7 @@ mod tests {
         });
         let build = |text: &str| {
             let (checksum, version) = text.split_once(' ').unwrap();
-            Build {
-                checksum: checksum.into(),
-                version: version.parse().unwrap(),
-            }
+            Build { checksum: checksum.into(), version: version.parse().unwrap() }
         };
         for (from, to, expected) in [
             ("a 0.4.0", "b 0.5.0", "local witness leader node"),
@@ -236,17 +190,12 @@ mod tests {
             ("b 0.5.0", "b 0.5.0", ""),
         ] {
             let changes = machines.iter().map(|machine| Change {
-                remote: Remote {
-                    machine,
-                    ssh: "ssh",
-                },
+                remote: Remote { machine, ssh: "ssh" },
                 from: build(from),
                 to: build(to),
             });
             let changes = in_order(changes.collect());
-            let names = changes
-                .iter()
-                .map(|change| change.remote.machine.name.as_str());
+            let names = changes.iter().map(|change| change.remote.machine.name.as_str());
             assert_eq!(Vec::from_iter(names).join(" "), expected, "{from} to {to}");
         }
     }

@@ -37,7 +37,9 @@ pub async fn wait_for_address(search: &Search, health: &Health) -> IpAddr {
         }
         let family = if search.is_ipv6 { "IPv6" } else { "IPv4" };
         match &search.interface {
-            Some(name) => check.fail(format_args!("waiting for an address: --network-interface {name} has no {family} address")),
+            Some(name) => {
+                check.fail(format_args!("waiting for an address: --network-interface {name} has no {family} address"))
+            }
             None => check.fail(format_args!(
                 "waiting for an address: there is neither a default route nor exactly one address ({family})"
             )),
@@ -52,9 +54,7 @@ pub async fn wait_until_assigned(address: IpAddr, flag: &str, health: &Health) {
     while UdpSocket::bind((address, 0)).is_err_and(|e| e.kind() == ErrorKind::AddrNotAvailable) {
         check.fail_with_fix(
             format_args!("waiting for {address}: no interface of this machine has it"),
-            format_args!(
-                "bring the interface up, or set {flag} to an address that `ip address` shows"
-            ),
+            format_args!("bring the interface up, or set {flag} to an address that `ip address` shows"),
         );
         sleep(POLL).await;
     }
@@ -63,31 +63,19 @@ pub async fn wait_until_assigned(address: IpAddr, flag: &str, health: &Health) {
 
 /// Waits until the machine has lost the address `current`, and returns the new default address. While it still has `current`, changes of
 /// routes, such as a VPN's, are ignored.
-pub async fn address_changed(
-    current: IpAddr,
-    interface: Option<String>,
-    health: &Health,
-) -> IpAddr {
-    let search = Search {
-        is_ipv6: current.is_ipv6(),
-        interface,
-    };
+pub async fn address_changed(current: IpAddr, interface: Option<String>, health: &Health) -> IpAddr {
+    let search = Search { is_ipv6: current.is_ipv6(), interface };
     let (check, mut change) = (check(health), Change::default());
     loop {
         let held = addresses().find(|(_, own)| *own == current);
         let candidate = search.assigned();
         // A link-local address only stands in until DHCP responds.
-        let is_replaced =
-            is_link_local(current) && candidate.as_ref().is_some_and(|c| c.1 != current);
+        let is_replaced = is_link_local(current) && candidate.as_ref().is_some_and(|c| c.1 != current);
         match held {
             Some(_) => check.pass(),
-            None => check.fail(format_args!(
-                "this machine no longer has its address {current}"
-            )),
+            None => check.fail(format_args!("this machine no longer has its address {current}")),
         }
-        let held = held
-            .filter(|_| !is_replaced)
-            .map(|(interface, _)| interface);
+        let held = held.filter(|_| !is_replaced).map(|(interface, _)| interface);
         if let Some(new) = change.observe(held, candidate) {
             tracing::warn!(old = %current, %new, "this machine's address has changed: restarting with the new one");
             return new;
@@ -121,11 +109,8 @@ impl Change {
         let candidate = candidate.filter(|(_, address)| !is_link_local(*address))?;
         let before = before.filter(|(pending, _)| *pending == candidate);
         let polls = before.map_or(0, |(_, polls)| polls) + 1;
-        let needed = if self.interface.as_ref() == Some(&candidate.0) {
-            SAME_INTERFACE_POLLS
-        } else {
-            OTHER_INTERFACE_POLLS
-        };
+        let needed =
+            if self.interface.as_ref() == Some(&candidate.0) { SAME_INTERFACE_POLLS } else { OTHER_INTERFACE_POLLS };
         let address = candidate.1;
         self.pending = Some((candidate, polls));
         (polls >= needed).then_some(address)
@@ -147,9 +132,7 @@ mod tests {
         let at = polls.position(|(_, is_held, default)| {
             let default = default.split_once(' ');
             let default = default.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));
-            change
-                .observe(is_held.then(|| "eth0".into()), default)
-                .is_some()
+            change.observe(is_held.then(|| "eth0".into()), default).is_some()
         });
         at.map(|at| at + 1)
     }

@@ -17,11 +17,7 @@ const POLL: Duration = Duration::from_secs(1);
 pub const VOLUMES: &str = "agent/storage";
 /// The marker files of an unfinished restore, join or rejoin. Such an operation leaves one of these files, and no store, in the data
 /// directory. The next start completes the operation.
-const UNDER_WAY: [&str; 3] = [
-    "server/staging/plan.json",
-    "server/joined.json",
-    "server/rejoin.json",
-];
+const UNDER_WAY: [&str; 3] = ["server/staging/plan.json", "server/joined.json", "server/rejoin.json"];
 
 /// Why a data directory cannot be used yet.
 #[derive(Debug, thiserror::Error)]
@@ -29,11 +25,7 @@ pub enum Missing {
     #[error("{} is a link to {}, which does not exist", link.display(), target.display())]
     LinkTarget { link: PathBuf, target: PathBuf },
     #[error("this machine has run with data in {}, but {} is missing", data_dir.display(), file.display())]
-    Data {
-        data_dir: PathBuf,
-        file: PathBuf,
-        record: PathBuf,
-    },
+    Data { data_dir: PathBuf, file: PathBuf, record: PathBuf },
 }
 
 impl Missing {
@@ -83,11 +75,9 @@ impl DataDisk {
         check_links(&self.file)?;
         self.volumes.as_deref().map_or(Ok(()), check_links)?;
         match &self.record {
-            Some(record) if self.is_recorded(record) && !self.has_data() => Err(Missing::Data {
-                data_dir: self.data_dir.clone(),
-                file: self.file.clone(),
-                record: record.clone(),
-            }),
+            Some(record) if self.is_recorded(record) && !self.has_data() => {
+                Err(Missing::Data { data_dir: self.data_dir.clone(), file: self.file.clone(), record: record.clone() })
+            }
             _ => Ok(()),
         }
     }
@@ -109,10 +99,7 @@ impl DataDisk {
             && let Err(error) = atomic_file::write(record, self.line(), 0o644)
         {
             let error = health::describe(&error);
-            tracing::warn!(
-                error,
-                "an empty data directory would be mistaken for a first start"
-            );
+            tracing::warn!(error, "an empty data directory would be mistaken for a first start");
         }
     }
 
@@ -137,9 +124,7 @@ impl DataDisk {
 pub fn check_links(path: &Path) -> Result<(), Missing> {
     let mut missing = path.ancestors().take_while(|path| !path.exists());
     let dangling = missing.find_map(|link| Some((link.to_owned(), link.read_link().ok()?)));
-    dangling.map_or(Ok(()), |(link, target)| {
-        Err(Missing::LinkTarget { link, target })
-    })
+    dangling.map_or(Ok(()), |(link, target)| Err(Missing::LinkTarget { link, target }))
 }
 
 #[cfg(test)]
@@ -183,10 +168,7 @@ mod tests {
             symlink(&target, &link).unwrap();
             let disk = DataDisk::new(service, None, &root.path().join("data"));
             let said = disk.check().unwrap_err().to_string();
-            assert!(
-                said.starts_with(&format!("{} is a link", link.display())),
-                "{said}"
-            );
+            assert!(said.starts_with(&format!("{} is a link", link.display())), "{said}");
             std::fs::create_dir(target).unwrap();
             disk.check().unwrap();
         }

@@ -30,10 +30,7 @@ impl Search {
     /// Returns the source address that the kernel would use for the default route, and its interface.
     fn default_source(&self) -> Option<Assigned> {
         let (any, anywhere): (IpAddr, IpAddr) = if self.is_ipv6 {
-            (
-                Ipv6Addr::UNSPECIFIED.into(),
-                [0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1].into(),
-            )
+            (Ipv6Addr::UNSPECIFIED.into(), [0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1].into())
         } else {
             (Ipv4Addr::UNSPECIFIED.into(), [203, 0, 113, 1].into())
         };
@@ -45,9 +42,7 @@ impl Search {
 
     fn choose(&self, lasting: &[Assigned], source: Option<Assigned>) -> Option<Assigned> {
         // The kernel picks the pod network's when the real interface has none.
-        let all = lasting
-            .iter()
-            .filter(|(name, _)| !name.starts_with("xebec"));
+        let all = lasting.iter().filter(|(name, _)| !name.starts_with("xebec"));
         let all = all.filter(|(_, address)| address.is_ipv6() == self.is_ipv6);
         let interface = self.interface.as_ref().or(source.as_ref().map(|s| &s.0));
         let Some(interface) = interface else {
@@ -131,14 +126,9 @@ mod tests {
             (None, Some(("xebec0", "fd42::1")), None),
             (None, None, None),
         ] {
-            let search = Search {
-                is_ipv6: true,
-                interface: interface.map(str::to_owned),
-            };
+            let search = Search { is_ipv6: true, interface: interface.map(str::to_owned) };
             let source = source.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));
-            let found = search
-                .choose(&lasting, source)
-                .map(|(_, ip)| ip.to_string());
+            let found = search.choose(&lasting, source).map(|(_, ip)| ip.to_string());
             assert_eq!(found.as_deref(), expected, "{interface:?}");
         }
     }

@@ -33,12 +33,7 @@ pub struct Report {
 }
 
 /// Serves the health report on the abstract socket until the returned handle is dropped.
-pub fn serve(
-    data_dir: &Path,
-    name: &str,
-    master: Option<Health>,
-    node: Option<Health>,
-) -> AbortOnDropHandle<()> {
+pub fn serve(data_dir: &Path, name: &str, master: Option<Health>, node: Option<Health>) -> AbortOnDropHandle<()> {
     let (data_dir, name) = (data_dir.to_owned(), name.to_owned());
     AbortOnDropHandle::new(tokio::spawn(async move {
         let report = || Report {
@@ -70,10 +65,7 @@ pub async fn ask(data_dir: &Path) -> Option<Report> {
     timeout(TIMEOUT, read).await.ok()?
 }
 
-async fn accept(
-    data_dir: &Path,
-    report: &(impl Fn() -> Report + Sync),
-) -> io::Result<std::convert::Infallible> {
+async fn accept(data_dir: &Path, report: &(impl Fn() -> Report + Sync)) -> io::Result<std::convert::Infallible> {
     let address = SocketAddr::from_abstract_name(socket_name(data_dir))?;
     let listener = net::UnixListener::bind_addr(&address)?;
     listener.set_nonblocking(true)?;

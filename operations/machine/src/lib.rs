@@ -19,8 +19,7 @@ pub use detect::{Search, has_only_ipv6, second_address};
 
 /// Returns the host name in lower case, as node names require.
 pub fn node_name() -> Result<String> {
-    let name =
-        std::fs::read_to_string("/proc/sys/kernel/hostname").context("cannot read the hostname")?;
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").context("cannot read the hostname")?;
     Ok(name.trim().to_lowercase())
 }
 
@@ -45,16 +44,10 @@ pub fn fixed_address(given: Option<IpAddr>, bound: IpAddr) -> Option<IpAddr> {
 
 /// Runs one of the machine's programs, and returns its output.
 pub fn output(program: &str, arguments: &[&str]) -> Result<String> {
-    let path =
-        node::find_program(program).with_context(|| format!("{program} is not installed"))?;
+    let path = node::find_program(program).with_context(|| format!("{program} is not installed"))?;
     let ran = std::process::Command::new(path).args(arguments).output()?;
     let said = String::from_utf8_lossy(&ran.stderr);
-    ensure!(
-        ran.status.success(),
-        "{program} {}: {}",
-        arguments.join(" "),
-        said.trim()
-    );
+    ensure!(ran.status.success(), "{program} {}: {}", arguments.join(" "), said.trim());
     Ok(String::from_utf8_lossy(&ran.stdout).trim().to_owned())
 }
 

@@ -22,10 +22,7 @@ pub struct StopSignals {
 impl StopSignals {
     pub fn install() -> Result<Self> {
         let install = |kind| signal(kind).context("cannot install a signal handler");
-        Ok(Self {
-            terminate: install(SignalKind::terminate())?,
-            interrupt: install(SignalKind::interrupt())?,
-        })
+        Ok(Self { terminate: install(SignalKind::terminate())?, interrupt: install(SignalKind::interrupt())? })
     }
 
     /// Waits for the next SIGTERM or SIGINT.
@@ -41,10 +38,7 @@ impl StopSignals {
 /// cannot use many files.
 pub fn raise_file_limit() {
     let now = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: now.maximum,
-        ..now
-    };
+    let raised = Rlimit { current: now.maximum, ..now };
     // Allowed to everyone. If it fails, connections wait earlier.
     let _ = setrlimit(Resource::Nofile, raised);
 }

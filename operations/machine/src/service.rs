@@ -42,8 +42,7 @@ pub trait InitSystem: Send + Sync {
     fn is_booted(&self) -> bool;
     /// Writes the service's definition, and returns whether it has changed. The definition must make the service wait until the disks of
     /// `data_dir` and `local_storage` are mounted.
-    fn install(&self, program: &str, data_dir: &Path, local_storage: Option<&Path>)
-    -> Result<bool>;
+    fn install(&self, program: &str, data_dir: &Path, local_storage: Option<&Path>) -> Result<bool>;
     fn enable(&self) -> Result<()>;
     /// Stops and disables the service, and removes its definition.
     fn uninstall(&self) -> Result<()>;
@@ -70,25 +69,17 @@ pub struct Service {
 }
 
 impl Service {
-    pub const SERVER: Self = Self {
-        role: "server",
-        unit: include_str!("../../../packaging/systemd/xebec-server.service"),
-    };
-    pub const AGENT: Self = Self {
-        role: "agent",
-        unit: include_str!("../../../packaging/systemd/xebec-agent.service"),
-    };
-    pub const WITNESS: Self = Self {
-        role: "witness",
-        unit: include_str!("../../../packaging/systemd/xebec-witness.service"),
-    };
+    pub const SERVER: Self =
+        Self { role: "server", unit: include_str!("../../../packaging/systemd/xebec-server.service") };
+    pub const AGENT: Self =
+        Self { role: "agent", unit: include_str!("../../../packaging/systemd/xebec-agent.service") };
+    pub const WITNESS: Self =
+        Self { role: "witness", unit: include_str!("../../../packaging/systemd/xebec-witness.service") };
     pub const ALL: [Self; 3] = [Self::SERVER, Self::AGENT, Self::WITNESS];
 
     /// Returns the services that this machine is configured for.
     pub fn configured() -> impl Iterator<Item = Self> {
-        Self::ALL
-            .into_iter()
-            .filter(|service| service.config_file().exists())
+        Self::ALL.into_iter().filter(|service| service.config_file().exists())
     }
 
     pub fn name(self) -> String {
@@ -116,13 +107,8 @@ impl Service {
 
     /// Returns the data directory that the service's configuration sets.
     pub fn data_dir(self) -> Result<PathBuf> {
-        let flag = Flag {
-            name: "data-dir".into(),
-            value_type: ValueType::Text,
-            ..Flag::default()
-        };
-        let settings =
-            Configuration::WithDropIns(&self.config_file()).entries(&Flags(vec![flag]))?;
+        let flag = Flag { name: "data-dir".into(), value_type: ValueType::Text, ..Flag::default() };
+        let settings = Configuration::WithDropIns(&self.config_file()).entries(&Flags(vec![flag]))?;
         let named = settings.get("data-dir").and_then(|(_, dir)| dir.as_str());
         // A service runs in the root directory.
         Ok(Path::new("/").join(named.unwrap_or(DATA_DIR)))

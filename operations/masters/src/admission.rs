@@ -49,10 +49,7 @@ pub(crate) async fn dry_run_master(
 }
 
 /// Checks whether this witness could join the cluster, without adding it. Fails with the error that the real join would give.
-pub(crate) async fn dry_run_witness(
-    store: &Store,
-    witness: &witness::JoinRequest,
-) -> Result<(), Status> {
+pub(crate) async fn dry_run_witness(store: &Store, witness: &witness::JoinRequest) -> Result<(), Status> {
     let members = store.members(true).await.map_err(status)?;
     let url = peer_url(witness.address.ip(), witness.address.port());
     admit(store, &members, &witness.name, &url, true).await?;
@@ -69,13 +66,8 @@ pub(crate) async fn admit(
     is_witness: bool,
 ) -> Result<Admission, Status> {
     let own = store.status().member_id;
-    if members
-        .iter()
-        .any(|member| member.id == own && member.peer_urls.is_empty())
-    {
-        return Err(refused(
-            "this master accepts no peers: it runs with --store-peer-port 0",
-        ));
+    if members.iter().any(|member| member.id == own && member.peer_urls.is_empty()) {
+        return Err(refused("this master accepts no peers: it runs with --store-peer-port 0"));
     }
     let at_url = |member: &&Member| member.peer_urls.iter().any(|its| its == url);
     let held = members.iter().find(at_url);

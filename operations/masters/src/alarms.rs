@@ -36,8 +36,7 @@ fn is_obsolete(kind: AlarmKind, owner: Owner, has_space: bool) -> bool {
 /// The requirement is capped at a fifth of the quota. A larger share might never become free, because a compaction merges all of the
 /// store's files only while more than four fifths of the quota are used.
 fn has_space(used_bytes: u64, quota_bytes: u64) -> bool {
-    quota_bytes == 0
-        || used_bytes + LARGE_OBJECT_BYTES.clamp(quota_bytes / 10, quota_bytes / 5) < quota_bytes
+    quota_bytes == 0 || used_bytes + LARGE_OBJECT_BYTES.clamp(quota_bytes / 10, quota_bytes / 5) < quota_bytes
 }
 
 /// Periodically clears the store's obsolete alarms, until the future is dropped.
@@ -67,15 +66,12 @@ pub async fn clear_obsolete(store: &Store, quota_bytes: u64) {
             Some(member) if crate::member::runs(member).await => Owner::Responding,
             Some(_) => Owner::Down,
         };
-        let has_space =
-            has_space(status.db_size_in_use, quota_bytes) && !store.disk_status().is_low;
+        let has_space = has_space(status.db_size_in_use, quota_bytes) && !store.disk_status().is_low;
         if is_obsolete(kind, owner, has_space) {
             match store.alarm_deactivate(member_id, kind).await {
-                Ok(_) => tracing::info!(
-                    ?kind,
-                    member = format!("{member_id:x}"),
-                    "cleared an alarm whose cause is gone"
-                ),
+                Ok(_) => {
+                    tracing::info!(?kind, member = format!("{member_id:x}"), "cleared an alarm whose cause is gone")
+                }
                 Err(error) => tracing::debug!(%error, "failed to clear an alarm; retrying"),
             }
         }

@@ -29,10 +29,7 @@ pub struct Master {
 impl Master {
     fn check_flags(&self, vip: IpAddr) -> Result<()> {
         let own = self.advertised;
-        ensure!(
-            vip != own,
-            "--api-vip: {vip} is this master's own address: choose an unused address of its subnet"
-        );
+        ensure!(vip != own, "--api-vip: {vip} is this master's own address: choose an unused address of its subnet");
         ensure!(
             vip.is_ipv4() == own.is_ipv4(),
             "--api-vip: {vip} is not of the address family of this master's address {own}"
@@ -47,9 +44,7 @@ impl Master {
 
     fn check_link(&self, vip: IpAddr) -> Result<()> {
         let usable = VirtualIp::check(vip, self.interface.as_deref());
-        usable.context(
-            "--api-vip needs an unused address in a subnet of this master, or --network-interface",
-        )
+        usable.context("--api-vip needs an unused address in a subnet of this master, or --network-interface")
     }
 }
 
@@ -109,13 +104,7 @@ pub fn start(
     pki: Pki,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
-    let holder = Arc::new(Holder {
-        master,
-        store,
-        pki,
-        check: health.check("api-vip", FIX),
-        stop: stop.clone(),
-    });
+    let holder = Arc::new(Holder { master, store, pki, check: health.check("api-vip", FIX), stop: stop.clone() });
     let task = health.check("api-vip-task", api_server::TASK_FIX);
     tokio::spawn(task.supervise(stop, move || holder.clone().run(settings.clone())))
 }
@@ -147,13 +136,10 @@ impl Holder {
                 self.store.hand_over().await;
             }
             match outcome {
-                Err(error) if !is_unable => self.check.fail_with_fix(
-                    error,
-                    "remove the address from that host, or choose another --api-vip",
-                ),
-                outcome => self
-                    .check
-                    .record(&outcome.map_err(|error| format!("{error:#}"))),
+                Err(error) if !is_unable => {
+                    self.check.fail_with_fix(error, "remove the address from that host, or choose another --api-vip")
+                }
+                outcome => self.check.record(&outcome.map_err(|error| format!("{error:#}"))),
             }
             let pause = VirtualIp::RENEW_INTERVAL * if leads { 1 } else { 10 };
             tokio::select! {
@@ -169,13 +155,7 @@ impl Holder {
 
     /// Takes or renews the virtual IP if this master is the leader (`leads`). Otherwise, it only checks that this master could take the
     /// address.
-    async fn step(
-        &self,
-        vip: IpAddr,
-        leads: bool,
-        has_followed: bool,
-        address: &mut Option<VirtualIp>,
-    ) -> Result<()> {
+    async fn step(&self, vip: IpAddr, leads: bool, has_followed: bool, address: &mut Option<VirtualIp>) -> Result<()> {
         self.master.check_flags(vip)?;
         if !leads {
             return self.master.check_link(vip);

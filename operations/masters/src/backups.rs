@@ -116,54 +116,28 @@ pub fn schedule(
     health: &Health,
 ) -> Option<(watch::Receiver<Report>, Tasks)> {
     let folder = Folder {
-        path: options
-            .directory
-            .unwrap_or_else(|| server.join("snapshots")),
+        path: options.directory.unwrap_or_else(|| server.join("snapshots")),
         prefix: format!("{name}-{:x}-", store.status().cluster_id),
         retention: options.retention,
     };
-    let backup = options
-        .continuous
-        .map(|options| Arc::new(continuous::Backup::new(options, store.clone(), health)));
-    let (sender, report) = watch::channel(Report {
-        progress: backup.as_ref().map(|backup| backup.progress.clone()),
-        ..Report::default()
-    });
+    let backup = options.continuous.map(|options| Arc::new(continuous::Backup::new(options, store.clone(), health)));
+    let (sender, report) =
+        watch::channel(Report { progress: backup.as_ref().map(|backup| backup.progress.clone()), ..Report::default() });
     let (schedule, store) = (options.schedule, store.clone());
-    let bucket = options
-        .bucket
-        .map(|bucket| (bucket, health.check("snapshot-upload", upload::FIX)));
+    let bucket = options.bucket.map(|bucket| (bucket, health.check("snapshot-upload", upload::FIX)));
     let retention = options.bucket_retention;
     let server = server.to_owned();
-    let flush = backup
-        .clone()
-        .map(|backup| async move { backup.flush().await });
+    let flush = backup.clone().map(|backup| async move { backup.flush().await });
     let flush = OptionFuture::from(flush).map(drop).boxed();
     let start = move || {
         let uploading = bucket.clone().map(|(bucket, check)| {
-            let folder = Folder {
-                retention,
-                ..folder.clone()
-            };
+            let folder = Folder { retention, ..folder.clone() };
             upload::run(bucket, folder, server.clone(), sender.subscribe(), check)
         });
-        let saving = run(
-            schedule.clone(),
-            folder.clone(),
-            store.clone(),
-            sender.clone(),
-        );
+        let saving = run(schedule.clone(), folder.clone(), store.clone(), sender.clone());
         let noticing = notice_on_demand(folder.clone(), sender.clone());
-        let continuous = backup
-            .clone()
-            .map(|backup| backup.run(server.clone()).boxed());
-        join4(
-            saving,
-            noticing,
-            OptionFuture::from(uploading),
-            OptionFuture::from(continuous),
-        )
-        .map(drop)
+        let continuous = backup.clone().map(|backup| backup.run(server.clone()).boxed());
+        join4(saving, noticing, OptionFuture::from(uploading), OptionFuture::from(continuous)).map(drop)
     };
     // A snapshot that fails is in the report, and leaves the master ready.
     let check = health.check("snapshot-schedule", api_server::TASK_FIX);
@@ -197,26 +171,17 @@ async fn run(schedule: Schedule, folder: Folder, store: Store, report: watch::Se
 
 async fn notice_on_demand(folder: Folder, report: watch::Sender<Report>) {
     loop {
-        let last = aside(&folder, Folder::last_on_demand)
-            .await
-            .unwrap_or_default();
-        report
-            .send_if_modified(|report| std::mem::replace(&mut report.last_on_demand, last) != last);
+        let last = aside(&folder, Folder::last_on_demand).await.unwrap_or_default();
+        report.send_if_modified(|report| std::mem::replace(&mut report.last_on_demand, last) != last);
         tokio::time::sleep(ON_DEMAND_PERIOD).await;
     }
 }
 
 async fn take(folder: &Folder, store: &Store, report: &watch::Sender<Report>) -> Result<()> {
     // A master that is cut off would replace its snapshots with copies of one old state.
-    store
-        .read_index()
-        .await
-        .context("this master has no quorum")?;
+    store.read_index().await.context("this master has no quorum")?;
     let (now, snapshot) = (Timestamp::now(), store.snapshot().await?);
-    let (free, needed) = (
-        aside(folder, Folder::prepare).await?,
-        snapshot.size + SPARE_BYTES,
-    );
+    let (free, needed) = (aside(folder, Folder::prepare).await?, snapshot.size + SPARE_BYTES);
     ensure!(
         free >= needed,
         "{} has {} MiB free, and {} MiB are needed: free up space, or set --etcd-snapshot-dir",

@@ -63,13 +63,9 @@ impl Bundle {
     }
 
     pub fn from_json(bytes: &[u8]) -> Result<Self> {
-        let bundle: Self =
-            serde_json::from_slice(bytes).context("cannot parse the cluster keys")?;
+        let bundle: Self = serde_json::from_slice(bytes).context("cannot parse the cluster keys")?;
         for name in NEEDED {
-            ensure!(
-                bundle.0.contains_key(name),
-                "the cluster keys are missing {name}"
-            );
+            ensure!(bundle.0.contains_key(name), "the cluster keys are missing {name}");
         }
         if let Some(name) = bundle.0.keys().find(|name| !FILES.contains(&&***name)) {
             bail!("the cluster's masters run a newer version: this one does not know {name}");
@@ -136,11 +132,7 @@ impl Bundle {
     /// snapshot may need a key that has since been removed.
     pub fn add_root_keys(&self, server: &Path) -> Result<()> {
         let path = server.join(ENCRYPTION_KEY_FILE);
-        let ours = self
-            .0
-            .get(ENCRYPTION_KEY_FILE)
-            .map(hex::decode)
-            .transpose()?;
+        let ours = self.0.get(ENCRYPTION_KEY_FILE).map(hex::decode).transpose()?;
         let ours = String::from_utf8_lossy(&ours.unwrap_or_default()).into_owned();
         let there = match text_file::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
@@ -193,8 +185,7 @@ fn read_rotated(server: &Path) -> Result<RotatedFiles> {
 pub fn complete(server: &Path) -> Result<()> {
     let begun = server.join(TAKING_OVER);
     let wanted: RotatedFiles = match fs::read(&begun) {
-        Ok(bytes) => serde_json::from_slice(&bytes)
-            .with_context(|| format!("{} is damaged", begun.display()))?,
+        Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| format!("{} is damaged", begun.display()))?,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => {
             return Err(error).with_context(|| format!("cannot read {}", begun.display()));
@@ -250,10 +241,7 @@ mod tests {
         assert_eq!(bundle.ca().unwrap(), b"tls/ca.crt");
         assert!(!to.path().join("admin.kubeconfig").exists());
         let mode = fs::metadata(to.path().join("tls/ca.key")).unwrap();
-        assert_eq!(
-            std::os::unix::fs::PermissionsExt::mode(&mode.permissions()) & 0o777,
-            0o600
-        );
+        assert_eq!(std::os::unix::fs::PermissionsExt::mode(&mode.permissions()) & 0o777, 0o600);
     }
 
     #[test]
@@ -274,12 +262,7 @@ mod tests {
     fn writing_of_rotated_ca_and_key_files_is_completed_after_a_crash() {
         let directory = tempfile::tempdir().unwrap();
         let server = directory.path();
-        for name in [
-            "tls/ca.crt",
-            "tls/ca.key",
-            "tls/sa.key",
-            "tls/sa-former.key",
-        ] {
+        for name in ["tls/ca.crt", "tls/ca.key", "tls/sa.key", "tls/sa-former.key"] {
             write_private(&server.join(name), name.as_bytes()).unwrap();
         }
         let before = Bundle::read(server).unwrap();
@@ -305,9 +288,6 @@ mod tests {
             assert!(error.contains(expect), "{error}");
         };
         check("{}", "missing tls/ca.crt");
-        check(
-            r#"{"tls/ca.crt": "", "tls/ca.key": "", "../x": ""}"#,
-            "does not know ../x",
-        );
+        check(r#"{"tls/ca.crt": "", "tls/ca.key": "", "../x": ""}"#, "does not know ../x");
     }
 }

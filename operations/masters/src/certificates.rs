@@ -61,8 +61,7 @@ impl Extension for CertificatesApi {
 
 impl CertificatesApi {
     fn status(&self) -> Result<Value, Status> {
-        let mut status =
-            serde_json::to_value(self.pki.rotation()).map_err(Status::internal_error)?;
+        let mut status = serde_json::to_value(self.pki.rotation()).map_err(Status::internal_error)?;
         status["files"] = files(&self.server.join("tls"));
         Ok(status)
     }
@@ -72,14 +71,8 @@ impl CertificatesApi {
         reloads.mark_unchanged();
         let change = |files: &_| rotate(files, what, step, SystemTime::now());
         let changed = stored_keys::replace(&self.store, &self.server, change).await;
-        changed
-            .map_err(|error| Status::service_unavailable(format!("{error:#}")))?
-            .map_err(refused)?;
-        tracing::info!(
-            ?what,
-            ?step,
-            "rotated the cluster's CA or service-account key"
-        );
+        changed.map_err(|error| Status::service_unavailable(format!("{error:#}")))?.map_err(refused)?;
+        tracing::info!(?what, ?step, "rotated the cluster's CA or service-account key");
         // This master applies the change as all do; the response shows the state after it.
         let _ = reloads.changed().await;
         self.status()
@@ -88,16 +81,10 @@ impl CertificatesApi {
 
 /// Returns the expiry time of each of this master's certificates, as JSON.
 fn files(tls: &Path) -> Value {
-    let folders = [tls.to_owned(), tls.join("etcd")]
-        .into_iter()
-        .flat_map(std::fs::read_dir);
+    let folders = [tls.to_owned(), tls.join("etcd")].into_iter().flat_map(std::fs::read_dir);
     let files = folders.flatten().flatten().filter_map(|entry| {
         let path = entry.path();
-        let name = path
-            .strip_prefix(tls)
-            .ok()?
-            .to_str()?
-            .strip_suffix(".crt")?;
+        let name = path.strip_prefix(tls).ok()?.to_str()?.strip_suffix(".crt")?;
         let (_, pem) = x509_parser::pem::parse_x509_pem(&std::fs::read(&path).ok()?).ok()?;
         let not_after = pem.parse_x509().ok()?.validity().not_after.timestamp();
         Some(json!({"name": name, "notAfter": not_after}))

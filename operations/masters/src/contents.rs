@@ -26,19 +26,13 @@ impl Contents {
             .map_err(|error| anyhow!(health::describe(&error)))?;
         let member = StoppedMember::open(&store)?;
         let bundle = member.get(stored_keys::KEY)?;
-        ensure!(
-            bundle.is_some(),
-            "it is no snapshot of a master: {}",
-            stored_keys::NO_KEYS
-        );
+        ensure!(bundle.is_some(), "it is no snapshot of a master: {}", stored_keys::NO_KEYS);
         if let Some(token) = token {
             stored_keys::bundle_of(&member, &token.parse()?)?.add_root_keys(scratch)?;
         }
         let root_key = token.map(|_| scratch.join(ENCRYPTION_KEY_FILE));
         let objects = objects(&member, root_key.as_deref())?;
-        let record = member
-            .get(&settings::KEY)?
-            .map(|json| serde_json::from_slice::<settings::Record>(&json));
+        let record = member.get(&settings::KEY)?.map(|json| serde_json::from_slice::<settings::Record>(&json));
         Ok(Self {
             revision: member.revision().unsigned_abs(),
             objects,

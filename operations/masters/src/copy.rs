@@ -16,8 +16,7 @@ use crate::json_key::{self, KeyError};
 pub(crate) const FILE: &str = "copy";
 
 /// The message that explains why a cluster that was restored as a copy of another cluster uploads no snapshots.
-pub const NO_UPLOAD: &str =
-    "this cluster is a copy, and uploads no snapshot until `xebec cluster promote`";
+pub const NO_UPLOAD: &str = "this cluster is a copy, and uploads no snapshot until `xebec cluster promote`";
 
 /// The fields that hold addresses of the original cluster, which are removed from a restored copy. Each entry has the prefix of the store
 /// keys, the JSON pointer to an object within each value, and the name of the field in that object. A node that is connected to the copy
@@ -53,14 +52,8 @@ pub(crate) fn mark(server: &Path, copy: bool) -> Result<(), atomic_file::Error> 
 /// write to the store meanwhile.
 pub(crate) async fn detach(store: &Store) -> Result<(), KeyError> {
     for (prefix, parent, field) in ADDRESS_FIELDS {
-        edit(store, prefix, |object| {
-            object
-                .pointer_mut(parent)?
-                .as_object_mut()?
-                .shift_remove(field)
-                .map(drop)
-        })
-        .await?;
+        edit(store, prefix, |object| object.pointer_mut(parent)?.as_object_mut()?.shift_remove(field).map(drop))
+            .await?;
     }
     // The Service `default/kubernetes` would lead the copy's node and pods to the original's API.
     edit(store, "/registry/endpointslices/default/", |slice| {
@@ -68,30 +61,17 @@ pub(crate) async fn detach(store: &Store) -> Result<(), KeyError> {
             .then(|| slice["endpoints"] = Value::Array(Vec::new()))
     })
     .await?;
-    for range in [
-        KeyRange::single("/registry/services/endpoints/default/kubernetes"),
-        KeyRange::prefix(heartbeat::PREFIX),
-    ] {
-        store
-            .delete_range(DeleteRangeRequest {
-                range,
-                prev_kv: false,
-            })
-            .await?;
+    for range in
+        [KeyRange::single("/registry/services/endpoints/default/kubernetes"), KeyRange::prefix(heartbeat::PREFIX)]
+    {
+        store.delete_range(DeleteRangeRequest { range, prev_kv: false }).await?;
     }
     Ok(())
 }
 
 /// Calls `change` on each JSON object that is stored under `prefix`, and writes the object back if `change` returns `Some`.
-async fn edit(
-    store: &Store,
-    prefix: &'static str,
-    change: impl Fn(&mut Value) -> Option<()>,
-) -> Result<(), KeyError> {
-    let request = RangeRequest {
-        range: KeyRange::prefix(prefix),
-        ..RangeRequest::default()
-    };
+async fn edit(store: &Store, prefix: &'static str, change: impl Fn(&mut Value) -> Option<()>) -> Result<(), KeyError> {
+    let request = RangeRequest { range: KeyRange::prefix(prefix), ..RangeRequest::default() };
     for kv in store.range(request).await?.kvs {
         let mut object = json_key::decode(&kv.key, &kv.value)?;
         if change(&mut object).is_some() {

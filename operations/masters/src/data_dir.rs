@@ -46,9 +46,7 @@ fn recorded(folder: &Path) -> Result<Option<Version>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => Err(error.into()),
     };
-    version
-        .map(Some)
-        .with_context(|| format!("cannot read {}", path.display()))
+    version.map(Some).with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// Creates the subdirectory `part` (`server`, `agent` or `witness`) of the data directory, and records this Xebec version in it. Returns a
@@ -97,17 +95,9 @@ mod tests {
         for (file, content, expected) in [
             ("server/version", own.as_str(), None),
             ("agent/version", "0.1.0\n", None),
-            (
-                "witness/version",
-                "0.99.0\n",
-                Some("last used by Xebec 0.99.0"),
-            ),
+            ("witness/version", "0.99.0\n", Some("last used by Xebec 0.99.0")),
             ("server/version", "damaged", Some("cannot read")),
-            (
-                "agent/k3scontroller.kubeconfig",
-                "",
-                Some("data directory of k3s"),
-            ),
+            ("agent/k3scontroller.kubeconfig", "", Some("data directory of k3s")),
         ] {
             let data_dir = tempfile::tempdir().unwrap();
             atomic_file::write_private(&data_dir.path().join(file), content).unwrap();

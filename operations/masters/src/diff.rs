@@ -15,11 +15,7 @@ use crate::{reset, staging};
 pub use export::prepare_export;
 
 /// The key prefixes that the diff ignores: their objects change all the time, and nobody restores them.
-const LEFT_OUT: [&[u8]; 3] = [
-    b"/registry/events/",
-    b"/registry/leases/",
-    b"/registry/masterleases/",
-];
+const LEFT_OUT: [&[u8]; 3] = [b"/registry/events/", b"/registry/leases/", b"/registry/masterleases/"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -56,8 +52,7 @@ impl Diff {
         );
         let (old, current) = (scratch.join("old"), scratch.join("current"));
         staging::copy(old_data, &old).with_context(|| format!("cannot copy {name}"))?;
-        let member = StoppedMember::open_accepting_loss(&old)
-            .with_context(|| format!("cannot read {name}"))?;
+        let member = StoppedMember::open_accepting_loss(&old).with_context(|| format!("cannot read {name}"))?;
         raft_store::restore(snapshot, &reset::only_member(&current))?;
         let root_key = server.join(ENCRYPTION_KEY_FILE);
         let read = |member: &StoppedMember| objects(member, Some(&root_key));
@@ -72,8 +67,7 @@ impl Diff {
 /// Returns the differences between the `old` and the `current` objects. An object that the cluster created after `old_revision` cannot have
 /// been in the old data, so it does not count as a difference.
 fn compare(old: Vec<Entry>, old_revision: Revision, current: Vec<Entry>) -> Vec<Difference> {
-    let mut current =
-        BTreeMap::from_iter(current.into_iter().map(|entry| (entry.key.clone(), entry)));
+    let mut current = BTreeMap::from_iter(current.into_iter().map(|entry| (entry.key.clone(), entry)));
     let mut found = Vec::new();
     for entry in old {
         let kind = match current.remove(&entry.key) {
@@ -83,24 +77,10 @@ fn compare(old: Vec<Entry>, old_revision: Revision, current: Vec<Entry>) -> Vec<
         };
         found.push(Difference { kind, entry });
     }
-    let rest = current
-        .into_values()
-        .filter(|entry| entry.create_revision <= old_revision);
-    found.extend(rest.map(|entry| Difference {
-        kind: Kind::OnlyInCluster,
-        entry,
-    }));
-    found.retain(|found| {
-        !LEFT_OUT
-            .iter()
-            .any(|prefix| found.entry.key.starts_with(prefix))
-    });
-    found.sort_by_key(|found| {
-        (
-            found.kind == Kind::OnlyInCluster,
-            Reverse(found.entry.mod_revision),
-        )
-    });
+    let rest = current.into_values().filter(|entry| entry.create_revision <= old_revision);
+    found.extend(rest.map(|entry| Difference { kind: Kind::OnlyInCluster, entry }));
+    found.retain(|found| !LEFT_OUT.iter().any(|prefix| found.entry.key.starts_with(prefix)));
+    found.sort_by_key(|found| (found.kind == Kind::OnlyInCluster, Reverse(found.entry.mod_revision)));
     found
 }
 
@@ -121,31 +101,10 @@ mod tests {
 
     #[test]
     fn diff_of_a_repaired_masters_old_data_lists_the_changes_that_the_cluster_does_not_have() {
-        let old = [
-            ("same", "a", 2),
-            ("updated", "b", 8),
-            ("created", "a", 9),
-            ("leases/x", "a", 10),
-        ];
-        let current = [
-            ("same", "a", 2),
-            ("updated", "a", 3),
-            ("deleted", "a", 4),
-            ("later", "a", 11),
-        ];
+        let old = [("same", "a", 2), ("updated", "b", 8), ("created", "a", 9), ("leases/x", "a", 10)];
+        let current = [("same", "a", 2), ("updated", "a", 3), ("deleted", "a", 4), ("later", "a", 11)];
         let found = compare(entries(&old), 10, entries(&current));
-        let found = Vec::from_iter(
-            found
-                .iter()
-                .map(|found| (found.kind, found.entry.mod_revision)),
-        );
-        assert_eq!(
-            found,
-            [
-                (Kind::OnlyInOldData, 9),
-                (Kind::Changed, 8),
-                (Kind::OnlyInCluster, 4)
-            ]
-        );
+        let found = Vec::from_iter(found.iter().map(|found| (found.kind, found.entry.mod_revision)));
+        assert_eq!(found, [(Kind::OnlyInOldData, 9), (Kind::Changed, 8), (Kind::OnlyInCluster, 4)]);
     }
 }

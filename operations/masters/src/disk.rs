@@ -22,17 +22,10 @@ const FIX_QUOTA: &str = "unless a master's disk is full, the store has reached i
 const FIX_DAMAGE: &str = "this master repairs itself once the other voters have a healthy majority, and its disk has space for three \
     times the datastore. With only two masters, remove this one on the other and rejoin it. With one, try \
     `xebec snapshot save` before this master stops, and run `xebec cluster restore` with the newest snapshot";
-const FIX_CORRUPT: &str =
-    "run `xebec member remove` for that master, then `xebec cluster rejoin` on it";
+const FIX_CORRUPT: &str = "run `xebec member remove` for that master, then `xebec cluster rejoin` on it";
 
 /// Reports the state of the disk and the store's alarms to `health` until `stop` is cancelled.
-pub async fn monitor(
-    store: Store,
-    server: PathBuf,
-    quota_bytes: u64,
-    health: Health,
-    stop: CancellationToken,
-) {
+pub async fn monitor(store: Store, server: PathBuf, quota_bytes: u64, health: Health, stop: CancellationToken) {
     let check = health.check("disk", "check the disk of the data directory");
     let work = || async {
         tokio::join!(
@@ -50,21 +43,13 @@ pub async fn monitor(
 async fn report(store: &Store, server: &Path, check: &Check) {
     loop {
         let alarms = store.known_alarms();
-        let members = if alarms.is_empty() {
-            Vec::new()
-        } else {
-            store.status().members
-        };
+        let members = if alarms.is_empty() { Vec::new() } else { store.status().members };
         let name = |id| {
             let member = members.iter().find(|member| member.id == id);
             member.map_or(format!("{id:x}"), |member| member.name.clone())
         };
-        let damage = store.damage().map(|damage| {
-            (
-                format!("the datastore is damaged: {damage}"),
-                FIX_DAMAGE.to_owned(),
-            )
-        });
+        let damage =
+            store.damage().map(|damage| (format!("the datastore is damaged: {damage}"), FIX_DAMAGE.to_owned()));
         let own = damage.or_else(|| disk_problem(&store.disk_status(), server));
         match own.or_else(|| alarm_problem(&alarms, name)) {
             Some((cause, fix)) => check.fail_with_fix(cause, fix),
@@ -84,27 +69,16 @@ fn disk_problem(disk: &DiskStatus, server: &Path) -> Option<(String, String)> {
     if !disk.is_low {
         return None;
     }
-    let inodes = if disk.free_inodes < disk.enough_inodes {
-        format!(", {} inodes", disk.free_inodes)
-    } else {
-        String::new()
-    };
+    let inodes =
+        if disk.free_inodes < disk.enough_inodes { format!(", {} inodes", disk.free_inodes) } else { String::new() };
     let effect = match (disk.is_waiting, disk.blocks_writes) {
         (true, _) => "this master cannot write at all",
-        (false, true) => {
-            "the store is out of space, and accepts only deletions and updates of workloads"
-        }
+        (false, true) => "the store is out of space, and accepts only deletions and updates of workloads",
         (false, false) => "this master has stepped down, and the others continue",
     };
     Some((
-        format!(
-            "the disk of {path} is full ({} MiB{inodes} free): {effect}",
-            disk.free_bytes >> 20
-        ),
-        format!(
-            "delete files on it, or the pods that fill it, until {} are free",
-            enough_space(disk)
-        ),
+        format!("the disk of {path} is full ({} MiB{inodes} free): {effect}", disk.free_bytes >> 20),
+        format!("delete files on it, or the pods that fill it, until {} are free", enough_space(disk)),
     ))
 }
 
@@ -123,10 +97,9 @@ fn alarm_problem(alarms: &[Alarm], name: impl Fn(u64) -> String) -> Option<(Stri
             format!("the store is out of space: alarm NOSPACE of the master {master}"),
             format!("free space on the disk of {master}; {FIX_QUOTA}"),
         ),
-        AlarmKind::Corrupt => (
-            format!("the store refuses all requests: alarm CORRUPT of the master {master}"),
-            FIX_CORRUPT.to_owned(),
-        ),
+        AlarmKind::Corrupt => {
+            (format!("the store refuses all requests: alarm CORRUPT of the master {master}"), FIX_CORRUPT.to_owned())
+        }
     })
 }
 
@@ -155,10 +128,7 @@ async fn share_while_pods_terminate(store: &Store) -> Option<()> {
     let status = store.status();
     let own = status.members.iter().find(|m| m.id == status.member_id)?;
     let node = format!(r#""nodeName":"{}""#, own.name);
-    let request = WatchRequest {
-        range: KeyRange::prefix("/registry/pods/"),
-        ..WatchRequest::default()
-    };
+    let request = WatchRequest { range: KeyRange::prefix("/registry/pods/"), ..WatchRequest::default() };
     let mut pods = store.watch(request).ok()?;
     loop {
         let batch = pods.next().await.ok()?;
@@ -194,19 +164,10 @@ mod tests {
         };
         assert_eq!(cause(|_| {}), None);
         says(|d| d.age = Duration::from_secs(9), "has not responded");
-        says(
-            |d| d.is_low = true,
-            "(0 MiB, 0 inodes free): this master has stepped down",
-        );
+        says(|d| d.is_low = true, "(0 MiB, 0 inodes free): this master has stepped down");
         says(|d| (d.is_low, d.free_inodes) = (true, 5000), "(0 MiB free)");
-        says(
-            |d| (d.is_low, d.blocks_writes) = (true, true),
-            "the store is out of space",
-        );
-        says(
-            |d| (d.is_low, d.is_waiting) = (true, true),
-            "cannot write at all",
-        );
+        says(|d| (d.is_low, d.blocks_writes) = (true, true), "the store is out of space");
+        says(|d| (d.is_low, d.is_waiting) = (true, true), "cannot write at all");
     }
 
     #[test]
@@ -215,15 +176,7 @@ mod tests {
         let alarms = alarms.map(|(member_id, kind)| Alarm { member_id, kind });
         let cause = |alarms| alarm_problem(alarms, |id| format!("m{id}")).map(|(cause, _)| cause);
         assert_eq!(cause(&[]), None);
-        assert!(
-            cause(&alarms)
-                .unwrap()
-                .ends_with("CORRUPT of the master m1")
-        );
-        assert!(
-            cause(&alarms[1..])
-                .unwrap()
-                .ends_with("NOSPACE of the master m2")
-        );
+        assert!(cause(&alarms).unwrap().ends_with("CORRUPT of the master m1"));
+        assert!(cause(&alarms[1..]).unwrap().ends_with("NOSPACE of the master m2"));
     }
 }

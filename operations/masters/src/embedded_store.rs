@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api_server::{
-    Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch,
-    Txn, TxnResult, WatchBatch,
+    Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch, Txn, TxnResult,
+    WatchBatch,
 };
 use bytes::Bytes;
 use dyn_async::dyn_async;
@@ -40,12 +40,7 @@ impl EmbeddedStore {
                 }
             }
         });
-        Self {
-            store,
-            applied,
-            server,
-            versions,
-        }
+        Self { store, applied, server, versions }
     }
 
     /// Returns whether this member has applied revision `at`. A revision never changes, so the member can then read it without a round trip
@@ -58,10 +53,7 @@ impl EmbeddedStore {
     /// renews a Lease.
     fn renewal_delay(&self, txn: &Txn) -> Option<Duration> {
         let (key, new) = renewal::written_lease(txn)?;
-        let request = store::RangeRequest {
-            range: store::KeyRange::single(key.clone()),
-            ..Default::default()
-        };
+        let request = store::RangeRequest { range: store::KeyRange::single(key.clone()), ..Default::default() };
         let stored = self.store.range_serializable(&request).ok()?;
         renewal::max_delay(&stored.kvs.first()?.value, new)
     }
@@ -73,9 +65,7 @@ pub fn fence_of_term(term: u64) -> Bytes {
 }
 
 fn parse_fence(fence: &[u8]) -> Result<store::Fence, StoreError> {
-    let term = fence
-        .try_into()
-        .map_err(|_| StoreError::Internal("malformed fencing token".into()))?;
+    let term = fence.try_into().map_err(|_| StoreError::Internal("malformed fencing token".into()))?;
     Ok(store::Fence::term(u64::from_be_bytes(term)))
 }
 
@@ -90,10 +80,7 @@ fn to_signed(revision: Revision) -> i64 {
 
 fn range(range: KeyRange) -> store::KeyRange {
     if range.end.is_empty() {
-        store::KeyRange {
-            key: range.start,
-            end: store::RangeEnd::Unbounded,
-        }
+        store::KeyRange { key: range.start, end: store::RangeEnd::Unbounded }
     } else {
         store::KeyRange::span(range.start, range.end)
     }
@@ -111,33 +98,20 @@ fn entry(kv: store::KeyValue) -> Entry {
 
 fn compare(compare: Compare) -> store::Compare {
     let (key, target) = match compare {
-        Compare::ModRevision { key, revision } => {
-            (key, store::CompareTarget::ModRevision(to_signed(revision)))
-        }
-        Compare::CreateRevision { key, revision } => (
-            key,
-            store::CompareTarget::CreateRevision(to_signed(revision)),
-        ),
+        Compare::ModRevision { key, revision } => (key, store::CompareTarget::ModRevision(to_signed(revision))),
+        Compare::CreateRevision { key, revision } => (key, store::CompareTarget::CreateRevision(to_signed(revision))),
     };
-    store::Compare {
-        range: store::KeyRange::single(key),
-        op: store::CompareOp::Equal,
-        target,
-    }
+    store::Compare { range: store::KeyRange::single(key), op: store::CompareOp::Equal, target }
 }
 
 fn operation(op: Op) -> store::RequestOp {
     match op {
-        Op::Get { key } => store::RequestOp::Range(store::RangeRequest {
-            range: store::KeyRange::single(key),
-            ..Default::default()
-        }),
-        Op::Put { key, value, lease } => store::RequestOp::Put(store::PutRequest {
-            key,
-            value,
-            lease,
-            ..Default::default()
-        }),
+        Op::Get { key } => {
+            store::RequestOp::Range(store::RangeRequest { range: store::KeyRange::single(key), ..Default::default() })
+        }
+        Op::Put { key, value, lease } => {
+            store::RequestOp::Put(store::PutRequest { key, value, lease, ..Default::default() })
+        }
         Op::Delete { key } => store::RequestOp::DeleteRange(store::DeleteRangeRequest {
             range: store::KeyRange::single(key),
             prev_kv: false,
@@ -148,18 +122,15 @@ fn operation(op: Op) -> store::RequestOp {
 fn error(error: store::Error) -> StoreError {
     use store::Error;
     match error {
-        Error::Compacted { compact_revision } => StoreError::Compacted {
-            requested: 0,
-            compacted: revision(compact_revision),
-        },
+        Error::Compacted { compact_revision } => {
+            StoreError::Compacted { requested: 0, compacted: revision(compact_revision) }
+        }
         Error::FutureRevision { revision: asked } => StoreError::FutureRevision(revision(asked)),
         Error::Fenced => StoreError::Fenced,
         Error::RequestTooLarge => StoreError::TooLarge(0),
         Error::NoSpace => StoreError::NoSpace,
         Error::OutcomeUnknown(why) => StoreError::Unknown(why),
-        error @ (Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost) => {
-            StoreError::Unknown(error.to_string())
-        }
+        error @ (Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost) => StoreError::Unknown(error.to_string()),
         error @ (Error::NoLeader
         | Error::LeaderChanged
         | Error::NotLeader { .. }
@@ -187,9 +158,7 @@ fn journal_bytes(txn: &Txn) -> usize {
     /// The maximum number of bytes that one operation adds to an encoded transaction, beyond its key and its value.
     const OVERHEAD: usize = 32;
     let sizes = txn.then.iter().map(|op| match op {
-        Op::Put { key, value, .. } if key.starts_with(history::PREFIX.as_bytes()) => {
-            key.len() + value.len() + OVERHEAD
-        }
+        Op::Put { key, value, .. } if key.starts_with(history::PREFIX.as_bytes()) => key.len() + value.len() + OVERHEAD,
         _ => 0,
     });
     sizes.sum()
@@ -204,18 +173,11 @@ async fn run(member: &store::Store, txn: Txn) -> Result<TxnResult, StoreError> {
         fence: txn.fence.as_deref().map(parse_fence).transpose()?,
     };
     let reply = member.txn(request).await.map_err(error)?;
-    let gets = reply
-        .responses
-        .into_iter()
-        .filter_map(|response| match response {
-            store::ResponseOp::Range(found) => Some(found.kvs.into_iter().next().map(entry)),
-            _ => None,
-        });
-    Ok(TxnResult {
-        succeeded: reply.succeeded,
-        revision: revision(reply.revision),
-        gets: gets.collect(),
-    })
+    let gets = reply.responses.into_iter().filter_map(|response| match response {
+        store::ResponseOp::Range(found) => Some(found.kvs.into_iter().next().map(entry)),
+        _ => None,
+    });
+    Ok(TxnResult { succeeded: reply.succeeded, revision: revision(reply.revision), gets: gets.collect() })
 }
 
 struct EmbeddedWatch(store::Watcher);
@@ -228,10 +190,9 @@ impl StoreWatch for EmbeddedWatch {
                 events: batch.events.iter().map(|e| event(e)).collect(),
                 revision: revision(batch.revision),
             }),
-            Err(store::WatchError::Compacted { compact_revision }) => Err(StoreError::Compacted {
-                requested: 0,
-                compacted: revision(compact_revision),
-            }),
+            Err(store::WatchError::Compacted { compact_revision }) => {
+                Err(StoreError::Compacted { requested: 0, compacted: revision(compact_revision) })
+            }
             Err(store::WatchError::Closed) => Err(StoreError::Closed),
             Err(store::WatchError::Storage(why)) => Err(StoreError::Internal(why)),
         }
@@ -242,26 +203,11 @@ impl StoreWatch for EmbeddedWatch {
 impl Store for EmbeddedStore {
     async fn get(&self, key: &[u8]) -> Result<(Option<Entry>, Revision), StoreError> {
         let range = store::KeyRange::single(Bytes::copy_from_slice(key));
-        let reply = self
-            .store
-            .range(store::RangeRequest {
-                range,
-                ..Default::default()
-            })
-            .await
-            .map_err(error)?;
-        Ok((
-            reply.kvs.into_iter().next().map(entry),
-            revision(reply.revision),
-        ))
+        let reply = self.store.range(store::RangeRequest { range, ..Default::default() }).await.map_err(error)?;
+        Ok((reply.kvs.into_iter().next().map(entry), revision(reply.revision)))
     }
 
-    async fn range(
-        &self,
-        keys: KeyRange,
-        limit: usize,
-        at: Revision,
-    ) -> Result<RangeResult, StoreError> {
+    async fn range(&self, keys: KeyRange, limit: usize, at: Revision) -> Result<RangeResult, StoreError> {
         let request = store::RangeRequest {
             range: range(keys),
             limit: i64::try_from(limit).unwrap_or(i64::MAX),
@@ -312,22 +258,14 @@ impl Store for EmbeddedStore {
             }
         }
         // A transaction whose conditions fail needs no space: "already exists" is how a start learns that its objects are there.
-        let conditions = Txn {
-            compares: txn.compares.clone(),
-            otherwise: txn.otherwise.clone(),
-            ..Txn::default()
-        };
+        let conditions = Txn { compares: txn.compares.clone(), otherwise: txn.otherwise.clone(), ..Txn::default() };
         match run(&self.store, conditions).await? {
             failed if !failed.succeeded => Ok(failed),
             _ => run(&self.store, txn).await,
         }
     }
 
-    async fn watch(
-        &self,
-        keys: KeyRange,
-        from: Revision,
-    ) -> Result<Box<dyn StoreWatch>, StoreError> {
+    async fn watch(&self, keys: KeyRange, from: Revision) -> Result<Box<dyn StoreWatch>, StoreError> {
         let request = store::WatchRequest {
             range: range(keys),
             start_revision: to_signed(from),
@@ -335,9 +273,7 @@ impl Store for EmbeddedStore {
             progress: true,
             ..Default::default()
         };
-        Ok(Box::new(EmbeddedWatch(
-            self.store.watch(request).map_err(error)?,
-        )))
+        Ok(Box::new(EmbeddedWatch(self.store.watch(request).map_err(error)?)))
     }
 
     async fn read_index(&self) -> Result<Revision, StoreError> {
@@ -349,11 +285,7 @@ impl Store for EmbeddedStore {
     }
 
     async fn compact(&self, at: Revision) -> Result<(), StoreError> {
-        self.store
-            .compact(to_signed(at), false)
-            .await
-            .map(drop)
-            .map_err(error)
+        self.store.compact(to_signed(at), false).await.map(drop).map_err(error)
     }
 
     async fn keep_root_keys(&self) -> Result<(), StoreError> {
@@ -362,14 +294,7 @@ impl Store for EmbeddedStore {
     }
 
     async fn lease_grant(&self, ttl_seconds: i64) -> Result<i64, StoreError> {
-        let request = store::LeaseGrantRequest {
-            id: 0,
-            ttl: ttl_seconds,
-        };
-        self.store
-            .lease_grant(request)
-            .await
-            .map(|lease| lease.id)
-            .map_err(error)
+        let request = store::LeaseGrantRequest { id: 0, ttl: ttl_seconds };
+        self.store.lease_grant(request).await.map(|lease| lease.id).map_err(error)
     }
 }

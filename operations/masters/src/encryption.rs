@@ -35,19 +35,12 @@ pub fn encrypt(secret: &str, plain: &[u8]) -> Result<Vec<u8>> {
 
 /// Decrypts the output of [`encrypt`]. Fails if `secret` is wrong.
 pub fn decrypt(secret: &str, encrypted: &[u8]) -> Result<Vec<u8>> {
-    let (version, rest) = encrypted
-        .split_first()
-        .context("the encrypted data is empty")?;
-    ensure!(
-        *version == VERSION,
-        "the data was encrypted by another version of Xebec"
-    );
-    let parts = rest
-        .split_at_checked(SALT_BYTES)
-        .and_then(|(salt, rest)| Some((salt, rest.split_at_checked(NONCE_LEN)?)));
+    let (version, rest) = encrypted.split_first().context("the encrypted data is empty")?;
+    ensure!(*version == VERSION, "the data was encrypted by another version of Xebec");
+    let parts =
+        rest.split_at_checked(SALT_BYTES).and_then(|(salt, rest)| Some((salt, rest.split_at_checked(NONCE_LEN)?)));
     let (salt, (nonce, data)) = parts.context("the encrypted data is truncated")?;
-    let nonce = Nonce::try_assume_unique_for_key(nonce)
-        .map_err(|_| anyhow!("the encrypted data is truncated"))?;
+    let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| anyhow!("the encrypted data is truncated"))?;
     let mut data = data.to_vec();
     let plain = key(secret, salt)?
         .open_in_place(nonce, Aad::from(PURPOSE), &mut data)
@@ -67,15 +60,8 @@ pub fn decrypt_text(secret: &str, encrypted: &str) -> Option<String> {
 
 fn key(secret: &str, salt: &[u8]) -> Result<RandomizedNonceKey> {
     let mut key = [0; 32];
-    pbkdf2::derive(
-        pbkdf2::PBKDF2_HMAC_SHA256,
-        ITERATIONS,
-        salt,
-        secret.as_bytes(),
-        &mut key,
-    );
-    RandomizedNonceKey::new(&AES_256_GCM, &key)
-        .map_err(|_| anyhow!("failed to derive the encryption key"))
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, salt, secret.as_bytes(), &mut key);
+    RandomizedNonceKey::new(&AES_256_GCM, &key).map_err(|_| anyhow!("failed to derive the encryption key"))
 }
 
 #[cfg(test)]
@@ -85,10 +71,7 @@ mod tests {
     #[test]
     fn encrypted_data_can_be_decrypted_only_with_the_secret_that_encrypted_it() {
         let encrypted = encrypt("0123456789abcdef", b"keys").expect("encrypted");
-        assert_eq!(
-            decrypt("0123456789abcdef", &encrypted).expect("opened"),
-            b"keys"
-        );
+        assert_eq!(decrypt("0123456789abcdef", &encrypted).expect("opened"), b"keys");
         assert!(!encrypted.windows(4).any(|part| part == b"keys"));
         let again = encrypt("0123456789abcdef", b"keys").expect("encrypted");
         assert_ne!(encrypted, again);

@@ -79,17 +79,9 @@ impl Extension for Masters {
 impl Masters {
     /// Returns the API server extensions of a master: this handler of `/xebec/masters`, and the handlers for certificates, settings and the
     /// Kubernetes version.
-    pub fn into_extensions(
-        self,
-        current: settings::Current,
-        interface: Option<String>,
-    ) -> Vec<Arc<dyn Extension>> {
+    pub fn into_extensions(self, current: settings::Current, interface: Option<String>) -> Vec<Arc<dyn Extension>> {
         let store = self.store.clone();
-        let certificates = CertificatesApi {
-            store: store.clone(),
-            server: self.server.clone(),
-            pki: self.pki.clone(),
-        };
+        let certificates = CertificatesApi { store: store.clone(), server: self.server.clone(), pki: self.pki.clone() };
         let versions = self.versions.clone();
         let kubernetes = kubernetes_version::Api {
             store: store.clone(),
@@ -101,12 +93,7 @@ impl Masters {
             Arc::new(self),
             Arc::new(certificates),
             Arc::new(kubernetes),
-            Arc::new(settings::Api {
-                store,
-                current,
-                versions,
-                interface,
-            }),
+            Arc::new(settings::Api { store, current, versions, interface }),
         ]
     }
 
@@ -149,10 +136,7 @@ impl Masters {
 
     fn check_not_last(&self, id: u64) -> Result<(), Status> {
         let members = self.store.status().members;
-        if members
-            .iter()
-            .all(|member| member.id == id || self.store.is_witness(member.id))
-        {
+        if members.iter().all(|member| member.id == id || self.store.is_witness(member.id)) {
             Err(refused("the last master cannot be removed"))
         } else {
             Ok(())
@@ -169,14 +153,8 @@ impl Masters {
             .collect();
         match named.as_slice() {
             [id] => Ok(*id),
-            [] => Err(Status::new(
-                404,
-                Reason::NotFound,
-                format!("there is no master with the name or id {wanted:?}"),
-            )),
-            _ => Err(Status::bad_request(format!(
-                "there are several masters with the name {wanted:?}: give the id"
-            ))),
+            [] => Err(Status::new(404, Reason::NotFound, format!("there is no master with the name or id {wanted:?}"))),
+            _ => Err(Status::bad_request(format!("there are several masters with the name {wanted:?}: give the id"))),
         }
     }
 
@@ -188,23 +166,15 @@ impl Masters {
             admission::dry_run_master(&self.store, &self.server, &dry_run, node_key).await?;
             return Ok(json!({}));
         }
-        let master: JoinRequest = serde_json::from_slice(&request.body)
-            .map_err(|error| Status::bad_request(error.to_string()))?;
+        let master: JoinRequest =
+            serde_json::from_slice(&request.body).map_err(|error| Status::bad_request(error.to_string()))?;
         admission::check_master(&self.store, &self.server, &master, node_key).await?;
         let members = self.add(&master.name, &master.peer_url, false).await?;
         let bundle = Bundle::read(&self.server).map_err(Status::internal_error)?;
-        let encrypted =
-            encryption::encrypt(&secret, &bundle.to_json()).map_err(Status::internal_error)?;
-        tracing::info!(
-            name = master.name,
-            peer_url = master.peer_url,
-            "an additional master is joining"
-        );
+        let encrypted = encryption::encrypt(&secret, &bundle.to_json()).map_err(Status::internal_error)?;
+        tracing::info!(name = master.name, peer_url = master.peer_url, "an additional master is joining");
         super::warn_about_two(&self.store);
-        let response = JoinResponse {
-            encrypted: hex::encode(encrypted),
-            members: peer_urls(members),
-        };
+        let response = JoinResponse { encrypted: hex::encode(encrypted), members: peer_urls(members) };
         serde_json::to_value(response).map_err(Status::internal_error)
     }
 
@@ -214,12 +184,8 @@ impl Masters {
             admission::dry_run_witness(&self.store, &dry_run).await?;
             return Ok(json!({}));
         }
-        let witness::JoinRequest {
-            name,
-            address,
-            request,
-        } = serde_json::from_slice(&request.body)
-            .map_err(|error| Status::bad_request(error.to_string()))?;
+        let witness::JoinRequest { name, address, request } =
+            serde_json::from_slice(&request.body).map_err(|error| Status::bad_request(error.to_string()))?;
         if name.is_empty() || address.ip().is_unspecified() || address.port() == 0 {
             return Err(Status::bad_request(
                 "a witness needs a --node-name, and an --advertise-address that masters can connect to",
@@ -228,20 +194,13 @@ impl Masters {
         if let Some(why) = self.versions.require(&witness::SINCE, "witnesses") {
             return Err(refused(why));
         }
-        let certificate = self
-            .pki
-            .sign_witness(&request, address.ip(), SystemTime::now());
+        let certificate = self.pki.sign_witness(&request, address.ip(), SystemTime::now());
         let certificate = certificate.map_err(|error| Status::bad_request(error.to_string()))?;
-        let members = self
-            .add(&name, &peer_url(address.ip(), address.port()), true)
-            .await?;
+        let members = self.add(&name, &peer_url(address.ip(), address.port()), true).await?;
         tracing::info!(name, %address, "a witness is joining");
         super::warn_about_two(&self.store);
-        let response = witness::JoinResponse {
-            certificate,
-            ca: self.pki.peer_ca_pem().to_owned(),
-            members: peer_urls(members),
-        };
+        let response =
+            witness::JoinResponse { certificate, ca: self.pki.peer_ca_pem().to_owned(), members: peer_urls(members) };
         serde_json::to_value(response).map_err(Status::internal_error)
     }
 
@@ -286,9 +245,7 @@ impl Masters {
 pub(crate) fn add_status(error: Error) -> Status {
     match error {
         // An earlier request of the same machine got no response, and has been committed meanwhile. The next one resumes that join.
-        Error::PeerUrlExists => {
-            Status::service_unavailable("an earlier request has just added this member")
-        }
+        Error::PeerUrlExists => Status::service_unavailable("an earlier request has just added this member"),
         error => status(error),
     }
 }

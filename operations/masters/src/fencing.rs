@@ -113,19 +113,12 @@ pub fn successor(server: &Path) -> Option<String> {
 /// Rejects a reset if this master has a fencing notice that says that `cluster` was already replaced by a restore or reset. A second reset
 /// would create a second cluster.
 pub fn refuse_reset(server: &Path, cluster: u64) -> Result<(), LeftOut> {
-    shown(server, cluster).map_or(Ok(()), |notice| {
-        Err(LeftOut::SecondReset {
-            api: notice.api,
-            server: server.to_owned(),
-        })
-    })
+    shown(server, cluster)
+        .map_or(Ok(()), |notice| Err(LeftOut::SecondReset { api: notice.api, server: server.to_owned() }))
 }
 
 fn outdated(server: &Path, notice: &Notice) -> LeftOut {
-    LeftOut::Outdated {
-        api: notice.api.clone(),
-        server: server.to_owned(),
-    }
+    LeftOut::Outdated { api: notice.api.clone(), server: server.to_owned() }
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ use control_plane::LivingMasters;
 use futures::future::join_all;
 use health::Health;
 use raft_store::{
-    Error, EventKind, KeyRange, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, Store,
-    TxnRequest, WatchRequest, Watcher,
+    Error, EventKind, KeyRange, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, Store, TxnRequest,
+    WatchRequest, Watcher,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -52,11 +52,7 @@ pub async fn keep_heartbeat(store: Store, name: String, api: SocketAddr, stop: C
         }
     };
     stop.run_until_cancelled(keeping).await;
-    if lease != 0
-        && tokio::time::timeout(RESPONSE_TIMEOUT, store.lease_revoke(lease))
-            .await
-            .is_err()
-    {
+    if lease != 0 && tokio::time::timeout(RESPONSE_TIMEOUT, store.lease_revoke(lease)).await.is_err() {
         tracing::debug!("failed to revoke the master lease; it will expire");
     }
 }
@@ -68,12 +64,7 @@ fn has_stepped_back(store: &Store) -> bool {
 
 /// Creates this master's heartbeat key, and renews the key's lease until the lease is lost or this master withdraws from serving because
 /// its disk is low on space. In the latter case, the lease is left to expire.
-async fn keep_one(
-    store: &Store,
-    name: &str,
-    api: SocketAddr,
-    lease: &mut i64,
-) -> Result<(), Error> {
+async fn keep_one(store: &Store, name: &str, api: SocketAddr, lease: &mut i64) -> Result<(), Error> {
     if has_stepped_back(store) {
         store.put(super::versions::record(name)).await?;
         while has_stepped_back(store) {
@@ -81,10 +72,7 @@ async fn keep_one(
         }
     }
     let ttl = (store.health().election_timeout.as_secs_f64() * TTL_ELECTIONS).ceil() as i64;
-    *lease = store
-        .lease_grant(LeaseGrantRequest { id: 0, ttl })
-        .await?
-        .id;
+    *lease = store.lease_grant(LeaseGrantRequest { id: 0, ttl }).await?.id;
     let put = PutRequest {
         key: Bytes::from(format!("{PREFIX}{name}")),
         value: Bytes::from(api.to_string()),
@@ -92,9 +80,7 @@ async fn keep_one(
         ..PutRequest::default()
     };
     let with_version = TxnRequest {
-        success: [put, super::versions::record(name)]
-            .map(RequestOp::Put)
-            .into(),
+        success: [put, super::versions::record(name)].map(RequestOp::Put).into(),
         ..TxnRequest::default()
     };
     store.txn(with_version).await?;
@@ -201,38 +187,24 @@ fn name(key: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-async fn watch_once(
-    store: &Store,
-    living: &watch::Sender<BTreeMap<String, SocketAddr>>,
-) -> Result<(), Error> {
+async fn watch_once(store: &Store, living: &watch::Sender<BTreeMap<String, SocketAddr>>) -> Result<(), Error> {
     let range = KeyRange::prefix(PREFIX);
-    let request = RangeRequest {
-        range: range.clone(),
-        ..RangeRequest::default()
-    };
+    let request = RangeRequest { range: range.clone(), ..RangeRequest::default() };
     let response = store.range(request).await?;
     let mut heartbeats = Heartbeats::default();
     for kv in &response.kvs {
         heartbeats.put(&kv.key, &kv.value);
     }
-    let mut watcher = store.watch(WatchRequest {
-        range,
-        start_revision: response.revision + 1,
-        ..WatchRequest::default()
-    })?;
+    let mut watcher =
+        store.watch(WatchRequest { range, start_revision: response.revision + 1, ..WatchRequest::default() })?;
     let mut leadership = store.leadership();
     let mut led = false;
     loop {
         let leads = leadership.borrow_and_update().is_leader;
         let members = store.health().members.into_iter();
-        heartbeats.round_trip = members
-            .filter_map(|member| member.round_trip)
-            .max()
-            .unwrap_or_default();
+        heartbeats.round_trip = members.filter_map(|member| member.round_trip).max().unwrap_or_default();
         if leads && !led {
-            heartbeats
-                .ask(heartbeats.masters.keys().cloned().collect())
-                .await;
+            heartbeats.ask(heartbeats.masters.keys().cloned().collect()).await;
         }
         led = leads;
         let now = heartbeats.living();
@@ -286,11 +258,7 @@ mod tests {
         assert_eq!(names(&heartbeats), "ab", "it gave a sign");
         heartbeats.put(b"/xebec/masters/c", hanging.to_string().as_bytes());
         heartbeats.ask(vec!["c".to_owned()]).await;
-        assert_eq!(
-            names(&heartbeats),
-            "ab",
-            "the kernel takes the connection, nobody answers"
-        );
+        assert_eq!(names(&heartbeats), "ab", "the kernel takes the connection, nobody answers");
         heartbeats.remove(b"/xebec/masters/a");
         assert_eq!(names(&heartbeats), "b");
     }

@@ -29,16 +29,11 @@ pub fn import(
     copy: impl FnOnce(&mut Put<'_>) -> Result<ClusterSettings>,
 ) -> Result<()> {
     let server = data_dir.join("server");
-    let missing: Vec<_> = server
-        .ancestors()
-        .take_while(|folder| !folder.exists())
-        .collect();
+    let missing: Vec<_> = server.ancestors().take_while(|folder| !folder.exists()).collect();
     let stage = || {
         let staging = Staging::begin(&server)?;
         ensure!(
-            [STORE, "tls"]
-                .iter()
-                .all(|name| !server.join(name).exists()),
+            [STORE, "tls"].iter().all(|name| !server.join(name).exists()),
             "{} holds a master already: move it away, or choose another --data-dir",
             server.display()
         );
@@ -50,18 +45,10 @@ pub fn import(
         staging.commit(&[]).map(drop)
     };
     // Only empty ones go.
-    stage().inspect_err(|_| {
-        missing
-            .iter()
-            .for_each(|folder| drop(fs::remove_dir(folder)))
-    })
+    stage().inspect_err(|_| missing.iter().for_each(|folder| drop(fs::remove_dir(folder))))
 }
 
-fn fill(
-    new: &Path,
-    old_revision: i64,
-    copy: impl FnOnce(&mut Put<'_>) -> Result<ClusterSettings>,
-) -> Result<()> {
+fn fill(new: &Path, old_revision: i64, copy: impl FnOnce(&mut Put<'_>) -> Result<ClusterSettings>) -> Result<()> {
     let (keys, ring) = InitialKeys::create(&new.join(ENCRYPTION_KEY_FILE))?;
     // Clients may have seen later revisions than the source has.
     let mut revision = next_revision(old_revision, Timestamp::now());

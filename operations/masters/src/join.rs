@@ -41,11 +41,7 @@ impl JoinRequest {
     pub(crate) fn new(options: &Options, name: &str, peer_url: String) -> Self {
         let mut settings = options.settings.clone();
         settings.insert(JOINING_VERSION.into(), crate::version::own().to_string());
-        Self {
-            name: name.to_owned(),
-            peer_url,
-            settings,
-        }
+        Self { name: name.to_owned(), peer_url, settings }
     }
 }
 
@@ -120,27 +116,20 @@ pub(crate) enum Start {
 }
 
 /// Decides whether this master must join a cluster, from its flags and from the files in the directory `server`. It changes nothing.
-pub(crate) fn decide(
-    options: &Options,
-    server: &Path,
-    token: Option<Token>,
-    has_store: bool,
-) -> Result<Start> {
+pub(crate) fn decide(options: &Options, server: &Path, token: Option<Token>, has_store: bool) -> Result<Start> {
     let bootstrap = match (has_store, &options.join, Joined::read(server)?) {
         (true, _, Some(joined)) => joined.bootstrap(),
         (true, _, None) => Bootstrap::Alone,
         (false, Some(_), Some(joined)) if joined.complete && token.is_none() => joined.bootstrap(),
         (false, Some(first), _) => {
-            let token = token.context(
-                "--join needs --token: create one with `xebec token create --role server` on a master",
-            )?;
+            let token = token
+                .context("--join needs --token: create one with `xebec token create --role server` on a master")?;
             return Ok(Start::Join(first.clone(), token));
         }
         (false, None, Some(joined)) if joined.complete => joined.bootstrap(),
-        (false, None, Some(_)) => bail!(
-            "this master's join was interrupted: pass --join and --token again, or remove {}",
-            server.display()
-        ),
+        (false, None, Some(_)) => {
+            bail!("this master's join was interrupted: pass --join and --token again, or remove {}", server.display())
+        }
         (false, None, None) => {
             if let Some(Token::Generated(_)) = token {
                 bail!("--token needs --join: add --join https://MASTER:6443");
@@ -152,10 +141,7 @@ pub(crate) fn decide(
 }
 
 pub(crate) fn check_peer_port(port: u16) -> Result<()> {
-    ensure!(
-        port != 0,
-        "--store-peer-port cannot be 0 on a joining master: the other masters must connect to it"
-    );
+    ensure!(port != 0, "--store-peer-port cannot be 0 on a joining master: the other masters must connect to it");
     Ok(())
 }
 
@@ -167,9 +153,9 @@ impl Joined {
     fn read(server: &Path) -> Result<Option<Self>> {
         let path = Self::path(server);
         match std::fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes)
-                .map(Some)
-                .with_context(|| format!("{} is damaged", path.display())),
+            Ok(bytes) => {
+                serde_json::from_slice(&bytes).map(Some).with_context(|| format!("{} is damaged", path.display()))
+            }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
         }
@@ -182,9 +168,7 @@ impl Joined {
     }
 
     fn bootstrap(self) -> Bootstrap {
-        Bootstrap::Existing {
-            members: self.members,
-        }
+        Bootstrap::Existing { members: self.members }
     }
 }
 
@@ -209,32 +193,18 @@ pub(crate) fn check_cluster(server: &Path, token: &JoinToken) -> Result<()> {
 }
 
 /// Joins the cluster through the master at the URL `first`, and writes the cluster's files into the directory `server`.
-pub async fn join(
-    options: &Options,
-    first: &str,
-    token: &Token,
-    server: &Path,
-    member: &Member<'_>,
-) -> Result<Joined> {
+pub async fn join(options: &Options, first: &str, token: &Token, server: &Path, member: &Member<'_>) -> Result<Joined> {
     check_peer_port(member.peer_port)?;
     let first = first.trim_end_matches('/');
     let url = peer_url(member.advertise_address, member.peer_port);
     let request = JoinRequest::new(options, member.name, url);
-    let node_key =
-        (!options.disable_agent).then(|| node::NodeKey::open(&options.data_dir.join("agent")));
+    let node_key = (!options.disable_agent).then(|| node::NodeKey::open(&options.data_dir.join("agent")));
     let node_key = node_key.transpose()?.map(|key| key.public());
-    let (response, token): (JoinResponse, _) =
-        ask(&MASTER, first, token, &request, node_key, member.health).await?;
+    let (response, token): (JoinResponse, _) = ask(&MASTER, first, token, &request, node_key, member.health).await?;
     let encrypted = hex::decode(&response.encrypted).context("the join response is malformed")?;
     let bundle = Bundle::from_json(&encryption::decrypt(&token.bootstrap.secret, &encrypted)?)?;
-    ensure!(
-        bundle.had_ca(&token.ca_hash)?,
-        "{first} returned the keys of another cluster"
-    );
-    let mut joined = Joined {
-        complete: false,
-        members: response.members,
-    };
+    ensure!(bundle.had_ca(&token.ca_hash)?, "{first} returned the keys of another cluster");
+    let mut joined = Joined { complete: false, members: response.members };
     joined.write(server)?;
     bundle.write(server)?;
     joined.complete = true;

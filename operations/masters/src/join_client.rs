@@ -29,18 +29,9 @@ pub struct Role {
     plural: &'static str,
 }
 
-pub const MASTER: Role = Role {
-    path: super::PATH,
-    token: join_token::Role::Server,
-    name: "master",
-    plural: "masters",
-};
-pub const WITNESS: Role = Role {
-    path: "/xebec/masters/witness",
-    token: join_token::Role::Witness,
-    name: "witness",
-    plural: "witnesses",
-};
+pub const MASTER: Role = Role { path: super::PATH, token: join_token::Role::Server, name: "master", plural: "masters" };
+pub const WITNESS: Role =
+    Role { path: "/xebec/masters/witness", token: join_token::Role::Witness, name: "witness", plural: "witnesses" };
 
 /// Sends a join request, and returns the response and the join token that was accepted. With a pre-shared token, it waits until the cluster
 /// exists.
@@ -121,11 +112,7 @@ async fn ask_with<T: DeserializeOwned>(
     Ok(retry::run(check, &waiting, attempt, decide).await)
 }
 
-async fn ask_once<T: DeserializeOwned>(
-    client: &kube::Client,
-    role: &Role,
-    body: Vec<u8>,
-) -> Result<T, kube::Error> {
+async fn ask_once<T: DeserializeOwned>(client: &kube::Client, role: &Role, body: Vec<u8>) -> Result<T, kube::Error> {
     let request = http::Request::post(role.path)
         .header(CONTENT_TYPE, "application/json")
         .body(body)
@@ -135,21 +122,16 @@ async fn ask_once<T: DeserializeOwned>(
 
 /// Converts the rejection of a join request into an error message for the operator.
 fn explained(role: &Role, first: &str, error: kube::Error) -> anyhow::Error {
-    let Role {
-        token,
-        name,
-        plural,
-        ..
-    } = role;
+    let Role { token, name, plural, .. } = role;
     let token = token.name();
     match error {
         kube::Error::Api(status) if status.code == 401 => anyhow::anyhow!(
             "the cluster does not know this token: it is wrong, was deleted or has expired; create a new one with `xebec token \
              create --role {token}`"
         ),
-        kube::Error::Api(status) if status.code == 403 => anyhow::anyhow!(
-            "this token is not for {plural}: create one with `xebec token create --role {token}`"
-        ),
+        kube::Error::Api(status) if status.code == 403 => {
+            anyhow::anyhow!("this token is not for {plural}: create one with `xebec token create --role {token}`")
+        }
         kube::Error::Api(status) => {
             anyhow::anyhow!("the cluster refuses this {name}: {}", status.message)
         }
@@ -161,17 +143,10 @@ fn explained(role: &Role, first: &str, error: kube::Error) -> anyhow::Error {
 mod tests {
     #[test]
     fn join_is_retried_unless_the_cluster_has_rejected_it_permanently() {
-        for (code, is_final) in [
-            (400, true),
-            (401, false),
-            (403, true),
-            (409, true),
-            (429, false),
-            (500, false),
-            (503, false),
-        ] {
-            let status =
-                serde_json::json!({"status": "Failure", "code": code, "reason": "", "message": ""});
+        for (code, is_final) in
+            [(400, true), (401, false), (403, true), (409, true), (429, false), (500, false), (503, false)]
+        {
+            let status = serde_json::json!({"status": "Failure", "code": code, "reason": "", "message": ""});
             let error = kube::Error::Api(serde_json::from_value(status).unwrap());
             assert_eq!(super::is_final(&error), is_final, "{code}");
         }

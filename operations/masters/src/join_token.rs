@@ -77,9 +77,7 @@ pub enum Token {
 impl Token {
     /// Parses the value of the token flag. An empty flag or environment variable means no token.
     pub fn from_flag(text: Option<&str>) -> Result<Option<Self>, TokenError> {
-        text.filter(|text| !text.is_empty())
-            .map(str::parse)
-            .transpose()
+        text.filter(|text| !text.is_empty()).map(str::parse).transpose()
     }
 }
 
@@ -123,10 +121,7 @@ impl BootstrapToken {
         }
         let bytes = |(key, value): (&str, String)| (key.to_owned(), ByteString(value.into_bytes()));
         Secret {
-            metadata: ObjectMeta {
-                name: Some(format!("{NAME_PREFIX}{}", self.id)),
-                ..ObjectMeta::default()
-            },
+            metadata: ObjectMeta { name: Some(format!("{NAME_PREFIX}{}", self.id)), ..ObjectMeta::default() },
             type_: Some(SECRET_TYPE.to_owned()),
             data: Some(data.into_iter().map(bytes).collect()),
             ..Secret::default()
@@ -136,14 +131,9 @@ impl BootstrapToken {
     pub fn random() -> Self {
         let mut random = rand::rng();
         let mut word = |length: usize| -> String {
-            (0..length)
-                .map(|_| char::from(LETTERS[random.random_range(0..LETTERS.len())]))
-                .collect()
+            (0..length).map(|_| char::from(LETTERS[random.random_range(0..LETTERS.len())])).collect()
         };
-        Self {
-            id: word(ID_LENGTH),
-            secret: word(SECRET_LENGTH),
-        }
+        Self { id: word(ID_LENGTH), secret: word(SECRET_LENGTH) }
     }
 }
 
@@ -161,13 +151,9 @@ impl FromStr for BootstrapToken {
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
         let parts = text.split_once('.');
-        let (id, secret) = parts
-            .filter(|(id, secret)| is_id(id) && is_word(secret, SECRET_LENGTH))
-            .ok_or(TokenError::Bootstrap)?;
-        Ok(Self {
-            id: id.to_owned(),
-            secret: secret.to_owned(),
-        })
+        let (id, secret) =
+            parts.filter(|(id, secret)| is_id(id) && is_word(secret, SECRET_LENGTH)).ok_or(TokenError::Bootstrap)?;
+        Ok(Self { id: id.to_owned(), secret: secret.to_owned() })
     }
 }
 
@@ -175,11 +161,8 @@ impl FromStr for JoinToken {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let (hash, bootstrap) = text
-            .trim()
-            .strip_prefix(PREFIX)
-            .and_then(|rest| rest.split_once("::"))
-            .ok_or(TokenError::NoHash)?;
+        let (hash, bootstrap) =
+            text.trim().strip_prefix(PREFIX).and_then(|rest| rest.split_once("::")).ok_or(TokenError::NoHash)?;
         let mut ca_hash = [0; 32];
         hex::decode_to_slice(hash, &mut ca_hash).map_err(|_| TokenError::Hash)?;
         let bootstrap = bootstrap.parse()?;
@@ -194,9 +177,7 @@ impl FromStr for PreSharedToken {
         let mut text = text.trim();
         if text.starts_with(PREFIX) {
             // k3s' file `server/token` has the form `K10HASH::USER:SECRET`.
-            let credentials = text
-                .split_once("::")
-                .and_then(|(_, rest)| rest.split_once(':'));
+            let credentials = text.split_once("::").and_then(|(_, rest)| rest.split_once(':'));
             text = credentials.ok_or(TokenError::Prefix)?.1;
         }
         if text.is_empty() || text.contains(char::is_control) {
@@ -220,10 +201,7 @@ impl FromStr for Token {
 
 impl From<JoinToken> for node::EnrollToken {
     fn from(token: JoinToken) -> Self {
-        Self {
-            ca_hash: token.ca_hash,
-            bootstrap: token.bootstrap.to_string(),
-        }
+        Self { ca_hash: token.ca_hash, bootstrap: token.bootstrap.to_string() }
     }
 }
 
@@ -235,12 +213,7 @@ impl fmt::Display for BootstrapToken {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{PREFIX}{}::{}",
-            hex::encode(self.ca_hash),
-            self.bootstrap
-        )
+        write!(f, "{PREFIX}{}::{}", hex::encode(self.ca_hash), self.bootstrap)
     }
 }
 
@@ -250,10 +223,7 @@ mod tests {
 
     #[test]
     fn join_token_round_trips_through_its_text_form() {
-        let token = JoinToken {
-            ca_hash: [7; 32],
-            bootstrap: BootstrapToken::random(),
-        };
+        let token = JoinToken { ca_hash: [7; 32], bootstrap: BootstrapToken::random() };
         assert!(token.to_string().parse::<JoinToken>().unwrap() == token);
     }
 
@@ -263,15 +233,9 @@ mod tests {
             (" secret\n", "secret", true),
             ("K10ab::server:a:b", "a:b", true),
             ("abababababababababababab", "abababababababababababab", true),
-            (
-                "9f86d081884c7d659a2feaa0",
-                "9f86d081884c7d659a2feaa0",
-                false,
-            ),
+            ("9f86d081884c7d659a2feaa0", "9f86d081884c7d659a2feaa0", false),
         ] {
-            let Ok(Token::PreShared(token)) = text.parse() else {
-                panic!("{text}")
-            };
+            let Ok(Token::PreShared(token)) = text.parse() else { panic!("{text}") };
             assert_eq!((&*token.0, token.weakness().is_some()), (secret, is_weak));
         }
         for text in [" ", "two\nlines", "K10ab", "K10ab::server:"] {

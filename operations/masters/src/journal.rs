@@ -28,9 +28,7 @@ impl Master for JournalHost {
         if self.store.is_out_of_space() {
             Some(Pause::LowSpace)
         } else {
-            self.versions
-                .require(&SINCE, "history and undo")
-                .map(Pause::OlderMaster)
+            self.versions.require(&SINCE, "history and undo").map(Pause::OlderMaster)
         }
     }
 
@@ -38,11 +36,7 @@ impl Master for JournalHost {
         if self.store.is_out_of_space() {
             return Space::Critical;
         }
-        space(
-            self.store.status().db_size_in_use,
-            self.quota,
-            self.store.disk_status().free_bytes,
-        )
+        space(self.store.status().db_size_in_use, self.quota, self.store.disk_status().free_bytes)
     }
 
     fn is_leader(&self) -> bool {

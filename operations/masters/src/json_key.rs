@@ -1,10 +1,7 @@
 //! A key of the store that holds JSON, and is changed by compare-and-swap.
 
 use bytes::Bytes;
-use raft_store::{
-    Compare, CompareOp, CompareTarget, KeyRange, PutRequest, RangeRequest, RequestOp, Store,
-    TxnRequest,
-};
+use raft_store::{Compare, CompareOp, CompareTarget, KeyRange, PutRequest, RangeRequest, RequestOp, Store, TxnRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -13,28 +10,16 @@ pub enum KeyError {
     #[error(transparent)]
     Store(#[from] raft_store::Error),
     #[error("{} in the store is damaged", .key.escape_ascii())]
-    Damaged {
-        key: Bytes,
-        source: serde_json::Error,
-    },
+    Damaged { key: Bytes, source: serde_json::Error },
 }
 
 pub fn decode<T: DeserializeOwned>(key: &Bytes, value: &[u8]) -> Result<T, KeyError> {
-    serde_json::from_slice(value).map_err(|source| KeyError::Damaged {
-        key: key.clone(),
-        source,
-    })
+    serde_json::from_slice(value).map_err(|source| KeyError::Damaged { key: key.clone(), source })
 }
 
 /// Reads a key that holds JSON, and returns the revision of its last change and its parsed value.
-pub async fn get<T: DeserializeOwned>(
-    store: &Store,
-    key: Bytes,
-) -> Result<Option<(i64, T)>, KeyError> {
-    let request = RangeRequest {
-        range: KeyRange::single(key),
-        ..RangeRequest::default()
-    };
+pub async fn get<T: DeserializeOwned>(store: &Store, key: Bytes) -> Result<Option<(i64, T)>, KeyError> {
+    let request = RangeRequest { range: KeyRange::single(key), ..RangeRequest::default() };
     let Some(kv) = store.range(request).await?.kvs.pop() else {
         return Ok(None);
     };

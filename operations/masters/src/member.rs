@@ -39,10 +39,7 @@ pub fn socket_address(url: &str) -> Option<SocketAddr> {
 pub(crate) async fn listens(url: &str) -> bool {
     let address = url.rsplit_once("://").map_or(url, |(_, rest)| rest);
     let connected = tokio::net::TcpStream::connect(address.trim_end_matches('/'));
-    matches!(
-        tokio::time::timeout(PROBE_TIMEOUT, connected).await,
-        Ok(Ok(_))
-    )
+    matches!(tokio::time::timeout(PROBE_TIMEOUT, connected).await, Ok(Ok(_)))
 }
 
 /// Returns whether anything accepts connections at the member's peer URL.
@@ -79,17 +76,12 @@ pub(crate) async fn open_verifying(
         options.fixed_timers = true;
         (config.heartbeat, config.election_timeout) = (timers.heartbeat, timers.election_timeout);
     }
-    let check = health.check(
-        "store-open",
-        "the log says what it waits for; a repair needs the other members running",
-    );
+    let check = health.check("store-open", "the log says what it waits for; a repair needs the other members running");
     let mut opened = Store::open_with(config, options);
     if let Ok(opened) = tokio::time::timeout(SLOW_OPEN, &mut opened).await {
         return opened;
     }
-    check.fail(
-        "the datastore is not open yet: it replays its log, or waits for disk space or a repair",
-    );
+    check.fail("the datastore is not open yet: it replays its log, or waits for disk space or a repair");
     opened.await.inspect(|_| check.pass())
 }
 
@@ -130,12 +122,7 @@ pub(super) fn peer_tls(tls: &StoreTls) -> PeerTls {
 }
 
 /// Opens the store member in the directory `server`, with mutual TLS between members.
-pub async fn open(
-    server: &Path,
-    member: &Member<'_>,
-    tls: &StoreTls,
-    bootstrap: Bootstrap,
-) -> Result<Store> {
+pub async fn open(server: &Path, member: &Member<'_>, tls: &StoreTls, bootstrap: Bootstrap) -> Result<Store> {
     if bootstrap == Bootstrap::Alone {
         peers::refuse_second_cluster(server)?;
     }
@@ -161,13 +148,7 @@ pub async fn open(
     if let Some(cluster) = raft_store::cluster_id_in(&config.data_dir) {
         member.fenced.admit(server, cluster)?;
     }
-    let opening = open_verifying(
-        config,
-        member.timers,
-        RECOVERY_ADVICE,
-        peers::recorded(server),
-        member.health,
-    );
+    let opening = open_verifying(config, member.timers, RECOVERY_ADVICE, peers::recorded(server), member.health);
     let store = tokio::select! {
         opened = opening => opened.map_err(|error| with_fix(server, error))?,
         error = member.fenced.wait(server) => return Err(error.into()),
@@ -192,24 +173,22 @@ fn with_fix(server: &Path, error: OpenError) -> Error {
         )
     };
     match &error {
-        OpenError::Removed { .. } | OpenError::AlreadyBootstrapped { .. } => {
-            removed(server, &error.to_string())
-        }
+        OpenError::Removed { .. } | OpenError::AlreadyBootstrapped { .. } => removed(server, &error.to_string()),
         OpenError::Format { found, .. } if found.parse::<u64>().is_err() => lost_identity("damaged"),
-        OpenError::NotAStore { entry, .. } if !identity.exists() && (entry.starts_with("log") || entry.starts_with("state")) => lost_identity("missing"),
-        OpenError::Listen { .. } => Error::new(error).context(
-            "--store-peer-port: is another master running on this address? With 0, no other master can join",
-        ),
+        OpenError::NotAStore { entry, .. }
+            if !identity.exists() && (entry.starts_with("log") || entry.starts_with("state")) =>
+        {
+            lost_identity("missing")
+        }
+        OpenError::Listen { .. } => Error::new(error)
+            .context("--store-peer-port: is another master running on this address? With 0, no other master can join"),
         _ => error.into(),
     }
 }
 
 fn log_new_address(store: &Store, now: &[String]) {
     let status = store.status();
-    let own = status
-        .members
-        .iter()
-        .find(|member| member.id == status.member_id);
+    let own = status.members.iter().find(|member| member.id == status.member_id);
     if let Some(own) = own.filter(|own| status.members.len() > 1 && own.peer_urls != now) {
         tracing::warn!(
             old = own.peer_urls.join(","),
@@ -237,11 +216,7 @@ pub fn warn_about_two(store: &Store) {
     let status = store.status();
     let voters = status.members.iter().filter(|member| !member.is_learner);
     if voters.count() == 2 {
-        if status
-            .members
-            .iter()
-            .any(|member| store.is_witness(member.id))
-        {
+        if status.members.iter().any(|member| store.is_witness(member.id)) {
             tracing::warn!(
                 "the cluster has one master and a witness: it loses quorum when either fails; add a second master"
             )

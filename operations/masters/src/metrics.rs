@@ -31,12 +31,8 @@ impl Metrics {
         let _shown = [
             self.collect(Component::Store, Self::store),
             self.collect(Component::ApiServer, Self::storage_size),
-            self.collect(Component::Scheduler, |own, page| {
-                own.leads(page, "kube-scheduler")
-            }),
-            self.collect(Component::ControllerManager, |own, page| {
-                own.leads(page, "kube-controller-manager")
-            }),
+            self.collect(Component::Scheduler, |own, page| own.leads(page, "kube-scheduler")),
+            self.collect(Component::ControllerManager, |own, page| own.leads(page, "kube-controller-manager")),
         ];
         loop {
             if self.store.leader().is_leader
@@ -60,9 +56,7 @@ impl Metrics {
     }
 
     fn addresses(&self) -> Vec<IpAddr> {
-        let masters = self
-            .members()
-            .filter(|member| !self.store.is_witness(member.id));
+        let masters = self.members().filter(|member| !self.store.is_witness(member.id));
         let urls = masters.flat_map(|member| member.peer_urls);
         let peers = urls.filter_map(|url| url.strip_prefix("https://")?.parse::<SocketAddr>().ok());
         peers.map(|peer| peer.ip()).chain([self.address]).collect()
@@ -72,11 +66,7 @@ impl Metrics {
         self.front.write_metrics(page);
         let redundancy = Redundancy::of(&self.store);
         for (name, help, value) in [
-            (
-                "xebec_store_voters",
-                "Masters and witnesses that vote",
-                redundancy.voters,
-            ),
+            ("xebec_store_voters", "Masters and witnesses that vote", redundancy.voters),
             (
                 "xebec_store_failure_tolerance",
                 "How many more members may fail before writes stop",
@@ -109,31 +99,19 @@ impl Metrics {
         }
         let (name, alarms) = ("xebec_store_alarm", self.store.known_alarms());
         page.family(name, Gauge, "Whether any member has raised an alarm");
-        for (label, kind) in [
-            ("NOSPACE", AlarmKind::NoSpace),
-            ("CORRUPT", AlarmKind::Corrupt),
-        ] {
+        for (label, kind) in [("NOSPACE", AlarmKind::NoSpace), ("CORRUPT", AlarmKind::Corrupt)] {
             let is_raised = alarms.iter().any(|alarm| alarm.kind == kind);
             page.series(name, &[("alarm", label)], is_raised.into(), None);
         }
         let disk = self.store.disk_status();
-        let (name, help) = (
-            "xebec_store_disk_free_bytes",
-            "Free space on the store's disk",
-        );
+        let (name, help) = ("xebec_store_disk_free_bytes", "Free space on the store's disk");
         page.single(name, Gauge, help, &[], disk.free_bytes as f64);
-        let (name, help) = (
-            "xebec_store_disk_low",
-            "Whether the store's disk is nearly full",
-        );
+        let (name, help) = ("xebec_store_disk_low", "Whether the store's disk is nearly full");
         page.single(name, Gauge, help, &[], disk.is_low.into());
     }
 
     fn storage_size(&self, page: &mut Page) {
-        let (name, labels) = (
-            "apiserver_storage_size_bytes",
-            [("storage_cluster_id", "etcd-0")],
-        );
+        let (name, labels) = ("apiserver_storage_size_bytes", [("storage_cluster_id", "etcd-0")]);
         let bytes = self.store.status().db_size as f64;
         page.single(name, Gauge, "Size of the store on disk", &labels, bytes);
     }

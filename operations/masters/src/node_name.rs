@@ -23,10 +23,7 @@ pub async fn find(store: &Store, name: &str) -> Result<Option<Node>, Status> {
     };
     let found = store.range(request).await;
     let found = found.map_err(|error| Status::service_unavailable(error.to_string()))?;
-    let node = found
-        .kvs
-        .first()
-        .map(|stored| serde_json::from_slice(&stored.value));
+    let node = found.kvs.first().map(|stored| serde_json::from_slice(&stored.value));
     node.transpose().map_err(Status::internal_error)
 }
 
@@ -36,10 +33,7 @@ pub async fn check(store: &Store, name: &str, key: Option<&str>) -> Result<(), S
     let Some(key) = key else {
         return Ok(());
     };
-    if !find(store, name)
-        .await?
-        .is_some_and(|node| is_taken(&node, key))
-    {
+    if !find(store, name).await?.is_some_and(|node| is_taken(&node, key)) {
         return Ok(());
     }
     let message = node::NameTaken(name.to_owned()).to_string();

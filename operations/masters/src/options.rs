@@ -30,17 +30,11 @@ impl Options {
     /// The pre-shared tokens among the flags, each with the name of its flag.
     pub fn pre_shared_tokens(&self) -> Result<Vec<(Scope, &'static str, PreSharedToken)>> {
         let mut tokens = Vec::new();
-        if let Some(Token::PreShared(token)) =
-            Token::from_flag(self.token.as_deref()).context("--token")?
-        {
+        if let Some(Token::PreShared(token)) = Token::from_flag(self.token.as_deref()).context("--token")? {
             tokens.push((Scope::Server, "--token", token));
         }
         if let Some(text) = self.agent_token.as_deref().filter(|text| !text.is_empty()) {
-            tokens.push((
-                Scope::Agent,
-                "--agent-token",
-                text.parse().context("--agent-token")?,
-            ));
+            tokens.push((Scope::Agent, "--agent-token", text.parse().context("--agent-token")?));
         }
         Ok(tokens)
     }

@@ -30,9 +30,7 @@ pub fn refuse_second_cluster(server: &Path) -> Result<(), LostStore> {
     if server.join("store/store.json").exists() || recorded(server).is_empty() {
         Ok(())
     } else {
-        Err(LostStore {
-            server: server.to_owned(),
-        })
+        Err(LostStore { server: server.to_owned() })
     }
 }
 
@@ -45,10 +43,7 @@ pub fn recorded(server: &Path) -> Vec<String> {
 pub async fn keep_recording(store: &Store, server: &Path) {
     loop {
         let status = store.status();
-        let others = status
-            .members
-            .into_iter()
-            .filter(|member| member.id != status.member_id);
+        let others = status.members.into_iter().filter(|member| member.id != status.member_id);
         let urls = Vec::from_iter(others.flat_map(|member| member.peer_urls));
         let server = server.to_owned();
         // A member with an empty log knows nobody until the leader reaches it.
@@ -61,8 +56,7 @@ pub async fn keep_recording(store: &Store, server: &Path) {
 
 fn record(server: &Path, urls: &[String]) {
     if recorded(server) != urls
-        && let Err(error) =
-            atomic_file::write_private(&server.join(FILE), serde_json::json!(urls).to_string())
+        && let Err(error) = atomic_file::write_private(&server.join(FILE), serde_json::json!(urls).to_string())
     {
         tracing::debug!(%error, "failed to record the other members' addresses; retrying");
     }

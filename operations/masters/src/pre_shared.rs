@@ -33,12 +33,11 @@ impl PreSharedToken {
     /// is strong.
     pub fn weakness(&self) -> Option<&'static str> {
         let distinct = self.0.chars().collect::<BTreeSet<_>>().len();
-        let is_weak =
-            self.0.chars().count() < STRONG_LENGTH || distinct < STRONG_DISTINCT_CHARACTERS;
-        is_weak
-            .then_some("the pre-shared token is weak, and whoever guesses it can join the cluster")
+        let is_weak = self.0.chars().count() < STRONG_LENGTH || distinct < STRONG_DISTINCT_CHARACTERS;
+        is_weak.then_some("the pre-shared token is weak, and whoever guesses it can join the cluster")
     }
 }
 
 /// The advice that is shown for a weak pre-shared token.
-pub const WEAKNESS_FIX: &str = "use the output of `openssl rand -hex 16`; `xebec token rotate` changes the token of a running cluster";
+pub const WEAKNESS_FIX: &str =
+    "use the output of `openssl rand -hex 16`; `xebec token rotate` changes the token of a running cluster";

@@ -37,26 +37,15 @@ async fn explain(store: &Store, check: &Check) {
         let voters = Vec::from_iter(members.iter().filter(|member| store.has_vote(member.id)));
         let responding = voters.iter().filter(|member| member.responds).count();
         let own = members.iter().find(|member| member.id == status.member_id);
-        let shortage = own
-            .filter(|own| own.missing_bytes > 0)
-            .map(|own| lacks_space(own.missing_bytes));
+        let shortage = own.filter(|own| own.missing_bytes > 0).map(|own| lacks_space(own.missing_bytes));
         let (cause, fix) = match &shortage {
             Some(problem) => (problem.cause.as_str(), problem.fix.as_str()),
-            None => explanation(
-                status.leader.is_some(),
-                store.awaits_move(),
-                responding,
-                voters.len(),
-            ),
+            None => explanation(status.leader.is_some(), store.awaits_move(), responding, voters.len()),
         };
         check.fail_with_fix(cause, fix);
         if round % LOG_EVERY == 2 {
-            let others = status
-                .members
-                .iter()
-                .filter(|member| member.id != status.member_id);
-            let others =
-                others.map(|member| format!("{}={}", member.name, member.peer_urls.join(",")));
+            let others = status.members.iter().filter(|member| member.id != status.member_id);
+            let others = others.map(|member| format!("{}={}", member.name, member.peer_urls.join(",")));
             tracing::warn!(others = Vec::from_iter(others).join(" "), fix, "{cause}");
         }
     }
@@ -64,12 +53,7 @@ async fn explain(store: &Store, check: &Check) {
 
 /// Returns the cause and the fix for a master that waits for a quorum. It never advises a reset while a majority works, because that would
 /// replace the cluster with this master's older data.
-fn explanation(
-    hears_leader: bool,
-    has_moved: bool,
-    responding: usize,
-    voters: usize,
-) -> (&'static str, &'static str) {
+fn explanation(hears_leader: bool, has_moved: bool, responding: usize, voters: usize) -> (&'static str, &'static str) {
     // A master that joins knows no voter yet.
     if voters == 0 && !hears_leader {
         (
@@ -126,13 +110,9 @@ mod tests {
 
     #[test]
     fn cluster_reset_is_advised_only_if_there_is_no_leader_and_no_majority_of_masters_responds() {
-        for (hears_leader, responding, voters, expected) in [
-            (true, 1, 3, false),
-            (false, 2, 3, false),
-            (false, 0, 0, false),
-            (false, 1, 3, true),
-            (false, 1, 2, true),
-        ] {
+        for (hears_leader, responding, voters, expected) in
+            [(true, 1, 3, false), (false, 2, 3, false), (false, 0, 0, false), (false, 1, 3, true), (false, 1, 2, true)]
+        {
             let (_, fix) = explanation(hears_leader, false, responding, voters);
             assert_eq!(fix.contains("reset"), expected, "{fix}");
         }
@@ -146,15 +126,10 @@ mod tests {
 
     #[tokio::test]
     async fn starting_master_retries_its_read_after_a_timeout_even_if_the_leader_does_not_change() {
-        let (_stays, leadership) = watch::channel(Leadership {
-            leader: Some(1),
-            ..Leadership::default()
-        });
+        let (_stays, leadership) = watch::channel(Leadership { leader: Some(1), ..Leadership::default() });
         let mut reads = vec![Ok(1), Err(raft_store::Error::TimeoutApplied)];
         let started = majority(leadership, || std::future::ready(reads.pop().unwrap()));
-        tokio::time::timeout(Duration::from_secs(60), started)
-            .await
-            .unwrap();
+        tokio::time::timeout(Duration::from_secs(60), started).await.unwrap();
         assert!(reads.is_empty());
     }
 }

@@ -50,29 +50,14 @@ impl Redundancy {
         let (health, status) = (store.health(), store.status());
         let members = health.members.into_iter().map(|health| {
             let id = health.id;
-            let named = status
-                .members
-                .iter()
-                .find(|member| member.id == id && !member.name.is_empty());
+            let named = status.members.iter().find(|member| member.id == id && !member.name.is_empty());
             let name = named.map_or_else(|| format!("{id:x}"), |member| member.name.clone());
-            let role = if store.is_witness(id) {
-                "witness"
-            } else {
-                "master"
-            };
-            Member {
-                who: format!("{role} {name}"),
-                votes: store.has_vote(id),
-                health,
-            }
+            let role = if store.is_witness(id) { "witness" } else { "master" };
+            Member { who: format!("{role} {name}"), votes: store.has_vote(id), health }
         });
         Self {
             lacks_leader: status.leader.is_none(),
-            ..Self::assess(
-                &Vec::from_iter(members),
-                health.election_timeout,
-                Timestamp::now(),
-            )
+            ..Self::assess(&Vec::from_iter(members), health.election_timeout, Timestamp::now())
         }
     }
 
@@ -85,23 +70,13 @@ impl Redundancy {
             let round_trip = health.round_trip.unwrap_or_default();
             all.round_trip_ms = all.round_trip_ms.max(round_trip.as_millis() as u64);
             if round_trip >= DISTANT && problem.is_none() {
-                all.notes.push(format!(
-                    "{who} is distant: a round trip takes {} ms",
-                    round_trip.as_millis()
-                ));
+                all.notes.push(format!("{who} is distant: a round trip takes {} ms", round_trip.as_millis()));
             }
-            all.problems
-                .extend(problem.map(|problem| (who.clone(), problem)));
+            all.problems.extend(problem.map(|problem| (who.clone(), problem)));
             // The member itself is healthy again, so these cost no redundancy.
             let finished = health.diverged_data().filter(|_| !health.is_repairing());
-            all.problems
-                .extend(finished.map(|path| (who.clone(), diverged(path))));
-            all.notes.extend(
-                health
-                    .repairs
-                    .iter()
-                    .filter_map(|repair| note_of(who, repair, now)),
-            );
+            all.problems.extend(finished.map(|path| (who.clone(), diverged(path))));
+            all.notes.extend(health.repairs.iter().filter_map(|repair| note_of(who, repair, now)));
         }
         // A third member that has no vote yet is about to get one, or has a problem of its own.
         if all.voters == 2 && members.len() == 2 {
@@ -123,27 +98,18 @@ impl Redundancy {
     pub fn summary(&self) -> String {
         let answer = match (self.voters, self.failure_tolerance()) {
             (1, _) => return "the only voting master must not fail".to_owned(),
-            _ if self.healthy_voters <= self.voters / 2 => {
-                "there is no healthy majority".to_owned()
-            }
+            _ if self.healthy_voters <= self.voters / 2 => "there is no healthy majority".to_owned(),
             _ if self.lacks_leader => "there is no leader".to_owned(),
             (_, 0) => "no master may fail now".to_owned(),
             (_, 1) => "one master may fail".to_owned(),
             (_, many) => format!("{many} masters may fail"),
         };
-        format!(
-            "{answer} ({} of {} voters are healthy)",
-            self.healthy_voters, self.voters
-        )
+        format!("{answer} ({} of {} voters are healthy)", self.healthy_voters, self.voters)
     }
 }
 
 fn problem(check: &str, cause: impl Into<String>, fix: &str) -> Problem {
-    Problem {
-        check: check.to_owned(),
-        cause: cause.into(),
-        fix: fix.to_owned(),
-    }
+    Problem { check: check.to_owned(), cause: cause.into(), fix: fix.to_owned() }
 }
 
 /// Returns the problem of a member whose data diverged from the cluster's. It is reported until an operator deletes the directory
@@ -166,20 +132,14 @@ pub(crate) fn lacks_space(missing_bytes: u64) -> Problem {
     problem(
         "space",
         "it waits for disk space to take the leader's data",
-        &format!(
-            "free at least {} MiB more on the disk of its data directory",
-            missing_bytes.div_ceil(1 << 20)
-        ),
+        &format!("free at least {} MiB more on the disk of its data directory", missing_bytes.div_ceil(1 << 20)),
     )
 }
 
 /// Returns the most serious problem that keeps this member from reliably contributing to a quorum, if there is one.
 fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Problem> {
     let round_trip = member.round_trip.unwrap_or_default();
-    let unfinished = member
-        .repairs
-        .iter()
-        .find(|repair| repair.finished_unix_seconds.is_none());
+    let unfinished = member.repairs.iter().find(|repair| repair.finished_unix_seconds.is_none());
     Some(if member.responds && member.missing_bytes > 0 {
         lacks_space(member.missing_bytes)
     } else if let Some(repair) = unfinished {
@@ -209,11 +169,7 @@ fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Probl
     } else if member.lag >= MAX_LAG {
         problem(
             "lag",
-            format!(
-                "it is {} entries and {} s behind",
-                member.lag_entries,
-                member.lag.as_secs()
-            ),
+            format!("it is {} entries and {} s behind", member.lag_entries, member.lag.as_secs()),
             "wait; if it does not catch up, give it a faster disk or link",
         )
     } else if round_trip > MAX_ROUND_TRIP.min(election_timeout / 2).mul_f32(1.1) {
@@ -222,11 +178,7 @@ fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Probl
             "keep members within {} ms of each other, and remove --election-timeout if it is set",
             MAX_ROUND_TRIP.as_millis()
         );
-        problem(
-            "distance",
-            format!("a round trip to it takes {} ms", round_trip.as_millis()),
-            &fix,
-        )
+        problem("distance", format!("a round trip to it takes {} ms", round_trip.as_millis()), &fix)
     } else {
         return None;
     })
@@ -234,16 +186,10 @@ fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Probl
 
 fn note_of(who: &str, repair: &Repair, now: Timestamp) -> Option<String> {
     let finished = Timestamp::from_second(repair.finished_unix_seconds?.cast_signed()).ok()?;
-    let note = format!(
-        "{who} repaired itself at {finished}, because {}",
-        repair.cause.trim_end_matches('.')
-    );
+    let note = format!("{who} repaired itself at {finished}, because {}", repair.cause.trim_end_matches('.'));
     match &repair.old_data {
         Some(_) if repair.diverged => None,
-        Some(path) => Some(format!(
-            "{note}. Its old data is in {}, and can be deleted",
-            path.display()
-        )),
+        Some(path) => Some(format!("{note}. Its old data is in {}, and can be deleted", path.display())),
         None => (now.duration_since(finished).unsigned_abs() < REPAIR_SHOWN).then_some(note),
     }
 }

@@ -39,10 +39,7 @@ pub fn command(server: &Path) -> String {
 pub fn request(server: &Path, url: &str, token: &JoinToken) -> Result<()> {
     staging::finish(server)?;
     staging::check_movable(server, STORE)?;
-    let request = serde_json::to_vec(&Request {
-        url: url.to_owned(),
-        token: token.to_string(),
-    })?;
+    let request = serde_json::to_vec(&Request { url: url.to_owned(), token: token.to_string() })?;
     Ok(atomic_file::write_private(&server.join(FILE), request)?)
 }
 
@@ -51,11 +48,7 @@ pub fn cancel(server: &Path) -> Result<()> {
 }
 
 /// Executes the stored rejoin request, if there is one. A request that fails is discarded, and the master's data stays unchanged.
-pub async fn carry_out(
-    options: &Options,
-    server: &Path,
-    member: &Member<'_>,
-) -> Result<Option<Joined>> {
+pub async fn carry_out(options: &Options, server: &Path, member: &Member<'_>) -> Result<Option<Joined>> {
     let request = match std::fs::read(server.join(FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read?,
@@ -68,8 +61,7 @@ pub async fn carry_out(
         anyhow::Ok((staging, joined))
     };
     let joined = joined.await.or_else(|error| cancel(server).and(Err(error)));
-    let (staging, joined) =
-        joined.context("this master did not rejoin, and its data is unchanged")?;
+    let (staging, joined) = joined.context("this master did not rejoin, and its data is unchanged")?;
     if let Some(aside) = staging.commit(&[STORE, fencing::FILE, FILE])? {
         tracing::info!(folder = %aside.display(), "moved this master's old data aside");
     }

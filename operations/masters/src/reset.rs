@@ -65,11 +65,7 @@ pub fn adopt_restored(server: &Path, own: Member) -> Result<()> {
             "no master of the snapshot had this name or address: this cluster is a copy, and leaves the original alone"
         );
     }
-    let settings = settings::restored(
-        server,
-        restored.get(&settings::KEY)?,
-        original.map(Former::peer_urls),
-    )?;
+    let settings = settings::restored(server, restored.get(&settings::KEY)?, original.map(Former::peer_urls))?;
     let puts = Vec::from_iter(settings.map(|value| (settings::KEY, value)));
     init_new_cluster(restored, own, &formers, 0, puts)
 }
@@ -91,22 +87,16 @@ fn refuse_clone(own: &Member) -> Result<()> {
 /// Creates a single-member cluster in `store` from a snapshot, or from the directory of a stopped member.
 fn unpack(source: &Path, store: &Path, accepts_loss: bool) -> Result<()> {
     if !source.is_dir() {
-        return raft_store::restore(source, &only_member(store))
-            .map_err(|error| anyhow!(health::describe(&error)));
+        return raft_store::restore(source, &only_member(store)).map_err(|error| anyhow!(health::describe(&error)));
     }
     let name = source.display();
     let candidates = ["", STORE, "witness/store"].map(|below| source.join(below));
-    let found = candidates
-        .iter()
-        .find(|folder| folder.join("store.json").is_file());
+    let found = candidates.iter().find(|folder| folder.join("store.json").is_file());
     let found = found.with_context(|| {
         format!("{name} holds no datastore: give a snapshot file, or DATA_DIR/witness of a witness")
     })?;
     let lock = File::open(found.join("LOCK")).ok();
-    ensure!(
-        lock.iter().all(|lock| lock.try_lock_shared().is_ok()),
-        "{name} is in use: stop the witness first"
-    );
+    ensure!(lock.iter().all(|lock| lock.try_lock_shared().is_ok()), "{name} is in use: stop the witness first");
     staging::copy(found, store).with_context(|| format!("cannot copy {name}"))?;
     let is_new_cluster = if accepts_loss {
         raft_store::force_new_cluster_accepting_loss(store)
@@ -151,40 +141,24 @@ pub struct Restore {
 impl Restore {
     /// Verifies the snapshot and unpacks it into a staging directory, from which the restore is completed later. `token` is needed if this
     /// machine's server token differs from that of the snapshot's cluster.
-    pub fn prepare(
-        server: &Path,
-        snapshot: &Path,
-        token: Option<&Token>,
-        accepts_loss: bool,
-    ) -> Result<Self> {
+    pub fn prepare(server: &Path, snapshot: &Path, token: Option<&Token>, accepts_loss: bool) -> Result<Self> {
         Self::stage(server, token, |store| unpack(snapshot, store, accepts_loss))
     }
 
     /// Prepares a restore like [`Self::prepare`], but from a continuous backup.
     pub fn prepare_moment(server: &Path, moment: &Moment, token: Option<&Token>) -> Result<Self> {
-        Self::stage(server, token, |store| {
-            Ok(moment.restore(&only_member(store))?)
-        })
+        Self::stage(server, token, |store| Ok(moment.restore(&only_member(store))?))
     }
 
-    fn stage(
-        server: &Path,
-        token: Option<&Token>,
-        unpack: impl FnOnce(&Path) -> Result<()>,
-    ) -> Result<Self> {
+    fn stage(server: &Path, token: Option<&Token>, unpack: impl FnOnce(&Path) -> Result<()>) -> Result<Self> {
         let staging = Staging::begin(server)?;
         staging::check_movable(server, STORE)?;
         let store = staging.path().join(STORE);
         unpack(&store)?;
         let restored = StoppedMember::open(&store)?;
         let encrypted = restored.get(stored_keys::KEY)?;
-        let members = restored
-            .predecessor()?
-            .map(|former| former.members)
-            .unwrap_or_default();
-        let settings = restored
-            .get(&settings::KEY)?
-            .and_then(|json| serde_json::from_slice(&json).ok());
+        let members = restored.predecessor()?.map(|former| former.members).unwrap_or_default();
+        let settings = restored.get(&settings::KEY)?.and_then(|json| serde_json::from_slice(&json).ok());
         let is_of_copy = settings.is_some_and(|record: settings::Record| record.original.is_some());
         let own_token = server_token::read(server).unwrap_or_default();
         let by_own = own_token.map(|own| stored_keys::open_bundle(encrypted.clone(), &own));
@@ -231,10 +205,7 @@ impl Restore {
             self.bundle.write(&self.staging.path())?;
             outdated.extend(["admin.kubeconfig", settings::last_start::FILE, copy::FILE]);
         }
-        Ok(Restored {
-            aside: self.staging.commit(&outdated)?,
-            former_members: self.members,
-        })
+        Ok(Restored { aside: self.staging.commit(&outdated)?, former_members: self.members })
     }
 
     /// Copies into the restored store what must survive from the `current` store, which it replaces: the list of members and the revision.
@@ -264,10 +235,7 @@ impl Restore {
 /// Returns the options for restoring a cluster with a single member into the directory `store`. The member gets a placeholder name, which
 /// is replaced when it starts.
 pub(super) fn only_member(store: &Path) -> RestoreOptions {
-    let (name, urls) = (
-        "default".to_owned(),
-        vec!["http://localhost:2380".to_owned()],
-    );
+    let (name, urls) = ("default".to_owned(), vec!["http://localhost:2380".to_owned()]);
     RestoreOptions {
         data_dir: store.to_owned(),
         initial_cluster: [(name.clone(), urls.clone())].into(),
@@ -307,13 +275,7 @@ fn init_new_cluster(
     let record = Record::new(cluster_id, &own, formers);
     let revision = next_revision(member.revision().max(seen), Timestamp::now());
     puts.push((Bytes::from_static(record::KEY), record.to_json().into()));
-    member.bootstrap(NewCluster {
-        cluster_id,
-        name: own.name,
-        peer_urls: own.peer_urls,
-        revision,
-        puts,
-    })?;
+    member.bootstrap(NewCluster { cluster_id, name: own.name, peer_urls: own.peer_urls, revision, puts })?;
     tracing::info!(
         cluster = format!("{cluster_id:x}"),
         revision,

@@ -16,10 +16,7 @@ pub const FILE: &str = "token";
 pub fn read(server: &Path) -> Result<Option<JoinToken>> {
     let path = server.join(FILE);
     match text_file::read(&path) {
-        Ok(text) => text
-            .parse()
-            .map(Some)
-            .with_context(|| format!("{} does not contain a token", path.display())),
+        Ok(text) => text.parse().map(Some).with_context(|| format!("{} does not contain a token", path.display())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
@@ -32,10 +29,7 @@ pub fn read_or_create(server: &Path) -> Result<JoinToken> {
     }
     let ca = server.join("tls/ca.crt");
     let ca = std::fs::read(&ca).with_context(|| format!("cannot read {}", ca.display()))?;
-    let token = JoinToken {
-        ca_hash: node::pem_key_hash(&ca)?,
-        bootstrap: BootstrapToken::random(),
-    };
+    let token = JoinToken { ca_hash: node::pem_key_hash(&ca)?, bootstrap: BootstrapToken::random() };
     write_private(&server.join(FILE), format!("{token}\n").as_bytes())?;
     Ok(token)
 }

@@ -147,11 +147,7 @@ pub async fn decide(
         record => record?,
     };
     warn_about_stale_flags(&record.settings, start.flags);
-    if record
-        .original
-        .as_ref()
-        .is_some_and(|original| !original.is_detached)
-    {
+    if record.original.as_ref().is_some_and(|original| !original.is_detached) {
         copy::detach(store).await?;
         update(store, &saved, |record| {
             if let Some(original) = &mut record.original {
@@ -186,12 +182,7 @@ async fn is_of_an_older_master(store: &Store) -> Result<bool> {
 
 /// Rejects a change of feature gates between `before` and `record` if some master is too old to honor it, or if one of `masters` could not
 /// start with the new gates.
-fn check_gates(
-    before: &ClusterSettings,
-    record: &Record,
-    versions: &Versions,
-    masters: &[String],
-) -> Result<()> {
+fn check_gates(before: &ClusterSettings, record: &Record, versions: &Versions, masters: &[String]) -> Result<()> {
     let after = &record.settings;
     if before.features() == after.features() {
         return Ok(());
@@ -219,10 +210,7 @@ pub(crate) async fn update(
         change(&mut new)?;
         if new == held || json_key::put(store, KEY, revision, &new).await? {
             if new.settings != held.settings {
-                tracing::info!(
-                    changed = differing(&held.settings, &new.settings),
-                    "changed the cluster's settings"
-                );
+                tracing::info!(changed = differing(&held.settings, &new.settings), "changed the cluster's settings");
             }
             return Ok(new);
         }
@@ -232,11 +220,7 @@ pub(crate) async fn update(
 /// Returns the record of the cluster's settings to store under [`KEY`] when a snapshot is restored on a machine that has no readable store.
 /// `stored` is the record in the snapshot. `original` is set if the restore creates a separate copy of the snapshot's cluster, and then
 /// holds the peer URLs of the snapshot's members.
-pub(crate) fn restored(
-    server: &Path,
-    stored: Option<Bytes>,
-    original: Option<Vec<String>>,
-) -> Result<Option<Bytes>> {
+pub(crate) fn restored(server: &Path, stored: Option<Bytes>, original: Option<Vec<String>>) -> Result<Option<Bytes>> {
     let saved = read(server)?;
     let has_run = matches!(LastStart::read(server), LastStart::Ran { .. });
     let mut record: Record = match (stored, saved.clone()) {
@@ -258,11 +242,7 @@ pub(crate) fn restored(
     if let Some(peer_urls) = original {
         record.become_copy(peer_urls, Timestamp::now());
     }
-    Ok(Some(
-        serde_json::to_vec(&record)
-            .expect("settings are JSON")
-            .into(),
-    ))
+    Ok(Some(serde_json::to_vec(&record).expect("settings are JSON").into()))
 }
 
 /// Returns the settings record to store under [`KEY`] after a restore that keeps the `current` record. Only the Kubernetes version is taken
@@ -284,19 +264,13 @@ pub(crate) fn carried_over(current: &[u8], stored: Option<Bytes>) -> Result<Byte
 /// Updates the health check that reports whether this cluster is a restored copy of another one. The check fails only if the original
 /// cluster has addresses for its clients, such as the API's virtual IP, that this copy leaves to the original and does not serve.
 fn report_copy(record: &Record, check: &Check) {
-    let addresses = record
-        .original
-        .iter()
-        .flat_map(|original| &original.addresses);
+    let addresses = record.original.iter().flat_map(|original| &original.addresses);
     let flags = Vec::from_iter(addresses.map(|(flag, value)| format!("--{flag} {value}")));
     if flags.is_empty() {
         check.pass()
     } else {
         check.fail_with_fix(
-            format_args!(
-                "this cluster is a copy, and leaves {} to the original",
-                flags.join(" and ")
-            ),
+            format_args!("this cluster is a copy, and leaves {} to the original", flags.join(" and ")),
             "none in a test of a backup; if the original is lost, run `xebec cluster promote`",
         )
     }
@@ -328,12 +302,7 @@ fn differing(a: &ClusterSettings, b: &ClusterSettings) -> String {
 }
 
 /// Watches the settings in the store and applies every change, for as long as the store runs.
-pub async fn follow(
-    store: Store,
-    server: PathBuf,
-    current: watch::Sender<ClusterSettings>,
-    copy_check: Check,
-) {
+pub async fn follow(store: Store, server: PathBuf, current: watch::Sender<ClusterSettings>, copy_check: Check) {
     while let Err(error) = follow_once(&store, &server, &current, &copy_check).await {
         if matches!(error, SettingsError::Store(Error::Stopped)) {
             return;
@@ -350,10 +319,7 @@ async fn follow_once(
     current: &watch::Sender<ClusterSettings>,
     copy_check: &Check,
 ) -> Result<()> {
-    let mut changes = store.watch(WatchRequest {
-        range: KeyRange::single(KEY),
-        ..WatchRequest::default()
-    })?;
+    let mut changes = store.watch(WatchRequest { range: KeyRange::single(KEY), ..WatchRequest::default() })?;
     loop {
         // Read after the watch has begun, so that none is missed.
         if let Some((_, record)) = json_key::get::<Record>(store, KEY).await? {
@@ -363,10 +329,7 @@ async fn follow_once(
             save(&settings, server)?;
             copy::mark(server, record.original.is_some())?;
         }
-        changes
-            .next()
-            .await
-            .map_err(|_| SettingsError::WatchEnded)?;
+        changes.next().await.map_err(|_| SettingsError::WatchEnded)?;
     }
 }
 

@@ -41,21 +41,14 @@ impl Staging {
     pub fn begin(server: &Path) -> Result<Self> {
         private_folder(server)?;
         let lock = File::open(server)?;
-        ensure!(
-            lock.try_lock().is_ok(),
-            "another restore or rejoin is in progress in {}",
-            server.display()
-        );
+        ensure!(lock.try_lock().is_ok(), "another restore or rejoin is in progress in {}", server.display());
         finish(server)?;
         let staging = server.join(STAGING);
         if staging.exists() {
             fs::remove_dir_all(&staging)?;
         }
         private_folder(&server.join(NEW))?;
-        Ok(Self {
-            server: server.to_owned(),
-            _lock: lock,
-        })
+        Ok(Self { server: server.to_owned(), _lock: lock })
     }
 
     /// Returns the staging directory. The caller creates the new files and directories for `DATA_DIR/server` in it, and must make them
@@ -124,12 +117,10 @@ pub fn finish(server: &Path) -> Result<()> {
     let path = server.join(PLAN);
     let plan: Plan = match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        read => serde_json::from_slice(&read?)
-            .with_context(|| format!("{} is damaged", path.display()))?,
+        read => serde_json::from_slice(&read?).with_context(|| format!("{} is damaged", path.display()))?,
     };
     for (from, to) in renames(server, &plan) {
-        rename(&from, &to)
-            .with_context(|| format!("cannot move {} to {}", from.display(), to.display()))?;
+        rename(&from, &to).with_context(|| format!("cannot move {} to {}", from.display(), to.display()))?;
     }
     atomic_file::remove(&path)?;
     sync(&server.join(STAGING))?;
@@ -144,8 +135,7 @@ fn renames(server: &Path, plan: &Plan) -> Vec<(PathBuf, PathBuf)> {
     let old = due.clone().chain(&plan.remove);
     let old = old.filter(|name| server.join(name).symlink_metadata().is_ok());
     let out = old.map(|name| (server.join(name), aside.join(name)));
-    out.chain(due.map(|name| (new.join(name), server.join(name))))
-        .collect()
+    out.chain(due.map(|name| (new.join(name), server.join(name)))).collect()
 }
 
 fn rename(from: &Path, to: &Path) -> io::Result<()> {
@@ -175,12 +165,9 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
         let entry = entry?;
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         // RocksDB never changes such a file.
-        let is_table = from
-            .extension()
-            .is_some_and(|end| end == "sst" || end == "blob");
+        let is_table = from.extension().is_some_and(|end| end == "sst" || end == "blob");
         // These only reserve space.
-        let is_filler =
-            from.ends_with("ballast") || from.extension().is_some_and(|end| end == "spare");
+        let is_filler = from.ends_with("ballast") || from.extension().is_some_and(|end| end == "spare");
         if from.is_dir() {
             copy(&from, &to)?;
         } else if !(is_filler || is_table && fs::hard_link(&from, &to).is_ok()) {
@@ -202,12 +189,7 @@ fn unused_aside(server: &Path) -> PathBuf {
 }
 
 fn sync(path: &Path) -> io::Result<()> {
-    File::open(if path == Path::new("") {
-        Path::new(".")
-    } else {
-        path
-    })?
-    .sync_all()
+    File::open(if path == Path::new("") { Path::new(".") } else { path })?.sync_all()
 }
 
 fn sync_folders(folder: &Path) -> io::Result<()> {
@@ -227,9 +209,7 @@ mod tests {
     #[test]
     fn interrupted_replacement_of_server_files_leaves_either_all_old_or_all_new_files() {
         let names = ["store/data", "tls/ca.crt", "left-out.json", "token"];
-        let read = |folder: &Path| {
-            names.map(|name| fs::read_to_string(folder.join(name)).unwrap_or_default())
-        };
+        let read = |folder: &Path| names.map(|name| fs::read_to_string(folder.join(name)).unwrap_or_default());
         // None: before the commit. Otherwise after so many of the four renames.
         for cut in [None, Some(0), Some(1), Some(2), Some(3), Some(4)] {
             let directory = tempfile::tempdir().unwrap();

@@ -10,8 +10,8 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use pki::{Pki, RotatedFiles};
 use raft_store::{
-    Compare, CompareOp, CompareTarget, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp,
-    StoppedMember, Store, TxnRequest, WatchRequest,
+    Compare, CompareOp, CompareTarget, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, StoppedMember, Store,
+    TxnRequest, WatchRequest,
 };
 
 use super::bundle::Bundle;
@@ -40,10 +40,7 @@ struct StoredKeys {
 pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
     match kept(store, server).await? {
         None => Ok(false),
-        Some(StoredKeys {
-            bundle: Some(bundle),
-            ..
-        }) => bundle.write_rotated(server),
+        Some(StoredKeys { bundle: Some(bundle), .. }) => bundle.write_rotated(server),
         Some(_) => {
             tracing::warn!("the cluster keys in the store are encrypted with another server token");
             Ok(false)
@@ -103,10 +100,7 @@ pub async fn keep_watching(store: Store, server: std::path::PathBuf, pki: Pki) {
     loop {
         match watch_once(&store, &server, &pki, &mut due).await {
             Err(error) if is_over(&error) => return,
-            Err(error) => tracing::warn!(
-                error = format!("{error:#}"),
-                "failed to watch the cluster keys; retrying"
-            ),
+            Err(error) => tracing::warn!(error = format!("{error:#}"), "failed to watch the cluster keys; retrying"),
             Ok(()) => return,
         }
         tokio::time::sleep(RETRY).await;
@@ -118,10 +112,8 @@ fn is_over(error: &anyhow::Error) -> bool {
 }
 
 async fn watch_once(store: &Store, server: &Path, pki: &Pki, due: &mut bool) -> Result<()> {
-    let mut changes = store.watch(WatchRequest {
-        range: KeyRange::single(Bytes::from_static(KEY)),
-        ..WatchRequest::default()
-    })?;
+    let mut changes =
+        store.watch(WatchRequest { range: KeyRange::single(Bytes::from_static(KEY)), ..WatchRequest::default() })?;
     loop {
         // Read after the watch has begun, so that none is missed.
         *due |= adopt(store, server).await?;
@@ -153,31 +145,16 @@ async fn kept(store: &Store, server: &Path) -> Result<Option<StoredKeys>> {
         Ok(plain) => Some(Bundle::from_json(&plain)?),
         Err(_) => None,
     };
-    Ok(Some(StoredKeys {
-        bundle,
-        revision: kv.mod_revision,
-    }))
+    Ok(Some(StoredKeys { bundle, revision: kv.mod_revision }))
 }
 
 /// Encrypts `bundle`, the masters' certificates and keys, and writes it to the store by compare-and-swap. Returns whether the write
 /// succeeded. `revision` is the expected modification revision of the store entry, or 0 if the entry must not exist yet.
 async fn put(store: &Store, server: &Path, bundle: &Bundle, revision: i64) -> Result<bool> {
     let range = KeyRange::single(Bytes::from_static(KEY));
-    let compare = Compare {
-        range,
-        op: CompareOp::Equal,
-        target: CompareTarget::ModRevision(revision),
-    };
-    let put = PutRequest {
-        key: Bytes::from_static(KEY),
-        value: encrypted(server, bundle)?,
-        ..PutRequest::default()
-    };
-    let txn = TxnRequest {
-        compare: vec![compare],
-        success: vec![RequestOp::Put(put)],
-        ..TxnRequest::default()
-    };
+    let compare = Compare { range, op: CompareOp::Equal, target: CompareTarget::ModRevision(revision) };
+    let put = PutRequest { key: Bytes::from_static(KEY), value: encrypted(server, bundle)?, ..PutRequest::default() };
+    let txn = TxnRequest { compare: vec![compare], success: vec![RequestOp::Put(put)], ..TxnRequest::default() };
     Ok(store.with_reserve().txn(txn).await?.succeeded)
 }
 
@@ -188,11 +165,7 @@ pub fn encrypted(server: &Path, bundle: &Bundle) -> Result<Bytes> {
 }
 
 pub async fn read(store: &Store) -> Result<Option<KeyValue>> {
-    let request = RangeRequest {
-        range: KeyRange::single(Bytes::from_static(KEY)),
-
-        ..RangeRequest::default()
-    };
+    let request = RangeRequest { range: KeyRange::single(Bytes::from_static(KEY)), ..RangeRequest::default() };
     let response = store.range(request).await?;
     Ok(response.kvs.into_iter().next())
 }
@@ -200,10 +173,7 @@ pub async fn read(store: &Store) -> Result<Option<KeyValue>> {
 /// Restores the masters' shared CAs and keys from their encrypted copy in the store below the directory `server`, by writing the key files
 /// that are missing.
 pub fn recover(server: &Path, token: &Token) -> Result<()> {
-    let bundle = bundle_of(
-        &StoppedMember::open_accepting_loss(&server.join("store"))?,
-        token,
-    )?;
+    let bundle = bundle_of(&StoppedMember::open_accepting_loss(&server.join("store"))?, token)?;
     // All or none: a CA without its key would keep this from being tried again.
     let staging = Staging::begin(server)?;
     bundle.write(&staging.path())?;

@@ -56,23 +56,10 @@ pub async fn keep_removing(store: &Store) {
 /// out, because they are still receiving the store's data. Members that were added as learners are left out, because an operator added
 /// them.
 async fn silent_members(store: &Store) -> Vec<u64> {
-    let (members, health) = (
-        store.members(false).await.unwrap_or_default(),
-        store.health(),
-    );
-    let responds = |id| {
-        health
-            .members
-            .iter()
-            .any(|member| member.id == id && member.responds)
-    };
-    let unstarted = members
-        .iter()
-        .filter(|member| member.name.is_empty() && !member.is_learner);
-    unstarted
-        .map(|member| member.id)
-        .filter(|id| !store.has_vote(*id) && !responds(*id))
-        .collect()
+    let (members, health) = (store.members(false).await.unwrap_or_default(), store.health());
+    let responds = |id| health.members.iter().any(|member| member.id == id && member.responds);
+    let unstarted = members.iter().filter(|member| member.name.is_empty() && !member.is_learner);
+    unstarted.map(|member| member.id).filter(|id| !store.has_vote(*id) && !responds(*id)).collect()
 }
 
 #[cfg(test)]
@@ -82,13 +69,9 @@ mod tests {
     #[test]
     fn member_that_never_started_times_out_only_if_it_is_unresponsive_without_interruption() {
         let (mut silence, start) = (Silence::default(), Instant::now());
-        for (seconds, silent, expired) in [
-            (0, &[1, 2][..], &[][..]),
-            (200, &[1], &[]),
-            (299, &[1, 2], &[]),
-            (300, &[1, 2], &[1]),
-            (599, &[2], &[2]),
-        ] {
+        for (seconds, silent, expired) in
+            [(0, &[1, 2][..], &[][..]), (200, &[1], &[]), (299, &[1, 2], &[]), (300, &[1, 2], &[1]), (599, &[2], &[2])]
+        {
             let now = start + Duration::from_secs(seconds);
             assert_eq!(silence.expired(silent, now), expired, "after {seconds} s");
         }

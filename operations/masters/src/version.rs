@@ -39,11 +39,7 @@ pub fn in_git_version(reported: &str) -> Option<Version> {
 /// Rejects a stopped master's data if the Xebec version `to` cannot open it. `last_used_by` is the version that last used the data. A
 /// version can open the data of every earlier version, and data that is at most one minor version newer.
 pub fn check_data(last_used_by: &Version, to: &Version) -> Result<(), SkippedVersion> {
-    if last_used_by <= to {
-        Ok(())
-    } else {
-        check_step(last_used_by, to)
-    }
+    if last_used_by <= to { Ok(()) } else { check_step(last_used_by, to) }
 }
 
 /// Refuses a change of a running cluster by more than one minor version, up or down.
@@ -56,14 +52,7 @@ pub fn check_step(from: &Version, to: &Version) -> Result<(), SkippedVersion> {
         1 if high.minor == 0 => None,
         _ => Some((low.major + 1, 0)),
     };
-    between.map_or(Ok(()), |(major, minor)| {
-        Err(SkippedVersion {
-            from: from.clone(),
-            to: to.clone(),
-            major,
-            minor,
-        })
-    })
+    between.map_or(Ok(()), |(major, minor)| Err(SkippedVersion { from: from.clone(), to: to.clone(), major, minor }))
 }
 
 /// Returns the value of `xebec convert-data --to` if a member's data must be converted before version `to` replaces version `from`.
@@ -80,11 +69,8 @@ pub struct Format {
 }
 
 /// The data formats that a master writes only when every master can read them.
-pub const FORMATS: [Format; 1] = [Format {
-    since: Version::new(0, 2, 0),
-    what: "custom resources",
-    has_key: is_custom_resource,
-}];
+pub const FORMATS: [Format; 1] =
+    [Format { since: Version::new(0, 2, 0), what: "custom resources", has_key: is_custom_resource }];
 
 /// Returns whether `key` is the store key of a custom resource, which has the form `/registry/GROUP/…`. CRDs and APIServices are built in
 /// but have keys of that form too, and it returns false for them.
@@ -111,9 +97,7 @@ mod tests {
         ] {
             let rejection = check_step(&from.parse().unwrap(), &to.parse().unwrap()).err();
             let rejection = rejection.map(|error| error.to_string());
-            let advice = rejection
-                .as_deref()
-                .and_then(|text| text.rsplit("go to ").next());
+            let advice = rejection.as_deref().and_then(|text| text.rsplit("go to ").next());
             assert_eq!(advice, first, "{from} to {to}");
         }
     }
@@ -151,10 +135,7 @@ mod tests {
         for (key, waits) in [
             ("/registry/example.com/widgets/a", true),
             ("/registry/configmaps/a.b/c.d", false),
-            (
-                "/registry/apiextensions.k8s.io/customresourcedefinitions/a.b",
-                false,
-            ),
+            ("/registry/apiextensions.k8s.io/customresourcedefinitions/a.b", false),
             ("/registry/apiregistration.k8s.io/apiservices/v1.", false),
             ("/xebec/encryption-keys", false),
         ] {

@@ -8,9 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use health::{Check, Health};
-use raft_store::{
-    Error, EventKind, KeyRange, KeyValue, PutRequest, RangeRequest, Store, WatchRequest,
-};
+use raft_store::{Error, EventKind, KeyRange, KeyValue, PutRequest, RangeRequest, Store, WatchRequest};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -43,14 +41,9 @@ struct Recorded(BTreeMap<String, (i64, Version)>);
 
 impl Recorded {
     fn put(&mut self, kv: &KeyValue) {
-        let (key, value) = (
-            String::from_utf8_lossy(&kv.key),
-            String::from_utf8_lossy(&kv.value),
-        );
+        let (key, value) = (String::from_utf8_lossy(&kv.key), String::from_utf8_lossy(&kv.value));
         let record = key.strip_prefix(PREFIX).zip(value.parse().ok());
-        let lease_key = key
-            .strip_prefix(heartbeat::PREFIX)
-            .zip(Some(version::FIRST));
+        let lease_key = key.strip_prefix(heartbeat::PREFIX).zip(Some(version::FIRST));
         if let Some((name, version)) = record.or(lease_key) {
             let known = self.0.entry(name.to_owned()).or_insert((0, version::FIRST));
             *known = known.clone().max((kv.mod_revision, version));
@@ -80,9 +73,7 @@ impl Versions {
             recorded.0.insert(member.name.clone(), (0, version::FIRST));
         }
         recorded.0.remove("");
-        recorded
-            .0
-            .insert(name.to_owned(), (i64::MAX, version::own()));
+        recorded.0.insert(name.to_owned(), (i64::MAX, version::own()));
         let (sender, recorded) = watch::channel(recorded);
         read(store, &sender).await?;
         let deadline = Instant::now() + HEARTBEAT_EXPIRES_WITHIN;
@@ -120,26 +111,17 @@ impl Versions {
         let is_member = |name: &str| {
             let status = self.store.status();
             let mut members = status.members.iter();
-            members.any(|member| {
-                member.name == name
-                    && member.id != status.member_id
-                    && !self.store.is_witness(member.id)
-            })
+            members
+                .any(|member| member.name == name && member.id != status.member_id && !self.store.is_witness(member.id))
         };
         let (name, (_, has)) = older.find(|(name, _)| is_member(name))?;
-        Some(format!(
-            "{what} need Xebec {since} on every master, and {name} runs {has}: upgrade or remove it"
-        ))
+        Some(format!("{what} need Xebec {since} on every master, and {name} runs {has}: upgrade or remove it"))
     }
 }
 
 /// Returns an error value if the master `name` is alive (its heartbeat key exists) and runs a Xebec version that must not run together with
 /// this master's version. Returns `None` otherwise.
-fn conflict(
-    store: &Store,
-    name: &str,
-    recorded: &watch::Receiver<Recorded>,
-) -> Result<Option<anyhow::Error>> {
+fn conflict(store: &Store, name: &str, recorded: &watch::Receiver<Recorded>) -> Result<Option<anyhow::Error>> {
     let Some((1.., theirs)) = recorded.borrow().0.get(name).cloned() else {
         return Ok(None);
     };
@@ -155,11 +137,7 @@ fn conflict(
 
 /// Loads the version records from this member's local state, which needs no leader, and returns the revision of the read.
 async fn read(store: &Store, recorded: &watch::Sender<Recorded>) -> Result<i64, Error> {
-    let request = RangeRequest {
-        range: KeyRange::prefix(BOTH),
-        serializable: true,
-        ..RangeRequest::default()
-    };
+    let request = RangeRequest { range: KeyRange::prefix(BOTH), serializable: true, ..RangeRequest::default() };
     let response = store.range(request).await?;
     recorded.send_modify(|recorded| response.kvs.iter().for_each(|kv| recorded.put(kv)));
     Ok(response.revision)
@@ -183,10 +161,7 @@ async fn watch_once(store: &Store, recorded: &watch::Sender<Recorded>) -> Result
         ..WatchRequest::default()
     })?;
     while let Ok(batch) = watcher.next().await {
-        let puts = batch
-            .events
-            .iter()
-            .filter(|event| event.kind == EventKind::Put);
+        let puts = batch.events.iter().filter(|event| event.kind == EventKind::Put);
         recorded.send_modify(|recorded| puts.for_each(|event| recorded.put(&event.kv)));
     }
     Ok(())

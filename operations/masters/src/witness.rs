@@ -42,10 +42,7 @@ fn key(prefix: &str, member: u64) -> bytes::Bytes {
 /// Reads the store key that consists of `prefix` and the id of the witness `member`. It reads this machine's own copy of the data, which
 /// needs no quorum.
 fn read(store: &Store, prefix: &str, member: u64) -> Option<KeyValue> {
-    let request = RangeRequest {
-        range: KeyRange::single(key(prefix, member)),
-        ..RangeRequest::default()
-    };
+    let request = RangeRequest { range: KeyRange::single(key(prefix, member)), ..RangeRequest::default() };
     store.range_serializable(&request).ok()?.kvs.pop()
 }
 

@@ -9,9 +9,7 @@ use admission::DefaultTolerations;
 use anyhow::{Context, Result};
 use api_client::Client;
 use api_machinery::ObjectExt;
-use api_server::{
-    AuditConfig, Entry, InflightLimits, MemoryStore, Op, SecurityOptions, Store, Txn,
-};
+use api_server::{AuditConfig, Entry, InflightLimits, MemoryStore, Op, SecurityOptions, Store, Txn};
 use control_plane::{ControlPlane, ControlPlaneConfig, ControllerList, Isolation, TestConfig};
 use file_util::atomic_file;
 use health::Health;
@@ -75,30 +73,20 @@ impl Cluster {
         let config = config(&options, &header, &directory.path)?;
         let pki = control_plane::certificates(&config)?;
         if let Some(files) = &options.serving_certificate {
-            pki.serve_with(files)
-                .context("--cert-dir or --tls-cert-file")?;
+            pki.serve_with(files).context("--cert-dir or --tls-cert-file")?;
         }
         if let Some(file) = &options.client_ca {
             pki.trust_clients_of(file).context("--client-ca-file")?;
         }
-        let (webhooks, objects) = objects.into_iter().partition(|entry| {
-            WEBHOOKS
-                .iter()
-                .any(|prefix| entry.key.starts_with(prefix.as_bytes()))
-        });
+        let (webhooks, objects) = objects
+            .into_iter()
+            .partition(|entry| WEBHOOKS.iter().any(|prefix| entry.key.starts_with(prefix.as_bytes())));
         let store = MemoryStore::with_entries(header.revision, objects, MAX_REQUEST_BYTES);
         let (leadership, leads) = watch::channel(Some("test".into()));
         let api = SocketAddr::new(options.advertise_address, config.listen.port());
         let masters = watch::channel([(config.node_name.clone(), api)].into()).1;
-        let control_plane = ControlPlane::start(
-            config,
-            pki.clone(),
-            Arc::new(store.clone()),
-            leads,
-            masters,
-            Vec::new(),
-        )
-        .await?;
+        let control_plane =
+            ControlPlane::start(config, pki.clone(), Arc::new(store.clone()), leads, masters, Vec::new()).await?;
         let mut cluster = Self {
             tasks: Vec::new(),
             client: control_plane.admin(),
@@ -132,13 +120,8 @@ impl Cluster {
     /// Creates `count` simulated Nodes and returns their names. It also acts as the agent of these Nodes and of all others that have the
     /// simulation label.
     pub async fn simulate_nodes(&mut self, count: u16) -> Result<Vec<String>> {
-        self.spawn(simulation::run(
-            self.client.clone(),
-            self.header.settings.cluster_cidrs.clone(),
-        ));
-        simulation::create(&self.client, count)
-            .await
-            .context("cannot create the simulated nodes")
+        self.spawn(simulation::run(self.client.clone(), self.header.settings.cluster_cidrs.clone()));
+        simulation::create(&self.client, count).await.context("cannot create the simulated nodes")
     }
 
     /// Waits until pods can be created in the namespace `default` and `nodes` are ready for them. Then it stores the admission webhook
@@ -147,11 +130,7 @@ impl Cluster {
     pub async fn finish_start(&mut self, nodes: &[String], awaited: &mut String) -> Result<()> {
         *awaited = "the ServiceAccount default/default does not exist".into();
         while self.controllers.runs("serviceaccount-controller")
-            && self
-                .client
-                .get::<ServiceAccount>(Some("default"), "default")
-                .await
-                .is_err()
+            && self.client.get::<ServiceAccount>(Some("default"), "default").await.is_err()
         {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -162,16 +141,7 @@ impl Cluster {
             }
         }
         for Entry { key, value, .. } in self.webhooks.drain(..) {
-            self.store
-                .txn(Txn {
-                    then: vec![Op::Put {
-                        key,
-                        value,
-                        lease: 0,
-                    }],
-                    ..Txn::default()
-                })
-                .await?;
+            self.store.txn(Txn { then: vec![Op::Put { key, value, lease: 0 }], ..Txn::default() }).await?;
         }
         // A read waits for the caches, from which admission learns of them.
         self.client.get::<Namespace>(None, "default").await?;
@@ -187,10 +157,8 @@ impl Cluster {
         if ready["status"] != "True" {
             return Some(ready.text(&["message"]).to_owned());
         }
-        let is_tainted = node
-            .list(&["spec", "taints"])
-            .iter()
-            .any(|taint| taint["key"] == "node.kubernetes.io/not-ready");
+        let is_tainted =
+            node.list(&["spec", "taints"]).iter().any(|taint| taint["key"] == "node.kubernetes.io/not-ready");
         (is_tainted && self.controllers.runs("node-lifecycle-controller"))
             .then(|| "it still has the not-ready taint".into())
     }
@@ -200,13 +168,7 @@ impl Cluster {
         drop(self.tasks);
         self.control_plane.shutdown().await;
         let (revision, objects) = self.store.entries();
-        State {
-            header: Header {
-                revision,
-                ..self.header
-            },
-            objects,
-        }
+        State { header: Header { revision, ..self.header }, objects }
     }
 }
 
@@ -214,21 +176,13 @@ fn config(options: &Options, header: &Header, directory: &Path) -> Result<Contro
     let mut listeners = Vec::new();
     for listener in &options.listeners {
         listener.set_nonblocking(true)?;
-        listeners.push(Arc::new(tokio::net::TcpListener::from_std(
-            listener.try_clone()?,
-        )?));
+        listeners.push(Arc::new(tokio::net::TcpListener::from_std(listener.try_clone()?)?));
     }
     let is_isolated = options.is_isolated;
     Ok(ControlPlaneConfig {
         directory: directory.join("server"),
-        listen: listeners
-            .first()
-            .context("the API has no socket")?
-            .local_addr()?,
-        test: Some(TestConfig {
-            listeners,
-            is_api_only: options.is_api_only,
-        }),
+        listen: listeners.first().context("the API has no socket")?.local_addr()?,
+        test: Some(TestConfig { listeners, is_api_only: options.is_api_only }),
         component_ports: Vec::new(),
         own_ports: Vec::new(),
         advertise_address: options.advertise_address,

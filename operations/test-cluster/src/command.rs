@@ -13,12 +13,7 @@ use nix::unistd::Pid;
 use tokio::process::Command;
 use tokio::signal::unix::{self, SignalKind};
 
-const FORWARDED: [Signal; 4] = [
-    Signal::SIGTERM,
-    Signal::SIGHUP,
-    Signal::SIGINT,
-    Signal::SIGQUIT,
-];
+const FORWARDED: [Signal; 4] = [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT];
 /// The prefixes of the environment variables that point to other clusters. Clients prefer such a cluster to that of `KUBECONFIG`, and in CI
 /// it is often a real one.
 const OF_OTHER_CLUSTERS: [&str; 7] = [
@@ -72,28 +67,16 @@ pub async fn run(line: &[OsString], kubeconfig: &Path, signals: &mut Signals) ->
     let mut command = Command::new(program);
     remove_variables(&mut command, &OF_OTHER_CLUSTERS);
     // kubectl keeps a cache for each port, and would never remove it.
-    command
-        .args(arguments)
-        .env("KUBECONFIG", kubeconfig)
-        .env("KUBECACHEDIR", kubeconfig.with_file_name("cache"));
+    command.args(arguments).env("KUBECONFIG", kubeconfig).env("KUBECACHEDIR", kubeconfig.with_file_name("cache"));
     end_with_this_thread(&mut command);
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(error) => {
             eprintln!("error: cannot run {}: {error}", program.display());
-            return Ok(if error.kind() == ErrorKind::NotFound {
-                127
-            } else {
-                126
-            });
+            return Ok(if error.kind() == ErrorKind::NotFound { 127 } else { 126 });
         }
     };
-    let pid = Pid::from_raw(
-        child
-            .id()
-            .context("the command has no process id")?
-            .cast_signed(),
-    );
+    let pid = Pid::from_raw(child.id().context("the command has no process id")?.cast_signed());
     let status = loop {
         tokio::select! {
             status = child.wait() => break status?,
@@ -103,17 +86,12 @@ pub async fn run(line: &[OsString], kubeconfig: &Path, signals: &mut Signals) ->
             },
         }
     };
-    Ok(status
-        .signal()
-        .map_or(status.code().unwrap_or(1) as u8, status_of_signal))
+    Ok(status.signal().map_or(status.code().unwrap_or(1) as u8, status_of_signal))
 }
 
 pub(crate) fn remove_variables(command: &mut Command, prefixes: &[&str]) {
     for (name, _) in std::env::vars_os() {
-        if prefixes
-            .iter()
-            .any(|prefix| name.to_string_lossy().starts_with(prefix))
-        {
+        if prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);
         }
     }
@@ -131,12 +109,7 @@ fn end_with_this_thread(command: &mut Command) {
 /// received it, and many test runners skip their clean-up on a second one.
 fn is_from_terminal(signal: Signal) -> bool {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let fields: Vec<&str> = stat
-        .rsplit(')')
-        .next()
-        .unwrap_or_default()
-        .split_whitespace()
-        .collect();
+    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     matches!(signal, Signal::SIGINT | Signal::SIGQUIT)
         && matches!(fields[..], [_, _, group, _, _, foreground, ..] if group == foreground)
 }

@@ -30,9 +30,7 @@ pub fn parent_ended(directory: Option<&Path>) -> impl Future<Output = ()> {
             tokio::time::sleep(PARENT_POLL_INTERVAL).await;
         }
         if let Some(directory) = directory
-            && directory
-                .file_name()
-                .is_some_and(|name| name.to_string_lossy().starts_with(TEMPORARY))
+            && directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(TEMPORARY))
         {
             // Nobody is left to read an error.
             let _ = std::fs::remove_dir_all(directory);
@@ -44,11 +42,7 @@ pub fn parent_ended(directory: Option<&Path>) -> impl Future<Output = ()> {
 /// block the deletion of its namespace forever.
 pub(crate) async fn finish_pod_deletions(client: Client) {
     let (informers, client) = (Informers::new(client.backend().clone()), &client);
-    let (pods, namespaces, queue) = (
-        informers.get::<Pod>(),
-        &informers.get::<Namespace>(),
-        WorkQueue::new(),
-    );
+    let (pods, namespaces, queue) = (informers.get::<Pod>(), &informers.get::<Namespace>(), WorkQueue::new());
     let (all, changed) = (pods.clone(), queue.clone());
     namespaces.on_change(move |change| {
         for pod in all.list_namespace(&ObjectKey::of(&**change.object()).name) {
@@ -57,9 +51,7 @@ pub(crate) async fn finish_pod_deletions(client: Client) {
     });
     let sync = |pod: Value| async move {
         match namespaces.get(&ObjectKey::new("", pod.namespace())) {
-            Some(namespace) if namespace.metadata.deletion_timestamp.is_some() => {
-                finish_deletion(client, &pod).await
-            }
+            Some(namespace) if namespace.metadata.deletion_timestamp.is_some() => finish_deletion(client, &pod).await,
             _ => Ok(()),
         }
     };

@@ -70,40 +70,22 @@ impl RealNode {
             );
             command.arg("--image-archive").arg(image);
         }
-        command
-            .args(["--", "--server", &format!("https://{ADDRESS}:{api_port}")])
-            .args(DISK_FLAGS)
-            .args(agent_flags);
+        command.args(["--", "--server", &format!("https://{ADDRESS}:{api_port}")]).args(DISK_FLAGS).args(agent_flags);
         remove_variables(&mut command, &["K3S_", "NOTIFY_SOCKET"]);
         // In a group of its own, Ctrl-C does not reach it.
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .process_group(0);
-        let (mut supervisor, listener) =
-            network::spawn_in_namespace(&mut command, api_port, slirp.is_none())?;
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
+        let (mut supervisor, listener) = network::spawn_in_namespace(&mut command, api_port, slirp.is_none())?;
         let input = supervisor.stdin.take().context("the node has no input")?;
         let slirp = match slirp.zip(supervisor.id()) {
             Some((program, pid)) => Some(network::connect(&program, pid).await?),
             None => None,
         };
-        Ok((
-            Self {
-                supervisor,
-                input,
-                slirp,
-            },
-            listener,
-        ))
+        Ok((Self { supervisor, input, slirp }, listener))
     }
 
     /// Starts the test node's agent with the join token `token`, and waits until the node has imported its container images.
     pub async fn join(&mut self, token: &str) -> Result<()> {
-        let mut output = self
-            .supervisor
-            .stdout
-            .take()
-            .context("the node has joined already")?;
+        let mut output = self.supervisor.stdout.take().context("the node has joined already")?;
         let sent = self.input.write_all(format!("{token}\n").as_bytes()).await;
         match sent.and(output.read_u8().await) {
             Ok(_) => Ok(()),
@@ -140,23 +122,12 @@ pub fn supervise(images: &[PathBuf], agent_flags: &[OsString]) -> Result<()> {
     std::fs::create_dir_all(&folder)?;
     for (number, image) in images.iter().enumerate() {
         let name = image.file_name().unwrap_or_default().display();
-        let ending = if image.extension().is_some() {
-            ""
-        } else {
-            ".tar"
-        };
-        symlink(
-            image.canonicalize()?,
-            folder.join(format!("{number}-{name}{ending}")),
-        )?;
+        let ending = if image.extension().is_some() { "" } else { ".tar" };
+        symlink(image.canonicalize()?, folder.join(format!("{number}-{name}{ending}")))?;
     }
     unshare(CloneFlags::CLONE_NEWPID).context("cannot create a PID namespace")?;
     let mut init = std::process::Command::new(std::env::current_exe()?);
     // It reports its errors itself.
-    init.args([COMMAND, "--init"])
-        .arg(&directory.path)
-        .arg("--")
-        .args(agent_flags)
-        .status()?;
+    init.args([COMMAND, "--init"]).arg(&directory.path).arg("--").args(agent_flags).status()?;
     Ok(())
 }

@@ -6,11 +6,8 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 /// Calls `sync` for each object that changes or is put into `queue`, one at a time, and again with backoff if it fails.
-pub(crate) async fn reconcile<K: Kind, F>(
-    informer: Informer<K>,
-    queue: WorkQueue<ObjectKey>,
-    sync: impl Fn(Value) -> F,
-) where
+pub(crate) async fn reconcile<K: Kind, F>(informer: Informer<K>, queue: WorkQueue<ObjectKey>, sync: impl Fn(Value) -> F)
+where
     F: Future<Output = Result<(), Status>>,
 {
     let changed = queue.clone();
@@ -39,19 +36,10 @@ pub(crate) async fn reconcile<K: Kind, F>(
 /// Ends the grace period of a pod that is being deleted, as its node's agent would. A pod that has finalizers still remains until they are
 /// removed.
 pub(crate) async fn finish_deletion(client: &Client, pod: &Value) -> Result<(), Status> {
-    if pod
-        .number(&["metadata", "deletionGracePeriodSeconds"])
-        .unwrap_or(0)
-        == 0
-    {
+    if pod.number(&["metadata", "deletionGracePeriodSeconds"]).unwrap_or(0) == 0 {
         return Ok(());
     }
-    let options = DeleteOptions {
-        grace_period_seconds: Some(0),
-        uid: Some(pod.uid().to_owned()),
-        ..DeleteOptions::default()
-    };
-    client
-        .delete::<Pod>(Some(pod.namespace()), pod.name(), &options)
-        .await
+    let options =
+        DeleteOptions { grace_period_seconds: Some(0), uid: Some(pod.uid().to_owned()), ..DeleteOptions::default() };
+    client.delete::<Pod>(Some(pod.namespace()), pod.name(), &options).await
 }

@@ -40,11 +40,7 @@ pub(crate) async fn run(client: Client, pod_ranges: Vec<IpNet>) {
 }
 
 fn is_simulated(node: &Node) -> bool {
-    node.metadata
-        .labels
-        .as_ref()
-        .and_then(|labels| labels.get(LABEL))
-        .is_some_and(|value| value == "true")
+    node.metadata.labels.as_ref().and_then(|labels| labels.get(LABEL)).is_some_and(|value| value == "true")
 }
 
 fn typed<K: Kind>(object: Value) -> Result<K, Status> {
@@ -66,11 +62,7 @@ fn now() -> String {
 
 /// Returns the condition of type `kind` in `status`, or null.
 pub(crate) fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {
-    status
-        .list(&["conditions"])
-        .iter()
-        .find(|condition| condition["type"] == kind)
-        .unwrap_or(&Value::Null)
+    status.list(&["conditions"]).iter().find(|condition| condition["type"] == kind).unwrap_or(&Value::Null)
 }
 
 /// Sets the condition of the type `kind` in `status`. A condition that already has the wanted value is left unchanged.

@@ -31,16 +31,13 @@ impl TempDir {
                 }
             }
         }
-        Self::create_in(Path::new(default_parent)).with_context(|| {
-            format!("cannot create a directory in {default_parent}; TMPDIR chooses another place")
-        })
+        Self::create_in(Path::new(default_parent))
+            .with_context(|| format!("cannot create a directory in {default_parent}; TMPDIR chooses another place"))
     }
 
     fn create_in(parent: &Path) -> std::io::Result<Self> {
         remove_abandoned(parent);
-        let path = parent
-            .canonicalize()?
-            .join(format!("{PREFIX}{:08x}", rand::random::<u32>()));
+        let path = parent.canonicalize()?.join(format!("{PREFIX}{:08x}", rand::random::<u32>()));
         DirBuilder::new().mode(0o700).create(&path)?;
         let lock = File::open(&path)?;
         lock.lock()?;
@@ -58,9 +55,7 @@ impl Drop for TempDir {
 fn remove_abandoned(parent: &Path) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(PREFIX)
-            && entry
-                .metadata()
-                .is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw())
+            && entry.metadata().is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw())
             && entry.path().join(MARKER).exists()
             && let Ok(lock) = File::open(entry.path())
             && lock.try_lock().is_ok()

@@ -29,10 +29,7 @@ fn bears(headers: &HeaderMap, token: &str) -> bool {
 
 impl Access {
     pub fn new() -> Self {
-        Self {
-            link: Mutex::new(new_token()),
-            session: new_token(),
-        }
+        Self { link: Mutex::new(new_token()), session: new_token() }
     }
 
     pub fn link_token(&self) -> String {
@@ -58,17 +55,11 @@ impl Access {
 /// Any port is allowed, for `ssh -L`.
 pub fn is_same_origin(headers: &HeaderMap) -> bool {
     let host = header(headers, "host").unwrap_or_default();
-    let is_loopback = host
-        .parse::<Authority>()
-        .is_ok_and(|host| ["127.0.0.1", "localhost", "[::1]"].contains(&host.host()));
+    let is_loopback =
+        host.parse::<Authority>().is_ok_and(|host| ["127.0.0.1", "localhost", "[::1]"].contains(&host.host()));
     // A terminal in a browser may link to the page; a navigation carries no token.
     let is_navigation = header(headers, "sec-fetch-dest") == Some("document");
     is_loopback
-        && header(headers, "origin")
-            .is_none_or(|origin| origin.strip_prefix("http://") == Some(host))
-        && (is_navigation
-            || matches!(
-                header(headers, "sec-fetch-site"),
-                None | Some("same-origin" | "none")
-            ))
+        && header(headers, "origin").is_none_or(|origin| origin.strip_prefix("http://") == Some(host))
+        && (is_navigation || matches!(header(headers, "sec-fetch-site"), None | Some("same-origin" | "none")))
 }

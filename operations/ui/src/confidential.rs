@@ -29,17 +29,11 @@ impl Confidential {
     /// workload is failing, `failing_in` is its namespace, and the references to Secrets and ConfigMaps that hold further values are
     /// collected too.
     pub fn collect(&mut self, spec: &Value, failing_in: Option<&str>) {
-        spec.list(&[])
-            .iter()
-            .for_each(|item| self.collect(item, failing_in));
+        spec.list(&[]).iter().for_each(|item| self.collect(item, failing_in));
         for (field, value) in spec.as_object().into_iter().flatten() {
-            let (items, name) = (
-                value.list(&[]).iter(),
-                value["secretName"].as_str().or(value["name"].as_str()),
-            );
+            let (items, name) = (value.list(&[]).iter(), value["secretName"].as_str().or(value["name"].as_str()));
             let mut refer = |resource: &str| {
-                let path =
-                    |(namespace, name)| format!("/api/v1/namespaces/{namespace}/{resource}/{name}");
+                let path = |(namespace, name)| format!("/api/v1/namespaces/{namespace}/{resource}/{name}");
                 self.sources.extend(failing_in.zip(name).map(path));
             };
             match field.as_str() {
@@ -54,15 +48,9 @@ impl Confidential {
     }
 
     fn add(&mut self, value: &str) {
-        let assigned = value
-            .lines()
-            .filter_map(|line| Some(line.split_once('=')?.1));
+        let assigned = value.lines().filter_map(|line| Some(line.split_once('=')?.1));
         let parts = value.lines().chain(assigned).map(str::trim);
-        self.values.extend(
-            parts
-                .filter(|part| part.len() >= MIN_LENGTH)
-                .map(str::to_owned),
-        );
+        self.values.extend(parts.filter(|part| part.len() >= MIN_LENGTH).map(str::to_owned));
     }
 
     /// Returns the possibly confidential values that the diagnostic report must redact. They are the values collected so far, plus the data
@@ -70,17 +58,12 @@ impl Confidential {
     pub async fn resolve(mut self, client: &Client) -> BTreeSet<String> {
         let reads = self.sources.iter().take(MAX_READS).map(async |path| {
             let request = http::Request::get(path).body(Vec::new()).ok()?;
-            tokio::time::timeout(READ_TIMEOUT, client.request::<Value>(request))
-                .await
-                .ok()?
-                .ok()
+            tokio::time::timeout(READ_TIMEOUT, client.request::<Value>(request)).await.ok()?.ok()
         });
         for object in join_all(reads).await.into_iter().flatten() {
             for (_, value) in object.map(&["data"]).into_iter().flatten() {
                 self.add(value.text(&[]));
-                if let ("Secret", Ok(bytes)) =
-                    (object.kind(), BASE64_STANDARD.decode(value.text(&[])))
-                {
+                if let ("Secret", Ok(bytes)) = (object.kind(), BASE64_STANDARD.decode(value.text(&[]))) {
                     self.add(&String::from_utf8_lossy(&bytes));
                 }
             }

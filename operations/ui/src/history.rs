@@ -35,10 +35,7 @@ mod tests {
             assert_eq!(path(query), expect);
         };
         check("diff=true&showSecrets=true", Some("changes?diff=true"));
-        check(
-            "name=a%26b&namespace=n",
-            Some("namespaces/n/changes?name=a%26b"),
-        );
+        check("name=a%26b&namespace=n", Some("namespaces/n/changes?name=a%26b"));
         check("namespace=../n", None);
     }
 }

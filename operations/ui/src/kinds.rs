@@ -27,23 +27,12 @@ const fn kind(
     plural: &'static str,
     describe: fn(Row, &Value) -> Row,
 ) -> Kind {
-    Kind {
-        name,
-        api_version,
-        plural,
-        is_namespaced: true,
-        describe,
-    }
+    Kind { name, api_version, plural, is_namespaced: true, describe }
 }
 
 pub static WORKLOADS: [Kind; 5] = [
     kind("Deployment", "apps/v1", "deployments", workload::replicated),
-    kind(
-        "StatefulSet",
-        "apps/v1",
-        "statefulsets",
-        workload::replicated,
-    ),
+    kind("StatefulSet", "apps/v1", "statefulsets", workload::replicated),
     kind("DaemonSet", "apps/v1", "daemonsets", workload::replicated),
     kind("Job", "batch/v1", "jobs", workload::job),
     kind("CronJob", "batch/v1", "cronjobs", workload::cron_job),
@@ -52,52 +41,22 @@ pub static WORKLOADS: [Kind; 5] = [
 pub static CAUSES: [Kind; 4] = [
     kind("Pod", "v1", "pods", pod::describe),
     kind("Event", "v1", "events", event),
-    kind(
-        "PersistentVolumeClaim",
-        "v1",
-        "persistentvolumeclaims",
-        volume,
-    ),
+    kind("PersistentVolumeClaim", "v1", "persistentvolumeclaims", volume),
     kind("Node", "v1", "nodes", node::describe).cluster_scoped(),
 ];
 pub static NETWORK: [Kind; 3] = [
     kind("Service", "v1", "services", network::service),
-    kind(
-        "EndpointSlice",
-        "discovery.k8s.io/v1",
-        "endpointslices",
-        network::endpoint_slice,
-    ),
-    kind(
-        "Ingress",
-        "networking.k8s.io/v1",
-        "ingresses",
-        network::ingress,
-    ),
+    kind("EndpointSlice", "discovery.k8s.io/v1", "endpointslices", network::endpoint_slice),
+    kind("Ingress", "networking.k8s.io/v1", "ingresses", network::ingress),
 ];
 /// The NetworkPolicy kind. It is shown only in the diagnostic report, and is not among the kinds that the UI watches.
-pub static POLICIES: Kind = kind(
-    "NetworkPolicy",
-    "networking.k8s.io/v1",
-    "networkpolicies",
-    network::policy,
-);
+pub static POLICIES: Kind = kind("NetworkPolicy", "networking.k8s.io/v1", "networkpolicies", network::policy);
 static VOLUMES: Kind = kind("PersistentVolume", "v1", "persistentvolumes", volume).cluster_scoped();
 /// The NodeMetrics kind, which cannot be watched.
-pub static NODE_METRICS: Kind = kind(
-    "NodeMetrics",
-    "metrics.k8s.io/v1beta1",
-    "nodes",
-    node::usage,
-)
-.cluster_scoped();
+pub static NODE_METRICS: Kind = kind("NodeMetrics", "metrics.k8s.io/v1beta1", "nodes", node::usage).cluster_scoped();
 
 pub fn watched() -> impl Iterator<Item = &'static Kind> {
-    WORKLOADS
-        .iter()
-        .chain(&CAUSES)
-        .chain(&NETWORK)
-        .chain([&VOLUMES])
+    WORKLOADS.iter().chain(&CAUSES).chain(&NETWORK).chain([&VOLUMES])
 }
 
 pub fn is_workload(row: &Row) -> bool {
@@ -106,10 +65,7 @@ pub fn is_workload(row: &Row) -> bool {
 
 impl Kind {
     const fn cluster_scoped(self) -> Self {
-        Self {
-            is_namespaced: false,
-            ..self
-        }
+        Self { is_namespaced: false, ..self }
     }
 
     pub fn row(&self, object: &Value) -> Row {
@@ -118,27 +74,17 @@ impl Kind {
             owner: owner(object),
             ..Row::new(self.name, object.name())
         };
-        (self.describe)(
-            row.with("created", object.creation_timestamp())
-                .with("uid", object.uid()),
-            object,
-        )
+        (self.describe)(row.with("created", object.creation_timestamp()).with("uid", object.uid()), object)
     }
 }
 
 /// Returns the row key of the object's controller. If the controller is a ReplicaSet of a Deployment, returns the Deployment's key.
 fn owner(object: &Value) -> String {
-    let Some(owner) = object
-        .owner_references()
-        .iter()
-        .find(|owner| owner.flag(&["controller"]))
-    else {
+    let Some(owner) = object.owner_references().iter().find(|owner| owner.flag(&["controller"])) else {
         return String::new();
     };
     let name = owner.text(&["name"]);
-    let deployment = object
-        .label("pod-template-hash")
-        .and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-'));
+    let deployment = object.label("pod-template-hash").and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-'));
     match (owner.kind(), deployment) {
         ("ReplicaSet", Some(name)) => key("Deployment", object.namespace(), name),
         (kind, _) => key(kind, object.namespace(), name),
@@ -148,11 +94,7 @@ fn owner(object: &Value) -> String {
 /// Returns the message of the condition `name` if the condition has the given `status`.
 fn condition<'a>(object: &'a Value, name: &str, status: &str) -> Option<&'a str> {
     let mut conditions = object.list(&["status", "conditions"]).iter();
-    Some(
-        conditions
-            .find(|one| one["type"] == name && one["status"] == status)?
-            .text(&["message"]),
-    )
+    Some(conditions.find(|one| one["type"] == name && one["status"] == status)?.text(&["message"]))
 }
 
 fn quantity(value: &Value) -> Option<f64> {
@@ -162,23 +104,10 @@ fn quantity(value: &Value) -> Option<f64> {
 fn event(mut row: Row, event: &Value) -> Row {
     let about = |field: &str| event.text(&["involvedObject", field]);
     row.owner = key(about("kind"), about("namespace"), about("name"));
-    let times = [
-        &event["series"]["lastObservedTime"],
-        &event["lastTimestamp"],
-        &event["eventTime"],
-    ];
-    let seen = times
-        .into_iter()
-        .find_map(Value::as_str)
-        .unwrap_or(event.creation_timestamp());
-    let count = event
-        .number(&["series", "count"])
-        .or(event.number(&["count"]));
-    let level = if event["type"] == "Warning" {
-        Level::Warning
-    } else {
-        Level::Idle
-    };
+    let times = [&event["series"]["lastObservedTime"], &event["lastTimestamp"], &event["eventTime"]];
+    let seen = times.into_iter().find_map(Value::as_str).unwrap_or(event.creation_timestamp());
+    let count = event.number(&["series", "count"]).or(event.number(&["count"]));
+    let level = if event["type"] == "Warning" { Level::Warning } else { Level::Idle };
     row.status(level, event.text(&["reason"]))
         .why(event.text(&["message"]))
         .with("uid", about("uid"))
@@ -197,19 +126,10 @@ fn volume(row: Row, volume: &Value) -> Row {
         phase @ "Pending" => (Level::Warning, phase),
         phase => (Level::Idle, phase),
     };
-    let sizes = [
-        &status["capacity"],
-        &spec["capacity"],
-        &spec["resources"]["requests"],
-    ];
+    let sizes = [&status["capacity"], &spec["capacity"], &spec["resources"]["requests"]];
     row.status(level, phase)
         .why(status.text(&["message"]))
-        .with(
-            "bytes",
-            sizes
-                .into_iter()
-                .find_map(|size| quantity(&size["storage"])),
-        )
+        .with("bytes", sizes.into_iter().find_map(|size| quantity(&size["storage"])))
         .with("class", spec.text(&["storageClassName"]))
         .with("volume", spec.text(&["volumeName"]))
 }

@@ -28,8 +28,7 @@ const PATTERNS: [&str; 14] = [
     r#"(?i)(?<keep>NAME\\?["']? *[:=] *)VALUE"#,
     r"(?i)(?<keep>--[\w-]*NAME +)VALUE",
 ];
-const NAME: &str =
-    "(token|secret|password|passwd|passphrase|credentials?|(api|access|secret|private)[-_]?key)";
+const NAME: &str = "(token|secret|password|passwd|passphrase|credentials?|(api|access|secret|private)[-_]?key)";
 const VALUE: &str = r#"(\\".*?\\"|"(\\.|[^"\\\n])*"|'[^'\n]*'|\S+)"#;
 const REDACTED: &str = "[redacted]";
 
@@ -39,13 +38,9 @@ pub struct KnownSecrets(AhoCorasick);
 impl KnownSecrets {
     pub fn new(values: impl IntoIterator<Item = String>) -> Self {
         // An error that quotes a value is often quoted again by a log.
-        let escaped = |text: &String| {
-            Some(text.replace('\\', "\\\\").replace('"', "\\\"")).filter(|escaped| escaped != text)
-        };
-        let values = values
-            .into_iter()
-            .map(|value| value.trim().to_owned())
-            .filter(|value| !value.is_empty());
+        let escaped =
+            |text: &String| Some(text.replace('\\', "\\\\").replace('"', "\\\"")).filter(|escaped| escaped != text);
+        let values = values.into_iter().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
         let forms = values.flat_map(|value| std::iter::successors(Some(value), escaped).take(3));
         let matcher = AhoCorasick::new(forms);
         Self(matcher.expect("the values are less than 2 GiB"))
@@ -54,13 +49,7 @@ impl KnownSecrets {
     /// Returns `text` with the known secret values redacted. Anything else that looks like a credential is redacted too, as [`redact`]
     /// does.
     pub fn remove_from(&self, text: &str) -> String {
-        without(
-            text,
-            self.0
-                .find_overlapping_iter(text)
-                .map(|found| found.range())
-                .collect(),
-        )
+        without(text, self.0.find_overlapping_iter(text).map(|found| found.range()).collect())
     }
 }
 
@@ -78,16 +67,9 @@ fn without(text: &str, mut secrets: Vec<Range<usize>>) -> String {
             pattern.expect("the patterns are valid")
         })
     });
-    for found in COMPILED
-        .iter()
-        .flat_map(|pattern| pattern.captures_iter(text))
-    {
+    for found in COMPILED.iter().flat_map(|pattern| pattern.captures_iter(text)) {
         let length = |group| found.name(group).map_or(0, |group| group.len());
-        secrets.extend(
-            found
-                .get(0)
-                .map(|all| all.start() + length("keep")..all.end() - length("cause")),
-        );
+        secrets.extend(found.get(0).map(|all| all.start() + length("keep")..all.end() - length("cause")));
     }
     secrets.sort_by_key(|secret| secret.start);
     let (mut rest, mut at) = (String::new(), 0);
@@ -124,19 +106,11 @@ mod tests {
             "error=command 'mysql -phunter2' exited with 1: hunter2\n",
             "spec.template: Invalid value: {\"value\":\"hunter2\"}: field is immutable\n",
         ] {
-            let known = KnownSecrets::new(
-                ["known-hunter2\n", "", "password", "a \"hunter2"].map(String::from),
-            );
+            let known = KnownSecrets::new(["known-hunter2\n", "", "password", "a \"hunter2"].map(String::from));
             let text = known.remove_from(&format!("before {secret} after"));
-            assert!(
-                !text.contains("hunter2")
-                    && text.starts_with("before ")
-                    && text.ends_with(" after"),
-                "{text}"
-            );
+            assert!(!text.contains("hunter2") && text.starts_with("before ") && text.ends_with(" after"), "{text}");
         }
-        let harmless =
-            r#"secret "db" not found at https://10.0.0.1:6443, image app@sha256:ab, token expired"#;
+        let harmless = r#"secret "db" not found at https://10.0.0.1:6443, image app@sha256:ab, token expired"#;
         assert_eq!(redact(harmless), harmless);
     }
 }

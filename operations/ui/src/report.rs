@@ -27,24 +27,14 @@ pub fn sections(rows: &Rows, secrets: &KnownSecrets) -> Vec<(String, String)> {
     let sections = kinds.into_iter().map(|(kind, mut rows)| {
         rows.sort_by_key(|&row| Reverse((row.level, row.text("seen"))));
         let title = format!("{kind} ({} of {})", rows.len().min(MAX_ROWS), rows.len());
-        (
-            title,
-            rows.into_iter()
-                .take(MAX_ROWS)
-                .map(|row| line(row, secrets))
-                .collect(),
-        )
+        (title, rows.into_iter().take(MAX_ROWS).map(|row| line(row, secrets)).collect())
     });
     sections.collect()
 }
 
 fn line(row: &Row, secrets: &KnownSecrets) -> String {
     let name = format!("{}/{}", row.namespace, row.name);
-    let name = if row.kind == "Event" {
-        &row.owner
-    } else {
-        name.trim_start_matches('/')
-    };
+    let name = if row.kind == "Event" { &row.owner } else { name.trim_start_matches('/') };
     let mut line = format!("{name:<40} {:<12}", row.status);
     for (field, value) in row.fields.iter().filter(|(field, _)| *field != "uid") {
         let text = match value {
@@ -65,16 +55,9 @@ fn line(row: &Row, secrets: &KnownSecrets) -> String {
 
 /// Removes a probe's command output or HTTP response from the message `why`, because that is the application's own output.
 fn without_probe_output(why: &str) -> String {
-    const OF_THE_NODE: [&str; 4] = [
-        "HTTP probe failed with statuscode",
-        "Get \"",
-        "dial tcp",
-        "command timed out",
-    ];
+    const OF_THE_NODE: [&str; 4] = ["HTTP probe failed with statuscode", "Get \"", "dial tcp", "command timed out"];
     let marks = [" probe failed: ", " probe warning: "].into_iter();
-    let start = marks
-        .filter_map(|mark| Some(why.find(mark)? + mark.len()))
-        .min();
+    let start = marks.filter_map(|mark| Some(why.find(mark)? + mark.len())).min();
     match start.map(|start| why.split_at(start)) {
         Some((head, output)) if !OF_THE_NODE.iter().any(|own| output.starts_with(own)) => {
             format!("{head}[output left out]")
@@ -85,35 +68,20 @@ fn without_probe_output(why: &str) -> String {
 
 /// Returns a report section, as a title and the last log lines, for each failing container.
 pub async fn pod_logs(sources: &sources::Sources, rows: &Rows) -> Vec<(String, String)> {
-    let failing = rows
-        .values()
-        .filter(|row| row.needs_attention() && !row.text("failing").is_empty());
+    let failing = rows.values().filter(|row| row.needs_attention() && !row.text("failing").is_empty());
     let logs = failing.take(MAX_LOGS).map(|pod| async move {
         let (namespace, name, container) = (&pod.namespace, &pod.name, pod.text("failing"));
-        let path = format!(
-            "/api/v1/namespaces/{namespace}/pods/{name}/log?container={container}&{LOG_LIMITS}"
-        );
+        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/log?container={container}&{LOG_LIMITS}");
         let read = async {
-            let request = http::Request::get(path)
-                .body(Vec::new().into())
-                .map_err(kube::Error::HttpError)?;
-            sources
-                .client()
-                .send(request)
-                .await?
-                .into_body()
-                .collect_bytes()
-                .await
+            let request = http::Request::get(path).body(Vec::new().into()).map_err(kube::Error::HttpError)?;
+            sources.client().send(request).await?.into_body().collect_bytes().await
         };
         let text = match tokio::time::timeout(LOG_TIMEOUT, read).await {
             Ok(Ok(bytes)) => String::from_utf8_lossy(&bytes).into_owned(),
             Ok(Err(error)) => sources::message(&error),
             Err(elapsed) => elapsed.to_string(),
         };
-        (
-            format!("Log of {namespace}/{name}, container {container}"),
-            text,
-        )
+        (format!("Log of {namespace}/{name}, container {container}"), text)
     });
     join_all(logs).await
 }

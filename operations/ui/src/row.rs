@@ -45,26 +45,15 @@ pub(crate) fn key(kind: &str, namespace: &str, name: &str) -> String {
 
 impl Row {
     pub fn new(kind: &'static str, name: impl Into<String>) -> Self {
-        Self {
-            kind,
-            name: name.into(),
-            ..Self::default()
-        }
+        Self { kind, name: name.into(), ..Self::default() }
     }
 
     pub fn status(self, level: Level, status: impl Into<String>) -> Self {
-        Self {
-            level,
-            status: status.into(),
-            ..self
-        }
+        Self { level, status: status.into(), ..self }
     }
 
     pub fn why(self, why: impl Into<String>) -> Self {
-        Self {
-            why: why.into(),
-            ..self
-        }
+        Self { why: why.into(), ..self }
     }
 
     pub fn with(mut self, field: &str, value: impl Into<Value>) -> Self {
@@ -80,10 +69,7 @@ impl Row {
     /// Returns the text of `field`, one of the fields of this UI table row that depend on the object's kind. Returns an empty string if the
     /// row has no such text.
     pub fn text(&self, field: &str) -> &str {
-        self.fields
-            .get(field)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
+        self.fields.get(field).and_then(Value::as_str).unwrap_or_default()
     }
 
     pub(crate) fn needs_attention(&self) -> bool {

@@ -71,12 +71,7 @@ pub async fn serve(
     on_token: Box<dyn Fn(&str) + Send + Sync>,
 ) -> io::Result<()> {
     let (sender, view) = watch::channel(Arc::default());
-    let server = Arc::new(Server {
-        access: Access::new(),
-        client: sources.client.subscribe(),
-        view,
-        on_token,
-    });
+    let server = Arc::new(Server { access: Access::new(), client: sources.client.subscribe(), view, on_token });
     (server.on_token)(&server.access.link_token());
     tokio::select! {
         served = axum::serve(listener, router(server)).into_future() => served,
@@ -95,28 +90,18 @@ fn router(server: Arc<Server>) -> Router {
     for (path, media_type, text) in FILES {
         router = router.route(path, get(([(CONTENT_TYPE, media_type)], text)));
     }
-    router
-        .layer(from_fn(require_same_origin))
-        .with_state(server)
+    router.layer(from_fn(require_same_origin)).with_state(server)
 }
 
 async fn require_same_origin(request: Request, next: Next) -> Response {
     if access::is_same_origin(request.headers()) {
         (HEADERS, next.run(request).await).into_response()
     } else {
-        (
-            StatusCode::FORBIDDEN,
-            "open the link that `xebec ui` printed\n",
-        )
-            .into_response()
+        (StatusCode::FORBIDDEN, "open the link that `xebec ui` printed\n").into_response()
     }
 }
 
-async fn require_session(
-    State(server): State<Arc<Server>>,
-    request: Request,
-    next: Next,
-) -> Response {
+async fn require_session(State(server): State<Arc<Server>>, request: Request, next: Next) -> Response {
     if server.access.has_session(request.headers()) {
         next.run(request).await
     } else {
@@ -124,14 +109,8 @@ async fn require_session(
     }
 }
 
-async fn session(
-    State(server): State<Arc<Server>>,
-    headers: HeaderMap,
-) -> Result<String, StatusCode> {
-    let session = server
-        .access
-        .redeem(&headers)
-        .ok_or(StatusCode::UNAUTHORIZED)?;
+async fn session(State(server): State<Arc<Server>>, headers: HeaderMap) -> Result<String, StatusCode> {
+    let session = server.access.redeem(&headers).ok_or(StatusCode::UNAUTHORIZED)?;
     (server.on_token)(&server.access.link_token());
     Ok(session)
 }
@@ -141,14 +120,11 @@ async fn session(
 async fn rows(State(server): State<Arc<Server>>) -> Body {
     let mut view = server.view.clone();
     view.mark_changed();
-    let changes = stream::unfold(
-        (view, Arc::<Rows>::default()),
-        |(mut view, sent)| async move {
-            view.changed().await.ok()?;
-            let now = view.borrow_and_update().clone();
-            Some((difference(&sent, &now), (view, now)))
-        },
-    );
+    let changes = stream::unfold((view, Arc::<Rows>::default()), |(mut view, sent)| async move {
+        view.changed().await.ok()?;
+        let now = view.borrow_and_update().clone();
+        Some((difference(&sent, &now), (view, now)))
+    });
     Body::from_stream(changes.map(Ok::<_, Infallible>))
 }
 
@@ -159,19 +135,11 @@ struct Change<'a>(&'a str, Option<&'a Row>);
 /// Encodes the rows that were added, changed or removed between `sent` and `now`. Each line of the result is a JSON array of changes, and a
 /// line with an empty array marks the end.
 fn difference(sent: &Rows, now: &Rows) -> String {
-    let changed = now
-        .iter()
-        .filter(|(key, row)| sent.get(*key) != Some(*row))
-        .map(|(key, row)| Change(key, Some(row)));
-    let gone = sent
-        .keys()
-        .filter(|key| !now.contains_key(*key))
-        .map(|key| Change(key, None));
+    let changed = now.iter().filter(|(key, row)| sent.get(*key) != Some(*row)).map(|(key, row)| Change(key, Some(row)));
+    let gone = sent.keys().filter(|key| !now.contains_key(*key)).map(|key| Change(key, None));
     let changes: Vec<_> = changed.chain(gone).collect();
     let lines = changes.chunks(ROWS_PER_LINE).chain([&[][..]]);
-    lines
-        .map(|line| serde_json::to_string(line).expect("rows are JSON") + "\n")
-        .collect()
+    lines.map(|line| serde_json::to_string(line).expect("rows are JSON") + "\n").collect()
 }
 
 #[derive(Deserialize)]
@@ -186,17 +154,9 @@ async fn logs(
     State(server): State<Arc<Server>>,
     Query(wanted): Query<Container>,
 ) -> Result<Response, (StatusCode, String)> {
-    let Container {
-        namespace,
-        pod,
-        container,
-        previous,
-    } = wanted;
-    let are_names = [&namespace, &pod, &container]
-        .iter()
-        .all(|name| dns_subdomain_errors(name).is_empty());
-    let query =
-        format!("container={container}&previous={previous}&follow=true&tailLines={LOG_LINES}");
+    let Container { namespace, pod, container, previous } = wanted;
+    let are_names = [&namespace, &pod, &container].iter().all(|name| dns_subdomain_errors(name).is_empty());
+    let query = format!("container={container}&previous={previous}&follow=true&tailLines={LOG_LINES}");
     let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/log?{query}");
     relay(&server, are_names.then_some(path)).await
 }
@@ -216,12 +176,7 @@ async fn relay(server: &Server, path: Option<String>) -> Result<Response, (Statu
     let client = server.client.borrow().clone();
     let response = client.send(request).await;
     let response = response.map_err(|error| (StatusCode::BAD_GATEWAY, sources::message(&error)))?;
-    Ok((
-        response.status(),
-        [(CONTENT_TYPE, "text/plain")],
-        Body::new(response.into_body()),
-    )
-        .into_response())
+    Ok((response.status(), [(CONTENT_TYPE, "text/plain")], Body::new(response.into_body())).into_response())
 }
 
 #[derive(Deserialize)]
@@ -235,16 +190,10 @@ async fn usage(
     State(server): State<Arc<Server>>,
     Query(Pod { namespace, pod }): Query<Pod>,
 ) -> Result<Json<Option<Value>>, StatusCode> {
-    let are_names = [&namespace, &pod]
-        .iter()
-        .all(|name| dns_subdomain_errors(name).is_empty());
-    let request = http::Request::get(format!(
-        "/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods/{pod}"
-    ));
+    let are_names = [&namespace, &pod].iter().all(|name| dns_subdomain_errors(name).is_empty());
+    let request = http::Request::get(format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods/{pod}"));
     let request = request.body(Vec::new()).ok().filter(|_| are_names);
     let client = server.client.borrow().clone();
-    let metrics = client
-        .request(request.ok_or(StatusCode::BAD_REQUEST)?)
-        .await;
+    let metrics = client.request(request.ok_or(StatusCode::BAD_REQUEST)?).await;
     Ok(Json(metrics.ok().as_ref().map(pod_usage)))
 }

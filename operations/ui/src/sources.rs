@@ -50,9 +50,7 @@ pub fn message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
         kube::Error::Service(_) | kube::Error::HyperError(_) => {
-            let causes = std::iter::successors(Some(error as &dyn std::error::Error), |&error| {
-                error.source()
-            });
+            let causes = std::iter::successors(Some(error as &dyn std::error::Error), |&error| error.source());
             causes.last().unwrap_or(error).to_string()
         }
         error => error.to_string(),
@@ -87,13 +85,7 @@ impl Sources {
         };
         let [pods, ..] = &CAUSES;
         if sources.namespace.is_none()
-            && let Ok(Err(error)) = timeout(
-                RETRY,
-                sources
-                    .api(pods, None)
-                    .list(&ListParams::default().limit(1)),
-            )
-            .await
+            && let Ok(Err(error)) = timeout(RETRY, sources.api(pods, None).list(&ListParams::default().limit(1))).await
             && is_forbidden(&error)
         {
             sources.namespace = Some(sources.client().default_namespace().to_owned());
@@ -119,15 +111,11 @@ impl Sources {
     /// Replaces all UI table rows that were read from `source`, which names a kind of API object, or is `masters` for the status of the
     /// masters.
     pub fn set(&self, source: &'static str, rows: Vec<Row>) {
-        self.change(source, |known| {
-            *known = rows.into_iter().map(Row::entry).collect()
-        });
+        self.change(source, |known| *known = rows.into_iter().map(Row::entry).collect());
     }
 
     fn insert(&self, source: &'static str, rows: impl IntoIterator<Item = Row>) {
-        self.change(source, |known| {
-            known.extend(rows.into_iter().map(Row::entry))
-        });
+        self.change(source, |known| known.extend(rows.into_iter().map(Row::entry)));
     }
 
     fn change(&self, source: &'static str, change: impl FnOnce(&mut Rows)) {
@@ -136,21 +124,12 @@ impl Sources {
     }
 
     fn view(&self) -> Rows {
-        let all = self
-            .rows
-            .lock()
-            .values()
-            .flatten()
-            .map(|(key, row)| (key.clone(), row.clone()))
-            .collect();
+        let all = self.rows.lock().values().flatten().map(|(key, row)| (key.clone(), row.clone())).collect();
         view::join(&all)
     }
 
     fn api(&self, kind: &Kind, namespace: Option<&str>) -> Api<DynamicObject> {
-        let (group, version) = kind
-            .api_version
-            .split_once('/')
-            .unwrap_or(("", kind.api_version));
+        let (group, version) = kind.api_version.split_once('/').unwrap_or(("", kind.api_version));
         let resource = ApiResource {
             group: group.into(),
             version: version.into(),
@@ -169,19 +148,14 @@ impl Sources {
         let (mut rows, mut parameters) = (Vec::new(), ListParams::default().limit(PAGE));
         loop {
             let page = timeout(PAGE_TIMEOUT, api.list(&parameters)).await;
-            let page = match page
-                .map_err(|elapsed| kube::Error::Service(elapsed.into()))
-                .flatten()
-            {
+            let page = match page.map_err(|elapsed| kube::Error::Service(elapsed.into())).flatten() {
                 Ok(page) => page,
                 Err(error) => return vec![notice(kind, &error)],
             };
             for mut object in page.items {
                 let row = row(kind, &mut object);
                 let failing_in = row.needs_attention().then_some(&*row.namespace);
-                self.confidential
-                    .lock()
-                    .collect(&object.data["spec"], failing_in);
+                self.confidential.lock().collect(&object.data["spec"], failing_in);
                 rows.push(row);
             }
             parameters.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
@@ -192,21 +166,12 @@ impl Sources {
     }
 
     async fn load(&self, kinds: impl Iterator<Item = &Kind>, namespace: Option<&str>) {
-        join_all(
-            kinds.map(
-                |kind| async move { self.insert(kind.name, self.list(kind, namespace).await) },
-            ),
-        )
-        .await;
+        join_all(kinds.map(|kind| async move { self.insert(kind.name, self.list(kind, namespace).await) })).await;
     }
 
     /// Lists every kind of object that the UI shows once, without watching, and returns the resulting table rows.
     pub async fn read(&self) -> Rows {
-        self.load(
-            kinds::watched().chain([&NODE_METRICS, &POLICIES]),
-            self.namespace(),
-        )
-        .await;
+        self.load(kinds::watched().chain([&NODE_METRICS, &POLICIES]), self.namespace()).await;
         self.view()
     }
 
@@ -227,17 +192,11 @@ impl Sources {
     pub fn failing(&self) -> Vec<Arc<Row>> {
         let all = self.view();
         let is_shown = |row: &Row| match row.kind {
-            "Pod" => !all
-                .get(&*row.owner)
-                .is_some_and(|owner| kinds::is_workload(owner)),
+            "Pod" => !all.get(&*row.owner).is_some_and(|owner| kinds::is_workload(owner)),
             "Service" | "Ingress" => true,
             _ => kinds::is_workload(row),
         };
-        let mut rows: Vec<_> = all
-            .values()
-            .filter(|row| row.needs_attention() && is_shown(row))
-            .cloned()
-            .collect();
+        let mut rows: Vec<_> = all.values().filter(|row| row.needs_attention() && is_shown(row)).cloned().collect();
         rows.sort_by_key(|row| std::cmp::Reverse(row.level));
         rows
     }
@@ -248,23 +207,12 @@ impl Sources {
     pub async fn read_failing(&self, explained: usize) {
         let ([pods, causes @ ..], [services, slices, ingresses]) = (&CAUSES, &NETWORK);
         // Each kind follows those whose absence would make it look broken.
-        self.load(WORKLOADS.iter().chain([slices]), self.namespace())
-            .await;
-        self.load([pods, services].into_iter(), self.namespace())
-            .await;
+        self.load(WORKLOADS.iter().chain([slices]), self.namespace()).await;
+        self.load([pods, services].into_iter(), self.namespace()).await;
         self.load([ingresses].into_iter(), self.namespace()).await;
-        let namespaces: BTreeSet<_> = self
-            .failing()
-            .iter()
-            .take(explained)
-            .map(|row| row.namespace.clone())
-            .collect();
+        let namespaces: BTreeSet<_> = self.failing().iter().take(explained).map(|row| row.namespace.clone()).collect();
         for (at, namespace) in namespaces.iter().enumerate() {
-            self.load(
-                causes.iter().filter(|kind| kind.is_namespaced || at == 0),
-                Some(namespace),
-            )
-            .await;
+            self.load(causes.iter().filter(|kind| kind.is_namespaced || at == 0), Some(namespace)).await;
         }
     }
 
@@ -299,14 +247,10 @@ impl Sources {
     /// of being resumed, because only a complete list removes that row.
     async fn keep_watching(&self, kind: &Kind) {
         use watcher::Error::{InitialListFailed, WatchFailed, WatchStartFailed};
-        self.insert(
-            kind.name,
-            [Row::new("Notice", kind.name).status(Level::Idle, "Loading")],
-        );
+        self.insert(kind.name, [Row::new("Notice", kind.name).status(Level::Idle, "Loading")]);
         loop {
             let mut wait = RETRY;
-            if let Err(InitialListFailed(error) | WatchStartFailed(error) | WatchFailed(error)) =
-                self.watch(kind).await
+            if let Err(InitialListFailed(error) | WatchStartFailed(error) | WatchFailed(error)) = self.watch(kind).await
             {
                 self.insert(kind.name, [notice(kind, &error)]);
                 if is_forbidden(&error) {
@@ -320,8 +264,7 @@ impl Sources {
     /// Lists and watches the objects of `kind`, and keeps their UI table rows up to date. The previous rows are kept until the list is
     /// complete.
     async fn watch(&self, kind: &Kind) -> watcher::Result<()> {
-        let mut events =
-            watcher::watcher(self.api(kind, self.namespace()), watcher::Config::default()).boxed();
+        let mut events = watcher::watcher(self.api(kind, self.namespace()), watcher::Config::default()).boxed();
         let mut listed = Vec::new();
         while let Some(event) = events.try_next().await? {
             match event {
@@ -329,9 +272,9 @@ impl Sources {
                 Event::InitApply(mut object) => listed.push(row(kind, &mut object)),
                 Event::InitDone => self.set(kind.name, std::mem::take(&mut listed)),
                 Event::Apply(mut object) => self.insert(kind.name, [row(kind, &mut object)]),
-                Event::Delete(mut object) => self.change(kind.name, |rows| {
-                    drop(rows.remove(&*row(kind, &mut object).key()))
-                }),
+                Event::Delete(mut object) => {
+                    self.change(kind.name, |rows| drop(rows.remove(&*row(kind, &mut object).key())))
+                }
             }
         }
         Ok(())

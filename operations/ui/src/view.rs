@@ -21,30 +21,16 @@ pub fn join(rows: &Rows) -> Rows {
             Some(node)
         }
         "Service" => {
-            let warning = causes
-                .event(row, Level::Warning)
-                .filter(|_| row.needs_attention());
-            let why = warning.map_or_else(
-                || row.why.clone(),
-                |warning| format!("{}: {warning}", row.why),
-            );
+            let warning = causes.event(row, Level::Warning).filter(|_| row.needs_attention());
+            let why = warning.map_or_else(|| row.why.clone(), |warning| format!("{}: {warning}", row.why));
             Some(endpoints.service(row.clone().why(why)))
         }
         "Ingress" => Some(endpoints.ingress(row.clone())),
         _ if !row.needs_attention() => None,
         _ => Some(row.clone().why(causes.of(row)?)),
     };
-    let shown = rows
-        .iter()
-        .filter(|(_, row)| !matches!(row.kind, "NodeMetrics" | "EndpointSlice"));
-    shown
-        .map(|(key, row)| {
-            (
-                key.clone(),
-                joined(row).map_or_else(|| row.clone(), Arc::new),
-            )
-        })
-        .collect()
+    let shown = rows.iter().filter(|(_, row)| !matches!(row.kind, "NodeMetrics" | "EndpointSlice"));
+    shown.map(|(key, row)| (key.clone(), joined(row).map_or_else(|| row.clone(), Arc::new))).collect()
 }
 
 struct Causes<'a> {
@@ -61,27 +47,15 @@ struct Causes<'a> {
 
 impl<'a> Causes<'a> {
     fn new(rows: &'a Rows) -> Self {
-        let of = |kind: &'static str| {
-            rows.values()
-                .map(|row| &**row)
-                .filter(move |row| row.kind == kind)
-        };
+        let of = |kind: &'static str| rows.values().map(|row| &**row).filter(move |row| row.kind == kind);
         let mut events: Vec<&Row> = of("Event").collect();
         events.sort_by_cached_key(|&event| (event.level, event.text("seen")));
         let mut pods: Vec<&Row> = of("Pod").filter(|pod| pod.needs_attention()).collect();
-        pods.sort_by_cached_key(|&pod| {
-            (
-                pod.text("phase") != "Failed",
-                pod.level,
-                pod.text("created"),
-            )
-        });
+        pods.sort_by_cached_key(|&pod| (pod.text("phase") != "Failed", pod.level, pod.text("created")));
         let stops = events.iter().filter_map(|event| {
             let failed = match event.status.as_str() {
                 "FailedPostStartHook" => "postStart hook",
-                "Killing" => ["liveness probe", "startup probe"]
-                    .into_iter()
-                    .find(|probe| event.why.contains(probe))?,
+                "Killing" => ["liveness probe", "startup probe"].into_iter().find(|probe| event.why.contains(probe))?,
                 _ => return None,
             };
             Some(((event.text("uid"), event.text("container")), failed))
@@ -89,14 +63,8 @@ impl<'a> Causes<'a> {
         Self {
             rows,
             stops: stops.collect(),
-            events: events
-                .into_iter()
-                .map(|event| (event.text("uid"), event))
-                .collect(),
-            pods: pods
-                .into_iter()
-                .map(|pod| (pod.owner.as_str(), pod))
-                .collect(),
+            events: events.into_iter().map(|event| (event.text("uid"), event)).collect(),
+            pods: pods.into_iter().map(|pod| (pod.owner.as_str(), pod)).collect(),
         }
     }
 
@@ -104,17 +72,14 @@ impl<'a> Causes<'a> {
     /// Returns `None` if the related rows add nothing to what `row` itself shows.
     fn of(&self, row: &Row) -> Option<String> {
         match row.kind {
-            "Pod" if row.level == Level::Warning => self
-                .node(row)
-                .or_else(|| self.claim(row))
-                .or_else(|| self.event(row, Level::Warning)),
+            "Pod" if row.level == Level::Warning => {
+                self.node(row).or_else(|| self.claim(row)).or_else(|| self.event(row, Level::Warning))
+            }
             "Pod" => self.claim(row).or_else(|| self.stop(row)),
             "PersistentVolumeClaim" if row.status == "Pending" => self.event(row, Level::Idle),
             _ if is_workload(row) => {
                 let Some(pod) = self.pods.get(row.key().as_str()) else {
-                    return self
-                        .event(row, Level::Warning)
-                        .filter(|_| row.why.is_empty());
+                    return self.event(row, Level::Warning).filter(|_| row.why.is_empty());
                 };
                 let separator = if row.why.is_empty() { "" } else { "; " };
                 let cause = self.of(pod).unwrap_or_else(|| pod.why.clone());
@@ -134,8 +99,7 @@ impl<'a> Causes<'a> {
     fn stop(&self, pod: &Row) -> Option<String> {
         let failed = self.stops.get(&(pod.text("uid"), pod.text("failing")))?;
         let (subject, code) = pod.why.split_once("exited with code ")?;
-        matches!(code, "137" | "143" | "0")
-            .then(|| format!("{subject}was stopped because its {failed} failed"))
+        matches!(code, "137" | "143" | "0").then(|| format!("{subject}was stopped because its {failed} failed"))
     }
 
     fn node(&self, pod: &Row) -> Option<String> {
@@ -144,21 +108,11 @@ impl<'a> Causes<'a> {
     }
 
     fn claim(&self, pod: &Row) -> Option<String> {
-        pod.fields
-            .get("claims")?
-            .as_array()?
-            .iter()
-            .find_map(|name| {
-                let claim = self.rows.get(&*key(
-                    "PersistentVolumeClaim",
-                    &pod.namespace,
-                    name.as_str()?,
-                ))?;
-                let cause = self
-                    .event(claim, Level::Warning)
-                    .filter(|_| claim.status == "Pending")?;
-                Some(format!("claim {} has no volume: {cause}", claim.name))
-            })
+        pod.fields.get("claims")?.as_array()?.iter().find_map(|name| {
+            let claim = self.rows.get(&*key("PersistentVolumeClaim", &pod.namespace, name.as_str()?))?;
+            let cause = self.event(claim, Level::Warning).filter(|_| claim.status == "Pending")?;
+            Some(format!("claim {} has no volume: {cause}", claim.name))
+        })
     }
 }
 
@@ -171,8 +125,7 @@ mod tests {
     fn pod(status: Value) -> Value {
         let owner = json!({"kind": "ReplicaSet", "name": "web-5d", "controller": true});
         let metadata = json!({"name": status["phase"], "uid": "pod", "labels": {"pod-template-hash": "5d"}, "ownerReferences": [owner]});
-        let spec =
-            json!({"nodeName": "a", "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
+        let spec = json!({"nodeName": "a", "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
         json!({"kind": "Pod", "metadata": metadata, "spec": spec, "status": status})
     }
 
@@ -188,16 +141,10 @@ mod tests {
     fn service_with_a_target_port_that_no_pod_has_is_flagged() {
         let ports = json!([{"name": "a", "targetPort": "http"}, {"name": "b", "targetPort": 81}]);
         let service = json!({"kind": "Service", "metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": ports}});
-        for (port, why) in [
-            ("a", ""),
-            (
-                "b",
-                "none of its pods has a port named http, which is its targetPort",
-            ),
-        ] {
-            let metadata =
-                json!({"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}});
-            let slice = json!({"kind": "EndpointSlice", "metadata": metadata, "endpoints": [{}], "ports": [{"name": port}]});
+        for (port, why) in [("a", ""), ("b", "none of its pods has a port named http, which is its targetPort")] {
+            let metadata = json!({"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}});
+            let slice =
+                json!({"kind": "EndpointSlice", "metadata": metadata, "endpoints": [{}], "ports": [{"name": port}]});
             assert_eq!(join(&rows([&service, &slice]))["Service//web"].why, why);
         }
     }
@@ -210,15 +157,10 @@ mod tests {
                 json!({"waiting": {"reason": reason, "message": "rpc error: code = Unknown desc = failed to pull: no image"}}),
                 json!({"terminated": {"reason": "OOMKilled"}}),
             );
-            pod(
-                json!({"containerStatuses": [{"name": "c", "image": "i", "state": state, "lastState": last}]}),
-            )
+            pod(json!({"containerStatuses": [{"name": "c", "image": "i", "state": state, "lastState": last}]}))
         };
-        let pending = || {
-            pod(
-                json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": "0/1 nodes"}]}),
-            )
-        };
+        let pending =
+            || pod(json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": "0/1 nodes"}]}));
         let evicted = || pod(json!({"phase": "Failed", "message": "evicted"}));
         let claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data", "uid": "claim"}, "status": {"phase": "Pending"}});
         let node = json!({"kind": "Node", "metadata": {"name": "a"}});

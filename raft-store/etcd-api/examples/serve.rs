@@ -38,10 +38,7 @@ fn bootstrap() -> Bootstrap {
     let members = list.split(',').filter_map(named).collect();
     match flag("initial-cluster-state").as_deref() {
         Some("existing") => Bootstrap::Existing { members },
-        _ => Bootstrap::Static {
-            members,
-            token: "etcd-cluster".to_owned(),
-        },
+        _ => Bootstrap::Static { members, token: "etcd-cluster".to_owned() },
     }
 }
 
@@ -58,9 +55,8 @@ fn tls() -> Option<TlsFiles> {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // As in the binary, too.
     let _ = nix::sys::prctl::set_thp_disable(true);
-    let filter = tracing_subscriber::EnvFilter::builder()
-        .with_default_directive(tracing::Level::WARN.into())
-        .from_env()?;
+    let filter =
+        tracing_subscriber::EnvFilter::builder().with_default_directive(tracing::Level::WARN.into()).from_env()?;
     tracing_subscriber::fmt().with_env_filter(filter).init();
     let data_dir = flag("data-dir").ok_or("--data-dir=DIR is needed")?;
     let url = flag("listen-client-urls").ok_or("--listen-client-urls=URL is needed")?;

@@ -46,10 +46,7 @@ struct Rewriter {
 
 impl Rewriter {
     fn new() -> Self {
-        Self {
-            state: State::Preface(0),
-            partial: Vec::new(),
-        }
+        Self { state: State::Preface(0), partial: Vec::new() }
     }
 
     /// Processes bytes that were read from the connection, and appends the bytes for the HTTP/2 library to `out`.
@@ -119,9 +116,7 @@ impl Rewriter {
     /// Returns whether the frame is a HEADERS frame with a complete header block. Blocks that span several frames pass through unchanged,
     /// because this API's headers are never that long.
     fn is_headers(&self) -> bool {
-        self.partial[3] == HEADERS
-            && self.partial[4] & END_HEADERS != 0
-            && self.length() <= MAX_FRAME
+        self.partial[3] == HEADERS && self.partial[4] & END_HEADERS != 0 && self.length() <= MAX_FRAME
     }
 }
 
@@ -216,11 +211,8 @@ fn is_url(huffman: bool, value: &[u8]) -> bool {
     const PLAIN: [&[u8]; 3] = [b"http://", b"https://", b"#"];
     /// The prefixes `http://`, `https://` and `#` in HPACK's Huffman code. Each is given as its left-aligned bits and the number of those
     /// bits.
-    const CODED: [(u64, u32); 3] = [
-        (0x9d29_aee3_0c00_0000, 41),
-        (0x9d29_ad17_1860_0000, 46),
-        (0xffa0_0000_0000_0000, 12),
-    ];
+    const CODED: [(u64, u32); 3] =
+        [(0x9d29_aee3_0c00_0000, 41), (0x9d29_ad17_1860_0000, 46), (0xffa0_0000_0000_0000, 12)];
     if !huffman {
         return PLAIN.iter().any(|prefix| value.starts_with(prefix));
     }
@@ -228,9 +220,7 @@ fn is_url(huffman: bool, value: &[u8]) -> bool {
     let count = value.len().min(8);
     first[..count].copy_from_slice(&value[..count]);
     let first = u64::from_be_bytes(first);
-    CODED
-        .iter()
-        .any(|(bits, count)| first >> (64 - count) == bits >> (64 - count))
+    CODED.iter().any(|(bits, count)| first >> (64 - count) == bits >> (64 - count))
 }
 
 /// A connection wrapper that rewrites the HTTP/2 `:authority` header in the bytes that are read from the connection.
@@ -243,12 +233,7 @@ pub(crate) struct Rewritten<S> {
 
 impl<S> Rewritten<S> {
     pub fn new(inner: S) -> Self {
-        Self {
-            inner,
-            mender: Rewriter::new(),
-            ready: Vec::new(),
-            taken: 0,
-        }
+        Self { inner, mender: Rewriter::new(), ready: Vec::new(), taken: 0 }
     }
 }
 
@@ -277,11 +262,7 @@ impl<S: AsyncRead + Unpin> Rewritten<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Rewritten<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         while this.taken == this.ready.len() {
             this.ready.clear();
@@ -298,11 +279,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Rewritten<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Rewritten<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(cx, bytes)
     }
 
@@ -345,13 +322,7 @@ mod tests {
 
     fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
         let length = payload.len();
-        let mut frame = vec![
-            (length >> 16) as u8,
-            (length >> 8) as u8,
-            length as u8,
-            kind,
-            flags,
-        ];
+        let mut frame = vec![(length >> 16) as u8, (length >> 8) as u8, length as u8, kind, flags];
         frame.extend_from_slice(&[0, 0, 0, 1]);
         frame.extend_from_slice(payload);
         frame
@@ -388,10 +359,7 @@ mod tests {
             assert_eq!(found, [expect.clone(), data.clone()].concat());
             assert_eq!(rewritten(&[headers(false, b"https://a:1")], size), expect);
             let usual = headers(false, b"127.0.0.1:2379");
-            assert_eq!(
-                rewritten(&[usual.clone(), data.clone()], size),
-                [usual, data].concat()
-            );
+            assert_eq!(rewritten(&[usual.clone(), data.clone()], size), [usual, data].concat());
         }
     }
 
@@ -399,9 +367,7 @@ mod tests {
     fn http_1_request_passes_through_the_authority_rewriter_unchanged() {
         let (mut mender, mut out) = (Rewriter::new(), Vec::new());
         let request = b"POST /v3/kv/range HTTP/1.1\r\n\r\n";
-        request
-            .chunks(3)
-            .for_each(|piece| mender.feed(piece, &mut out));
+        request.chunks(3).for_each(|piece| mender.feed(piece, &mut out));
         assert_eq!(out, request);
     }
 

@@ -59,9 +59,7 @@ impl Cluster for Front {
         self.require_root().await?;
         self.check_quorum_after_add().await.map_err(status)?;
         let request = request.into_inner();
-        let added = self
-            .store
-            .member_add(request.peer_ur_ls, request.is_learner);
+        let added = self.store.member_add(request.peer_ur_ls, request.is_learner);
         let (added, all) = added.await.map_err(status)?;
         Ok(Response::new(pb::MemberAddResponse {
             header: self.members_header(),

@@ -43,11 +43,7 @@ const ROUNDS_PER_YIELD: u32 = 16;
 /// # Errors
 ///
 /// Fails if the connection breaks.
-pub(crate) async fn serve<IO>(
-    io: IO,
-    service: Arc<Service>,
-    name: Option<CommonName>,
-) -> io::Result<()>
+pub(crate) async fn serve<IO>(io: IO, service: Arc<Service>, name: Option<CommonName>) -> io::Result<()>
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
@@ -84,9 +80,7 @@ where
                     return service.hand_on(request, respond);
                 };
                 let (service, unread, name) = (service.clone(), unread.clone(), name.clone());
-                calls.push(unary::respond(
-                    service, unread, name, method, request, respond,
-                ));
+                calls.push(unary::respond(service, unread, name, method, request, respond));
             })?;
             let Some(mut news) = arrived else {
                 return Poll::Ready(Ok(()));

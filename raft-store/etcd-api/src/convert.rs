@@ -56,11 +56,7 @@ pub(crate) fn range_request(request: pb::RangeRequest) -> Result<store::RangeReq
 }
 
 fn non_empty(key: Bytes) -> Result<Bytes, Status> {
-    if key.is_empty() {
-        Err(status(store::Error::EmptyKey))
-    } else {
-        Ok(key)
-    }
+    if key.is_empty() { Err(status(store::Error::EmptyKey)) } else { Ok(key) }
 }
 
 pub(crate) fn put_request(request: pb::PutRequest) -> Result<store::PutRequest, Status> {
@@ -74,14 +70,9 @@ pub(crate) fn put_request(request: pb::PutRequest) -> Result<store::PutRequest, 
     })
 }
 
-pub(crate) fn delete_request(
-    request: pb::DeleteRangeRequest,
-) -> Result<store::DeleteRangeRequest, Status> {
+pub(crate) fn delete_request(request: pb::DeleteRangeRequest) -> Result<store::DeleteRangeRequest, Status> {
     let range = KeyRange::from_etcd(non_empty(request.key)?, request.range_end);
-    Ok(store::DeleteRangeRequest {
-        range,
-        prev_kv: request.prev_kv,
-    })
+    Ok(store::DeleteRangeRequest { range, prev_kv: request.prev_kv })
 }
 
 /// Converts etcd's transaction request to the store's.
@@ -90,14 +81,9 @@ pub(crate) fn delete_request(
 ///
 /// One of its operations is invalid.
 pub(crate) fn txn_request(request: pb::TxnRequest) -> Result<store::TxnRequest, Status> {
-    let operations =
-        |ops: Vec<pb::RequestOp>| ops.into_iter().map(operation).collect::<Result<_, _>>();
+    let operations = |ops: Vec<pb::RequestOp>| ops.into_iter().map(operation).collect::<Result<_, _>>();
     Ok(store::TxnRequest {
-        compare: request
-            .compare
-            .into_iter()
-            .map(compare)
-            .collect::<Result<_, _>>()?,
+        compare: request.compare.into_iter().map(compare).collect::<Result<_, _>>()?,
         success: operations(request.success)?,
         failure: operations(request.failure)?,
         fence: None,
@@ -106,19 +92,12 @@ pub(crate) fn txn_request(request: pb::TxnRequest) -> Result<store::TxnRequest, 
 
 fn operation(op: pb::RequestOp) -> Result<store::RequestOp, Status> {
     use pb::request_op::Request;
-    Ok(
-        match op
-            .request
-            .ok_or_else(|| status(store::Error::KeyNotFound))?
-        {
-            Request::RequestRange(request) => store::RequestOp::Range(range_request(request)?),
-            Request::RequestPut(request) => store::RequestOp::Put(put_request(request)?),
-            Request::RequestDeleteRange(request) => {
-                store::RequestOp::DeleteRange(delete_request(request)?)
-            }
-            Request::RequestTxn(request) => store::RequestOp::Txn(txn_request(request)?),
-        },
-    )
+    Ok(match op.request.ok_or_else(|| status(store::Error::KeyNotFound))? {
+        Request::RequestRange(request) => store::RequestOp::Range(range_request(request)?),
+        Request::RequestPut(request) => store::RequestOp::Put(put_request(request)?),
+        Request::RequestDeleteRange(request) => store::RequestOp::DeleteRange(delete_request(request)?),
+        Request::RequestTxn(request) => store::RequestOp::Txn(txn_request(request)?),
+    })
 }
 
 fn compare(compare: pb::Compare) -> Result<store::Compare, Status> {
@@ -159,43 +138,25 @@ fn compare(compare: pb::Compare) -> Result<store::Compare, Status> {
 
 impl Front {
     pub(crate) fn range_response(&self, reply: store::RangeResponse) -> pb::RangeResponse {
-        pb::RangeResponse {
-            header: self.header(reply.revision),
-            ..range_part(reply)
-        }
+        pb::RangeResponse { header: self.header(reply.revision), ..range_part(reply) }
     }
 
     pub(crate) fn put_response(&self, reply: store::PutResponse) -> pb::PutResponse {
-        pb::PutResponse {
-            header: self.header(reply.revision),
-            ..put_part(reply)
-        }
+        pb::PutResponse { header: self.header(reply.revision), ..put_part(reply) }
     }
 
-    pub(crate) fn delete_response(
-        &self,
-        reply: store::DeleteRangeResponse,
-    ) -> pb::DeleteRangeResponse {
-        pb::DeleteRangeResponse {
-            header: self.header(reply.revision),
-            ..delete_part(reply)
-        }
+    pub(crate) fn delete_response(&self, reply: store::DeleteRangeResponse) -> pb::DeleteRangeResponse {
+        pb::DeleteRangeResponse { header: self.header(reply.revision), ..delete_part(reply) }
     }
 
     pub(crate) fn txn_response(&self, reply: store::TxnResponse) -> pb::TxnResponse {
-        pb::TxnResponse {
-            header: self.header(reply.revision),
-            ..txn_part(reply)
-        }
+        pb::TxnResponse { header: self.header(reply.revision), ..txn_part(reply) }
     }
 }
 
 /// Returns the header of a response within a transaction, which carries only the revision, as in etcd.
 fn part_header(revision: i64) -> Option<pb::ResponseHeader> {
-    Some(pb::ResponseHeader {
-        revision,
-        ..Default::default()
-    })
+    Some(pb::ResponseHeader { revision, ..Default::default() })
 }
 
 fn range_part(reply: store::RangeResponse) -> pb::RangeResponse {
@@ -208,10 +169,7 @@ fn range_part(reply: store::RangeResponse) -> pb::RangeResponse {
 }
 
 fn put_part(reply: store::PutResponse) -> pb::PutResponse {
-    pb::PutResponse {
-        header: part_header(reply.revision),
-        prev_kv: reply.prev_kv.map(key_value),
-    }
+    pb::PutResponse { header: part_header(reply.revision), prev_kv: reply.prev_kv.map(key_value) }
 }
 
 fn delete_part(reply: store::DeleteRangeResponse) -> pb::DeleteRangeResponse {
@@ -229,9 +187,7 @@ fn txn_part(reply: store::TxnResponse) -> pb::TxnResponse {
         response: Some(match op {
             store::ResponseOp::Range(reply) => Response::ResponseRange(range_part(reply)),
             store::ResponseOp::Put(reply) => Response::ResponsePut(put_part(reply)),
-            store::ResponseOp::DeleteRange(reply) => {
-                Response::ResponseDeleteRange(delete_part(reply))
-            }
+            store::ResponseOp::DeleteRange(reply) => Response::ResponseDeleteRange(delete_part(reply)),
             store::ResponseOp::Txn(reply) => Response::ResponseTxn(txn_part(reply)),
         }),
     };

@@ -40,11 +40,7 @@ type Reply = Response<Outgoing>;
 
 impl Dispatch {
     pub fn new(front: &Front, offer: Endpoints) -> Self {
-        Self {
-            front: front.clone(),
-            http: crate::health::routes(front, offer),
-            offer,
-        }
+        Self { front: front.clone(), http: crate::health::routes(front, offer), offer }
     }
 
     pub fn call<B>(&self, request: Request<B>) -> BoxFuture<'static, Reply>
@@ -92,10 +88,7 @@ impl Dispatch {
             metrics.handled(method, tonic::Code::Unavailable as usize);
             return refuse(no_leader());
         }
-        let request = request.map(|body| Received {
-            body,
-            metrics: metrics.clone(),
-        });
+        let request = request.map(|body| Received { body, metrics: metrics.clone() });
         let response = self.route(METHODS[method].service, request);
         // A stream outlives the look at the leader above.
         let ends_unled = requires_leader && METHODS[method].kind != Kind::Unary;
@@ -128,8 +121,7 @@ impl Dispatch {
         B: Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<StdError> + Send + 'static,
     {
-        let credentials =
-            Credentials::of_grpc(request.headers(), request.extensions().get().cloned());
+        let credentials = Credentials::of_grpc(request.headers(), request.extensions().get().cloned());
         let front = self.front.for_caller(credentials);
         match service {
             "etcdserverpb.KV" => pb::kv_server::KvServer::new(front)
@@ -137,13 +129,11 @@ impl Dispatch {
                 .max_encoding_message_size(usize::MAX)
                 .call(request),
             "etcdserverpb.Watch" => WatchServer::new(front).call(request),
-            "etcdserverpb.Lease" => pb::lease_server::LeaseServer::new(front)
-                .max_encoding_message_size(usize::MAX)
-                .call(request),
-            "etcdserverpb.Cluster" => pb::cluster_server::ClusterServer::new(front).call(request),
-            "etcdserverpb.Maintenance" => {
-                pb::maintenance_server::MaintenanceServer::new(front).call(request)
+            "etcdserverpb.Lease" => {
+                pb::lease_server::LeaseServer::new(front).max_encoding_message_size(usize::MAX).call(request)
             }
+            "etcdserverpb.Cluster" => pb::cluster_server::ClusterServer::new(front).call(request),
+            "etcdserverpb.Maintenance" => pb::maintenance_server::MaintenanceServer::new(front).call(request),
             "etcdserverpb.Auth" => pb::auth_server::AuthServer::new(front).call(request),
             "v3lockpb.Lock" => LockServer::new(front).call(request),
             "v3electionpb.Election" => ElectionServer::new(front).call(request),
@@ -160,16 +150,13 @@ fn reword_too_large(headers: &mut HeaderMap) {
     if code.is_none_or(|code| code.as_bytes() != b"11") {
         return;
     }
-    let Some(message) = Status::from_header_map(headers).map(|status| status.message().to_owned())
-    else {
+    let Some(message) = Status::from_header_map(headers).map(|status| status.message().to_owned()) else {
         return;
     };
     let Some(rest) = message.strip_prefix(OURS) else {
         return;
     };
-    let mut numbers = rest
-        .split(|c: char| !c.is_ascii_digit())
-        .filter(|number| !number.is_empty());
+    let mut numbers = rest.split(|c: char| !c.is_ascii_digit()).filter(|number| !number.is_empty());
     let (Some(found), Some(limit)) = (numbers.next(), numbers.next()) else {
         return;
     };
@@ -188,10 +175,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Received<B> {
     type Data = Bytes;
     type Error = B::Error;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
@@ -219,11 +203,7 @@ pub(crate) struct Call {
 
 impl Call {
     pub fn new(method: usize, metrics: Metrics) -> Self {
-        Self {
-            method,
-            metrics,
-            ended: false,
-        }
+        Self { method, metrics, ended: false }
     }
 
     fn look_for_end(&mut self, headers: &HeaderMap) {
@@ -264,10 +244,7 @@ impl Body for Outgoing {
     type Data = Bytes;
     type Error = StdError;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let counted = match &mut *self {
             Outgoing::Grpc(counted) => counted,
             Outgoing::Refused(body) => {

@@ -32,11 +32,7 @@ fn not_leader() -> Status {
 impl Front {
     /// Executes `write` only if the key `leader` still holds the leadership. Returns whether the write was executed, and the store's
     /// revision.
-    async fn as_leader(
-        &self,
-        leader: &pb::LeaderKey,
-        write: RequestOp,
-    ) -> Result<(bool, i64), Status> {
+    async fn as_leader(&self, leader: &pb::LeaderKey, write: RequestOp) -> Result<(bool, i64), Status> {
         let request = TxnRequest {
             compare: vec![created_at(&leader.key, leader.rev)],
             success: vec![write],
@@ -47,12 +43,7 @@ impl Front {
     }
 
     async fn proclaim_as(&self, leader: &pb::LeaderKey, value: Bytes) -> Result<i64, Status> {
-        let put = store::PutRequest {
-            key: leader.key.clone(),
-            value,
-            lease: leader.lease,
-            ..Default::default()
-        };
+        let put = store::PutRequest { key: leader.key.clone(), value, lease: leader.lease, ..Default::default() };
         match self.as_leader(leader, RequestOp::Put(put)).await? {
             (true, revision) => Ok(revision),
             (false, _) => Err(not_leader()),
@@ -81,15 +72,9 @@ impl Front {
                 continue;
             };
             let key = first.key.clone();
-            let response = |kv, revision| pb::LeaderResponse {
-                header: self.header(revision),
-                kv: Some(key_value(kv)),
-            };
+            let response = |kv, revision| pb::LeaderResponse { header: self.header(revision), kv: Some(key_value(kv)) };
             let gone = |_| Status::cancelled("the observer is gone");
-            sender
-                .send(Ok(response(first, revision)))
-                .await
-                .map_err(gone)?;
+            sender.send(Ok(response(first, revision))).await.map_err(gone)?;
             let request = store::WatchRequest {
                 range: KeyRange::single(key),
                 start_revision: revision + 1,
@@ -113,69 +98,38 @@ impl Front {
 
 #[tonic::async_trait]
 impl Election for Front {
-    async fn campaign(
-        &self,
-        request: Request<pb::CampaignRequest>,
-    ) -> Result<Response<pb::CampaignResponse>, Status> {
+    async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
         let request = request.into_inner();
         let prefix = prefix_of(&request.name);
         let lease = self.session(request.lease).await?;
         let ticket = self.enqueue(&prefix, lease, request.value.clone()).await?;
-        let mut waiting = LeaveOnDrop {
-            front: self.clone(),
-            key: Some(ticket.key.clone()),
-        };
-        let leader = pb::LeaderKey {
-            name: request.name,
-            key: ticket.key.into(),
-            rev: ticket.revision,
-            lease,
-        };
-        if ticket
-            .found
-            .is_some_and(|found| found.value != request.value)
-        {
+        let mut waiting = LeaveOnDrop { front: self.clone(), key: Some(ticket.key.clone()) };
+        let leader = pb::LeaderKey { name: request.name, key: ticket.key.into(), rev: ticket.revision, lease };
+        if ticket.found.is_some_and(|found| found.value != request.value) {
             self.proclaim_as(&leader, request.value).await?;
         }
         self.wait_first(&prefix, ticket.revision).await?;
         waiting.key = None;
-        Ok(Response::new(pb::CampaignResponse {
-            header: self.header(ticket.header_revision),
-            leader: Some(leader),
-        }))
+        Ok(Response::new(pb::CampaignResponse { header: self.header(ticket.header_revision), leader: Some(leader) }))
     }
 
-    async fn proclaim(
-        &self,
-        request: Request<pb::ProclaimRequest>,
-    ) -> Result<Response<pb::ProclaimResponse>, Status> {
+    async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Result<Response<pb::ProclaimResponse>, Status> {
         let request = request.into_inner();
         let leader = request.leader.ok_or_else(no_leader_key)?;
         let revision = self.proclaim_as(&leader, request.value).await?;
-        Ok(Response::new(pb::ProclaimResponse {
-            header: self.header(revision),
-        }))
+        Ok(Response::new(pb::ProclaimResponse { header: self.header(revision) }))
     }
 
-    async fn leader(
-        &self,
-        request: Request<pb::LeaderRequest>,
-    ) -> Result<Response<pb::LeaderResponse>, Status> {
+    async fn leader(&self, request: Request<pb::LeaderRequest>) -> Result<Response<pb::LeaderResponse>, Status> {
         let prefix = prefix_of(&request.into_inner().name);
         let (first, revision) = self.first(&prefix).await?;
         let first = first.ok_or_else(|| Status::unknown("election: no leader"))?;
-        Ok(Response::new(pb::LeaderResponse {
-            header: self.header(revision),
-            kv: Some(key_value(first)),
-        }))
+        Ok(Response::new(pb::LeaderResponse { header: self.header(revision), kv: Some(key_value(first)) }))
     }
 
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
 
-    async fn observe(
-        &self,
-        request: Request<pb::LeaderRequest>,
-    ) -> Result<Response<Self::ObserveStream>, Status> {
+    async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
         let (sender, receiver) = mpsc::channel(OBSERVED);
         let (front, name) = (self.clone(), request.into_inner().name);
         tokio::spawn(async move {
@@ -192,20 +146,10 @@ impl Election for Front {
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
-    async fn resign(
-        &self,
-        request: Request<pb::ResignRequest>,
-    ) -> Result<Response<pb::ResignResponse>, Status> {
+    async fn resign(&self, request: Request<pb::ResignRequest>) -> Result<Response<pb::ResignResponse>, Status> {
         let leader = request.into_inner().leader.ok_or_else(no_leader_key)?;
-        let delete = store::DeleteRangeRequest {
-            range: KeyRange::single(leader.key.clone()),
-            prev_kv: false,
-        };
-        let (_, revision) = self
-            .as_leader(&leader, RequestOp::DeleteRange(delete))
-            .await?;
-        Ok(Response::new(pb::ResignResponse {
-            header: self.header(revision),
-        }))
+        let delete = store::DeleteRangeRequest { range: KeyRange::single(leader.key.clone()), prev_kv: false };
+        let (_, revision) = self.as_leader(&leader, RequestOp::DeleteRange(delete)).await?;
+        Ok(Response::new(pb::ResignResponse { header: self.header(revision) }))
     }
 }

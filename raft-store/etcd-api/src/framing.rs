@@ -15,10 +15,7 @@ pub(crate) struct Framing {
 impl Framing {
     /// Creates a decoder for a message of at most `limit` bytes.
     pub fn new(limit: usize) -> Self {
-        Self {
-            whole: Bytes::new(),
-            limit,
-        }
+        Self { whole: Bytes::new(), limit }
     }
 
     /// Appends the next chunk of a gRPC request body to the buffered message.
@@ -47,9 +44,7 @@ impl Framing {
         let incomplete = || Status::internal("unexpected EOF");
         let len = announced(&self.whole).ok_or_else(incomplete)?;
         if self.whole[0] != 0 {
-            return Err(Status::internal(
-                "grpc: compressed flag set with identity or empty encoding",
-            ));
+            return Err(Status::internal("grpc: compressed flag set with identity or empty encoding"));
         }
         if self.whole.len() != FRAME_HEADER + len {
             return Err(incomplete());
@@ -63,9 +58,7 @@ fn joined(whole: Bytes, next: Bytes) -> Bytes {
         return next;
     }
     // Rarely more than one piece; many only for large values.
-    let mut both = whole
-        .try_into_mut()
-        .unwrap_or_else(|shared| BytesMut::from(&shared[..]));
+    let mut both = whole.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
     both.extend_from_slice(&next);
     both.freeze()
 }
@@ -84,9 +77,7 @@ mod tests {
     fn grpc_message_is_reassembled_from_body_chunks_and_bad_framing_is_rejected() {
         let check = |pieces: &[&'static [u8]], expect: Result<&str, &str>| {
             let mut framing = Framing::new(4);
-            let mut taken = pieces
-                .iter()
-                .map(|piece| framing.take(Bytes::from_static(piece)));
+            let mut taken = pieces.iter().map(|piece| framing.take(Bytes::from_static(piece)));
             let refused = taken.find_map(Result::err);
             let response = match refused {
                 Some(refused) => Err(refused),

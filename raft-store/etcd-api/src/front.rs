@@ -93,10 +93,7 @@ impl Front {
 
     /// Returns a clone of this etcd API server that serves one call on behalf of the caller with `credentials`.
     pub(crate) fn for_caller(&self, credentials: Option<Credentials>) -> Self {
-        Self {
-            credentials,
-            ..self.clone()
-        }
+        Self { credentials, ..self.clone() }
     }
 
     /// Returns the maximum size in bytes of a client's message, which is also the maximum size of a fragment of a watch response.
@@ -107,12 +104,7 @@ impl Front {
     /// The header that every response carries.
     pub(crate) fn header(&self, revision: i64) -> Option<pb::ResponseHeader> {
         let raft_term = self.store.leader().term;
-        Some(pb::ResponseHeader {
-            cluster_id: self.cluster_id,
-            member_id: self.member_id,
-            revision,
-            raft_term,
-        })
+        Some(pb::ResponseHeader { cluster_id: self.cluster_id, member_id: self.member_id, revision, raft_term })
     }
 
     /// Returns a response header with the store's current revision, for a response that has no revision of its own.
@@ -134,11 +126,7 @@ impl Front {
         let limit = self.options.election_timeout * NO_LEADER_ELECTIONS;
         let mut leadership = self.store.leadership();
         loop {
-            if leadership
-                .wait_for(|now| now.leader.is_none())
-                .await
-                .is_err()
-            {
+            if leadership.wait_for(|now| now.leader.is_none()).await.is_err() {
                 // The store is stopping; its streams learn that separately.
                 return std::future::pending().await;
             }
@@ -160,7 +148,5 @@ pub(crate) fn no_leader() -> Status {
 
 /// Returns whether the client requires the cluster to have a leader (`WithRequireLeader` in etcd's clients).
 pub(crate) fn requires_leader(headers: &http::HeaderMap) -> bool {
-    headers
-        .get("hasleader")
-        .is_some_and(|value| value == "true")
+    headers.get("hasleader").is_some_and(|value| value == "true")
 }

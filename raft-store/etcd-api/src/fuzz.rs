@@ -104,12 +104,7 @@ fn put(data: &[u8]) -> bool {
 }
 
 fn puts() -> Vec<Vec<u8>> {
-    let request = pb::PutRequest {
-        key: "a".into(),
-        value: "1".into(),
-        lease: -7,
-        ..Default::default()
-    };
+    let request = pb::PutRequest { key: "a".into(), value: "1".into(), lease: -7, ..Default::default() };
     vec![request.encode_to_vec()]
 }
 
@@ -119,11 +114,7 @@ fn delete(data: &[u8]) -> bool {
 }
 
 fn deletes() -> Vec<Vec<u8>> {
-    let request = pb::DeleteRangeRequest {
-        key: "a".into(),
-        range_end: "b".into(),
-        prev_kv: true,
-    };
+    let request = pb::DeleteRangeRequest { key: "a".into(), range_end: "b".into(), prev_kv: true };
     vec![request.encode_to_vec()]
 }
 
@@ -137,26 +128,14 @@ fn txn(data: &[u8]) -> bool {
 
 fn txns() -> Vec<Vec<u8>> {
     use pb::request_op::Request;
-    let op = |request| pb::RequestOp {
-        request: Some(request),
-    };
-    let put = |key: &'static str| {
-        op(Request::RequestPut(pb::PutRequest {
-            key: key.into(),
-            ..Default::default()
-        }))
-    };
+    let op = |request| pb::RequestOp { request: Some(request) };
+    let put = |key: &'static str| op(Request::RequestPut(pb::PutRequest { key: key.into(), ..Default::default() }));
     let delete = op(Request::RequestDeleteRange(pb::DeleteRangeRequest {
         key: "m".into(),
         range_end: "p".into(),
         prev_kv: false,
     }));
-    let nested = |ops| {
-        op(Request::RequestTxn(pb::TxnRequest {
-            success: ops,
-            ..Default::default()
-        }))
-    };
+    let nested = |ops| op(Request::RequestTxn(pb::TxnRequest { success: ops, ..Default::default() }));
     let request = pb::TxnRequest {
         compare: vec![pb::Compare {
             key: "a".into(),

@@ -103,10 +103,7 @@ fn cluster_and_maintenance() -> Router<Front> {
         .route("/maintenance/hash", unary!(Maintenance::hash))
         .route("/maintenance/hashkv", unary!(Maintenance::hash_kv))
         .route("/maintenance/snapshot", responses!(Maintenance::snapshot))
-        .route(
-            "/maintenance/transfer-leadership",
-            unary!(Maintenance::move_leader),
-        )
+        .route("/maintenance/transfer-leadership", unary!(Maintenance::move_leader))
         .route("/maintenance/downgrade", unary!(Maintenance::downgrade))
 }
 
@@ -222,9 +219,7 @@ fn texts<Q: DeserializeOwned>(body: &[u8]) -> impl Iterator<Item = serde_json::R
 /// Parses all JSON texts in a request body. An empty body has none.
 pub(crate) fn parse<Q: DeserializeOwned>(body: Received) -> Result<Vec<Q>, Status> {
     let body = body.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    texts(&body)
-        .collect::<Result<_, _>>()
-        .map_err(|error| Status::invalid_argument(error.to_string()))
+    texts(&body).collect::<Result<_, _>>().map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// Parses the JSON texts in the body of a streaming request. As in etcd's gateway, a malformed request ends the stream of requests, and
@@ -290,9 +285,7 @@ fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
         Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
-            StatusCode::BAD_REQUEST
-        }
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,

@@ -36,26 +36,16 @@ pub(crate) fn routes(front: &Front, offer: Endpoints) -> Router {
             .nest("/v3", gateway.clone())
             .nest("/v3beta", gateway);
     }
-    routes
-        .fallback(async || text(StatusCode::NOT_FOUND, "404 page not found\n"))
-        .with_state(front.clone())
+    routes.fallback(async || text(StatusCode::NOT_FOUND, "404 page not found\n")).with_state(front.clone())
 }
 
-fn respond(
-    status: StatusCode,
-    content_type: &'static str,
-    body: impl Into<Body>,
-) -> Response<Body> {
+fn respond(status: StatusCode, content_type: &'static str, body: impl Into<Body>) -> Response<Body> {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
     let content_type = HeaderValue::from_static(content_type);
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, content_type);
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     let nosniff = HeaderValue::from_static("nosniff");
-    response
-        .headers_mut()
-        .insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
     response
 }
 
@@ -71,26 +61,19 @@ pub(crate) fn json(status: StatusCode, body: impl Into<Body>) -> Response<Body> 
 
 async fn only_get() -> Response<Body> {
     let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-    response
-        .headers_mut()
-        .insert(header::ALLOW, HeaderValue::from_static("GET"));
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
     response
 }
 
 async fn version() -> Response<Body> {
-    let body = format!(
-        r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{CLUSTER_VERSION}","storage":"{CLUSTER_VERSION}"}}"#
-    );
+    let body =
+        format!(r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{CLUSTER_VERSION}","storage":"{CLUSTER_VERSION}"}}"#);
     json(StatusCode::OK, body)
 }
 
 async fn metrics(State(front): State<Front>) -> Response<Body> {
     let body = metrics_page::render(&front);
-    respond(
-        StatusCode::OK,
-        "text/plain; version=0.0.4; charset=utf-8",
-        body,
-    )
+    respond(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
 }
 
 /// Returns the values of the query parameter `name`.
@@ -120,8 +103,7 @@ async fn health(State(front): State<Front>, uri: Uri) -> Response<Body> {
     let reason = unhealthy(&front, serializable, &excluded).await;
     front.metrics.checked(reason.is_none());
     let healthy = reason.is_none();
-    let body =
-        serde_json::json!({"health": healthy.to_string(), "reason": reason.unwrap_or_default()});
+    let body = serde_json::json!({"health": healthy.to_string(), "reason": reason.unwrap_or_default()});
     if healthy {
         text(StatusCode::OK, body.to_string())
     } else {
@@ -144,12 +126,7 @@ async fn unhealthy(front: &Front, serializable: bool, excluded: &HashSet<&str>) 
 }
 
 const LIVEZ: &[&str] = &["serializable_read"];
-const READYZ: &[&str] = &[
-    "data_corruption",
-    "serializable_read",
-    "linearizable_read",
-    "non_learner",
-];
+const READYZ: &[&str] = &["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
 
 /// The reason why a health check fails. The messages are the same as etcd's.
 #[derive(Debug, thiserror::Error)]
@@ -175,18 +152,10 @@ async fn check(front: &Front, name: &str) -> Result<(), CheckError> {
 /// Serves `/livez`, `/readyz`, and each of their checks alone, with the parameters `?verbose` and `?exclude=NAME`.
 async fn probe(State(front): State<Front>, uri: Uri) -> Response<Body> {
     let mut path = uri.path().trim_start_matches('/').split('/');
-    let all = if path.next() == Some("livez") {
-        LIVEZ
-    } else {
-        READYZ
-    };
+    let all = if path.next() == Some("livez") { LIVEZ } else { READYZ };
     let excluded: HashSet<&str> = values(&uri, "exclude").collect();
     let checks: Vec<&str> = match path.next() {
-        None => all
-            .iter()
-            .copied()
-            .filter(|name| !excluded.contains(name))
-            .collect(),
+        None => all.iter().copied().filter(|name| !excluded.contains(name)).collect(),
         Some(one) => all.iter().copied().filter(|name| *name == one).collect(),
     };
     if checks.is_empty() && excluded.is_empty() {
@@ -207,12 +176,5 @@ async fn probe(State(front): State<Front>, uri: Uri) -> Response<Body> {
         return text(StatusCode::SERVICE_UNAVAILABLE, format!("{report}\n"));
     }
     let verbose = values(&uri, "verbose").next().is_some();
-    text(
-        StatusCode::OK,
-        if verbose {
-            report + "ok\n"
-        } else {
-            "ok\n".to_owned()
-        },
-    )
+    text(StatusCode::OK, if verbose { report + "ok\n" } else { "ok\n".to_owned() })
 }

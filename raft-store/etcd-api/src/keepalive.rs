@@ -23,11 +23,7 @@ pub(crate) struct Keepalive {
 
 impl Keepalive {
     pub fn new(pings: PingPong) -> Self {
-        Self {
-            pings,
-            due: Box::pin(sleep(INTERVAL)),
-            asked: false,
-        }
+        Self { pings, due: Box::pin(sleep(INTERVAL)), asked: false }
     }
 
     /// Sends a ping if one is due.

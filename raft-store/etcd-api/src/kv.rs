@@ -13,24 +13,14 @@ use crate::range_stream;
 
 /// These methods authorize the caller, and then forward the request to the store.
 impl Front {
-    pub(crate) async fn read_keys(
-        &self,
-        request: store::RangeRequest,
-    ) -> Result<store::RangeResponse, Status> {
+    pub(crate) async fn read_keys(&self, request: store::RangeRequest) -> Result<store::RangeResponse, Status> {
         let run = |store: Store, request| async move { store.range(request).await };
-        Ok(self
-            .authorized(request, |access, r| access.read(r), run)
-            .await?)
+        Ok(self.authorized(request, |access, r| access.read(r), run).await?)
     }
 
-    pub(crate) async fn put_key(
-        &self,
-        request: store::PutRequest,
-    ) -> Result<store::PutResponse, Status> {
+    pub(crate) async fn put_key(&self, request: store::PutRequest) -> Result<store::PutResponse, Status> {
         let run = |store: Store, request| async move { store.put(request).await };
-        Ok(self
-            .authorized(request, |access, r| access.put(r), run)
-            .await?)
+        Ok(self.authorized(request, |access, r| access.put(r), run).await?)
     }
 
     pub(crate) async fn delete_keys(
@@ -38,9 +28,7 @@ impl Front {
         request: store::DeleteRangeRequest,
     ) -> Result<store::DeleteRangeResponse, Status> {
         let run = |store: Store, request| async move { store.delete_range(request).await };
-        Ok(self
-            .authorized(request, |access, r| access.delete(r), run)
-            .await?)
+        Ok(self.authorized(request, |access, r| access.delete(r), run).await?)
     }
 
     pub(crate) async fn run_txn(
@@ -48,35 +36,23 @@ impl Front {
         request: store::TxnRequest,
     ) -> Result<(store::TxnResponse, ResponsePermit), Status> {
         let run = |store: Store, request| async move { store.txn_with_permit(request).await };
-        Ok(self
-            .authorized(request, |access, r| access.txn(r), run)
-            .await?)
+        Ok(self.authorized(request, |access, r| access.txn(r), run).await?)
     }
 }
 
 impl Front {
     /// Rejects a linearizable range request on a learner, which serves only reads of its local state.
     pub(crate) fn check_learner(&self, request: &pb::RangeRequest) -> Result<(), Status> {
-        if !request.serializable && self.store.is_learner() {
-            Err(not_for_learners())
-        } else {
-            Ok(())
-        }
+        if !request.serializable && self.store.is_learner() { Err(not_for_learners()) } else { Ok(()) }
     }
 
-    pub(crate) async fn handle_range(
-        &self,
-        request: pb::RangeRequest,
-    ) -> Result<pb::RangeResponse, Status> {
+    pub(crate) async fn handle_range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         self.check_learner(&request)?;
         let response = self.read_keys(range_request(request)?).await;
         Ok(self.range_response(response?))
     }
 
-    pub(crate) async fn handle_put(
-        &self,
-        request: pb::PutRequest,
-    ) -> Result<pb::PutResponse, Status> {
+    pub(crate) async fn handle_put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, Status> {
         let response = self.put_key(put_request(request)?).await;
         Ok(self.put_response(response?))
     }
@@ -104,13 +80,8 @@ impl Front {
 impl Kv for Front {
     type RangeStreamStream = range_stream::Chunks;
 
-    async fn range(
-        &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<Response<pb::RangeResponse>, Status> {
-        self.handle_range(request.into_inner())
-            .await
-            .map(Response::new)
+    async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
+        self.handle_range(request.into_inner()).await.map(Response::new)
     }
 
     async fn range_stream(
@@ -121,28 +92,18 @@ impl Kv for Front {
         range_stream::start(self, request).await.map(Response::new)
     }
 
-    async fn put(
-        &self,
-        request: Request<pb::PutRequest>,
-    ) -> Result<Response<pb::PutResponse>, Status> {
-        self.handle_put(request.into_inner())
-            .await
-            .map(Response::new)
+    async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
+        self.handle_put(request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        self.handle_delete(request.into_inner())
-            .await
-            .map(Response::new)
+        self.handle_delete(request.into_inner()).await.map(Response::new)
     }
 
-    async fn txn(
-        &self,
-        request: Request<pb::TxnRequest>,
-    ) -> Result<Response<pb::TxnResponse>, Status> {
+    async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         let (response, _) = self.handle_txn(request.into_inner()).await?;
         Ok(Response::new(response))
     }
@@ -152,12 +113,8 @@ impl Kv for Front {
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         let request = request.into_inner();
-        let run = |store: Store, ()| async move {
-            store.compact(request.revision, request.physical).await
-        };
+        let run = |store: Store, ()| async move { store.compact(request.revision, request.physical).await };
         let response = self.authorized((), |access, ()| access.root(), run).await?;
-        Ok(Response::new(pb::CompactionResponse {
-            header: self.header(response.revision),
-        }))
+        Ok(Response::new(pb::CompactionResponse { header: self.header(response.revision) }))
     }
 }

@@ -37,18 +37,12 @@ impl Front {
             let front = front.clone();
             async move {
                 let id = request?.id;
-                front
-                    .authorize(|access| access.lease(Operation::Write, id))
-                    .await?;
+                front.authorize(|access| access.lease(Operation::Write, id)).await?;
                 // Taken before the renewal: a lease that ends later ends at a later revision.
                 let header = front.current_header();
                 let response = front.store.lease_keep_alive(id).await;
                 let response = response.map_err(status)?;
-                Ok(pb::LeaseKeepAliveResponse {
-                    header,
-                    id: response.id,
-                    ttl: response.ttl,
-                })
+                Ok(pb::LeaseKeepAliveResponse { header, id: response.id, ttl: response.ttl })
             }
         });
         until(responses, self.stopped())
@@ -62,10 +56,7 @@ impl Lease for Front {
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let request = request.into_inner();
-        let request = store::LeaseGrantRequest {
-            id: request.id,
-            ttl: request.ttl,
-        };
+        let request = store::LeaseGrantRequest { id: request.id, ttl: request.ttl };
         let response = self.grant_lease(request).await?;
         Ok(Response::new(pb::LeaseGrantResponse {
             header: self.header(response.revision),
@@ -82,19 +73,12 @@ impl Lease for Front {
         // The keys that it has by now decide who may revoke it.
         self.store.read_index().await.map_err(status)?;
         let run = |store: Store, id| async move { store.lease_revoke(id).await };
-        let revoked = self.authorized(
-            request.into_inner().id,
-            |access, id| access.lease(Operation::Write, *id),
-            run,
-        );
+        let revoked = self.authorized(request.into_inner().id, |access, id| access.lease(Operation::Write, *id), run);
         let response = revoked.await?;
-        Ok(Response::new(pb::LeaseRevokeResponse {
-            header: self.header(response.revision),
-        }))
+        Ok(Response::new(pb::LeaseRevokeResponse { header: self.header(response.revision) }))
     }
 
-    type LeaseKeepAliveStream =
-        Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
+    type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
 
     async fn lease_keep_alive(
         &self,
@@ -109,13 +93,8 @@ impl Lease for Front {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let request = request.into_inner();
-        let response = self
-            .store
-            .lease_time_to_live(request.id, request.keys)
-            .await
-            .map_err(status)?;
-        self.authorize(|access| access.keys(Operation::Read, &response.keys))
-            .await?;
+        let response = self.store.lease_time_to_live(request.id, request.keys).await.map_err(status)?;
+        self.authorize(|access| access.keys(Operation::Read, &response.keys)).await?;
         Ok(Response::new(pb::LeaseTimeToLiveResponse {
             header: self.header(response.revision),
             id: response.id,
@@ -130,21 +109,8 @@ impl Lease for Front {
         _: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let response = self.store.lease_leases().await.map_err(status)?;
-        self.authorize(|access| {
-            response
-                .ids
-                .iter()
-                .try_for_each(|id| access.lease(Operation::Read, *id))
-        })
-        .await?;
-        let leases = response
-            .ids
-            .into_iter()
-            .map(|id| pb::LeaseStatus { id })
-            .collect();
-        Ok(Response::new(pb::LeaseLeasesResponse {
-            header: self.header(response.revision),
-            leases,
-        }))
+        self.authorize(|access| response.ids.iter().try_for_each(|id| access.lease(Operation::Read, *id))).await?;
+        let leases = response.ids.into_iter().map(|id| pb::LeaseStatus { id }).collect();
+        Ok(Response::new(pb::LeaseLeasesResponse { header: self.header(response.revision), leases }))
     }
 }

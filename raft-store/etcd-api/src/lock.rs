@@ -11,19 +11,13 @@ use crate::queue::{LeaveOnDrop, prefix_of};
 
 #[tonic::async_trait]
 impl Lock for Front {
-    async fn lock(
-        &self,
-        request: Request<pb::LockRequest>,
-    ) -> Result<Response<pb::LockResponse>, Status> {
+    async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
         let request = request.into_inner();
         let prefix = prefix_of(&request.name);
         let lease = self.session(request.lease).await?;
         let ticket = self.enqueue(&prefix, lease, Default::default()).await?;
         let mut revision = ticket.header_revision;
-        let mut waiting = LeaveOnDrop {
-            front: self.clone(),
-            key: Some(ticket.key.clone()),
-        };
+        let mut waiting = LeaveOnDrop { front: self.clone(), key: Some(ticket.key.clone()) };
         if !ticket.is_first {
             self.wait_first(&prefix, ticket.revision).await?;
             // The lease may have ended meanwhile.
@@ -34,19 +28,11 @@ impl Lock for Front {
             revision = now;
         }
         waiting.key = None;
-        Ok(Response::new(pb::LockResponse {
-            header: self.header(revision),
-            key: ticket.key.into(),
-        }))
+        Ok(Response::new(pb::LockResponse { header: self.header(revision), key: ticket.key.into() }))
     }
 
-    async fn unlock(
-        &self,
-        request: Request<pb::UnlockRequest>,
-    ) -> Result<Response<pb::UnlockResponse>, Status> {
+    async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {
         let revision = self.leave(request.into_inner().key).await?;
-        Ok(Response::new(pb::UnlockResponse {
-            header: self.header(revision),
-        }))
+        Ok(Response::new(pb::UnlockResponse { header: self.header(revision) }))
     }
 }

@@ -35,10 +35,7 @@ pub(crate) struct Pieces {
 /// # Errors
 ///
 /// Fails if the range cannot be read, or if the response exceeds the maximum length of a message.
-pub(crate) async fn respond(
-    range: LongRange,
-    header: Option<pb::ResponseHeader>,
-) -> Result<Pieces, Status> {
+pub(crate) async fn respond(range: LongRange, header: Option<pb::ResponseHeader>) -> Result<Pieces, Status> {
     let (mut bytes, mut count, mut next) = (0, 0, None);
     let mut kept = Some(Vec::new());
     loop {
@@ -58,14 +55,8 @@ pub(crate) async fn respond(
         }
         tokio::task::yield_now().await;
     }
-    let head = pb::RangeResponse {
-        header,
-        ..Default::default()
-    };
-    let tail = pb::RangeResponse {
-        count,
-        ..Default::default()
-    };
+    let head = pb::RangeResponse { header, ..Default::default() };
+    let tail = pb::RangeResponse { count, ..Default::default() };
     let length = head.encoded_len() + bytes + tail.encoded_len();
     let announced = u32::try_from(length).map_err(|_| too_large(length))?;
     let mut first = BytesMut::with_capacity(FRAME_HEADER + head.encoded_len());
@@ -73,18 +64,9 @@ pub(crate) async fn respond(
     first.put_u32(announced);
     head.encode(&mut first).expect("there is room");
     let (sender, pieces) = mpsc::channel(PIECES_AHEAD);
-    let send = send(
-        range,
-        first.freeze(),
-        kept,
-        tail.encode_to_vec().into(),
-        sender,
-    );
+    let send = send(range, first.freeze(), kept, tail.encode_to_vec().into(), sender);
     tokio::spawn(send);
-    Ok(Pieces {
-        bytes: FRAME_HEADER + length,
-        pieces,
-    })
+    Ok(Pieces { bytes: FRAME_HEADER + length, pieces })
 }
 
 /// Sends the chunks of a range response to the channel `pieces`: the chunk `first`, then the key-value pairs, and then the chunk `last`.
@@ -109,11 +91,8 @@ async fn send(
             let mut next = None;
             loop {
                 let read = range.piece(next);
-                let (kvs, rest) = read
-                    .inspect_err(
-                        |error| tracing::error!(%error, "a streamed range response was aborted"),
-                    )
-                    .ok()?;
+                let (kvs, rest) =
+                    read.inspect_err(|error| tracing::error!(%error, "a streamed range response was aborted")).ok()?;
                 let kvs: Vec<_> = kvs.into_iter().map(key_value).collect();
                 pieces.send(encode(&kvs)).await.ok()?;
                 next = rest;

@@ -23,15 +23,10 @@ const CHECKSUM_BYTES: u64 = 32;
 
 #[tonic::async_trait]
 impl Maintenance for Front {
-    async fn alarm(
-        &self,
-        request: Request<pb::AlarmRequest>,
-    ) -> Result<Response<pb::AlarmResponse>, Status> {
+    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
         use pb::alarm_request::AlarmAction;
         let request = request.into_inner();
-        let kind = u8::try_from(request.alarm)
-            .ok()
-            .and_then(store::AlarmKind::from_number);
+        let kind = u8::try_from(request.alarm).ok().and_then(store::AlarmKind::from_number);
         let action = AlarmAction::try_from(request.action);
         match action {
             Ok(AlarmAction::Get) => self.require_user().await?,
@@ -40,8 +35,7 @@ impl Maintenance for Front {
         let response = match (action, kind) {
             (Ok(AlarmAction::Get), _) => {
                 let mut all = self.store.alarms().await.map_err(status)?;
-                all.alarms
-                    .retain(|alarm| request.alarm == 0 || Some(alarm.kind) == kind);
+                all.alarms.retain(|alarm| request.alarm == 0 || Some(alarm.kind) == kind);
                 all
             }
             (Ok(AlarmAction::Activate), Some(kind)) => {
@@ -61,20 +55,14 @@ impl Maintenance for Front {
             (Ok(_), None) => return Err(Status::invalid_argument("etcdserver: unknown alarm")),
             (Err(_), _) => return Err(Status::invalid_argument("etcdserver: unknown action")),
         };
-        let member = |alarm: &store::Alarm| pb::AlarmMember {
-            member_id: alarm.member_id,
-            alarm: alarm.kind as i32,
-        };
+        let member = |alarm: &store::Alarm| pb::AlarmMember { member_id: alarm.member_id, alarm: alarm.kind as i32 };
         Ok(Response::new(pb::AlarmResponse {
             header: self.header(response.revision),
             alarms: response.alarms.iter().map(member).collect(),
         }))
     }
 
-    async fn status(
-        &self,
-        _: Request<pb::StatusRequest>,
-    ) -> Result<Response<pb::StatusResponse>, Status> {
+    async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
         self.require_user().await?;
         let status = self.store.status();
         let size = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
@@ -103,31 +91,19 @@ impl Maintenance for Front {
         }))
     }
 
-    async fn defragment(
-        &self,
-        _: Request<pb::DefragmentRequest>,
-    ) -> Result<Response<pb::DefragmentResponse>, Status> {
+    async fn defragment(&self, _: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
         self.require_root().await?;
         self.store.defragment().await.map_err(status)?;
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
-    async fn hash(
-        &self,
-        _: Request<pb::HashRequest>,
-    ) -> Result<Response<pb::HashResponse>, Status> {
+    async fn hash(&self, _: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
         self.require_root().await?;
         let response = self.store.hash_kv(0).await.map_err(status)?;
-        Ok(Response::new(pb::HashResponse {
-            header: self.header(response.revision),
-            hash: response.hash,
-        }))
+        Ok(Response::new(pb::HashResponse { header: self.header(response.revision), hash: response.hash }))
     }
 
-    async fn hash_kv(
-        &self,
-        request: Request<pb::HashKvRequest>,
-    ) -> Result<Response<pb::HashKvResponse>, Status> {
+    async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
         self.require_root().await?;
         let response = self.store.hash_kv(request.into_inner().revision).await;
         let response = response.map_err(status)?;
@@ -146,10 +122,7 @@ impl Maintenance for Front {
 
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
 
-    async fn snapshot(
-        &self,
-        _: Request<pb::SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
+    async fn snapshot(&self, _: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         self.require_root().await?;
         let snapshot = self.store.snapshot().await.map_err(status)?;
         tracing::info!(bytes = snapshot.size, "sending a snapshot to a client");
@@ -167,10 +140,7 @@ impl Maintenance for Front {
                 version: CLUSTER_VERSION.to_owned(),
             })
         });
-        Ok(Response::new(Box::pin(until(
-            complete(responses, size),
-            self.stopped(),
-        ))))
+        Ok(Response::new(Box::pin(until(complete(responses, size), self.stopped()))))
     }
 
     async fn move_leader(
@@ -194,9 +164,7 @@ impl Maintenance for Front {
             Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {
                 Err(Status::invalid_argument(downgrade_fault(&request.version)))
             }
-            Ok(DowngradeAction::Cancel) => Err(Status::failed_precondition(
-                "etcdserver: no inflight downgrade job",
-            )),
+            Ok(DowngradeAction::Cancel) => Err(Status::failed_precondition("etcdserver: no inflight downgrade job")),
             Err(_) => Err(Status::unknown("etcdserver: unknown method")),
         }
     }

@@ -24,10 +24,7 @@ async fn fill(front: &Front, megabytes: usize) {
 
 async fn snapshot(front: &Front) -> <Front as Maintenance>::SnapshotStream {
     let request = Request::new(pb::SnapshotRequest {});
-    Maintenance::snapshot(front, request)
-        .await
-        .unwrap()
-        .into_inner()
+    Maintenance::snapshot(front, request).await.unwrap().into_inner()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -42,22 +39,14 @@ async fn snapshot_interrupted_by_a_shutdown_ends_with_an_error() {
     let rest: Vec<_> = parts.collect().await;
     assert_eq!(rest.len(), 1, "nothing more of it is sent");
     let error = rest[0].as_ref().unwrap_err();
-    assert_eq!(
-        (error.code(), error.message()),
-        (Code::Unavailable, "etcdserver: server stopped")
-    );
+    assert_eq!((error.code(), error.message()), (Code::Unavailable, "etcdserver: server stopped"));
     front.store.shutdown().await;
 }
 
 #[tokio::test]
 async fn a_truncated_snapshot_stream_ends_with_an_error() {
     let parts = || {
-        let part = |bytes: usize| {
-            Ok(pb::SnapshotResponse {
-                blob: vec![0; bytes].into(),
-                ..Default::default()
-            })
-        };
+        let part = |bytes: usize| Ok(pb::SnapshotResponse { blob: vec![0; bytes].into(), ..Default::default() });
         futures::stream::iter([part(3), part(4)])
     };
     let whole: Vec<_> = complete(parts(), 7).collect().await;
@@ -66,10 +55,7 @@ async fn a_truncated_snapshot_stream_ends_with_an_error() {
     assert_eq!(cut.len(), 3);
     let error = cut[2].as_ref().unwrap_err();
     assert_eq!(error.code(), Code::Unavailable);
-    assert!(
-        error.message().contains("missing its last 1 bytes"),
-        "{error}"
-    );
+    assert!(error.message().contains("missing its last 1 bytes"), "{error}");
 }
 
 /// Checks that the reported etcd version lets kube-apiserver serve consistent reads from its cache. It does that only with versions that

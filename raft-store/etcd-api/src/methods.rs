@@ -75,13 +75,9 @@ pub(crate) enum UnknownMethod<'a> {
 ///
 /// Fails if the path names no known method.
 pub(crate) fn find(path: &str) -> Result<usize, UnknownMethod<'_>> {
-    let (service, name) = path
-        .strip_prefix('/')
-        .and_then(|path| path.rsplit_once('/'))
-        .ok_or(UnknownMethod::Malformed(path))?;
-    let found = METHODS
-        .iter()
-        .position(|method| method.name == name && method.service == service);
+    let (service, name) =
+        path.strip_prefix('/').and_then(|path| path.rsplit_once('/')).ok_or(UnknownMethod::Malformed(path))?;
+    let found = METHODS.iter().position(|method| method.name == name && method.service == service);
     found.ok_or_else(|| {
         if METHODS.iter().any(|method| method.service == service) {
             UnknownMethod::Method { service, name }
@@ -102,10 +98,7 @@ mod tests {
         assert_eq!(name("/grpc.health.v1.Health/Watch"), Ok("Watch"));
         let unknown = |path| name(path).expect_err("no such method").to_string();
         assert_eq!(unknown("/a.B/C"), "unknown service a.B");
-        assert_eq!(
-            unknown("/etcdserverpb.KV/Drop"),
-            "unknown method Drop for service etcdserverpb.KV"
-        );
+        assert_eq!(unknown("/etcdserverpb.KV/Drop"), "unknown method Drop for service etcdserverpb.KV");
         assert_eq!(unknown("x"), "malformed method name: \"x\"");
     }
 }

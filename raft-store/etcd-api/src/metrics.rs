@@ -134,11 +134,7 @@ impl Metrics {
     }
 
     pub fn checked(&self, healthy: bool) {
-        let counter = if healthy {
-            &self.0.healthy
-        } else {
-            &self.0.unhealthy
-        };
+        let counter = if healthy { &self.0.healthy } else { &self.0.unhealthy };
         add(counter, 1);
     }
 
@@ -151,21 +147,9 @@ impl Metrics {
                 "Bytes received from gRPC clients",
                 get(&counters.received_bytes),
             ),
-            (
-                "etcd_network_client_grpc_sent_bytes_total",
-                "Bytes sent to gRPC clients",
-                get(&counters.sent_bytes),
-            ),
-            (
-                "etcd_server_health_success",
-                "Successful health checks",
-                get(&counters.healthy),
-            ),
-            (
-                "etcd_server_health_failures",
-                "Failed health checks",
-                get(&counters.unhealthy),
-            ),
+            ("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients", get(&counters.sent_bytes)),
+            ("etcd_server_health_success", "Successful health checks", get(&counters.healthy)),
+            ("etcd_server_health_failures", "Failed health checks", get(&counters.unhealthy)),
             (
                 "etcd_server_leader_changes_seen_total",
                 "Leader changes seen by this member",
@@ -187,15 +171,9 @@ impl Metrics {
     /// Returns the method index, the gRPC status code and the number of finished calls, for each combination of method and status code that
     /// has occurred.
     pub fn calls_handled(&self) -> impl Iterator<Item = (usize, usize, u64)> {
-        self.0
-            .handled
-            .iter()
-            .enumerate()
-            .flat_map(|(method, codes)| {
-                let codes = codes.iter().map(get).enumerate();
-                codes
-                    .filter(|(_, count)| *count > 0)
-                    .map(move |(code, count)| (method, code, count))
-            })
+        self.0.handled.iter().enumerate().flat_map(|(method, codes)| {
+            let codes = codes.iter().map(get).enumerate();
+            codes.filter(|(_, count)| *count > 0).map(move |(code, count)| (method, code, count))
+        })
     }
 }

@@ -35,21 +35,9 @@ fn raft(page: &mut Page, front: &Front) {
     let leads = status.leader == Some(status.member_id);
     let flag = u8::from;
     for (name, help, value) in [
-        (
-            "etcd_server_has_leader",
-            "Whether a leader is known",
-            flag(status.leader.is_some()),
-        ),
-        (
-            "etcd_server_is_leader",
-            "Whether this member is the leader",
-            flag(leads),
-        ),
-        (
-            "etcd_server_is_learner",
-            "Whether this member is a learner",
-            flag(status.is_learner),
-        ),
+        ("etcd_server_has_leader", "Whether a leader is known", flag(status.leader.is_some())),
+        ("etcd_server_is_leader", "Whether this member is the leader", flag(leads)),
+        ("etcd_server_is_learner", "Whether this member is a learner", flag(status.is_learner)),
     ] {
         page.single(name, Kind::Gauge, help, &[], value.into());
     }
@@ -59,41 +47,13 @@ fn raft(page: &mut Page, front: &Front) {
             "Index of the last log entry known as committed here",
             status.raft_committed_index,
         ),
-        (
-            "etcd_server_proposals_applied_total",
-            "Index of the last log entry applied here",
-            status.raft_applied_index,
-        ),
-        (
-            "etcd_debugging_auth_revision",
-            "Revision of the users and roles",
-            front.auth_revision(),
-        ),
-        (
-            "etcd_server_proposals_pending",
-            "Pending proposals of this member",
-            front.store.proposals_pending() as u64,
-        ),
-        (
-            "etcd_mvcc_db_total_size_in_bytes",
-            "Bytes of the state on disk",
-            status.db_size,
-        ),
-        (
-            "etcd_mvcc_db_total_size_in_use_in_bytes",
-            "Bytes of live data on disk, estimated",
-            status.db_size_in_use,
-        ),
-        (
-            "etcd_server_quota_backend_bytes",
-            "Backend quota in bytes",
-            front.options.quota_bytes.unsigned_abs(),
-        ),
-        (
-            "etcd_debugging_mvcc_watch_stream_total",
-            "Watch streams that are open",
-            front.metrics.watch_streams(),
-        ),
+        ("etcd_server_proposals_applied_total", "Index of the last log entry applied here", status.raft_applied_index),
+        ("etcd_debugging_auth_revision", "Revision of the users and roles", front.auth_revision()),
+        ("etcd_server_proposals_pending", "Pending proposals of this member", front.store.proposals_pending() as u64),
+        ("etcd_mvcc_db_total_size_in_bytes", "Bytes of the state on disk", status.db_size),
+        ("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of live data on disk, estimated", status.db_size_in_use),
+        ("etcd_server_quota_backend_bytes", "Backend quota in bytes", front.options.quota_bytes.unsigned_abs()),
+        ("etcd_debugging_mvcc_watch_stream_total", "Watch streams that are open", front.metrics.watch_streams()),
     ] {
         page.single(name, Kind::Gauge, help, &[], value as f64);
     }
@@ -119,11 +79,7 @@ fn calls(page: &mut Page, front: &Front) {
     }
     let labels = |method: usize| {
         let method = &METHODS[method];
-        [
-            ("grpc_method", method.name),
-            ("grpc_service", method.service),
-            ("grpc_type", method.kind.name()),
-        ]
+        [("grpc_method", method.name), ("grpc_service", method.service), ("grpc_type", method.kind.name())]
     };
     let name = "grpc_server_started_total";
     page.family(name, Kind::Counter, "RPCs started");
@@ -134,11 +90,6 @@ fn calls(page: &mut Page, front: &Front) {
     page.family(name, Kind::Counter, "RPCs completed, by status code");
     for (method, code, count) in front.metrics.calls_handled() {
         let [method, service, kind] = labels(method);
-        page.series(
-            name,
-            &[("grpc_code", CODES[code]), method, service, kind],
-            count as f64,
-            None,
-        );
+        page.series(name, &[("grpc_code", CODES[code]), method, service, kind], count as f64, None);
     }
 }

@@ -46,34 +46,18 @@ impl Front {
         if lease != 0 {
             return Ok(lease);
         }
-        let request = store::LeaseGrantRequest {
-            id: 0,
-            ttl: SESSION_TTL_SECONDS,
-        };
+        let request = store::LeaseGrantRequest { id: 0, ttl: SESSION_TTL_SECONDS };
         let granted = self.grant_lease(request).await.map_err(without_code)?;
         Ok(granted.id)
     }
 
     /// Adds a waiter to the queue of a lock or election, by creating a key under `prefix` that is attached to `lease`. Returns the waiter's
     /// position in the queue. If the lease already has a key there, that key is used.
-    pub(crate) async fn enqueue(
-        &self,
-        prefix: &[u8],
-        lease: i64,
-        value: bytes::Bytes,
-    ) -> Result<Ticket, Status> {
+    pub(crate) async fn enqueue(&self, prefix: &[u8], lease: i64, value: bytes::Bytes) -> Result<Ticket, Status> {
         let mut key = prefix.to_vec();
         key.extend(hex_of(lease).into_bytes());
-        let put = store::PutRequest {
-            key: key.clone().into(),
-            value,
-            lease,
-            ..Default::default()
-        };
-        let get = store::RangeRequest {
-            range: KeyRange::single(key.clone()),
-            ..Default::default()
-        };
+        let put = store::PutRequest { key: key.clone().into(), value, lease, ..Default::default() };
+        let get = store::RangeRequest { range: KeyRange::single(key.clone()), ..Default::default() };
         let (response, _) = self
             .run_txn(store::TxnRequest {
                 compare: vec![created_at(&key, 0)],
@@ -88,9 +72,7 @@ impl Front {
             _ => None,
         });
         let (found, first) = (keys.next().flatten(), keys.next().flatten());
-        let revision = found
-            .as_ref()
-            .map_or(response.revision, |kv| kv.create_revision);
+        let revision = found.as_ref().map_or(response.revision, |kv| kv.create_revision);
         Ok(Ticket {
             key,
             revision,
@@ -102,11 +84,7 @@ impl Front {
 
     /// Returns the key of the last waiter under `prefix` that was created before `revision`, which is the waiter just ahead in the queue of
     /// a lock or election. Also returns the store's revision at the time of the read.
-    async fn before(
-        &self,
-        prefix: &[u8],
-        revision: i64,
-    ) -> Result<(Option<KeyValue>, i64), Status> {
+    async fn before(&self, prefix: &[u8], revision: i64) -> Result<(Option<KeyValue>, i64), Status> {
         let request = store::RangeRequest {
             range: KeyRange::prefix(prefix.to_vec()),
             limit: 1,
@@ -150,10 +128,7 @@ impl Front {
 
     /// Removes a client from the queue of an etcd lock or election by deleting its key unconditionally. Returns the store's revision.
     pub(crate) async fn leave(&self, key: impl Into<bytes::Bytes>) -> Result<i64, Status> {
-        let request = store::DeleteRangeRequest {
-            range: KeyRange::single(key),
-            prev_kv: false,
-        };
+        let request = store::DeleteRangeRequest { range: KeyRange::single(key), prev_kv: false };
         let response = self.delete_keys(request).await.map_err(without_code)?;
         Ok(response.revision)
     }
@@ -182,11 +157,7 @@ pub(crate) fn created_at(key: &[u8], revision: i64) -> Compare {
 
 /// Formats a number as Go's `%x` does.
 fn hex_of(number: i64) -> String {
-    if number < 0 {
-        format!("-{:x}", number.unsigned_abs())
-    } else {
-        format!("{number:x}")
-    }
+    if number < 0 { format!("-{:x}", number.unsigned_abs()) } else { format!("{number:x}") }
 }
 
 /// Returns the key prefix of the waiters for the lock or election `name`.
@@ -205,10 +176,7 @@ impl Drop for LeaveOnDrop {
         if let Some(key) = self.key.take() {
             // Not as the caller, whose token may have expired during the wait.
             let store = self.front.store.clone();
-            let request = store::DeleteRangeRequest {
-                range: KeyRange::single(key),
-                prev_kv: false,
-            };
+            let request = store::DeleteRangeRequest { range: KeyRange::single(key), prev_kv: false };
             tokio::spawn(async move { store.delete_range(request).await });
         }
     }

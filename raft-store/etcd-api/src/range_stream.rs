@@ -10,9 +10,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
-use raft_store::{
-    KeyRange, KeyValue, LongRange, RangeEnd, RangeRequest, SortOrder, SortTarget, Store,
-};
+use raft_store::{KeyRange, KeyValue, LongRange, RangeEnd, RangeRequest, SortOrder, SortTarget, Store};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 use xebec_proto::etcdserverpb as pb;
@@ -30,8 +28,7 @@ const KEYS_PER_CHUNK: usize = 16;
 
 static RUNNING: Semaphore = Semaphore::const_new(MAX_RANGE_STREAMS);
 
-pub(crate) type Chunks =
-    Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
+pub(crate) type Chunks = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
 /// Starts to read a range as a stream of chunks. The stream ends with the last chunk or with an error, so no client mistakes a part of the
 /// range for the whole.
@@ -44,10 +41,7 @@ pub(crate) async fn start(front: &Front, request: RangeRequest) -> Result<Chunks
     check(&request)?;
     front.authorize(|access| access.read(&request)).await?;
     let (chunks, mut received) = mpsc::channel(1);
-    let reader = Reader {
-        front: front.clone(),
-        chunks,
-    };
+    let reader = Reader { front: front.clone(), chunks };
     let last = tokio::spawn(reader.read(request));
     let last = async move {
         let last = last.await;
@@ -56,21 +50,13 @@ pub(crate) async fn start(front: &Front, request: RangeRequest) -> Result<Chunks
     let all = stream::poll_fn(move |cx| received.poll_recv(cx))
         .map(Ok)
         .chain(stream::once(last))
-        .map(|chunk| {
-            chunk.map(|chunk| pb::RangeStreamResponse {
-                range_response: Some(chunk),
-            })
-        });
+        .map(|chunk| chunk.map(|chunk| pb::RangeStreamResponse { range_response: Some(chunk) }));
     Ok(Box::pin(until(all, front.stopped())))
 }
 
 fn check(request: &RangeRequest) -> Result<(), Status> {
-    let filters = [
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    ];
+    let filters =
+        [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];
     if request.sort_target != SortTarget::Key || request.sort_order == SortOrder::Descend {
         let why = "RangeStream does not support custom sort orders";
         Err(Status::unimplemented(why))
@@ -99,9 +85,7 @@ impl Reader {
             return Ok(self.front.range_response(response));
         }
         let run = |store: Store, request| async move { store.long_range(&request).await };
-        let current = self
-            .front
-            .authorized(request.clone(), |access, r| access.read(r), run);
+        let current = self.front.authorized(request.clone(), |access, r| access.read(r), run);
         match current.await? {
             Some(range) if request.revision <= range.revision() => self.read_snapshot(range).await,
             // This also rejects a future revision.
@@ -117,11 +101,7 @@ impl Reader {
             let (kvs, rest) = range.piece(next).map_err(status)?;
             count += kvs.len() as i64;
             if rest.is_none() {
-                return Ok(pb::RangeResponse {
-                    header: self.front.header(range.revision()),
-                    count,
-                    ..chunk(kvs)
-                });
+                return Ok(pb::RangeResponse { header: self.front.header(range.revision()), count, ..chunk(kvs) });
             }
             self.send(kvs).await?;
             next = rest;
@@ -135,11 +115,7 @@ impl Reader {
     /// compacted meanwhile.
     async fn read_pages(&self, request: RangeRequest) -> Result<pb::RangeResponse, Status> {
         let mut left = Some(request.limit).filter(|n| *n > 0).unwrap_or(i64::MAX);
-        let mut listing = RangeRequest {
-            keys_only: true,
-            limit: left.min(KEYS_PER_PAGE),
-            ..request.clone()
-        };
+        let mut listing = RangeRequest { keys_only: true, limit: left.min(KEYS_PER_PAGE), ..request.clone() };
         let mut page = self.front.read_keys(listing.clone()).await?;
         let last = pb::RangeResponse {
             header: self.front.header(page.revision),
@@ -155,10 +131,7 @@ impl Reader {
         loop {
             for keys in page.kvs.chunks(KEYS_PER_CHUNK) {
                 let values = RangeRequest {
-                    range: KeyRange {
-                        key: keys[0].key.clone(),
-                        end: RangeEnd::Before(after(&keys[keys.len() - 1])),
-                    },
+                    range: KeyRange { key: keys[0].key.clone(), end: RangeEnd::Before(after(&keys[keys.len() - 1])) },
                     keys_only: request.keys_only,
                     limit: 0,
                     ..listing.clone()
@@ -182,10 +155,7 @@ impl Reader {
 }
 
 fn chunk(kvs: Vec<KeyValue>) -> pb::RangeResponse {
-    pb::RangeResponse {
-        kvs: kvs.into_iter().map(key_value).collect(),
-        ..Default::default()
-    }
+    pb::RangeResponse { kvs: kvs.into_iter().map(key_value).collect(), ..Default::default() }
 }
 
 /// Returns the smallest key that is greater than that of `kv`.

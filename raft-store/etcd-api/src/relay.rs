@@ -23,10 +23,7 @@ impl Body for Incoming {
     type Data = Bytes;
     type Error = h2::Error;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         match ready!(self.0.poll_data(cx)) {
             Some(Ok(data)) => {
                 self.0.flow_control().release_capacity(data.len())?;
@@ -47,11 +44,7 @@ impl Body for Incoming {
 
 /// Passes one call to the gRPC services and HTTP handlers, and sends their response to the client. The call is cancelled if the client
 /// disconnects.
-pub(crate) async fn relay(
-    dispatch: Dispatch,
-    request: Request<RecvStream>,
-    mut respond: SendResponse<Bytes>,
-) {
+pub(crate) async fn relay(dispatch: Dispatch, request: Request<RecvStream>, mut respond: SendResponse<Bytes>) {
     let response = tokio::select! {
         response = dispatch.call(request.map(Incoming)) => response,
         _ = poll_fn(|cx| respond.poll_reset(cx)) => return,

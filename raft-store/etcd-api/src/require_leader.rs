@@ -25,10 +25,7 @@ pub(crate) struct RequireLeader {
 impl RequireLeader {
     pub fn new(body: GrpcBody, front: Front) -> Self {
         let lost = async move { front.leader_lost().await }.boxed();
-        Self {
-            body,
-            lost: Some(lost),
-        }
+        Self { body, lost: Some(lost) }
     }
 }
 
@@ -36,10 +33,7 @@ impl Body for RequireLeader {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Some(lost) = &mut self.lost else {
             return Poll::Ready(None);
         };

@@ -76,17 +76,10 @@ impl Service {
     /// Passes a call to the gRPC services in a separate task, which runs for as long as the client waits for the response.
     pub fn hand_on(&self, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
         // What they send is made while they are written to, and nothing long at once.
-        let here = matches!(
-            request.uri().path(),
-            "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive"
-        );
+        let here = matches!(request.uri().path(), "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive");
         let call = relay(self.dispatch.clone(), request, respond);
         let call = self.over.clone().run_until_cancelled_owned(call);
-        if here {
-            drop(self.calls.spawn(call))
-        } else {
-            drop(self.calls.spawn_on(call, &self.others))
-        }
+        if here { drop(self.calls.spawn(call)) } else { drop(self.calls.spawn_on(call, &self.others)) }
     }
 }
 
@@ -96,11 +89,7 @@ impl Front {
     /// # Errors
     ///
     /// Fails if the listener has failed permanently.
-    pub async fn serve(
-        &self,
-        listener: TcpListener,
-        tls: Option<Arc<ServerConfig>>,
-    ) -> Result<(), ServeError> {
+    pub async fn serve(&self, listener: TcpListener, tls: Option<Arc<ServerConfig>>) -> Result<(), ServeError> {
         self.listen(listener, tls, Endpoints::Everything).await
     }
 
@@ -108,11 +97,7 @@ impl Front {
     ///
     /// # Errors
     /// The listener failed permanently.
-    pub async fn serve_metrics(
-        &self,
-        listener: TcpListener,
-        tls: Option<Arc<ServerConfig>>,
-    ) -> Result<(), ServeError> {
+    pub async fn serve_metrics(&self, listener: TcpListener, tls: Option<Arc<ServerConfig>>) -> Result<(), ServeError> {
         self.listen(listener, tls, Endpoints::Metrics).await
     }
 
@@ -181,10 +166,7 @@ async fn accept(listener: &TcpListener) -> io::Result<std::net::TcpStream> {
 
 /// Returns whether an accept error is transient, so that the next connection may succeed.
 fn is_passing(error: &io::Error) -> bool {
-    !matches!(
-        error.kind(),
-        io::ErrorKind::InvalidInput | io::ErrorKind::NotConnected
-    )
+    !matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::NotConnected)
 }
 
 pub(crate) async fn serve_one(stream: TcpStream, service: Arc<Service>) {

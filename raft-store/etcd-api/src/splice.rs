@@ -40,11 +40,7 @@ pub(crate) struct WatchReply {
 
 impl From<pb::WatchResponse> for WatchReply {
     fn from(head: pb::WatchResponse) -> Self {
-        Self {
-            head,
-            events: Vec::new(),
-            prev_kv: false,
-        }
+        Self { head, events: Vec::new(), prev_kv: false }
     }
 }
 
@@ -53,10 +49,7 @@ impl WatchReply {
     pub fn into_message(self) -> pb::WatchResponse {
         let events = self.events.iter();
         let events = events.map(|event| message(event, self.prev_kv)).collect();
-        pb::WatchResponse {
-            events,
-            ..self.head
-        }
+        pb::WatchResponse { events, ..self.head }
     }
 
     fn encode(&self, out: &mut impl BufMut) -> Result<(), prost::EncodeError> {
@@ -99,11 +92,7 @@ fn message(event: &store::Event, prev_kv: bool) -> mvccpb::Event {
         store::EventKind::Put => mvccpb::event::EventType::Put,
         store::EventKind::Delete => mvccpb::event::EventType::Delete,
     };
-    mvccpb::Event {
-        r#type: kind as i32,
-        kv: Some(key_value(event.kv.clone())),
-        prev_kv: previous(event, prev_kv),
-    }
+    mvccpb::Event { r#type: kind as i32, kv: Some(key_value(event.kv.clone())), prev_kv: previous(event, prev_kv) }
 }
 
 /// Returns the protobuf encoding of the watch event without its `prev_kv`. It is computed once, and shared by all watchers.
@@ -129,17 +118,13 @@ impl WatchServer {
         Self { front }
     }
 
-    pub fn call<B>(
-        self,
-        request: Request<B>,
-    ) -> BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>
+    pub fn call<B>(self, request: Request<B>) -> BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>
     where
         B: Body + Send + 'static,
         B::Error: Into<StdError> + Send + 'static,
     {
         async move {
-            let mut grpc = Grpc::new(SpliceCodec::default())
-                .apply_max_message_size_config(None, Some(usize::MAX));
+            let mut grpc = Grpc::new(SpliceCodec::default()).apply_max_message_size_config(None, Some(usize::MAX));
             Ok(grpc.streaming(self, request).await)
         }
         .boxed()
@@ -153,12 +138,7 @@ impl StreamingService<pb::WatchRequest> for WatchServer {
 
     fn call(&mut self, request: tonic::Request<Streaming<pb::WatchRequest>>) -> Self::Future {
         let responses = self.front.watch_stream(request.into_inner());
-        async move {
-            Ok(tonic::Response::new(
-                Box::pin(responses) as Self::ResponseStream
-            ))
-        }
-        .boxed()
+        async move { Ok(tonic::Response::new(Box::pin(responses) as Self::ResponseStream)) }.boxed()
     }
 }
 
@@ -185,8 +165,7 @@ impl Encoder for SpliceCodec {
     type Error = Status;
 
     fn encode(&mut self, item: WatchReply, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        item.encode(out)
-            .map_err(|error| Status::internal(error.to_string()))
+        item.encode(out).map_err(|error| Status::internal(error.to_string()))
     }
 }
 
@@ -196,9 +175,7 @@ impl Decoder for SpliceCodec {
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<pb::WatchRequest>, Status> {
         let request = pb::WatchRequest::decode(bytes);
-        request
-            .map(Some)
-            .map_err(|error| Status::internal(error.to_string()))
+        request.map(Some).map_err(|error| Status::internal(error.to_string()))
     }
 }
 
@@ -217,18 +194,12 @@ mod tests {
         };
         let event = store::Event {
             kind,
-            prev_kv: Some(store::KeyValue {
-                version: 1,
-                ..kv.clone()
-            }),
+            prev_kv: Some(store::KeyValue { version: 1, ..kv.clone() }),
             kv,
             encoded: Default::default(),
         };
         let response = WatchReply {
-            head: pb::WatchResponse {
-                watch_id: 5,
-                ..Default::default()
-            },
+            head: pb::WatchResponse { watch_id: 5, ..Default::default() },
             events: vec![Arc::new(event)],
             prev_kv,
         };

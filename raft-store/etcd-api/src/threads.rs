@@ -65,9 +65,7 @@ impl Thread {
     fn start(service: Arc<Service>) -> io::Result<Self> {
         let (connections, receiver) = mpsc::channel(QUEUED_CONNECTIONS);
         let (done, ended) = oneshot::channel();
-        let runtime = runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let body = move || {
             runtime.block_on(serve_all(service, receiver));
             // What is left in it holds the store, which nobody may hold once this has ended.
@@ -75,9 +73,7 @@ impl Thread {
             // Whoever asked may have gone.
             let _ = done.send(());
         };
-        thread::Builder::new()
-            .name("clients".to_owned())
-            .spawn(body)?;
+        thread::Builder::new().name("clients".to_owned()).spawn(body)?;
         Ok(Self { connections, ended })
     }
 }

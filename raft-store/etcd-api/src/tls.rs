@@ -33,10 +33,7 @@ pub struct TlsFiles {
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("cannot read {}: {source}", .path.display())]
-    Read {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Read { path: PathBuf, source: std::io::Error },
     #[error("{} contains no private key", .path.display())]
     NoKey { path: PathBuf },
     #[error("client certificates cannot be required without a trusted CA file")]
@@ -131,54 +128,30 @@ impl ResolvesServerCert for Renewed {
 }
 
 fn changed(cert: &Path, key: &Path) -> Option<[SystemTime; 2]> {
-    let at = |path: &Path| {
-        std::fs::metadata(path)
-            .and_then(|file| file.modified())
-            .ok()
-    };
+    let at = |path: &Path| std::fs::metadata(path).and_then(|file| file.modified()).ok();
     Some([at(cert)?, at(key)?])
 }
 
-fn certified(
-    cert_file: &Path,
-    key_file: &Path,
-    provider: &CryptoProvider,
-) -> Result<Arc<CertifiedKey>, TlsError> {
+fn certified(cert_file: &Path, key_file: &Path, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, TlsError> {
     let certified = CertifiedKey::from_der(certificates(cert_file)?, key(key_file)?, provider);
-    certified
-        .map(Arc::new)
-        .map_err(|error| TlsError::Unusable(error.to_string()))
+    certified.map(Arc::new).map_err(|error| TlsError::Unusable(error.to_string()))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    text_file::read(path)
-        .map(String::into_bytes)
-        .map_err(|source| TlsError::Read {
-            path: path.to_owned(),
-            source,
-        })
+    text_file::read(path).map(String::into_bytes).map_err(|source| TlsError::Read { path: path.to_owned(), source })
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     CertificateDer::pem_slice_iter(read(path)?.as_slice())
         .collect::<Result<_, _>>()
-        .map_err(|source| TlsError::Read {
-            path: path.to_owned(),
-            source: std::io::Error::other(source),
-        })
+        .map_err(|source| TlsError::Read { path: path.to_owned(), source: std::io::Error::other(source) })
 }
 
 fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let found = PrivateKeyDer::pem_slice_iter(read(path)?.as_slice())
-        .next()
-        .transpose();
-    let found = found.map_err(|source| TlsError::Read {
-        path: path.to_owned(),
-        source: std::io::Error::other(source),
-    })?;
-    found.ok_or_else(|| TlsError::NoKey {
-        path: path.to_owned(),
-    })
+    let found = PrivateKeyDer::pem_slice_iter(read(path)?.as_slice()).next().transpose();
+    let found =
+        found.map_err(|source| TlsError::Read { path: path.to_owned(), source: std::io::Error::other(source) })?;
+    found.ok_or_else(|| TlsError::NoKey { path: path.to_owned() })
 }
 
 #[cfg(test)]
@@ -208,9 +181,8 @@ mod tests {
         write(&one.cert.pem(), &one.signing_key.serialize_pem());
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let renewed = Renewed::new(&files, provider).unwrap();
-        let shows = |made: &rcgen::CertifiedKey<rcgen::KeyPair>| {
-            renewed.key().cert[0].as_ref() == made.cert.der().as_ref()
-        };
+        let shows =
+            |made: &rcgen::CertifiedKey<rcgen::KeyPair>| renewed.key().cert[0].as_ref() == made.cert.der().as_ref();
         assert!(shows(&one));
         write(&other.cert.pem(), "");
         assert!(shows(&one), "half written");

@@ -61,9 +61,7 @@ impl Method {
             _ => return None,
         };
         let headers = request.headers();
-        let plain = headers
-            .get(header::CONTENT_TYPE)
-            .is_some_and(|kind| kind == "application/grpc")
+        let plain = headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/grpc")
             && !headers.contains_key("grpc-encoding");
         if !plain || offer != Endpoints::Everything {
             return None;
@@ -94,11 +92,7 @@ impl From<Bytes> for Reply {
 
 impl From<Body> for Reply {
     fn from(body: Body) -> Self {
-        Self {
-            body,
-            _permit: ResponsePermit::default(),
-            _slot: None,
-        }
+        Self { body, _permit: ResponsePermit::default(), _slot: None }
     }
 }
 
@@ -128,20 +122,14 @@ pub(crate) async fn respond(
             Ok(raw) => {
                 // The connection's other calls run in the same task: a panic must not end them.
                 let called = AssertUnwindSafe(call(&service, front, unread, method.kind, raw));
-                called
-                    .catch_unwind()
-                    .await
-                    .unwrap_or_else(|_| Err(panicked()))
+                called.catch_unwind().await.unwrap_or_else(|_| Err(panicked()))
             }
             Err(Refused::Status(status)) => Err(*status),
             Err(Refused::Gone) => return,
         }
     };
     let mut response = Response::new(());
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/grpc"),
-    );
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     match reply {
         Ok(reply) => {
             counted.end(Code::Ok as usize);
@@ -207,9 +195,7 @@ async fn message(body: &mut RecvStream, front: &Front) -> Result<Bytes, Refused>
     let mut framing = Framing::new(front.max_message_bytes());
     while let Some(data) = body.data().await {
         let data = data.map_err(|_| Refused::Gone)?;
-        body.flow_control()
-            .release_capacity(data.len())
-            .map_err(|_| Refused::Gone)?;
+        body.flow_control().release_capacity(data.len()).map_err(|_| Refused::Gone)?;
         front.metrics.received(data.len());
         framing.take(data).map_err(refuse)?;
     }
@@ -231,10 +217,7 @@ async fn call(
                 Err(_) => Box::pin(unread.acquire_owned()).await.ok(),
             };
             let reply = range(service, front, decode(raw)?).await?;
-            Ok(Reply {
-                _slot: ticket,
-                ..reply
-            })
+            Ok(Reply { _slot: ticket, ..reply })
         }
         Kind::Put => Ok(encode(&front.handle_put(decode(raw)?).await?)?.into()),
         Kind::DeleteRange => Ok(encode(&front.handle_delete(decode(raw)?).await?)?.into()),
@@ -252,10 +235,7 @@ async fn txn(service: &Service, front: &Front, request: pb::TxnRequest) -> Resul
 }
 
 fn with_permit((reply, permit): (pb::TxnResponse, ResponsePermit)) -> Result<Reply, Status> {
-    Ok(Reply {
-        _permit: permit,
-        ..encode(&reply)?.into()
-    })
+    Ok(Reply { _permit: permit, ..encode(&reply)?.into() })
 }
 
 /// Returns whether the transaction reads any key range, rather than only single keys.
@@ -283,11 +263,7 @@ fn panicked() -> Status {
 
 /// Handles an etcd `Range` request. A range that may take long is read on a separate tokio runtime, so that the connection's other calls
 /// need not wait for it.
-async fn range(
-    service: &Service,
-    front: &Front,
-    request: pb::RangeRequest,
-) -> Result<Reply, Status> {
+async fn range(service: &Service, front: &Front, request: pb::RangeRequest) -> Result<Reply, Status> {
     front.check_learner(&request)?;
     let asked = range_request(request.clone())?;
     let short = front.authorized(
@@ -316,18 +292,11 @@ async fn range(
 }
 
 fn decode<M: Message + Default>(raw: Bytes) -> Result<M, Status> {
-    M::decode(raw).map_err(|error| {
-        Status::internal(format!(
-            "grpc: failed to unmarshal the received message: {error}"
-        ))
-    })
+    M::decode(raw).map_err(|error| Status::internal(format!("grpc: failed to unmarshal the received message: {error}")))
 }
 
 pub(crate) fn too_large(len: usize) -> Status {
-    Status::resource_exhausted(format!(
-        "trying to send message larger than max ({len} vs. {})",
-        u32::MAX
-    ))
+    Status::resource_exhausted(format!("trying to send message larger than max ({len} vs. {})", u32::MAX))
 }
 
 fn encode(message: &impl Message) -> Result<Bytes, Status> {

@@ -32,10 +32,7 @@ pub(crate) type Responses = mpsc::Sender<Result<WatchReply, Status>>;
 
 impl Front {
     /// Serves the watchers of one stream until the client disconnects.
-    pub(crate) fn watch_stream<S>(
-        &self,
-        requests: S,
-    ) -> impl Stream<Item = Result<WatchReply, Status>> + Send + use<S>
+    pub(crate) fn watch_stream<S>(&self, requests: S) -> impl Stream<Item = Result<WatchReply, Status>> + Send + use<S>
     where
         S: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static,
     {
@@ -83,10 +80,7 @@ struct WatchStream {
 }
 
 impl WatchStream {
-    async fn run(
-        mut self,
-        mut requests: impl Stream<Item = Result<pb::WatchRequest, Status>> + Unpin,
-    ) {
+    async fn run(mut self, mut requests: impl Stream<Item = Result<pb::WatchRequest, Status>> + Unpin) {
         let front = self.front.clone();
         let mut asks = true;
         loop {
@@ -140,41 +134,28 @@ impl WatchStream {
     /// Starts a watcher, or sends the client the reason why it cannot be created. Returns `None` if the stream's responses can no longer be
     /// sent.
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Option<()> {
-        self.watchers
-            .retain(|_, watcher| !watcher.task.is_finished());
+        self.watchers.retain(|_, watcher| !watcher.task.is_finished());
         if self.watchers.len() >= self.front.options.max_watchers_per_stream {
             self.front.metrics.watcher_refused();
-            return self
-                .refuse("etcdserver: too many watchers on one stream")
-                .await;
+            return self.refuse("etcdserver: too many watchers on one stream").await;
         }
         let Ok(ticket) = self.front.watchers.clone().try_acquire_owned() else {
             self.front.metrics.watcher_refused();
-            return self
-                .refuse("etcdserver: too many watchers on this member")
-                .await;
+            return self.refuse("etcdserver: too many watchers on this member").await;
         };
         let wanted = request.watch_id;
         if wanted != 0 && self.watchers.contains_key(&wanted) {
-            return self
-                .refuse("mvcc: duplicate watch ID provided on the WatchStream")
-                .await;
+            return self.refuse("mvcc: duplicate watch ID provided on the WatchStream").await;
         }
         if request.start_revision < 0 {
-            return self
-                .refuse("etcdserver: mvcc: required revision has been compacted")
-                .await;
+            return self.refuse("etcdserver: mvcc: required revision has been compacted").await;
         }
         let range = watched_range(&request);
-        let decision = self
-            .front
-            .authorize(|access| access.range(Operation::Read, &range));
+        let decision = self.front.authorize(|access| access.range(Operation::Read, &range));
         if let Err(status) = decision.await.map_err(Status::from) {
             // As Go prints it: its client compares the text, and fetches a new token.
             let (code, message) = (status.code(), status.message());
-            return self
-                .refuse(&format!("rpc error: code = {code:?} desc = {message}"))
-                .await;
+            return self.refuse(&format!("rpc error: code = {code:?} desc = {message}")).await;
         }
         let mut target = match Target::new(&self.front, request) {
             Ok(target) => target,
@@ -214,13 +195,7 @@ impl WatchStream {
         };
         drop(watcher);
         let header = self.front.current_header();
-        self.send(pb::WatchResponse {
-            header,
-            watch_id: id,
-            canceled: true,
-            ..Default::default()
-        })
-        .await
+        self.send(pb::WatchResponse { header, watch_id: id, canceled: true, ..Default::default() }).await
     }
 
     /// Answers a progress request on a watch stream. It sends one progress notification for all watchers if each of them has caught up with
@@ -236,12 +211,7 @@ impl WatchStream {
         let sent = match reached {
             Some(revision) => {
                 let header = self.front.header(revision);
-                self.send(pb::WatchResponse {
-                    header,
-                    watch_id: ALL_WATCHERS,
-                    ..Default::default()
-                })
-                .await
+                self.send(pb::WatchResponse { header, watch_id: ALL_WATCHERS, ..Default::default() }).await
             }
             None => Some(()),
         };
@@ -265,10 +235,7 @@ impl WatchStream {
         }
         let told = all.values().map(|reached| reached.told).max().unwrap_or(0);
         // Those that were held before another was sent something newer: nothing is missing for them, or they are behind.
-        for (id, reached) in all
-            .iter_mut()
-            .filter(|(_, reached)| reached.revision < told)
-        {
+        for (id, reached) in all.iter_mut().filter(|(_, reached)| reached.revision < told) {
             if let Some(again) = self.watchers[id].hold().await {
                 *reached = again?;
             }

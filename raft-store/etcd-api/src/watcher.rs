@@ -55,11 +55,7 @@ pub(crate) struct Target {
 
 /// Returns the key range that a request watches. An empty key means that the range starts at the first key.
 pub(crate) fn watched_range(request: &pb::WatchCreateRequest) -> store::KeyRange {
-    let key = if request.key.is_empty() {
-        Bytes::from_static(b"\0")
-    } else {
-        request.key.clone()
-    };
+    let key = if request.key.is_empty() { Bytes::from_static(b"\0") } else { request.key.clone() };
     store::KeyRange::from_etcd(key, request.range_end.clone())
 }
 
@@ -69,10 +65,7 @@ impl Target {
     /// # Errors
     ///
     /// Fails if the key range is empty. A start revision that has been compacted is not an error here: it is reported later, as in etcd.
-    pub(crate) fn new(
-        front: &Front,
-        request: pb::WatchCreateRequest,
-    ) -> Result<Self, store::Error> {
+    pub(crate) fn new(front: &Front, request: pb::WatchCreateRequest) -> Result<Self, store::Error> {
         let filters = |kind: FilterType| request.filters.contains(&(kind as i32));
         let started = front.store.watch(store::WatchRequest {
             range: watched_range(&request),
@@ -98,19 +91,8 @@ impl Target {
 }
 
 /// Runs a watcher until the client disconnects or the store ends the watcher.
-pub(crate) async fn start(
-    front: Front,
-    target: Target,
-    mut queries: mpsc::Receiver<Query>,
-    responses: Responses,
-) {
-    let Target {
-        id,
-        watcher,
-        prev_kv,
-        fragment,
-        progress_notify,
-    } = target;
+pub(crate) async fn start(front: Front, target: Target, mut queries: mpsc::Receiver<Query>, responses: Responses) {
+    let Target { id, watcher, prev_kv, fragment, progress_notify } = target;
     let mut watcher = match watcher {
         Ok(watcher) => watcher,
         Err(compacted) => return drop(responses.send(Ok(compaction(&front, id, compacted))).await),
@@ -154,11 +136,7 @@ pub(crate) async fn start(
                 }
             }
             Err(store::WatchError::Compacted { compact_revision }) => {
-                return drop(
-                    responses
-                        .send(Ok(compaction(&front, id, compact_revision)))
-                        .await,
-                );
+                return drop(responses.send(Ok(compaction(&front, id, compact_revision))).await);
             }
             Err(error) => {
                 let response = pb::WatchResponse {
@@ -181,37 +159,15 @@ fn reached(watcher: &store::Watcher, told: i64) -> Option<Progress> {
 
 /// Returns the response for a watcher whose start revision has been compacted. It has no revision in its header and no cancel reason.
 fn compaction(front: &Front, id: i64, compact_revision: i64) -> WatchReply {
-    pb::WatchResponse {
-        header: front.header(0),
-        watch_id: id,
-        canceled: true,
-        compact_revision,
-        ..Default::default()
-    }
-    .into()
+    pb::WatchResponse { header: front.header(0), watch_id: id, canceled: true, compact_revision, ..Default::default() }
+        .into()
 }
 
 /// Converts a batch of events to one response, or to several for a client that accepts fragments.
-fn replies(
-    front: &Front,
-    id: i64,
-    batch: store::WatchBatch,
-    prev_kv: bool,
-    fragment: bool,
-) -> Vec<WatchReply> {
-    let head = pb::WatchResponse {
-        header: front.header(batch.revision),
-        watch_id: id,
-        ..Default::default()
-    };
-    let respond = |events, fragment| WatchReply {
-        head: pb::WatchResponse {
-            fragment,
-            ..head.clone()
-        },
-        events,
-        prev_kv,
-    };
+fn replies(front: &Front, id: i64, batch: store::WatchBatch, prev_kv: bool, fragment: bool) -> Vec<WatchReply> {
+    let head = pb::WatchResponse { header: front.header(batch.revision), watch_id: id, ..Default::default() };
+    let respond =
+        |events, fragment| WatchReply { head: pb::WatchResponse { fragment, ..head.clone() }, events, prev_kv };
     if !fragment {
         return vec![respond(batch.events, false)];
     }

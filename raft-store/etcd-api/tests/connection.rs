@@ -43,43 +43,19 @@ async fn server() -> Server {
     let address = listener.local_addr().expect("it is bound");
     let url = format!("http://{address}");
     let stop = CancellationToken::new();
-    let options = Options {
-        max_request_bytes: MAX_REQUEST_BYTES,
-        ..Options::default()
-    };
+    let options = Options { max_request_bytes: MAX_REQUEST_BYTES, ..Options::default() };
     let front = Front::new(store.clone(), options, stop.clone());
-    let served =
-        tokio::spawn(async move { front.serve(listener, None).await.expect("it listens") });
-    let channel = Channel::from_shared(url)
-        .expect("a URL")
-        .connect()
-        .await
-        .expect("it listens");
-    Server {
-        store,
-        channel,
-        address,
-        stop,
-        served,
-        _dir: dir,
-    }
+    let served = tokio::spawn(async move { front.serve(listener, None).await.expect("it listens") });
+    let channel = Channel::from_shared(url).expect("a URL").connect().await.expect("it listens");
+    Server { store, channel, address, stop, served, _dir: dir }
 }
 
 fn put(key: &str, value: impl Into<Bytes>) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into(),
-        value: value.into(),
-        ..Default::default()
-    }
+    pb::PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() }
 }
 
 fn prefix(key: &str, end: &str, limit: i64) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.to_owned().into(),
-        range_end: end.to_owned().into(),
-        limit,
-        ..Default::default()
-    }
+    pb::RangeRequest { key: key.to_owned().into(), range_end: end.to_owned().into(), limit, ..Default::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,13 +64,8 @@ async fn etcd_put_and_range_round_trip_values_from_empty_to_one_megabyte() {
     let mut kv = KvClient::new(server.channel.clone()).max_decoding_message_size(usize::MAX);
     for size in [0, 1, 255, 1024, 16_384, 65_536, 1_000_000] {
         let value = Bytes::from(vec![b'v'; size]);
-        kv.put(put(&format!("size/{size:08}"), value.clone()))
-            .await
-            .unwrap();
-        let found = kv
-            .range(prefix(&format!("size/{size:08}"), "", 0))
-            .await
-            .unwrap();
+        kv.put(put(&format!("size/{size:08}"), value.clone())).await.unwrap();
+        let found = kv.range(prefix(&format!("size/{size:08}"), "", 0)).await.unwrap();
         assert!(found.into_inner().kvs[0].value == value, "{size}");
     }
     // In a task of its own, and in the connection's.
@@ -114,17 +85,9 @@ async fn etcd_api_errors_reach_the_client_with_their_grpc_code_and_message() {
     assert_eq!(refused.code(), Code::InvalidArgument);
     assert_eq!(refused.message(), "etcdserver: key is not provided");
     // Larger than a request may be, but not than a message: the store refuses it; and larger than both.
-    let large = kv
-        .put(put("large", vec![0; MAX_REQUEST_BYTES * 2]))
-        .await
-        .unwrap_err();
+    let large = kv.put(put("large", vec![0; MAX_REQUEST_BYTES * 2])).await.unwrap_err();
     assert_eq!(large.code(), Code::ResourceExhausted, "{large}");
-    assert!(
-        large
-            .message()
-            .starts_with("grpc: received message larger than max"),
-        "{large}"
-    );
+    assert!(large.message().starts_with("grpc: received message larger than max"), "{large}");
     // The connection is none the worse.
     kv.put(put("a", "v")).await.unwrap();
     drop(kv);
@@ -141,10 +104,7 @@ async fn request_size_limit_is_exact_to_the_byte() {
     let largest = MAX_REQUEST_BYTES - AROUND;
     kv.put(put("at", vec![0; largest])).await.unwrap();
     let refused = kv.put(put("at", vec![0; largest + 1])).await.unwrap_err();
-    assert_eq!(
-        (refused.code(), refused.message()),
-        (Code::InvalidArgument, "etcdserver: request is too large")
-    );
+    assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, "etcdserver: request is too large"));
     drop(kv);
     server.end().await;
 }
@@ -198,14 +158,8 @@ async fn thousands_of_concurrent_etcd_calls_succeed_on_one_connection() {
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_watch_streams_run_alongside_unary_calls_and_end_when_the_server_stops() {
     let server = server().await;
-    let create = pb::WatchCreateRequest {
-        key: "w/".into(),
-        range_end: "w0".into(),
-        ..Default::default()
-    };
-    let request = pb::WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
+    let create = pb::WatchCreateRequest { key: "w/".into(), range_end: "w0".into(), ..Default::default() };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = futures::stream::iter([request]).chain(futures::stream::pending());
     let mut watch = WatchClient::new(server.channel.clone());
     let mut events = watch.watch(requests).await.unwrap().into_inner();
@@ -220,10 +174,7 @@ async fn etcd_watch_streams_run_alongside_unary_calls_and_end_when_the_server_st
         seen += events.message().await.unwrap().unwrap().events.len();
     }
     server.stop.cancel();
-    assert_eq!(
-        events.message().await.unwrap_err().code(),
-        Code::Unavailable
-    );
+    assert_eq!(events.message().await.unwrap_err().code(), Code::Unavailable);
     drop((watch, kv));
     server.end().await;
 }
@@ -238,9 +189,7 @@ fn peak_bytes() -> usize {
 
 /// Requests all keys on each of `streams` streams of one connection, and reads none of the responses.
 async fn ask_and_do_not_read(address: std::net::SocketAddr, streams: usize) -> impl Sized {
-    let socket = tokio::net::TcpStream::connect(address)
-        .await
-        .expect("connected");
+    let socket = tokio::net::TcpStream::connect(address).await.expect("connected");
     let (mut client, connection) = h2::client::handshake(socket).await.expect("HTTP/2");
     let driver = tokio::spawn(async move { drop(connection.await) });
     let message = prost::Message::encode_to_vec(&prefix("long/", "long0", 0));
@@ -268,9 +217,7 @@ async fn large_etcd_range_responses_arrive_complete_and_use_little_memory() {
     let mut kv = KvClient::new(server.channel.clone()).max_decoding_message_size(usize::MAX);
     for number in 0..KEYS {
         let value = vec![number as u8; 900_000 + number];
-        kv.put(put(&format!("long/{number:02}"), value))
-            .await
-            .unwrap();
+        kv.put(put(&format!("long/{number:02}"), value)).await.unwrap();
     }
     let check = |response: pb::RangeResponse, values: bool| {
         assert_eq!((response.kvs.len(), response.count), (KEYS, KEYS as i64));
@@ -284,10 +231,7 @@ async fn large_etcd_range_responses_arrive_complete_and_use_little_memory() {
     };
     let all = prefix("long/", "long0", 0);
     check(kv.range(all.clone()).await.unwrap().into_inner(), true);
-    let keys = pb::RangeRequest {
-        keys_only: true,
-        ..all
-    };
+    let keys = pb::RangeRequest { keys_only: true, ..all };
     check(kv.range(keys).await.unwrap().into_inner(), false);
     std::fs::write("/proc/self/clear_refs", "5").unwrap();
     let before = peak_bytes();

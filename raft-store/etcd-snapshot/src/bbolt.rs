@@ -34,9 +34,7 @@ fn number(bytes: &[u8], at: usize, width: usize) -> Option<u64> {
 }
 
 fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
-        (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
-    })
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 pub fn has_magic(file: &File) -> bool {
@@ -51,11 +49,7 @@ impl Database {
         }
         let size = file.metadata()?.len();
         let require = |needed| {
-            if size < needed {
-                Err(Error::Truncated { size, needed })
-            } else {
-                Ok(())
-            }
+            if size < needed { Err(Error::Truncated { size, needed }) } else { Ok(()) }
         };
         let meta_at = |offset: u64| {
             let mut meta = [0; META];
@@ -76,12 +70,7 @@ impl Database {
         let meta = meta.ok_or(Error::Damaged("the meta pages"))?;
         let (root, pages) = (field(&meta, 16, 8), field(&meta, 40, 8));
         require(pages.saturating_mul(page_size))?;
-        Ok(Self {
-            file,
-            page_size,
-            root,
-            pages,
-        })
+        Ok(Self { file, page_size, root, pages })
     }
 
     /// Returns the size of the bbolt database in bytes, up to the end of the last page in use.
@@ -104,11 +93,7 @@ impl Database {
     }
 
     fn below(&self, page: Bytes) -> Rows<'_> {
-        Rows {
-            database: self,
-            path: vec![(page, 0)],
-            pages_left: self.pages,
-        }
+        Rows { database: self, path: vec![(page, 0)], pages_left: self.pages }
     }
 
     /// Reads the page `id` together with its overflow pages.
@@ -155,8 +140,7 @@ fn element(page: &Bytes, index: usize) -> Option<Element> {
             let key = at + word(4)?;
             let value = key + word(8)?;
             let end = value + word(12)?;
-            (end <= page.len())
-                .then(|| Element::Row(page.slice(key..value), page.slice(value..end)))
+            (end <= page.len()).then(|| Element::Row(page.slice(key..value), page.slice(value..end)))
         }
         _ => None,
     }
@@ -187,9 +171,7 @@ impl Iterator for Rows<'_> {
     type Item = Result<(Bytes, Bytes), Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.advance()
-            .inspect_err(|_| self.path.clear())
-            .transpose()
+        self.advance().inspect_err(|_| self.path.clear()).transpose()
     }
 }
 

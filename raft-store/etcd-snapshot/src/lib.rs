@@ -116,10 +116,7 @@ impl Snapshot {
     }
 
     /// Returns the keys and values of a bucket. A bucket that does not exist has none.
-    fn rows(
-        &self,
-        bucket: &'static str,
-    ) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), Error>>, Error> {
+    fn rows(&self, bucket: &'static str) -> Result<impl Iterator<Item = Result<(Bytes, Bytes), Error>>, Error> {
         let header = self.buckets.get(bucket.as_bytes());
         let rows = header.map(|header| self.database.rows(header));
         Ok(rows.transpose()?.into_iter().flatten())
@@ -136,9 +133,7 @@ impl Snapshot {
     pub fn changes(&self) -> Result<impl Iterator<Item = Result<Change, Error>>, Error> {
         Ok(self.rows("key")?.map(|row| {
             let (key, value) = row?;
-            let kv = KeyValue::decode(value)
-                .ok()
-                .filter(|_| key.len() >= REVISION_KEY);
+            let kv = KeyValue::decode(value).ok().filter(|_| key.len() >= REVISION_KEY);
             let mut kv = kv.ok_or(Error::Damaged("a key"))?;
             kv.mod_revision = big_endian(&key);
             let is_deletion = key.len() > REVISION_KEY;
@@ -159,19 +154,13 @@ impl Snapshot {
                 last.insert(kv.key.to_vec(), index)
             };
         }
-        Ok(Latest {
-            snapshot: self,
-            revision,
-            positions: last.into_values().collect(),
-        })
+        Ok(Latest { snapshot: self, revision, positions: last.into_values().collect() })
     }
 
     /// The revision of the last compaction, finished or not; 0 if there was none.
     pub fn compacted(&self) -> Result<i64, Error> {
         let revision = |key| self.get("meta", key).map(|value| big_endian(&value));
-        Ok(revision("finishedCompactRev")?
-            .max(revision("scheduledCompactRev")?)
-            .max(0))
+        Ok(revision("finishedCompactRev")?.max(revision("scheduledCompactRev")?).max(0))
     }
 
     pub fn leases(&self) -> Result<Vec<Lease>, Error> {
@@ -190,10 +179,7 @@ impl Snapshot {
 
     /// Computes the snapshot's status, which reads every row.
     pub fn status(&self) -> Result<Status, Error> {
-        let mut status = Status {
-            size: self.database.size(),
-            ..Status::default()
-        };
+        let mut status = Status { size: self.database.size(), ..Status::default() };
         for (name, header) in &self.buckets {
             status.hash = crc32c::crc32c_append(status.hash, name);
             for row in self.database.rows(header)? {
@@ -224,10 +210,7 @@ impl Latest {
     }
 
     /// Calls `visit` with each key that exists in an etcd snapshot, and with the key's latest value.
-    pub fn read<E: From<Error>>(
-        &self,
-        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
-    ) -> Result<(), E> {
+    pub fn read<E: From<Error>>(&self, mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>) -> Result<(), E> {
         for (index, change) in self.snapshot.changes()?.enumerate() {
             let kv = change?.kv;
             if self.positions.contains(&index) {
@@ -254,9 +237,5 @@ fn check_hash(mut file: &File) -> Result<(), Error> {
     }
     let mut stated = [0; SHA256_OUTPUT_LEN];
     file.read_exact(&mut stated)?;
-    if sum.finish().as_ref() == stated {
-        Ok(())
-    } else {
-        Err(Error::Checksum)
-    }
+    if sum.finish().as_ref() == stated { Ok(()) } else { Err(Error::Checksum) }
 }

@@ -4,9 +4,7 @@ use super::*;
 
 fn open(path: &Path, expected: Option<u64>) -> Result<DataDir, String> {
     let opened = DataDir::open(path, expected, || (7, 8));
-    opened
-        .inspect(|data_dir| data_dir.sweep().unwrap())
-        .map_err(|error| error.to_string())
+    opened.inspect(|data_dir| data_dir.sweep().unwrap()).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -27,18 +25,12 @@ fn opening_a_data_directory_removes_state_databases_that_were_replaced_or_never_
     assert_eq!(again.state(), path.join("state.1"));
     drop(again);
     let third = open(path, None).unwrap();
-    assert_eq!(
-        (third.state(), path.join("state").exists()),
-        (path.join("state.1"), false)
-    );
+    assert_eq!((third.state(), path.join("state").exists()), (path.join("state.1"), false));
     make("state.2");
     third.adopt_identity(Identity::new(70, 80)).unwrap();
     let fourth = open(path, Some(70)).unwrap();
     assert_eq!(fourth.identity.member_id, 80);
-    assert_eq!(
-        (fourth.state(), fourth.log()),
-        (path.join("state.2"), path.join("log.1"))
-    );
+    assert_eq!((fourth.state(), fourth.log()), (path.join("state.2"), path.join("log.1")));
     assert!(!path.join("log").exists());
 }
 
@@ -48,16 +40,10 @@ fn data_directory_keeps_its_identity_and_rejects_another_cluster_or_a_newer_form
     let path = dir.path();
     let shown = path.display();
     let first = open(path, None).unwrap();
-    assert_eq!(
-        open(path, None).unwrap_err(),
-        format!("the data directory {shown} is in use by another process")
-    );
+    assert_eq!(open(path, None).unwrap_err(), format!("the data directory {shown} is in use by another process"));
     drop(first);
     assert_eq!(open(path, Some(7)).unwrap().identity.member_id, 8);
-    assert_eq!(
-        open(path, Some(9)).unwrap_err(),
-        format!("the data directory {shown} belongs to cluster 7, not 9")
-    );
+    assert_eq!(open(path, Some(9)).unwrap_err(), format!("the data directory {shown} belongs to cluster 7, not 9"));
     fs::write(path.join(IDENTITY), r#"{"format":4,"new":"field"}"#).unwrap();
     assert_eq!(
         open(path, None).unwrap_err(),

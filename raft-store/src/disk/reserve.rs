@@ -34,10 +34,7 @@ impl Amount {
             return Ok(Self::new(free, free));
         }
         let found = DiskSpace::of(path)?;
-        Ok(Self {
-            bytes: found.bytes.available,
-            inodes: found.available_inodes(),
-        })
+        Ok(Self { bytes: found.bytes.available, inodes: found.available_inodes() })
     }
 
     pub fn covers(self, other: Self) -> bool {
@@ -45,10 +42,7 @@ impl Amount {
     }
 
     pub fn minus(self, other: Self) -> Self {
-        Self {
-            bytes: self.bytes.saturating_sub(other.bytes),
-            inodes: self.inodes.saturating_sub(other.inodes),
-        }
+        Self { bytes: self.bytes.saturating_sub(other.bytes), inodes: self.inodes.saturating_sub(other.inodes) }
     }
 }
 
@@ -61,11 +55,7 @@ pub struct Reserve {
 
 impl Reserve {
     pub fn new(data_dir: &Path, log: &Path) -> Self {
-        Self {
-            data_dir: data_dir.to_owned(),
-            ballast: data_dir.join(BALLAST),
-            inodes: log.join(INODES),
-        }
+        Self { data_dir: data_dir.to_owned(), ballast: data_dir.join(BALLAST), inodes: log.join(INODES) }
     }
 
     /// Returns the reserved disk space of the member whose data directory is `data_dir`, if there is such a member.
@@ -121,13 +111,7 @@ impl Reserve {
         };
         match shrink() {
             Ok(()) if by == Amount::NONE => {}
-            Ok(()) => tracing::info!(
-                by.bytes,
-                by.inodes,
-                left.bytes,
-                left.inodes,
-                "released reserved disk space"
-            ),
+            Ok(()) => tracing::info!(by.bytes, by.inodes, left.bytes, left.inodes, "released reserved disk space"),
             Err(error) => tracing::warn!(%error, "failed to release reserved disk space"),
         }
     }
@@ -159,9 +143,7 @@ impl Reserve {
 
     fn inodes(&self) -> u64 {
         let numbers = 1..=limits::BALLAST_INODES;
-        numbers
-            .take_while(|number| self.inode(*number).exists())
-            .count() as u64
+        numbers.take_while(|number| self.inode(*number).exists()).count() as u64
     }
 
     fn inode(&self, number: u64) -> PathBuf {

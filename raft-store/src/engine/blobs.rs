@@ -38,19 +38,12 @@ impl Engine {
         let before = self.blob_bytes();
         let path = &self.directory.path;
         let files = std::fs::read_dir(path).map_err(EngineError::from)?;
-        let blobs = files
-            .flatten()
-            .filter(|file| file.path().extension().is_some_and(|end| end == "blob"));
-        let found: u64 = blobs
-            .flat_map(|file| file.metadata())
-            .map(|file| file.len())
-            .sum();
+        let blobs = files.flatten().filter(|file| file.path().extension().is_some_and(|end| end == "blob"));
+        let found: u64 = blobs.flat_map(|file| file.metadata()).map(|file| file.len()).sum();
         // A merge may have added or deleted files meanwhile.
         if found < before && before == self.blob_bytes() {
             let path = path.display();
-            return Err(EngineError::Unreadable(format!(
-                "the blob files of {path} have {found} of {before} bytes"
-            )));
+            return Err(EngineError::Unreadable(format!("the blob files of {path} have {found} of {before} bytes")));
         }
         Ok(())
     }
@@ -67,10 +60,7 @@ impl Engine {
                 continue;
             }
             let handle = self.family(family);
-            let collect = |on| {
-                self.db
-                    .set_options_cf(handle, &[("enable_blob_garbage_collection", on)])
-            };
+            let collect = |on| self.db.set_options_cf(handle, &[("enable_blob_garbage_collection", on)]);
             let started = collect("true");
             if started.is_ok() {
                 self.merge(family, BottommostLevelCompaction::ForceOptimized);

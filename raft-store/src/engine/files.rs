@@ -19,8 +19,7 @@ pub(super) fn failed(error: rocksdb::Error) -> EngineError {
 fn typed(kind: ErrorKind, message: String) -> EngineError {
     let names = |code: &i32| {
         let text = io::Error::from_raw_os_error(*code).to_string();
-        text.split_once(" (os error")
-            .is_some_and(|(text, _)| message.contains(text))
+        text.split_once(" (os error").is_some_and(|(text, _)| message.contains(text))
     };
     let is_lost = BAD_BLOCK_ERRORS.iter().chain(&[libc::ENOENT]).any(names);
     match kind {
@@ -40,8 +39,7 @@ fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Returns whether `file` is a table or a blob file. These files hold the rows, and never change.
 fn holds_rows(file: &Path) -> bool {
-    file.extension()
-        .is_some_and(|extension| extension == "sst" || extension == "blob")
+    file.extension().is_some_and(|extension| extension == "sst" || extension == "blob")
 }
 
 /// Returns whether RocksDB has ever flushed rows to the database directory `path`.
@@ -61,9 +59,7 @@ pub fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
             File::open(&copy)?.sync_all()?;
         }
     }
-    [to, &to.join("..")]
-        .into_iter()
-        .try_for_each(|directory| File::open(directory)?.sync_all())
+    [to, &to.join("..")].into_iter().try_for_each(|directory| File::open(directory)?.sync_all())
 }
 
 #[cfg(test)]

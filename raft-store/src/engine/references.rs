@@ -15,11 +15,7 @@ const SIMULATED_BYTES: u64 = 200;
 /// Returns a reference that can be stored instead of `row`, so that its value is stored only once. The reference points to the copy of that
 /// value that `writes` puts into the column family `rev`. Returns `None` unless `row` is large enough to go into a RocksDB blob file.
 pub(super) fn in_place_of(family: Family, row: &[u8], writes: &WriteSet) -> Option<Vec<u8>> {
-    let large = if threads::simulated() {
-        SIMULATED_BYTES
-    } else {
-        limits::BLOB_BYTES
-    };
+    let large = if threads::simulated() { SIMULATED_BYTES } else { limits::BLOB_BYTES };
     (family == Family::Current && row.len() as u64 >= large)
         .then(|| reference::encode(row, writes))
         .flatten()
@@ -29,11 +25,7 @@ pub(super) fn in_place_of(family: Family, row: &[u8], writes: &WriteSet) -> Opti
 impl Engine {
     /// Resolves `stored`, a row of the column family `current` that may only refer to its value, and returns the row with the value filled
     /// in. Returns `None` if `stored` is not such a reference. `options` must select the database view from which `stored` was read.
-    pub(super) fn resolve(
-        &self,
-        options: &ReadOptions,
-        stored: &[u8],
-    ) -> Result<Option<Vec<u8>>, EngineError> {
+    pub(super) fn resolve(&self, options: &ReadOptions, stored: &[u8]) -> Result<Option<Vec<u8>>, EngineError> {
         let Some(reference) = Reference::decode(stored) else {
             return Ok(None);
         };
@@ -42,8 +34,7 @@ impl Engine {
             .get_pinned_cf_opt(self.family(Family::Rev), reference.target, options)
             .map_err(|error| self.failed(error))?;
         let row = reference.resolve(change.as_deref());
-        row.map(Some)
-            .map_err(|error| self.note(EngineError::damaged(Family::Current)(error)))
+        row.map(Some).map_err(|error| self.note(EngineError::damaged(Family::Current)(error)))
     }
 
     /// Durably rewrites each row of the column family `current` that only refers to a value stored elsewhere, so that it holds the value
@@ -56,14 +47,7 @@ impl Engine {
             }
             Ok(Step::Next)
         };
-        scan_stored(
-            self,
-            ReadOptions::default(),
-            Family::Current,
-            &[],
-            None,
-            &mut expand,
-        )?;
+        scan_stored(self, ReadOptions::default(), Family::Current, &[], None, &mut expand)?;
         bulk.finish()?;
         self.flush()
     }
@@ -124,16 +108,7 @@ mod tests {
     }
 
     fn stored_rows(engine: &Engine) -> Rows {
-        collect(|visit| {
-            scan_stored(
-                engine,
-                ReadOptions::default(),
-                Family::Current,
-                &[],
-                None,
-                visit,
-            )
-        })
+        collect(|visit| scan_stored(engine, ReadOptions::default(), Family::Current, &[], None, visit))
     }
 
     /// Applies `commands` on top of the state in `view`, and returns the resulting writes.
@@ -141,27 +116,15 @@ mod tests {
         let (mut mvcc, mut writes) = (Mvcc::load(view).unwrap(), WriteSet::default());
         for command in commands.iter().cloned() {
             let effects = &mut Effects::default();
-            let _ = mvcc
-                .apply(view, &mut writes, effects, 1, command, Respond::Unwanted)
-                .unwrap();
+            let _ = mvcc.apply(view, &mut writes, effects, 1, command, Respond::Unwanted).unwrap();
         }
         mvcc.save(&mut writes);
         writes
     }
 
     fn clean(view: &dyn Read) -> WriteSet {
-        let (floor, mut writes) = (
-            Mvcc::load(view).unwrap().horizon.compacted,
-            WriteSet::default(),
-        );
-        compact::step(
-            view,
-            Cleaned::load(view).unwrap(),
-            floor,
-            usize::MAX,
-            &mut writes,
-        )
-        .unwrap();
+        let (floor, mut writes) = (Mvcc::load(view).unwrap().horizon.compacted, WriteSet::default());
+        compact::step(view, Cleaned::load(view).unwrap(), floor, usize::MAX, &mut writes).unwrap();
         writes
     }
 

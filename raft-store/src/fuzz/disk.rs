@@ -26,26 +26,12 @@ pub const TARGETS: &[Target] = &[
     Target::new("changes", changes, change),
     Target::new("keys of versions", version_keys, version_key),
     Target::new("keys of revisions", revision_keys, revision_key),
-    Target::new("keys of leases", lease_keys, |data| {
-        keys::parse_tagged_id(data).is_some()
-    }),
+    Target::new("keys of leases", lease_keys, |data| keys::parse_tagged_id(data).is_some()),
     Target::new("rows that are read at the start", meta_rows, load_rows),
-    Target::new(
-        "membership",
-        || one(&Membership::default()),
-        json::<Membership>,
-    ),
-    Target::new(
-        "stored membership",
-        || one(&StoredMembership::default()),
-        json::<StoredMembership>,
-    ),
-    Target::new("records of the log", records, |data| {
-        log::decode_foreign(&Bytes::copy_from_slice(data))
-    }),
-    Target::new("blocks of a snapshot", blocks, |data| {
-        decode_foreign_block(&Bytes::copy_from_slice(data))
-    }),
+    Target::new("membership", || one(&Membership::default()), json::<Membership>),
+    Target::new("stored membership", || one(&StoredMembership::default()), json::<StoredMembership>),
+    Target::new("records of the log", records, |data| log::decode_foreign(&Bytes::copy_from_slice(data))),
+    Target::new("blocks of a snapshot", blocks, |data| decode_foreign_block(&Bytes::copy_from_slice(data))),
     Target::new("store.json", identities, identity),
 ];
 
@@ -107,13 +93,7 @@ impl Read for EmptyEngine {
         Ok(None)
     }
 
-    fn scan(
-        &self,
-        _: Family,
-        _: &[u8],
-        _: Option<&[u8]>,
-        _: &mut Visit<'_>,
-    ) -> Result<(), EngineError> {
+    fn scan(&self, _: Family, _: &[u8], _: Option<&[u8]>, _: &mut Visit<'_>) -> Result<(), EngineError> {
         Ok(())
     }
 }
@@ -127,10 +107,7 @@ fn load_rows(data: &[u8]) -> bool {
         let family = Family::ALL[usize::from(family) % Family::ALL.len()];
         writes.put(family, key, value);
     }
-    let view = Overlay {
-        base: &EmptyEngine,
-        writes: &mut writes,
-    };
+    let view = Overlay { base: &EmptyEngine, writes: &mut writes };
     let loaded = [
         Mvcc::load(&view).map(drop),
         Alarms::load(&view).map(drop),
@@ -152,65 +129,32 @@ fn identity(data: &[u8]) -> bool {
 
 /// Returns a sample batch that contains every kind of command.
 pub fn batch() -> Batch {
-    let put = PutRequest {
-        key: "key".into(),
-        value: "value".into(),
-        lease: -7,
-        prev_kv: true,
-        ..Default::default()
-    };
+    let put = PutRequest { key: "key".into(), value: "value".into(), lease: -7, prev_kv: true, ..Default::default() };
     let range = KeyRange::span("a", "z");
     let txn = TxnRequest {
-        compare: vec![Compare {
-            range: range.clone(),
-            op: CompareOp::Less,
-            target: CompareTarget::Value("v".into()),
-        }],
+        compare: vec![Compare { range: range.clone(), op: CompareOp::Less, target: CompareTarget::Value("v".into()) }],
         success: vec![
             RequestOp::Put(put.clone()),
-            RequestOp::Range(RangeRequest {
-                range: range.clone(),
-                limit: 5,
-                ..Default::default()
-            }),
+            RequestOp::Range(RangeRequest { range: range.clone(), limit: 5, ..Default::default() }),
         ],
         failure: vec![RequestOp::Txn(TxnRequest {
-            failure: vec![RequestOp::DeleteRange(DeleteRangeRequest {
-                range,
-                prev_kv: true,
-            })],
+            failure: vec![RequestOp::DeleteRange(DeleteRangeRequest { range, prev_kv: true })],
             ..Default::default()
         })],
         fence: Some(Fence::key("leader", 9)),
     };
-    let alarm = Alarm {
-        member_id: 77,
-        kind: AlarmKind::NoSpace,
-    };
+    let alarm = Alarm { member_id: 77, kind: AlarmKind::NoSpace };
     Batch {
-        origin: Origin {
-            member: 1,
-            boot: 2,
-            sequence: 3,
-        },
+        origin: Origin { member: 1, boot: 2, sequence: 3 },
         commands: vec![
             Command::Put(put),
             Command::Txn(txn),
             Command::Compact { revision: 9 },
             Command::LeaseGrant { id: 1, ttl: 60 },
             Command::LeaseRevoke { id: 1 },
-            Command::AuthChange(
-                AuthRows::default().change_to(true, &[("a".into(), "b".into())].into()),
-            ),
-            Command::Authorized {
-                version: 1,
-                command: Box::new(Command::LeaseRevoke { id: 1 }),
-            },
-            Command::Alarm {
-                alarm,
-                on: true,
-                automatic: false,
-            },
+            Command::AuthChange(AuthRows::default().change_to(true, &[("a".into(), "b".into())].into())),
+            Command::Authorized { version: 1, command: Box::new(Command::LeaseRevoke { id: 1 }) },
+            Command::Alarm { alarm, on: true, automatic: false },
         ],
     }
 }
@@ -251,10 +195,7 @@ fn changes() -> Vec<Vec<u8>> {
 }
 
 fn version_keys() -> Vec<Vec<u8>> {
-    vec![
-        keys::version_key(b"a\0b", 9),
-        keys::version_key(b"", i64::MAX),
-    ]
+    vec![keys::version_key(b"a\0b", 9), keys::version_key(b"", i64::MAX)]
 }
 
 fn revision_keys() -> Vec<Vec<u8>> {
@@ -262,20 +203,14 @@ fn revision_keys() -> Vec<Vec<u8>> {
 }
 
 fn lease_keys() -> Vec<Vec<u8>> {
-    vec![
-        keys::lease_key(-7).to_vec(),
-        keys::attachment_key(7, b"key"),
-    ]
+    vec![keys::lease_key(-7).to_vec(), keys::attachment_key(7, b"key")]
 }
 
 fn meta_rows() -> Vec<Vec<u8>> {
     let mut writes = WriteSet::default();
     let mut alarms = Alarms::default();
     for (kind, automatic) in [(AlarmKind::NoSpace, true), (AlarmKind::Corrupt, false)] {
-        let alarm = Alarm {
-            member_id: 77,
-            kind,
-        };
+        let alarm = Alarm { member_id: 77, kind };
         alarms.activate(&mut writes, alarm, automatic);
     }
     save_applied(&mut writes, log_id(3, 300), &StoredMembership::default());
@@ -315,10 +250,7 @@ fn blocks() -> Vec<Vec<u8>> {
     rows.extend_from_slice(b"abc");
     // The first byte is the block's kind.
     rows.insert(0, 2);
-    vec![
-        rows,
-        encode_rows(Family::Kv, &[(b"key", b"value"), (b"", b"")]),
-    ]
+    vec![rows, encode_rows(Family::Kv, &[(b"key", b"value"), (b"", b"")])]
 }
 
 fn identities() -> Vec<Vec<u8>> {

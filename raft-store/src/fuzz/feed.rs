@@ -13,14 +13,7 @@ use super::cost::Cost;
 /// How long a long fuzz run stays with one target before it moves to the next.
 const TURN: Duration = Duration::from_millis(100);
 /// Edge-case numbers for decoders of text and of varints.
-const NUMBERS: [&str; 6] = [
-    "0",
-    "-1",
-    "18446744073709551615",
-    "-9223372036854775808",
-    "1e400",
-    "0.5",
-];
+const NUMBERS: [&str; 6] = ["0", "-1", "18446744073709551615", "-9223372036854775808", "1e400", "0.5"];
 
 /// Runs the short fuzz test. It checks that each target accepts all of its valid sample inputs, and that randomly mutated samples cause no
 /// panic.
@@ -48,27 +41,22 @@ pub fn command(targets: &[&Target]) {
     let (seed, seconds) = (number(0, 1), number(1, 60));
     let only = arguments.get(2).map_or("", String::as_str);
     let asked = targets.iter().filter(|target| target.name.contains(only));
-    let mut asked: Vec<_> = asked
-        .map(|target| (target, (target.samples)(), 0, Cost::default()))
-        .collect();
+    let mut asked: Vec<_> = asked.map(|target| (target, (target.samples)(), 0, Cost::default())).collect();
     assert!(!asked.is_empty(), "no target's name contains {only:?}");
     let end = Instant::now() + Duration::from_secs(seconds);
     while Instant::now() < end {
         for (target, samples, done, cost) in &mut asked {
             let name = target.name;
             let first = *done;
-            cost.memory(
-                &format!("{name}, seed {seed}, from input {first}"),
-                |cost| {
-                    let turn = Instant::now() + TURN;
-                    while Instant::now() < turn {
-                        let number = *done;
-                        let what = || format!("{name}, seed {seed}, input {number}");
-                        cost.time(&what, || feed(target, samples, seed, number));
-                        *done += 1;
-                    }
-                },
-            );
+            cost.memory(&format!("{name}, seed {seed}, from input {first}"), |cost| {
+                let turn = Instant::now() + TURN;
+                while Instant::now() < turn {
+                    let number = *done;
+                    let what = || format!("{name}, seed {seed}, input {number}");
+                    cost.time(&what, || feed(target, samples, seed, number));
+                    *done += 1;
+                }
+            });
         }
     }
     for (target, _, done, cost) in asked {

@@ -1,9 +1,7 @@
 //! Fuzz targets for what other members may send: frames, messages in the log's encoding, and the rare messages that are JSON.
 
 use bytes::Bytes;
-use openraft::raft::{
-    SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
-};
+use openraft::raft::{SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -13,38 +11,24 @@ use super::files::Folder;
 use crate::codec::{Reader, put_bytes};
 use crate::peer::{self, Hello, Rejection};
 use crate::raft::query::{LogSummary, Query, Report};
-use crate::raft::{
-    AboutLease, Change, ClusterInfo, End, Incoming, MemberInfo, TypeConfig, Verdict, Vote, log_id,
-};
+use crate::raft::{AboutLease, Change, ClusterInfo, End, Incoming, MemberInfo, TypeConfig, Verdict, Vote, log_id};
 use crate::store::leader_leases::{decode_time_to_live, encode_time_to_live};
 use crate::{Error, HashKvResponse, LeaseTimeToLiveResponse, Member};
 
 type C = TypeConfig;
 
 pub const TARGETS: &[Target] = &[
-    Target::new(
-        "frames",
-        || vec![peer::sample_frame()],
-        peer::decode_foreign_frame,
-    ),
+    Target::new("frames", || vec![peer::sample_frame()], peer::decode_foreign_frame),
     Target::new("appends", appends, append),
     Target::new("answers to appends", append_responses, append_response),
     Target::new("proposals", proposals, proposal),
     Target::new("times to live", times_to_live, time_to_live),
     Target::new("snapshots in chunks", chunks, incoming).slow(),
     Target::new("greeting", || one(&Hello::stranger()), json::<Hello>),
-    Target::new(
-        "answer to a greeting",
-        rejections,
-        json::<Result<(), Rejection>>,
-    ),
+    Target::new("answer to a greeting", rejections, json::<Result<(), Rejection>>),
     Target::new("vote request", vote_requests, json::<VoteRequest<C>>),
     Target::new("vote response", vote_responses, json::<VoteResponse<C>>),
-    Target::new(
-        "leader transfer",
-        transfers,
-        json::<TransferLeaderRequest<C>>,
-    ),
+    Target::new("leader transfer", transfers, json::<TransferLeaderRequest<C>>),
     Target::new(
         "answer to a leader transfer",
         || one::<TransferLeaderResponse<C>>(&Ok(())),
@@ -54,40 +38,15 @@ pub const TARGETS: &[Target] = &[
     Target::new("change of members", changes, json::<Change>),
     Target::new("introduction", introductions, json::<ClusterInfo>),
     Target::new("list of members", members, json::<Vec<Member>>),
-    Target::new(
-        "query",
-        || {
-            one(&Query::Hash {
-                index: 1,
-                revision: 2,
-            })
-        },
-        json::<Query>,
-    ),
+    Target::new("query", || one(&Query::Hash { index: 1, revision: 2 }), json::<Query>),
     Target::new("report", || one(&Report::default()), json::<Report>),
-    Target::new(
-        "log summary",
-        || one(&LogSummary::default()),
-        json::<LogSummary>,
-    ),
+    Target::new("log summary", || one(&LogSummary::default()), json::<LogSummary>),
     Target::new("verdict", verdicts, json::<Verdict>),
-    Target::new(
-        "hash",
-        || one(&HashKvResponse::default()),
-        json::<HashKvResponse>,
-    ),
+    Target::new("hash", || one(&HashKvResponse::default()), json::<HashKvResponse>),
     Target::new("index or offset", || one(&u64::MAX), json::<u64>),
-    Target::new(
-        "time to live of a lease kept alive",
-        || one(&i64::MIN),
-        json::<i64>,
-    ),
+    Target::new("time to live of a lease kept alive", || one(&i64::MIN), json::<i64>),
     Target::new("end of a snapshot", ends, json::<End>),
-    Target::new(
-        "answer to a snapshot",
-        snapshot_responses,
-        json::<SnapshotResponse<C>>,
-    ),
+    Target::new("answer to a snapshot", snapshot_responses, json::<SnapshotResponse<C>>),
     Target::new("error", errors, json::<Error>),
 ];
 
@@ -142,10 +101,7 @@ fn time_to_live(data: &[u8]) -> bool {
     let Ok(response) = decode_time_to_live(Bytes::copy_from_slice(data)) else {
         return false;
     };
-    assert_eq!(
-        decode_time_to_live(encode_time_to_live(&response)),
-        Ok(response)
-    );
+    assert_eq!(decode_time_to_live(encode_time_to_live(&response)), Ok(response));
     true
 }
 
@@ -160,13 +116,7 @@ fn incoming(data: &[u8]) -> bool {
     let mut all_taken = true;
     while let (Ok(call), Ok(body)) = (reader.u8(), reader.bytes()) {
         let is_begin = call % 2 == 0;
-        let response = async {
-            if is_begin {
-                incoming.begin(body).await
-            } else {
-                incoming.chunk(body).await
-            }
-        };
+        let response = async { if is_begin { incoming.begin(body).await } else { incoming.chunk(body).await } };
         let response = runtime.block_on(response);
         if let Ok(offset) = &response
             && is_begin
@@ -182,12 +132,7 @@ fn incoming(data: &[u8]) -> bool {
 fn chunks() -> Vec<Vec<u8>> {
     let id = 5_u64.to_le_bytes();
     let chunk = |offset: u64, content: &[u8]| [&id[..], &offset.to_le_bytes(), content].concat();
-    let calls = [
-        (0, id.to_vec()),
-        (1, chunk(0, b"XBCSNAP\n")),
-        (0, id.to_vec()),
-        (1, chunk(8, b"more of it")),
-    ];
+    let calls = [(0, id.to_vec()), (1, chunk(0, b"XBCSNAP\n")), (0, id.to_vec()), (1, chunk(8, b"more of it"))];
     let mut out = Vec::new();
     for (call, body) in calls {
         out.push(call);
@@ -217,21 +162,13 @@ fn proposals() -> Vec<Vec<u8>> {
 }
 
 fn times_to_live() -> Vec<Vec<u8>> {
-    let response = LeaseTimeToLiveResponse {
-        revision: 9,
-        id: -7,
-        ttl: 60,
-        granted_ttl: 600,
-        keys: vec!["a".into(), "".into()],
-    };
+    let response =
+        LeaseTimeToLiveResponse { revision: 9, id: -7, ttl: 60, granted_ttl: 600, keys: vec!["a".into(), "".into()] };
     vec![encode_time_to_live(&response).into()]
 }
 
 fn rejections() -> Vec<Vec<u8>> {
-    let protocol = Rejection::Protocol {
-        theirs: 1,
-        yours: 2,
-    };
+    let protocol = Rejection::Protocol { theirs: 1, yours: 2 };
     many(&[Ok(()), Err(protocol), Err(Rejection::Removed)])
 }
 
@@ -245,11 +182,7 @@ fn vote_responses() -> Vec<Vec<u8>> {
 
 fn transfers() -> Vec<Vec<u8>> {
     let leader = Vote::new_committed(5, 6);
-    one(&TransferLeaderRequest::<C>::new(
-        leader,
-        7,
-        Some(log_id(5, 9)),
-    ))
+    one(&TransferLeaderRequest::<C>::new(leader, 7, Some(log_id(5, 9))))
 }
 
 fn about_leases() -> Vec<Vec<u8>> {
@@ -259,16 +192,9 @@ fn about_leases() -> Vec<Vec<u8>> {
 fn changes() -> Vec<Vec<u8>> {
     let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
     many(&[
-        Change::Add {
-            id: 7,
-            peer_urls: peer_urls.clone(),
-            is_learner: true,
-        },
+        Change::Add { id: 7, peer_urls: peer_urls.clone(), is_learner: true },
         Change::Remove { id: 7 },
-        Change::Update {
-            id: 7,
-            peer_urls: peer_urls.clone(),
-        },
+        Change::Update { id: 7, peer_urls: peer_urls.clone() },
         Change::Promote { id: 7 },
         Change::Publish {
             id: 7,
@@ -281,12 +207,7 @@ fn changes() -> Vec<Vec<u8>> {
 }
 
 fn introductions() -> Vec<Vec<u8>> {
-    one(&ClusterInfo {
-        cluster: 1,
-        members: vec![(7, MemberInfo::default())],
-        removed: vec![8],
-        format: 2,
-    })
+    one(&ClusterInfo { cluster: 1, members: vec![(7, MemberInfo::default())], removed: vec![8], format: 2 })
 }
 
 fn members() -> Vec<Vec<u8>> {
@@ -298,10 +219,7 @@ fn verdicts() -> Vec<Vec<u8>> {
 }
 
 fn ends() -> Vec<Vec<u8>> {
-    one(&End {
-        id: 5,
-        vote: Vote::new_committed(5, 6),
-    })
+    one(&End { id: 5, vote: Vote::new_committed(5, 6) })
 }
 
 fn snapshot_responses() -> Vec<Vec<u8>> {
@@ -311,9 +229,7 @@ fn snapshot_responses() -> Vec<Vec<u8>> {
 fn errors() -> Vec<Vec<u8>> {
     many(&[
         Error::EmptyKey,
-        Error::Compacted {
-            compact_revision: 5,
-        },
+        Error::Compacted { compact_revision: 5 },
         Error::NotLeader { leader: Some(7) },
         Error::Storage("text".to_owned()),
     ])

@@ -25,19 +25,10 @@ pub struct Appender {
 
 impl Appender {
     /// Continues appending to `segment` at the offset `end`. The preceding bytes of the last block are loaded into `blocks`.
-    pub fn new(
-        directory: &Directory,
-        segment: Segment,
-        end: u64,
-        blocks: &mut Blocks,
-    ) -> io::Result<Self> {
+    pub fn new(directory: &Directory, segment: Segment, end: u64, blocks: &mut Blocks) -> io::Result<Self> {
         let direct = open_direct(directory, segment.number);
         blocks.begin(&segment.file, end)?;
-        Ok(Self {
-            segment,
-            end,
-            direct,
-        })
+        Ok(Self { segment, end, direct })
     }
 
     /// Returns whether `len` more bytes fit into the segment.
@@ -161,10 +152,7 @@ mod tests {
         let segment = directory.create(1, 4 * 1024 * 1024).unwrap();
         let mut appender = Appender::new(&directory, segment, 0, &mut blocks).unwrap();
         let mut expected = Vec::new();
-        for (round, len) in [1, 7, 4088, 4096, 12_288, 1, 900_000, 300, 8191, 1]
-            .into_iter()
-            .enumerate()
-        {
+        for (round, len) in [1, 7, 4088, 4096, 12_288, 1, 900_000, 300, 8191, 1].into_iter().enumerate() {
             let bytes = vec![round as u8 + 1; len];
             appender.append(&bytes, &mut blocks).unwrap();
             appender.sync().unwrap();

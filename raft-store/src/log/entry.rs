@@ -15,11 +15,7 @@ pub fn put_optional_id(out: &mut Vec<u8>, id: Option<&LogId>) {
 }
 
 pub fn read_optional_id(reader: &mut Reader) -> Result<Option<LogId>, DecodeError> {
-    Ok(if reader.bool()? {
-        Some(read_id(reader)?)
-    } else {
-        None
-    })
+    Ok(if reader.bool()? { Some(read_id(reader)?) } else { None })
 }
 
 fn read_id(reader: &mut Reader) -> Result<LogId, DecodeError> {
@@ -48,8 +44,8 @@ pub fn decode(mut reader: Reader) -> Result<Entry, DecodeError> {
         0 => Payload::Blank,
         1 => Payload::Normal(Proposal::decode(reader.rest())?),
         2 => {
-            let membership: Membership = serde_json::from_slice(&reader.rest())
-                .map_err(|_| DecodeError("not a membership"))?;
+            let membership: Membership =
+                serde_json::from_slice(&reader.rest()).map_err(|_| DecodeError("not a membership"))?;
             Payload::Membership(membership)
         }
         _ => return Err(DecodeError("unknown kind of entry")),

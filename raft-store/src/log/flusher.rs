@@ -122,12 +122,7 @@ pub struct Shared {
 }
 
 impl Shared {
-    pub fn new(
-        state: State,
-        member: u64,
-        metrics: Metrics,
-        checkpoint_due: Arc<tokio::sync::Notify>,
-    ) -> Self {
+    pub fn new(state: State, member: u64, metrics: Metrics, checkpoint_due: Arc<tokio::sync::Notify>) -> Self {
         Self {
             written_vote: watch::Sender::new(state.vote),
             sync_micros: AtomicU64::new(0),
@@ -199,11 +194,7 @@ impl Shared {
                 }
                 Record::Opened { .. } | Record::Closed => Effect::None,
             };
-            queue.records.push(Queued {
-                len,
-                plain_len: len,
-                effect,
-            });
+            queue.records.push(Queued { len, plain_len: len, effect });
         }
     }
 
@@ -425,13 +416,7 @@ impl Flusher {
         self.note_written(shared, batch, number, offset)
     }
 
-    fn note_written(
-        &mut self,
-        shared: &Shared,
-        batch: &Queue,
-        segment: u64,
-        offset: u64,
-    ) -> io::Result<()> {
+    fn note_written(&mut self, shared: &Shared, batch: &Queue, segment: u64, offset: u64) -> io::Result<()> {
         let mut state = shared.state.lock();
         let mut at = offset;
         let mut purged = false;
@@ -454,9 +439,7 @@ impl Flusher {
             }
             at += queued.len as u64;
         }
-        shared
-            .durable_commit
-            .store(self.committed.map_or(0, |id| id.index), Ordering::Relaxed);
+        shared.durable_commit.store(self.committed.map_or(0, |id| id.index), Ordering::Relaxed);
         if let Some(purged) = state.purged {
             state.purge(purged);
         }
@@ -471,9 +454,7 @@ impl Flusher {
     }
 
     fn retire_before(&mut self, oldest: u64) -> io::Result<()> {
-        let keep_from = self
-            .segments
-            .partition_point(|segment| segment.number < oldest);
+        let keep_from = self.segments.partition_point(|segment| segment.number < oldest);
         for segment in self.segments.drain(..keep_from) {
             self.directory.retire(segment.number)?;
         }
@@ -503,30 +484,14 @@ impl Flusher {
     /// which would otherwise be lost when the earlier segments are purged.
     fn open_next(&mut self, shared: &Shared, len: u64) -> io::Result<Appender> {
         let mut preamble = Vec::new();
-        let mut lens = vec![
-            Record::Opened {
-                member: shared.member,
-            }
-            .encode(&mut preamble),
-        ];
+        let mut lens = vec![Record::Opened { member: shared.member }.encode(&mut preamble)];
         {
             let state = shared.state.lock();
-            lens.extend(
-                state
-                    .vote
-                    .map(|vote| Record::Vote(vote).encode(&mut preamble)),
-            );
-            lens.extend(
-                state
-                    .purged
-                    .map(|id| Record::Purged(id).encode(&mut preamble)),
-            );
+            lens.extend(state.vote.map(|vote| Record::Vote(vote).encode(&mut preamble)));
+            lens.extend(state.purged.map(|id| Record::Purged(id).encode(&mut preamble)));
         }
         lens.push(Record::Committed(self.committed).encode(&mut preamble));
-        let create = || {
-            self.directory
-                .create(self.next_number, preamble.len() as u64 + len)
-        };
+        let create = || self.directory.create(self.next_number, preamble.len() as u64 + len);
         let segment = match shared.disk.get() {
             Some(disk) => disk.retry_blocking(FOR_LOG, create)?,
             None => create()?,
@@ -536,10 +501,7 @@ impl Flusher {
             at += finish_header(&mut preamble[at..at + len], segment.number, 0);
         }
         self.next_number += 1;
-        self.segments.push(Segment {
-            file: open_with_retry(|| segment.file.try_clone())?,
-            ..segment
-        });
+        self.segments.push(Segment { file: open_with_retry(|| segment.file.try_clone())?, ..segment });
         let mut appender = Appender::new(&self.directory, segment, 0, &mut self.blocks)?;
         appender.append(&preamble, &mut self.blocks)?;
         if !shared.disk.get().is_some_and(|disk| disk.status().is_low) {

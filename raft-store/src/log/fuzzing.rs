@@ -45,12 +45,7 @@ pub fn fix_checksums(segment: &mut [u8], number: u64) {
 
 /// Returns two sample segments with every kind of record. The second segment is still open.
 pub fn sample_segments(batch: &Batch, member: u64) -> [Vec<u8>; 2] {
-    let entry = |term, index, payload| {
-        Record::Entry(Entry {
-            log_id: log_id(term, index),
-            payload,
-        })
-    };
+    let entry = |term, index, payload| Record::Entry(Entry { log_id: log_id(term, index), payload });
     let first = [
         Record::Opened { member },
         Record::Vote(Vote::new(3, member)),

@@ -51,29 +51,19 @@ impl LogHandle {
     /// Returns the [`EntryMark`] that uniquely identifies the log entry at `index`, or `None` if the log does not hold the entry or cannot
     /// read it.
     pub fn mark(&self, index: u64) -> Option<EntryMark> {
-        let entry = LogReader::new(self.clone())
-            .entries(index..=index)
-            .ok()?
-            .pop()?;
+        let entry = LogReader::new(self.clone()).entries(index..=index).ok()?.pop()?;
         let origin = match &entry.payload {
-            Payload::Normal(proposal) => (
-                proposal.batch().origin.boot,
-                proposal.batch().origin.sequence,
-            ),
+            Payload::Normal(proposal) => (proposal.batch().origin.boot, proposal.batch().origin.sequence),
             Payload::Blank | Payload::Membership(_) => (0, 0),
         };
-        Some(EntryMark {
-            id: entry.log_id,
-            origin: Some(origin),
-        })
+        Some(EntryMark { id: entry.log_id, origin: Some(origin) })
     }
 
     /// Waits until all that was appended is durable; false if the log was closed first.
     pub async fn sync(&self) -> bool {
         let (done, durable) = oneshot::channel();
         let committed = Record::Committed(self.shared.state.lock().committed);
-        self.shared
-            .enqueue([committed].into_iter(), Some(Waiter::Other(done)));
+        self.shared.enqueue([committed].into_iter(), Some(Waiter::Other(done)));
         durable.await.is_ok()
     }
 
@@ -91,9 +81,7 @@ impl LogHandle {
     /// Returns the `EntryMark` that uniquely identifies the log entry `id`. Unlike [`Self::mark`], it also works for an entry that has been
     /// purged, whose `EntryMark` then has only the id.
     pub fn mark_of(&self, id: LogId) -> EntryMark {
-        self.mark(id.index)
-            .filter(|mark| mark.id == id)
-            .unwrap_or(EntryMark { id, origin: None })
+        self.mark(id.index).filter(|mark| mark.id == id).unwrap_or(EntryMark { id, origin: None })
     }
 
     /// Writes deleted segments back from their open files, and returns whether there were any. Fails with [`Damage`] if a segment was
@@ -107,25 +95,16 @@ impl LogHandle {
         for segment in &mut flusher.segments {
             let (number, path) = (segment.number, self.directory.path_of(segment.number));
             if segment.is_cut_short()? || flusher.cut_short == Some(number) {
-                return Err(io::Error::other(Damage::log(
-                    &path,
-                    0,
-                    "the segment was cut short",
-                )));
+                return Err(io::Error::other(Damage::log(&path, 0, "the segment was cut short")));
             }
             if path.try_exists()? {
                 continue;
             }
             self.directory.write_back(segment)?;
             *segment = self.directory.open_segment(number)?;
-            if let Some(active) = flusher
-                .active
-                .as_mut()
-                .filter(|active| active.segment.number == number)
-            {
+            if let Some(active) = flusher.active.as_mut().filter(|active| active.segment.number == number) {
                 let reopened = self.directory.open_segment(number)?;
-                *active =
-                    Appender::new(&self.directory, reopened, active.end, &mut flusher.blocks)?;
+                *active = Appender::new(&self.directory, reopened, active.end, &mut flusher.blocks)?;
             }
             flusher.head = None;
             restored = true;

@@ -23,19 +23,13 @@ const EMPTY: &str = "empty.head";
 pub fn create_empty(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)?;
     File::create(path.join(EMPTY))?;
-    [path, &path.join("..")]
-        .into_iter()
-        .try_for_each(|directory| File::open(directory)?.sync_all())
+    [path, &path.join("..")].into_iter().try_for_each(|directory| File::open(directory)?.sync_all())
 }
 
 /// Returns whether the log directory `path` is unused: it holds no segment file, and no marker file that names the newest segment.
 pub fn is_unused(path: &Path) -> bool {
     let names = Directory::read_only(path.to_owned()).names();
-    names.is_ok_and(|names| {
-        names
-            .iter()
-            .all(|name| !name.ends_with(segment::SUFFIX) && parse(name).is_none())
-    })
+    names.is_ok_and(|names| names.iter().all(|name| !name.ends_with(segment::SUFFIX) && parse(name).is_none()))
 }
 
 /// Returns whether the log directory has the marker file `empty.head`, which says that the log has never had a durable record.
@@ -52,18 +46,13 @@ fn parse(name: &str) -> Option<(u64, u64)> {
 /// marker.
 pub fn set_head(directory: &Directory, segment: &Segment) -> io::Result<()> {
     let path = directory.path();
-    let new = path.join(format!(
-        "{:016x}-{}{SUFFIX}",
-        segment.number, segment.capacity
-    ));
+    let new = path.join(format!("{:016x}-{}{SUFFIX}", segment.number, segment.capacity));
     let mut heads = directory.names()?;
     heads.retain(|name| name.ends_with(SUFFIX));
     let Some(old) = heads.pop() else {
         return File::create(new).map(drop);
     };
-    heads
-        .iter()
-        .try_for_each(|other| fs::remove_file(path.join(other)))?;
+    heads.iter().try_for_each(|other| fs::remove_file(path.join(other)))?;
     fs::rename(path.join(old), new)
 }
 
@@ -78,9 +67,7 @@ pub(super) fn check_head(directory: &Directory) -> Result<(), OpenError> {
     }
     let file = directory.path_of(number);
     let (offset, reason) = match fs::read(&file) {
-        Ok(found) if (found.len() as u64) < length => {
-            (found.len() as u64, "the segment was cut short")
-        }
+        Ok(found) if (found.len() as u64) < length => (found.len() as u64, "the segment was cut short"),
         Ok(found) => match Framed::at(&found.into(), 0, number) {
             Some(_) => return Ok(()),
             // Recovery would take it for a segment that was never used.
@@ -89,9 +76,5 @@ pub(super) fn check_head(directory: &Directory) -> Result<(), OpenError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => (0, "the segment is missing"),
         Err(error) => return Err(log_read_failed(&file)(error)),
     };
-    Err(OpenError::LogCorrupt {
-        file,
-        offset,
-        reason: reason.to_owned(),
-    })
+    Err(OpenError::LogCorrupt { file, offset, reason: reason.to_owned() })
 }

@@ -63,9 +63,7 @@ impl LogStorage {
         // Dropping the log waits for its flusher, which ends the process if it fails.
         drop(log);
         drop(durable);
-        std::fs::File::open(path)
-            .and_then(|directory| directory.sync_all())
-            .map_err(OpenError::Log)
+        std::fs::File::open(path).and_then(|directory| directory.sync_all()).map_err(OpenError::Log)
     }
 }
 
@@ -81,13 +79,7 @@ impl Offline {
         };
         let damage = read.err().map(|error| DataError::from(error).into_damage());
         let shared = Shared::new(state, member, Default::default(), Default::default());
-        Ok(Self {
-            log: LogHandle {
-                shared: Arc::new(shared),
-                directory,
-            },
-            damage: damage.transpose()?,
-        })
+        Ok(Self { log: LogHandle { shared: Arc::new(shared), directory }, damage: damage.transpose()? })
     }
 
     /// The newest entry that the log knows to be committed.
@@ -106,18 +98,14 @@ impl Offline {
     pub fn damage(&self, applied: Option<LogId>) -> Option<Damage> {
         let (state, directory) = (self.log.shared.state.lock(), &self.log.directory);
         let is_empty = state.vote.is_none() && state.last.is_none();
-        if planted(Bug::TrustMissingLog)
-            || (planted(Bug::TrustEmptiedMember) && is_empty && applied.is_none())
-        {
+        if planted(Bug::TrustMissingLog) || (planted(Bug::TrustEmptiedMember) && is_empty && applied.is_none()) {
             return None;
         }
         let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
         let first = next(state.purged);
         let reason = if self.damage.is_some() {
             return self.damage.clone();
-        } else if (applied.is_some() && state.vote.is_none())
-            || (is_empty && !is_marked_empty(directory))
-        {
+        } else if (applied.is_some() && state.vote.is_none()) || (is_empty && !is_marked_empty(directory)) {
             MISSING
         } else if first < next(state.last) && state.position(first).is_none() {
             "its oldest segment is missing"
@@ -130,11 +118,7 @@ impl Offline {
     }
 
     /// Visits the entries that directly follow `applied`, in order.
-    pub fn read_after(
-        &self,
-        applied: Option<LogId>,
-        visit: &mut dyn FnMut(Entry) -> io::Result<()>,
-    ) -> io::Result<()> {
+    pub fn read_after(&self, applied: Option<LogId>, visit: &mut dyn FnMut(Entry) -> io::Result<()>) -> io::Result<()> {
         let mut reader = LogReader::new(self.log.clone());
         let mut next = applied.map_or(0, |id| id.index + 1);
         loop {

@@ -84,9 +84,7 @@ impl Record {
             _ => return Err(DecodeError("unknown record format")),
         });
         Ok(match kind {
-            1 => Record::Opened {
-                member: reader.u64()?,
-            },
+            1 => Record::Opened { member: reader.u64()? },
             2 => Record::Entry(entry::decode(reader)?),
             3 => {
                 let mut vote = Vote::new(reader.u64()?, reader.u64()?);
@@ -95,9 +93,7 @@ impl Record {
             }
             4 => Record::Committed(entry::read_optional_id(&mut reader)?),
             5 => Record::TruncatedAfter(entry::read_optional_id(&mut reader)?),
-            6 => Record::Purged(
-                entry::read_optional_id(&mut reader)?.ok_or(DecodeError("purged up to nothing"))?,
-            ),
+            6 => Record::Purged(entry::read_optional_id(&mut reader)?.ok_or(DecodeError("purged up to nothing"))?),
             7 => Record::Closed,
             _ => return Err(DecodeError("unknown kind of record")),
         })
@@ -110,11 +106,7 @@ fn frame(out: &mut Vec<u8>, start: usize, kind: u8, format: u8) -> usize {
     let payload = out.len() - start - HEADER;
     let header = &mut out[start..start + HEADER];
     header[..4].copy_from_slice(&MAGIC.to_le_bytes());
-    header[8..12].copy_from_slice(
-        &u32::try_from(payload)
-            .expect("records are below 4 GiB")
-            .to_le_bytes(),
-    );
+    header[8..12].copy_from_slice(&u32::try_from(payload).expect("records are below 4 GiB").to_le_bytes());
     header[12] = kind;
     header[13] = format;
     out.resize(start + padded(payload), 0);
@@ -125,9 +117,7 @@ fn frame(out: &mut Vec<u8>, start: usize, kind: u8, format: u8) -> usize {
 pub fn compress(record: &[u8], out: &mut Vec<u8>) -> usize {
     let (start, payload) = (out.len(), payload_len(record));
     out.extend_from_slice(&record[..HEADER]);
-    if payload >= limits::LOG_COMPRESSED_FROM_BYTES
-        && compression::compress(&record[HEADER..HEADER + payload], out)
-    {
+    if payload >= limits::LOG_COMPRESSED_FROM_BYTES && compression::compress(&record[HEADER..HEADER + payload], out) {
         fault::HAS_COMPRESSED.set(true);
         return frame(out, start, record[12], COMPRESSED);
     }
@@ -172,8 +162,7 @@ impl Framed {
     /// The record at `offset`, if a valid one begins there.
     pub fn at(segment_bytes: &Bytes, offset: usize, segment: u64) -> Option<Self> {
         let header = segment_bytes.get(offset..offset + HEADER)?;
-        let word =
-            |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes"));
+        let word = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes"));
         if word(0) != MAGIC {
             return None;
         }
@@ -195,9 +184,7 @@ impl Framed {
     /// Returns the length that the record has without compression.
     pub fn plain_len(&self) -> usize {
         match self.format {
-            COMPRESSED => {
-                compression::split(&self.payload).map_or(self.len, |(len, _)| padded(len))
-            }
+            COMPRESSED => compression::split(&self.payload).map_or(self.len, |(len, _)| padded(len)),
             _ => self.len,
         }
     }
@@ -213,11 +200,7 @@ pub fn find_valid(segment_bytes: &Bytes, offset: usize, segment: u64) -> Vec<Fra
     let mut found = Vec::new();
     let mut at = offset.next_multiple_of(ALIGN);
     while let Some(word) = segment_bytes.get(at..at + 4) {
-        let framed = if word == magic {
-            Framed::at(segment_bytes, at, segment)
-        } else {
-            None
-        };
+        let framed = if word == magic { Framed::at(segment_bytes, at, segment) } else { None };
         at += framed.as_ref().map_or(ALIGN, |framed| framed.len);
         found.extend(framed);
     }
@@ -253,10 +236,7 @@ pub fn decode_foreign(data: &Bytes) -> bool {
 
 /// Returns a fuzzing sample: the record payload of a log entry that carries `batch`.
 pub fn sample_records(batch: &Batch) -> Vec<u8> {
-    let entry = Entry {
-        log_id: crate::raft::log_id(3, 5),
-        payload: Payload::Normal(batch.clone().into()),
-    };
+    let entry = Entry { log_id: crate::raft::log_id(3, 5), payload: Payload::Normal(batch.clone().into()) };
     let mut out = Vec::new();
     Record::Entry(entry).encode(&mut out);
     out.split_off(HEADER)

@@ -32,11 +32,7 @@ pub struct Tail {
 
 /// Reads the log of `member` into `state`, without writing to disk. Returns the newest segment if it has no closing record. If an error
 /// occurs, `state` holds the records that were read before the error.
-pub fn scan(
-    directory: &Directory,
-    member: u64,
-    state: &mut State,
-) -> Result<Option<Tail>, OpenError> {
+pub fn scan(directory: &Directory, member: u64, state: &mut State) -> Result<Option<Tail>, OpenError> {
     let tail = scan_segments(directory, member, state);
     if state.committed > state.last {
         // An earlier version wrote this ahead of the entries that it commits. Without it the next leader finds it out.
@@ -45,11 +41,7 @@ pub fn scan(
     tail
 }
 
-fn scan_segments(
-    directory: &Directory,
-    member: u64,
-    state: &mut State,
-) -> Result<Option<Tail>, OpenError> {
+fn scan_segments(directory: &Directory, member: u64, state: &mut State) -> Result<Option<Tail>, OpenError> {
     let numbers = directory.segments().map_err(OpenError::Log)?;
     for (at, &number) in numbers.iter().enumerate() {
         if at > 0 && numbers[at - 1] + 1 != number {
@@ -72,11 +64,7 @@ fn scan_segments(
         if at + 1 < numbers.len() {
             return Err(scan.corrupt("the record is damaged"));
         }
-        return Ok(Some(Tail {
-            number,
-            offset: scan.offset as u64,
-            leftovers: scan.check_tail()?,
-        }));
+        return Ok(Some(Tail { number, offset: scan.offset as u64, leftovers: scan.check_tail()? }));
     }
     Ok(None)
 }
@@ -105,9 +93,7 @@ pub fn recover(directory: &Directory, member: u64) -> Result<Recovered, OpenErro
         found.segments.pop();
         return Ok(found);
     }
-    let segment = directory
-        .open_segment(tail.number)
-        .map_err(OpenError::Log)?;
+    let segment = directory.open_segment(tail.number).map_err(OpenError::Log)?;
     if tail.leftovers > 0 {
         found.torn_bytes = tail.leftovers;
         close(&segment, tail.offset).map_err(OpenError::Log)?;
@@ -128,11 +114,7 @@ fn close(segment: &Segment, offset: u64) -> std::io::Result<()> {
 }
 
 fn corrupt(directory: &Directory, number: u64, offset: usize, reason: &str) -> OpenError {
-    OpenError::LogCorrupt {
-        file: directory.path_of(number),
-        offset: offset as u64,
-        reason: reason.to_owned(),
-    }
+    OpenError::LogCorrupt { file: directory.path_of(number), offset: offset as u64, reason: reason.to_owned() }
 }
 
 /// A scan over the records of one segment.
@@ -150,9 +132,7 @@ impl Scan<'_> {
     fn run(&mut self) -> Result<bool, OpenError> {
         while let Some(framed) = Framed::at(&self.bytes, self.offset, self.number) {
             let (len, plain_len) = (framed.len, framed.plain_len());
-            let record = framed
-                .decode()
-                .map_err(|error| self.corrupt(&error.to_string()))?;
+            let record = framed.decode().map_err(|error| self.corrupt(&error.to_string()))?;
             if record == Record::Closed {
                 return Ok(true);
             }
@@ -204,13 +184,8 @@ impl Scan<'_> {
     /// if a later record shows that the invalid record was once durable, which means corruption.
     fn check_tail(&self) -> Result<u64, OpenError> {
         let leftovers = find_valid(&self.bytes, self.offset, self.number);
-        if leftovers
-            .iter()
-            .any(|framed| framed.synced > self.offset as u64)
-        {
-            return Err(
-                self.corrupt("the record is damaged, though later ones show that it was complete")
-            );
+        if leftovers.iter().any(|framed| framed.synced > self.offset as u64) {
+            return Err(self.corrupt("the record is damaged, though later ones show that it was complete"));
         }
         Ok(leftovers.iter().map(|framed| framed.len as u64).sum())
     }

@@ -21,33 +21,13 @@ const MEMBER: u64 = 3;
 
 fn open(path: &Path) -> Result<LogStorage, OpenError> {
     let sole = Arc::new(AtomicBool::new(true));
-    LogStorage::open(
-        path,
-        LOG_SEGMENT_BYTES,
-        MEMBER,
-        Default::default(),
-        Default::default(),
-        sole,
-    )
+    LogStorage::open(path, LOG_SEGMENT_BYTES, MEMBER, Default::default(), Default::default(), sole)
 }
 
 fn entry(term: u64, index: u64) -> Entry {
-    let commands = vec![Command::LeaseGrant {
-        id: index as i64,
-        ttl: 1 << (index * 5),
-    }];
-    let batch = Batch {
-        origin: Origin {
-            member: MEMBER,
-            boot: 2,
-            sequence: index,
-        },
-        commands,
-    };
-    Entry {
-        log_id: log_id(term, index),
-        payload: Payload::Normal(batch.into()),
-    }
+    let commands = vec![Command::LeaseGrant { id: index as i64, ttl: 1 << (index * 5) }];
+    let batch = Batch { origin: Origin { member: MEMBER, boot: 2, sequence: index }, commands };
+    Entry { log_id: log_id(term, index), payload: Payload::Normal(batch.into()) }
 }
 
 async fn append(log: &mut LogStorage, term: u64, indexes: std::ops::Range<u64>) {
@@ -61,9 +41,7 @@ async fn append(log: &mut LogStorage, term: u64, indexes: std::ops::Range<u64>) 
 /// unused space at the end.
 async fn sample(path: &Path) -> Vec<u8> {
     let mut log = open(path).unwrap();
-    log.save_vote(&Vote::new_committed(1, MEMBER))
-        .await
-        .unwrap();
+    log.save_vote(&Vote::new_committed(1, MEMBER)).await.unwrap();
     append(&mut log, 1, 0..3).await;
     append(&mut log, 1, 3..4).await;
     append(&mut log, 1, 4..8).await;
@@ -90,10 +68,7 @@ async fn log_truncated_at_any_byte_keeps_its_complete_records() {
         fs::write(&file, &bytes[..length]).unwrap();
         let found = recover(&directory, MEMBER).unwrap();
         let last = last_index(&found);
-        assert!(
-            last == previous || last == previous.map_or(Some(0), |last| Some(last + 1)),
-            "cut at {length}"
-        );
+        assert!(last == previous || last == previous.map_or(Some(0), |last| Some(last + 1)), "cut at {length}");
         previous = last;
         fs::remove_dir_all(&path).unwrap();
     }
@@ -117,22 +92,12 @@ async fn flipped_byte_in_the_raft_log_is_treated_as_a_torn_write_or_reported_as_
             Ok(found) if last_index(&found) == Some(7) => {}
             // The last flush may have been torn: nothing later proves that it was complete.
             Ok(found) => {
-                assert!(
-                    last_index(&found) >= Some(3),
-                    "byte {at} lost durable entries"
-                );
+                assert!(last_index(&found) >= Some(3), "byte {at} lost durable entries");
                 cut += 1;
             }
-            Err(OpenError::LogCorrupt {
-                file: named_file,
-                offset,
-                ..
-            }) => {
+            Err(OpenError::LogCorrupt { file: named_file, offset, .. }) => {
                 assert_eq!(named_file, file);
-                assert!(
-                    offset <= at as u64 && at as u64 - offset < 200,
-                    "byte {at} named as {offset}"
-                );
+                assert!(offset <= at as u64 && at as u64 - offset < 200, "byte {at} named as {offset}");
                 named += 1;
             }
             Err(other) => panic!("byte {at}: {other}"),
@@ -152,10 +117,7 @@ async fn raft_log_accepts_new_entries_after_a_crash_during_the_creation_of_a_seg
     fs::write(dir.path().join("0000000000000001.log"), bytes).unwrap();
     fs::write(dir.path().join("0000000000000002.log"), [0; 4096]).unwrap();
     append(&mut open(dir.path()).unwrap(), 1, 8..9).await;
-    assert_eq!(
-        open(dir.path()).unwrap().handle().last(),
-        Some(log_id(1, 8))
-    );
+    assert_eq!(open(dir.path()).unwrap().handle().last(), Some(log_id(1, 8)));
 }
 
 #[tokio::test]
@@ -179,14 +141,7 @@ async fn log_records_that_recovery_discarded_after_a_torn_write_never_reappear()
     for term in 2..4 {
         let mut log = open(&path).unwrap();
         let last = log.get_log_state().await.unwrap().last_log_id.unwrap();
-        assert_eq!(
-            last,
-            if term == 2 {
-                log_id(1, 3)
-            } else {
-                log_id(2, 4)
-            }
-        );
+        assert_eq!(last, if term == 2 { log_id(1, 3) } else { log_id(2, 4) });
         if term == 2 {
             append(&mut log, 2, 4..5).await;
         }
@@ -204,23 +159,14 @@ async fn raft_log_keeps_its_truncations_purges_and_votes_across_a_restart() {
     log.purge(log_id(1, 1)).await.unwrap();
     log.save_committed(Some(log_id(2, 5))).await.unwrap();
     log.save_vote(&Vote::new(9, 4)).await.unwrap();
-    let expected: Vec<_> = vec![
-        entry(1, 2),
-        entry(1, 3),
-        entry(2, 4),
-        entry(2, 5),
-        entry(2, 6),
-    ];
+    let expected: Vec<_> = vec![entry(1, 2), entry(1, 3), entry(2, 4), entry(2, 5), entry(2, 6)];
     for _ in 0..2 {
         let mut reader = log.get_log_reader().await;
         assert_eq!(reader.try_get_log_entries(2..7).await.unwrap(), expected);
         assert_eq!(reader.read_vote().await.unwrap(), Some(Vote::new(9, 4)));
         assert_eq!(log.read_committed().await.unwrap(), Some(log_id(2, 5)));
         let state = log.get_log_state().await.unwrap();
-        assert_eq!(
-            (state.last_purged_log_id, state.last_log_id),
-            (Some(log_id(1, 1)), Some(log_id(2, 6)))
-        );
+        assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(log_id(1, 1)), Some(log_id(2, 6))));
         drop((log, reader));
         log = open(&path).unwrap();
     }
@@ -251,11 +197,7 @@ async fn commit_index_never_covers_entries_that_a_torn_write_may_lose() {
     log.enqueue([Record::Entry(first)].into_iter(), None);
     log.save_committed(Some(log_id(2, 6))).await.unwrap();
     append(&mut log, 2, 7..8).await;
-    assert_eq!(
-        log.read_committed().await.unwrap(),
-        Some(log_id(2, 6)),
-        "for who runs on"
-    );
+    assert_eq!(log.read_committed().await.unwrap(), Some(log_id(2, 6)), "for who runs on");
     drop(log);
     let newest = path.join("0000000000000002.log");
     let mut bytes = fs::read(&newest).unwrap();
@@ -272,10 +214,7 @@ async fn commit_index_never_covers_entries_that_a_torn_write_may_lose() {
     fs::write(&newest, bytes).unwrap();
     let mut log = open(&path).unwrap();
     assert_eq!(log.read_committed().await.unwrap(), Some(log_id(1, 1)));
-    assert_eq!(
-        log.get_log_state().await.unwrap().last_log_id,
-        Some(log_id(1, 5))
-    );
+    assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(1, 5)));
 }
 
 #[tokio::test]
@@ -303,12 +242,7 @@ async fn raft_vote_queued_before_it_is_saved_is_written_once_and_never_replaces_
             votes.push(vote);
         }
     }
-    let expected = [
-        Vote::new(4, 1),
-        Vote::new(5, 2),
-        Vote::new(6, 3),
-        Vote::new_committed(5, 2),
-    ];
+    let expected = [Vote::new(4, 1), Vote::new(5, 2), Vote::new(6, 3), Vote::new_committed(5, 2)];
     // The segment begins with the vote that was known when it was made.
     votes.dedup();
     assert_eq!(votes, expected);
@@ -318,16 +252,7 @@ async fn raft_vote_queued_before_it_is_saved_is_written_once_and_never_replaces_
 async fn recovery_rejects_a_raft_log_that_belongs_to_another_member() {
     let dir = tempfile::tempdir().unwrap();
     sample(dir.path()).await;
-    let refused = recover(
-        &Directory::open(dir.path().to_owned(), LOG_SEGMENT_BYTES).unwrap(),
-        MEMBER + 1,
-    )
-    .map(drop)
-    .unwrap_err();
-    assert!(
-        refused
-            .to_string()
-            .ends_with("offset 0: the segment belongs to another member"),
-        "{refused}"
-    );
+    let refused =
+        recover(&Directory::open(dir.path().to_owned(), LOG_SEGMENT_BYTES).unwrap(), MEMBER + 1).map(drop).unwrap_err();
+    assert!(refused.to_string().ends_with("offset 0: the segment belongs to another member"), "{refused}");
 }

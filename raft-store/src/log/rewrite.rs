@@ -25,12 +25,7 @@ struct Bounds {
 impl Offline {
     fn bounds(&self) -> Bounds {
         let state = self.log.shared.state.lock();
-        Bounds {
-            vote: state.vote,
-            purged: state.purged,
-            committed: state.committed,
-            last: state.last,
-        }
+        Bounds { vote: state.vote, purged: state.purged, committed: state.committed, last: state.last }
     }
 
     /// Writes an uncompressed copy of this log to the directory `to`, which must not exist yet. The copy is synced to disk and then
@@ -42,9 +37,7 @@ impl Offline {
             let directory = Directory::open(to.to_owned(), limits::LOG_SEGMENT_BYTES);
             let (state, flusher) = Flusher::open(&directory.map_err(OpenError::Log)?, member)?;
             let shared = Shared::new(state, member, Default::default(), Default::default());
-            self.copy(&bounds, &shared, flusher)
-                .and_then(|()| File::open(to)?.sync_all())
-                .map_err(OpenError::Log)?;
+            self.copy(&bounds, &shared, flusher).and_then(|()| File::open(to)?.sync_all()).map_err(OpenError::Log)?;
         }
         let copy = Self::read(to, member)?;
         if let Some(damage) = copy.damage(bounds.purged) {
@@ -62,10 +55,7 @@ impl Offline {
             shared.enqueue(records.into_iter(), None);
             flusher.try_flush_queued(shared)
         };
-        let first = [
-            bounds.purged.map(Record::Purged),
-            bounds.vote.map(Record::Vote),
-        ];
+        let first = [bounds.purged.map(Record::Purged), bounds.vote.map(Record::Vote)];
         write(first.into_iter().flatten().collect())?;
         let after = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
         let (mut next, end) = (after(bounds.purged), after(bounds.last));
@@ -76,9 +66,7 @@ impl Offline {
             drop(state);
             let entries = reader.entries(next..until)?;
             if entries.len() as u64 != until - next {
-                return Err(io::Error::other(format!(
-                    "an entry before {until} is missing"
-                )));
+                return Err(io::Error::other(format!("an entry before {until} is missing")));
             }
             write(entries.into_iter().map(Record::Entry).collect())?;
             next = until;
@@ -103,27 +91,16 @@ mod tests {
     const MEMBER: u64 = 3;
 
     fn entry(index: u64, value: Vec<u8>) -> Entry {
-        let put = PutRequest {
-            value: value.into(),
-            ..PutRequest::default()
-        };
-        let batch = Batch {
-            commands: vec![Command::Put(put)],
-            ..Batch::default()
-        };
-        Entry {
-            log_id: log_id(1, index),
-            payload: Payload::Normal(batch.into()),
-        }
+        let put = PutRequest { value: value.into(), ..PutRequest::default() };
+        let batch = Batch { commands: vec![Command::Put(put)], ..Batch::default() };
+        Entry { log_id: log_id(1, index), payload: Payload::Normal(batch.into()) }
     }
 
     fn write(path: &Path, records: &[Record], compresses: bool) -> Offline {
         let directory = Directory::open(path.to_owned(), 4096).unwrap();
         let (state, mut flusher) = Flusher::open(&directory, MEMBER).unwrap();
         let shared = Shared::new(state, MEMBER, Default::default(), Default::default());
-        shared
-            .compresses
-            .store(compresses, std::sync::atomic::Ordering::SeqCst);
+        shared.compresses.store(compresses, std::sync::atomic::Ordering::SeqCst);
         for records in records.chunks(3) {
             shared.enqueue(records.iter().cloned(), None);
             flusher.try_flush_queued(&shared).unwrap();
@@ -149,9 +126,7 @@ mod tests {
         directory.segments().unwrap().into_iter().any(|number| {
             let bytes = Bytes::from(std::fs::read(directory.path_of(number)).unwrap());
             let mut at = 0;
-            let mut records = std::iter::from_fn(|| {
-                Framed::at(&bytes, at, number).inspect(|framed| at += framed.len)
-            });
+            let mut records = std::iter::from_fn(|| Framed::at(&bytes, at, number).inspect(|framed| at += framed.len));
             records.any(|framed| framed.plain_len() != framed.len)
         })
     }

@@ -48,10 +48,7 @@ impl Directory {
     /// Opens the directory of the Raft log's segment files, and creates it if it is missing.
     pub fn open(path: PathBuf, segment_bytes: u64) -> io::Result<Self> {
         fs::create_dir_all(&path)?;
-        let directory = Self {
-            path,
-            segment_bytes,
-        };
+        let directory = Self { path, segment_bytes };
         match fs::remove_file(directory.path_in_making()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(directory),
@@ -60,10 +57,7 @@ impl Directory {
 
     /// Opens the directory for reading, without changing it.
     pub fn read_only(path: PathBuf) -> Self {
-        Self {
-            path,
-            segment_bytes: limits::LOG_SEGMENT_BYTES,
-        }
+        Self { path, segment_bytes: limits::LOG_SEGMENT_BYTES }
     }
 
     pub fn path(&self) -> &Path {
@@ -94,11 +88,7 @@ impl Directory {
         for name in self.names()? {
             if let Some(number) = name.strip_suffix(SUFFIX) {
                 let number = u64::from_str_radix(number, 16);
-                numbers.push(
-                    number.map_err(|_| {
-                        io::Error::other(format!("unexpected file {name} in the log"))
-                    })?,
-                );
+                numbers.push(number.map_err(|_| io::Error::other(format!("unexpected file {name} in the log")))?);
             }
         }
         numbers.sort_unstable();
@@ -107,9 +97,7 @@ impl Directory {
 
     pub fn names(&self) -> io::Result<Vec<String>> {
         let entries = open_with_retry(|| fs::read_dir(&self.path))?;
-        entries
-            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-            .collect()
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     }
 
     pub fn path_of(&self, number: u64) -> PathBuf {
@@ -120,11 +108,7 @@ impl Directory {
         let path = self.path_of(number);
         let file = open_with_retry(|| OpenOptions::new().read(true).write(true).open(&path))?;
         let capacity = file.metadata()?.len();
-        Ok(Segment {
-            number,
-            file,
-            capacity,
-        })
+        Ok(Segment { number, file, capacity })
     }
 
     /// Makes the content and the directory entry of a segment durable.
@@ -156,20 +140,12 @@ impl Directory {
         file.write_all_at(&[0; HEADER], 0)?;
         file.sync_all()?;
         self.sync()?;
-        Ok(Segment {
-            number,
-            file,
-            capacity: wanted,
-        })
+        Ok(Segment { number, file, capacity: wanted })
     }
 
     fn spares(&self) -> io::Result<Vec<PathBuf>> {
         let names = self.names()?;
-        Ok(names
-            .iter()
-            .filter(|name| name.ends_with(SPARE))
-            .map(|name| self.path.join(name))
-            .collect())
+        Ok(names.iter().filter(|name| name.ends_with(SPARE)).map(|name| self.path.join(name)).collect())
     }
 
     /// Recreates the file of a segment that was deleted while it was open, by copying its content from the open file.

@@ -23,12 +23,7 @@ pub struct SpareMaker {
 
 impl SpareMaker {
     pub fn new(directory: Directory) -> Self {
-        Self {
-            directory,
-            stopping: Arc::default(),
-            making: None,
-            write_bytes: 0,
-        }
+        Self { directory, stopping: Arc::default(), making: None, write_bytes: 0 }
     }
 
     /// Records that `bytes` were written to the log and synced together. It updates the moving average of the size of such writes.
@@ -69,11 +64,7 @@ impl Directory {
     fn make_spare(&self, needs_zeros: bool, stopping: &AtomicBool) -> io::Result<()> {
         let path = self.path_in_making();
         let mut options = OpenOptions::new();
-        let file = options
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .open(&path)?;
+        let file = options.write(true).create(true).truncate(true).open(&path)?;
         let made = if needs_zeros {
             fill(&file, self.segment_bytes(), stopping)
         } else {

@@ -118,9 +118,7 @@ impl State {
     pub fn last_before(&self, segments: u64) -> Option<u64> {
         let newest = self.positions.back()?.segment;
         let kept_from = (newest + 1).checked_sub(segments)?;
-        let count = self
-            .positions
-            .partition_point(|position| position.segment < kept_from);
+        let count = self.positions.partition_point(|position| position.segment < kept_from);
         (self.first + count as u64).checked_sub(1)
     }
 
@@ -142,9 +140,7 @@ impl State {
         for index in start..end {
             let len = match index.checked_sub(self.cached_from) {
                 Some(at) if (at as usize) < self.cached.len() => self.cached[at as usize].1,
-                _ => self
-                    .position(index)
-                    .map_or(0, |position| position.plain_len),
+                _ => self.position(index).map_or(0, |position| position.plain_len),
             };
             if len as usize > left && index > start {
                 return index;

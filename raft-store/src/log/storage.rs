@@ -55,12 +55,7 @@ impl LogStorage {
         let (state, flusher) = Flusher::open(&directory, member)?;
         let shared = Arc::new(Shared::new(state, member, metrics, checkpoint_due));
         let thread = flusher::start(&shared, flusher).map_err(OpenError::Log)?;
-        Ok(Self {
-            shared,
-            directory,
-            thread,
-            sole_voter,
-        })
+        Ok(Self { shared, directory, thread, sole_voter })
     }
 
     /// Makes the log wait for space on a full disk from now on, instead of ending the process.
@@ -96,10 +91,7 @@ impl LogStorage {
     }
 
     pub fn handle(&self) -> LogHandle {
-        LogHandle {
-            shared: self.shared.clone(),
-            directory: self.directory.clone(),
-        }
+        LogHandle { shared: self.shared.clone(), directory: self.directory.clone() }
     }
 }
 
@@ -112,29 +104,19 @@ impl Flusher {
             directory.sync_segment(*newest).map_err(OpenError::Log)?;
         }
         if found.torn_bytes > 0 {
-            tracing::info!(
-                bytes = found.torn_bytes,
-                "truncated a torn write at the end of the Raft log"
-            );
+            tracing::info!(bytes = found.torn_bytes, "truncated a torn write at the end of the Raft log");
         }
         let committed = found.state.committed;
         let mut blocks = Blocks::default();
-        let active = found
-            .active
-            .map(|(segment, end)| Appender::new(directory, segment, end, &mut blocks));
-        let segments = found
-            .segments
-            .iter()
-            .map(|number| directory.open_segment(*number));
+        let active = found.active.map(|(segment, end)| Appender::new(directory, segment, end, &mut blocks));
+        let segments = found.segments.iter().map(|number| directory.open_segment(*number));
         let flusher = Self {
             active: active.transpose().map_err(OpenError::Log)?,
             blocks,
             spares: SpareMaker::new(directory.clone()),
             directory: directory.clone(),
             next_number: found.next_number,
-            segments: segments
-                .collect::<io::Result<_>>()
-                .map_err(OpenError::Log)?,
+            segments: segments.collect::<io::Result<_>>().map_err(OpenError::Log)?,
             head: None,
             cut_short: None,
             batch: Queue::default(),
@@ -167,11 +149,7 @@ pub struct LogReader {
 
 impl LogReader {
     pub(super) fn new(log: LogHandle) -> Self {
-        Self {
-            shared: log.shared,
-            directory: log.directory,
-            files: HashMap::new(),
-        }
+        Self { shared: log.shared, directory: log.directory, files: HashMap::new() }
     }
 
     fn read(&mut self, position: Position) -> io::Result<Entry> {
@@ -181,9 +159,7 @@ impl LogReader {
         let file = match self.files.entry(position.segment) {
             std::collections::hash_map::Entry::Occupied(entry) => entry.into_mut(),
             std::collections::hash_map::Entry::Vacant(entry) => {
-                entry.insert(open_with_retry(|| {
-                    File::open(self.directory.path_of(position.segment))
-                })?)
+                entry.insert(open_with_retry(|| File::open(self.directory.path_of(position.segment)))?)
             }
         };
         let mut bytes = vec![0; position.len as usize];
@@ -197,8 +173,7 @@ impl LogReader {
             Err(error) if is_bad_block(&error) => return Err(damaged(&error)),
             read => read?,
         }
-        let framed = Framed::at(&Bytes::from(bytes), 0, position.segment)
-            .ok_or_else(|| damaged(&"bad checksum"))?;
+        let framed = Framed::at(&Bytes::from(bytes), 0, position.segment).ok_or_else(|| damaged(&"bad checksum"))?;
         match framed.decode() {
             Ok(Record::Entry(entry)) => Ok(entry),
             Ok(_) => Err(damaged(&"not an entry")),
@@ -255,16 +230,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
         Ok(self.shared.state.lock().vote)
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, io::Error> {
-        let end = self
-            .shared
-            .state
-            .lock()
-            .end_within(start, end, limits::PEER_APPEND_BYTES);
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+        let end = self.shared.state.lock().end_within(start, end, limits::PEER_APPEND_BYTES);
         self.entries(start..end)
     }
 }
@@ -274,10 +241,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let state = self.shared.state.lock();
-        Ok(LogState {
-            last_purged_log_id: state.purged,
-            last_log_id: state.last,
-        })
+        Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last })
     }
 
     async fn get_log_reader(&mut self) -> LogReader {
@@ -289,15 +253,12 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         // A higher one may have been promised meanwhile.
         let durable = |written: &Option<Vote>| written.is_some_and(|written| written >= *vote);
         let written = written.wait_for(durable).await;
-        written
-            .map(drop)
-            .map_err(|_| io::Error::other("the Raft log's flusher has stopped"))
+        written.map(drop).map_err(|_| io::Error::other("the Raft log's flusher has stopped"))
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         // Alone it need not be durable: what was committed is found out again by the next leader.
-        self.shared
-            .enqueue([Record::Committed(committed)].into_iter(), None);
+        self.shared.enqueue([Record::Committed(committed)].into_iter(), None);
         Ok(())
     }
 
@@ -305,11 +266,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         Ok(self.shared.state.lock().committed)
     }
 
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        callback: IOFlushed<TypeConfig>,
-    ) -> Result<(), io::Error>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
@@ -341,14 +298,12 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
-        self.shared
-            .enqueue([Record::TruncatedAfter(last_log_id)].into_iter(), None);
+        self.shared.enqueue([Record::TruncatedAfter(last_log_id)].into_iter(), None);
         Ok(())
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        self.shared
-            .enqueue([Record::Purged(log_id)].into_iter(), None);
+        self.shared.enqueue([Record::Purged(log_id)].into_iter(), None);
         Ok(())
     }
 }

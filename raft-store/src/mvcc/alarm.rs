@@ -26,9 +26,8 @@ impl Alarms {
         let mut on = BTreeMap::new();
         each(view, &mut |key, value| {
             let alarm = parse(key).zip(value.first());
-            let (alarm, automatic) = alarm
-                .ok_or(DecodeError("not an alarm"))
-                .map_err(EngineError::damaged(Family::Meta))?;
+            let (alarm, automatic) =
+                alarm.ok_or(DecodeError("not an alarm")).map_err(EngineError::damaged(Family::Meta))?;
             on.insert(alarm, *automatic == 1);
             Ok(())
         })?;
@@ -38,10 +37,7 @@ impl Alarms {
     /// Activates an etcd alarm. If `automatic` is set, the member clears the alarm by itself once its cause is gone. Otherwise an operator
     /// must disarm it, even if it is later activated again as automatic.
     pub fn activate(&mut self, writes: &mut WriteSet, alarm: Alarm, automatic: bool) {
-        let now = self
-            .on
-            .entry((alarm.kind, alarm.member_id))
-            .or_insert(automatic);
+        let now = self.on.entry((alarm.kind, alarm.member_id)).or_insert(automatic);
         *now &= automatic;
         writes.put(Family::Meta, key(alarm), vec![u8::from(*now)]);
     }
@@ -59,10 +55,7 @@ impl Alarms {
     }
 
     pub fn list(&self) -> Vec<Alarm> {
-        let alarm = |(kind, member_id): &(AlarmKind, u64)| Alarm {
-            member_id: *member_id,
-            kind: *kind,
-        };
+        let alarm = |(kind, member_id): &(AlarmKind, u64)| Alarm { member_id: *member_id, kind: *kind };
         self.on.keys().map(alarm).collect()
     }
 
@@ -79,10 +72,7 @@ impl Alarms {
     /// Fails if an active alarm forbids the command, by the same rules as in etcd.
     pub fn check(&self, command: &Command) -> Result<(), Error> {
         // Who disarms an alarm must be able to authenticate.
-        let is_exempt = matches!(
-            command,
-            Command::Alarm { .. } | Command::AuthChange(_) | Command::AuthToken(_)
-        );
+        let is_exempt = matches!(command, Command::Alarm { .. } | Command::AuthChange(_) | Command::AuthToken(_));
         if self.on.is_empty() || is_exempt {
             return Ok(());
         }
@@ -161,14 +151,8 @@ mod tests {
     #[test]
     fn alarms_persist_and_only_an_operator_clears_a_manual_alarm() {
         let (mut engine, mut writes) = (MemoryEngine::default(), WriteSet::default());
-        let no_space = Alarm {
-            member_id: 9,
-            kind: AlarmKind::NoSpace,
-        };
-        let corrupt = Alarm {
-            member_id: 3,
-            kind: AlarmKind::Corrupt,
-        };
+        let no_space = Alarm { member_id: 9, kind: AlarmKind::NoSpace };
+        let corrupt = Alarm { member_id: 3, kind: AlarmKind::Corrupt };
         let mut alarms = Alarms::default();
         alarms.activate(&mut writes, no_space, true);
         alarms.activate(&mut writes, corrupt, false);
@@ -176,15 +160,9 @@ mod tests {
         assert_eq!(Alarms::load(&engine).unwrap(), alarms);
         assert_eq!(alarms.list(), [no_space, corrupt]);
         alarms.activate(&mut writes, no_space, false);
-        assert!(
-            !alarms.deactivate(&mut writes, no_space, true),
-            "an operator must"
-        );
+        assert!(!alarms.deactivate(&mut writes, no_space, true), "an operator must");
         assert!(alarms.deactivate(&mut writes, no_space, false));
-        assert!(
-            !alarms.deactivate(&mut writes, no_space, false),
-            "it is off"
-        );
+        assert!(!alarms.deactivate(&mut writes, no_space, false), "it is off");
         engine.commit(&mut writes);
         assert_eq!(Alarms::load(&engine).unwrap().list(), [corrupt]);
         clear(&engine, &mut writes).unwrap();
@@ -195,24 +173,12 @@ mod tests {
     #[test]
     fn nospace_alarm_rejects_only_commands_that_need_space() {
         let mut alarms = Alarms::default();
-        let alarm = Alarm {
-            member_id: 1,
-            kind: AlarmKind::NoSpace,
-        };
+        let alarm = Alarm { member_id: 1, kind: AlarmKind::NoSpace };
         alarms.activate(&mut WriteSet::default(), alarm, false);
         let put = || RequestOp::Put(Default::default());
         let delete = || RequestOp::DeleteRange(Default::default());
-        let txn = |success, failure| {
-            Command::Txn(TxnRequest {
-                success,
-                failure,
-                ..Default::default()
-            })
-        };
-        let nested = RequestOp::Txn(TxnRequest {
-            failure: vec![put()],
-            ..Default::default()
-        });
+        let txn = |success, failure| Command::Txn(TxnRequest { success, failure, ..Default::default() });
+        let nested = RequestOp::Txn(TxnRequest { failure: vec![put()], ..Default::default() });
         let check = |command: Command, refused: bool| {
             let expect = if refused { Err(Error::NoSpace) } else { Ok(()) };
             assert_eq!(alarms.check(&command), expect, "{command:?}");

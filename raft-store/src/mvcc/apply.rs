@@ -62,14 +62,10 @@ impl Mvcc {
     pub fn load(view: &dyn Read) -> Result<Self, EngineError> {
         let number = |key| -> Result<Option<i64>, EngineError> {
             let raw = view.get(Family::Meta, key)?;
-            raw.map(|raw| Reader::new(raw).i64())
-                .transpose()
-                .map_err(EngineError::damaged(Family::Meta))
+            raw.map(|raw| Reader::new(raw).i64()).transpose().map_err(EngineError::damaged(Family::Meta))
         };
-        let horizon = RevisionBounds {
-            revision: number(REVISION)?.unwrap_or(1),
-            compacted: number(COMPACTED)?.unwrap_or(0),
-        };
+        let horizon =
+            RevisionBounds { revision: number(REVISION)?.unwrap_or(1), compacted: number(COMPACTED)?.unwrap_or(0) };
         let mut leases = BTreeMap::new();
         view.scan(Family::Leases, b"L", Some(b"M"), &mut |key, value| {
             let id = keys::parse_tagged_id(key).ok_or(codec::DecodeError("not a lease id"));
@@ -78,12 +74,7 @@ impl Mvcc {
             leases.insert(id, ttl.map_err(EngineError::damaged(Family::Leases))?);
             Ok(Step::Next)
         })?;
-        Ok(Self {
-            horizon,
-            leases,
-            alarms: Arc::new(Alarms::load(view)?),
-            auth: Arc::new(AuthRows::load(view)?),
-        })
+        Ok(Self { horizon, leases, alarms: Arc::new(Alarms::load(view)?), auth: Arc::new(AuthRows::load(view)?) })
     }
 
     /// Applies one command that was appended to the log in `term`. The inner result is the command's outcome or its rejection. The outer
@@ -118,32 +109,20 @@ impl Mvcc {
         let command = self.auth.admit(command)?;
         self.alarms.check(&command)?;
         match command {
-            Command::Put(request) => {
-                self.write(view, effects, |write| write.put(request).map(Outcome::Put))
+            Command::Put(request) => self.write(view, effects, |write| write.put(request).map(Outcome::Put)),
+            Command::DeleteRange(request) => {
+                self.write(view, effects, |write| write.delete_range(&request).map(Outcome::DeleteRange))
             }
-            Command::DeleteRange(request) => self.write(view, effects, |write| {
-                write.delete_range(&request).map(Outcome::DeleteRange)
-            }),
             Command::Txn(request) => {
                 check_fence(view, term, request.fence.as_ref())?;
                 let mut left = (response == Respond::Wanted).then(ReadBudget::of_write);
-                let outcome = self.write(view, effects, |write| {
-                    write.txn(request, &mut left).map(Outcome::Txn)
-                })?;
-                if left.is_some_and(|left| left.is_exceeded()) {
-                    Err(Error::AnswerLost.into())
-                } else {
-                    Ok(outcome)
-                }
+                let outcome = self.write(view, effects, |write| write.txn(request, &mut left).map(Outcome::Txn))?;
+                if left.is_some_and(|left| left.is_exceeded()) { Err(Error::AnswerLost.into()) } else { Ok(outcome) }
             }
             Command::Compact { revision } => self.compact(view, effects, revision),
             Command::LeaseGrant { id, ttl } => self.grant(view, effects, id, ttl),
             Command::LeaseRevoke { id } => self.revoke(view, effects, id),
-            Command::Alarm {
-                alarm,
-                on,
-                automatic,
-            } => Ok(self.set_alarm(view.writes, alarm, on, automatic)),
+            Command::Alarm { alarm, on, automatic } => Ok(self.set_alarm(view.writes, alarm, on, automatic)),
             Command::AuthChange(change) => {
                 Arc::make_mut(&mut self.auth).apply(view.writes, change);
                 Ok(Outcome::Auth)
@@ -172,10 +151,7 @@ impl Mvcc {
             "a write takes a new revision exactly if it has watch events"
         );
         let is_rejected = matches!(outcome, Err(Failure::Refused(_)));
-        assert!(
-            !(is_rejected && has_events),
-            "a rejected write changes no key"
-        );
+        assert!(!(is_rejected && has_events), "a rejected write changes no key");
         let outcome = outcome?;
         self.horizon.revision = write.revision();
         Ok(outcome)
@@ -187,61 +163,31 @@ impl Mvcc {
         writes.put(Family::Meta, COMPACTED, number(self.horizon.compacted));
     }
 
-    fn compact(
-        &mut self,
-        _: &mut Overlay<'_>,
-        effects: &mut Effects,
-        revision: i64,
-    ) -> Result<Outcome, Failure> {
+    fn compact(&mut self, _: &mut Overlay<'_>, effects: &mut Effects, revision: i64) -> Result<Outcome, Failure> {
         if revision <= self.horizon.compacted {
-            return Err(Error::Compacted {
-                compact_revision: self.horizon.compacted,
-            }
-            .into());
+            return Err(Error::Compacted { compact_revision: self.horizon.compacted }.into());
         }
         if revision > self.horizon.revision {
-            return Err(Error::FutureRevision {
-                revision: self.horizon.revision,
-            }
-            .into());
+            return Err(Error::FutureRevision { revision: self.horizon.revision }.into());
         }
         self.horizon.compacted = revision;
         effects.compacted = true;
-        Ok(Outcome::Compact(CompactResponse {
-            revision: self.horizon.revision,
-        }))
+        Ok(Outcome::Compact(CompactResponse { revision: self.horizon.revision }))
     }
 
-    fn grant(
-        &mut self,
-        view: &mut Overlay<'_>,
-        effects: &mut Effects,
-        id: i64,
-        ttl: i64,
-    ) -> Result<Outcome, Failure> {
+    fn grant(&mut self, view: &mut Overlay<'_>, effects: &mut Effects, id: i64, ttl: i64) -> Result<Outcome, Failure> {
         if self.leases.contains_key(&id) {
             return Err(Error::LeaseExists.into());
         }
         self.leases.insert(id, ttl);
-        view.writes
-            .put(Family::Leases, keys::lease_key(id).to_vec(), number(ttl));
+        view.writes.put(Family::Leases, keys::lease_key(id).to_vec(), number(ttl));
         effects.leases.push(LeaseEffect::Granted { id, ttl });
-        Ok(Outcome::LeaseGrant(LeaseGrantResponse {
-            revision: self.horizon.revision,
-            id,
-            ttl,
-        }))
+        Ok(Outcome::LeaseGrant(LeaseGrantResponse { revision: self.horizon.revision, id, ttl }))
     }
 
     /// Activates the alarm if `on` is set, and otherwise deactivates it. The response to an activation always lists the alarm. The response
     /// to a deactivation lists it only if this call has deactivated it.
-    fn set_alarm(
-        &mut self,
-        writes: &mut WriteSet,
-        alarm: Alarm,
-        on: bool,
-        automatic: bool,
-    ) -> Outcome {
+    fn set_alarm(&mut self, writes: &mut WriteSet, alarm: Alarm, on: bool, automatic: bool) -> Outcome {
         let alarms = Arc::make_mut(&mut self.alarms);
         let concerned = if on {
             alarms.activate(writes, alarm, automatic);
@@ -256,18 +202,12 @@ impl Mvcc {
     }
 
     /// Revokes a lease, and deletes its keys in order, in one revision.
-    fn revoke(
-        &mut self,
-        view: &mut Overlay<'_>,
-        effects: &mut Effects,
-        id: i64,
-    ) -> Result<Outcome, Failure> {
+    fn revoke(&mut self, view: &mut Overlay<'_>, effects: &mut Effects, id: i64) -> Result<Outcome, Failure> {
         if self.leases.remove(&id).is_none() {
             return Err(Error::LeaseNotFound.into());
         }
         let attached = attached_keys(view, id)?;
-        view.writes
-            .delete(Family::Leases, keys::lease_key(id).to_vec());
+        view.writes.delete(Family::Leases, keys::lease_key(id).to_vec());
         effects.leases.push(LeaseEffect::Revoked { id });
         self.write(view, effects, |write| {
             for key in attached {
@@ -275,9 +215,7 @@ impl Mvcc {
                     write.delete(key, &current);
                 }
             }
-            Ok(Outcome::LeaseRevoke(LeaseRevokeResponse {
-                revision: write.revision(),
-            }))
+            Ok(Outcome::LeaseRevoke(LeaseRevokeResponse { revision: write.revision() }))
         })
     }
 }
@@ -300,19 +238,12 @@ fn check_fence(view: &dyn Read, term: u64, fence: Option<&Fence>) -> Result<(), 
     let holds = match fence.map(|fence| &fence.0) {
         None => true,
         Some(FenceKind::Term(wanted)) => *wanted == term,
-        Some(FenceKind::Key {
-            key,
-            create_revision,
-        }) => {
+        Some(FenceKind::Key { key, create_revision }) => {
             let current = range::current(view, key)?;
             current.is_some_and(|current| current.create_revision == *create_revision)
         }
     };
-    if holds || planted(Bug::SkipFence) {
-        Ok(())
-    } else {
-        Err(Error::Fenced.into())
-    }
+    if holds || planted(Bug::SkipFence) { Ok(()) } else { Err(Error::Fenced.into()) }
 }
 
 pub fn number(value: i64) -> Vec<u8> {

@@ -72,17 +72,9 @@ impl AuthRows {
 
     pub(crate) fn change_to(&self, enabled: bool, rows: &BTreeMap<Bytes, Bytes>) -> AuthChange {
         let gone = self.rows.keys().filter(|key| !rows.contains_key(*key));
-        let new = rows
-            .keys()
-            .filter(|key| self.rows.get(*key) != rows.get(*key));
-        let changed = gone
-            .chain(new)
-            .map(|key| (key.clone(), rows.get(key).cloned()));
-        AuthChange {
-            from_version: self.version,
-            enabled,
-            rows: changed.collect(),
-        }
+        let new = rows.keys().filter(|key| self.rows.get(*key) != rows.get(*key));
+        let changed = gone.chain(new).map(|key| (key.clone(), rows.get(key).cloned()));
+        AuthChange { from_version: self.version, enabled, rows: changed.collect() }
     }
 
     pub(crate) fn apply(&mut self, writes: &mut WriteSet, change: AuthChange) {
@@ -116,13 +108,9 @@ impl AuthRows {
     pub(crate) fn admit(&self, command: Command) -> Result<Command, Error> {
         match command {
             Command::Authorized { version, command } => self.check(version).map(|()| *command),
-            Command::AuthChange(change) if change.from_version != self.version => {
-                Err(Error::Fenced)
-            }
+            Command::AuthChange(change) if change.from_version != self.version => Err(Error::Fenced),
             // Members also raise alarms and expire leases by themselves.
-            Command::AuthChange(_) | Command::Alarm { .. } | Command::LeaseRevoke { .. } => {
-                Ok(command)
-            }
+            Command::AuthChange(_) | Command::Alarm { .. } | Command::LeaseRevoke { .. } => Ok(command),
             _ => self.check(0).map(|()| command),
         }
     }
@@ -131,8 +119,7 @@ impl AuthRows {
 impl AuthChange {
     pub fn bytes(&self) -> usize {
         let rows = self.rows.iter();
-        rows.map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len))
-            .sum()
+        rows.map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum()
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -154,11 +141,7 @@ impl AuthChange {
             let key = reader.bytes()?;
             rows.push((key, reader.bool()?.then(|| reader.bytes()).transpose()?));
         }
-        Ok(Self {
-            from_version,
-            enabled,
-            rows,
-        })
+        Ok(Self { from_version, enabled, rows })
     }
 }
 
@@ -170,10 +153,6 @@ impl AuthToken {
     }
 
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(Self {
-            digest: reader.bytes()?,
-            claims: reader.bytes()?,
-            ttl_seconds: reader.u64()?,
-        })
+        Ok(Self { digest: reader.bytes()?, claims: reader.bytes()?, ttl_seconds: reader.u64()? })
     }
 }

@@ -35,10 +35,7 @@ impl Cleaned {
             let mut reader = Reader::new(raw);
             Ok(Self {
                 floor: reader.i64()?,
-                at: Revision {
-                    main: reader.i64()?,
-                    sub: reader.u64()? as u32,
-                },
+                at: Revision { main: reader.i64()?, sub: reader.u64()? as u32 },
                 target: reader.i64()?,
             })
         };
@@ -76,17 +73,11 @@ pub fn step(
     if next.target == 0 {
         // Deletions made exactly at the old floor were still watchable; now they go too.
         next.target = floor;
-        next.at = Revision {
-            main: cleaned.floor,
-            sub: 0,
-        };
+        next.at = Revision { main: cleaned.floor, sub: 0 };
     }
     let target = next.target;
     let start = keys::revision_key(next.at);
-    let end = keys::revision_key(Revision {
-        main: target + 1,
-        sub: 0,
-    });
+    let end = keys::revision_key(Revision { main: target + 1, sub: 0 });
     let mut seen = 0;
     let mut stopped = false;
     view.scan(Family::Rev, &start, Some(&end), &mut |raw_key, raw| {
@@ -99,8 +90,7 @@ pub fn step(
             return Ok(Step::Stop);
         }
         seen += 1;
-        let change = Change::decode(Bytes::copy_from_slice(raw))
-            .map_err(EngineError::damaged(Family::Rev))?;
+        let change = Change::decode(Bytes::copy_from_slice(raw)).map_err(EngineError::damaged(Family::Rev))?;
         if let Some(previous) = change.previous
             && revision.main > cleaned.floor
         {
@@ -114,11 +104,7 @@ pub fn step(
         Ok(Step::Next)
     })?;
     if !stopped {
-        next = Cleaned {
-            floor: target,
-            at: Revision::default(),
-            target: 0,
-        };
+        next = Cleaned { floor: target, at: Revision::default(), target: 0 };
     }
     next.save(writes);
     Ok(next)

@@ -30,13 +30,7 @@ pub enum Family {
 }
 
 impl Family {
-    pub const ALL: [Family; 5] = [
-        Family::Current,
-        Family::Kv,
-        Family::Rev,
-        Family::Leases,
-        Family::Meta,
-    ];
+    pub const ALL: [Family; 5] = [Family::Current, Family::Kv, Family::Rev, Family::Leases, Family::Meta];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -60,19 +54,12 @@ pub enum EngineError {
     #[error("{0}")]
     Unreadable(String),
     #[error("the state database holds a damaged row in {family}: {source}")]
-    Damaged {
-        family: &'static str,
-        source: DecodeError,
-    },
+    Damaged { family: &'static str, source: DecodeError },
 }
 
 impl From<std::io::Error> for EngineError {
     fn from(error: std::io::Error) -> Self {
-        if error.is_disk_full() {
-            Self::DiskFull(error.to_string())
-        } else {
-            Self::Io(error.to_string())
-        }
+        if error.is_disk_full() { Self::DiskFull(error.to_string()) } else { Self::Io(error.to_string()) }
     }
 }
 
@@ -92,10 +79,7 @@ impl EngineError {
     }
 
     pub fn damaged(family: Family) -> impl FnOnce(DecodeError) -> EngineError {
-        move |source| EngineError::Damaged {
-            family: family.name(),
-            source,
-        }
+        move |source| EngineError::Damaged { family: family.name(), source }
     }
 }
 
@@ -115,13 +99,7 @@ pub trait Read {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
     /// Calls `visit` for the rows of `family` in `[start, end)`, in key order. An `end` of `None` means no upper bound.
-    fn scan(
-        &self,
-        family: Family,
-        start: &[u8],
-        end: Option<&[u8]>,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), EngineError>;
+    fn scan(&self, family: Family, start: &[u8], end: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError>;
 }
 
 /// An atomic batch of changes to all column families, which keeps the newest change of each key.
@@ -166,13 +144,7 @@ impl Read for Overlay<'_> {
         }
     }
 
-    fn scan(
-        &self,
-        family: Family,
-        start: &[u8],
-        end: Option<&[u8]>,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), EngineError> {
+    fn scan(&self, family: Family, start: &[u8], end: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {
         let mut from = start.to_vec();
         loop {
             match self.scan_until_seek(family, &from, end, visit)? {
@@ -197,11 +169,7 @@ impl Overlay<'_> {
             return Ok(None);
         }
         let upper = end.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut changes = self
-            .writes
-            .family(family)
-            .range::<[u8], _>((Bound::Included(start), upper))
-            .peekable();
+        let mut changes = self.writes.family(family).range::<[u8], _>((Bound::Included(start), upper)).peekable();
         let mut seek = None;
         let mut stopped = false;
         let mut emit = |key: &[u8], value: &[u8]| -> Result<bool, EngineError> {
@@ -215,9 +183,7 @@ impl Overlay<'_> {
             }
         };
         self.base.scan(family, start, end, &mut |key, value| {
-            while let Some((changed, change)) =
-                changes.next_if(|(changed, _)| changed.as_ref() < key)
-            {
+            while let Some((changed, change)) = changes.next_if(|(changed, _)| changed.as_ref() < key) {
                 if let Some(change) = change
                     && !emit(changed, change)?
                 {
@@ -279,13 +245,7 @@ impl Read for MemoryEngine {
         Ok(self.families[family as usize].get(key).cloned())
     }
 
-    fn scan(
-        &self,
-        family: Family,
-        start: &[u8],
-        end: Option<&[u8]>,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), EngineError> {
+    fn scan(&self, family: Family, start: &[u8], end: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {
         let mut from = start.to_vec();
         let upper = end.map_or(Bound::Unbounded, Bound::Excluded);
         'seek: while end.is_none_or(|end| from.as_slice() < end) {

@@ -13,17 +13,9 @@ use crate::HashKvResponse;
 
 /// Hashes every version of every key that is visible at some revision from the compaction floor up to `revision`. A `revision` of 0 means
 /// the newest.
-pub fn hash_kv(
-    view: &dyn Read,
-    horizon: RevisionBounds,
-    revision: i64,
-) -> Result<HashKvResponse, Failure> {
+pub fn hash_kv(view: &dyn Read, horizon: RevisionBounds, revision: i64) -> Result<HashKvResponse, Failure> {
     range::check_revision(horizon, revision)?;
-    let revision = if revision <= 0 {
-        horizon.revision
-    } else {
-        revision
-    };
+    let revision = if revision <= 0 { horizon.revision } else { revision };
     let mut hash = crc32c::crc32c(&horizon.compacted.to_le_bytes());
     history::changes(view, &mut |at, change| {
         if at.main > revision {
@@ -32,10 +24,7 @@ pub fn hash_kv(
         // Of the versions up to the floor only the newest is visible, and a deletion is not.
         let above_floor = at.main > horizon.compacted;
         if above_floor || !change.deleted {
-            let version = Version {
-                sub: at.sub,
-                deleted: change.deleted,
-            };
+            let version = Version { sub: at.sub, deleted: change.deleted };
             hash = crc32c::crc32c_append(hash, &keys::version_key(&change.key, at.main));
             hash = crc32c::crc32c_append(hash, &version.encode());
         }

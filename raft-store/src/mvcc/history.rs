@@ -59,8 +59,7 @@ pub fn scan(
     each_key(view, start, end, nearest, &mut |key, row, marks| {
         let mark = marks.first().map(|mark| mark.at);
         if let Some(row) = row {
-            let (now, _) =
-                Current::decode_head(row).map_err(EngineError::damaged(Family::Current))?;
+            let (now, _) = Current::decode_head(row).map_err(EngineError::damaged(Family::Current))?;
             if now.modified.main <= revision {
                 return visit(key, Past::Still(row));
             }
@@ -90,20 +89,14 @@ fn lived(view: &dyn Read, later: Revision, revision: i64) -> Result<bool, Engine
 
 /// Finds the version of a key that was current at `revision`. It starts at the key's change at `later`, and follows the links to previous
 /// changes. Returns the change that wrote that version, with its revision.
-pub fn before(
-    view: &dyn Read,
-    later: Revision,
-    revision: i64,
-) -> Result<(Revision, Change), EngineError> {
+pub fn before(view: &dyn Read, later: Revision, revision: i64) -> Result<(Revision, Change), EngineError> {
     let mut at = later;
     loop {
         let change = held(view, at)?;
         if at.main <= revision {
             return Ok((at, change));
         }
-        at = change
-            .previous
-            .ok_or_else(|| EngineError::Io(format!("no change leads up to revision {at}")))?;
+        at = change.previous.ok_or_else(|| EngineError::Io(format!("no change leads up to revision {at}")))?;
     }
 }
 
@@ -138,8 +131,7 @@ pub fn changes(
 }
 
 fn held(view: &dyn Read, at: Revision) -> Result<Change, EngineError> {
-    change(view, at)?
-        .ok_or_else(|| EngineError::Io(format!("revision {at} is missing from history")))
+    change(view, at)?.ok_or_else(|| EngineError::Io(format!("revision {at} is missing from history")))
 }
 
 /// A row of the column family `kv`. It records that a key was written or deleted at a revision, so that a read of an older revision can
@@ -224,20 +216,13 @@ fn marked_keys(
         }
         if wanted {
             let version = Version::decode(value).map_err(EngineError::damaged(Family::Kv))?;
-            let at = Revision {
-                main,
-                sub: version.sub,
-            };
+            let at = Revision { main, sub: version.sub };
             let deleted = version.deleted;
             wanted = keep(&mut marks, Mark { at, deleted });
             return Ok(Step::Next);
         }
         steps += 1;
-        Ok(if steps < STEPS_BEFORE_SEEK {
-            Step::Next
-        } else {
-            Step::Seek(keys::after_versions(escaped))
-        })
+        Ok(if steps < STEPS_BEFORE_SEEK { Step::Next } else { Step::Seek(keys::after_versions(escaped)) })
     })?;
     if !marks.is_empty() {
         found.push((keys::unescape(&key), marks));

@@ -60,10 +60,7 @@ pub fn split_version_key(raw: &[u8]) -> Option<(&[u8], i64)> {
     let split = raw.len().checked_sub(10)?;
     let (escaped, tail) = raw.split_at(split);
     let revision = tail.strip_prefix(&END)?;
-    Some((
-        escaped,
-        !u64::from_be_bytes(revision.try_into().ok()?) as i64,
-    ))
+    Some((escaped, !u64::from_be_bytes(revision.try_into().ok()?) as i64))
 }
 
 /// Undoes [`escape`].
@@ -132,10 +129,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        proptest::collection::vec(
-            prop_oneof![Just(0u8), Just(1), Just(2), Just(0xff), any::<u8>()],
-            0..6,
-        )
+        proptest::collection::vec(prop_oneof![Just(0u8), Just(1), Just(2), Just(0xff), any::<u8>()], 0..6)
     }
 
     proptest! {

@@ -38,21 +38,9 @@ impl Model {
 
     fn put(state: &mut State, revision: i64, request: &PutRequest) {
         let old = state.get(&request.key).cloned().unwrap_or_default();
-        let create_revision = if old.version == 0 {
-            revision
-        } else {
-            old.create_revision
-        };
-        let value = if request.ignore_value {
-            old.value
-        } else {
-            request.value.clone()
-        };
-        let lease = if request.ignore_lease {
-            old.lease
-        } else {
-            request.lease
-        };
+        let create_revision = if old.version == 0 { revision } else { old.create_revision };
+        let value = if request.ignore_value { old.value } else { request.value.clone() };
+        let lease = if request.ignore_lease { old.lease } else { request.lease };
         let kv = KeyValue {
             key: request.key.clone(),
             create_revision,
@@ -69,9 +57,7 @@ impl Model {
         let revision = self.revision() + 1;
         match command {
             Command::Put(request) => {
-                if (request.ignore_value || request.ignore_lease)
-                    && !next.contains_key(&request.key)
-                {
+                if (request.ignore_value || request.ignore_lease) && !next.contains_key(&request.key) {
                     return Err(Error::KeyNotFound);
                 }
                 if request.lease != 0 && !self.leases.contains_key(&request.lease) {
@@ -81,39 +67,24 @@ impl Model {
             }
             Command::DeleteRange(request) => next.retain(|key, _| !request.range.contains(key)),
             Command::Txn(request) => {
-                let Compare {
-                    range,
-                    target: CompareTarget::ModRevision(wanted),
-                    ..
-                } = &request.compare[0]
-                else {
+                let Compare { range, target: CompareTarget::ModRevision(wanted), .. } = &request.compare[0] else {
                     unreachable!("the strategy makes no other")
                 };
                 let held = next.get(&range.key).map_or(0, |kv| kv.mod_revision) == *wanted;
-                for op in if held {
-                    &request.success
-                } else {
-                    &request.failure
-                } {
+                for op in if held { &request.success } else { &request.failure } {
                     match op {
                         RequestOp::Put(put) => Self::put(&mut next, revision, put),
-                        RequestOp::DeleteRange(delete) => {
-                            next.retain(|key, _| !delete.range.contains(key))
-                        }
+                        RequestOp::DeleteRange(delete) => next.retain(|key, _| !delete.range.contains(key)),
                         RequestOp::Range(_) | RequestOp::Txn(_) => {}
                     }
                 }
             }
             Command::Compact { revision } => {
                 if *revision <= self.compacted {
-                    return Err(Error::Compacted {
-                        compact_revision: self.compacted,
-                    });
+                    return Err(Error::Compacted { compact_revision: self.compacted });
                 }
                 if *revision > self.revision() {
-                    return Err(Error::FutureRevision {
-                        revision: self.revision(),
-                    });
+                    return Err(Error::FutureRevision { revision: self.revision() });
                 }
                 self.compacted = *revision;
             }
@@ -123,10 +94,9 @@ impl Model {
                 }
                 self.leases.insert(*id, *ttl);
             }
-            Command::Alarm { .. }
-            | Command::AuthChange(_)
-            | Command::AuthToken(_)
-            | Command::Authorized { .. } => unreachable!("not generated"),
+            Command::Alarm { .. } | Command::AuthChange(_) | Command::AuthToken(_) | Command::Authorized { .. } => {
+                unreachable!("not generated")
+            }
             Command::LeaseRevoke { id } => {
                 self.leases.remove(id).ok_or(Error::LeaseNotFound)?;
                 next.retain(|_, kv| kv.lease != *id);
@@ -138,25 +108,14 @@ impl Model {
 }
 
 fn key() -> impl Strategy<Value = Bytes> {
-    prop_oneof![
-        Just("a"),
-        Just("a\0"),
-        Just("a\0b"),
-        Just("ab"),
-        Just("b"),
-        Just("b\u{1}")
-    ]
-    .prop_map(Bytes::from)
+    prop_oneof![Just("a"), Just("a\0"), Just("a\0b"), Just("ab"), Just("b"), Just("b\u{1}")].prop_map(Bytes::from)
 }
 
 fn key_range() -> impl Strategy<Value = KeyRange> {
     prop_oneof![
         key().prop_map(KeyRange::single),
         (key(), key()).prop_map(|(start, end)| KeyRange::span(start, end)),
-        key().prop_map(|key| KeyRange {
-            key,
-            end: RangeEnd::Unbounded
-        }),
+        key().prop_map(|key| KeyRange { key, end: RangeEnd::Unbounded }),
         Just(KeyRange::all()),
     ]
 }
@@ -164,11 +123,7 @@ fn key_range() -> impl Strategy<Value = KeyRange> {
 fn put() -> impl Strategy<Value = PutRequest> {
     (key(), 0..100u8, 0..3i64, 0..6u8).prop_map(|(key, value, lease, ignore)| PutRequest {
         key,
-        value: if ignore == 1 {
-            Bytes::new()
-        } else {
-            vec![value].into()
-        },
+        value: if ignore == 1 { Bytes::new() } else { vec![value].into() },
         lease: if ignore == 2 { 0 } else { lease },
         prev_kv: true,
         ignore_value: ignore == 1,
@@ -177,39 +132,20 @@ fn put() -> impl Strategy<Value = PutRequest> {
 }
 
 fn plain_put() -> impl Strategy<Value = RequestOp> {
-    (key(), 0..100u8).prop_map(|(key, value)| {
-        RequestOp::Put(PutRequest {
-            key,
-            value: vec![value].into(),
-            ..Default::default()
-        })
-    })
+    (key(), 0..100u8)
+        .prop_map(|(key, value)| RequestOp::Put(PutRequest { key, value: vec![value].into(), ..Default::default() }))
 }
 
 fn branch() -> impl Strategy<Value = Vec<RequestOp>> {
-    let delete = key_range().prop_map(|range| {
-        RequestOp::DeleteRange(DeleteRangeRequest {
-            range,
-            prev_kv: false,
-        })
-    });
+    let delete = key_range().prop_map(|range| RequestOp::DeleteRange(DeleteRangeRequest { range, prev_kv: false }));
     proptest::collection::vec(prop_oneof![plain_put(), delete], 0..3)
 }
 
 fn command() -> impl Strategy<Value = Command> {
     let txn = (key(), 0..30i64, branch(), branch()).prop_map(|(key, wanted, success, failure)| {
         let target = CompareTarget::ModRevision(wanted);
-        let compare = vec![Compare {
-            range: KeyRange::single(key),
-            op: CompareOp::Equal,
-            target,
-        }];
-        Command::Txn(TxnRequest {
-            compare,
-            success,
-            failure,
-            fence: None,
-        })
+        let compare = vec![Compare { range: KeyRange::single(key), op: CompareOp::Equal, target }];
+        Command::Txn(TxnRequest { compare, success, failure, fence: None })
     });
     prop_oneof![
         6 => put().prop_map(Command::Put),
@@ -235,33 +171,15 @@ impl Member {
     fn new() -> Self {
         let engine = MemoryEngine::default();
         let mvcc = Mvcc::load(&engine).unwrap();
-        Self {
-            engine,
-            mvcc,
-            writes: WriteSet::default(),
-        }
+        Self { engine, mvcc, writes: WriteSet::default() }
     }
 
     fn apply(&mut self, command: Command, effects: &mut Effects) -> Result<Outcome, Error> {
         self.apply_for(command, effects, Respond::Wanted)
     }
 
-    fn apply_for(
-        &mut self,
-        command: Command,
-        effects: &mut Effects,
-        response: Respond,
-    ) -> Result<Outcome, Error> {
-        self.mvcc
-            .apply(
-                &self.engine,
-                &mut self.writes,
-                effects,
-                1,
-                command,
-                response,
-            )
-            .unwrap()
+    fn apply_for(&mut self, command: Command, effects: &mut Effects, response: Respond) -> Result<Outcome, Error> {
+        self.mvcc.apply(&self.engine, &mut self.writes, effects, 1, command, response).unwrap()
     }
 
     fn commit(&mut self) {
@@ -273,24 +191,13 @@ impl Member {
     fn clean(&mut self) {
         let mut at = Cleaned::load(&self.engine).unwrap();
         while !at.has_reached(self.mvcc.horizon.compacted) {
-            at = compact::step(
-                &self.engine,
-                at,
-                self.mvcc.horizon.compacted,
-                2,
-                &mut self.writes,
-            )
-            .unwrap();
+            at = compact::step(&self.engine, at, self.mvcc.horizon.compacted, 2, &mut self.writes).unwrap();
             self.engine.commit(&mut self.writes);
         }
     }
 
     fn read(&self, range: KeyRange, revision: i64) -> Result<RangeResponse, Error> {
-        let request = RangeRequest {
-            range,
-            revision,
-            ..Default::default()
-        };
+        let request = RangeRequest { range, revision, ..Default::default() };
         range::range(&self.engine, self.mvcc.horizon, &request).map_err(Error::from)
     }
 }
@@ -300,23 +207,12 @@ fn check_parts(member: &Member, revision: i64, all: &Result<RangeResponse, Error
     let Ok(all) = all else {
         return;
     };
-    for range in [
-        KeyRange::single("a"),
-        KeyRange::single("b"),
-        KeyRange::span("a\0", "ab"),
-        KeyRange::span("a\0b", "b\u{1}"),
-    ] {
-        let expected: Vec<_> = all
-            .kvs
-            .iter()
-            .filter(|kv| range.contains(&kv.key))
-            .collect();
+    for range in
+        [KeyRange::single("a"), KeyRange::single("b"), KeyRange::span("a\0", "ab"), KeyRange::span("a\0b", "b\u{1}")]
+    {
+        let expected: Vec<_> = all.kvs.iter().filter(|kv| range.contains(&kv.key)).collect();
         let part = member.read(range.clone(), revision).unwrap();
-        assert_eq!(
-            part.kvs.iter().collect::<Vec<_>>(),
-            expected,
-            "{range:?} at {revision}"
-        );
+        assert_eq!(part.kvs.iter().collect::<Vec<_>>(), expected, "{range:?} at {revision}");
     }
 }
 
@@ -328,20 +224,12 @@ fn check_reads(member: &Member, model: &Model) {
         if revision > newest {
             assert_eq!(response, Err(Error::FutureRevision { revision: newest }));
         } else if revision > 0 && revision < model.compacted {
-            assert_eq!(
-                response,
-                Err(Error::Compacted {
-                    compact_revision: model.compacted
-                })
-            );
+            assert_eq!(response, Err(Error::Compacted { compact_revision: model.compacted }));
         } else {
             let at = if revision == 0 { newest } else { revision };
             let expected: Vec<_> = model.at(at).values().cloned().collect();
             let response = response.unwrap();
-            assert_eq!(
-                (response.revision, response.count),
-                (newest, expected.len() as i64)
-            );
+            assert_eq!((response.revision, response.count), (newest, expected.len() as i64));
             assert_eq!(response.kvs, expected, "at revision {revision}");
         }
     }
@@ -353,11 +241,7 @@ fn check_events(events: &[std::sync::Arc<Event>], model: &Model) {
     let mut at = 1;
     for revision in events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision) {
         for event in revision {
-            assert_eq!(
-                event.prev_kv.as_ref(),
-                state.get(&event.kv.key),
-                "what the event replaced"
-            );
+            assert_eq!(event.prev_kv.as_ref(), state.get(&event.kv.key), "what the event replaced");
             match event.kind {
                 EventKind::Put => drop(state.insert(event.kv.key.clone(), event.kv.clone())),
                 EventKind::Delete => drop(state.remove(&event.kv.key)),

@@ -14,16 +14,10 @@ use super::read_budget::ReadBudget;
 use super::record::{Change, Current};
 use super::rows::{self, Rows};
 use super::{Failure, RevisionBounds};
-use crate::{
-    Error, KeyRange, KeyValue, RangeEnd, RangeRequest, RangeResponse, SortOrder, SortTarget, limits,
-};
+use crate::{Error, KeyRange, KeyValue, RangeEnd, RangeRequest, RangeResponse, SortOrder, SortTarget, limits};
 
 /// Executes a range request on `view`. `horizon` gives the newest and the compacted revision of `view`.
-pub fn range(
-    view: &dyn Read,
-    horizon: RevisionBounds,
-    request: &RangeRequest,
-) -> Result<RangeResponse, Failure> {
+pub fn range(view: &dyn Read, horizon: RevisionBounds, request: &RangeRequest) -> Result<RangeResponse, Failure> {
     range_within(view, horizon, request, &mut ReadBudget::default())
 }
 
@@ -94,11 +88,7 @@ fn scan(
         scan_current(view, &request.range, &mut found)?;
     }
     *left = found.left;
-    if left.is_exceeded() {
-        Err(Error::AnswerTooLarge.into())
-    } else {
-        Ok(found)
-    }
+    if left.is_exceeded() { Err(Error::AnswerTooLarge.into()) } else { Ok(found) }
 }
 
 /// Executes a range request like [`range`], but from the row cache. Returns `None` if not all rows of the range are cached, if the range
@@ -173,11 +163,7 @@ pub fn read_few(
 
 impl PrefetchedRows {
     /// Builds the response to the range request `request` from these rows, which were prefetched for it.
-    pub fn respond(
-        &self,
-        horizon: RevisionBounds,
-        request: &RangeRequest,
-    ) -> Result<RangeResponse, EngineError> {
+    pub fn respond(&self, horizon: RevisionBounds, request: &RangeRequest) -> Result<RangeResponse, EngineError> {
         let mut found = Collector::new(request);
         match self {
             PrefetchedRows::One(row) => {
@@ -200,10 +186,7 @@ impl PrefetchedRows {
         let (start, end) = bounds(&request.range);
         let size = match self {
             PrefetchedRows::One(row) => rows::size(&start, row.as_ref().map_or(0, Bytes::len)),
-            PrefetchedRows::Many(few) => few
-                .iter()
-                .map(|(key, row)| rows::size(key, row.len()))
-                .sum(),
+            PrefetchedRows::Many(few) => few.iter().map(|(key, row)| rows::size(key, row.len())).sum(),
         };
         if !rows.wants(&start, end.as_deref(), size) {
             return;
@@ -222,14 +205,10 @@ fn is_historical(horizon: RevisionBounds, request: &RangeRequest) -> bool {
 /// Checks that `revision` can be read. Fails if it is newer than the store's current revision, or if it has been compacted.
 pub fn check_revision(horizon: RevisionBounds, revision: i64) -> Result<(), Error> {
     if revision > horizon.revision {
-        return Err(Error::FutureRevision {
-            revision: horizon.revision,
-        });
+        return Err(Error::FutureRevision { revision: horizon.revision });
     }
     if revision > 0 && revision < horizon.compacted {
-        return Err(Error::Compacted {
-            compact_revision: horizon.compacted,
-        });
+        return Err(Error::Compacted { compact_revision: horizon.compacted });
     }
     Ok(())
 }
@@ -237,17 +216,13 @@ pub fn check_revision(horizon: RevisionBounds, revision: i64) -> Result<(), Erro
 /// Reads the current state of one key. Returns `None` if the key does not exist.
 pub fn current(view: &dyn Read, key: &[u8]) -> Result<Option<Current>, EngineError> {
     let raw = view.get(Family::Current, key)?;
-    raw.map(Current::decode)
-        .transpose()
-        .map_err(EngineError::damaged(Family::Current))
+    raw.map(Current::decode).transpose().map_err(EngineError::damaged(Family::Current))
 }
 
 /// The change made at `revision`, if history still holds it.
 pub fn change(view: &dyn Read, revision: Revision) -> Result<Option<Change>, EngineError> {
     let raw = view.get(Family::Rev, &keys::revision_key(revision))?;
-    raw.map(Change::decode)
-        .transpose()
-        .map_err(EngineError::damaged(Family::Rev))
+    raw.map(Change::decode).transpose().map_err(EngineError::damaged(Family::Rev))
 }
 
 /// Returns the inclusive start key and the exclusive end key of `range`, both unescaped. The end is `None` if the range has no upper bound.
@@ -283,9 +258,8 @@ struct Collector {
 
 impl Collector {
     fn new(request: &RangeRequest) -> Self {
-        let needs_all = request.sort_target != SortTarget::Key
-            || request.sort_order == SortOrder::Descend
-            || has_filters(request);
+        let needs_all =
+            request.sort_target != SortTarget::Key || request.sort_order == SortOrder::Descend || has_filters(request);
         let keep = match request.limit {
             _ if request.count_only => 0,
             limit if limit > 0 && !needs_all => limit as usize + 1,
@@ -314,8 +288,7 @@ impl Collector {
     /// Adds a row to the result of the range. The result shares the buffers of `key` and `row` instead of copying them.
     fn take(&mut self, key: &Bytes, row: &Bytes) -> Result<(), EngineError> {
         if self.count() {
-            let (mut head, at) =
-                Current::decode_head(row).map_err(EngineError::damaged(Family::Current))?;
+            let (mut head, at) = Current::decode_head(row).map_err(EngineError::damaged(Family::Current))?;
             if self.values {
                 head.value = row.slice(at..);
             }
@@ -327,8 +300,7 @@ impl Collector {
     /// Copies a key and its value, from `row` of the column family `current`, into the response to a range request. If the response is only
     /// being measured, their size is charged to the read budget and nothing is copied.
     fn copy_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), EngineError> {
-        let (mut head, at) =
-            Current::decode_head(row).map_err(EngineError::damaged(Family::Current))?;
+        let (mut head, at) = Current::decode_head(row).map_err(EngineError::damaged(Family::Current))?;
         let value = if self.values { &row[at..] } else { &[] };
         if !self.copies {
             self.left.keep(key.len() + value.len());
@@ -343,8 +315,7 @@ impl Collector {
 
     fn keep(&mut self, kv: KeyValue) {
         self.left.keep(kv.key.len() + kv.value.len());
-        self.kvs
-            .push(if self.copies { kv } else { KeyValue::default() });
+        self.kvs.push(if self.copies { kv } else { KeyValue::default() });
     }
 
     fn copy(&mut self, bytes: &[u8]) -> Bytes {
@@ -368,37 +339,20 @@ impl Collector {
         if request.keys_only {
             self.kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
         }
-        RangeResponse {
-            revision,
-            kvs: self.kvs,
-            more,
-            count: self.count,
-        }
+        RangeResponse { revision, kvs: self.kvs, more, count: self.count }
     }
 }
 
 fn has_filters(request: &RangeRequest) -> bool {
-    let bounds = [
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    ];
+    let bounds =
+        [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];
     bounds.iter().any(|bound| *bound > 0)
 }
 
 fn passes_filters(kv: &KeyValue, request: &RangeRequest) -> bool {
-    let within =
-        |value: i64, min: i64, max: i64| (min <= 0 || value >= min) && (max <= 0 || value <= max);
-    within(
-        kv.mod_revision,
-        request.min_mod_revision,
-        request.max_mod_revision,
-    ) && within(
-        kv.create_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    )
+    let within = |value: i64, min: i64, max: i64| (min <= 0 || value >= min) && (max <= 0 || value <= max);
+    within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
+        && within(kv.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
 fn sort(kvs: &mut [KeyValue], request: &RangeRequest) {
@@ -418,11 +372,7 @@ fn sort(kvs: &mut [KeyValue], request: &RangeRequest) {
     }
 }
 
-fn scan_current(
-    view: &dyn Read,
-    range: &KeyRange,
-    found: &mut Collector,
-) -> Result<(), EngineError> {
+fn scan_current(view: &dyn Read, range: &KeyRange, found: &mut Collector) -> Result<(), EngineError> {
     if range.end == RangeEnd::Single {
         if let Some(current) = current(view, &range.key)?
             && found.count()
@@ -437,20 +387,11 @@ fn scan_current(
         if found.count() {
             found.copy_row(key, raw)?;
         }
-        Ok(if found.left.is_exceeded() {
-            Step::Stop
-        } else {
-            Step::Next
-        })
+        Ok(if found.left.is_exceeded() { Step::Stop } else { Step::Next })
     })
 }
 
-fn scan_history(
-    view: &dyn Read,
-    range: &KeyRange,
-    revision: i64,
-    found: &mut Collector,
-) -> Result<(), EngineError> {
+fn scan_history(view: &dyn Read, range: &KeyRange, revision: i64, found: &mut Collector) -> Result<(), EngineError> {
     let (start, end) = bounds(range);
     history::scan(view, &start, end.as_deref(), revision, &mut |key, past| {
         found.left.meet(key.len());

@@ -21,11 +21,7 @@ const OVERHEAD: usize = size_of::<KeyValue>();
 
 impl Default for ReadBudget {
     fn default() -> Self {
-        Self {
-            keeps: usize::MAX,
-            meets: usize::MAX,
-            exceeded: false,
-        }
+        Self { keeps: usize::MAX, meets: usize::MAX, exceeded: false }
     }
 }
 
@@ -33,28 +29,18 @@ impl ReadBudget {
     /// Returns the read budget for one chunk of a range response that is sent in several chunks. The chunk may hold `bytes` bytes, and any
     /// number of bytes may be scanned for it.
     pub fn of_piece(bytes: usize) -> Self {
-        Self {
-            keeps: bytes,
-            ..Self::default()
-        }
+        Self { keeps: bytes, ..Self::default() }
     }
 
     /// Returns the budget for a read-only transaction.
     pub fn of_reads() -> Self {
-        Self {
-            keeps: limits::MAX_TXN_RESPONSE_BYTES,
-            ..Self::default()
-        }
+        Self { keeps: limits::MAX_TXN_RESPONSE_BYTES, ..Self::default() }
     }
 
     /// Returns the read budget for a transaction that also writes. Unlike the budget of a read-only transaction, it also limits the bytes
     /// that are scanned, because all other writes wait while this transaction reads.
     pub fn of_write() -> Self {
-        Self {
-            keeps: limits::MAX_TXN_RESPONSE_BYTES,
-            meets: limits::MAX_TXN_READ_BYTES,
-            exceeded: false,
-        }
+        Self { keeps: limits::MAX_TXN_RESPONSE_BYTES, meets: limits::MAX_TXN_READ_BYTES, exceeded: false }
     }
 
     /// Charges `bytes` that were scanned to the budget.

@@ -51,8 +51,7 @@ impl Current {
             create_revision: read_u64(&mut rest)? as i64,
             modified: Revision {
                 main: read_u64(&mut rest)? as i64,
-                sub: u32::try_from(read_u64(&mut rest)?)
-                    .map_err(|_| DecodeError("sub-revision too large"))?,
+                sub: u32::try_from(read_u64(&mut rest)?).map_err(|_| DecodeError("sub-revision too large"))?,
             },
             version: read_u64(&mut rest)? as i64,
             lease: read_u64(&mut rest)? as i64,
@@ -91,17 +90,11 @@ impl Version {
     pub fn decode(raw: &[u8]) -> Result<Self, DecodeError> {
         // Nearly always one byte of sub-revision: spare the buffer.
         if let [FORMAT, deleted @ (0 | 1), small @ 0..0x80] = *raw {
-            return Ok(Self {
-                sub: u32::from(small),
-                deleted: deleted == 1,
-            });
+            return Ok(Self { sub: u32::from(small), deleted: deleted == 1 });
         }
         let mut reader = Reader::new(Bytes::copy_from_slice(raw));
         expect_format(&mut reader)?;
-        Ok(Self {
-            deleted: reader.bool()?,
-            sub: sub(&mut reader)?,
-        })
+        Ok(Self { deleted: reader.bool()?, sub: sub(&mut reader)? })
     }
 }
 
@@ -141,10 +134,7 @@ impl Change {
         let deleted = reader.bool()?;
         let key = reader.bytes()?;
         let (create_revision, version, lease) = (reader.i64()?, reader.i64()?, reader.i64()?);
-        let previous = Revision {
-            main: reader.i64()?,
-            sub: sub(&mut reader)?,
-        };
+        let previous = Revision { main: reader.i64()?, sub: sub(&mut reader)? };
         Ok(Self {
             deleted,
             key,
@@ -160,11 +150,7 @@ impl Change {
     /// `mod_revision` are set.
     pub fn into_key_value(self, main: i64) -> KeyValue {
         if self.deleted {
-            return KeyValue {
-                key: self.key,
-                mod_revision: main,
-                ..KeyValue::default()
-            };
+            return KeyValue { key: self.key, mod_revision: main, ..KeyValue::default() };
         }
         KeyValue {
             key: self.key,

@@ -28,9 +28,7 @@ pub fn encode(row: &[u8], writes: &WriteSet) -> Option<Vec<u8>> {
     let change = writes.family(Family::Rev).get(&target[..])?.as_ref()?;
     let len = u32::try_from(value.len()).ok()?.to_le_bytes();
     let checksum = crc32c::crc32c(row).to_le_bytes();
-    change
-        .ends_with(value)
-        .then(|| [&[FORMAT][..], &target, &len, &checksum, head].concat())
+    change.ends_with(value).then(|| [&[FORMAT][..], &target, &len, &checksum, head].concat())
 }
 
 pub struct Reference<'a> {
@@ -48,12 +46,7 @@ impl<'a> Reference<'a> {
         let (target, rest) = stored.strip_prefix(&[FORMAT])?.split_first_chunk()?;
         let (len, rest) = rest.split_first_chunk()?;
         let (checksum, head) = rest.split_first_chunk()?;
-        Some(Self {
-            target,
-            len: u32::from_le_bytes(*len),
-            checksum: u32::from_le_bytes(*checksum),
-            head,
-        })
+        Some(Self { target, len: u32::from_le_bytes(*len), checksum: u32::from_le_bytes(*checksum), head })
     }
 
     /// Returns the full row that this reference stands for. `change` is the row that the column family `rev` holds under the key

@@ -52,22 +52,13 @@ pub struct Rows {
 
 impl Default for Rows {
     fn default() -> Self {
-        Self {
-            slots: BTreeMap::new(),
-            bytes: 0,
-            hand: Bytes::new(),
-            asked: vec![0; limits::ASKED_RANGES],
-        }
+        Self { slots: BTreeMap::new(), bytes: 0, hand: Bytes::new(), asked: vec![0; limits::ASKED_RANGES] }
     }
 }
 
 impl Row {
     fn of(row: Bytes) -> Self {
-        if row.len() <= limits::KNOWN_ROW_BYTES {
-            Row::Is(row)
-        } else {
-            Row::Unknown
-        }
+        if row.len() <= limits::KNOWN_ROW_BYTES { Row::Is(row) } else { Row::Unknown }
     }
 
     fn len(&self) -> usize {
@@ -162,11 +153,7 @@ impl Rows {
 
     fn insert(&mut self, key: Bytes, row: Row, joined: bool) {
         self.bytes += size(&key, row.len());
-        let slot = Slot {
-            row,
-            joined,
-            used: false,
-        };
+        let slot = Slot { row, joined, used: false };
         self.slots.insert(key, slot);
         self.evict();
     }
@@ -270,11 +257,7 @@ struct LastRead {
 
 impl<'a> WithRows<'a> {
     pub fn new(base: &'a dyn Read, rows: &'a Arc<Mutex<Rows>>) -> Self {
-        Self {
-            base,
-            rows,
-            last: RefCell::default(),
-        }
+        Self { base, rows, last: RefCell::default() }
     }
 }
 
@@ -289,20 +272,11 @@ impl Read for WithRows<'_> {
             _ => None,
         };
         let row = known.map_or_else(|| self.base.get(family, key), Ok)?;
-        *last = Some(LastRead {
-            key: key.to_vec(),
-            row: row.clone(),
-        });
+        *last = Some(LastRead { key: key.to_vec(), row: row.clone() });
         Ok(row)
     }
 
-    fn scan(
-        &self,
-        family: Family,
-        start: &[u8],
-        end: Option<&[u8]>,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), EngineError> {
+    fn scan(&self, family: Family, start: &[u8], end: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), EngineError> {
         self.base.scan(family, start, end, visit)
     }
 }
@@ -333,9 +307,7 @@ mod tests {
         let mut writes = WriteSet::default();
         let mut known = 0;
         for round in 0..3_000_u32 {
-            let key = |random: &mut StdRng| {
-                Bytes::copy_from_slice(&random.random_range(0..keys).to_be_bytes())
-            };
+            let key = |random: &mut StdRng| Bytes::copy_from_slice(&random.random_range(0..keys).to_be_bytes());
             let start = key(&mut random);
             let end = random.random_bool(0.9).then(|| key(&mut random));
             match random.random_range(0..4) {
@@ -370,19 +342,13 @@ mod tests {
                     });
                     if all == Ok(true) {
                         known += 1;
-                        assert!(
-                            met == expect,
-                            "seed {seed} round {round}: {start:?} to {end:?}"
-                        );
+                        assert!(met == expect, "seed {seed} round {round}: {start:?} to {end:?}");
                     } else if random.random_bool(0.5) {
                         rows.fill(&start, end.as_deref(), &expect);
                     }
                 }
             }
-            let sizes = rows
-                .slots
-                .iter()
-                .map(|(key, slot)| size(key, slot.row.len()));
+            let sizes = rows.slots.iter().map(|(key, slot)| size(key, slot.row.len()));
             assert_eq!(rows.bytes, sizes.sum::<usize>(), "seed {seed}");
             assert!(rows.bytes <= limits::KNOWN_ROWS_BYTES, "seed {seed}");
         }
@@ -393,10 +359,7 @@ mod tests {
     fn row_cache_always_returns_the_same_rows_as_the_storage_engine() {
         for seed in 0..20 {
             let known = agrees(seed, 12, 1);
-            assert!(
-                known > 1_000,
-                "seed {seed}: only {known} reads were answered"
-            );
+            assert!(known > 1_000, "seed {seed}: only {known} reads were answered");
         }
     }
 

@@ -31,17 +31,8 @@ pub struct Write<'a, 'e> {
 }
 
 impl<'a, 'e> Write<'a, 'e> {
-    pub fn new(
-        view: &'a mut Overlay<'e>,
-        before: RevisionBounds,
-        events: &'a mut Vec<Arc<Event>>,
-    ) -> Self {
-        Self {
-            view,
-            before,
-            events,
-            changes: 0,
-        }
+    pub fn new(view: &'a mut Overlay<'e>, before: RevisionBounds, events: &'a mut Vec<Arc<Event>>) -> Self {
+        Self { view, before, events, changes: 0 }
     }
 
     /// Returns the store's revision including the changes that this write has made so far.
@@ -50,17 +41,11 @@ impl<'a, 'e> Write<'a, 'e> {
     }
 
     fn horizon(&self) -> RevisionBounds {
-        RevisionBounds {
-            revision: self.revision(),
-            ..self.before
-        }
+        RevisionBounds { revision: self.revision(), ..self.before }
     }
 
     fn next_revision(&mut self) -> Revision {
-        let revision = Revision {
-            main: self.before.revision + 1,
-            sub: self.changes,
-        };
+        let revision = Revision { main: self.before.revision + 1, sub: self.changes };
         self.changes += 1;
         revision
     }
@@ -71,17 +56,10 @@ impl<'a, 'e> Write<'a, 'e> {
     }
 
     fn check_put(&self, request: &PutRequest) -> Result<(), Failure> {
-        if (request.ignore_value || request.ignore_lease)
-            && range::current(self.view, &request.key)?.is_none()
-        {
+        if (request.ignore_value || request.ignore_lease) && range::current(self.view, &request.key)?.is_none() {
             return Err(Error::KeyNotFound.into());
         }
-        if request.lease != 0
-            && self
-                .view
-                .get(Family::Leases, &keys::lease_key(request.lease))?
-                .is_none()
-        {
+        if request.lease != 0 && self.view.get(Family::Leases, &keys::lease_key(request.lease))?.is_none() {
             return Err(Error::LeaseNotFound.into());
         }
         Ok(())
@@ -104,20 +82,12 @@ impl<'a, 'e> Write<'a, 'e> {
                 _ => request.value,
             },
         };
-        move_lease(
-            self.view.writes,
-            &request.key,
-            kept.map_or(0, |kept| kept.lease),
-            next.lease,
-        );
+        move_lease(self.view.writes, &request.key, kept.map_or(0, |kept| kept.lease), next.lease);
         self.record(&request.key, kept, Some(&next));
         let prev_kv = previous.map(|previous| previous.into_key_value(request.key.clone()));
         let kv = next.into_key_value(request.key);
         self.emit(EventKind::Put, kv, prev_kv.clone());
-        Ok(PutResponse {
-            revision: modified.main,
-            prev_kv: prev_kv.filter(|_| request.prev_kv),
-        })
+        Ok(PutResponse { revision: modified.main, prev_kv: prev_kv.filter(|_| request.prev_kv) })
     }
 
     /// Writes the database rows for one change of `key` from `previous` to `next`. If `next` is `None`, the change is a deletion.
@@ -130,23 +100,12 @@ impl<'a, 'e> Write<'a, 'e> {
     }
 
     fn emit(&mut self, kind: EventKind, kv: KeyValue, prev_kv: Option<KeyValue>) {
-        self.events.push(Arc::new(Event {
-            kind,
-            kv,
-            prev_kv,
-            encoded: OnceLock::new(),
-        }));
+        self.events.push(Arc::new(Event { kind, kv, prev_kv, encoded: OnceLock::new() }));
     }
 
-    pub fn delete_range(
-        &mut self,
-        request: &DeleteRangeRequest,
-    ) -> Result<DeleteRangeResponse, Failure> {
+    pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Failure> {
         let doomed = self.keys_in(&request.range)?;
-        let mut response = DeleteRangeResponse {
-            deleted: doomed.len() as i64,
-            ..Default::default()
-        };
+        let mut response = DeleteRangeResponse { deleted: doomed.len() as i64, ..Default::default() };
         for (key, current) in doomed {
             self.delete(key.clone(), &current);
             if request.prev_kv {
@@ -161,45 +120,29 @@ impl<'a, 'e> Write<'a, 'e> {
     pub fn delete(&mut self, key: Bytes, current: &Current) {
         move_lease(self.view.writes, &key, current.lease, 0);
         self.record(&key, Some(current), None);
-        let tombstone = KeyValue {
-            key: key.clone(),
-            mod_revision: self.before.revision + 1,
-            ..KeyValue::default()
-        };
-        self.emit(
-            EventKind::Delete,
-            tombstone,
-            Some(current.clone().into_key_value(key)),
-        );
+        let tombstone = KeyValue { key: key.clone(), mod_revision: self.before.revision + 1, ..KeyValue::default() };
+        self.emit(EventKind::Delete, tombstone, Some(current.clone().into_key_value(key)));
     }
 
     fn keys_in(&self, range: &KeyRange) -> Result<Vec<(Bytes, Current)>, EngineError> {
         if range.end == RangeEnd::Single {
             let current = range::current(self.view, &range.key)?;
-            return Ok(current
-                .into_iter()
-                .map(|current| (range.key.clone(), current))
-                .collect());
+            return Ok(current.into_iter().map(|current| (range.key.clone(), current)).collect());
         }
         let mut found = Vec::new();
         let (start, end) = range::bounds(range);
-        self.view
-            .scan(Family::Current, &start, end.as_deref(), &mut |key, raw| {
-                let current = Current::decode(Bytes::copy_from_slice(raw))
-                    .map_err(EngineError::damaged(Family::Current))?;
-                found.push((Bytes::copy_from_slice(key), current));
-                Ok(Step::Next)
-            })?;
+        self.view.scan(Family::Current, &start, end.as_deref(), &mut |key, raw| {
+            let current =
+                Current::decode(Bytes::copy_from_slice(raw)).map_err(EngineError::damaged(Family::Current))?;
+            found.push((Bytes::copy_from_slice(key), current));
+            Ok(Step::Next)
+        })?;
         Ok(found)
     }
 
     /// Executes a transaction. Its range reads are charged to the read budget `left`, and are skipped if that is `None` or used up. Its
     /// writes are made in either case.
-    pub fn txn(
-        &mut self,
-        request: TxnRequest,
-        left: &mut Option<ReadBudget>,
-    ) -> Result<TxnResponse, Failure> {
+    pub fn txn(&mut self, request: TxnRequest, left: &mut Option<ReadBudget>) -> Result<TxnResponse, Failure> {
         // Every member must take the same path, however much there is to read for it.
         let path = Path::take(self.view, &request, &mut ReadBudget::default())?;
         self.check_branch(path.branch(&request), &path)?;
@@ -228,40 +171,26 @@ impl<'a, 'e> Write<'a, 'e> {
         path: &Path,
         left: &mut Option<ReadBudget>,
     ) -> Result<TxnResponse, Failure> {
-        let ops = if path.succeeded {
-            request.success
-        } else {
-            request.failure
-        };
+        let ops = if path.succeeded { request.success } else { request.failure };
         let mut nested = path.nested.iter();
         let mut responses = Vec::with_capacity(ops.len());
         for op in ops {
             responses.push(match op {
                 RequestOp::Range(request) => ResponseOp::Range(self.read(&request, left)?),
                 RequestOp::Put(request) => ResponseOp::Put(self.run_put(request)?),
-                RequestOp::DeleteRange(request) => {
-                    ResponseOp::DeleteRange(self.delete_range(&request)?)
-                }
+                RequestOp::DeleteRange(request) => ResponseOp::DeleteRange(self.delete_range(&request)?),
                 RequestOp::Txn(request) => {
                     let path = nested.next().expect("a path for every nested transaction");
                     ResponseOp::Txn(self.run_txn(request, path, left)?)
                 }
             });
         }
-        Ok(TxnResponse {
-            revision: self.revision(),
-            succeeded: path.succeeded,
-            responses,
-        })
+        Ok(TxnResponse { revision: self.revision(), succeeded: path.succeeded, responses })
     }
 
     /// Executes a range operation of a transaction, and charges it to the read budget `left`. Reads nothing if no caller waits for the
     /// response (`left` is `None`), or if the budget is exceeded.
-    fn read(
-        &self,
-        request: &RangeRequest,
-        left: &mut Option<ReadBudget>,
-    ) -> Result<RangeResponse, Failure> {
+    fn read(&self, request: &RangeRequest, left: &mut Option<ReadBudget>) -> Result<RangeResponse, Failure> {
         let Some(left) = left.as_mut().filter(|left| !left.is_exceeded()) else {
             return Ok(RangeResponse::default());
         };
@@ -295,21 +224,10 @@ pub fn write_change(
         None => writes.delete(Family::Current, key.clone()),
     }
     if change.deleted || history::is_marked(change.version) {
-        let version = Version {
-            sub: modified.sub,
-            deleted: change.deleted,
-        };
-        writes.put(
-            Family::Kv,
-            keys::version_key(key, modified.main),
-            version.encode(),
-        );
+        let version = Version { sub: modified.sub, deleted: change.deleted };
+        writes.put(Family::Kv, keys::version_key(key, modified.main), version.encode());
     }
-    writes.put(
-        Family::Rev,
-        keys::revision_key(modified).to_vec(),
-        change.encode(),
-    );
+    writes.put(Family::Rev, keys::revision_key(modified).to_vec(), change.encode());
 }
 
 pub fn move_lease(writes: &mut WriteSet, key: &[u8], from: i64, to: i64) {
@@ -334,10 +252,7 @@ struct Path {
 impl Path {
     /// Evaluates a transaction's comparisons to choose its branches. Fails if they read more than the budget `left` allows.
     fn take(view: &dyn Read, request: &TxnRequest, left: &mut ReadBudget) -> Result<Self, Failure> {
-        let mut path = Path {
-            succeeded: true,
-            nested: Vec::new(),
-        };
+        let mut path = Path { succeeded: true, nested: Vec::new() };
         for compare in &request.compare {
             path.succeeded = path.succeeded && holds(view, compare, left)?;
         }
@@ -354,11 +269,7 @@ impl Path {
 
     /// Returns the operations of the branch that is taken.
     fn branch<'a>(&self, request: &'a TxnRequest) -> &'a [RequestOp] {
-        if self.succeeded {
-            &request.success
-        } else {
-            &request.failure
-        }
+        if self.succeeded { &request.success } else { &request.failure }
     }
 }
 
@@ -373,14 +284,9 @@ fn holds(view: &dyn Read, compare: &Compare, left: &mut ReadBudget) -> Result<bo
     view.scan(Family::Current, &start, end.as_deref(), &mut |key, raw| {
         any = true;
         left.meet(key.len() + raw.len());
-        let current = Current::decode(Bytes::copy_from_slice(raw))
-            .map_err(EngineError::damaged(Family::Current))?;
+        let current = Current::decode(Bytes::copy_from_slice(raw)).map_err(EngineError::damaged(Family::Current))?;
         all = holds_for(compare, Some(&current));
-        Ok(if all && !left.is_exceeded() {
-            Step::Next
-        } else {
-            Step::Stop
-        })
+        Ok(if all && !left.is_exceeded() { Step::Next } else { Step::Stop })
     })?;
     // As etcd: an empty range counts like one missing key.
     Ok(if any { all } else { holds_for(compare, None) })
@@ -389,21 +295,15 @@ fn holds(view: &dyn Read, compare: &Compare, left: &mut ReadBudget) -> Result<bo
 fn holds_for(compare: &Compare, current: Option<&Current>) -> bool {
     let ordering = match &compare.target {
         CompareTarget::Version(wanted) => current.map_or(0, |current| current.version).cmp(wanted),
-        CompareTarget::CreateRevision(wanted) => current
-            .map_or(0, |current| current.create_revision)
-            .cmp(wanted),
-        CompareTarget::ModRevision(wanted) => current
-            .map_or(0, |current| current.modified.main)
-            .cmp(wanted),
+        CompareTarget::CreateRevision(wanted) => current.map_or(0, |current| current.create_revision).cmp(wanted),
+        CompareTarget::ModRevision(wanted) => current.map_or(0, |current| current.modified.main).cmp(wanted),
         CompareTarget::Lease(wanted) => current.map_or(0, |current| current.lease).cmp(wanted),
         CompareTarget::Value(wanted) => match current {
             Some(current) => current.value.cmp(wanted),
             None => return false,
         },
     };
-    if planted(Bug::SkipFence)
-        && matches!(compare.target, CompareTarget::CreateRevision(wanted) if wanted > 0)
-    {
+    if planted(Bug::SkipFence) && matches!(compare.target, CompareTarget::CreateRevision(wanted) if wanted > 0) {
         // A client's fence is a comparison with the revision at which it became leader.
         return true;
     }

@@ -6,10 +6,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::{
-    Compare, DeleteRangeRequest, Error, KeyRange, PutRequest, RangeEnd, RangeRequest, RequestOp,
-    TxnRequest,
-};
+use crate::{Compare, DeleteRangeRequest, Error, KeyRange, PutRequest, RangeEnd, RangeRequest, RequestOp, TxnRequest};
 
 pub fn range(request: &RangeRequest) -> Result<(), Error> {
     key(&request.range.key)
@@ -31,11 +28,7 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Error> {
 }
 
 fn key(key: &Bytes) -> Result<(), Error> {
-    if key.is_empty() {
-        Err(Error::EmptyKey)
-    } else {
-        Ok(())
-    }
+    if key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
 }
 
 /// Validates a transaction. As in etcd, each level of nesting reduces the number of operations that the next level may hold, and no key may
@@ -48,11 +41,7 @@ pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
 }
 
 fn check_ops(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
-    let largest = request
-        .compare
-        .len()
-        .max(request.success.len())
-        .max(request.failure.len());
+    let largest = request.compare.len().max(request.success.len()).max(request.failure.len());
     if largest > max_ops {
         return Err(Error::TooManyOps);
     }
@@ -113,16 +102,9 @@ impl Writes {
     }
 
     fn check_against(&self, other: &Writes) -> Result<(), Error> {
-        let clash = other
-            .puts
-            .iter()
-            .any(|key| self.puts.contains(key) || self.deletes(key))
+        let clash = other.puts.iter().any(|key| self.puts.contains(key) || self.deletes(key))
             || self.puts.iter().any(|key| other.deletes(key));
-        if clash {
-            Err(Error::DuplicateKey)
-        } else {
-            Ok(())
-        }
+        if clash { Err(Error::DuplicateKey) } else { Ok(()) }
     }
 }
 
@@ -138,33 +120,20 @@ mod tests {
     use super::*;
 
     fn put_op(key: &'static str) -> RequestOp {
-        RequestOp::Put(PutRequest {
-            key: key.into(),
-            ..Default::default()
-        })
+        RequestOp::Put(PutRequest { key: key.into(), ..Default::default() })
     }
 
     fn delete_op(key: &'static str, end: &'static str) -> RequestOp {
         let range = KeyRange::from_etcd(key.into(), end.into());
-        RequestOp::DeleteRange(DeleteRangeRequest {
-            range,
-            prev_kv: false,
-        })
+        RequestOp::DeleteRange(DeleteRangeRequest { range, prev_kv: false })
     }
 
     fn txn_op(success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
-        RequestOp::Txn(TxnRequest {
-            success,
-            failure,
-            ..Default::default()
-        })
+        RequestOp::Txn(TxnRequest { success, failure, ..Default::default() })
     }
 
     fn check(success: Vec<RequestOp>, expected: Result<(), Error>) {
-        let request = TxnRequest {
-            success,
-            ..Default::default()
-        };
+        let request = TxnRequest { success, ..Default::default() };
         assert_eq!(txn(&request, 128), expected, "{request:?}");
     }
 
@@ -177,34 +146,16 @@ mod tests {
         check(vec![put_op("c"), delete_op("a", "c")], Ok(()));
         check(vec![delete_op("a", "c"), delete_op("b", "d")], Ok(()));
         check(vec![txn_op(vec![put_op("a")], vec![put_op("a")])], Ok(()));
-        check(
-            vec![put_op("a"), txn_op(vec![], vec![put_op("a")])],
-            duplicate.clone(),
-        );
-        check(
-            vec![
-                txn_op(vec![put_op("a")], vec![]),
-                txn_op(vec![put_op("a")], vec![]),
-            ],
-            duplicate.clone(),
-        );
-        check(
-            vec![txn_op(vec![put_op("a")], vec![]), delete_op("a", "")],
-            duplicate.clone(),
-        );
-        check(
-            vec![put_op("a"), txn_op(vec![delete_op("a", "\0")], vec![])],
-            duplicate,
-        );
+        check(vec![put_op("a"), txn_op(vec![], vec![put_op("a")])], duplicate.clone());
+        check(vec![txn_op(vec![put_op("a")], vec![]), txn_op(vec![put_op("a")], vec![])], duplicate.clone());
+        check(vec![txn_op(vec![put_op("a")], vec![]), delete_op("a", "")], duplicate.clone());
+        check(vec![put_op("a"), txn_op(vec![delete_op("a", "\0")], vec![])], duplicate);
     }
 
     #[test]
     fn transaction_with_an_empty_key_or_too_many_operations_is_rejected() {
         check(vec![put_op("")], Err(Error::EmptyKey));
-        check(
-            (0..129).map(|_| delete_op("a", "")).collect(),
-            Err(Error::TooManyOps),
-        );
+        check((0..129).map(|_| delete_op("a", "")).collect(), Err(Error::TooManyOps));
         check((0..128).map(|_| delete_op("a", "")).collect(), Ok(()));
         let mut full: Vec<_> = (0..127).map(|_| delete_op("a", "")).collect();
         full.push(txn_op(vec![put_op("z")], vec![]));

@@ -64,15 +64,9 @@ impl Connection {
         silence: Duration,
         metrics: PeerMetrics,
     ) -> Result<Self, PeerError> {
-        let body = serde_json::to_vec(hello)
-            .expect("a greeting is JSON")
-            .into();
+        let body = serde_json::to_vec(hello).expect("a greeting is JSON").into();
         let mut bytes = Vec::new();
-        let handshake = Frame {
-            kind: Kind::Hello,
-            number: 0,
-            body,
-        };
+        let handshake = Frame { kind: Kind::Hello, number: 0, body };
         handshake.write_to(&mut bytes);
         stream.write_all(&bytes).await?;
         stream.flush().await?;
@@ -82,9 +76,7 @@ impl Connection {
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         verdict?;
         let (out, frames) = mpsc::channel(limits::PEER_CALLS);
-        let calls = Arc::new(Calls {
-            waiting: Mutex::new(Some(HashMap::new())),
-        });
+        let calls = Arc::new(Calls { waiting: Mutex::new(Some(HashMap::new())) });
         let (read, write) = tokio::io::split(stream);
         let (reading, ping) = (calls.clone(), out.downgrade());
         let (sent, received) = (metrics.sent, metrics.received);
@@ -102,12 +94,7 @@ impl Connection {
             writing.close();
             reader.abort();
         });
-        Ok(Self {
-            out,
-            next: AtomicU64::new(1),
-            verified_term: AtomicU64::new(0),
-            calls,
-        })
+        Ok(Self { out, next: AtomicU64::new(1), verified_term: AtomicU64::new(0), calls })
     }
 
     /// Closes the connection, which fails all calls, including those in progress.
@@ -127,11 +114,7 @@ impl Connection {
             Some(waiting) => waiting.insert(number, sender),
             None => return Err(PeerError::Broken),
         };
-        let call = Call {
-            number,
-            response,
-            calls: self.calls.clone(),
-        };
+        let call = Call { number, response, calls: self.calls.clone() };
         let frame = Frame { kind, number, body };
         self.out.try_send(frame).map_err(|_| PeerError::Busy)?;
         Ok(call)
@@ -150,9 +133,7 @@ impl Future for Call {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
         let response = Pin::new(&mut self.response);
-        response
-            .poll(context)
-            .map(|response| response.unwrap_or(Err(PeerError::Broken)))
+        response.poll(context).map(|response| response.unwrap_or(Err(PeerError::Broken)))
     }
 }
 
@@ -175,8 +156,7 @@ async fn read_responses(
     let mut asked = false;
     loop {
         // Only the wait for a first byte may be cut short: a frame is read to its end.
-        let readable =
-            tokio::time::timeout(silence, tokio::io::AsyncBufReadExt::fill_buf(&mut read));
+        let readable = tokio::time::timeout(silence, tokio::io::AsyncBufReadExt::fill_buf(&mut read));
         match readable.await {
             Ok(buffer) => drop(buffer?.len()),
             Err(_) if calls.is_idle() => {
@@ -186,11 +166,7 @@ async fn read_responses(
             Err(_) if asked => return Err(io::ErrorKind::TimedOut.into()),
             Err(_) => {
                 asked = true;
-                let ping = Frame {
-                    kind: Kind::Ping,
-                    number: 0,
-                    body: Bytes::new(),
-                };
+                let ping = Frame { kind: Kind::Ping, number: 0, body: Bytes::new() };
                 if let Some(out) = out.upgrade() {
                     let _ = out.try_send(ping);
                 }
@@ -207,8 +183,7 @@ async fn read_responses(
         };
         let outcome = match frame.kind {
             Kind::Reply => Ok(frame.body),
-            _ => Err(serde_json::from_slice(&frame.body)
-                .map_or_else(|_| PeerError::Broken, PeerError::Failed)),
+            _ => Err(serde_json::from_slice(&frame.body).map_or_else(|_| PeerError::Broken, PeerError::Failed)),
         };
         let _ = caller.send(outcome);
     }
@@ -222,11 +197,7 @@ pub async fn write_frames(
 ) -> io::Result<()> {
     let mut batch = Vec::new();
     let mut bytes = Vec::new();
-    while frames
-        .recv_many(&mut batch, limits::PEER_FRAMES_PER_WRITE)
-        .await
-        > 0
-    {
+    while frames.recv_many(&mut batch, limits::PEER_FRAMES_PER_WRITE).await > 0 {
         for frame in batch.drain(..) {
             frame.write_to(&mut bytes);
         }

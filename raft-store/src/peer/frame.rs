@@ -90,10 +90,7 @@ impl Frame {
     }
 
     /// Reads the next frame, whose body may have up to `limit` bytes. Returns `None` at the end of the stream.
-    pub async fn read(
-        stream: &mut (impl AsyncRead + Unpin),
-        limit: usize,
-    ) -> io::Result<Option<Frame>> {
+    pub async fn read(stream: &mut (impl AsyncRead + Unpin), limit: usize) -> io::Result<Option<Frame>> {
         let mut header = [0; HEADER];
         let first = stream.read(&mut header[..1]).await?;
         if first == 0 {
@@ -117,11 +114,7 @@ impl Frame {
             return Err(malformed("a frame has a bad checksum"));
         }
         let kind = Kind::parse(header[8]).ok_or_else(|| malformed("a frame of unknown kind"))?;
-        Ok(Some(Frame {
-            kind,
-            number,
-            body: body.into(),
-        }))
+        Ok(Some(Frame { kind, number, body: body.into() }))
     }
 }
 
@@ -140,11 +133,7 @@ mod tests {
 
     #[tokio::test]
     async fn frame_round_trips_and_any_damaged_byte_makes_decoding_fail() {
-        let frame = Frame {
-            kind: Kind::Propose,
-            number: 7,
-            body: Bytes::from_static(b"body"),
-        };
+        let frame = Frame { kind: Kind::Propose, number: 7, body: Bytes::from_static(b"body") };
         let mut bytes = Vec::new();
         frame.write_to(&mut bytes);
         assert_eq!(bytes.len() as u64, frame.wire_bytes());
@@ -156,10 +145,7 @@ mod tests {
         for at in 0..bytes.len() / 2 {
             let mut damaged = bytes[..bytes.len() / 2].to_vec();
             damaged[at] ^= 0x40;
-            assert!(
-                Frame::read(&mut damaged.as_slice(), 99).await.is_err(),
-                "byte {at}"
-            );
+            assert!(Frame::read(&mut damaged.as_slice(), 99).await.is_err(), "byte {at}");
         }
     }
 
@@ -170,11 +156,7 @@ mod tests {
     }
 
     impl AsyncRead for ShortReader {
-        fn poll_read(
-            mut self: Pin<&mut Self>,
-            _: &mut Context<'_>,
-            buffer: &mut ReadBuf<'_>,
-        ) -> Poll<io::Result<()>> {
+        fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
             self.asked = self.asked.max(buffer.remaining());
             let taken = self.left.len().min(buffer.remaining()).min(1000);
             buffer.put_slice(&self.left[..taken]);
@@ -184,8 +166,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn peer_frame_that_declares_a_huge_length_allocates_little_memory_until_its_body_arrives()
-    {
+    async fn peer_frame_that_declares_a_huge_length_allocates_little_memory_until_its_body_arrives() {
         let limit = crate::limits::PEER_FRAME_BYTES;
         let mut left = vec![0; HEADER + 100_000];
         left[..4].copy_from_slice(&u32::try_from(limit).unwrap().to_le_bytes());
@@ -197,11 +178,7 @@ mod tests {
 
     #[tokio::test]
     async fn large_peer_protocol_frame_is_read_completely() {
-        let frame = Frame {
-            kind: Kind::Append,
-            number: 1,
-            body: (0..1_000_000).map(|at| (at % 251) as u8).collect(),
-        };
+        let frame = Frame { kind: Kind::Append, number: 1, body: (0..1_000_000).map(|at| (at % 251) as u8).collect() };
         let mut left = Vec::new();
         frame.write_to(&mut left);
         left.extend_from_slice(b"the next");

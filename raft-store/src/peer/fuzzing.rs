@@ -19,10 +19,7 @@ pub fn decode_foreign_frame(data: &[u8]) -> bool {
         };
         let mut out = Vec::new();
         frame.write_to(&mut out);
-        let again = futures::executor::block_on(Frame::read(
-            &mut out.as_slice(),
-            crate::limits::PEER_FRAME_BYTES,
-        ));
+        let again = futures::executor::block_on(Frame::read(&mut out.as_slice(), crate::limits::PEER_FRAME_BYTES));
         assert_eq!(again.expect("it was just written"), Some(frame));
     }
 }
@@ -32,11 +29,7 @@ pub fn sample_frame() -> Vec<u8> {
     let hello = serde_json::to_vec(&Hello::stranger()).expect("a greeting is JSON");
     let mut out = Vec::new();
     for (kind, body) in [(Kind::Hello, hello), (Kind::Ping, Vec::new())] {
-        let frame = Frame {
-            kind,
-            number: 300,
-            body: Bytes::from(body),
-        };
+        let frame = Frame { kind, number: 300, body: Bytes::from(body) };
         frame.write_to(&mut out);
     }
     out
@@ -44,13 +37,7 @@ pub fn sample_frame() -> Vec<u8> {
 
 pub fn sample_append(batch: &Batch) -> AppendEntriesRequest<TypeConfig> {
     let payloads = [Payload::Blank, Payload::Normal(batch.clone().into())];
-    let entries = payloads
-        .into_iter()
-        .zip(10..)
-        .map(|(payload, index)| Entry {
-            log_id: log_id(5, index),
-            payload,
-        });
+    let entries = payloads.into_iter().zip(10..).map(|(payload, index)| Entry { log_id: log_id(5, index), payload });
     AppendEntriesRequest {
         vote: Vote::new_committed(5, 6),
         prev_log_id: Some(log_id(4, 9)),

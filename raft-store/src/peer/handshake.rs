@@ -44,10 +44,7 @@ impl Hello {
 
     /// Creates the handshake message of a caller that is not a cluster member yet. The message is not addressed to a particular member.
     pub fn stranger() -> Self {
-        Self {
-            protocol: PROTOCOL,
-            ..Self::default()
-        }
+        Self { protocol: PROTOCOL, ..Self::default() }
     }
 
     /// Returns whether the caller is outside of the cluster. Such a caller may only ask who the members are.
@@ -67,13 +64,9 @@ pub enum Rejection {
     Member { theirs: u64, wanted: u64 },
     #[error("the member has been permanently removed from the cluster")]
     Removed,
-    #[error(
-        "the member's data was lost and recreated under its old id; remove the member and add it again"
-    )]
+    #[error("the member's data was lost and recreated under its old id; remove the member and add it again")]
     CallerWiped,
-    #[error(
-        "the called member's data was lost and recreated under its old id; remove the member and add it again"
-    )]
+    #[error("the called member's data was lost and recreated under its old id; remove the member and add it again")]
     CalledWiped,
     #[error("the member is not running yet")]
     NotReady,
@@ -100,25 +93,16 @@ pub struct KnownMembers {
 /// Decides whether this member accepts an incoming peer connection, based on `hello`, the first message that the caller sends on it.
 pub fn check(me: LocalMember, roster: &KnownMembers, hello: &Hello) -> Result<(), Rejection> {
     if hello.protocol != PROTOCOL {
-        return Err(Rejection::Protocol {
-            theirs: PROTOCOL,
-            yours: hello.protocol,
-        });
+        return Err(Rejection::Protocol { theirs: PROTOCOL, yours: hello.protocol });
     }
     if hello.is_stranger() {
         return Ok(());
     }
     if hello.cluster != me.cluster {
-        return Err(Rejection::Cluster {
-            theirs: me.cluster,
-            yours: hello.cluster,
-        });
+        return Err(Rejection::Cluster { theirs: me.cluster, yours: hello.cluster });
     }
     if hello.to != me.member {
-        return Err(Rejection::Member {
-            theirs: me.member,
-            wanted: hello.to,
-        });
+        return Err(Rejection::Member { theirs: me.member, wanted: hello.to });
     }
     if roster.removed.contains(&hello.from) {
         return Err(Rejection::Removed);
@@ -140,26 +124,15 @@ mod tests {
 
     #[test]
     fn handshake_accepts_only_callers_that_belong_to_the_cluster() {
-        let me = LocalMember {
-            cluster: 1,
-            member: 2,
-            incarnation: 20,
-        };
-        let roster = KnownMembers {
-            incarnations: BTreeMap::from([(2, 20), (3, 30), (4, 0)]),
-            removed: BTreeSet::from([9]),
-        };
+        let me = LocalMember { cluster: 1, member: 2, incarnation: 20 };
+        let roster =
+            KnownMembers { incarnations: BTreeMap::from([(2, 20), (3, 30), (4, 0)]), removed: BTreeSet::from([9]) };
         let check = |change: &dyn Fn(&mut Hello), expect: &str| {
-            let caller = LocalMember {
-                cluster: 1,
-                member: 3,
-                incarnation: 30,
-            };
+            let caller = LocalMember { cluster: 1, member: 3, incarnation: 30 };
             let mut hello = Hello::to_member(caller, 2, 20);
             change(&mut hello);
             let found = super::check(me, &roster, &hello);
-            let found =
-                found.map_or_else(|rejection| rejection.to_string(), |()| "let in".to_owned());
+            let found = found.map_or_else(|rejection| rejection.to_string(), |()| "let in".to_owned());
             assert!(found.contains(expect), "{hello:?}: {found}");
         };
         check(&|_| {}, "let in");
@@ -167,14 +140,8 @@ mod tests {
         check(&|hello| hello.cluster = 7, "belongs to cluster 1");
         check(&|hello| hello.to = 8, "member 2 was reached");
         check(&|hello| hello.from = 9, "permanently removed");
-        check(
-            &|hello| hello.from_incarnation = 31,
-            "the member's data was lost",
-        );
-        check(
-            &|hello| hello.to_incarnation = 21,
-            "the called member's data",
-        );
+        check(&|hello| hello.from_incarnation = 31, "the member's data was lost");
+        check(&|hello| hello.to_incarnation = 21, "the called member's data");
         check(&|hello| hello.from = 4, "let in");
         check(&|hello| *hello = Hello::stranger(), "let in");
     }

@@ -58,14 +58,7 @@ impl From<io::Error> for PeerError {
 impl PeerError {
     /// Returns whether this error proves that the other member never processed the call, so that the call had no effect.
     pub fn is_unsent(&self) -> bool {
-        matches!(
-            self,
-            Self::NoAddress
-                | Self::NotListening
-                | Self::Unreachable(_)
-                | Self::Refused(_)
-                | Self::Busy
-        )
+        matches!(self, Self::NoAddress | Self::NotListening | Self::Unreachable(_) | Self::Refused(_) | Self::Busy)
     }
 }
 
@@ -114,10 +107,7 @@ impl Peers {
     pub fn set_members(&self, membership: &Membership, removed: impl IntoIterator<Item = u64>) {
         let mut roster = self.roster.lock();
         roster.removed.extend(removed);
-        roster.incarnations = membership
-            .nodes()
-            .map(|(id, info)| (*id, info.incarnation))
-            .collect();
+        roster.incarnations = membership.nodes().map(|(id, info)| (*id, info.incarnation)).collect();
         drop(roster);
         let me = self.me.member;
         let votes = membership.voter_ids().any(|id| id == me);
@@ -132,12 +122,7 @@ impl Peers {
 
     /// Returns the round-trip time to the most distant member, or zero while none is known.
     pub fn round_trip(&self) -> Duration {
-        let longest = self
-            .links
-            .lock()
-            .values()
-            .filter_map(|link| link.round_trip())
-            .max();
+        let longest = self.links.lock().values().filter_map(|link| link.round_trip()).max();
         longest.unwrap_or_default().min(limits::MAX_ROUND_TRIP)
     }
 
@@ -192,11 +177,7 @@ impl Peers {
 
     /// Returns the per-peer metrics for the member that opened a connection with the handshake message `hello`.
     pub fn metrics_of(&self, hello: &Hello) -> PeerMetrics {
-        if hello.is_stranger() {
-            PeerMetrics::default()
-        } else {
-            self.metrics.of_peer(hello.from)
-        }
+        if hello.is_stranger() { PeerMetrics::default() } else { self.metrics.of_peer(hello.from) }
     }
 
     /// Returns a receiver that gets the reason once this member is known to be excluded from the cluster.
@@ -306,8 +287,7 @@ impl Link {
 
     /// Returns the election timeout that suits the measured round-trip time to this member.
     pub fn election_timeout(&self) -> Duration {
-        self.timers
-            .election_timeout(self.round_trip().unwrap_or_default())
+        self.timers.election_timeout(self.round_trip().unwrap_or_default())
     }
 
     /// Returns the open connection to the member for `lane`, or opens a new one. A link has two lanes: one for control messages such as
@@ -321,14 +301,8 @@ impl Link {
                 _ => *open = None,
             }
             let dial = || {
-                let task = self.runtime.spawn(self.clone().dial(
-                    lane,
-                    state.urls.clone(),
-                    state.incarnation,
-                ));
-                task.map(|dialed| dialed.unwrap_or(Err(PeerError::Broken)))
-                    .boxed()
-                    .shared()
+                let task = self.runtime.spawn(self.clone().dial(lane, state.urls.clone(), state.incarnation));
+                task.map(|dialed| dialed.unwrap_or(Err(PeerError::Broken))).boxed().shared()
             };
             dialing.get_or_insert_with(dial).clone()
         };
@@ -357,9 +331,7 @@ impl Link {
         let (mut attempts, mut failures) = (FuturesUnordered::new(), 0);
         for url in urls.iter().cycle() {
             attempts.push(self.attempt(url, &hello));
-            if let Ok(Some(result)) =
-                tokio::time::timeout(self.election_timeout(), attempts.next()).await
-            {
+            if let Ok(Some(result)) = tokio::time::timeout(self.election_timeout(), attempts.next()).await {
                 if result.is_ok() || failures + 1 == urls.len() {
                     return result;
                 }
@@ -373,29 +345,17 @@ impl Link {
         let open = async {
             let stream = self.network.dial(url).await?;
             let metrics = self.metrics.of_peer(self.id);
-            Connection::open(
-                stream,
-                hello,
-                &self.runtime,
-                self.election_timeout(),
-                metrics,
-            )
-            .await
+            Connection::open(stream, hello, &self.runtime, self.election_timeout(), metrics).await
         };
         let opened = tokio::time::timeout(self.timers.response_timeout(), open).await;
-        let connection =
-            Arc::new(opened.map_err(|_| PeerError::Unreachable("timed out".to_owned()))??);
-        let State {
-            urls, connections, ..
-        } = &mut *self.state.lock();
+        let connection = Arc::new(opened.map_err(|_| PeerError::Unreachable("timed out".to_owned()))??);
+        let State { urls, connections, .. } = &mut *self.state.lock();
         if !urls.contains(url) {
             return Err(PeerError::Unreachable("it has moved".to_owned()));
         }
         // The process at a former address must not count beside this one.
         let former = connections.iter().filter(|(url, _)| !urls.contains(url));
-        former
-            .filter_map(|(_, former)| former.upgrade())
-            .for_each(|former| former.close());
+        former.filter_map(|(_, former)| former.upgrade()).for_each(|former| former.close());
         connections.retain(|(_, connection)| connection.strong_count() > 0);
         connections.push((url.clone(), Arc::downgrade(&connection)));
         Ok(connection)
@@ -404,10 +364,7 @@ impl Link {
     fn settle(&self, lane: Lane, urls: &[String], result: &Dialed) {
         let mut state = self.state.lock();
         if state.urls == urls {
-            state.lanes[lane as usize] = LaneState {
-                open: result.clone().ok(),
-                dialing: None,
-            };
+            state.lanes[lane as usize] = LaneState { open: result.clone().ok(), dialing: None };
         }
         match result {
             Ok(_) => {
@@ -418,10 +375,7 @@ impl Link {
             Err(error) => {
                 let error = error.to_string();
                 // A member that was just added, or starts together with this one, does not listen yet.
-                let known_for = state
-                    .first_dial
-                    .get_or_insert_with(tokio::time::Instant::now)
-                    .elapsed();
+                let known_for = state.first_dial.get_or_insert_with(tokio::time::Instant::now).elapsed();
                 let may_be_starting = state.round_trips.is_empty()
                     && known_for < limits::PEER_RESPONSE_TIMEOUT
                     && matches!(result, Err(PeerError::NotListening | PeerError::NoAddress));
@@ -452,12 +406,7 @@ impl Link {
     }
 
     /// Sends a call to the member, and waits for the response for at most `timeout`.
-    pub async fn call(
-        self: &Arc<Self>,
-        kind: Kind,
-        body: Bytes,
-        timeout: Duration,
-    ) -> Result<Bytes, PeerError> {
+    pub async fn call(self: &Arc<Self>, kind: Kind, body: Bytes, timeout: Duration) -> Result<Bytes, PeerError> {
         let lane = match kind {
             Kind::Propose => Lane::Entries,
             _ => Lane::Control,

@@ -40,12 +40,7 @@ pub fn decode_append(raw: Bytes) -> Result<Append, DecodeError> {
     for _ in 0..count {
         entries.push(entry::decode(Reader::new(reader.bytes()?))?);
     }
-    Ok(Append {
-        vote,
-        prev_log_id,
-        entries,
-        leader_commit,
-    })
+    Ok(Append { vote, prev_log_id, entries, leader_commit })
 }
 
 pub fn encode_append_response(response: &Appended) -> Bytes {
@@ -111,11 +106,7 @@ mod tests {
     #[test]
     fn peer_messages_round_trip_through_their_encoding_and_invalid_bytes_fail_to_decode() {
         let batch = Batch {
-            origin: Origin {
-                member: 1,
-                boot: 2,
-                sequence: 3,
-            },
+            origin: Origin { member: 1, boot: 2, sequence: 3 },
             commands: vec![Command::LeaseRevoke { id: 4 }],
         };
         let request = Append {
@@ -123,30 +114,18 @@ mod tests {
             prev_log_id: Some(log_id(4, 9)),
             leader_commit: None,
             entries: vec![
-                Entry {
-                    log_id: log_id(5, 10),
-                    payload: Payload::Blank,
-                },
-                Entry {
-                    log_id: log_id(5, 11),
-                    payload: Payload::Normal(batch.clone().into()),
-                },
+                Entry { log_id: log_id(5, 10), payload: Payload::Blank },
+                Entry { log_id: log_id(5, 11), payload: Payload::Normal(batch.clone().into()) },
             ],
         };
         let bytes = encode_append(&request);
         let back = decode_append(bytes.clone()).unwrap();
-        assert_eq!(
-            (back.vote, back.prev_log_id, back.entries),
-            (request.vote, request.prev_log_id, request.entries)
-        );
+        assert_eq!((back.vote, back.prev_log_id, back.entries), (request.vote, request.prev_log_id, request.entries));
         for len in 0..bytes.len() {
             assert!(decode_append(bytes.slice(..len)).is_err(), "{len}");
         }
         let response = Appended::HigherVote(Vote::new(7, 8));
-        assert_eq!(
-            decode_append_response(encode_append_response(&response)).unwrap(),
-            response
-        );
+        assert_eq!(decode_append_response(encode_append_response(&response)).unwrap(), response);
         let (term, proposal) = decode_proposal(encode_proposal(12, &batch.clone().into())).unwrap();
         assert_eq!((term, proposal.into_batch()), (12, batch));
     }

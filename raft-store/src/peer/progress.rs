@@ -22,11 +22,7 @@ pub struct ProgressReader<R> {
 
 impl<R> ProgressReader<R> {
     pub fn new(read: R, out: mpsc::Sender<Frame>) -> Self {
-        Self {
-            read,
-            out,
-            since: None,
-        }
+        Self { read, out, since: None }
     }
 
     pub fn frame_ended(&mut self) {
@@ -45,11 +41,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for ProgressReader<R> {
         if now - *self.since.get_or_insert(now) >= limits::PEER_PROGRESS_INTERVAL {
             self.since = Some(now);
             // Every version reads this as the response to a ping. If the queue is full, the caller hears enough.
-            let _ = self.out.try_send(Frame {
-                kind: Kind::Reply,
-                number: 0,
-                body: Bytes::new(),
-            });
+            let _ = self.out.try_send(Frame { kind: Kind::Reply, number: 0, body: Bytes::new() });
         }
         Poll::Ready(Ok(()))
     }

@@ -36,32 +36,19 @@ pub trait Service: Send + Sync {
 }
 
 /// Listens at all of `urls`.
-pub async fn listen(
-    urls: &[String],
-    network: &dyn PeerNetwork,
-) -> Result<Vec<Box<dyn PeerListener>>, OpenError> {
+pub async fn listen(urls: &[String], network: &dyn PeerNetwork) -> Result<Vec<Box<dyn PeerListener>>, OpenError> {
     let mut listeners = Vec::new();
     for url in urls {
         let listener = network.listen(url).await;
-        listeners.push(listener.map_err(|source| OpenError::Listen {
-            url: url.clone(),
-            source,
-        })?);
+        listeners.push(listener.map_err(|source| OpenError::Listen { url: url.clone(), source })?);
         tracing::info!(%url, "listening for other members");
     }
     Ok(listeners)
 }
 
 /// Serves the listeners until the returned tasks are dropped.
-pub fn serve_all(
-    listeners: Vec<Box<dyn PeerListener>>,
-    peers: &Arc<Peers>,
-    service: &Arc<dyn Service>,
-) -> JoinSet<()> {
-    listeners
-        .into_iter()
-        .map(|listener| serve(listener, peers.clone(), service.clone()))
-        .collect()
+pub fn serve_all(listeners: Vec<Box<dyn PeerListener>>, peers: &Arc<Peers>, service: &Arc<dyn Service>) -> JoinSet<()> {
+    listeners.into_iter().map(|listener| serve(listener, peers.clone(), service.clone())).collect()
 }
 
 async fn serve(mut listener: Box<dyn PeerListener>, peers: Arc<Peers>, service: Arc<dyn Service>) {
@@ -88,24 +75,17 @@ async fn serve(mut listener: Box<dyn PeerListener>, peers: Arc<Peers>, service: 
     }
 }
 
-async fn converse(
-    mut stream: Box<dyn PeerStream>,
-    peers: &Peers,
-    service: &dyn Service,
-) -> io::Result<()> {
+async fn converse(mut stream: Box<dyn PeerStream>, peers: &Peers, service: &dyn Service) -> io::Result<()> {
     let handshake = Frame::read(&mut stream, limits::PEER_HELLO_BYTES);
     let handshake = tokio::time::timeout(HELLO_TIMEOUT, handshake).await;
     let Some(handshake) = handshake.map_err(|_| io::ErrorKind::TimedOut)?? else {
         return Ok(());
     };
-    let hello: Hello = serde_json::from_slice(&handshake.body)
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    let hello: Hello =
+        serde_json::from_slice(&handshake.body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let verdict = check(peers.me, &peers.roster(), &hello);
-    let response = Frame {
-        kind: Kind::Reply,
-        number: 0,
-        body: serde_json::to_vec(&verdict).expect("it is JSON").into(),
-    };
+    let response =
+        Frame { kind: Kind::Reply, number: 0, body: serde_json::to_vec(&verdict).expect("it is JSON").into() };
     let mut bytes = Vec::new();
     response.write_to(&mut bytes);
     stream.write_all(&bytes).await?;
@@ -133,11 +113,7 @@ async fn serve_calls(
     let mut read = BufReader::with_capacity(limits::PEER_BUFFER_BYTES, read);
     let mut writing = std::pin::pin!(write_frames(write, frames, &metrics.sent));
     let mut calls = FuturesUnordered::new();
-    let limit = if hello.is_stranger() {
-        limits::PEER_HELLO_BYTES
-    } else {
-        limits::PEER_FRAME_BYTES
-    };
+    let limit = if hello.is_stranger() { limits::PEER_HELLO_BYTES } else { limits::PEER_FRAME_BYTES };
     let mut next = Box::pin(read_one(&mut read, limit));
     loop {
         tokio::select! {
@@ -178,14 +154,7 @@ async fn respond(hello: &Hello, frame: Frame, service: &dyn Service) -> Frame {
     };
     let (kind, body) = match response {
         Ok(body) => (Kind::Reply, body),
-        Err(error) => (
-            Kind::Failure,
-            serde_json::to_vec(&error).expect("an error is JSON").into(),
-        ),
+        Err(error) => (Kind::Failure, serde_json::to_vec(&error).expect("an error is JSON").into()),
     };
-    Frame {
-        kind,
-        number: frame.number,
-        body,
-    }
+    Frame { kind, number: frame.number, body }
 }

@@ -13,22 +13,13 @@ pub struct Timers {
 
 impl Timers {
     pub fn new(config: &Config, options: &Options) -> Self {
-        Self {
-            heartbeat: config.heartbeat,
-            election_timeout: config.election_timeout,
-            fixed: options.fixed_timers,
-        }
+        Self { heartbeat: config.heartbeat, election_timeout: config.election_timeout, fixed: options.fixed_timers }
     }
 
     /// Returns the election timeout for a member with the given round-trip time.
     pub fn election_timeout(self, round_trip: Duration) -> Duration {
-        let needed =
-            limits::ROUND_TRIPS_PER_ELECTION_TIMEOUT * round_trip.min(limits::MAX_ROUND_TRIP);
-        if self.fixed {
-            self.election_timeout
-        } else {
-            self.election_timeout.max(needed)
-        }
+        let needed = limits::ROUND_TRIPS_PER_ELECTION_TIMEOUT * round_trip.min(limits::MAX_ROUND_TRIP);
+        if self.fixed { self.election_timeout } else { self.election_timeout.max(needed) }
     }
 
     /// Returns the timeout for connecting to another member or waiting for its response. It does not depend on the measured round-trip time
@@ -49,26 +40,11 @@ mod tests {
 
     #[test]
     fn election_timeout_grows_with_the_round_trip_time_unless_fixed_timers_are_configured() {
-        for (fixed_timers, round_trip, expected) in [
-            (false, 1, 1000),
-            (false, 130, 1000),
-            (false, 300, 1800),
-            (false, 9000, 3600),
-            (true, 600, 1000),
-        ] {
-            let timers = Timers::new(
-                &Config::new(""),
-                &Options {
-                    fixed_timers,
-                    ..Options::default()
-                },
-            );
-            assert_eq!(
-                timers
-                    .election_timeout(Duration::from_millis(round_trip))
-                    .as_millis(),
-                expected
-            );
+        for (fixed_timers, round_trip, expected) in
+            [(false, 1, 1000), (false, 130, 1000), (false, 300, 1800), (false, 9000, 3600), (true, 600, 1000)]
+        {
+            let timers = Timers::new(&Config::new(""), &Options { fixed_timers, ..Options::default() });
+            assert_eq!(timers.election_timeout(Duration::from_millis(round_trip)).as_millis(), expected);
         }
     }
 }

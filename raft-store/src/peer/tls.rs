@@ -57,9 +57,7 @@ fn parse(url: &str) -> io::Result<(bool, &str)> {
     } else if let Some(address) = address.strip_prefix("https://") {
         Ok((true, address))
     } else {
-        Err(invalid(format!(
-            "the peer URL {url} is not of the form http://HOST:PORT or https://HOST:PORT"
-        )))
+        Err(invalid(format!("the peer URL {url} is not of the form http://HOST:PORT or https://HOST:PORT")))
     }
 }
 
@@ -72,13 +70,9 @@ fn pem<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T, pem::Error>) -> io
 impl PeerTls {
     fn identity(&self) -> io::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
         let (Some(certificate), Some(key)) = (&self.cert_file, &self.key_file) else {
-            return Err(invalid(
-                "https between members needs --peer-cert-file and --peer-key-file",
-            ));
+            return Err(invalid("https between members needs --peer-cert-file and --peer-key-file"));
         };
-        let chain = pem(certificate, |text| {
-            CertificateDer::pem_slice_iter(text).collect()
-        })?;
+        let chain = pem(certificate, |text| CertificateDer::pem_slice_iter(text).collect())?;
         let key = pem(key, PrivateKeyDer::from_pem_slice)?;
         Ok((chain, key))
     }
@@ -98,18 +92,15 @@ impl PeerTls {
 
     fn server(&self) -> io::Result<ServerConfig> {
         let (chain, key) = self.identity()?;
-        let builder = ServerConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .map_err(invalid)?;
+        let builder =
+            ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(invalid)?;
         let builder = match (self.client_cert_auth, self.cas()?) {
             (true, Some(cas)) => {
                 let verifier = RequireClientCert::new(TrustedCas::new(cas).at_any_time());
                 builder.with_client_cert_verifier(Arc::new(verifier))
             }
             (true, None) => {
-                return Err(invalid(
-                    "--peer-client-cert-auth needs --peer-trusted-ca-file",
-                ));
+                return Err(invalid("--peer-client-cert-auth needs --peer-trusted-ca-file"));
             }
             (false, _) => builder.with_no_client_auth(),
         };
@@ -117,9 +108,7 @@ impl PeerTls {
     }
 
     fn client(&self) -> io::Result<ClientConfig> {
-        let cas = self
-            .cas()?
-            .ok_or_else(|| invalid("https between members needs --peer-trusted-ca-file"))?;
+        let cas = self.cas()?.ok_or_else(|| invalid("https between members needs --peer-trusted-ca-file"))?;
         let verifier = CaVerifier::of_cluster(&cas).map_err(invalid)?;
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -164,12 +153,7 @@ impl PeerNetwork for Tcp {
         }
         let listener = TcpListener::bind(address).await?;
         let (done, accepted) = mpsc::channel(limits::PEER_HANDSHAKES);
-        Ok(Box::new(Accepting {
-            listener,
-            tls: tls.then(|| self.tls.clone()),
-            done,
-            accepted,
-        }))
+        Ok(Box::new(Accepting { listener, tls: tls.then(|| self.tls.clone()), done, accepted }))
     }
 }
 

@@ -121,8 +121,7 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
     }
 
     async fn start(&mut self, request: &Request) -> Result<(), Unverified> {
-        self.notices
-            .sent(self.link.id, &request.entries, request.leader_commit);
+        self.notices.sent(self.link.id, &request.entries, request.leader_commit);
         // A heartbeat, or a commit notice: nothing is written for it.
         let heartbeat = request.entries.is_empty();
         if heartbeat {
@@ -134,21 +133,15 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
             Some(connection) => connection,
             None => {
                 let connection = self.link.connection(self.lane).await?;
-                self.verifier
-                    .verify(self.link.id, &connection, request.vote)
-                    .await?;
+                self.verifier.verify(self.link.id, &connection, request.vote).await?;
                 self.connection.insert(connection)
             }
         };
         let previous = request.prev_log_id;
-        let last = request
-            .entries
-            .last()
-            .map(|entry| entry.log_id)
-            .or(previous);
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let body = encode_append(request);
-        let repeat = (self.lane == Lane::Control)
-            .then(|| repeat(connection.clone(), body.clone(), self.link.timers.heartbeat));
+        let repeat =
+            (self.lane == Lane::Control).then(|| repeat(connection.clone(), body.clone(), self.link.timers.heartbeat));
         let call = connection.start(Kind::Append, body);
         let heartbeat = heartbeat.then(|| (self.link.clone(), Instant::now()));
         let (leader, peer) = (request.vote.leader_id, self.link.id);
@@ -160,14 +153,12 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
             if let Some((link, begun)) = heartbeat {
                 link.note_round_trip(begun.elapsed());
             }
-            Ok(
-                appended(response, previous, last)?.map_err(|error| match error {
-                    StreamAppendError::HigherVote(vote) => StreamAppendError::HigherVote(
-                        reported_vote(vote, leader.voted_for, leader.term, peer),
-                    ),
-                    other => other,
-                }),
-            )
+            Ok(appended(response, previous, last)?.map_err(|error| match error {
+                StreamAppendError::HigherVote(vote) => {
+                    StreamAppendError::HigherVote(reported_vote(vote, leader.voted_for, leader.term, peer))
+                }
+                other => other,
+            }))
         };
         self.under_way.push_back(response.boxed());
         Ok(())
@@ -176,11 +167,7 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
 
 /// Resends `heartbeat` at every `interval`, until the connection fails. This is needed because openraft sends the next heartbeat only after
 /// the response to the last one, which is late if the follower is distant or its disk is slow.
-async fn repeat(
-    connection: Arc<Connection>,
-    heartbeat: Bytes,
-    interval: Duration,
-) -> Result<Bytes, PeerError> {
+async fn repeat(connection: Arc<Connection>, heartbeat: Bytes, interval: Duration) -> Result<Bytes, PeerError> {
     loop {
         sleep(interval).await;
         connection.start(Kind::Append, heartbeat.clone())?;

@@ -32,10 +32,7 @@ pub struct Candidacy {
 
 impl Candidacy {
     pub fn new(votes: Arc<dyn Votes>) -> Self {
-        Self {
-            votes,
-            begun: Mutex::new(None),
-        }
+        Self { votes, begun: Mutex::new(None) }
     }
 
     /// Starts writing this member's vote to disk in advance, for the candidate that is about to send the vote request `request`. It does

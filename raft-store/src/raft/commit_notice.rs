@@ -53,16 +53,9 @@ mod tests {
     use crate::raft::{Proposal, log_id};
 
     fn entry(index: u64, member: u64) -> Entry {
-        let origin = Origin {
-            member,
-            boot: 1,
-            sequence: index,
-        };
+        let origin = Origin { member, boot: 1, sequence: index };
         let commands = Vec::new();
-        Entry {
-            log_id: log_id(1, index),
-            payload: Payload::Normal(Proposal::from(Batch { origin, commands })),
-        }
+        Entry { log_id: log_id(1, index), payload: Payload::Normal(Proposal::from(Batch { origin, commands })) }
     }
 
     /// Returns the test state for follower 2, which has been sent the entries 4, 5 and 6, and knows that 3 is committed. Entries 4 and 6

@@ -16,9 +16,7 @@ pub enum Finding {
     Reverted { last: u64, acknowledged: u64 },
     /// The follower's log contradicts the leader's at `index`. This result can be trusted only if a majority confirms afterwards that the
     /// leader is still the leader. Otherwise the leader may have been deposed, and may itself be the member that lacks committed entries.
-    #[error(
-        "the data has diverged: the member holds an entry {index} that is not in the leader's history"
-    )]
+    #[error("the data has diverged: the member holds an entry {index} that is not in the leader's history")]
     Diverged { index: u64 },
 }
 
@@ -49,38 +47,22 @@ pub fn compare(
     let their_last = follower.last.map_or(0, |mark| mark.id.index);
     // A later leader may have truncated what this one has matched.
     let matched = (follower.term() <= term).then_some(known.matched);
-    let durable =
-        (known.durable.repair_number == follower.repair_number).then_some(known.durable.index);
+    let durable = (known.durable.repair_number == follower.repair_number).then_some(known.durable.index);
     let acknowledged = matched.max(durable).unwrap_or(0);
-    let is_reverted = follower.condition == Condition::Normal
-        && their_last < acknowledged
-        && !planted(Bug::IgnoreReversion);
-    let reverted = is_reverted.then_some(Finding::Reverted {
-        last: their_last,
-        acknowledged,
-    });
+    let is_reverted =
+        follower.condition == Condition::Normal && their_last < acknowledged && !planted(Bug::IgnoreReversion);
+    let reverted = is_reverted.then_some(Finding::Reverted { last: their_last, acknowledged });
     let differs = |theirs: &EntryMark, must_have: bool| match entry(theirs.id.index) {
-        Some(ours) if ours.id == theirs.id => {
-            theirs.origin.is_some() && theirs.origin != ours.origin
-        }
+        Some(ours) if ours.id == theirs.id => theirs.origin.is_some() && theirs.origin != ours.origin,
         Some(_) => must_have,
-        None => {
-            must_have
-                && (theirs.id.index > last
-                    || purged.iter().any(|ours| contradicts(theirs.id, *ours)))
-        }
+        None => must_have && (theirs.id.index > last || purged.iter().any(|ours| contradicts(theirs.id, *ours))),
     };
-    let second_leader = follower
-        .vote
-        .is_some_and(|theirs| theirs.committed && follower.term() == term && theirs != vote);
+    let second_leader =
+        follower.vote.is_some_and(|theirs| theirs.committed && follower.term() == term && theirs != vote);
     let committed = follower.committed.filter(|mark| differs(mark, true));
-    let tail = follower
-        .last
-        .filter(|mark| second_leader || differs(mark, mark.id.leader_id.term == term));
+    let tail = follower.last.filter(|mark| second_leader || differs(mark, mark.id.leader_id.term == term));
     let wrong = committed.or(tail).filter(|_| !planted(Bug::KeepDiverged));
-    let diverged = wrong.map(|mark| Finding::Diverged {
-        index: mark.id.index,
-    });
+    let diverged = wrong.map(|mark| Finding::Diverged { index: mark.id.index });
     diverged.or(reverted)
 }
 
@@ -88,8 +70,8 @@ pub fn compare(
 /// that log.
 pub fn contradicts(committed: LogId, other: LogId) -> bool {
     let (term, other_term) = (committed.leader_id.term, other.leader_id.term);
-    let impossible = (other.index <= committed.index && other_term > term)
-        || (other.index >= committed.index && other_term < term);
+    let impossible =
+        (other.index <= committed.index && other_term > term) || (other.index >= committed.index && other_term < term);
     impossible && !planted(Bug::KeepDiverged)
 }
 
@@ -99,10 +81,7 @@ mod tests {
     use crate::raft::log_id;
 
     fn mark((term, index, boot): (u64, u64, u64)) -> EntryMark {
-        EntryMark {
-            id: log_id(term, index),
-            origin: Some((boot, index)),
-        }
+        EntryMark { id: log_id(term, index), origin: Some((boot, index)) }
     }
 
     /// Checks which follower logs are reported as reverted (they lack entries that the follower had acknowledged) or as diverged (they
@@ -112,15 +91,8 @@ mod tests {
     /// were proposed by the process with the id 7.
     #[test]
     fn follower_log_is_reported_as_reverted_or_diverged_only_if_raft_cannot_have_produced_it() {
-        let entry = |index| {
-            (5..=20)
-                .contains(&index)
-                .then(|| mark((if index > 10 { 4 } else { 2 }, index, 7)))
-        };
-        let reverted = Some(Finding::Reverted {
-            last: 9,
-            acknowledged: 15,
-        });
+        let entry = |index| (5..=20).contains(&index).then(|| mark((if index > 10 { 4 } else { 2 }, index, 7)));
+        let reverted = Some(Finding::Reverted { last: 9, acknowledged: 15 });
         let diverged = |index| Some(Finding::Diverged { index });
         #[rustfmt::skip]
         let cases = [
@@ -145,19 +117,9 @@ mod tests {
                 last: Some(mark(last)),
                 ..LogSummary::default()
             };
-            let known = Acknowledged {
-                matched,
-                ..Acknowledged::default()
-            };
+            let known = Acknowledged { matched, ..Acknowledged::default() };
             assert_eq!(
-                compare(
-                    Vote::new_committed(4, 1),
-                    &[log_id(1, 3), log_id(2, 4)],
-                    20,
-                    entry,
-                    known,
-                    &follower
-                ),
+                compare(Vote::new_committed(4, 1), &[log_id(1, 3), log_id(2, 4)], 20, entry, known, &follower),
                 expected,
                 "{case}"
             );
@@ -166,20 +128,10 @@ mod tests {
 
     #[test]
     fn two_log_ids_conflict_if_terms_differ_at_one_index_or_the_later_index_has_a_lower_term() {
-        for (term, index, expected) in [
-            (2, 9, false),
-            (3, 10, false),
-            (4, 11, false),
-            (4, 10, true),
-            (4, 9, true),
-            (2, 10, true),
-            (2, 11, true),
-        ] {
-            assert_eq!(
-                contradicts(log_id(3, 10), log_id(term, index)),
-                expected,
-                "{term} {index}"
-            );
+        for (term, index, expected) in
+            [(2, 9, false), (3, 10, false), (4, 11, false), (4, 10, true), (4, 9, true), (2, 10, true), (2, 11, true)]
+        {
+            assert_eq!(contradicts(log_id(3, 10), log_id(term, index)), expected, "{term} {index}");
         }
     }
 }

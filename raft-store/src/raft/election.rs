@@ -47,24 +47,10 @@ struct Times {
 }
 
 impl Election {
-    pub fn new(
-        prober: Arc<Prober>,
-        candidacy: Arc<Candidacy>,
-        heard: watch::Receiver<Instant>,
-    ) -> Self {
+    pub fn new(prober: Arc<Prober>, candidacy: Arc<Candidacy>, heard: watch::Receiver<Instant>) -> Self {
         let started = *heard.borrow();
-        let times = Mutex::new(Times {
-            vote_changed: started,
-            stood: None,
-            supported_other: started,
-        });
-        Self {
-            prober,
-            candidacy,
-            heard,
-            started,
-            times,
-        }
+        let times = Mutex::new(Times { vote_changed: started, stood: None, supported_other: started });
+        Self { prober, candidacy, heard, started, times }
     }
 
     /// Sends heartbeats while this member leads other members, and starts an election when it hears from no leader. Returns when Raft
@@ -105,24 +91,14 @@ impl Election {
         if self.quorum_silence() < 2 * self.prober.peers.election_timeout() {
             return false;
         }
-        let (voters, members) = (
-            Vec::from_iter(self.prober.raft.voter_ids()),
-            self.prober.health().members,
-        );
-        let reached = members
-            .iter()
-            .filter(|member| member.responds && voters.contains(&member.id));
+        let (voters, members) = (Vec::from_iter(self.prober.raft.voter_ids()), self.prober.health().members);
+        let reached = members.iter().filter(|member| member.responds && voters.contains(&member.id));
         2 * reached.count() <= voters.len()
     }
 
     /// Returns when this member last heard from its leader, and the election timeout for that leader.
     fn leader_contact(&self) -> Option<(Instant, Duration)> {
-        let leader = self
-            .prober
-            .raft
-            .server_metrics()
-            .borrow_watched()
-            .current_leader?;
+        let leader = self.prober.raft.server_metrics().borrow_watched().current_leader?;
         let heard = *self.heard.borrow();
         (heard != self.started).then(|| (heard, self.prober.peers.link(leader).election_timeout()))
     }
@@ -135,8 +111,7 @@ impl Election {
         let wait = |timeout: Duration| timeout.mul_f64(0.2 + 0.3 * jitter);
         let to_win = ROUND_TRIPS_TO_WIN * peers.round_trip();
         let attempt = times.vote_changed.max(times.stood.unwrap_or(self.started));
-        let earliest =
-            (attempt + wait(peers.election_timeout())).max(times.supported_other) + to_win;
+        let earliest = (attempt + wait(peers.election_timeout())).max(times.supported_other) + to_win;
         match self.leader_contact() {
             Some((heard, timeout)) => earliest.max(heard + timeout / 2 + wait(timeout)),
             None => earliest,
@@ -152,15 +127,12 @@ impl Election {
             return Some(false);
         }
         self.times.lock().stood = Some(Instant::now());
-        let defers = self.started.elapsed() < DEFERS_TO_NEWER
-            && last.map_or(0, |id| id.index) < self.prober.highest_commit();
+        let defers =
+            self.started.elapsed() < DEFERS_TO_NEWER && last.map_or(0, |id| id.index) < self.prober.highest_commit();
         if current.leader_id == vote.leader_id && self.may_stand() && !defers {
             if current.committed {
                 // A transfer to nobody ends openraft's own lease, during which it starts no pre-vote.
-                let _ = raft
-                    .handle_transfer_leader(TransferLeaderRequest::new(current, 0, None))
-                    .await
-                    .ok()?;
+                let _ = raft.handle_transfer_leader(TransferLeaderRequest::new(current, 0, None)).await.ok()?;
             }
             raft.trigger().elect(true).await.ok()?;
         }
@@ -176,33 +148,19 @@ impl Election {
     fn lease_holds(&self) -> bool {
         let raft = &self.prober.raft;
         if raft.server_metrics().borrow_watched().state != ServerState::Leader {
-            return self
-                .leader_contact()
-                .is_some_and(|(heard, timeout)| heard.elapsed() < timeout / 2);
+            return self.leader_contact().is_some_and(|(heard, timeout)| heard.elapsed() < timeout / 2);
         }
-        self.quorum_silence()
-            < self.prober.peers.election_timeout() / 2 + self.prober.peers.round_trip()
+        self.quorum_silence() < self.prober.peers.election_timeout() / 2 + self.prober.peers.round_trip()
     }
 
     /// Returns, on the leader, the time since it sent the last message that a majority has acknowledged.
     fn quorum_silence(&self) -> Duration {
-        let acked = self
-            .prober
-            .raft
-            .data_metrics()
-            .borrow_watched()
-            .last_quorum_acked;
-        acked.map_or_else(
-            || self.times.lock().vote_changed.elapsed(),
-            |acked| acked.elapsed(),
-        )
+        let acked = self.prober.raft.data_metrics().borrow_watched().last_quorum_acked;
+        acked.map_or_else(|| self.times.lock().vote_changed.elapsed(), |acked| acked.elapsed())
     }
 
     async fn vote_and_last(&self) -> Result<(Vote, Option<LogId>), Error> {
-        let state = self
-            .prober
-            .raft
-            .with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()));
+        let state = self.prober.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()));
         state.await.map_err(|_| Error::Stopped)
     }
 
@@ -210,13 +168,8 @@ impl Election {
         let (vote, last) = self.vote_and_last().await?;
         let peers = &self.prober.peers;
         // Of two distant members whose pre-votes cross, one yields. Otherwise they would split the votes.
-        let crosses = self
-            .times
-            .lock()
-            .stood
-            .is_some_and(|stood| stood.elapsed() < peers.round_trip());
-        let yields = !crosses
-            || (request.last_log_id, request.vote.leader_id.voted_for) > (last, peers.me.member);
+        let crosses = self.times.lock().stood.is_some_and(|stood| stood.elapsed() < peers.round_trip());
+        let yields = !crosses || (request.last_log_id, request.vote.leader_id.voted_for) > (last, peers.me.member);
         // Nobody verifies a leader, so a candidate whose log went back must not become one.
         let had = self.prober.durable(request.vote.leader_id.voted_for).index;
         let is_whole = request.last_log_id.map_or(0, |id| id.index) >= had;
@@ -235,12 +188,7 @@ impl Election {
         }
         // With this, openraft disregards its own lease, and nothing else.
         request.leadership_transfer = true;
-        let response = self
-            .prober
-            .raft
-            .vote(request)
-            .await
-            .map_err(|_| Error::Stopped)?;
+        let response = self.prober.raft.vote(request).await.map_err(|_| Error::Stopped)?;
         if response.vote_granted {
             self.candidacy.begin();
         }

@@ -50,12 +50,7 @@ pub struct Failover {
 }
 
 impl Failover {
-    pub fn new(
-        raft: &Raft,
-        network: &Network,
-        heard: watch::Receiver<Instant>,
-        election: Arc<Election>,
-    ) -> Self {
+    pub fn new(raft: &Raft, network: &Network, heard: watch::Receiver<Instant>, election: Arc<Election>) -> Self {
         Self {
             raft: raft.clone(),
             peers: network.peers.clone(),
@@ -120,8 +115,7 @@ impl Failover {
 
     fn lost_leader(&self) -> Option<Vote> {
         let lost = *self.lost.lock();
-        lost.filter(|lost| *lost == self.contact())
-            .map(|(vote, _)| vote)
+        lost.filter(|lost| *lost == self.contact()).map(|(vote, _)| vote)
     }
 
     /// Returns the membership and the id of the last log entry, or `None` once Raft has stopped.
@@ -141,10 +135,7 @@ impl Failover {
             return None;
         }
         *self.lost.lock() = Some(contact);
-        tracing::info!(
-            leader = format_args!("{leader:x}"),
-            "the Raft leader no longer listens: starting a pre-vote"
-        );
+        tracing::info!(leader = format_args!("{leader:x}"), "the Raft leader no longer listens: starting a pre-vote");
         loop {
             match self.ask_voters(self.lost_leader()?).await? {
                 Tally::Won => break,
@@ -184,10 +175,7 @@ impl Failover {
         };
         let body = Bytes::from(serde_json::to_vec(&request).expect("a request is JSON"));
         let mut asked = Vec::new();
-        for id in members
-            .voter_ids()
-            .filter(|id| *id != me && *id != lost.leader_id.voted_for)
-        {
+        for id in members.voter_ids().filter(|id| *id != me && *id != lost.leader_id.voted_for) {
             let (link, body) = (self.peers.link(id), body.clone());
             asked.push(async move {
                 let timeout = self.heartbeat + 2 * link.round_trip().unwrap_or_default();
@@ -214,26 +202,14 @@ fn rank(members: &Membership, id: u64, last: Option<LogId>) -> (Option<LogId>, b
     (last, !is_witness(members, id), id)
 }
 
-fn tally(
-    members: &Membership,
-    me: u64,
-    last: Option<LogId>,
-    responses: &BTreeMap<u64, VoteResponse>,
-) -> Tally {
-    let mut others = responses
-        .iter()
-        .map(|(id, other)| rank(members, *id, other.last_log_id));
+fn tally(members: &Membership, me: u64, last: Option<LogId>, responses: &BTreeMap<u64, VoteResponse>) -> Tally {
+    let mut others = responses.iter().map(|(id, other)| rank(members, *id, other.last_log_id));
     if others.any(|other| other > rank(members, me, last)) {
         return Tally::Lost;
     }
-    let grants =
-        |id: &&u64| **id == me || responses.get(*id).is_some_and(|other| other.vote_granted);
+    let grants = |id: &&u64| **id == me || responses.get(*id).is_some_and(|other| other.vote_granted);
     let agrees = |voters: &BTreeSet<u64>| 2 * voters.iter().filter(grants).count() > voters.len();
-    if members.get_joint_config().iter().all(agrees) {
-        Tally::Won
-    } else {
-        Tally::Pending
-    }
+    if members.get_joint_config().iter().all(agrees) { Tally::Won } else { Tally::Pending }
 }
 
 #[cfg(test)]
@@ -244,19 +220,13 @@ mod tests {
     /// Asserts the tally of a pre-vote by member 3, whose log has 10 entries. Member 5 is a witness. Each response consists of the voter,
     /// the length of its log, and whether it granted the pre-vote.
     fn check(voters: &[&[u64]], responses: &[(u64, u64, bool)], expect: &Tally) {
-        let info = |id| MemberInfo {
-            is_witness: id == 5,
-            ..Default::default()
-        };
+        let info = |id| MemberInfo { is_witness: id == 5, ..Default::default() };
         let nodes = BTreeMap::from_iter((1..=5).map(|id| (id, info(id))));
         let configs = voters.iter().map(|ids| ids.iter().copied().collect());
         let members = Membership::new(configs.collect(), nodes).unwrap();
-        let all = responses.iter().map(|&(id, index, granted)| {
-            (
-                id,
-                VoteResponse::new(Vote::new(1, 1), Some(log_id(1, index)), granted),
-            )
-        });
+        let all = responses
+            .iter()
+            .map(|&(id, index, granted)| (id, VoteResponse::new(Vote::new(1, 1), Some(log_id(1, index)), granted)));
         let found = tally(&members, 3, Some(log_id(1, 10)), &all.collect());
         assert_eq!(found, *expect, "{voters:?} {responses:?}");
     }
@@ -272,10 +242,6 @@ mod tests {
         check(&[&[1, 3, 4]], &[(4, 9, true)], &Tally::Won);
         check(&[&[1, 3, 5]], &[(5, 10, true)], &Tally::Won);
         check(&[&[1, 3, 5]], &[(5, 11, false)], &Tally::Lost);
-        check(
-            &[&[1, 2, 3], &[1, 2, 3, 4]],
-            &[(2, 10, true)],
-            &Tally::Pending,
-        );
+        check(&[&[1, 2, 3], &[1, 2, 3, 4]], &[(2, 10, true)], &Tally::Pending);
     }
 }

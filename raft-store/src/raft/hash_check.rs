@@ -51,16 +51,10 @@ enum Outcome {
 /// Decides whether a majority of the voters agrees with this member's hash `own`, or agrees on a different hash. `digests` are the voters'
 /// hashes, including this member's if it is a voter, and `voters` is the total number of voters.
 fn decide(own: Digest, digests: &[Digest], voters: usize) -> Outcome {
-    let has_majority =
-        |digest: &Digest| 2 * digests.iter().filter(|other| *other == digest).count() > voters;
+    let has_majority = |digest: &Digest| 2 * digests.iter().filter(|other| *other == digest).count() > voters;
     let differs = |other: &Digest| match (own, *other) {
         // Another member may have compacted since. It has applied as much, so it cannot have compacted less.
-        (
-            Digest::Hash { compacted, .. },
-            Digest::Hash {
-                compacted: theirs, ..
-            },
-        ) if theirs > compacted => false,
+        (Digest::Hash { compacted, .. }, Digest::Hash { compacted: theirs, .. }) if theirs > compacted => false,
         _ => own != *other,
     };
     match digests.iter().find(|digest| has_majority(digest)) {
@@ -104,10 +98,7 @@ impl HashCheck {
             retry = if is_confirmed {
                 sleep(interval).await;
                 FIRST_RETRY
-            } else if timeout(retry.min(interval), self.dispute_may_end(voters))
-                .await
-                .is_ok()
-            {
+            } else if timeout(retry.min(interval), self.dispute_may_end(voters)).await.is_ok() {
                 FIRST_RETRY
             } else {
                 interval.min(2 * retry)
@@ -121,9 +112,7 @@ impl HashCheck {
     async fn dispute_may_end(&self, voters: Vec<(u64, bool)>) {
         loop {
             sleep(limits::PROBE_INTERVAL).await;
-            if self.prober.integrity.hash_mismatch.load(Ordering::Relaxed)
-                && self.prober.voters() != voters
-            {
+            if self.prober.integrity.hash_mismatch.load(Ordering::Relaxed) && self.prober.voters() != voters {
                 return;
             }
         }
@@ -139,15 +128,10 @@ impl HashCheck {
             Ok(Outcome::Outvoted) if planted(Bug::KeepDiverged) || planted(Bug::NoDefences) => {}
             Ok(Outcome::Outvoted) => own.end_for_repair(
                 Defect::Wrong,
-                &format!(
-                    "the data has diverged: a majority has another hash at revision {revision}"
-                ),
+                &format!("the data has diverged: a majority has another hash at revision {revision}"),
             ),
             Ok(Outcome::Disputed) => {
-                tracing::error!(
-                    revision,
-                    "the members' hashes differ, and no majority shows which is right"
-                );
+                tracing::error!(revision, "the members' hashes differ, and no majority shows which is right");
                 own.set_disputed(true).await;
             }
             Ok(Outcome::Unknown) => {}
@@ -160,10 +144,7 @@ impl HashCheck {
     async fn compare(&self, view: Arc<Applied>) -> Result<Outcome, Error> {
         let me = self.prober.peers.me.member;
         let revision = view.horizon.revision;
-        let query = Query::Hash {
-            index: *self.applied.borrow(),
-            revision,
-        };
+        let query = Query::Hash { index: *self.applied.borrow(), revision };
         let voters: Vec<u64> = self.prober.raft.voter_ids().collect();
         let others = voters.iter().filter(|id| **id != me);
         let mut asked: FuturesUnordered<_> = others.map(|id| self.ask(*id, &query)).collect();
@@ -180,13 +161,7 @@ impl HashCheck {
     }
 
     async fn ask(&self, id: u64, query: &Query) -> Option<Digest> {
-        let connection = self
-            .prober
-            .peers
-            .link(id)
-            .connection(Lane::Control)
-            .await
-            .ok()?;
+        let connection = self.prober.peers.link(id).connection(Lane::Control).await.ok()?;
         query.ask(&connection, limits::HASH_TIMEOUT).await.ok()?
     }
 
@@ -194,10 +169,7 @@ impl HashCheck {
     /// the log entry `index`, so this function first waits until the entry is applied here too.
     pub async fn respond(&self, index: u64, revision: i64) -> Result<Digest, Error> {
         let mut applied = self.applied.clone();
-        let reached = timeout(
-            limits::PEER_RESPONSE_TIMEOUT,
-            applied.wait_for(|applied| *applied >= index),
-        );
+        let reached = timeout(limits::PEER_RESPONSE_TIMEOUT, applied.wait_for(|applied| *applied >= index));
         if !matches!(reached.await, Ok(Ok(_))) {
             return Err(Error::TimeoutApplied);
         }
@@ -210,24 +182,16 @@ async fn digest(view: Arc<Applied>, revision: i64) -> Result<Digest, Error> {
         return Ok(Digest::FewerRevisions);
     }
     let hashed = hash_kv(view, revision).await?;
-    Ok(Digest::Hash {
-        compacted: hashed.compact_revision,
-        hash: hashed.hash,
-    })
+    Ok(Digest::Hash { compacted: hashed.compact_revision, hash: hashed.hash })
 }
 
 /// Computes the digest of the state at `revision`. It also reads every row once, so that the database verifies its checksums.
 async fn scrub_and_digest(view: Arc<Applied>, revision: i64) -> Result<Digest, Error> {
     let digest = digest(view.clone(), revision).await?;
     let scrubbed = spawn_blocking(move || {
-        Family::ALL
-            .into_iter()
-            .try_for_each(|family| view.snapshot.scan_all(family, &mut |_, _| Ok(Step::Next)))
+        Family::ALL.into_iter().try_for_each(|family| view.snapshot.scan_all(family, &mut |_, _| Ok(Step::Next)))
     });
-    scrubbed
-        .await
-        .map_err(|_| Error::Stopped)?
-        .map_err(|error| Error::Storage(error.to_string()))?;
+    scrubbed.await.map_err(|_| Error::Stopped)?.map_err(|error| Error::Storage(error.to_string()))?;
     Ok(digest)
 }
 
@@ -237,8 +201,8 @@ mod tests {
 
     #[test]
     fn member_is_outvoted_only_if_a_majority_of_voters_agree_on_a_different_hash() {
-        let [own, other, third, later] = [(5, 1), (5, 2), (5, 3), (6, 4)]
-            .map(|(compacted, hash)| Digest::Hash { compacted, hash });
+        let [own, other, third, later] =
+            [(5, 1), (5, 2), (5, 3), (6, 4)].map(|(compacted, hash)| Digest::Hash { compacted, hash });
         let fewer = Digest::FewerRevisions;
         for (digests, voters, expected) in [
             (&[own][..], 1, Outcome::Confirmed),
@@ -251,11 +215,7 @@ mod tests {
             (&[own, later, later], 3, Outcome::Unknown),
             (&[own], 3, Outcome::Unknown),
         ] {
-            assert_eq!(
-                decide(own, digests, voters),
-                expected,
-                "{digests:?} of {voters}"
-            );
+            assert_eq!(decide(own, digests, voters), expected, "{digests:?} of {voters}");
         }
     }
 }

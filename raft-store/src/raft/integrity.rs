@@ -87,10 +87,7 @@ impl Integrity {
             is_news
         };
         if is_news {
-            tracing::warn!(
-                cause,
-                "this member has lost entries, and gets them from the leader"
-            );
+            tracing::warn!(cause, "this member has lost entries, and gets them from the leader");
             self.record(cause).await;
         }
     }
@@ -123,11 +120,7 @@ impl Integrity {
         let committed = raft.data_metrics().borrow_watched().local_committed;
         let mark = |id| self.log.mark_of(id);
         LogSummary {
-            condition: if self.repairs.is_pending() {
-                Condition::Repairing
-            } else {
-                Condition::Normal
-            },
+            condition: if self.repairs.is_pending() { Condition::Repairing } else { Condition::Normal },
             vote: self.log.vote(),
             committed: committed.map(mark),
             last: self.log.last().max(committed).map(mark),

@@ -52,12 +52,7 @@ pub async fn checkpoint(raft: &Raft, due: &Notify, kept: &(dyn Fn() -> Option<u6
         let (Some(durable), Some(upto)) = (durable, kept()) else {
             continue;
         };
-        if raft
-            .trigger()
-            .purge_log(upto.min(durable.index))
-            .await
-            .is_err()
-        {
+        if raft.trigger().purge_log(upto.min(durable.index)).await.is_err() {
             return;
         }
     }
@@ -101,9 +96,7 @@ pub async fn publish(
             members.get_node(&peers.me.member).cloned()
         };
         if let Some(info) = known {
-            let moved = moved_to
-                .as_ref()
-                .is_some_and(|urls| *urls != info.peer_urls);
+            let moved = moved_to.as_ref().is_some_and(|urls| *urls != info.peer_urls);
             let told = info.name == config.name
                 && !moved
                 && info.client_urls == config.client_urls
@@ -148,11 +141,8 @@ pub async fn take_care(raft: &Raft, reconfigure: &Reconfigure, pace: Duration) {
             let now = members.borrow_and_update();
             let membership = now.membership_config.membership();
             let joint = membership.get_joint_config().len() > 1;
-            let waits = membership.learner_ids().any(|id| {
-                membership
-                    .get_node(&id)
-                    .is_some_and(|info| info.becomes_voter)
-            });
+            let waits =
+                membership.learner_ids().any(|id| membership.get_node(&id).is_some_and(|info| info.becomes_voter));
             now.state == ServerState::Leader && (joint || waits)
         };
         if !due {
@@ -174,13 +164,8 @@ async fn attend(raft: &Raft, reconfigure: &Reconfigure) -> Result<(), Error> {
     reconfigure.end_joint(raft).await?;
     let (membership, facts) = reconfigure.look(raft)?;
     if let Some(id) = next_promotion(&membership, &facts) {
-        tracing::info!(
-            member = format_args!("{id:x}"),
-            "promoting a learner that has caught up"
-        );
-        reconfigure
-            .step(raft, Step::AddVoterIds([id].into()))
-            .await?;
+        tracing::info!(member = format_args!("{id:x}"), "promoting a learner that has caught up");
+        reconfigure.step(raft, Step::AddVoterIds([id].into())).await?;
     }
     Ok(())
 }

@@ -53,22 +53,13 @@ pub enum Change {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let (action, id, urls) = match self {
-            Self::Add {
-                id,
-                peer_urls,
-                is_learner: true,
-            } => ("adding the learner", id, Some(peer_urls)),
+            Self::Add { id, peer_urls, is_learner: true } => ("adding the learner", id, Some(peer_urls)),
             Self::Add { id, peer_urls, .. } => ("adding", id, Some(peer_urls)),
             Self::AddWitness { id, peer_urls } => ("adding the witness", id, Some(peer_urls)),
             Self::Remove { id } => ("removing", id, None),
             Self::Update { id, peer_urls } => ("registering", id, Some(peer_urls)),
             Self::Promote { id } => ("promoting", id, None),
-            Self::Publish {
-                id,
-                name,
-                peer_urls,
-                ..
-            } => (&*format!("registering {name:?} as"), id, peer_urls.as_ref()),
+            Self::Publish { id, name, peer_urls, .. } => (&*format!("registering {name:?} as"), id, peer_urls.as_ref()),
         };
         write!(f, "{action} {id:x}")?;
         urls.map_or(Ok(()), |urls| write!(f, " at {}", urls.join(",")))
@@ -107,11 +98,7 @@ pub fn is_witness(membership: &Membership, id: u64) -> bool {
 }
 
 fn unstarted(peer_urls: &[String], becomes_voter: bool) -> MemberInfo {
-    MemberInfo {
-        peer_urls: peer_urls.to_vec(),
-        becomes_voter,
-        ..Default::default()
-    }
+    MemberInfo { peer_urls: peer_urls.to_vec(), becomes_voter, ..Default::default() }
 }
 
 impl Change {
@@ -119,28 +106,16 @@ impl Change {
     pub fn plan(&self, membership: &Membership, facts: &Facts) -> Result<Option<Step>, Error> {
         let view = View { membership, facts };
         match self {
-            Change::Add {
-                id,
-                peer_urls,
-                is_learner,
-            } => view.add(*id, unstarted(peer_urls, !is_learner)),
-            Change::AddWitness { id, peer_urls } => view.add(
-                *id,
-                MemberInfo {
-                    is_witness: true,
-                    ..unstarted(peer_urls, true)
-                },
-            ),
+            Change::Add { id, peer_urls, is_learner } => view.add(*id, unstarted(peer_urls, !is_learner)),
+            Change::AddWitness { id, peer_urls } => {
+                view.add(*id, MemberInfo { is_witness: true, ..unstarted(peer_urls, true) })
+            }
             Change::Remove { id } => view.remove(*id).map(Some),
             Change::Update { id, peer_urls } => view.update(*id, peer_urls),
             Change::Promote { id } => view.promote(*id).map(Some),
-            Change::Publish {
-                id,
-                name,
-                client_urls,
-                incarnation,
-                peer_urls,
-            } => view.publish(*id, name, client_urls, *incarnation, peer_urls.as_ref()),
+            Change::Publish { id, name, client_urls, incarnation, peer_urls } => {
+                view.publish(*id, name, client_urls, *incarnation, peer_urls.as_ref())
+            }
         }
     }
 
@@ -151,10 +126,7 @@ impl Change {
         match self {
             Change::Remove { id } => find(id).is_none(),
             Change::Promote { id } => find(id).is_some_and(|member| !member.is_learner),
-            Change::Add { .. }
-            | Change::AddWitness { .. }
-            | Change::Update { .. }
-            | Change::Publish { .. } => false,
+            Change::Add { .. } | Change::AddWitness { .. } | Change::Update { .. } | Change::Publish { .. } => false,
         }
     }
 }
@@ -218,17 +190,12 @@ impl View<'_> {
     /// Returns the voters, and the learners that will be promoted to voters.
     fn voting(&self) -> impl Iterator<Item = (u64, &MemberInfo)> {
         let voting = |(id, info): &(&u64, &MemberInfo)| self.is_voter(**id) || info.becomes_voter;
-        self.membership
-            .nodes()
-            .filter(voting)
-            .map(|(id, info)| (*id, info))
+        self.membership.nodes().filter(voting).map(|(id, info)| (*id, info))
     }
 
     fn check_urls_unused(&self, id: u64, urls: &[String]) -> Result<(), Error> {
         let others = self.membership.nodes().filter(|(other, _)| **other != id);
-        let taken = others
-            .flat_map(|(_, info)| &info.peer_urls)
-            .any(|url| urls.contains(url));
+        let taken = others.flat_map(|(_, info)| &info.peer_urls).any(|url| urls.contains(url));
         if taken {
             return Err(Error::PeerUrlExists);
         }
@@ -277,9 +244,7 @@ impl View<'_> {
         // Those that are left must be able to go on; to remove one that is down is always right.
         let is_up = |id: u64| id == self.facts.leader || self.facts.active.contains(&id);
         let voters = self.membership.voter_ids().filter(|other| *other != id);
-        let (up, all) = voters.fold((0, 0), |(up, all), id| {
-            (up + usize::from(is_up(id)), all + 1)
-        });
+        let (up, all) = voters.fold((0, 0), |(up, all), id| (up + usize::from(is_up(id)), all + 1));
         if is_up(id) && up < all / 2 + 1 {
             return Err(Error::Unhealthy);
         }
@@ -289,10 +254,7 @@ impl View<'_> {
     fn update(&self, id: u64, peer_urls: &[String]) -> Result<Option<Step>, Error> {
         let info = self.info(id)?;
         self.check_urls_unused(id, peer_urls)?;
-        let new = MemberInfo {
-            peer_urls: peer_urls.to_vec(),
-            ..info.clone()
-        };
+        let new = MemberInfo { peer_urls: peer_urls.to_vec(), ..info.clone() };
         Ok(set(id, info, new))
     }
 
@@ -328,11 +290,7 @@ impl View<'_> {
             name: name.to_owned(),
             peer_urls: peer_urls.clone(),
             client_urls: client_urls.to_vec(),
-            incarnation: if info.incarnation == 0 {
-                incarnation
-            } else {
-                info.incarnation
-            },
+            incarnation: if info.incarnation == 0 { incarnation } else { info.incarnation },
             ..info.clone()
         };
         Ok(set(id, info, new))
@@ -354,8 +312,7 @@ mod tests {
             peer_urls: vec![format!("http://10.0.0.{id}:2380")],
             ..Default::default()
         };
-        let nodes: BTreeMap<u64, MemberInfo> =
-            (1..=voters + learners).map(|id| (id, info(id))).collect();
+        let nodes: BTreeMap<u64, MemberInfo> = (1..=voters + learners).map(|id| (id, info(id))).collect();
         Membership::new(vec![(1..=voters).collect()], nodes).unwrap()
     }
 
@@ -374,18 +331,11 @@ mod tests {
             Ok(None) => "nothing to do".to_owned(),
             Err(error) => error.to_string(),
         };
-        assert!(
-            found.contains(expect),
-            "{change:?}: {found}, expected {expect}"
-        );
+        assert!(found.contains(expect), "{change:?}: {found}, expected {expect}");
     }
 
     fn add(port: u16, is_learner: bool) -> Change {
-        Change::Add {
-            id: 9,
-            peer_urls: vec![format!("http://10.0.0.3:{port}")],
-            is_learner,
-        }
+        Change::Add { id: 9, peer_urls: vec![format!("http://10.0.0.3:{port}")], is_learner }
     }
 
     #[test]
@@ -397,30 +347,10 @@ mod tests {
         check(add(1, true), &membership(3, 1), &all, "too many learner");
         check(Change::Remove { id: 7 }, &three, &all, "member not found");
         check(Change::Remove { id: 2 }, &three, &all, "RemoveVoters");
-        check(
-            Change::Remove { id: 2 },
-            &three,
-            &facts(&[2], 1000),
-            "unhealthy cluster",
-        );
-        check(
-            Change::Remove { id: 3 },
-            &three,
-            &facts(&[2], 1000),
-            "RemoveVoters",
-        );
-        check(
-            Change::Remove { id: 1 },
-            &membership(1, 0),
-            &facts(&[], 0),
-            "not enough started",
-        );
-        check(
-            Change::Remove { id: 4 },
-            &membership(3, 1),
-            &all,
-            "RemoveNodes",
-        );
+        check(Change::Remove { id: 2 }, &three, &facts(&[2], 1000), "unhealthy cluster");
+        check(Change::Remove { id: 3 }, &three, &facts(&[2], 1000), "RemoveVoters");
+        check(Change::Remove { id: 1 }, &membership(1, 0), &facts(&[], 0), "not enough started");
+        check(Change::Remove { id: 4 }, &membership(3, 1), &all, "RemoveNodes");
     }
 
     #[test]
@@ -429,18 +359,8 @@ mod tests {
         let promote = |id| Change::Promote { id };
         let behind = facts(&[2, 3, 4], 899);
         check(promote(4), &with_learner, &behind, "in sync with leader");
-        check(
-            promote(4),
-            &with_learner,
-            &facts(&[2, 3, 4], 901),
-            "AddVoterIds",
-        );
-        check(
-            promote(2),
-            &with_learner,
-            &behind,
-            "can only promote a learner member",
-        );
+        check(promote(4), &with_learner, &facts(&[2, 3, 4], 901), "AddVoterIds");
+        check(promote(2), &with_learner, &behind, "can only promote a learner member");
         check(promote(8), &with_learner, &behind, "member not found");
     }
 
@@ -469,36 +389,14 @@ mod tests {
     #[test]
     fn cluster_has_at_most_one_witness_which_cannot_be_its_only_member() {
         let two = membership(2, 0);
-        let nodes = two.nodes().map(|(id, info)| {
-            (
-                *id,
-                MemberInfo {
-                    is_witness: *id == 2,
-                    ..info.clone()
-                },
-            )
-        });
-        let with_witness =
-            Membership::new(vec![[1, 2].into()], BTreeMap::from_iter(nodes)).unwrap();
-        let add = || Change::AddWitness {
-            id: 9,
-            peer_urls: vec!["http://10.0.0.9:2380".to_owned()],
-        };
+        let nodes = two.nodes().map(|(id, info)| (*id, MemberInfo { is_witness: *id == 2, ..info.clone() }));
+        let with_witness = Membership::new(vec![[1, 2].into()], BTreeMap::from_iter(nodes)).unwrap();
+        let add = || Change::AddWitness { id: 9, peer_urls: vec!["http://10.0.0.9:2380".to_owned()] };
         let all = facts(&[2], 1000);
         check(add(), &two, &all, "AddNodes");
         check(add(), &with_witness, &all, "already exist");
-        check(
-            Change::Remove { id: 1 },
-            &with_witness,
-            &all,
-            "not enough started",
-        );
-        check(
-            Change::Remove { id: 2 },
-            &with_witness,
-            &all,
-            "RemoveVoters",
-        );
+        check(Change::Remove { id: 1 }, &with_witness, &all, "not enough started");
+        check(Change::Remove { id: 2 }, &with_witness, &all, "RemoveVoters");
     }
 
     #[test]

@@ -8,13 +8,11 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::OptionalSend;
-use openraft::errors::{
-    NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
-};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -26,9 +24,7 @@ use super::transfer;
 use super::types::{MemberInfo, TypeConfig, Vote};
 use super::verifier::Verifier;
 use crate::Error;
-use crate::peer::{
-    Kind, Lane, Link, PeerError, Peers, Rejection, decode_append_response, encode_append,
-};
+use crate::peer::{Kind, Lane, Link, PeerError, Peers, Rejection, decode_append_response, encode_append};
 
 type C = TypeConfig;
 type Rpc<T> = Result<T, RPCError<C>>;
@@ -66,10 +62,7 @@ impl RaftNetworkFactory<C> for Network {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &MemberInfo) -> Peer {
-        Peer {
-            lane: Lane::Control,
-            ..self.new_client(target, node).await
-        }
+        Peer { lane: Lane::Control, ..self.new_client(target, node).await }
     }
 }
 
@@ -90,16 +83,10 @@ impl CallerAndTarget {
 
     fn error(self, error: &PeerError, timeout: Duration) -> RPCError<C> {
         match error {
-            PeerError::Timeout => Timeout {
-                action: RPCTypes::AppendEntries,
-                id: self.from,
-                target: self.to,
-                timeout,
+            PeerError::Timeout => {
+                Timeout { action: RPCTypes::AppendEntries, id: self.from, target: self.to, timeout }.into()
             }
-            .into(),
-            PeerError::Broken | PeerError::Busy | PeerError::Failed(_) => {
-                NetworkError::from_string(error).into()
-            }
+            PeerError::Broken | PeerError::Busy | PeerError::Failed(_) => NetworkError::from_string(error).into(),
             _ => Unreachable::from_string(error).into(),
         }
     }
@@ -107,18 +94,10 @@ impl CallerAndTarget {
 
 impl Peer {
     fn ends(&self) -> CallerAndTarget {
-        CallerAndTarget {
-            from: self.peers.me.member,
-            to: self.link.id,
-        }
+        CallerAndTarget { from: self.peers.me.member, to: self.link.id }
     }
 
-    async fn ask<Q: Serialize, A: DeserializeOwned>(
-        &self,
-        kind: Kind,
-        request: &Q,
-        option: &RPCOption,
-    ) -> Rpc<A> {
+    async fn ask<Q: Serialize, A: DeserializeOwned>(&self, kind: Kind, request: &Q, option: &RPCOption) -> Rpc<A> {
         let body = serde_json::to_vec(request).expect("a request is JSON");
         let timeout = option.hard_ttl();
         let response = self.link.call(kind, body.into(), timeout).await;
@@ -126,9 +105,8 @@ impl Peer {
             self.peers.exclude(Rejection::Removed);
         }
         let response = response.map_err(|error| self.ends().error(&error, timeout))?;
-        serde_json::from_slice(&response).map_err(|error| {
-            NetworkError::from_string(format!("malformed response: {error}")).into()
-        })
+        serde_json::from_slice(&response)
+            .map_err(|error| NetworkError::from_string(format!("malformed response: {error}")).into())
     }
 }
 
@@ -145,9 +123,9 @@ impl RaftNetworkV2<C> for Peer {
         let response = response.map_err(|error| self.ends().error(&error, timeout))?;
         let ends = self.ends();
         match decode_append_response(response).map_err(NetworkError::from_string)? {
-            AppendEntriesResponse::HigherVote(vote) => Ok(AppendEntriesResponse::HigherVote(
-                ends.vote(vote, request.vote.leader_id.term),
-            )),
+            AppendEntriesResponse::HigherVote(vote) => {
+                Ok(AppendEntriesResponse::HigherVote(ends.vote(vote, request.vote.leader_id.term)))
+            }
             response => Ok(response),
         }
     }
@@ -162,11 +140,8 @@ impl RaftNetworkV2<C> for Peer {
     {
         let (ends, timeout) = (self.ends(), option.hard_ttl());
         async move {
-            let responses =
-                Appends::new(self.link.clone(), self.lane, self.verifier.clone(), input)
-                    .responses();
-            let responses = responses
-                .map(move |response| response.map_err(|error| ends.error(&error, timeout)));
+            let responses = Appends::new(self.link.clone(), self.lane, self.verifier.clone(), input).responses();
+            let responses = responses.map(move |response| response.map_err(|error| ends.error(&error, timeout)));
             Ok(responses.boxed())
         }
         .boxed()
@@ -179,11 +154,7 @@ impl RaftNetworkV2<C> for Peer {
         Ok(response)
     }
 
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<C>,
-        option: RPCOption,
-    ) -> Rpc<VoteResponse<C>> {
+    async fn pre_vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Rpc<VoteResponse<C>> {
         let mut response: VoteResponse<C> = self.ask(Kind::PreVote, &request, &option).await?;
         // A pre-vote names the next term.
         let term = request.vote.leader_id.term.saturating_sub(1);

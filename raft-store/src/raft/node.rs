@@ -120,9 +120,7 @@ impl Node {
             ending.send_replace(run(parts, storage, started, stopped, publishing).await);
         });
         let thread = thread.map_err(|error| OpenError::Raft(error.to_string()))?;
-        let running = running
-            .await
-            .map_err(|_| OpenError::Raft("the Raft thread has exited".to_owned()))??;
+        let running = running.await.map_err(|_| OpenError::Raft("the Raft thread has exited".to_owned()))??;
         Ok(Self {
             raft: running.prober.raft.clone(),
             peers: running.prober.peers.clone(),
@@ -251,11 +249,7 @@ async fn start(
         retry: config.heartbeat,
     };
     let (prober, reconfigure) = (service.prober.clone(), service.reconfigure.clone());
-    let running = Running {
-        prober: prober.clone(),
-        reconfigure: reconfigure.clone(),
-        runtime: Handle::current(),
-    };
+    let running = Running { prober: prober.clone(), reconfigure: reconfigure.clone(), runtime: Handle::current() };
     // Tasks, those that every write wakes apart: to wake the thread's outermost future costs a system call.
     let mut work = serve_all(listeners, &peers, &(service.clone() as Arc<dyn Service>));
     work.spawn(driver.run());
@@ -306,27 +300,16 @@ async fn verify(
 }
 
 fn service(parts: &Parts, raft: &Raft, network: &Network) -> PeerService {
-    let prober = Arc::new(Prober::new(
-        raft.clone(),
-        network.peers.clone(),
-        parts.integrity.clone(),
-    ));
+    let prober = Arc::new(Prober::new(raft.clone(), network.peers.clone(), parts.integrity.clone()));
     network.verifier.prober.get_or_init(|| prober.clone());
     let (heard, hearing) = watch::channel(tokio::time::Instant::now());
-    let election = Arc::new(Election::new(
-        prober.clone(),
-        network.candidacy.clone(),
-        hearing.clone(),
-    ));
+    let election = Arc::new(Election::new(prober.clone(), network.candidacy.clone(), hearing.clone()));
     PeerService {
         raft: raft.clone(),
         peers: network.peers.clone(),
         reads: parts.reads.clone(),
         leases: parts.leases.clone(),
-        reconfigure: Arc::new(Reconfigure::new(
-            parts.me.member,
-            parts.config.election_timeout,
-        )),
+        reconfigure: Arc::new(Reconfigure::new(parts.me.member, parts.config.election_timeout)),
         accepted: Accepted::default(),
         failover: Arc::new(Failover::new(raft, network, hearing, election.clone())),
         election,
@@ -366,10 +349,7 @@ async fn start_raft(network: Network, storage: Storage) -> Result<Raft, OpenErro
     let (response_timeout, vote_timeout) = if planted(Bug::DropLateHeartbeat) {
         (heartbeat, 5 * heartbeat)
     } else {
-        (
-            millis(timers.response_timeout()),
-            millis(timers.vote_timeout()),
-        )
+        (millis(timers.response_timeout()), millis(timers.vote_timeout()))
     };
     let raft_config = openraft::Config {
         cluster_name: "store".to_owned(),
@@ -394,19 +374,8 @@ async fn start_raft(network: Network, storage: Storage) -> Result<Raft, OpenErro
         enable_leader_restore: Some(false),
         ..Default::default()
     };
-    let raft_config = Arc::new(
-        raft_config
-            .validate()
-            .map_err(|error| failed(error.to_string()))?,
-    );
-    let raft = Raft::new(
-        member,
-        raft_config,
-        network,
-        storage.log,
-        storage.state_machine,
-    )
-    .await;
+    let raft_config = Arc::new(raft_config.validate().map_err(|error| failed(error.to_string()))?);
+    let raft = Raft::new(member, raft_config, network, storage.log, storage.state_machine).await;
     raft.map_err(|error| failed(error.to_string()))
 }
 
@@ -423,10 +392,7 @@ async fn take_lead(
         peers.set_members(&initial_members.clone().into(), []);
     }
     let failed = |error: String| OpenError::Raft(error);
-    let initialized = raft
-        .is_initialized()
-        .await
-        .map_err(|error| failed(error.to_string()))?;
+    let initialized = raft.is_initialized().await.map_err(|error| failed(error.to_string()))?;
     if !initialized {
         let Some(members) = initial_members else {
             tracing::info!("waiting for the cluster's leader to bring this member up to date");
@@ -436,9 +402,7 @@ async fn take_lead(
         let initialized = raft.initialize(members).await;
         // The other initial members may have bootstrapped, and contacted this member, at the same moment.
         return match initialized {
-            Err(error) if !raft.is_initialized().await.unwrap_or(false) => {
-                Err(failed(error.to_string()))
-            }
+            Err(error) if !raft.is_initialized().await.unwrap_or(false) => Err(failed(error.to_string())),
             _ => Ok(()),
         };
     }
@@ -449,10 +413,7 @@ async fn take_lead(
     let alone = alone.await.map_err(|error| failed(error.to_string()))?;
     sole_voter.store(alone, Ordering::SeqCst);
     if alone {
-        raft.trigger()
-            .elect(false)
-            .await
-            .map_err(|error| failed(error.to_string()))?;
+        raft.trigger().elect(false).await.map_err(|error| failed(error.to_string()))?;
     }
     Ok(())
 }

@@ -45,13 +45,7 @@ impl ApplyWatches {
 fn set_members(raft: &Raft, peers: &Peers, removed: &watch::Receiver<BTreeSet<u64>>) {
     let metrics = raft.server_metrics();
     let metrics = metrics.borrow_watched();
-    if metrics
-        .membership_config
-        .membership()
-        .nodes()
-        .next()
-        .is_none()
-    {
+    if metrics.membership_config.membership().nodes().next().is_none() {
         return;
     }
     let removed = removed.borrow().clone();
@@ -114,15 +108,8 @@ fn look(metrics: &ServerMetrics, applied_term: &mut watch::Receiver<u64>) -> (Le
     let term = metrics.vote.leader_id.term;
     let caught_up = *applied_term.borrow_and_update() == term;
     let is_leader = metrics.state == ServerState::Leader;
-    let now = Leadership {
-        term,
-        leader: metrics.current_leader,
-        is_leader: is_leader && caught_up,
-    };
-    let others = Others {
-        vote: is_leader && members.voter_ids().count() > 1,
-        leads: is_leader,
-    };
+    let now = Leadership { term, leader: metrics.current_leader, is_leader: is_leader && caught_up };
+    let others = Others { vote: is_leader && members.voter_ids().count() > 1, leads: is_leader };
     (now, others)
 }
 

@@ -54,10 +54,7 @@ impl Probed {
     /// Returns whether the member votes, acknowledges new entries, and could send its state to another member.
     fn is_healthy(&self) -> bool {
         let report = &self.report;
-        let is_repairing = report
-            .repairs
-            .iter()
-            .any(|repair| repair.finished_unix_seconds.is_none());
+        let is_repairing = report.repairs.iter().any(|repair| repair.finished_unix_seconds.is_none());
         self.responds
             && self.keeps_up
             && !is_repairing
@@ -68,9 +65,7 @@ impl Probed {
 
     /// Records the member's response to a probe. `committed` is the cluster's commit index from before the probe.
     fn update(&mut self, report: Report, committed: u64) {
-        if report.durable.repair_number != self.durable.repair_number
-            || report.durable.index > self.durable.index
-        {
+        if report.durable.repair_number != self.durable.repair_number || report.durable.index > self.durable.index {
             self.durable = report.durable;
         }
         let before = self.committed_before.replace(committed);
@@ -84,12 +79,7 @@ impl Probed {
 
 impl Prober {
     pub fn new(raft: Raft, peers: Arc<Peers>, integrity: Arc<Integrity>) -> Self {
-        Self {
-            raft,
-            peers,
-            integrity,
-            members: Mutex::default(),
-        }
+        Self { raft, peers, integrity, members: Mutex::default() }
     }
 
     /// Probes the other members periodically. Never returns.
@@ -115,18 +105,10 @@ impl Prober {
     }
 
     async fn probe(&self, id: u64) -> u64 {
-        let (own, leader) = (
-            self.report(id),
-            self.raft.server_metrics().borrow_watched().current_leader,
-        );
-        let at_leader =
-            leader.and_then(|leader| Some(self.members.lock().get(&leader)?.report.committed));
+        let (own, leader) = (self.report(id), self.raft.server_metrics().borrow_watched().current_leader);
+        let at_leader = leader.and_then(|leader| Some(self.members.lock().get(&leader)?.report.committed));
         let committed = own.committed.max(at_leader.unwrap_or(0));
-        let response = if id == self.peers.me.member {
-            Ok(Some(own))
-        } else {
-            self.ask(id).await
-        };
+        let response = if id == self.peers.me.member { Ok(Some(own)) } else { self.ask(id).await };
         if let Err(PeerError::Failed(Error::MemberRemoved)) = &response {
             self.peers.exclude(Rejection::Removed);
         }
@@ -137,12 +119,7 @@ impl Prober {
                 member.responds = true;
                 member.update(report, committed);
             }
-            Ok(None) => {
-                *member = Probed {
-                    responds: true,
-                    ..Probed::default()
-                }
-            }
+            Ok(None) => *member = Probed { responds: true, ..Probed::default() },
             Err(_) => {
                 (member.responds, member.failed) = (false, Some(Instant::now()));
                 member.committed_before = None;
@@ -154,14 +131,9 @@ impl Prober {
     async fn ask(&self, id: u64) -> Result<Option<Report>, PeerError> {
         let link = self.peers.link(id);
         // The connection for entries is kept open as well, so that a new leader need not wait for it.
-        let (connection, _) = tokio::join!(
-            link.connection(Lane::Control),
-            link.connection(Lane::Entries)
-        );
+        let (connection, _) = tokio::join!(link.connection(Lane::Control), link.connection(Lane::Entries));
         let (connection, sent) = (connection?, Instant::now());
-        let report = Query::Report
-            .ask(&connection, link.timers.response_timeout())
-            .await?;
+        let report = Query::Report.ask(&connection, link.timers.response_timeout()).await?;
         link.note_probe(sent.elapsed());
         Ok(report)
     }
@@ -171,19 +143,13 @@ impl Prober {
         let (own, metrics) = (&self.integrity, self.raft.metrics());
         let metrics = metrics.borrow_watched();
         let members = &metrics.committed_membership_config;
-        let urls = members
-            .membership()
-            .get_node(&caller)
-            .map(|info| info.peer_urls.clone());
+        let urls = members.membership().get_node(&caller).map(|info| info.peer_urls.clone());
         Report {
             process: own.process,
             peer_urls: own.peer_urls.clone(),
             committed: metrics.local_committed.map_or(0, |id| id.index),
             applied: metrics.last_applied.map_or(0, |id| id.index),
-            durable: Durable {
-                repair_number: own.repairs.number(),
-                index: own.log.durable_commit(),
-            },
+            durable: Durable { repair_number: own.repairs.number(), index: own.log.durable_commit() },
             disk_hung: own.disk.hung(),
             hash_mismatch: own.hash_mismatch.load(Ordering::Relaxed),
             damaged: own.damage.lock().is_some(),
@@ -196,11 +162,7 @@ impl Prober {
 
     /// Returns the highest log index that the member `id` has reported as durably stored on its disk.
     pub fn durable(&self, id: u64) -> Durable {
-        self.members
-            .lock()
-            .get(&id)
-            .map(|member| member.durable)
-            .unwrap_or_default()
+        self.members.lock().get(&id).map(|member| member.durable).unwrap_or_default()
     }
 
     /// Returns whether this member's data could be repaired from the other voters now, or only later. It needs a healthy majority without
@@ -217,9 +179,7 @@ impl Prober {
     pub fn hashes_are_disputed(&self) -> bool {
         let members = self.members.lock();
         self.integrity.hash_mismatch.load(Ordering::Relaxed)
-            || members
-                .values()
-                .any(|member| member.responds && member.report.hash_mismatch)
+            || members.values().any(|member| member.responds && member.report.hash_mismatch)
     }
 
     /// Returns the ids of the members that have reported that part of their stored state is unreadable.
@@ -233,12 +193,7 @@ impl Prober {
     pub fn all_read(&self, format: u32) -> bool {
         let (ids, me) = (self.member_ids(), self.peers.me.member);
         let members = self.members.lock();
-        let reads = |id: &u64| {
-            *id == me
-                || members
-                    .get(id)
-                    .is_some_and(|member| member.report.format >= format)
-        };
+        let reads = |id: &u64| *id == me || members.get(id).is_some_and(|member| member.report.format >= format);
         ids.contains(&me) && ids.iter().all(reads)
     }
 
@@ -252,32 +207,17 @@ impl Prober {
     /// The highest commit index among the members that respond.
     pub fn highest_commit(&self) -> u64 {
         let members = self.members.lock();
-        members
-            .values()
-            .filter(|member| member.responds)
-            .map(|member| member.report.committed)
-            .max()
-            .unwrap_or(0)
+        members.values().filter(|member| member.responds).map(|member| member.report.committed).max().unwrap_or(0)
     }
 
     /// Returns this member's peer URLs according to the newest membership that it holds or that another member has reported.
     pub fn registered_urls(&self) -> Option<Vec<String>> {
-        let own = self
-            .raft
-            .server_metrics()
-            .borrow_watched()
-            .membership_config
-            .clone();
-        let urls = own
-            .membership()
-            .get_node(&self.peers.me.member)
-            .map(|info| info.peer_urls.clone());
+        let own = self.raft.server_metrics().borrow_watched().membership_config.clone();
+        let urls = own.membership().get_node(&self.peers.me.member).map(|info| info.peer_urls.clone());
         let own: Option<(LogId, _)> = own.log_id().zip(urls);
         let members = self.members.lock();
-        let heard = members
-            .values()
-            .filter(|member| member.responds)
-            .filter_map(|member| member.report.caller_urls.clone());
+        let heard =
+            members.values().filter(|member| member.responds).filter_map(|member| member.report.caller_urls.clone());
         let (_, mut urls) = heard.chain(own).max()?;
         urls.sort();
         Some(urls)
@@ -298,9 +238,7 @@ impl Prober {
                 responds: id == me || member.responds || responded > member.failed,
                 round_trip,
                 lag_entries: member.lag_entries,
-                lag: member
-                    .lacks
-                    .map_or(Duration::ZERO, |(_, since)| since.elapsed()),
+                lag: member.lacks.map_or(Duration::ZERO, |(_, since)| since.elapsed()),
                 disk_hung: report.disk_hung,
                 hash_mismatch: report.hash_mismatch,
                 missing_bytes: report.missing_bytes,
@@ -320,20 +258,9 @@ mod tests {
 
     #[test]
     fn member_is_healthy_only_while_it_keeps_up_with_the_commit_index() {
-        let mut member = Probed {
-            responds: true,
-            ..Probed::default()
-        };
-        for (committed, applied, expected) in [
-            (10, 10, false),
-            (20, 15, true),
-            (30, 15, false),
-            (40, 30, true),
-        ] {
-            let report = Report {
-                applied,
-                ..Report::default()
-            };
+        let mut member = Probed { responds: true, ..Probed::default() };
+        for (committed, applied, expected) in [(10, 10, false), (20, 15, true), (30, 15, false), (40, 30, true)] {
+            let report = Report { applied, ..Report::default() };
             member.update(report, committed);
             assert_eq!(member.is_healthy(), expected, "{applied} of {committed}");
         }

@@ -127,15 +127,11 @@ impl Query {
         timeout: Duration,
     ) -> Result<Option<T>, PeerError> {
         let call = connection.start(Kind::Members, json(self).map_err(PeerError::Failed)?)?;
-        let response = tokio::time::timeout(timeout, call)
-            .await
-            .map_err(|_| PeerError::Timeout)??;
+        let response = tokio::time::timeout(timeout, call).await.map_err(|_| PeerError::Timeout)??;
         Ok(serde_json::from_slice(&response).ok())
     }
 }
 
 pub fn json(message: &impl Serialize) -> Reply {
-    Ok(serde_json::to_vec(message)
-        .expect("a message is JSON")
-        .into())
+    Ok(serde_json::to_vec(message).expect("a message is JSON").into())
 }

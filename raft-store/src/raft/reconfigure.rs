@@ -29,12 +29,7 @@ pub struct Reconfigure {
 
 impl Reconfigure {
     pub fn new(member: u64, election_timeout: Duration) -> Self {
-        Self {
-            member,
-            election_timeout,
-            turn: tokio::sync::Mutex::default(),
-            awaited: Mutex::default(),
-        }
+        Self { member, election_timeout, turn: tokio::sync::Mutex::default(), awaited: Mutex::default() }
     }
 
     pub async fn turn(&self) -> MutexGuard<'_, ()> {
@@ -48,9 +43,7 @@ impl Reconfigure {
         let (mut membership, mut facts) = self.look(raft)?;
         // A removal must not count on a voter that has just died, or that a new leader only presumes to be up.
         let begun = Instant::now();
-        while matches!(change, Change::Remove { .. })
-            && has_unheard_voter(raft, &membership, &facts, begun)
-        {
+        while matches!(change, Change::Remove { .. }) && has_unheard_voter(raft, &membership, &facts, begun) {
             tokio::time::sleep(self.election_timeout / 20).await;
             (membership, facts) = self.look(raft)?;
         }
@@ -80,9 +73,7 @@ impl Reconfigure {
         if raft.trigger().transfer_leader(target).await.is_err() {
             return Error::Stopped;
         }
-        Error::NotLeader {
-            leader: Some(target),
-        }
+        Error::NotLeader { leader: Some(target) }
     }
 
     /// Completes a joint-consensus change of voters that a former leader began.
@@ -97,9 +88,7 @@ impl Reconfigure {
     /// Executes one change of the Raft membership that the leader has initiated itself, rather than at a client's request.
     pub async fn step(&self, raft: &Raft, step: Step) -> Result<(), Error> {
         // Removed voters do not stay as learners.
-        raft.change_membership(step, false)
-            .await
-            .map_err(change_error)?;
+        raft.change_membership(step, false).await.map_err(change_error)?;
         members_reported(raft).await
     }
 
@@ -110,9 +99,7 @@ impl Reconfigure {
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader {
             return Err(match metrics.current_leader {
-                Some(leader) if leader != self.member => Error::NotLeader {
-                    leader: Some(leader),
-                },
+                Some(leader) if leader != self.member => Error::NotLeader { leader: Some(leader) },
                 _ => Error::NoLeader,
             });
         }
@@ -164,12 +151,7 @@ pub async fn members_reported(raft: &Raft) -> Result<(), Error> {
     let committed = committed.await.map_err(|_| Error::Stopped)?;
     // Raft sends these after its other metrics.
     let mut metrics = raft.metrics();
-    while *metrics
-        .borrow_and_update()
-        .committed_membership_config
-        .log_id()
-        < committed
-    {
+    while *metrics.borrow_and_update().committed_membership_config.log_id() < committed {
         metrics.changed().await.map_err(|_| Error::Stopped)?;
     }
     Ok(())
@@ -178,12 +160,8 @@ pub async fn members_reported(raft: &Raft) -> Result<(), Error> {
 /// Returns the best member to transfer the leadership to: the voter with the most up-to-date log among those that have responded recently.
 /// A witness is never chosen.
 pub fn best_successor(membership: &Membership, facts: &Facts) -> Option<u64> {
-    let able =
-        |id: &u64| *id != facts.leader && facts.active.contains(id) && !is_witness(membership, *id);
-    membership
-        .voter_ids()
-        .filter(able)
-        .max_by_key(|id| facts.matched.get(id).copied())
+    let able = |id: &u64| *id != facts.leader && facts.active.contains(id) && !is_witness(membership, *id);
+    membership.voter_ids().filter(able).max_by_key(|id| facts.matched.get(id).copied())
 }
 
 /// Asks the current leader to execute a membership change.
@@ -202,10 +180,7 @@ pub async fn ask_leader(
         return reconfigure.change(raft, change).await;
     }
     let body = serde_json::to_vec(change).expect("a change is JSON");
-    let response = peers
-        .link(leader)
-        .call(Kind::ChangeMembers, body.into(), timeout)
-        .await;
+    let response = peers.link(leader).call(Kind::ChangeMembers, body.into(), timeout).await;
     match response {
         Ok(response) => serde_json::from_slice(&response).map_err(|_| Error::NoLeader),
         Err(PeerError::Failed(error)) => Err(error),
@@ -216,14 +191,12 @@ pub async fn ask_leader(
 fn change_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(to)) => match to.leader_id {
-            Some(leader) => Error::NotLeader {
-                leader: Some(leader),
-            },
+            Some(leader) => Error::NotLeader { leader: Some(leader) },
             None => Error::NoLeader,
         },
-        RaftError::APIError(ClientWriteError::ChangeMembershipError(
-            ChangeMembershipError::InProgress(_),
-        )) => Error::NoLeader,
+        RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
+            Error::NoLeader
+        }
         RaftError::APIError(_) => Error::LeaderChanged,
         RaftError::Fatal(_) => Error::Stopped,
     }

@@ -30,12 +30,7 @@ pub fn has_spare_voter(raft: &Raft) -> bool {
 /// member's vote, because its former process may still be voting somewhere that the leader cannot see.
 pub fn move_is_uncommitted(raft: &Raft, member: u64) -> bool {
     let metrics = raft.server_metrics().borrow_watched().clone();
-    let urls = |members: &StoredMembership| {
-        members
-            .membership()
-            .get_node(&member)
-            .map(|info| info.peer_urls.clone())
-    };
+    let urls = |members: &StoredMembership| members.membership().get_node(&member).map(|info| info.peer_urls.clone());
     let committed = urls(&metrics.committed_membership_config);
     has_spare_voter(raft) && committed.is_some() && committed != urls(&metrics.membership_config)
 }
@@ -44,10 +39,7 @@ pub fn move_is_uncommitted(raft: &Raft, member: u64) -> bool {
 /// member may not change its URLs by itself.
 fn is_displaced(prober: &Prober) -> bool {
     let own = &prober.integrity;
-    own.may_move
-        && prober
-            .registered_urls()
-            .is_some_and(|urls| urls != own.peer_urls)
+    own.may_move && prober.registered_urls().is_some_and(|urls| urls != own.peer_urls)
 }
 
 /// Returns whether this member runs at a new address, and must stay out of Raft until a majority of the other members has registered that
@@ -64,41 +56,22 @@ async fn occupant(prober: &Prober, member: u64) -> Option<Report> {
     }
     let link = prober.peers.link(member);
     let connection = link.separate_connection().await.ok()?;
-    let report = Query::Report
-        .ask(&connection, link.timers.response_timeout())
-        .await;
+    let report = Query::Report.ask(&connection, link.timers.response_timeout()).await;
     report.ok().map(Option::unwrap_or_default)
 }
 
 /// Fails if `change` gives a member new peer URLs while another process still responds at that member's old URLs. Any other change passes.
 pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
-    let Change::Publish {
-        id,
-        peer_urls: Some(new),
-        ..
-    } = change
-    else {
+    let Change::Publish { id, peer_urls: Some(new), .. } = change else {
         return Ok(());
     };
-    let members = prober
-        .raft
-        .server_metrics()
-        .borrow_watched()
-        .membership_config
-        .clone();
-    if members
-        .membership()
-        .get_node(id)
-        .is_none_or(|info| info.peer_urls == *new)
-    {
+    let members = prober.raft.server_metrics().borrow_watched().membership_config.clone();
+    if members.membership().get_node(id).is_none_or(|info| info.peer_urls == *new) {
         return Ok(());
     }
     // Twice, so that one broken connection does not decide.
     for _ in 0..2 {
-        if occupant(prober, *id)
-            .await
-            .is_some_and(|report| report.peer_urls != *new)
-        {
+        if occupant(prober, *id).await.is_some_and(|report| report.peer_urls != *new) {
             tracing::warn!(
                 member = format_args!("{id:x}"),
                 copy = new.join(","),
@@ -117,15 +90,10 @@ pub async fn check_move(prober: &Prober, change: &Change) -> Result<(), Error> {
 /// Checks, whenever this member knows no leader, whether this process is a duplicate: one that runs on a copy of the data of a member that
 /// is registered at another address. A duplicate is stopped. If the member has only moved to another address, the process keeps running.
 /// Never returns.
-pub async fn keep_address(
-    prober: &Prober,
-    publish: &Change,
-    leadership: watch::Receiver<Leadership>,
-) {
+pub async fn keep_address(prober: &Prober, publish: &Change, leadership: watch::Receiver<Leadership>) {
     let own = &prober.integrity;
     loop {
-        let is_cut_off =
-            leadership.borrow().leader.is_none() && prober.peers.roster().incarnations.len() > 1;
+        let is_cut_off = leadership.borrow().leader.is_none() && prober.peers.roster().incarnations.len() > 1;
         if is_cut_off && !own.repairs.is_pending() && is_copy(prober, publish).await {
             let urls = prober.registered_urls().unwrap_or_default();
             own.end(copy_message(prober.peers.me.member, &urls));
@@ -148,10 +116,7 @@ async fn is_copy(prober: &Prober, publish: &Change) -> bool {
     if let Some(urls) = prober.registered_urls() {
         peers.link(me).redirect(&urls);
     }
-    if occupant(prober, me)
-        .await
-        .is_some_and(|report| report.process != prober.integrity.process)
-    {
+    if occupant(prober, me).await.is_some_and(|report| report.process != prober.integrity.process) {
         return true;
     }
     let members = Vec::from_iter(peers.roster().incarnations.into_keys());
@@ -167,14 +132,7 @@ pub async fn move_is_rejected(peers: &Peers, mut members: Vec<u64>, publish: &Ch
         .into_iter()
         .map(|id| {
             let (link, body) = (peers.link(id), body.clone());
-            async move {
-                link.call(
-                    Kind::ChangeMembers,
-                    body.into(),
-                    4 * link.timers.response_timeout(),
-                )
-                .await
-            }
+            async move { link.call(Kind::ChangeMembers, body.into(), 4 * link.timers.response_timeout()).await }
         })
         .collect();
     while let Some(response) = asked.next().await {

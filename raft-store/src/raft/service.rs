@@ -31,9 +31,7 @@ use crate::command::Origin;
 use crate::disk::Disk;
 use crate::mvcc::auth::AUTH_FORMAT;
 use crate::mvcc::hash;
-use crate::peer::{
-    Kind, Peers, Reply, Service, decode_append, decode_proposal, encode_append_response,
-};
+use crate::peer::{Kind, Peers, Reply, Service, decode_append, decode_proposal, encode_append_response};
 use crate::raise::raise;
 use crate::repair::Defect;
 use crate::store::leader_leases::{LeaderLeases, encode_time_to_live};
@@ -97,9 +95,7 @@ impl Service for PeerService {
         match kind {
             Kind::Append => self.append(body).await,
             Kind::Vote | Kind::PreVote if self.peers.is_removed(from) => Err(Error::MemberRemoved),
-            Kind::Vote | Kind::PreVote | Kind::TransferLeader if !integrity.may_vote() => {
-                Err(Error::Unhealthy)
-            }
+            Kind::Vote | Kind::PreVote | Kind::TransferLeader if !integrity.may_vote() => Err(Error::Unhealthy),
             Kind::Vote => json(&self.election.vote(self.candidate(&body)?).await?),
             Kind::PreVote => json(&self.pre_vote(self.candidate(&body)?).await?),
             Kind::TransferLeader => {
@@ -108,13 +104,7 @@ impl Service for PeerService {
             }
             Kind::Propose => self.propose(body).await,
             Kind::ReadIndex => self.read_index(from, &body).await,
-            Kind::KeepAlive => json(
-                &self
-                    .leases
-                    .keep_alive(parse::<AboutLease>(&body)?.id)
-                    .await?
-                    .ttl,
-            ),
+            Kind::KeepAlive => json(&self.leases.keep_alive(parse::<AboutLease>(&body)?.id).await?.ttl),
             Kind::TimeToLive => {
                 let lease: AboutLease = parse(&body)?;
                 let response = self.leases.time_to_live(lease.id, lease.keys).await?;
@@ -136,9 +126,7 @@ impl Service for PeerService {
                 }
                 json(&self.introduce())
             }
-            Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotEnd => {
-                self.receive_snapshot(kind, body).await
-            }
+            Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotEnd => self.receive_snapshot(kind, body).await,
             _ => Err(Error::Storage(format!("{kind:?} is not a call"))),
         }
     }
@@ -160,9 +148,7 @@ impl PeerService {
         match query {
             Query::Report => json(&self.prober.report(from)),
             Query::Log => json(&integrity.summary(&self.raft)),
-            Query::Hash { index, revision } => {
-                json(&self.hash_check.respond(index, revision).await?)
-            }
+            Query::Hash { index, revision } => json(&self.hash_check.respond(index, revision).await?),
             Query::Stop { cause } => {
                 integrity.end_for_repair(Defect::Wrong, &cause);
                 json(&())
@@ -178,11 +164,7 @@ impl PeerService {
     /// Parses a vote request, and rejects it if the candidate lacks an entry that is known to be committed.
     fn candidate(&self, body: &[u8]) -> Result<VoteRequest, Error> {
         let request: VoteRequest = parse(body)?;
-        if self.prober.integrity.may_lead(request.last_log_id) {
-            Ok(request)
-        } else {
-            Err(Error::Unhealthy)
-        }
+        if self.prober.integrity.may_lead(request.last_log_id) { Ok(request) } else { Err(Error::Unhealthy) }
     }
 
     async fn receive_snapshot(&self, kind: Kind, body: Bytes) -> Reply {
@@ -191,11 +173,7 @@ impl PeerService {
         let to_build = 2 * received;
         let has_space = match kind {
             Kind::SnapshotBegin
-                if !self.disk.require_space(
-                    announced_bytes(&body)
-                        .saturating_mul(3)
-                        .saturating_sub(received),
-                ) =>
+                if !self.disk.require_space(announced_bytes(&body).saturating_mul(3).saturating_sub(received)) =>
             {
                 false
             }
@@ -217,9 +195,7 @@ impl PeerService {
     async fn read_index(&self, from: u64, body: &[u8]) -> Reply {
         let index = self.reads.index().await?;
         // A caller in another term has not been verified by this leader. Version 0.3 names no term.
-        if parse::<u64>(body)
-            .is_ok_and(|term| term != self.raft.metrics().borrow_watched().current_term)
-        {
+        if parse::<u64>(body).is_ok_and(|term| term != self.raft.metrics().borrow_watched().current_term) {
             return Err(Error::LeaderChanged);
         }
         // A reader waits there until the member knows that this is committed.
@@ -233,18 +209,10 @@ impl PeerService {
         let committed = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            metrics
-                .local_committed
-                .filter(|_| request.vote.leader_id.term >= metrics.current_term)
+            metrics.local_committed.filter(|_| request.vote.leader_id.term >= metrics.current_term)
         };
-        let mut ids = request
-            .entries
-            .iter()
-            .map(|entry| entry.log_id)
-            .chain(request.leader_commit);
-        let Some(committed) =
-            committed.filter(|committed| ids.any(|id| contradicts(*committed, id)))
-        else {
+        let mut ids = request.entries.iter().map(|entry| entry.log_id).chain(request.leader_commit);
+        let Some(committed) = committed.filter(|committed| ids.any(|id| contradicts(*committed, id))) else {
             return Ok(());
         };
         self.prober.integrity.end(format!("the data has diverged: the leader does not have entry {}, which this member has applied; upgrade the leader, or remove this member and add it again", committed.index));
@@ -263,9 +231,7 @@ impl PeerService {
             return no_space(limits::HEARTBEAT).await;
         }
         let response = self.raft.append_entries(request).await;
-        response
-            .map(|response| encode_append_response(&response))
-            .map_err(|_| Error::Stopped)
+        response.map(|response| encode_append_response(&response)).map_err(|_| Error::Stopped)
     }
 
     async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, Error> {
@@ -322,10 +288,7 @@ impl Accepted {
         accepted.retain(|(member, boot), _| *member != origin.member || *boot == origin.boot);
         let known = accepted.entry((origin.member, origin.boot)).or_default();
         if known.term < term {
-            *known = Sequences {
-                term,
-                ..Default::default()
-            };
+            *known = Sequences { term, ..Default::default() };
         }
         if known.term > term || known.recent.contains(&origin.sequence) {
             return false;
@@ -365,20 +328,13 @@ mod tests {
     #[test]
     fn leader_accepts_a_batch_of_proposals_from_another_member_only_once_per_term() {
         let accepted = Accepted::default();
-        let origin = |boot, sequence| Origin {
-            member: 1,
-            boot,
-            sequence,
-        };
+        let origin = |boot, sequence| Origin { member: 1, boot, sequence };
         assert!(accepted.note(5, origin(1, 1)));
         assert!(!accepted.note(5, origin(1, 1)), "it was taken");
         assert!(accepted.note(5, origin(1, 2)));
         accepted.forget(origin(1, 2));
         assert!(accepted.note(5, origin(1, 2)), "it was refused");
-        assert!(
-            accepted.note(6, origin(1, 1)),
-            "what term 5 left is decided"
-        );
+        assert!(accepted.note(6, origin(1, 1)), "what term 5 left is decided");
         assert!(!accepted.note(5, origin(1, 9)), "term 5 is over");
         assert!(accepted.note(6, origin(2, 1)), "another run of the member");
     }

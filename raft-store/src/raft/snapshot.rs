@@ -44,18 +44,12 @@ impl StateSnapshot {
 
     /// Wraps a received snapshot in the form in which openraft installs it.
     pub fn received(received: Received) -> RaftSnapshot {
-        RaftSnapshot {
-            meta: meta_of(&received.summary.header),
-            snapshot: StateSnapshot::Received(received),
-        }
+        RaftSnapshot { meta: meta_of(&received.summary.header), snapshot: StateSnapshot::Received(received) }
     }
 }
 
 pub fn meta_of(header: &Header) -> SnapshotMeta {
-    SnapshotMeta {
-        last_log_id: Some(log_id(header.term, header.index)),
-        last_membership: header.membership.clone(),
-    }
+    SnapshotMeta { last_log_id: Some(log_id(header.term, header.index)), last_membership: header.membership.clone() }
 }
 
 /// Tracks which snapshot of the state is durable, and which is being sent.
@@ -69,9 +63,9 @@ pub struct SnapshotState {
 impl SnapshotState {
     /// Returns whether a member that is receiving a snapshot needs the log entries after it, in which case nothing may be purged now.
     pub fn holds_log(&self) -> bool {
-        self.sending.as_ref().is_some_and(|source| {
-            Arc::strong_count(source) > 1 && source.taken.elapsed() < limits::SNAPSHOT_HOLDS_LOG
-        })
+        self.sending
+            .as_ref()
+            .is_some_and(|source| Arc::strong_count(source) > 1 && source.taken.elapsed() < limits::SNAPSHOT_HOLDS_LOG)
     }
 }
 
@@ -93,21 +87,12 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         crate::threads::spawn_blocking(move || disk.retry_blocking(FOR_STATE, || engine.flush()))
             .await?
             .map_err(io::Error::other)?;
-        let meta = SnapshotMeta {
-            last_log_id: self.last_log_id,
-            last_membership: self.last_membership.clone(),
-        };
+        let meta = SnapshotMeta { last_log_id: self.last_log_id, last_membership: self.last_membership.clone() };
         let mut kept = self.kept.lock();
         // A state that was installed meanwhile is newer.
         if kept.durable.as_ref().map(|meta| meta.last_log_id) < Some(meta.last_log_id) {
-            *kept = SnapshotState {
-                durable: Some(meta.clone()),
-                sending: None,
-            };
+            *kept = SnapshotState { durable: Some(meta.clone()), sending: None };
         }
-        Ok(RaftSnapshot {
-            meta,
-            snapshot: StateSnapshot::Durable,
-        })
+        Ok(RaftSnapshot { meta, snapshot: StateSnapshot::Durable })
     }
 }

@@ -51,20 +51,13 @@ async fn sample(dir: &Path) -> Store {
     }
     let lease = LeaseGrantRequest { id: 5, ttl: 1000 };
     store.lease_grant(lease).await.unwrap();
-    let request = DeleteRangeRequest {
-        range: KeyRange::single("k3"),
-        prev_kv: false,
-    };
+    let request = DeleteRangeRequest { range: KeyRange::single("k3"), prev_kv: false };
     store.delete_range(request).await.unwrap();
     store.compact(100, true).await.unwrap();
     store
 }
 
-fn receive(
-    folder: &Path,
-    id: u64,
-    bytes: &[u8],
-) -> Result<crate::snapshot::Received, SnapshotError> {
+fn receive(folder: &Path, id: u64, bytes: &[u8]) -> Result<crate::snapshot::Received, SnapshotError> {
     let mut receiver = Receiver::begin(folder, id)?;
     for chunk in bytes.chunks(10_000) {
         receiver.write(receiver.offset(), chunk)?;
@@ -76,11 +69,7 @@ async fn install(store: &Store, received: crate::snapshot::Received) -> std::io:
     let snapshot = StateSnapshot::received(received);
     let raft = store.raft();
     let done = raft.with_state_machine(|state_machine| {
-        Box::pin(async move {
-            state_machine
-                .install_snapshot(&snapshot.meta, snapshot.snapshot)
-                .await
-        })
+        Box::pin(async move { state_machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await })
     });
     done.await.unwrap()
 }
@@ -102,27 +91,12 @@ async fn watchers_continue_after_a_snapshot_is_installed() {
     for n in 0..120 {
         put(&to, &format!("k{}", n % 20), b"old").await;
     }
-    let early = WatchRequest {
-        range: KeyRange::all(),
-        start_revision: 2,
-        ..Default::default()
-    };
-    let (mut ahead, mut behind) = (
-        to.watch(WatchRequest {
-            start_revision: 0,
-            ..early.clone()
-        })
-        .unwrap(),
-        to.watch(early.clone()).unwrap(),
-    );
+    let early = WatchRequest { range: KeyRange::all(), start_revision: 2, ..Default::default() };
+    let (mut ahead, mut behind) =
+        (to.watch(WatchRequest { start_revision: 0, ..early.clone() }).unwrap(), to.watch(early.clone()).unwrap());
     assert_eq!(watched(&mut behind, 121).await.last(), Some(&121));
     let mut lost = to.watch(early).unwrap();
-    let held = to
-        .range_serializable(&RangeRequest {
-            range: KeyRange::all(),
-            ..Default::default()
-        })
-        .unwrap();
+    let held = to.range_serializable(&RangeRequest { range: KeyRange::all(), ..Default::default() }).unwrap();
     assert_eq!(held.revision, 121);
 
     let bytes = bytes_of(&from).await;
@@ -135,9 +109,7 @@ async fn watchers_continue_after_a_snapshot_is_installed() {
     let expected: Vec<i64> = (122..=302).collect();
     assert_eq!(watched(&mut behind, 302).await, expected);
     assert_eq!(watched(&mut ahead, 302).await, expected);
-    let compacted = WatchError::Compacted {
-        compact_revision: 100,
-    };
+    let compacted = WatchError::Compacted { compact_revision: 100 };
     assert_eq!(lost.next().await.unwrap_err(), compacted);
     assert!(!dirs.1.path().join("snap/0000000000000001.part").exists());
     assert_eq!(fs::read_dir(dirs.1.path().join("snap")).unwrap().count(), 0);
@@ -146,10 +118,7 @@ async fn watchers_continue_after_a_snapshot_is_installed() {
     to.shutdown().await;
     drop((to, ahead, behind, lost));
     let data_dir = DataDir::open(dirs.1.path(), Some(CLUSTER), || unreachable!()).unwrap();
-    assert!(
-        !dirs.1.path().join("state").exists(),
-        "the old state is gone"
-    );
+    assert!(!dirs.1.path().join("state").exists(), "the old state is gone");
     let engine = Engine::open(&data_dir.state(), 1 << 20).unwrap();
     let horizon = Mvcc::load(&engine).unwrap().horizon;
     assert_eq!(hash::hash_kv(&engine, horizon, 0).unwrap(), hash);
@@ -167,19 +136,11 @@ async fn damaged_snapshot_or_one_from_another_cluster_is_rejected_and_changes_no
         let mut damaged = bytes.clone();
         damage(&mut damaged);
         let error = receive(&folder, 1, &damaged).unwrap_err().to_string();
-        let left: Vec<PathBuf> = fs::read_dir(&folder)
-            .unwrap()
-            .map(|e| e.unwrap().path())
-            .collect();
+        let left: Vec<PathBuf> = fs::read_dir(&folder).unwrap().map(|e| e.unwrap().path()).collect();
         assert!(left.is_empty(), "{left:?}");
-        error
-            .split_once("is damaged: ")
-            .map_or(error.clone(), |(_, what)| what.to_owned())
+        error.split_once("is damaged: ").map_or(error.clone(), |(_, what)| what.to_owned())
     };
-    assert_eq!(
-        check(&|b| b[0] ^= 1),
-        "offset 0: this is not a snapshot of this store"
-    );
+    assert_eq!(check(&|b| b[0] ^= 1), "offset 0: this is not a snapshot of this store");
     assert_eq!(check(&|b| b[40] ^= 1), "offset 8: bad checksum");
     assert!(
         check(&|b| {
@@ -189,14 +150,8 @@ async fn damaged_snapshot_or_one_from_another_cluster_is_rejected_and_changes_no
         .ends_with(": bad checksum")
     );
     let end = bytes.len() - 32;
-    assert_eq!(
-        check(&|b| b[end] ^= 1),
-        format!("offset {end}: the file's SHA-256 does not match")
-    );
-    assert_eq!(
-        check(&|b| b.push(0)),
-        format!("offset {}: bytes after the end", bytes.len())
-    );
+    assert_eq!(check(&|b| b[end] ^= 1), format!("offset {end}: the file's SHA-256 does not match"));
+    assert_eq!(check(&|b| b.push(0)), format!("offset {}: bytes after the end", bytes.len()));
     for cut in [0, 5, 8, 30, bytes.len() / 3, end - 1, end, bytes.len() - 1] {
         let error = check(&|b| b.truncate(cut));
         assert!(error.contains("end"), "cut at {cut}: {error}");

@@ -12,9 +12,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::snapshot::{
-    RaftSnapshot, SnapshotBuilder, SnapshotMeta, SnapshotState, StateSnapshot, meta_of,
-};
+use super::snapshot::{RaftSnapshot, SnapshotBuilder, SnapshotMeta, SnapshotState, StateSnapshot, meta_of};
 use super::term_changes::TermChanges;
 use super::types::{LogId, Membership, Payload, StoredMembership, TypeConfig};
 use crate::Error;
@@ -105,10 +103,7 @@ impl StateMachine {
             outputs.index.send_replace(applied.index);
         }
         // What an engine holds when it is opened was read from disk.
-        let durable = applied.map(|id| SnapshotMeta {
-            last_log_id: Some(id),
-            last_membership: membership.clone(),
-        });
+        let durable = applied.map(|id| SnapshotMeta { last_log_id: Some(id), last_membership: membership.clone() });
         Ok(Self {
             term_changes: TermChanges::load(&*engine)?,
             engine,
@@ -116,10 +111,7 @@ impl StateMachine {
             writes: WriteSet::default(),
             applied,
             membership,
-            kept: Arc::new(Mutex::new(SnapshotState {
-                durable,
-                sending: None,
-            })),
+            kept: Arc::new(Mutex::new(SnapshotState { durable, sending: None })),
             data_dir,
             runs: false,
             outputs,
@@ -145,27 +137,16 @@ impl StateMachine {
                 let mut batch = proposal.into_batch();
                 let mut results = Vec::with_capacity(batch.commands.len());
                 let base = WithRows::new(&*self.engine, &self.outputs.rows);
-                let response = if self.outputs.proposals.awaits(batch.origin) {
-                    Respond::Wanted
-                } else {
-                    Respond::Unwanted
-                };
+                let response =
+                    if self.outputs.proposals.awaits(batch.origin) { Respond::Wanted } else { Respond::Unwanted };
                 for command in std::mem::take(&mut batch.commands) {
                     let term = log_id.leader_id.term;
-                    results.push(self.mvcc.apply(
-                        &base,
-                        &mut self.writes,
-                        effects,
-                        term,
-                        command,
-                        response,
-                    )?);
+                    results.push(self.mvcc.apply(&base, &mut self.writes, effects, term, command, response)?);
                 }
                 responses.push((batch, results));
             }
         }
-        self.term_changes
-            .note(self.applied, log_id, &mut self.writes);
+        self.term_changes.note(self.applied, log_id, &mut self.writes);
         self.applied = Some(log_id);
         Ok(())
     }
@@ -214,12 +195,7 @@ impl StateMachine {
 
     /// Makes applied entries visible. It first updates the read view, then sends the watch events, and then sends the responses to the
     /// clients.
-    fn publish(
-        &mut self,
-        applied: LogId,
-        effects: Effects,
-        responses: Vec<(Batch, Vec<Result<Outcome, Error>>)>,
-    ) {
+    fn publish(&mut self, applied: LogId, effects: Effects, responses: Vec<(Batch, Vec<Result<Outcome, Error>>)>) {
         let outcomes = responses.iter().flat_map(|(_, results)| results);
         self.metrics.note_outcomes(outcomes);
         self.show(|rows, writes| rows.note(writes));
@@ -240,9 +216,7 @@ impl StateMachine {
         let term = applied.leader_id.term;
         self.outputs.proposals.passed(term);
         self.outputs.index.send_replace(applied.index);
-        self.outputs
-            .term
-            .send_if_modified(|current| std::mem::replace(current, term) != term);
+        self.outputs.term.send_if_modified(|current| std::mem::replace(current, term) != term);
     }
 }
 
@@ -269,9 +243,8 @@ pub fn load_removed(view: &dyn Read) -> Result<BTreeSet<u64>, EngineError> {
     let Some(raw) = view.get(Family::Meta, REMOVED)? else {
         return Ok(BTreeSet::new());
     };
-    serde_json::from_slice(&raw).map_err(|_| {
-        EngineError::damaged(Family::Meta)(crate::codec::DecodeError("not a set of members"))
-    })
+    serde_json::from_slice(&raw)
+        .map_err(|_| EngineError::damaged(Family::Meta)(crate::codec::DecodeError("not a set of members")))
 }
 
 /// Reads the id of the last log entry that was applied to the state, and the cluster's stored membership.
@@ -281,17 +254,15 @@ pub fn load_applied(view: &dyn Read) -> Result<(Option<LogId>, StoredMembership)
         None => None,
         Some(raw) => {
             let mut reader = Reader::new(raw);
-            let (term, index) = (
-                reader.u64().map_err(damaged())?,
-                reader.u64().map_err(damaged())?,
-            );
+            let (term, index) = (reader.u64().map_err(damaged())?, reader.u64().map_err(damaged())?);
             Some(super::types::log_id(term, index))
         }
     };
     let membership = match view.get(Family::Meta, MEMBERSHIP)? {
         None => StoredMembership::default(),
-        Some(raw) => serde_json::from_slice(&raw)
-            .map_err(|_| damaged()(crate::codec::DecodeError("not a membership")))?,
+        Some(raw) => {
+            serde_json::from_slice(&raw).map_err(|_| damaged()(crate::codec::DecodeError("not a membership")))?
+        }
     };
     Ok((applied, membership))
 }
@@ -324,18 +295,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 // The member stops while it waits for space.
                 Err(error) if error.is_disk_full() => return Err(io::Error::other(error)),
                 // Some of it may have been written: only the log says what the state should be.
-                Err(error) => self
-                    .outputs
-                    .repairs
-                    .end_process("writing the state", &error),
+                Err(error) => self.outputs.repairs.end_process("writing the state", &error),
             }
         }
-        responders
-            .into_iter()
-            .for_each(|responder| responder.send(()));
-        self.metrics
-            .apply_seconds
-            .observe(started.elapsed().as_secs_f64());
+        responders.into_iter().for_each(|responder| responder.send(()));
+        self.metrics.apply_seconds.observe(started.elapsed().as_secs_f64());
         Ok(())
     }
 
@@ -357,11 +321,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
     }
 
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: StateSnapshot,
-    ) -> Result<(), io::Error> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: StateSnapshot) -> Result<(), io::Error> {
         match snapshot {
             StateSnapshot::Received(received) => self.install(meta, received).await,
             // What is this member's own or durable here is its state already.
@@ -372,10 +332,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, io::Error> {
         if !self.runs {
             let durable = self.kept.lock().durable.clone();
-            return Ok(durable.map(|meta| RaftSnapshot {
-                meta,
-                snapshot: StateSnapshot::Durable,
-            }));
+            return Ok(durable.map(|meta| RaftSnapshot { meta, snapshot: StateSnapshot::Durable }));
         }
         let kept = self.kept.lock().sending.clone();
         let source = match kept {
@@ -388,10 +345,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
         };
         self.kept.lock().sending.clone_from(&source);
-        Ok(source.map(|source| RaftSnapshot {
-            meta: meta_of(&source.header),
-            snapshot: StateSnapshot::Own(source),
-        }))
+        Ok(source.map(|source| RaftSnapshot { meta: meta_of(&source.header), snapshot: StateSnapshot::Own(source) }))
     }
 }
 
@@ -407,24 +361,17 @@ impl StateMachine {
         let engine = Arc::new(built.await?.map_err(io::Error::other)?);
         let (applied, membership) = load_applied(&*engine).map_err(io::Error::other)?;
         if applied != meta.last_log_id {
-            return Err(io::Error::other(
-                "the snapshot's log id differs from the announced one",
-            ));
+            return Err(io::Error::other("the snapshot's log id differs from the announced one"));
         }
         let mvcc = Mvcc::load(&*engine).map_err(io::Error::other)?;
-        self.data_dir
-            .prepare_for(&mvcc.auth)
-            .map_err(io::Error::other)?;
+        self.data_dir.prepare_for(&mvcc.auth).map_err(io::Error::other)?;
         self.data_dir.adopt_state()?;
         tracing::info!(
             revision = mvcc.horizon.revision,
             index = applied.map(|id| id.index),
             "installed a snapshot from the leader"
         );
-        *self.kept.lock() = SnapshotState {
-            durable: Some(meta.clone()),
-            sending: None,
-        };
+        *self.kept.lock() = SnapshotState { durable: Some(meta.clone()), sending: None };
         let removed = load_removed(&*engine).map_err(io::Error::other)?;
         self.outputs.removed.send_replace(removed);
         self.term_changes = TermChanges::load(&*engine).map_err(io::Error::other)?;

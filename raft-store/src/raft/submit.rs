@@ -35,18 +35,13 @@ pub async fn submit_here(raft: &Raft, term: u64, proposal: Proposal) -> Verdict 
     loop {
         let (responder, outcome) = ProgressResponder::complete_only();
         progress.borrow_and_update();
-        let request = raft
-            .write(proposal.clone())
-            .responder(responder)
-            .with_leader(LeaderId::new(term));
+        let request = raft.write(proposal.clone()).responder(responder).with_leader(LeaderId::new(term));
         if request.await.is_err() {
             return Verdict::Unknown;
         }
         match outcome.await {
             Ok(Ok(_)) => return Verdict::Accepted,
-            Ok(Err(ClientWriteError::ForwardToLeader(to)))
-                if to.reason == ForwardReason::LeaseExpired =>
-            {
+            Ok(Err(ClientWriteError::ForwardToLeader(to))) if to.reason == ForwardReason::LeaseExpired => {
                 // Each acknowledgement of a member changes the metrics.
                 if progress.changed().await.is_err() {
                     return Verdict::Refused;

@@ -70,8 +70,7 @@ pub async fn send(
         offset += block.len() as u64;
         under_way.push_back(connection.start(Kind::SnapshotChunk, chunk.freeze())?);
         if under_way.len() >= limits::SNAPSHOT_BLOCKS_AHEAD
-            && let Some(response) =
-                timed(CHUNK_TIMEOUT, async { Ok(under_way.next().await) }).await?
+            && let Some(response) = timed(CHUNK_TIMEOUT, async { Ok(under_way.next().await) }).await?
         {
             response?;
         }
@@ -79,19 +78,13 @@ pub async fn send(
     while let Some(response) = under_way.next().await {
         response?;
     }
-    let end = End {
-        id: source.id,
-        vote,
-    };
+    let end = End { id: source.id, vote };
     let end = serde_json::to_vec(&end).expect("it is JSON").into();
     let response = timed(INSTALL_TIMEOUT, connection.start(Kind::SnapshotEnd, end)?).await?;
     serde_json::from_slice(&response).map_err(|_| PeerError::Broken)
 }
 
-async fn timed<T>(
-    limit: Duration,
-    work: impl Future<Output = Result<T, PeerError>>,
-) -> Result<T, PeerError> {
+async fn timed<T>(limit: Duration, work: impl Future<Output = Result<T, PeerError>>) -> Result<T, PeerError> {
     match tokio::time::timeout(limit, work).await {
         Ok(result) => result,
         Err(_) => Err(PeerError::Timeout),
@@ -107,11 +100,7 @@ pub struct Incoming {
 
 impl Incoming {
     pub fn new(folder: PathBuf, cluster: u64) -> Self {
-        Self {
-            folder,
-            cluster,
-            transfer: Mutex::default(),
-        }
+        Self { folder, cluster, transfer: Mutex::default() }
     }
 
     /// Begins or resumes receiving a snapshot, and returns the offset at which the sender must continue.
@@ -124,18 +113,14 @@ impl Incoming {
             let receiver = blocking(move || Receiver::begin(&folder, id)).await?;
             *transfer = Some((id, receiver));
         }
-        let offset = transfer
-            .as_ref()
-            .map_or(0, |(_, receiver)| receiver.offset());
+        let offset = transfer.as_ref().map_or(0, |(_, receiver)| receiver.offset());
         Ok(serde_json::to_vec(&offset).expect("it is JSON").into())
     }
 
     /// Returns the number of bytes received so far of the incoming snapshot.
     pub async fn received_bytes(&self) -> u64 {
         let transfer = self.transfer.lock().await;
-        transfer
-            .as_ref()
-            .map_or(0, |(_, receiver)| receiver.offset())
+        transfer.as_ref().map_or(0, |(_, receiver)| receiver.offset())
     }
 
     /// Receives one chunk of a snapshot.
@@ -143,9 +128,7 @@ impl Incoming {
         let mut transfer = self.transfer.lock().await;
         let (id, offset) = (take_u64(&body, 0)?, take_u64(&body, 8)?);
         let Some((current, mut receiver)) = transfer.take_if(|(current, _)| *current == id) else {
-            return Err(Error::Storage(
-                "no such snapshot is being received".to_owned(),
-            ));
+            return Err(Error::Storage("no such snapshot is being received".to_owned()));
         };
         let chunk = body.slice(16..);
         let (receiver, written) = blocking(move || {
@@ -160,13 +143,11 @@ impl Incoming {
 
     /// Verifies the received snapshot, and installs it as this member's state.
     pub async fn end(&self, raft: &Raft, body: Bytes) -> Reply {
-        let end: End = serde_json::from_slice(&body)
-            .map_err(|error| Error::Storage(format!("malformed call: {error}")))?;
+        let end: End =
+            serde_json::from_slice(&body).map_err(|error| Error::Storage(format!("malformed call: {error}")))?;
         let mut transfer = self.transfer.lock().await;
         let Some((_, receiver)) = transfer.take_if(|(current, _)| *current == end.id) else {
-            return Err(Error::Storage(
-                "no such snapshot is being received".to_owned(),
-            ));
+            return Err(Error::Storage("no such snapshot is being received".to_owned()));
         };
         let cluster = self.cluster;
         let received = blocking(move || receiver.finish(cluster)).await?;

@@ -124,12 +124,7 @@ impl From<Batch> for Proposal {
 
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} commands of {:?}",
-            self.batch().commands.len(),
-            self.batch().origin
-        )
+        write!(f, "{} commands of {:?}", self.batch().commands.len(), self.batch().origin)
     }
 }
 

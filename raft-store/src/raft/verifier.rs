@@ -49,21 +49,12 @@ fn held_back(why: impl ToString) -> Unverified {
 
 impl Verifier {
     pub fn new(view: Arc<ArcSwap<Applied>>) -> Self {
-        Self {
-            view,
-            prober: OnceLock::new(),
-            decided: Mutex::default(),
-        }
+        Self { view, prober: OnceLock::new(), decided: Mutex::default() }
     }
 
     /// Checks that this member, as the leader elected with `vote`, may replicate its log to `member` over `connection`. The check compares
     /// the two members' logs, and must succeed once for each connection and term.
-    pub async fn verify(
-        &self,
-        member: u64,
-        connection: &Connection,
-        vote: Vote,
-    ) -> Result<(), Unverified> {
+    pub async fn verify(&self, member: u64, connection: &Connection, vote: Vote) -> Result<(), Unverified> {
         let term = vote.leader_id.term;
         if connection.verified_term.load(Ordering::Relaxed) != term && !planted(Bug::NoDefences) {
             Box::pin(self.inspect(member, connection, vote)).await?;
@@ -72,21 +63,10 @@ impl Verifier {
         Ok(())
     }
 
-    async fn inspect(
-        &self,
-        member: u64,
-        connection: &Connection,
-        vote: Vote,
-    ) -> Result<(), Unverified> {
-        let prober = self
-            .prober
-            .get()
-            .ok_or_else(|| held_back("Raft is starting"))?;
+    async fn inspect(&self, member: u64, connection: &Connection, vote: Vote) -> Result<(), Unverified> {
+        let prober = self.prober.get().ok_or_else(|| held_back("Raft is starting"))?;
         let (log, known) = (&prober.integrity.log, acknowledged(prober, member, vote));
-        let Some(summary) = Query::Log
-            .ask::<LogSummary>(connection, PEER_RESPONSE_TIMEOUT)
-            .await?
-        else {
+        let Some(summary) = Query::Log.ask::<LogSummary>(connection, PEER_RESPONSE_TIMEOUT).await? else {
             return Ok(());
         };
         let awaits_repair = summary.condition == Condition::AwaitsRepair;
@@ -95,30 +75,16 @@ impl Verifier {
         }
         let last = log.last().map_or(0, |id| id.index);
         // A leader that cannot read them cannot send its state either.
-        let TermChanges(mut purged) =
-            TermChanges::load(&self.view.load().snapshot).unwrap_or_default();
+        let TermChanges(mut purged) = TermChanges::load(&self.view.load().snapshot).unwrap_or_default();
         purged.extend(log.purged());
         let follower = Follower {
-            finding: compare(
-                vote,
-                &purged,
-                last,
-                |index| log.mark(index),
-                known,
-                &summary,
-            ),
+            finding: compare(vote, &purged, last, |index| log.mark(index), known, &summary),
             awaits_repair,
             needs_copy: summary.last.is_none_or(|mark| Some(mark.id) < log.purged()),
         };
         let admission = admit(follower, prober.hashes_are_disputed());
         let is_news = self.decided.lock().insert(member, admission) != Some(admission);
-        let call = Call {
-            prober,
-            connection,
-            member,
-            vote,
-            is_news,
-        };
+        let call = Call { prober, connection, member, vote, is_news };
         call.carry_out(admission, summary.term()).await
     }
 }
@@ -149,11 +115,7 @@ impl Call<'_> {
                 self.send(Query::CatchUp { cause, committed }).await
             }
             Admission::Repair { diverged } => {
-                let order = RepairOrder {
-                    vote,
-                    goal: prober.integrity.log.last(),
-                    diverged,
-                };
+                let order = RepairOrder { vote, goal: prober.integrity.log.last(), diverged };
                 if is_confirmed(prober, vote).await {
                     self.send(Query::Repair(order)).await?;
                 }
@@ -184,9 +146,7 @@ impl Call<'_> {
     }
 
     async fn send(&self, query: Query) -> Result<(), Unverified> {
-        query
-            .ask::<IgnoredAny>(self.connection, PEER_RESPONSE_TIMEOUT)
-            .await?;
+        query.ask::<IgnoredAny>(self.connection, PEER_RESPONSE_TIMEOUT).await?;
         Ok(())
     }
 }
@@ -195,15 +155,9 @@ fn acknowledged(prober: &Prober, member: u64, vote: Vote) -> Acknowledged {
     let durable = prober.durable(member);
     let metrics = prober.raft.metrics();
     let metrics = metrics.borrow_watched();
-    let progress = metrics
-        .replication
-        .as_ref()
-        .filter(|_| metrics.current_term == vote.leader_id.term);
+    let progress = metrics.replication.as_ref().filter(|_| metrics.current_term == vote.leader_id.term);
     let matched = progress.and_then(|progress| *progress.get(&member)?);
-    Acknowledged {
-        matched: matched.map_or(0, |id| id.index),
-        durable,
-    }
+    Acknowledged { matched: matched.map_or(0, |id| id.index), durable }
 }
 
 /// Returns whether a majority of the voters confirms that this member is the leader in the term of `vote`. Only acknowledgements that

@@ -26,14 +26,11 @@ pub async fn watch_files(prober: &Prober, view: &ArcSwap<Applied>) {
         let repairs = own.repairs.clone();
         let deleted = spawn_blocking(move || repairs.check_directory()).await;
         let engine = view.load().snapshot.engine().clone();
-        let damage = deleted
-            .unwrap_or_default()
-            .or_else(|| engine.damage().cloned());
+        let damage = deleted.unwrap_or_default().or_else(|| engine.damage().cloned());
         own.damage.lock().clone_from(&damage);
         damaged_since = damage.as_ref().and(damaged_since.or(Some(Instant::now())));
         // The others hear of the damage first. Two members that are hit at once must not count on each other.
-        let is_reported =
-            damaged_since.is_some_and(|since| since.elapsed() > limits::PROBE_INTERVAL * 3 / 2);
+        let is_reported = damaged_since.is_some_and(|since| since.elapsed() > limits::PROBE_INTERVAL * 3 / 2);
         if let Some(damage) = damage.filter(|_| is_reported) {
             let (cause, state_bytes) = (damage.to_string(), engine.size().0);
             let prospect = if own.disk.require_space(STATES_PER_REPAIR * state_bytes) {
@@ -53,8 +50,7 @@ pub async fn watch_files(prober: &Prober, view: &ArcSwap<Applied>) {
 /// Recreates any deleted Raft log segments from the files that are still open. If the log has lost entries, the member stops, because it no
 /// longer has entries that it has acknowledged.
 async fn check_log(prober: &Prober) {
-    const WRITTEN_BACK: &str =
-        "files of the Raft log (*.log) were deleted, and were written back from the open files";
+    const WRITTEN_BACK: &str = "files of the Raft log (*.log) were deleted, and were written back from the open files";
     let own = &prober.integrity;
     let (log, repairs) = (own.log.clone(), own.repairs.clone());
     let has_others = own.log.durable_commit() > 0 && prober.raft.voter_ids().count() > 1;
@@ -92,12 +88,7 @@ async fn flush_members(prober: &Prober) {
         let changed = *metrics.committed_membership_config.log_id();
         metrics.snapshot < changed && changed <= metrics.last_applied
     };
-    if is_due
-        && prober
-            .integrity
-            .disk
-            .has_space_for(limits::DISK_RESERVE_BYTES)
-    {
+    if is_due && prober.integrity.disk.has_space_for(limits::DISK_RESERVE_BYTES) {
         // It fails only once Raft has stopped.
         let _ = prober.raft.trigger().snapshot().await;
     }

@@ -31,8 +31,7 @@ pub async fn yield_leadership(
         let successor = match reconfigure.look(raft) {
             Ok((members, facts)) if is_witness(&members, facts.leader) => {
                 let goal = committed.filter(|id| id.leader_id.term == term);
-                let has_caught_up =
-                    |id: &u64| goal.is_some_and(|goal| facts.matched.get(id) >= Some(&goal.index));
+                let has_caught_up = |id: &u64| goal.is_some_and(|goal| facts.matched.get(id) >= Some(&goal.index));
                 best_successor(&members, &facts).filter(has_caught_up)
             }
             Ok(_) => {

@@ -33,13 +33,10 @@ pub fn inspect(data_dir: &DataDir) -> Result<(Inspection, Offline), OpenError> {
     let log = Offline::read(&data_dir.log(), data_dir.identity.member_id)?;
     let applied = flushed.as_ref().and_then(|(applied, _)| *applied);
     // Version 0.4 and older left this when a founder's first start failed.
-    let never_ran =
-        flushed.is_some() && applied.is_none() && log.is_unused() && !data_dir.identity.joined;
+    let never_ran = flushed.is_some() && applied.is_none() && log.is_unused() && !data_dir.identity.joined;
     let damage = state_damage.or_else(|| log.damage(applied).filter(|_| !never_ran));
-    let marker = read_marker(data_dir).map_err(|source| OpenError::DataDir {
-        path: data_dir.path().to_owned(),
-        source,
-    })?;
+    let marker =
+        read_marker(data_dir).map_err(|source| OpenError::DataDir { path: data_dir.path().to_owned(), source })?;
     let marker = marker.filter(|marker| marker.member == data_dir.identity.member_id);
     let verdict = match (marker, damage) {
         (Some(marker), _) if marker.defect == Defect::Wrong => Verdict::Wrong(marker.repair.cause),
@@ -55,11 +52,7 @@ pub fn inspect(data_dir: &DataDir) -> Result<(Inspection, Offline), OpenError> {
         last: log.log.last().max(committed).map(|id| log.log.mark_of(id)),
         ..LogSummary::default()
     };
-    let inspection = Inspection {
-        verdict,
-        members: applied.and(flushed).map(|(_, members)| members),
-        summary,
-    };
+    let inspection = Inspection { verdict, members: applied.and(flushed).map(|(_, members)| members), summary };
     Ok((inspection, log))
 }
 

@@ -45,11 +45,7 @@ impl Prospect {
     /// Returns whether a repair of this member is possible now or only later. It is possible now if the other healthy voters are a
     /// majority. `healthy_others` counts the healthy voters except this member, and `voters` counts all voters.
     pub fn among(healthy_others: usize, voters: usize) -> Self {
-        if 2 * healthy_others > voters || planted(Bug::CountAbsentVoters) {
-            Self::Now
-        } else {
-            Self::Later
-        }
+        if 2 * healthy_others > voters || planted(Bug::CountAbsentVoters) { Self::Now } else { Self::Later }
     }
 }
 
@@ -127,10 +123,7 @@ mod tests {
             (Verdict::Whole, [Run, Run, Run]),
             (Verdict::BadBlock(String::new()), [Run, Run, AwaitRepair]),
             (unusable, [Refuse, AwaitRepair, AwaitRepair]),
-            (
-                Verdict::Wrong(String::new()),
-                [Refuse, AwaitRepair, AwaitRepair],
-            ),
+            (Verdict::Wrong(String::new()), [Refuse, AwaitRepair, AwaitRepair]),
         ] {
             let prospects = [Prospect::Never, Prospect::Later, Prospect::Now];
             let actions = prospects.map(|prospect| decide(&verdict, prospect));
@@ -150,10 +143,7 @@ mod tests {
     fn leader_replaces_the_data_of_a_follower_only_if_replication_cannot_bring_it_up_to_date() {
         use Admission::{CatchUp, Repair, Replicate, Stop, Withhold};
         let diverged = Finding::Diverged { index: 5 };
-        let reverted = Finding::Reverted {
-            last: 5,
-            acknowledged: 9,
-        };
+        let reverted = Finding::Reverted { last: 5, acknowledged: 9 };
         let repair = |diverged| Repair { diverged };
         for (finding, awaits_repair, needs_copy, undisputed_and_disputed) in [
             (None, false, false, [Replicate, Replicate]),
@@ -164,11 +154,7 @@ mod tests {
             (Some(diverged), false, false, [Stop(diverged); 2]),
             (Some(diverged), true, false, [repair(true), Withhold]),
         ] {
-            let follower = Follower {
-                finding,
-                awaits_repair,
-                needs_copy,
-            };
+            let follower = Follower { finding, awaits_repair, needs_copy };
             let admissions = [false, true].map(|is_disputed| admit(follower, is_disputed));
             assert_eq!(admissions, undisputed_and_disputed, "{follower:?}");
         }

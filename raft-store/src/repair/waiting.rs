@@ -49,13 +49,7 @@ pub async fn await_leader(
 ) -> ControlFlow<RepairOrder, Action> {
     let (orders, mut ordered) = mpsc::channel(1);
     let votes_expire = Instant::now() + peers.timers.vote_timeout();
-    let waiting = Arc::new(Waiting {
-        report,
-        summary,
-        votes_expire,
-        contact: Mutex::new(Contact::Nobody),
-        orders,
-    });
+    let waiting = Arc::new(Waiting { report, summary, votes_expire, contact: Mutex::new(Contact::Nobody), orders });
     let service: Arc<dyn Service> = waiting.clone();
     let mut servers = serve_all(listeners, peers, &service);
     let mut period = peers.timers.vote_timeout() + FIRST_ADVICE;
@@ -77,11 +71,7 @@ pub async fn await_leader(
 impl Service for Waiting {
     async fn call(&self, from: u64, kind: Kind, body: Bytes) -> Reply {
         let mut contact = self.contact.lock();
-        *contact = (*contact).max(if kind == Kind::Append {
-            Contact::OldLeader
-        } else {
-            Contact::Member
-        });
+        *contact = (*contact).max(if kind == Kind::Append { Contact::OldLeader } else { Contact::Member });
         match Query::parse(from, kind, &body) {
             Some(Query::Report) => json(&self.report),
             Some(Query::Log) if Instant::now() >= self.votes_expire => json(&self.summary),

@@ -52,18 +52,13 @@ fn expand(data_dir: &DataDir, log: &Offline) -> Result<AuthRows, RestoreError> {
     let state = data_dir.next_state().map_err(&failed)?;
     copy_database(&data_dir.state(), &state).map_err(&failed)?;
     let engine = Engine::open(&state, limits::BLOCK_CACHE_BYTES)?;
-    engine
-        .expand_references()
-        .map_err(|error| match error.damage() {
-            Some(_) => damaged(&error.to_string()),
-            None => error.into(),
-        })?;
+    engine.expand_references().map_err(|error| match error.damage() {
+        Some(_) => damaged(&error.to_string()),
+        None => error.into(),
+    })?;
     let auth = AuthRows::load(&engine)?;
     drop(engine);
-    log.rewrite(
-        &data_dir.next_log().map_err(&failed)?,
-        data_dir.identity.member_id,
-    )?;
+    log.rewrite(&data_dir.next_log().map_err(&failed)?, data_dir.identity.member_id)?;
     data_dir.sync().map_err(&failed)?;
     Ok(auth)
 }
@@ -77,8 +72,5 @@ fn damaged(cause: &str) -> RestoreError {
 }
 
 fn unwritable(path: &Path) -> impl Fn(io::Error) -> RestoreError {
-    |source| RestoreError::Io {
-        path: path.to_owned(),
-        source,
-    }
+    |source| RestoreError::Io { path: path.to_owned(), source }
 }

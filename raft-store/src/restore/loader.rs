@@ -71,18 +71,11 @@ impl Loader {
             let why = format!("revision {main} cannot follow {}", self.last.main);
             return Err(EngineError::Io(why).into());
         }
-        let sub = if main == self.last.main {
-            self.last.sub + 1
-        } else {
-            0
-        };
+        let sub = if main == self.last.main { self.last.sub + 1 } else { 0 };
         self.last = Revision { main, sub };
         self.mvcc.horizon.revision = self.mvcc.horizon.revision.max(main);
         self.bytes += kv.key.len() + kv.value.len();
-        let view = Overlay {
-            base: &self.engine,
-            writes: &mut self.writes,
-        };
+        let view = Overlay { base: &self.engine, writes: &mut self.writes };
         let previous = range::current(&view, &kv.key)?;
         let next = (kind == EventKind::Put).then_some(Current {
             create_revision: kv.create_revision,
@@ -97,10 +90,7 @@ impl Loader {
             && next.version != previous.version + 1
         {
             // Compaction looks for the mark of a replaced version only if the next version's number implies one.
-            view.writes.delete(
-                Family::Kv,
-                keys::version_key(&kv.key, previous.modified.main),
-            );
+            view.writes.delete(Family::Kv, keys::version_key(&kv.key, previous.modified.main));
         }
         move_lease(view.writes, &kv.key, from, to);
         write_change(view.writes, &kv.key, self.last, previous, next);

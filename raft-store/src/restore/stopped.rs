@@ -108,10 +108,7 @@ impl StoppedMember {
         {
             return Err(OpenError::from(damage.clone()).into());
         }
-        let failed = |source| RestoreError::Io {
-            path: path.to_owned(),
-            source,
-        };
+        let failed = |source| RestoreError::Io { path: path.to_owned(), source };
         data_dir.sweep()?;
         let copy = data_dir.next_state().map_err(failed)?;
         copy_database(&data_dir.state(), &copy).map_err(failed)?;
@@ -145,9 +142,7 @@ impl StoppedMember {
         let flushed = Engine::open_read_only(&data_dir.state()).ok().flatten();
         let stored = flushed.and_then(|state| load_applied(&state).ok());
         drop(data_dir);
-        if !stored.is_some_and(|(_, stored)| is_restored(stored.membership()))
-            || Self::verify(path).is_err()
-        {
+        if !stored.is_some_and(|(_, stored)| is_restored(stored.membership())) || Self::verify(path).is_err() {
             return Ok(None);
         }
         // The log may know better.
@@ -195,10 +190,7 @@ impl StoppedMember {
 
     /// The keys in a range, with their values.
     pub fn range(&self, range: KeyRange) -> Result<Vec<KeyValue>, RestoreError> {
-        let request = RangeRequest {
-            range,
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { range, ..RangeRequest::default() };
         let found = range::range(&self.engine, self.mvcc.horizon, &request).map_err(unexpected)?;
         Ok(found.kvs)
     }
@@ -213,11 +205,7 @@ impl StoppedMember {
         let mut mvcc = Mvcc::load(&self.engine)?;
         mvcc.horizon.revision = mvcc.horizon.revision.max(new.revision);
         for (key, value) in new.puts {
-            let put = Command::Put(PutRequest {
-                key,
-                value,
-                ..PutRequest::default()
-            });
+            let put = Command::Put(PutRequest { key, value, ..PutRequest::default() });
             apply(&mut mvcc, &self.engine, &mut writes, self.term, put)?.map_err(unexpected)?;
         }
         mvcc.horizon.compacted = mvcc.horizon.revision;
@@ -246,14 +234,9 @@ impl StoppedMember {
         info: MemberInfo,
         mut writes: WriteSet,
     ) -> Result<(), RestoreError> {
-        let Self {
-            engine, data_dir, ..
-        } = self;
+        let Self { engine, data_dir, .. } = self;
         let (member, path) = (identity.member_id, data_dir.path().to_owned());
-        let failed = |source| RestoreError::Io {
-            path: path.clone(),
-            source,
-        };
+        let failed = |source| RestoreError::Io { path: path.clone(), source };
         let members = BTreeMap::from([(member, info)]);
         adopt_members(&engine, &mut writes, self.last, members)?;
         drop(engine);
@@ -272,7 +255,10 @@ pub(super) fn lock(path: &Path) -> Result<DataDir, RestoreError> {
     let data_dir = DataDir::open_existing(path)?.ok_or_else(no_member)?;
     if let Some(old) = moved_aside(&data_dir) {
         let old = old.display();
-        return Err(unexpected(format!("it is incomplete, because its repair is unfinished; use another member, or the old data in {old}")).into());
+        return Err(unexpected(format!(
+            "it is incomplete, because its repair is unfinished; use another member, or the old data in {old}"
+        ))
+        .into());
     }
     Ok(data_dir)
 }
@@ -297,18 +283,10 @@ pub fn force_new_cluster_accepting_loss(path: &Path) -> Result<bool, RestoreErro
     if members == std::slice::from_ref(&own) && stopped.defect.is_none() {
         return Ok(false);
     }
-    let info = MemberInfo {
-        name: own.name,
-        peer_urls: own.peer_urls,
-        client_urls: own.client_urls,
-        ..MemberInfo::default()
-    };
+    let info =
+        MemberInfo { name: own.name, peer_urls: own.peer_urls, client_urls: own.client_urls, ..MemberInfo::default() };
     let (cluster_id, mut writes) = (stopped.cluster_id(), WriteSet::default());
-    Predecessor {
-        cluster_id,
-        members,
-    }
-    .save(&mut writes);
+    Predecessor { cluster_id, members }.save(&mut writes);
     let (identity, last) = (Identity::new(random_id(), random_id()), stopped.last);
     stopped.become_only_member(identity, info, writes)?;
     tracing::warn!(

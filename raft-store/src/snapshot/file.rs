@@ -8,9 +8,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
 use super::SnapshotError;
-use super::format::{
-    self, BLOCK_HEADER, Block, DIGEST, FORMAT, Header, MAGIC, Totals, parse_block_header,
-};
+use super::format::{self, BLOCK_HEADER, Block, DIGEST, FORMAT, Header, MAGIC, Totals, parse_block_header};
 use crate::mvcc::auth::AUTH_FORMAT;
 use crate::mvcc::engine::Family;
 
@@ -41,19 +39,9 @@ pub fn verify(path: &Path, skip_digest: bool) -> Result<Summary, SnapshotError> 
 
 /// Verifies a snapshot like [`verify`], and passes its rows to `take` as they are read. The rows must not be trusted until the whole file
 /// has been verified.
-pub fn read(
-    path: &Path,
-    skip_digest: bool,
-    take: &mut TakeRows<'_>,
-) -> Result<Summary, SnapshotError> {
+pub fn read(path: &Path, skip_digest: bool, take: &mut TakeRows<'_>) -> Result<Summary, SnapshotError> {
     let mut file = Blocks::open(path)?;
-    let mut summary = Summary {
-        header: file.header()?,
-        versions: 0,
-        size: file.size,
-        hash: 0,
-        digest: [0; DIGEST],
-    };
+    let mut summary = Summary { header: file.header()?, versions: 0, size: file.size, hash: 0, digest: [0; DIGEST] };
     let mut found = Totals::default();
     loop {
         let at = file.offset;
@@ -94,10 +82,7 @@ struct Blocks {
 
 impl Blocks {
     fn open(path: &Path) -> Result<Self, SnapshotError> {
-        let failed = |source| SnapshotError::Io {
-            path: path.to_owned(),
-            source,
-        };
+        let failed = |source| SnapshotError::Io { path: path.to_owned(), source };
         let file = File::open(path).map_err(failed)?;
         let size = file.metadata().map_err(failed)?.len();
         Ok(Self {
@@ -110,23 +95,14 @@ impl Blocks {
     }
 
     fn damaged(&self, offset: u64, reason: &str) -> SnapshotError {
-        SnapshotError::Damaged {
-            path: self.path.clone(),
-            offset,
-            reason: reason.to_owned(),
-        }
+        SnapshotError::Damaged { path: self.path.clone(), offset, reason: reason.to_owned() }
     }
 
     fn fill(&mut self, out: &mut [u8]) -> Result<(), SnapshotError> {
         if self.offset + out.len() as u64 > self.size {
             return Err(self.damaged(self.size, "the file ends too early"));
         }
-        self.file
-            .read_exact(out)
-            .map_err(|source| SnapshotError::Io {
-                path: self.path.clone(),
-                source,
-            })?;
+        self.file.read_exact(out).map_err(|source| SnapshotError::Io { path: self.path.clone(), source })?;
         self.offset += out.len() as u64;
         Ok(())
     }
@@ -148,11 +124,9 @@ impl Blocks {
         self.sum.update(magic);
         match self.next()? {
             Block::Header(header) if (FORMAT..=AUTH_FORMAT).contains(&header.format) => Ok(*header),
-            Block::Header(header) => Err(SnapshotError::Format {
-                path: self.path.clone(),
-                found: header.format,
-                supported: AUTH_FORMAT,
-            }),
+            Block::Header(header) => {
+                Err(SnapshotError::Format { path: self.path.clone(), found: header.format, supported: AUTH_FORMAT })
+            }
             _ => Err(self.damaged(MAGIC.len() as u64, "the header is missing")),
         }
     }
@@ -177,8 +151,7 @@ impl Blocks {
         self.fill(&mut payload)?;
         self.sum.update(raw);
         self.sum.update(&payload);
-        format::decode_block(kind, sum, payload.into())
-            .map_err(|error| self.damaged(start, error.0))
+        format::decode_block(kind, sum, payload.into()).map_err(|error| self.damaged(start, error.0))
     }
 
     /// Reads the SHA-256 that follows the last block of a snapshot file, and verifies it against all preceding bytes.

@@ -90,10 +90,7 @@ pub struct Rows {
 
 impl Rows {
     pub fn new(family: Family) -> Self {
-        Self {
-            payload: vec![family as u8],
-            count: 0,
-        }
+        Self { payload: vec![family as u8], count: 0 }
     }
 
     pub fn push(&mut self, key: &[u8], value: &[u8]) {
@@ -143,18 +140,13 @@ pub fn decode_block(kind: u32, sum: u32, payload: Bytes) -> Result<Block, Decode
     match kind {
         HEADER => {
             let header = serde_json::from_slice(&payload);
-            Ok(Block::Header(
-                header.map_err(|_| DecodeError("not a header"))?,
-            ))
+            Ok(Block::Header(header.map_err(|_| DecodeError("not a header"))?))
         }
         ROWS => decode_rows(payload),
         PADDING => Ok(Block::Padding),
         END => {
             let mut reader = Reader::new(payload);
-            let totals = Totals {
-                rows: reader.u64()?,
-                bytes: reader.u64()?,
-            };
+            let totals = Totals { rows: reader.u64()?, bytes: reader.u64()? };
             Ok(Block::End(totals))
         }
         _ => Err(DecodeError("unknown kind of block")),
@@ -164,9 +156,7 @@ pub fn decode_block(kind: u32, sum: u32, payload: Bytes) -> Result<Block, Decode
 fn decode_rows(payload: Bytes) -> Result<Block, DecodeError> {
     let mut reader = Reader::new(payload);
     let family = usize::from(reader.u8()?);
-    let family = *Family::ALL
-        .get(family)
-        .ok_or(DecodeError("unknown family"))?;
+    let family = *Family::ALL.get(family).ok_or(DecodeError("unknown family"))?;
     let mut rows = Vec::new();
     while !reader.is_empty() {
         rows.push((reader.bytes()?, reader.bytes()?));

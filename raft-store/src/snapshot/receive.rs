@@ -28,21 +28,12 @@ impl Receiver {
                     fs::remove_file(other)?;
                 }
             }
-            let mut file = OpenOptions::new()
-                .create(true)
-                .truncate(false)
-                .read(true)
-                .write(true)
-                .open(&path)?;
+            let mut file = OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&path)?;
             let received = file.seek(SeekFrom::End(0))?;
             Ok((file, received))
         };
         match open() {
-            Ok((file, received)) => Ok(Self {
-                path,
-                file,
-                received,
-            }),
+            Ok((file, received)) => Ok(Self { path, file, received }),
             Err(source) => Err(SnapshotError::Io { path, source }),
         }
     }
@@ -62,12 +53,7 @@ impl Receiver {
                 reason: format!("unexpected chunk offset: expected {}", self.received),
             });
         }
-        self.file
-            .write_all(chunk)
-            .map_err(|source| SnapshotError::Io {
-                path: self.path.clone(),
-                source,
-            })?;
+        self.file.write_all(chunk).map_err(|source| SnapshotError::Io { path: self.path.clone(), source })?;
         self.received += chunk.len() as u64;
         Ok(())
     }
@@ -80,17 +66,11 @@ impl Receiver {
             // It may be gone already; what matters is that it is not continued.
             let _ = fs::remove_file(&self.path);
         }
-        checked.map(|summary| Received {
-            path: self.path,
-            summary,
-        })
+        checked.map(|summary| Received { path: self.path, summary })
     }
 
     fn check(&self, cluster_id: u64) -> Result<Summary, SnapshotError> {
-        self.file.sync_all().map_err(|source| SnapshotError::Io {
-            path: self.path.clone(),
-            source,
-        })?;
+        self.file.sync_all().map_err(|source| SnapshotError::Io { path: self.path.clone(), source })?;
         let summary = file::verify(&self.path, false)?;
         if summary.header.cluster_id != cluster_id {
             return Err(SnapshotError::OtherCluster {
@@ -132,10 +112,7 @@ mod tests {
         assert_eq!(receiver.offset(), 3);
         receiver.write(3, b"def").unwrap();
         let error = receiver.finish(7).unwrap_err().to_string();
-        assert!(
-            error.ends_with("is damaged: offset 6: the file ends too early"),
-            "{error}"
-        );
+        assert!(error.ends_with("is damaged: offset 6: the file ends too early"), "{error}");
         let receiver = Receiver::begin(dir.path(), 1).unwrap();
         assert_eq!(receiver.offset(), 0, "a damaged file is not continued");
         drop(receiver);

@@ -31,20 +31,13 @@ pub struct Source {
 
 impl std::fmt::Debug for Source {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Source")
-            .field("id", &self.id)
-            .field("index", &self.header.index)
-            .finish_non_exhaustive()
+        f.debug_struct("Source").field("id", &self.id).field("index", &self.header.index).finish_non_exhaustive()
     }
 }
 
 impl Source {
     /// Creates a source for the state that `view` shows. Returns `None` if nothing has been applied to the engine yet.
-    pub fn new(
-        cluster_id: u64,
-        member_id: u64,
-        view: Arc<Applied>,
-    ) -> Result<Option<Self>, EngineError> {
+    pub fn new(cluster_id: u64, member_id: u64, view: Arc<Applied>) -> Result<Option<Self>, EngineError> {
         let (applied, membership): (_, StoredMembership) = load_applied(&view.snapshot)?;
         let Some(applied) = applied else {
             return Ok(None);
@@ -62,13 +55,7 @@ impl Source {
             revision: view.horizon.revision,
             compacted: view.horizon.compacted,
         };
-        Ok(Some(Self {
-            id: rand::rng().random(),
-            header,
-            taken: Instant::now(),
-            view,
-            size: OnceLock::new(),
-        }))
+        Ok(Some(Self { id: rand::rng().random(), header, taken: Instant::now(), view, size: OnceLock::new() }))
     }
 
     /// Returns the size of the whole snapshot in bytes. The first call reads the whole state, so call it where blocking is allowed.
@@ -86,10 +73,7 @@ impl Source {
     }
 
     /// Writes the snapshot, except for its final checksum, to `sink` in chunks of about one block.
-    fn write(
-        &self,
-        sink: &mut dyn FnMut(Vec<u8>) -> Result<(), EngineError>,
-    ) -> Result<(), EngineError> {
+    fn write(&self, sink: &mut dyn FnMut(Vec<u8>) -> Result<(), EngineError>) -> Result<(), EngineError> {
         let mut written = 0;
         let mut sink = |out: &mut Vec<u8>| -> Result<u64, EngineError> {
             written += out.len() as u64;
@@ -124,11 +108,7 @@ impl Source {
 
     /// Streams the snapshot's bytes from `offset` on. They are read on a separate thread, a few blocks ahead of the receiver.
     pub fn stream(self: &Arc<Self>, offset: u64) -> mpsc::Receiver<Block> {
-        let ahead = if threads::simulated() {
-            usize::MAX >> 4
-        } else {
-            limits::SNAPSHOT_BLOCKS_AHEAD
-        };
+        let ahead = if threads::simulated() { usize::MAX >> 4 } else { limits::SNAPSHOT_BLOCKS_AHEAD };
         let (sender, receiver) = mpsc::channel(ahead);
         let source = self.clone();
         threads::spawn_blocking(move || source.send(offset, &sender));

@@ -10,10 +10,7 @@ impl Store {
     /// Returns the active alarms of all members.
     pub async fn alarms(&self) -> Result<AlarmResponse, Error> {
         self.inner.read_index.wait().await?;
-        Ok(AlarmResponse {
-            revision: self.revision(),
-            alarms: self.known_alarms(),
-        })
+        Ok(AlarmResponse { revision: self.revision(), alarms: self.known_alarms() })
     }
 
     /// Returns the active alarms that this member knows of, without contacting other members. A member whose disk blocks writes is listed
@@ -43,10 +40,7 @@ impl Store {
     /// Returns a handle to the same member for the few writes that must continue while disk space is low. Writes through this handle may
     /// use the member's reserved disk space. An active alarm still rejects them, as it does all other writes.
     pub fn with_reserve(&self) -> Store {
-        Store {
-            uses_reserve: true,
-            ..self.clone()
-        }
+        Store { uses_reserve: true, ..self.clone() }
     }
 
     /// For the next `duration`, releases a little of the store's reserved disk space to other programs whenever the disk is full. This
@@ -56,29 +50,17 @@ impl Store {
     }
 
     /// Activates an alarm. The response lists the alarm, even if it was already active.
-    pub async fn alarm_activate(
-        &self,
-        member_id: u64,
-        kind: AlarmKind,
-    ) -> Result<AlarmResponse, Error> {
+    pub async fn alarm_activate(&self, member_id: u64, kind: AlarmKind) -> Result<AlarmResponse, Error> {
         self.set_alarm(Alarm { member_id, kind }, true).await
     }
 
     /// Deactivates an alarm. The response lists the alarm if it was active, and is empty otherwise.
-    pub async fn alarm_deactivate(
-        &self,
-        member_id: u64,
-        kind: AlarmKind,
-    ) -> Result<AlarmResponse, Error> {
+    pub async fn alarm_deactivate(&self, member_id: u64, kind: AlarmKind) -> Result<AlarmResponse, Error> {
         self.set_alarm(Alarm { member_id, kind }, false).await
     }
 
     async fn set_alarm(&self, alarm: Alarm, on: bool) -> Result<AlarmResponse, Error> {
-        let command = Command::Alarm {
-            alarm,
-            on,
-            automatic: false,
-        };
+        let command = Command::Alarm { alarm, on, automatic: false };
         match self.inner.proposals.propose(command).await? {
             Outcome::Alarm(response) => Ok(response),
             other => unreachable!("unexpected outcome of an alarm request: {other:?}"),
@@ -103,10 +85,7 @@ impl Store {
         if self.inner.quota.admits(cost, live_bytes) {
             return Ok(());
         }
-        let alarm = Alarm {
-            member_id: self.inner.data_dir.identity.member_id,
-            kind: AlarmKind::NoSpace,
-        };
+        let alarm = Alarm { member_id: self.inner.data_dir.identity.member_id, kind: AlarmKind::NoSpace };
         if self.inner.view.load().alarms.is_automatic(alarm) != Some(false) {
             tracing::warn!(
                 "the backend quota is exceeded: writes are refused; compact, raise the quota or delete keys, then disarm the alarm"
@@ -119,9 +98,7 @@ impl Store {
 
     /// Fails if the cluster or this member is known to be corrupt, so that nothing is read from it.
     pub(super) fn check_whole(&self) -> Result<(), Error> {
-        if self.inner.view.load().alarms.has(AlarmKind::Corrupt)
-            || self.inner.node.prober.integrity.is_ending()
-        {
+        if self.inner.view.load().alarms.has(AlarmKind::Corrupt) || self.inner.node.prober.integrity.is_ending() {
             Err(Error::Corrupt)
         } else {
             Ok(())

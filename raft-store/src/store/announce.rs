@@ -71,9 +71,7 @@ fn known_urls(startup: &Startup, members: Option<&Membership>) -> Vec<String> {
     if let Some(members) = members {
         urls.extend(members.nodes().flat_map(|(_, info)| info.peer_urls.clone()));
     }
-    if let Bootstrap::Static { members, .. } | Bootstrap::Existing { members } =
-        &startup.config.bootstrap
-    {
+    if let Bootstrap::Static { members, .. } | Bootstrap::Existing { members } = &startup.config.bootstrap {
         urls.extend(members.iter().map(|(_, url)| url.clone()));
     }
     urls.retain(|url| !startup.config.peer_urls.contains(url));

@@ -30,10 +30,7 @@ impl Store {
     /// authorization is enabled and the users or roles have changed since, the handle's reads and writes of keys fail with
     /// [`Error::Fenced`] and change nothing.
     pub fn authorized_by(&self, auth_version: u64) -> Store {
-        Store {
-            auth_version,
-            ..self.clone()
-        }
+        Store { auth_version, ..self.clone() }
     }
 
     /// Replaces the stored users and roles `old` with `rows`, and sets whether authentication is enabled. Before the first such change, all
@@ -52,11 +49,7 @@ impl Store {
         if change.bytes() > limits::PEER_FRAME_BYTES / 2 {
             return Err(Error::RequestTooLarge);
         }
-        self.inner
-            .proposals
-            .propose(Command::AuthChange(change))
-            .await
-            .map(drop)
+        self.inner.proposals.propose(Command::AuthChange(change)).await.map(drop)
     }
 
     /// Returns the other members that do not respond, or that run a release too old to apply changes of users and roles.
@@ -65,32 +58,16 @@ impl Store {
         let mut others = self.members(true).await?;
         others.retain(|member| member.id != peers.me.member);
         let asked = others.into_iter().map(|member| async move {
-            let response = peers
-                .link(member.id)
-                .call(Kind::Members, Bytes::new(), timeout)
-                .await;
+            let response = peers.link(member.id).call(Kind::Members, Bytes::new(), timeout).await;
             let info = serde_json::from_slice::<ClusterInfo>(&response.unwrap_or_default());
             (info.unwrap_or_default().format < AUTH_FORMAT).then_some(member)
         });
-        Ok(futures::future::join_all(asked)
-            .await
-            .into_iter()
-            .flatten()
-            .collect())
+        Ok(futures::future::join_all(asked).await.into_iter().flatten().collect())
     }
 
     /// Makes every member remember a token until it has been unused on that member for `ttl`. Tokens are not included in snapshots.
-    pub async fn add_auth_token(
-        &self,
-        digest: Bytes,
-        claims: Bytes,
-        ttl: Duration,
-    ) -> Result<(), Error> {
-        let token = AuthToken {
-            digest,
-            claims,
-            ttl_seconds: ttl.as_secs(),
-        };
+    pub async fn add_auth_token(&self, digest: Bytes, claims: Bytes, ttl: Duration) -> Result<(), Error> {
+        let token = AuthToken { digest, claims, ttl_seconds: ttl.as_secs() };
         self.propose(Command::AuthToken(token)).await.map(drop)
     }
 
@@ -110,10 +87,7 @@ impl Store {
     pub(super) fn with_auth_version(&self, command: Command) -> Command {
         match self.inner.view.load().auth.version {
             0 => command,
-            _ => Command::Authorized {
-                version: self.auth_version,
-                command: Box::new(command),
-            },
+            _ => Command::Authorized { version: self.auth_version, command: Box::new(command) },
         }
     }
 }
@@ -138,19 +112,14 @@ impl Tokens {
         } else if all.len() == all.capacity() {
             all.retain(|_, token| now - token.used < token.ttl);
         }
-        let known = Token {
-            claims: token.claims.to_vec().into(),
-            ttl: Duration::from_secs(token.ttl_seconds),
-            used: now,
-        };
+        let known =
+            Token { claims: token.claims.to_vec().into(), ttl: Duration::from_secs(token.ttl_seconds), used: now };
         all.insert(token.digest.to_vec(), known);
     }
 
     fn get(&self, digest: &[u8], now: Instant) -> Option<Bytes> {
         let mut all = self.0.lock();
-        let token = all
-            .get_mut(digest)
-            .filter(|token| now - token.used < token.ttl)?;
+        let token = all.get_mut(digest).filter(|token| now - token.used < token.ttl)?;
         token.used = now;
         Some(token.claims.clone())
     }
@@ -163,14 +132,7 @@ mod tests {
     #[test]
     fn auth_token_does_not_expire_while_it_is_used() {
         let (tokens, start) = (Tokens::default(), Instant::now());
-        tokens.add(
-            &AuthToken {
-                digest: "d".into(),
-                claims: "c".into(),
-                ttl_seconds: 10,
-            },
-            start,
-        );
+        tokens.add(&AuthToken { digest: "d".into(), claims: "c".into(), ttl_seconds: 10 }, start);
         let is_known = |at| tokens.get(b"d", start + Duration::from_secs(at)).is_some();
         assert_eq!([9, 18, 28, 29].map(is_known), [true, true, false, false]);
     }

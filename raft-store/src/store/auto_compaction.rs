@@ -30,12 +30,7 @@ struct History {
 
 impl History {
     fn new(policy: AutoCompaction) -> Self {
-        Self {
-            policy,
-            seen: VecDeque::new(),
-            compacted: 0,
-            last: None,
-        }
+        Self { policy, seen: VecDeque::new(), compacted: 0, last: None }
     }
 
     /// Returns the interval between two compactions. For the periodic policy it is the retention period, but at most an hour. For the
@@ -74,12 +69,9 @@ impl History {
                 }
                 // Looked at again if it is not time yet.
                 if found > 0 {
-                    self.seen
-                        .push_front((now.checked_sub(period).unwrap_or(now), found));
+                    self.seen.push_front((now.checked_sub(period).unwrap_or(now), found));
                 }
-                let due = self
-                    .last
-                    .is_none_or(|last| now.duration_since(last) >= self.interval());
+                let due = self.last.is_none_or(|last| now.duration_since(last) >= self.interval());
                 if due { found } else { 0 }
             }
         };
@@ -162,11 +154,7 @@ mod tests {
         }
         assert_eq!(done, [(3, 10), (4, 11), (5, 12)]);
         assert_eq!(history.look(hours(6), 15), Some(13));
-        assert_eq!(
-            history.look(hours(6), 15),
-            Some(13),
-            "it failed and is tried again"
-        );
+        assert_eq!(history.look(hours(6), 15), Some(13), "it failed and is tried again");
     }
 
     #[test]

@@ -27,18 +27,12 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 const ASK_ATTEMPTS: u32 = 6;
 
 /// Returns the cluster id and the member id for a new data directory.
-pub async fn identity(
-    config: &Config,
-    network: &Arc<dyn PeerNetwork>,
-) -> Result<(u64, u64), OpenError> {
+pub async fn identity(config: &Config, network: &Arc<dyn PeerNetwork>) -> Result<(u64, u64), OpenError> {
     match &config.bootstrap {
         Bootstrap::Alone => {
             let mut random = rand::rng();
             let cluster = config.expected_cluster_id;
-            Ok((
-                cluster.unwrap_or_else(|| random.random_range(1..u64::MAX)),
-                random.random_range(1..u64::MAX),
-            ))
+            Ok((cluster.unwrap_or_else(|| random.random_range(1..u64::MAX)), random.random_range(1..u64::MAX)))
         }
         Bootstrap::Static { members, token } => {
             let (cluster, ids) = initial_ids(members, token);
@@ -56,11 +50,7 @@ pub async fn identity(
 }
 
 /// Returns the initial members for the cluster's first configuration, if the member `id` is one of them.
-pub fn initial_members(
-    config: &Config,
-    id: u64,
-    incarnation: u64,
-) -> Option<BTreeMap<u64, MemberInfo>> {
+pub fn initial_members(config: &Config, id: u64, incarnation: u64) -> Option<BTreeMap<u64, MemberInfo>> {
     match &config.bootstrap {
         Bootstrap::Alone => {
             let info = MemberInfo {
@@ -77,11 +67,7 @@ pub fn initial_members(
             let urls = |name: &str| sorted_urls(members, name);
             // All initial members must begin with the same: what only each knows of itself is published later.
             let member = |(name, id): (&String, &u64)| {
-                let info = MemberInfo {
-                    name: name.clone(),
-                    peer_urls: urls(name),
-                    ..Default::default()
-                };
+                let info = MemberInfo { name: name.clone(), peer_urls: urls(name), ..Default::default() };
                 (*id, info)
             };
             let initial_members: BTreeMap<_, _> = ids.iter().map(member).collect();
@@ -94,11 +80,7 @@ pub fn initial_members(
 type InitialCluster = [(String, String)];
 
 fn sorted_urls(members: &InitialCluster, name: &str) -> Vec<String> {
-    let mut urls: Vec<String> = members
-        .iter()
-        .filter(|(other, _)| other == name)
-        .map(|(_, url)| url.clone())
-        .collect();
+    let mut urls: Vec<String> = members.iter().filter(|(other, _)| other == name).map(|(_, url)| url.clone()).collect();
     urls.sort();
     urls
 }
@@ -139,17 +121,13 @@ fn own(config: &Config, members: &InitialCluster) -> Result<String, OpenError> {
     let mut advertised = config.peer_urls.clone();
     advertised.sort();
     if listed != advertised {
-        return wrong(format!(
-            "it has {listed:?} for this member, which advertises {advertised:?}"
-        ));
+        return wrong(format!("it has {listed:?} for this member, which advertises {advertised:?}"));
     }
     Ok(config.name.clone())
 }
 
 fn others(config: &Config, members: &InitialCluster) -> Vec<String> {
-    let others = members
-        .iter()
-        .filter(|(name, url)| *name != config.name && !config.peer_urls.contains(url));
+    let others = members.iter().filter(|(name, url)| *name != config.name && !config.peer_urls.contains(url));
     others.map(|(_, url)| url.clone()).collect()
 }
 
@@ -158,9 +136,7 @@ pub async fn ask_all(network: &Arc<dyn PeerNetwork>, urls: &[String]) -> Vec<Clu
     let asked: FuturesUnordered<_> = urls.iter().map(|url| ask(network, url)).collect();
     let responses: Vec<Option<ClusterInfo>> = asked.collect().await;
     let known = responses.into_iter().flatten();
-    known
-        .filter(|response| !response.members.is_empty())
-        .collect()
+    known.filter(|response| !response.members.is_empty()).collect()
 }
 
 async fn ask(network: &Arc<dyn PeerNetwork>, url: &str) -> Option<ClusterInfo> {
@@ -180,10 +156,9 @@ fn check_unused(config: &Config, response: &ClusterInfo, id: u64) -> Result<(), 
     }
     let info = response.members.iter().find(|(member, _)| *member == id);
     match info {
-        Some((_, info)) if info.incarnation != 0 => Err(OpenError::AlreadyBootstrapped {
-            id,
-            path: config.data_dir.clone(),
-        }),
+        Some((_, info)) if info.incarnation != 0 => {
+            Err(OpenError::AlreadyBootstrapped { id, path: config.data_dir.clone() })
+        }
         _ => Ok(()),
     }
 }
@@ -218,11 +193,7 @@ async fn joined(
             }
         }
     }
-    Err(if seen.is_empty() {
-        OpenError::NoCluster { urls }
-    } else {
-        OpenError::NotAdded { urls: advertised }
-    })
+    Err(if seen.is_empty() { OpenError::NoCluster { urls } } else { OpenError::NotAdded { urls: advertised } })
 }
 
 #[cfg(test)]
@@ -236,16 +207,9 @@ mod tests {
 
     #[test]
     fn initial_members_compute_the_same_ids_regardless_of_flag_order() {
-        let (a, b, c) = (
-            ("a", "http://10.0.0.1:2380"),
-            ("b", "http://10.0.0.2:2380"),
-            ("c", "http://10.0.0.3:2380"),
-        );
+        let (a, b, c) = (("a", "http://10.0.0.1:2380"), ("b", "http://10.0.0.2:2380"), ("c", "http://10.0.0.3:2380"));
         let (cluster, ids) = initial_ids(&members(&[a, b, c]), "token");
-        assert_eq!(
-            initial_ids(&members(&[c, a, b]), "token"),
-            (cluster, ids.clone())
-        );
+        assert_eq!(initial_ids(&members(&[c, a, b]), "token"), (cluster, ids.clone()));
         assert_eq!(ids.len(), 3);
         assert_ne!(initial_ids(&members(&[a, b, c]), "other").0, cluster);
         assert_ne!(initial_ids(&members(&[a, b]), "token").0, cluster);

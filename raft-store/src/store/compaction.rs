@@ -62,10 +62,7 @@ pub async fn clean(
     metrics: Metrics,
 ) {
     // What the previous process left is not known.
-    let removed = Arc::new(Mutex::new(Removed {
-        bytes: limits::REMOVED_BYTES_PER_FLUSH,
-        ..Removed::default()
-    }));
+    let removed = Arc::new(Mutex::new(Removed { bytes: limits::REMOVED_BYTES_PER_FLUSH, ..Removed::default() }));
     loop {
         let target = *floor.borrow_and_update();
         metrics.compacted_revision.set(target);
@@ -73,9 +70,7 @@ pub async fn clean(
         let (removed, rows) = (removed.clone(), rows.clone());
         let step = move || {
             own_disk
-                .retry_blocking(FOR_STATE, || {
-                    clean_and_flush(&view, target, &quota, &own_disk, &mut removed.lock())
-                })
+                .retry_blocking(FOR_STATE, || clean_and_flush(&view, target, &quota, &own_disk, &mut removed.lock()))
                 .inspect(|()| clear_caches(&view, &rows))
         };
         match crate::threads::spawn_blocking(step).await {
@@ -84,9 +79,7 @@ pub async fn clean(
             // As for every other write of the state. To go on would leave those waiting who asked for it.
             Ok(Err(error)) => repairs.end_process("cleaning up after a compaction", &error),
             Err(error) if error.is_panic() => {
-                tracing::error!(
-                    "the cleanup after a compaction panicked; the next compaction resumes it"
-                );
+                tracing::error!("the cleanup after a compaction panicked; the next compaction resumes it");
             }
             Err(_) => return,
         }
@@ -133,15 +126,12 @@ fn clean_and_flush(
     let can_copy = |bytes: u64| disk.has_space_for(2 * bytes + 4 * limits::DISK_RESERVE_BYTES);
     // A blob becomes garbage only when a merge drops the reference to it.
     let tables = engine.table_bytes();
-    let frees_blobs =
-        removed.blob_bytes > tables.max(limits::BLOB_GARBAGE_BYTES) && can_copy(tables);
+    let frees_blobs = removed.blob_bytes > tables.max(limits::BLOB_GARBAGE_BYTES) && can_copy(tables);
     if frees_blobs || quota.is_scarce(engine.size().1) {
         engine.compact();
         removed.blob_bytes = 0;
     }
-    engine.collect_blobs(|blobs| {
-        blobs.garbage > blobs.live + limits::BLOB_GARBAGE_BYTES && can_copy(blobs.live)
-    })
+    engine.collect_blobs(|blobs| blobs.garbage > blobs.live + limits::BLOB_GARBAGE_BYTES && can_copy(blobs.live))
 }
 
 /// Gives the readers' `view` a new RocksDB snapshot of the same state, which releases the old snapshot. Does nothing if a newer batch has
@@ -164,11 +154,7 @@ fn renew(view: &ArcSwap<Applied>) -> Result<(), EngineError> {
 }
 
 /// Removes the history below `floor`, and returns whether there was anything to remove.
-fn clean_to(
-    view: &ArcSwap<Applied>,
-    floor: i64,
-    removed: &mut Removed,
-) -> Result<bool, EngineError> {
+fn clean_to(view: &ArcSwap<Applied>, floor: i64, removed: &mut Removed) -> Result<bool, EngineError> {
     let mut writes = WriteSet::default();
     let mut engine = view.load().snapshot.engine().clone();
     let mut at = Cleaned::load(&*engine)?;
@@ -181,13 +167,7 @@ fn clean_to(
             at = Cleaned::load(&*engine)?;
             continue;
         }
-        at = compact::step(
-            &view.snapshot,
-            at,
-            floor,
-            limits::COMPACTION_STEP_REVISIONS,
-            &mut writes,
-        )?;
+        at = compact::step(&view.snapshot, at, floor, limits::COMPACTION_STEP_REVISIONS, &mut writes)?;
         // Counting reads each row.
         if !removed.is_worth_a_flush() || engine.blob_bytes() > 0 {
             removed.add(&view.snapshot, &writes)?;

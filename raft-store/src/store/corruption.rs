@@ -17,8 +17,7 @@ fn differing(mine: HashKvResponse, now: HashKvResponse, others: &[PeerHash]) -> 
     let differs = |(_, other): &&PeerHash| {
         let same_floor = other.compact_revision == mine.compact_revision;
         let ahead = other.revision > now.revision || other.compact_revision > now.compact_revision;
-        ahead
-            || (same_floor && other.hash_revision == mine.hash_revision && other.hash != mine.hash)
+        ahead || (same_floor && other.hash_revision == mine.hash_revision && other.hash != mine.hash)
     };
     others.iter().find(differs).map(|(member, _)| *member)
 }
@@ -86,11 +85,7 @@ impl Store {
         let others = self.others_hashes(mine.hash_revision).await;
         // Whatever the others had applied, this member has applied now.
         self.read_index().await?;
-        let now = HashKvResponse {
-            revision: self.revision(),
-            compact_revision: self.compacted_revision(),
-            ..mine
-        };
+        let now = HashKvResponse { revision: self.revision(), compact_revision: self.compacted_revision(), ..mine };
         let found = differing(mine, now, &others);
         if let Some(member) = found {
             self.alarm_activate(member, AlarmKind::Corrupt).await?;
@@ -111,9 +106,7 @@ impl Store {
             let (link, body) = (peers.link(member.id), body.clone());
             async move {
                 let response = link.call(Kind::HashKv, body, timeout).await;
-                let told = response
-                    .ok()
-                    .and_then(|raw| serde_json::from_slice(&raw).ok());
+                let told = response.ok().and_then(|raw| serde_json::from_slice(&raw).ok());
                 told.map(|told| (link.id, told))
             }
         });

@@ -22,10 +22,7 @@ impl Store {
             let (_, live_bytes) = engine.size();
             let needed_bytes = live_bytes + engine.table_bytes() + 2 * limits::DISK_RESERVE_BYTES;
             if !disk.has_space_for(needed_bytes) {
-                tracing::warn!(
-                    needed_bytes,
-                    "refused to defragment: free more space on the disk"
-                );
+                tracing::warn!(needed_bytes, "refused to defragment: free more space on the disk");
                 return Err(Error::NoSpace);
             }
             tracing::info!("started to defragment");
@@ -35,8 +32,6 @@ impl Store {
                 .inspect_err(|error| tracing::warn!(%error, "failed to defragment"))
                 .map_err(|error| Error::Storage(error.to_string()))
         };
-        threads::spawn_blocking(rewrite)
-            .await
-            .map_err(|_| Error::Stopped)?
+        threads::spawn_blocking(rewrite).await.map_err(|_| Error::Stopped)?
     }
 }

@@ -46,24 +46,16 @@ impl Delays {
     pub fn note(&mut self, delayed: Option<DelayedBatch>, now: Instant) {
         let previous = self.last_proposal.replace(now);
         let Some(batch) = delayed else { return };
-        let is_closed_loop = now >= batch.deadline
-            && previous.is_some_and(|at| batch.last_arrival <= at + limits::CLOSED_LOOP_GAP);
-        self.without_gain = if batch.commands == 1 || is_closed_loop {
-            self.without_gain.saturating_add(1)
-        } else {
-            0
-        };
-        self.paused_until =
-            (self.without_gain >= limits::DELAYS_WITHOUT_GAIN).then(|| now + limits::DELAY_PAUSE);
+        let is_closed_loop =
+            now >= batch.deadline && previous.is_some_and(|at| batch.last_arrival <= at + limits::CLOSED_LOOP_GAP);
+        self.without_gain = if batch.commands == 1 || is_closed_loop { self.without_gain.saturating_add(1) } else { 0 };
+        self.paused_until = (self.without_gain >= limits::DELAYS_WITHOUT_GAIN).then(|| now + limits::DELAY_PAUSE);
     }
 }
 
 /// Returns the time until which the queued commands may be delayed, which is the earliest of their `deadlines`. Returns `None` if they must
 /// be proposed now.
-pub fn wait_until(
-    deadlines: impl ExactSizeIterator<Item = Option<Instant>>,
-    now: Instant,
-) -> Option<Instant> {
+pub fn wait_until(deadlines: impl ExactSizeIterator<Item = Option<Instant>>, now: Instant) -> Option<Instant> {
     if deadlines.len() >= limits::DELAYED_COMMANDS {
         return None;
     }
@@ -78,22 +70,15 @@ mod tests {
     const DELAY: Duration = Duration::from_millis(500);
 
     fn batch(commands: usize, arrival: Instant) -> Option<DelayedBatch> {
-        Some(DelayedBatch {
-            commands,
-            deadline: arrival + DELAY,
-            last_arrival: arrival,
-        })
+        Some(DelayedBatch { commands, deadline: arrival + DELAY, last_arrival: arrival })
     }
 
     #[test]
     fn write_batching_delay_is_suspended_for_closed_loop_clients_but_not_for_independent_ones() {
         // The size of each batch, the time before it arrives, how long it waits, and whether the delays pause.
-        for (commands, gap_millis, waited, pauses) in [
-            (4, 20, DELAY, true),
-            (7, 90, DELAY, true),
-            (4, 1500, DELAY, false),
-            (8, 20, Duration::ZERO, false),
-        ] {
+        for (commands, gap_millis, waited, pauses) in
+            [(4, 20, DELAY, true), (7, 90, DELAY, true), (4, 1500, DELAY, false), (8, 20, Duration::ZERO, false)]
+        {
             let (mut delays, mut now) = (Delays::default(), Instant::now());
             delays.note(None, now);
             for _ in 0..limits::DELAYS_WITHOUT_GAIN {
@@ -121,11 +106,7 @@ mod tests {
         ];
         for (queued, expected) in cases {
             let deadlines = queued.iter().map(|deadline| deadline.map(at));
-            assert_eq!(
-                wait_until(deadlines, at(100)),
-                expected.map(at),
-                "{queued:?}"
-            );
+            assert_eq!(wait_until(deadlines, at(100)), expected.map(at), "{queued:?}");
         }
     }
 
@@ -143,9 +124,6 @@ mod tests {
         delays.note(batch(1, later), later);
         assert_eq!(delays.deadline(later, DELAY), None, "one attempt a pause");
         delays.note(batch(2, later), later);
-        assert_eq!(
-            delays.deadline(later, Duration::MAX),
-            Some(later + limits::LONGEST_DELAY)
-        );
+        assert_eq!(delays.deadline(later, Duration::MAX), Some(later + limits::LONGEST_DELAY));
     }
 }

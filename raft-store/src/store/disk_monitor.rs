@@ -16,9 +16,7 @@ use super::proposals::Proposals;
 use crate::command::Command;
 use crate::disk::{Disk, DiskNotice};
 use crate::peer::{Kind, Peers};
-use crate::raft::{
-    Applied, Facts, Membership, Prober, Reconfigure, StateMachine, TypeConfig, best_successor,
-};
+use crate::raft::{Applied, Facts, Membership, Prober, Reconfigure, StateMachine, TypeConfig, best_successor};
 use crate::{Alarm, AlarmKind, Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -67,16 +65,14 @@ impl DiskMonitor {
             ticks.tick().await;
             if self.disk.hung().is_some() {
                 // Not measured: filling the reserve would hang as well.
-                self.hand_over("does not finish its writes", BTreeSet::new(), &mut tried)
-                    .await;
+                self.hand_over("does not finish its writes", BTreeSet::new(), &mut tried).await;
                 continue;
             }
             if self.prober.integrity.damage.lock().is_some() {
                 // It could not send its state to a member that needs it.
                 let mut unfit = self.disk.members(|notice| notice.is_low);
                 unfit.extend(self.prober.damaged());
-                self.hand_over("holds damaged data", unfit, &mut tried)
-                    .await;
+                self.hand_over("holds damaged data", unfit, &mut tried).await;
             } else {
                 tried.clear();
             }
@@ -106,15 +102,11 @@ impl DiskMonitor {
         let low = self.disk.members(|notice| notice.is_low);
         let has_space = |id: u64| {
             let responded = low_disk.responded.get(&id);
-            responded.is_some_and(|at| at.elapsed() < limits::DISK_NOTICE_HOLDS)
-                && !low.contains(&id)
+            responded.is_some_and(|at| at.elapsed() < limits::DISK_NOTICE_HOLDS) && !low.contains(&id)
         };
-        let notice = self
-            .disk
-            .set_blocks_writes(is_needed(own, &voters, has_space));
+        let notice = self.disk.set_blocks_writes(is_needed(own, &voters, has_space));
         self.notify_peers(notice, low_disk).await;
-        self.hand_over("is nearly full", low, &mut low_disk.tried)
-            .await;
+        self.hand_over("is nearly full", low, &mut low_disk.tried).await;
     }
 
     /// Sends the state of this member's disk to the other voters. The notice is carried in a `Kind::Members` call, because the peer
@@ -138,18 +130,12 @@ impl DiskMonitor {
     /// and a low disk, it raises the alarm again.
     async fn clear_old_alarms(&self) {
         let alarms = self.view.load().alarms.clone();
-        let for_disk = |alarm: &Alarm| {
-            alarm.kind == AlarmKind::NoSpace && alarms.is_automatic(*alarm) == Some(true)
-        };
+        let for_disk = |alarm: &Alarm| alarm.kind == AlarmKind::NoSpace && alarms.is_automatic(*alarm) == Some(true);
         for alarm in alarms.list().into_iter().filter(for_disk) {
             let facts = self.reconfigure.look(&self.raft).map(|(_, facts)| facts);
             let is_gone = facts.is_ok_and(|facts| !facts.active.contains(&alarm.member_id));
             if alarm.member_id == self.peers.me.member || is_gone {
-                let command = Command::Alarm {
-                    alarm,
-                    on: false,
-                    automatic: true,
-                };
+                let command = Command::Alarm { alarm, on: false, automatic: true };
                 // If it is still there in the next round, it is proposed again.
                 let _ = timeout(limits::DISK_LOOK_INTERVAL, self.proposals.propose(command)).await;
             }
@@ -166,9 +152,7 @@ impl DiskMonitor {
         unfit.extend(tried.iter());
         let members = self.prober.health().members.into_iter();
         unfit.extend(
-            members
-                .filter(|member| member.disk_hung.is_some() || member.is_repairing())
-                .map(|member| member.id),
+            members.filter(|member| member.disk_hung.is_some() || member.is_repairing()).map(|member| member.id),
         );
         let Some(other) = successor(&membership, facts, &unfit) else {
             // Whoever did not take it may do so later.
@@ -226,18 +210,12 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn low_disk_alarms_of_older_versions_are_cleared_and_other_alarms_stay() {
         let dir = tempfile::tempdir().unwrap();
-        let store = crate::Store::open(crate::Config::new(dir.path()))
-            .await
-            .unwrap();
+        let store = crate::Store::open(crate::Config::new(dir.path())).await.unwrap();
         let (own, removed, over_quota) = (store.status().member_id, 7, 8);
         let kind = AlarmKind::NoSpace;
         for (member_id, automatic) in [(over_quota, false), (own, true), (removed, true)] {
             let (alarm, on) = (Alarm { member_id, kind }, true);
-            let raise = Command::Alarm {
-                alarm,
-                on,
-                automatic,
-            };
+            let raise = Command::Alarm { alarm, on, automatic };
             store.inner.proposals.propose(raise).await.unwrap();
         }
         let cleared = async {
@@ -253,8 +231,7 @@ mod tests {
     #[test]
     fn leadership_is_transferred_to_the_most_up_to_date_responsive_voter_that_is_not_excluded() {
         let voters = [BTreeSet::from([1, 2, 3, 4])];
-        let nodes =
-            std::collections::BTreeMap::from_iter((1..=5).map(|id| (id, Default::default())));
+        let nodes = std::collections::BTreeMap::from_iter((1..=5).map(|id| (id, Default::default())));
         let membership = Membership::new(voters.to_vec(), nodes).unwrap();
         let check = |active: &[u64], unfit: &[u64], expect| {
             let facts = Facts {

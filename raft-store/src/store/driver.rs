@@ -14,9 +14,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::linger::LingerTimer;
 use super::proposals::Proposals;
 use crate::peer::Peers;
-use crate::raft::{
-    Proposal, StateMachine, TypeConfig, Verdict, submit_here, submit_there, within_term,
-};
+use crate::raft::{Proposal, StateMachine, TypeConfig, Verdict, submit_here, submit_there, within_term};
 use crate::{Leadership, limits, threads};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -72,21 +70,14 @@ impl Driver {
                 Some((by, until)) if Some(by) == target && until > Instant::now() => Some(until),
                 _ => self.proposals.delayed_until(),
             };
-            let gathers = gathering
-                .as_mut()
-                .is_some_and(|gathering| gathering.waits(self.proposals.waiting()));
+            let gathers = gathering.as_mut().is_some_and(|gathering| gathering.waits(self.proposals.waiting()));
             if let (Some(target), None, false) = (target, pause, gathers) {
                 while submitted.len() < limits::MAX_ENTRIES_IN_FLIGHT {
                     let Some(proposal) = self.proposals.take(sequence + 1, target.term) else {
                         break;
                     };
                     sequence += 1;
-                    submitted.push(self.submit(Submission {
-                        sequence,
-                        target,
-                        proposal,
-                        repeated: false,
-                    }));
+                    submitted.push(self.submit(Submission { sequence, target, proposal, repeated: false }));
                 }
             }
             if alarm.is_none() {
@@ -134,10 +125,7 @@ impl Driver {
 
     fn target(&mut self) -> Option<Target> {
         let now = *self.leadership.borrow_and_update();
-        Some(Target {
-            leader: now.leader?,
-            term: now.term,
-        })
+        Some(Target { leader: now.leader?, term: now.term })
     }
 
     fn may_repeat(&mut self, submission: &Submission) -> bool {
@@ -161,9 +149,7 @@ impl Driver {
                     }
                     submit_there(&peers, leader, term, &submission.proposal, timeout).await
                 };
-                within_term(&leadership, term, call)
-                    .await
-                    .unwrap_or(Verdict::Unknown)
+                within_term(&leadership, term, call).await.unwrap_or(Verdict::Unknown)
             };
             (submission, verdict)
         })
@@ -175,9 +161,7 @@ fn gathering() -> Option<LingerTimer> {
     if threads::simulated() {
         return None;
     }
-    LingerTimer::new()
-        .inspect_err(|error| tracing::warn!(%error, "failed to create the proposal batching timer"))
-        .ok()
+    LingerTimer::new().inspect_err(|error| tracing::warn!(%error, "failed to create the proposal batching timer")).ok()
 }
 
 async fn gathered(gathering: &Option<LingerTimer>) {

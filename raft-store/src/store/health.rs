@@ -20,11 +20,7 @@ impl Store {
     pub async fn verified(&self) {
         let integrity = &self.inner.node.prober.integrity;
         let mut verified = integrity.verified.subscribe();
-        let _ = tokio::time::timeout(
-            limits::HASH_CHECK_AT_START,
-            verified.wait_for(|verified| *verified),
-        )
-        .await;
+        let _ = tokio::time::timeout(limits::HASH_CHECK_AT_START, verified.wait_for(|verified| *verified)).await;
         if integrity.is_ending() {
             std::future::pending::<()>().await;
         }
@@ -63,15 +59,8 @@ impl Store {
     /// Adds [`Store::metrics`] and those of [`Store::health`] to a registry. Each call of [`Store::metrics`] updates both.
     pub fn register_metrics(&self, registry: &mut Registry) {
         self.metrics().register(registry);
-        let (own, registry) = (
-            &self.inner.health_metrics,
-            registry.sub_registry_with_prefix("xebec_store"),
-        );
-        registry.register(
-            "election_timeout_seconds",
-            "Election timeout in effect",
-            own.election_timeout.clone(),
-        );
+        let (own, registry) = (&self.inner.health_metrics, registry.sub_registry_with_prefix("xebec_store"));
+        registry.register("election_timeout_seconds", "Election timeout in effect", own.election_timeout.clone());
         for ((name, help, _), family) in GAUGES.iter().zip(&own.members) {
             registry.register(*name, *help, family.clone());
         }
@@ -82,56 +71,29 @@ impl Store {
 type MemberGauge = (&'static str, &'static str, fn(&MemberHealth) -> f64);
 
 const GAUGES: [MemberGauge; 9] = [
-    (
-        "member_responds",
-        "Whether the member responded to the last probe",
-        |member| member.responds.into(),
-    ),
-    (
-        "member_round_trip_seconds",
-        "Round trip to the member",
-        |member| member.round_trip.unwrap_or_default().as_secs_f64(),
-    ),
-    (
-        "member_lag_entries",
-        "Committed entries that the member has not applied",
-        |member| member.lag_entries as f64,
-    ),
-    (
-        "member_lag_seconds",
-        "Time for which the member has lacked a committed entry",
-        |member| member.lag.as_secs_f64(),
-    ),
-    (
-        "member_disk_hung_seconds",
-        "Age of the member's unfinished sync, if its disk is hung",
-        |member| member.disk_hung.unwrap_or_default().as_secs_f64(),
-    ),
-    (
-        "member_hash_mismatch",
-        "Whether the member's hash differs and no majority decides",
-        |member| member.hash_mismatch.into(),
-    ),
-    (
-        "member_repairing",
-        "Whether the member waits for a repair or is being repaired",
-        |member| member.is_repairing().into(),
-    ),
+    ("member_responds", "Whether the member responded to the last probe", |member| member.responds.into()),
+    ("member_round_trip_seconds", "Round trip to the member", |member| {
+        member.round_trip.unwrap_or_default().as_secs_f64()
+    }),
+    ("member_lag_entries", "Committed entries that the member has not applied", |member| member.lag_entries as f64),
+    ("member_lag_seconds", "Time for which the member has lacked a committed entry", |member| member.lag.as_secs_f64()),
+    ("member_disk_hung_seconds", "Age of the member's unfinished sync, if its disk is hung", |member| {
+        member.disk_hung.unwrap_or_default().as_secs_f64()
+    }),
+    ("member_hash_mismatch", "Whether the member's hash differs and no majority decides", |member| {
+        member.hash_mismatch.into()
+    }),
+    ("member_repairing", "Whether the member waits for a repair or is being repaired", |member| {
+        member.is_repairing().into()
+    }),
     (
         "member_diverged_data",
         "Directories of old data on the member that may hold writes which the cluster lacks",
         |member| member.diverged_data().count() as f64,
     ),
-    (
-        "member_last_repair_timestamp_seconds",
-        "Start of the member's last repair, or 0",
-        |member| {
-            member
-                .repairs
-                .last()
-                .map_or(0.0, |repair| repair.started_unix_seconds as f64)
-        },
-    ),
+    ("member_last_repair_timestamp_seconds", "Start of the member's last repair, or 0", |member| {
+        member.repairs.last().map_or(0.0, |repair| repair.started_unix_seconds as f64)
+    }),
 ];
 
 type FloatGauge = Gauge<f64, AtomicU64>;
@@ -147,21 +109,15 @@ pub struct HealthMetrics {
 
 impl HealthMetrics {
     pub fn set(&self, health: &Health) {
-        self.election_timeout
-            .set(health.election_timeout.as_secs_f64());
+        self.election_timeout.set(health.election_timeout.as_secs_f64());
         let mut ids = self.ids.lock();
-        let before = std::mem::replace(
-            &mut *ids,
-            health.members.iter().map(|member| member.id).collect(),
-        );
+        let before = std::mem::replace(&mut *ids, health.members.iter().map(|member| member.id).collect());
         for ((.., value), family) in GAUGES.iter().zip(&self.members) {
             if before != *ids {
                 family.clear();
             }
             for member in &health.members {
-                family
-                    .get_or_create(&[("member", format!("{:x}", member.id))])
-                    .set(value(member));
+                family.get_or_create(&[("member", format!("{:x}", member.id))]).set(value(member));
             }
         }
     }

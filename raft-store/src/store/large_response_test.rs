@@ -19,32 +19,20 @@ const KEYS: usize = 42;
 const RANGES: usize = 110;
 
 async fn open(path: &Path) -> Store {
-    Store::open(Config::new(path))
-        .await
-        .expect("the store opens")
+    Store::open(Config::new(path)).await.expect("the store opens")
 }
 
 fn put(key: impl Into<Bytes>, bytes: usize) -> PutRequest {
-    PutRequest {
-        key: key.into(),
-        value: vec![7; bytes].into(),
-        ..Default::default()
-    }
+    PutRequest { key: key.into(), value: vec![7; bytes].into(), ..Default::default() }
 }
 
 fn everything() -> RequestOp {
-    RequestOp::Range(RangeRequest {
-        range: KeyRange::prefix("large/"),
-        ..Default::default()
-    })
+    RequestOp::Range(RangeRequest { range: KeyRange::prefix("large/"), ..Default::default() })
 }
 
 fn reads_much(ops: Vec<RequestOp>) -> TxnRequest {
     let success = ops.into_iter().chain((0..RANGES).map(|_| everything()));
-    TxnRequest {
-        success: success.collect(),
-        ..Default::default()
-    }
+    TxnRequest { success: success.collect(), ..Default::default() }
 }
 
 /// Appends an entry to a stopped member's log, as the member would have done as leader in an earlier run.
@@ -62,19 +50,9 @@ async fn append(path: &Path, command: Command) {
     .unwrap();
     let vote = log.reader().read_vote().await.unwrap().unwrap();
     let last = log.get_log_state().await.unwrap().last_log_id.unwrap();
-    let origin = Origin {
-        member,
-        boot: 1,
-        sequence: 1,
-    };
-    let batch = Batch {
-        origin,
-        commands: vec![command],
-    };
-    let entry = Entry {
-        log_id: log_id(vote.leader_id.term, last.index + 1),
-        payload: Payload::Normal(batch.into()),
-    };
+    let origin = Origin { member, boot: 1, sequence: 1 };
+    let batch = Batch { origin, commands: vec![command] };
+    let entry = Entry { log_id: log_id(vote.leader_id.term, last.index + 1), payload: Payload::Normal(batch.into()) };
     let (done, flushed) = TypeConfig::oneshot();
     log.append([entry], IOFlushed::signal(done)).await.unwrap();
     flushed.await.unwrap().unwrap();
@@ -102,14 +80,10 @@ async fn log_with_a_transaction_that_has_a_huge_response_is_replayed_in_little_m
         assert_eq!(refused, Err(Error::AnswerTooLarge));
     }
     assert_eq!(store.revision(), revision, "nothing was changed");
-    let response = store.txn(TxnRequest {
-        success: vec![RequestOp::Put(put("taken", 1)), everything()],
-        ..Default::default()
-    });
+    let response =
+        store.txn(TxnRequest { success: vec![RequestOp::Put(put("taken", 1)), everything()], ..Default::default() });
     let response = response.await.unwrap();
-    let ResponseOp::Range(all) = &response.responses[1] else {
-        panic!("another answer")
-    };
+    let ResponseOp::Range(all) = &response.responses[1] else { panic!("another answer") };
     assert_eq!(all.kvs.len(), KEYS);
     drop(response);
     store.shutdown().await;
@@ -121,10 +95,7 @@ async fn log_with_a_transaction_that_has_a_huge_response_is_replayed_in_little_m
     std::fs::write("/proc/self/clear_refs", "5").unwrap();
     let before = peak_bytes();
     let store = open(folder.path()).await;
-    let request = RangeRequest {
-        range: KeyRange::single("replayed"),
-        ..Default::default()
-    };
+    let request = RangeRequest { range: KeyRange::single("replayed"), ..Default::default() };
     assert_eq!(store.range(request).await.unwrap().count, 1);
     assert_eq!(store.revision(), revision + 2);
     // Other tests of the process take some, too: the responses would be 4.6 GB.

@@ -23,28 +23,16 @@ impl LeaderLeases {
     pub async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         self.reads.wait_as_leader().await?;
         let ttl = self.lessor.renew(id).unwrap_or(0);
-        Ok(LeaseKeepAliveResponse {
-            revision: self.view.load().horizon.revision,
-            id,
-            ttl,
-        })
+        Ok(LeaseKeepAliveResponse { revision: self.view.load().horizon.revision, id, ttl })
     }
 
     /// Returns the remaining time of the lease `id`, and its attached keys if `keys` is set. If the lease does not exist, the response has
     /// a `ttl` of -1.
-    pub async fn time_to_live(
-        &self,
-        id: i64,
-        keys: bool,
-    ) -> Result<LeaseTimeToLiveResponse, Error> {
+    pub async fn time_to_live(&self, id: i64, keys: bool) -> Result<LeaseTimeToLiveResponse, Error> {
         self.reads.wait_as_leader().await?;
         let view = self.view.load();
-        let mut response = LeaseTimeToLiveResponse {
-            revision: view.horizon.revision,
-            id,
-            ttl: -1,
-            ..Default::default()
-        };
+        let mut response =
+            LeaseTimeToLiveResponse { revision: view.horizon.revision, id, ttl: -1, ..Default::default() };
         if let Some(remaining) = self.lessor.remaining(id) {
             response.ttl = remaining.ttl;
             response.granted_ttl = remaining.granted_ttl;
@@ -60,12 +48,7 @@ impl LeaderLeases {
 /// Encodes a lease's time-to-live response for transmission to another member.
 pub fn encode_time_to_live(response: &LeaseTimeToLiveResponse) -> Bytes {
     let mut out = Vec::new();
-    for number in [
-        response.revision,
-        response.id,
-        response.ttl,
-        response.granted_ttl,
-    ] {
+    for number in [response.revision, response.id, response.ttl, response.granted_ttl] {
         put_i64(&mut out, number);
     }
     put_u64(&mut out, response.keys.len() as u64);

@@ -17,20 +17,13 @@ fn about(id: i64, keys: bool) -> Bytes {
 
 impl Store {
     /// Grants a lease. A requested TTL below the minimum is raised to the minimum.
-    pub async fn lease_grant(
-        &self,
-        request: LeaseGrantRequest,
-    ) -> Result<LeaseGrantResponse, Error> {
+    pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
         if request.ttl > limits::MAX_LEASE_TTL_SECONDS {
             return Err(Error::LeaseTtlTooLarge);
         }
         let ttl = request.ttl.max(self.inner.config.min_lease_ttl_seconds());
         loop {
-            let id = if request.id == 0 {
-                rand::rng().random_range(1..i64::MAX)
-            } else {
-                request.id
-            };
+            let id = if request.id == 0 { rand::rng().random_range(1..i64::MAX) } else { request.id };
             match self.propose(Command::LeaseGrant { id, ttl }).await {
                 Ok(Outcome::LeaseGrant(response)) => return Ok(response),
                 Ok(other) => unreachable!("unexpected outcome of a lease grant: {other:?}"),
@@ -52,50 +45,27 @@ impl Store {
     /// Renews a lease on the leader. The response has a `ttl` of 0 if the lease does not exist or is being revoked.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         let leases = &self.inner.leases;
-        let here = || {
-            leases
-                .keep_alive(id)
-                .map_ok(|response| response.ttl)
-                .boxed()
-        };
+        let here = || leases.keep_alive(id).map_ok(|response| response.ttl).boxed();
         let decode = |reply: Bytes| serde_json::from_slice(&reply).ok();
         let body = about(id, false);
-        let ttl = self
-            .inner
-            .to_leader
-            .ask(Kind::KeepAlive, body, here, decode)
-            .await?;
-        Ok(LeaseKeepAliveResponse {
-            revision: self.revision(),
-            id,
-            ttl,
-        })
+        let ttl = self.inner.to_leader.ask(Kind::KeepAlive, body, here, decode).await?;
+        Ok(LeaseKeepAliveResponse { revision: self.revision(), id, ttl })
     }
 
     /// Returns the remaining time of a lease as the leader knows it and, if `keys` is set, its attached keys. The `ttl` is -1 if the lease
     /// does not exist.
-    pub async fn lease_time_to_live(
-        &self,
-        id: i64,
-        keys: bool,
-    ) -> Result<LeaseTimeToLiveResponse, Error> {
+    pub async fn lease_time_to_live(&self, id: i64, keys: bool) -> Result<LeaseTimeToLiveResponse, Error> {
         let leases = &self.inner.leases;
         let here = || leases.time_to_live(id, keys).boxed();
         let decode = |reply| decode_time_to_live(reply).ok();
         let body = about(id, keys);
-        self.inner
-            .to_leader
-            .ask(Kind::TimeToLive, body, here, decode)
-            .await
+        self.inner.to_leader.ask(Kind::TimeToLive, body, here, decode).await
     }
 
     /// All leases, in order of their ids.
     pub async fn lease_leases(&self) -> Result<LeaseLeasesResponse, Error> {
         self.inner.read_index.wait().await?;
-        Ok(LeaseLeasesResponse {
-            revision: self.revision(),
-            ids: self.inner.lessor.ids(),
-        })
+        Ok(LeaseLeasesResponse { revision: self.revision(), ids: self.inner.lessor.ids() })
     }
 
     pub(super) fn check_leads(&self) -> Result<(), Error> {

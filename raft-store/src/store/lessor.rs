@@ -39,14 +39,7 @@ impl Deadlines {
     fn grant(&mut self, id: i64, ttl: Duration, now: Instant) {
         self.revoke(id);
         let deadline = later(now, ttl);
-        self.leases.insert(
-            id,
-            Lease {
-                ttl,
-                deadline,
-                ending: false,
-            },
-        );
+        self.leases.insert(id, Lease { ttl, deadline, ending: false });
         self.order.insert((deadline, id));
     }
 
@@ -80,20 +73,14 @@ impl Deadlines {
 
     /// Returns up to `max` expired leases, and marks them as being revoked.
     fn take_expired(&mut self, now: Instant, max: usize) -> Vec<i64> {
-        assert!(
-            self.order.len() <= self.leases.len(),
-            "a lease has at most one deadline"
-        );
+        assert!(self.order.len() <= self.leases.len(), "a lease has at most one deadline");
         let mut expired = Vec::new();
         while expired.len() < max
             && let Some(&(deadline, id)) = self.order.first()
             && deadline <= now
         {
             self.order.pop_first();
-            self.leases
-                .get_mut(&id)
-                .expect("ordered leases exist")
-                .ending = true;
+            self.leases.get_mut(&id).expect("ordered leases exist").ending = true;
             expired.push(id);
         }
         expired
@@ -141,11 +128,7 @@ impl Lessor {
             deadlines.grant(*id, seconds(*ttl), now);
         }
         metrics.leases.set(leases.len() as i64);
-        Self {
-            deadlines: Mutex::new(deadlines),
-            changed: Notify::new(),
-            metrics,
-        }
+        Self { deadlines: Mutex::new(deadlines), changed: Notify::new(), metrics }
     }
 
     /// Renews a lease and returns its TTL in seconds, or `None` if there is no such lease that can be renewed.
@@ -159,10 +142,7 @@ impl Lessor {
         let deadlines = self.deadlines.lock();
         let lease = deadlines.leases.get(&id)?;
         let left = lease.deadline.saturating_duration_since(Instant::now());
-        Some(Remaining {
-            ttl: left.as_secs() as i64,
-            granted_ttl: lease.ttl.as_secs() as i64,
-        })
+        Some(Remaining { ttl: left.as_secs() as i64, granted_ttl: lease.ttl.as_secs() as i64 })
     }
 
     /// Returns the ids of all leases, in order.
@@ -207,11 +187,7 @@ impl Lessor {
     }
 
     /// Watches leadership; while leading, proposes to revoke expired leases.
-    pub async fn run(
-        &self,
-        mut leadership: watch::Receiver<Leadership>,
-        proposals: Arc<Proposals>,
-    ) {
+    pub async fn run(&self, mut leadership: watch::Receiver<Leadership>, proposals: Arc<Proposals>) {
         let mut revoking = FuturesUnordered::new();
         let mut leads = false;
         loop {
@@ -311,11 +287,7 @@ mod tests {
         assert!(deadlines.take_expired(at(13), 9).is_empty());
         deadlines.retry(2, at(13));
         assert_eq!(deadlines.take_expired(at(14), 1), [2]);
-        assert_eq!(
-            deadlines.renew(1, at(14)),
-            None,
-            "its time is over even before it was taken"
-        );
+        assert_eq!(deadlines.renew(1, at(14)), None, "its time is over even before it was taken");
         deadlines.renew_all(at(20));
         assert_eq!(deadlines.next(), Some(at(25)));
     }

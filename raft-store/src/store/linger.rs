@@ -56,11 +56,7 @@ impl Linger {
             self.pass = 1 << limits::GATHERING_PAUSE_LOG2;
             return;
         }
-        self.hope = Some(Expectation {
-            all,
-            since: now,
-            had: None,
-        });
+        self.hope = Some(Expectation { all, since: now, had: None });
     }
 
     /// Decides whether to propose the queued commands now, or to wait briefly for more to batch with them. `waiting` is the number of
@@ -117,10 +113,7 @@ pub struct LingerTimer {
 
 impl LingerTimer {
     pub fn new() -> io::Result<Self> {
-        Ok(Self {
-            gather: Linger::default(),
-            timer: Timer::new()?,
-        })
+        Ok(Self { gather: Linger::default(), timer: Timer::new()? })
     }
 
     /// Records that responses to `answered` commands were just sent together, while `waiting` further commands are queued. The clients that

@@ -32,10 +32,7 @@ impl Store {
             return Ok(None);
         }
         self.inner.metrics.ranges.inc();
-        Ok(Some(LongRange {
-            view,
-            request: request.clone(),
-        }))
+        Ok(Some(LongRange { view, request: request.clone() }))
     }
 }
 
@@ -52,11 +49,7 @@ impl LongRange {
         if let Some(from) = from {
             request.range.key = from;
         }
-        let piece = range::piece(
-            &self.view.snapshot,
-            &request,
-            limits::LONG_RANGE_PIECE_BYTES,
-        );
+        let piece = range::piece(&self.view.snapshot, &request, limits::LONG_RANGE_PIECE_BYTES);
         piece.map_err(|error| Failure::from(error).into())
     }
 }

@@ -15,9 +15,7 @@ impl Store {
         }
         let metrics = self.inner.node.raft.server_metrics();
         let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics);
-        Ok(list_members(
-            metrics.committed_membership_config.membership(),
-        ))
+        Ok(list_members(metrics.committed_membership_config.membership()))
     }
 
     /// Returns whether the member `id` is a voter. A member that was added as a voter has no vote until it has caught up.
@@ -28,26 +26,14 @@ impl Store {
     /// Adds a member that others reach at `peer_urls`, and returns the new member and the list of all members.
     ///
     /// The member has no name until it has started. Unless `is_learner` is set, it becomes a voter once it has caught up.
-    pub async fn member_add(
-        &self,
-        peer_urls: Vec<String>,
-        is_learner: bool,
-    ) -> Result<(Member, Vec<Member>), Error> {
+    pub async fn member_add(&self, peer_urls: Vec<String>, is_learner: bool) -> Result<(Member, Vec<Member>), Error> {
         let peer_urls = check_urls(&peer_urls)?;
-        self.add(|id| Change::Add {
-            id,
-            peer_urls,
-            is_learner,
-        })
-        .await
+        self.add(|id| Change::Add { id, peer_urls, is_learner }).await
     }
 
     /// Adds a witness to the cluster, as [`Self::member_add`] adds an ordinary member. A witness is a voting member that, if it is elected,
     /// stays the leader only until another member has caught up with it. A cluster has at most one witness.
-    pub async fn member_add_witness(
-        &self,
-        peer_urls: Vec<String>,
-    ) -> Result<(Member, Vec<Member>), Error> {
+    pub async fn member_add_witness(&self, peer_urls: Vec<String>) -> Result<(Member, Vec<Member>), Error> {
         let peer_urls = check_urls(&peer_urls)?;
         self.add(|id| Change::AddWitness { id, peer_urls }).await
     }
@@ -59,10 +45,7 @@ impl Store {
         is_witness(metrics.membership_config.membership(), id)
     }
 
-    async fn add(
-        &self,
-        change: impl FnOnce(u64) -> Change,
-    ) -> Result<(Member, Vec<Member>), Error> {
+    async fn add(&self, change: impl FnOnce(u64) -> Change) -> Result<(Member, Vec<Member>), Error> {
         let id = rand::rng().random_range(1..u64::MAX);
         let members = self.change_members(change(id)).await?;
         let added = members.iter().find(|member| member.id == id).cloned();
@@ -75,11 +58,7 @@ impl Store {
     }
 
     /// Changes a member's peer URLs.
-    pub async fn member_update(
-        &self,
-        id: u64,
-        peer_urls: Vec<String>,
-    ) -> Result<Vec<Member>, Error> {
+    pub async fn member_update(&self, id: u64, peer_urls: Vec<String>) -> Result<Vec<Member>, Error> {
         let peer_urls = check_urls(&peer_urls)?;
         self.change_members(Change::Update { id, peer_urls }).await
     }
@@ -93,20 +72,14 @@ impl Store {
     pub async fn move_leader(&self, target_id: u64) -> Result<(), Error> {
         self.check_leads()?;
         let raft = &self.inner.node.raft;
-        if target_id == 0
-            || self.is_witness(target_id)
-            || !raft.voter_ids().any(|voter| voter == target_id)
-        {
+        if target_id == 0 || self.is_witness(target_id) || !raft.voter_ids().any(|voter| voter == target_id) {
             return Err(Error::BadLeaderTransferee);
         }
         let mut leadership = self.inner.leadership.clone();
         if leadership.borrow().leader == Some(target_id) {
             return Ok(());
         }
-        raft.trigger()
-            .transfer_leader(target_id)
-            .await
-            .map_err(|_| Error::Stopped)?;
+        raft.trigger().transfer_leader(target_id).await.map_err(|_| Error::Stopped)?;
         let moved = leadership.wait_for(|now| now.leader == Some(target_id));
         match tokio::time::timeout(self.inner.config.request_timeout(), moved).await {
             Ok(Ok(_)) => Ok(()),
@@ -156,13 +129,10 @@ impl Store {
         let here = || node.reconfigure.change(&node.raft, change).boxed();
         let decode = |response: bytes::Bytes| serde_json::from_slice(&response).ok();
         let mut attempts = 0;
-        let response =
-            to_leader.ask_counting(Kind::ChangeMembers, body, here, decode, &mut attempts);
+        let response = to_leader.ask_counting(Kind::ChangeMembers, body, here, decode, &mut attempts);
         match response.await {
             // An earlier attempt may have made the change and lost its response.
-            Err(rejection @ (Error::MemberNotFound | Error::MemberNotLearner))
-                if attempts > 1 && !made_before =>
-            {
+            Err(rejection @ (Error::MemberNotFound | Error::MemberNotLearner)) if attempts > 1 && !made_before => {
                 let members = self.members(true).await?;
                 let made = change.is_refused_as_made(&members);
                 made.then_some(members).ok_or(rejection)

@@ -48,8 +48,7 @@ pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
     let shared = Shared::new(startup, &engine, &mvcc, &metrics);
     let is_low = shared.disk.measure();
     let (outputs, followed, floor) = shared.outputs(mvcc.horizon.compacted);
-    let state_machine =
-        StateMachine::load(engine, mvcc, data_dir.clone(), outputs, metrics.clone())?;
+    let state_machine = StateMachine::load(engine, mvcc, data_dir.clone(), outputs, metrics.clone())?;
     let (parts, log) = parts(startup, &shared, followed, &metrics).await?;
     let (read_index, leases) = (parts.reads.clone(), parts.leases.clone());
     let (leadership, sole_voter) = (parts.leadership.subscribe(), parts.sole_voter.clone());
@@ -58,9 +57,7 @@ pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
         Some(damage) => DataError::Damaged(damage),
         None => DataError::Other(error),
     };
-    let node = Node::start(parts, Storage { log, state_machine })
-        .await
-        .map_err(typed)?;
+    let node = Node::start(parts, Storage { log, state_machine }).await.map_err(typed)?;
     let (cleaned, mut background) = shared.start_background(floor, &node, &metrics);
     let is_alone = sole_voter.load(Ordering::SeqCst) && !startup.repairs.is_pending();
     shared.disk.set_blocks_writes(is_low && is_alone);
@@ -115,10 +112,7 @@ async fn parts(
     metrics: &Metrics,
 ) -> Result<(Parts, LogStorage), OpenError> {
     let (config, data_dir, me) = (&startup.config, &startup.data_dir, startup.me());
-    let (leads, sole_voter) = (
-        Arc::new(AtomicBool::new(false)),
-        Arc::new(AtomicBool::new(false)),
-    );
+    let (leads, sole_voter) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let checkpoint_due = Arc::new(Notify::new());
     let log = open_log(config, data_dir, metrics, &checkpoint_due, &sole_voter).await?;
     log.wait_for_space_on(shared.disk.clone());
@@ -138,12 +132,7 @@ async fn parts(
         network: startup.network.clone(),
         options: startup.options.clone(),
         snapshots: data_dir.snapshots(),
-        integrity: Arc::new(Integrity::new(
-            config,
-            log.handle(),
-            shared.disk.clone(),
-            shared.repairs.clone(),
-        )),
+        integrity: Arc::new(Integrity::new(config, log.handle(), shared.disk.clone(), shared.repairs.clone())),
         log_kept: log.purgeable(),
         proposals: shared.proposals.clone(),
         lessor: shared.lessor.clone(),
@@ -194,11 +183,7 @@ impl Shared {
             view: Arc::new(ArcSwap::from_pointee(applied)),
             rows: Arc::default(),
             tokens: Arc::default(),
-            hub: Arc::new(Hub::new(
-                horizon.revision,
-                config.watch_ring_bytes,
-                metrics.clone(),
-            )),
+            hub: Arc::new(Hub::new(horizon.revision, config.watch_ring_bytes, metrics.clone())),
             proposals: Arc::new(Proposals::new(
                 data_dir.identity.member_id,
                 rand::rng().random(),
@@ -300,9 +285,7 @@ async fn open_engine(config: &Config, data_dir: &DataDir) -> Result<Arc<Engine>,
 /// Waits until this member leads. In a single-member cluster, its whole log has then been committed and applied.
 async fn await_lead(mut leadership: watch::Receiver<Leadership>) -> Result<(), OpenError> {
     let led = leadership.wait_for(|leadership| leadership.is_leader).await;
-    led.map(drop).map_err(|_| {
-        OpenError::Raft("Raft stopped before this member became the leader".to_owned())
-    })
+    led.map(drop).map_err(|_| OpenError::Raft("Raft stopped before this member became the leader".to_owned()))
 }
 
 async fn open_log(
@@ -315,9 +298,7 @@ async fn open_log(
     let (path, member) = (data_dir.log(), data_dir.identity.member_id);
     let (metrics, due, sole) = (metrics.clone(), checkpoint_due.clone(), sole_voter.clone());
     let size = config.log_segment_bytes;
-    let opened = crate::threads::spawn_blocking(move || {
-        LogStorage::open(&path, size, member, metrics, due, sole)
-    })
-    .await;
+    let opened =
+        crate::threads::spawn_blocking(move || LogStorage::open(&path, size, member, metrics, due, sole)).await;
     opened.map_err(|error| OpenError::Log(std::io::Error::other(error)))?
 }

@@ -117,12 +117,7 @@ impl Proposals {
         self.enqueue(command, None, max_delay).await
     }
 
-    async fn enqueue(
-        &self,
-        command: Command,
-        only_term: Option<u64>,
-        max_delay: Duration,
-    ) -> Reply {
+    async fn enqueue(&self, command: Command, only_term: Option<u64>, max_delay: Duration) -> Reply {
         let (sender, response) = oneshot::channel();
         let bytes = size_hint(&command);
         {
@@ -135,21 +130,15 @@ impl Proposals {
                 return Err(Error::TooManyRequests);
             }
             let since = Instant::now();
-            let caller = Caller {
-                response: sender,
-                since,
-                delayed_until: waiting.delays.deadline(since, max_delay),
-                only_term,
-            };
+            let caller =
+                Caller { response: sender, since, delayed_until: waiting.delays.deadline(since, max_delay), only_term };
             waiting.commands.push_back(Queued { command, caller });
             waiting.bytes += bytes;
         }
         self.arrived.notify_one();
         match response.await {
             Ok(response) => response,
-            Err(_) => Err(Error::OutcomeUnknown(
-                "the store stopped during the request".to_owned(),
-            )),
+            Err(_) => Err(Error::OutcomeUnknown("the store stopped during the request".to_owned())),
         }
     }
 
@@ -191,28 +180,13 @@ impl Proposals {
         }
         let last_arrival = callers.last()?.since;
         let deadlines = callers.iter().filter_map(|caller| caller.delayed_until);
-        let delayed = deadlines.min().map(|deadline| DelayedBatch {
-            commands: commands.len(),
-            deadline,
-            last_arrival,
-        });
+        let delayed = deadlines.min().map(|deadline| DelayedBatch { commands: commands.len(), deadline, last_arrival });
         waiting.delays.note(delayed, Instant::now());
-        self.metrics
-            .commands_per_entry
-            .observe(commands.len() as f64);
-        let origin = Origin {
-            member: self.member,
-            boot: self.boot,
-            sequence,
-        };
+        self.metrics.commands_per_entry.observe(commands.len() as f64);
+        let origin = Origin { member: self.member, boot: self.boot, sequence };
         let proposal = Proposal::from(Batch { origin, commands });
         // Before the queue is let go of: whoever closes it finds the batch in one place or the other.
-        self.in_flight.lock().batches.push_back(InFlight {
-            sequence,
-            term,
-            proposal: proposal.clone(),
-            callers,
-        });
+        self.in_flight.lock().batches.push_back(InFlight { sequence, term, proposal: proposal.clone(), callers });
         Some(proposal)
     }
 
@@ -220,10 +194,7 @@ impl Proposals {
     /// must be proposed now.
     pub(super) fn delayed_until(&self) -> Option<Instant> {
         let waiting = self.waiting.lock();
-        let deadlines = waiting
-            .commands
-            .iter()
-            .map(|queued| queued.caller.delayed_until);
+        let deadlines = waiting.commands.iter().map(|queued| queued.caller.delayed_until);
         wait_until(deadlines, Instant::now())
     }
 
@@ -259,9 +230,7 @@ impl Proposals {
         let Some(batch) = self.remove(origin.sequence) else {
             return;
         };
-        self.metrics
-            .proposals_applied
-            .inc_by(responses.len() as u64);
+        self.metrics.proposals_applied.inc_by(responses.len() as u64);
         if let Some(first) = batch.callers.first() {
             self.metrics.note_command(first.since.elapsed());
         }
@@ -279,9 +248,8 @@ impl Proposals {
             return;
         }
         in_flight.applied_term = term;
-        let (lost, kept) = std::mem::take(&mut in_flight.batches)
-            .into_iter()
-            .partition(|batch: &InFlight| batch.term < term);
+        let (lost, kept) =
+            std::mem::take(&mut in_flight.batches).into_iter().partition(|batch: &InFlight| batch.term < term);
         in_flight.batches = kept;
         drop(in_flight);
         self.requeue(lost);
@@ -352,9 +320,7 @@ impl Proposals {
 
     fn remove(&self, sequence: u64) -> Option<InFlight> {
         let batches = &mut self.in_flight.lock().batches;
-        let at = batches
-            .iter()
-            .position(|batch| batch.sequence == sequence)?;
+        let at = batches.iter().position(|batch| batch.sequence == sequence)?;
         batches.remove(at)
     }
 
@@ -373,11 +339,7 @@ impl Proposals {
     pub(super) fn expire(&self, now: Instant) {
         let over = |caller: &Caller| caller.since + self.timeout <= now;
         let mut waiting = self.waiting.lock();
-        while waiting
-            .commands
-            .front()
-            .is_some_and(|queued| over(&queued.caller))
-        {
+        while waiting.commands.front().is_some_and(|queued| over(&queued.caller)) {
             if let Some(queued) = waiting.pop() {
                 self.metrics.proposals_failed.inc();
                 let _ = queued.caller.response.send(Err(Error::Timeout));
@@ -390,9 +352,7 @@ impl Proposals {
                 return true;
             }
             // Its callers came at about the same time. It may still take effect.
-            self.metrics
-                .proposals_failed
-                .inc_by(batch.callers.len() as u64);
+            self.metrics.proposals_failed.inc_by(batch.callers.len() as u64);
             for caller in batch.callers.drain(..) {
                 let _ = caller.response.send(Err(Error::TimeoutLeaderFailed));
             }
@@ -437,20 +397,13 @@ mod tests {
     async fn batch_still_undecided_when_a_later_raft_term_begins_is_proposed_again() {
         let proposals = proposals();
         let caller = propose(&proposals, 7, None);
-        let origin = |sequence| Origin {
-            member: 1,
-            boot: 2,
-            sequence,
-        };
+        let origin = |sequence| Origin { member: 1, boot: 2, sequence };
         assert_eq!(take(&proposals, 1, 5).await.len(), 1);
         proposals.passed(5);
         assert!(proposals.is_undecided(1), "its leader's term goes on");
         proposals.passed(6);
         assert!(!proposals.is_undecided(1));
-        assert_eq!(
-            take(&proposals, 2, 6).await,
-            [Command::LeaseRevoke { id: 7 }]
-        );
+        assert_eq!(take(&proposals, 2, 6).await, [Command::LeaseRevoke { id: 7 }]);
         proposals.complete(origin(2), vec![done()]);
         assert_eq!(caller.await.unwrap(), done());
     }
@@ -459,10 +412,7 @@ mod tests {
     async fn proposal_queue_rejects_commands_beyond_its_total_size_limit() {
         let proposals = proposals();
         let large = |bytes: usize| {
-            let request = crate::PutRequest {
-                value: vec![0; bytes].into(),
-                ..Default::default()
-            };
+            let request = crate::PutRequest { value: vec![0; bytes].into(), ..Default::default() };
             let proposals = proposals.clone();
             tokio::spawn(async move { proposals.propose(Command::Put(request)).await })
         };
@@ -492,12 +442,7 @@ mod tests {
         let first = Command::LeaseRevoke { id: 7 };
         let mut delayed = Box::pin(proposals.propose_within(first.clone(), limits::LONGEST_DELAY));
         assert!(futures::poll!(&mut delayed).is_pending());
-        assert!(
-            proposals.waiting.lock().commands[0]
-                .caller
-                .delayed_until
-                .is_some()
-        );
+        assert!(proposals.waiting.lock().commands[0].caller.delayed_until.is_some());
         let second = Command::LeaseRevoke { id: 8 };
         let mut urgent = Box::pin(proposals.propose(second.clone()));
         assert!(futures::poll!(&mut urgent).is_pending());
@@ -525,9 +470,6 @@ mod tests {
         assert_eq!(flying.await.unwrap(), Err(Error::TimeoutLeaderFailed));
         assert_eq!(queued.await.unwrap(), Err(Error::Timeout));
         assert_eq!(proposals.next_timeout(), None);
-        assert!(
-            !proposals.is_undecided(1),
-            "what is applied now answers nobody"
-        );
+        assert!(!proposals.is_undecided(1), "what is applied now answers nobody");
     }
 }

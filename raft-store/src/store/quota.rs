@@ -16,11 +16,7 @@ pub struct Quota {
 
 impl Quota {
     pub fn new(quota_bytes: u64) -> Self {
-        Self {
-            quota_bytes,
-            measured: AtomicU64::new(u64::MAX),
-            added: AtomicU64::new(0),
-        }
+        Self { quota_bytes, measured: AtomicU64::new(u64::MAX), added: AtomicU64::new(0) }
     }
 
     /// Returns whether a write of `cost` bytes fits into the storage quota. `live_bytes` measures the current size of the store's data, and

@@ -42,19 +42,9 @@ pub struct ReadIndex {
 impl ReadIndex {
     /// Creates the handle through which linearizable reads request a read index. Also returns the receiving end of the queue of those
     /// requests, which [`Rounds`] serves.
-    pub fn new(
-        sole_voter: Arc<AtomicBool>,
-        leads: Arc<AtomicBool>,
-    ) -> (Self, mpsc::Receiver<Waiter>) {
+    pub fn new(sole_voter: Arc<AtomicBool>, leads: Arc<AtomicBool>) -> (Self, mpsc::Receiver<Waiter>) {
         let (waiters, receiver) = mpsc::channel(limits::MAX_QUEUED_READS);
-        (
-            Self {
-                sole_voter,
-                leads,
-                waiters,
-            },
-            receiver,
-        )
+        (Self { sole_voter, leads, waiters }, receiver)
     }
 
     fn is_alone(&self) -> bool {
@@ -87,15 +77,9 @@ impl ReadIndex {
         self.waiters.max_capacity() - self.waiters.capacity()
     }
 
-    async fn ask<T>(
-        &self,
-        waiter: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Waiter,
-    ) -> Result<T, Error> {
+    async fn ask<T>(&self, waiter: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> Waiter) -> Result<T, Error> {
         let (sender, done) = oneshot::channel();
-        self.waiters
-            .send(waiter(sender))
-            .await
-            .map_err(|_| Error::Stopped)?;
+        self.waiters.send(waiter(sender)).await.map_err(|_| Error::Stopped)?;
         done.await.map_err(|_| Error::Stopped)?
     }
 }
@@ -116,11 +100,7 @@ impl Rounds {
     /// Runs read-index rounds one after another. Each serves all callers that are waiting when it begins.
     pub async fn run(mut self, mut waiters: mpsc::Receiver<Waiter>) {
         let mut batch = Vec::new();
-        while waiters
-            .recv_many(&mut batch, limits::MAX_QUEUED_READS)
-            .await
-            > 0
-        {
+        while waiters.recv_many(&mut batch, limits::MAX_QUEUED_READS).await > 0 {
             let now = *self.leadership.borrow_and_update();
             if now.leader == Some(self.peers.me.member) {
                 let index = self.index_here(now.leader).await;
@@ -207,11 +187,7 @@ impl Rounds {
 
     async fn index_there(&self, leader: u64, term: u64) -> Result<u64, Error> {
         let link = self.peers.link(leader);
-        let call = link.call(
-            Kind::ReadIndex,
-            Bytes::from(term.to_string()),
-            self.request_timeout,
-        );
+        let call = link.call(Kind::ReadIndex, Bytes::from(term.to_string()), self.request_timeout);
         let response = within_term(&self.leadership, term, call).await;
         let response = response.and_then(Result::ok).ok_or(Error::NoLeader)?;
         serde_json::from_slice(&response).map_err(|_| Error::NoLeader)
@@ -224,9 +200,7 @@ impl Rounds {
         match linearizer.map_err(|_| Error::NoLeader)? {
             Ok(linearizer) => Ok(linearizer.read_log_id().log_id().index),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
-                Err(Error::NotLeader {
-                    leader: to.leader_id.or(leader),
-                })
+                Err(Error::NotLeader { leader: to.leader_id.or(leader) })
             }
             Err(RaftError::APIError(_)) => Err(Error::NoLeader),
             Err(RaftError::Fatal(_)) => Err(Error::Stopped),
@@ -249,9 +223,7 @@ fn serve_read_index(batch: &mut Vec<Waiter>, index: &Result<u64, Error>) {
 /// known.
 fn refuse_followers(batch: &mut Vec<Waiter>, now: Leadership) {
     let error = match now.leader {
-        Some(leader) => Error::NotLeader {
-            leader: Some(leader),
-        },
+        Some(leader) => Error::NotLeader { leader: Some(leader) },
         None => Error::NoLeader,
     };
     batch.retain_mut(|waiter| {

@@ -25,10 +25,7 @@ pub struct ResponsePermit {
 
 impl ResponseBudget {
     pub fn new(timeout: Duration) -> Self {
-        Self {
-            permits: Arc::new(Semaphore::new(limits::TXN_RESPONSES_BYTES / UNIT)),
-            timeout,
-        }
+        Self { permits: Arc::new(Semaphore::new(limits::TXN_RESPONSES_BYTES / UNIT)), timeout }
     }
 
     /// Waits until the budget admits a response of this size. Short responses are always admitted.
@@ -39,9 +36,7 @@ impl ResponseBudget {
         let units = bytes.min(limits::TXN_RESPONSES_BYTES) / UNIT;
         let permit = self.permits.clone().acquire_many_owned(units as u32);
         match tokio::time::timeout(self.timeout, permit).await {
-            Ok(Ok(permit)) => Ok(ResponsePermit {
-                _permit: Some(permit),
-            }),
+            Ok(Ok(permit)) => Ok(ResponsePermit { _permit: Some(permit) }),
             Ok(Err(_)) => Err(Error::Stopped),
             Err(_) => Err(Error::TooManyRequests),
         }
@@ -56,15 +51,10 @@ mod tests {
     async fn large_transaction_responses_wait_for_the_memory_budget_and_small_ones_do_not() {
         let response_budget = ResponseBudget::new(Duration::from_millis(20));
         let most = limits::MAX_TXN_RESPONSE_BYTES;
-        let held = [
-            response_budget.acquire(most).await.unwrap(),
-            response_budget.acquire(most).await.unwrap(),
-        ];
+        let held = [response_budget.acquire(most).await.unwrap(), response_budget.acquire(most).await.unwrap()];
         let short = response_budget.acquire(limits::SHORT_RANGE_BYTES).await;
         assert!(short.is_ok());
-        let refused = response_budget
-            .acquire(limits::SHORT_RANGE_BYTES + UNIT)
-            .await;
+        let refused = response_budget.acquire(limits::SHORT_RANGE_BYTES + UNIT).await;
         assert_eq!(refused.unwrap_err(), Error::TooManyRequests);
         drop(held);
         assert!(response_budget.acquire(most).await.is_ok());

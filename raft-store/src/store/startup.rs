@@ -52,10 +52,7 @@ pub async fn open(config: Config, options: Options) -> Result<Store, OpenError> 
 }
 
 async fn try_open(config: Config, options: Options) -> Result<Store, DataError> {
-    let network = config
-        .peer_network
-        .clone()
-        .unwrap_or_else(|| Arc::new(Tcp::new(config.peer_tls.clone())));
+    let network = config.peer_network.clone().unwrap_or_else(|| Arc::new(Tcp::new(config.peer_tls.clone())));
     let is_new = !DataDir::has_identity(&config.data_dir);
     let locked = lock(&config, &network).await;
     if matches!(locked, Err(DataError::DiskFull(_))) {
@@ -63,14 +60,7 @@ async fn try_open(config: Config, options: Options) -> Result<Store, DataError> 
         release_reserve_for_start(&config.data_dir);
     }
     let (data_dir, repairs) = locked?;
-    let startup = Startup {
-        config,
-        options,
-        network,
-        data_dir,
-        repairs,
-        is_new,
-    };
+    let startup = Startup { config, options, network, data_dir, repairs, is_new };
     let data_dir = startup.data_dir.clone();
     let found = spawn_blocking(move || inspect(&data_dir).map(|(found, _)| found)).await;
     let mut found = found.map_err(|error| OpenError::Log(error.into()))??;
@@ -90,10 +80,7 @@ async fn try_open(config: Config, options: Options) -> Result<Store, DataError> 
 }
 
 /// Locks the data directory, and loads its record of repairs.
-async fn lock(
-    config: &Config,
-    network: &Arc<dyn PeerNetwork>,
-) -> Result<(Arc<DataDir>, Arc<Repairs>), DataError> {
+async fn lock(config: &Config, network: &Arc<dyn PeerNetwork>) -> Result<(Arc<DataDir>, Arc<Repairs>), DataError> {
     let data_dir = Arc::new(open_data_dir(config, network).await?);
     let repairs = Repairs::load(data_dir.clone()).map_err(unusable(config))?;
     Ok((data_dir, Arc::new(repairs)))
@@ -102,11 +89,7 @@ async fn lock(
 impl Startup {
     pub fn me(&self) -> LocalMember {
         let identity = self.data_dir.identity;
-        LocalMember {
-            cluster: identity.cluster_id,
-            member: identity.member_id,
-            incarnation: identity.incarnation,
-        }
+        LocalMember { cluster: identity.cluster_id, member: identity.member_id, incarnation: identity.incarnation }
     }
 
     pub fn format_upgrade(&self) -> FormatUpgrade {
@@ -132,10 +115,7 @@ impl Startup {
             store.shutdown().await;
             return Err(error.into());
         }
-        tracing::info!(
-            revision = store.revision(),
-            "this member is repaired, and votes again"
-        );
+        tracing::info!(revision = store.revision(), "this member is repaired, and votes again");
         Ok(store)
     }
 
@@ -162,16 +142,11 @@ impl Startup {
             return Ok(None);
         };
         let mut action = decide(&found.verdict, self.expected_prospect(found));
-        let mut has_others = found.members.is_some()
-            || self.data_dir.identity.joined
-            || matches!(found.verdict, Verdict::Wrong(_));
+        let mut has_others =
+            found.members.is_some() || self.data_dir.identity.joined || matches!(found.verdict, Verdict::Wrong(_));
         let goes_on = |contact| {
             has_others |= contact != Contact::Nobody;
-            let prospect = if has_others {
-                Prospect::Later
-            } else {
-                Prospect::Never
-            };
+            let prospect = if has_others { Prospect::Later } else { Prospect::Never };
             let next = decide(&found.verdict, prospect);
             if next == Action::AwaitRepair {
                 self.explain_wait(&cause, contact);
@@ -234,22 +209,10 @@ impl Startup {
             "this member's data is wrong: it neither serves nor votes until the leader has repaired it"
         );
         let listeners = listen(&self.config.listen_peer_urls, &*self.network).await?;
-        let (runtime, timers) = (
-            tokio::runtime::Handle::current(),
-            Timers::new(&self.config, &self.options),
-        );
-        let peers = Arc::new(Peers::new(
-            self.me(),
-            self.network.clone(),
-            runtime,
-            timers,
-            Metrics::default(),
-        ));
-        let report = Report {
-            peer_urls: self.config.peer_urls.clone(),
-            repairs: self.repairs.list(),
-            ..Report::default()
-        };
+        let (runtime, timers) = (tokio::runtime::Handle::current(), Timers::new(&self.config, &self.options));
+        let peers = Arc::new(Peers::new(self.me(), self.network.clone(), runtime, timers, Metrics::default()));
+        let report =
+            Report { peer_urls: self.config.peer_urls.clone(), repairs: self.repairs.list(), ..Report::default() };
         tokio::select! {
             biased;
             outcome = await_leader(listeners, &peers, report, found.summary.clone(), next) => Ok(outcome),
@@ -273,22 +236,12 @@ async fn catch_up(store: &Store, goal: Option<LogId>) {
 }
 
 fn unusable(config: &Config) -> impl Fn(io::Error) -> OpenError {
-    |source| OpenError::DataDir {
-        path: config.data_dir.clone(),
-        source,
-    }
+    |source| OpenError::DataDir { path: config.data_dir.clone(), source }
 }
 
-async fn open_data_dir(
-    config: &Config,
-    network: &Arc<dyn PeerNetwork>,
-) -> Result<DataDir, OpenError> {
+async fn open_data_dir(config: &Config, network: &Arc<dyn PeerNetwork>) -> Result<DataDir, OpenError> {
     let path = &config.data_dir;
-    let new = if DataDir::has_identity(path) {
-        None
-    } else {
-        Some(bootstrap::identity(config, network).await?)
-    };
+    let new = if DataDir::has_identity(path) { None } else { Some(bootstrap::identity(config, network).await?) };
     let joined = matches!(config.bootstrap, Bootstrap::Existing { .. });
     DataDir::open_as(path, config.expected_cluster_id, move || {
         let (cluster, member) = new.expect("a directory without an identity was given one");

@@ -35,15 +35,9 @@ pub fn read(
     wants: &dyn Fn(&Event) -> bool,
 ) -> Result<EventPage, EngineError> {
     let start = keys::revision_key(At { main: from, sub: 0 });
-    let end = keys::revision_key(At {
-        main: upto + 1,
-        sub: 0,
-    });
+    let end = keys::revision_key(At { main: upto + 1, sub: 0 });
     let mut found: Vec<(Event, Option<At>)> = Vec::new();
-    let mut stretch = EventPage {
-        revisions: Vec::new(),
-        upto,
-    };
+    let mut stretch = EventPage { revisions: Vec::new(), upto };
     let (mut last, mut revisions, mut changes, mut bytes) = (0, 0, 0, 0);
     view.scan(Family::Rev, &start, Some(&end), &mut |key, raw| {
         let at = keys::parse_revision_key(key).ok_or(crate::codec::DecodeError("not a revision"));
@@ -58,21 +52,11 @@ pub fn read(
         }
         changes += 1;
         bytes += raw.len();
-        let change = Change::decode(Bytes::copy_from_slice(raw))
-            .map_err(EngineError::damaged(Family::Rev))?;
-        let kind = if change.deleted {
-            EventKind::Delete
-        } else {
-            EventKind::Put
-        };
+        let change = Change::decode(Bytes::copy_from_slice(raw)).map_err(EngineError::damaged(Family::Rev))?;
+        let kind = if change.deleted { EventKind::Delete } else { EventKind::Put };
         let previous = change.previous;
         let kv = change.into_key_value(at.main);
-        let event = Event {
-            kind,
-            kv,
-            prev_kv: None,
-            encoded: OnceLock::new(),
-        };
+        let event = Event { kind, kv, prev_kv: None, encoded: OnceLock::new() };
         if wants(&event) {
             found.push((event, previous));
         }
@@ -87,11 +71,7 @@ pub fn read(
         events.push(Arc::new(event));
     }
     let by_revision = events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision);
-    stretch.revisions = by_revision
-        .map(|events| Revision {
-            revision: events[0].kv.mod_revision,
-            events: events.into(),
-        })
-        .collect();
+    stretch.revisions =
+        by_revision.map(|events| Revision { revision: events[0].kv.mod_revision, events: events.into() }).collect();
     Ok(stretch)
 }

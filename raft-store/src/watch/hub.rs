@@ -40,18 +40,10 @@ impl Hub {
     pub fn new(revision: i64, ring_bytes: usize, metrics: Metrics) -> Self {
         metrics.revision.set(revision);
         Self {
-            ring: Mutex::new(Ring::new(
-                revision,
-                ring_bytes,
-                limits::WATCH_RING_REVISIONS,
-            )),
+            ring: Mutex::new(Ring::new(revision, ring_bytes, limits::WATCH_RING_REVISIONS)),
             applied: watch::Sender::new(revision),
             published: Notify::new(),
-            watchers: Mutex::new(Watchers {
-                index: Index::default(),
-                dispatched: revision,
-                closed: false,
-            }),
+            watchers: Mutex::new(Watchers { index: Index::default(), dispatched: revision, closed: false }),
             dispatched: watch::Sender::new(revision),
             metrics,
         }
@@ -61,10 +53,7 @@ impl Hub {
     /// visible to readers.
     pub fn publish(&self, horizon: RevisionBounds, events: Vec<Arc<Event>>) {
         let applied = *self.applied.borrow();
-        assert!(
-            applied <= horizon.revision,
-            "apply never lowers the revision"
-        );
+        assert!(applied <= horizon.revision, "apply never lowers the revision");
         if applied == horizon.revision {
             assert!(events.is_empty(), "watch events have a new revision");
             return;
@@ -131,18 +120,11 @@ impl Hub {
             Some(Vec::new())
         } else {
             let ring = self.ring.lock();
-            ring.since(from).map(|found| {
-                found
-                    .take_while(|found| found.revision <= upto)
-                    .cloned()
-                    .collect()
-            })
+            ring.since(from).map(|found| found.take_while(|found| found.revision <= upto).cloned().collect())
         };
         let told = match revisions {
             Some(revisions) => {
-                let told = revisions
-                    .iter()
-                    .map(|revision| self.hand_out(&mut watchers.index, revision));
+                let told = revisions.iter().map(|revision| self.hand_out(&mut watchers.index, revision));
                 told.max().unwrap_or(0)
             }
             // Fallen behind the ring.
@@ -185,13 +167,8 @@ impl Hub {
             });
         }
         for (group, events) in shares {
-            self.metrics
-                .watch_events
-                .inc_by((group.len() * events.len()) as u64);
-            let share = Revision {
-                revision: revision.revision,
-                events: events.into(),
-            };
+            self.metrics.watch_events.inc_by((group.len() * events.len()) as u64);
+            let share = Revision { revision: revision.revision, events: events.into() };
             self.push(&group, &share);
             told += group.len();
         }
@@ -274,12 +251,6 @@ impl Hub {
     pub fn recent(&self, from: i64, upto: i64, max: usize) -> Option<Vec<Revision>> {
         let ring = self.ring.lock();
         let found = ring.since(from)?;
-        Some(
-            found
-                .take_while(|found| found.revision <= upto)
-                .take(max)
-                .cloned()
-                .collect(),
-        )
+        Some(found.take_while(|found| found.revision <= upto).take(max).cloned().collect())
     }
 }

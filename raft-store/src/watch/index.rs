@@ -91,13 +91,7 @@ impl Index {
     fn rebuild(&mut self) {
         let mut ranges: Vec<_> = self.ranges.keys().cloned().collect();
         ranges.sort_unstable();
-        self.tree = ranges
-            .into_iter()
-            .map(|range| Node {
-                range,
-                largest_end: None,
-            })
-            .collect();
+        self.tree = ranges.into_iter().map(|range| Node { range, largest_end: None }).collect();
         note_largest_end(&mut self.tree);
         self.stale = false;
     }
@@ -120,10 +114,7 @@ fn note_largest_end(nodes: &mut [Node]) -> Option<Option<Bytes>> {
     let (left, rest) = nodes.split_at_mut(middle);
     let (root, right) = rest.split_first_mut().expect("the slice has a middle");
     let mut largest = end_of(&root.range);
-    for end in [note_largest_end(left), note_largest_end(right)]
-        .into_iter()
-        .flatten()
-    {
+    for end in [note_largest_end(left), note_largest_end(right)].into_iter().flatten() {
         largest = match (largest, end) {
             (Some(a), Some(b)) => Some(a.max(b)),
             _ => None,
@@ -137,11 +128,7 @@ fn stab(nodes: &[Node], key: &[u8], visit: &mut dyn FnMut(&KeyRange)) {
     let Some(root) = nodes.get(nodes.len() / 2) else {
         return;
     };
-    if root
-        .largest_end
-        .as_ref()
-        .is_some_and(|end| end.as_ref() <= key)
-    {
+    if root.largest_end.as_ref().is_some_and(|end| end.as_ref() <= key) {
         return;
     }
     let (left, rest) = nodes.split_at(nodes.len() / 2);
@@ -160,16 +147,10 @@ mod tests {
     use proptest::prelude::*;
 
     fn range() -> impl Strategy<Value = KeyRange> {
-        (
-            proptest::collection::vec(0..4u8, 1..3),
-            proptest::option::of(proptest::collection::vec(0..4u8, 1..3)),
-        )
+        (proptest::collection::vec(0..4u8, 1..3), proptest::option::of(proptest::collection::vec(0..4u8, 1..3)))
             .prop_map(|(start, end)| match end {
                 Some(end) => KeyRange::span(start, end),
-                None => KeyRange {
-                    key: start.into(),
-                    end: RangeEnd::Unbounded,
-                },
+                None => KeyRange { key: start.into(), end: RangeEnd::Unbounded },
             })
     }
 

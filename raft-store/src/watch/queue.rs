@@ -45,19 +45,14 @@ impl State {
         self.bytes -= held(&revision);
         self.events -= revision.events.len();
         if self.revisions.is_empty() {
-            assert_eq!(
-                (self.bytes, self.events),
-                (0, 0),
-                "an empty queue counts nothing"
-            );
+            assert_eq!((self.bytes, self.events), (0, 0), "an empty queue counts nothing");
         }
         Some(revision)
     }
 
     fn is_full(&self, revision: &Revision) -> bool {
         self.revisions.len() >= limits::WATCH_QUEUE_REVISIONS
-            || (self.bytes + held(revision) > limits::WATCH_QUEUE_BYTES
-                && !self.revisions.is_empty())
+            || (self.bytes + held(revision) > limits::WATCH_QUEUE_BYTES && !self.revisions.is_empty())
     }
 
     fn clear(&mut self) {
@@ -110,26 +105,14 @@ impl Filter {
         if revision.events.iter().all(|event| self.wants(event)) {
             return Some(revision.clone());
         }
-        let events: Arc<[_]> = revision
-            .events
-            .iter()
-            .filter(|event| self.wants(event))
-            .cloned()
-            .collect();
-        (!events.is_empty()).then_some(Revision {
-            revision: revision.revision,
-            events,
-        })
+        let events: Arc<[_]> = revision.events.iter().filter(|event| self.wants(event)).cloned().collect();
+        (!events.is_empty()).then_some(Revision { revision: revision.revision, events })
     }
 
     /// Returns the events of `revision` that the watcher wants, or `None` if it wants none. The events must already be known to be in the
     /// watcher's key range, so they are filtered only if the watcher excludes puts or deletes.
     pub fn apply_to_matched(&self, revision: &Revision) -> Option<Revision> {
-        if self.drops_kinds() {
-            self.apply(revision)
-        } else {
-            Some(revision.clone())
-        }
+        if self.drops_kinds() { self.apply(revision) } else { Some(revision.clone()) }
     }
 }
 
@@ -193,11 +176,7 @@ impl Queue {
             Some(first) => first.revision - 1,
             None => revision,
         };
-        Backlog {
-            reads_history,
-            revisions: (revision - taken).max(0),
-            events: state.events,
-        }
+        Backlog { reads_history, revisions: (revision - taken).max(0), events: state.events }
     }
 
     pub fn close(&self) {
@@ -224,11 +203,7 @@ impl Queue {
             return Dequeued::Overflowed;
         }
         if state.revisions.is_empty() {
-            return if state.closed {
-                Dequeued::Closed
-            } else {
-                Dequeued::Nothing
-            };
+            return if state.closed { Dequeued::Closed } else { Dequeued::Nothing };
         }
         let mut taken = Vec::new();
         let mut bytes = 0;
@@ -253,11 +228,7 @@ fn held(revision: &Revision) -> usize {
 
 /// Returns the size of a revision's keys and values, in bytes.
 pub fn size(revision: &Revision) -> usize {
-    revision
-        .events
-        .iter()
-        .map(|event| event.kv.key.len() + event.kv.value.len())
-        .sum()
+    revision.events.iter().map(|event| event.kv.key.len() + event.kv.value.len()).sum()
 }
 
 #[cfg(test)]
@@ -265,38 +236,19 @@ mod tests {
     use super::*;
 
     fn revision(revision: i64, bytes: usize) -> Revision {
-        let kv = KeyValue {
-            key: "k".into(),
-            value: vec![0; bytes].into(),
-            mod_revision: revision,
-            ..Default::default()
-        };
-        let event = Event {
-            kind: EventKind::Put,
-            prev_kv: Some(kv.clone()),
-            kv,
-            encoded: Default::default(),
-        };
-        Revision {
-            revision,
-            events: [Arc::new(event)].into(),
-        }
+        let kv =
+            KeyValue { key: "k".into(), value: vec![0; bytes].into(), mod_revision: revision, ..Default::default() };
+        let event = Event { kind: EventKind::Put, prev_kv: Some(kv.clone()), kv, encoded: Default::default() };
+        Revision { revision, events: [Arc::new(event)].into() }
     }
 
     fn queue() -> Queue {
-        let request = WatchRequest {
-            range: crate::KeyRange::single("k"),
-            ..Default::default()
-        };
+        let request = WatchRequest { range: crate::KeyRange::single("k"), ..Default::default() };
         Queue::new(request)
     }
 
     fn backlog(reads_history: bool, revisions: i64, events: usize) -> Backlog {
-        Backlog {
-            reads_history,
-            revisions,
-            events,
-        }
+        Backlog { reads_history, revisions, events }
     }
 
     #[test]

@@ -26,13 +26,7 @@ pub struct Ring {
 impl Ring {
     /// Creates an empty ring buffer for a store whose current revision is `revision`.
     pub fn new(revision: i64, max_bytes: usize, max_revisions: usize) -> Self {
-        Self {
-            revisions: VecDeque::new(),
-            bytes: 0,
-            max_bytes,
-            max_revisions,
-            complete_from: revision + 1,
-        }
+        Self { revisions: VecDeque::new(), bytes: 0, max_bytes, max_revisions, complete_from: revision + 1 }
     }
 
     /// Empties the ring buffer. From now on it holds only revisions after `revision`.
@@ -50,18 +44,10 @@ impl Ring {
             let earliest = newest.map_or(self.complete_from, |(newest, _)| newest.revision + 1);
             assert!(revision >= earliest, "the revisions in the ring ascend");
             let bytes = events.iter().map(|event| event_bytes(event)).sum();
-            self.revisions.push_back((
-                Revision {
-                    revision,
-                    events: events.into(),
-                },
-                bytes,
-            ));
+            self.revisions.push_back((Revision { revision, events: events.into() }, bytes));
             self.bytes += bytes;
         }
-        while self.revisions.len() > self.max_revisions
-            || (self.bytes > self.max_bytes && self.revisions.len() > 1)
-        {
+        while self.revisions.len() > self.max_revisions || (self.bytes > self.max_bytes && self.revisions.len() > 1) {
             if let Some((dropped, bytes)) = self.revisions.pop_front() {
                 self.bytes -= bytes;
                 self.complete_from = dropped.revision + 1;
@@ -75,9 +61,7 @@ impl Ring {
         if from < self.complete_from {
             return None;
         }
-        let start = self
-            .revisions
-            .partition_point(|(revision, _)| revision.revision < from);
+        let start = self.revisions.partition_point(|(revision, _)| revision.revision < from);
         Some(self.revisions.range(start..).map(|(revision, _)| revision))
     }
 }
@@ -94,17 +78,8 @@ mod tests {
     use crate::EventKind;
 
     fn event(revision: i64) -> Arc<Event> {
-        let kv = KeyValue {
-            key: "k".into(),
-            mod_revision: revision,
-            ..Default::default()
-        };
-        Arc::new(Event {
-            kind: EventKind::Put,
-            kv,
-            prev_kv: None,
-            encoded: Default::default(),
-        })
+        let kv = KeyValue { key: "k".into(), mod_revision: revision, ..Default::default() };
+        Arc::new(Event { kind: EventKind::Put, kv, prev_kv: None, encoded: Default::default() })
     }
 
     #[test]
@@ -112,10 +87,7 @@ mod tests {
         let mut ring = Ring::new(1, usize::MAX, 3);
         ring.push(vec![event(2), event(2), event(3)]);
         ring.push(vec![event(5), event(6)]);
-        let revisions = |from| {
-            ring.since(from)
-                .map(|found| found.map(|r| r.revision).collect::<Vec<_>>())
-        };
+        let revisions = |from| ring.since(from).map(|found| found.map(|r| r.revision).collect::<Vec<_>>());
         assert_eq!(revisions(2), None);
         assert_eq!(revisions(3), Some(vec![3, 5, 6]));
         assert_eq!(revisions(4), Some(vec![5, 6]));

@@ -29,10 +29,7 @@ pub struct Watcher {
 impl fmt::Debug for Watcher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let request = &self.queue.filter.request;
-        f.debug_struct("Watcher")
-            .field("request", request)
-            .field("delivered", &self.delivered)
-            .finish()
+        f.debug_struct("Watcher").field("request", request).field("delivered", &self.delivered).finish()
     }
 }
 
@@ -47,14 +44,7 @@ impl Watcher {
         let (queue, history_until) = hub.register(&request);
         let delivered = request.start_revision - 1;
         queue.note_taken(delivered, delivered < history_until);
-        Self {
-            hub,
-            view,
-            queue,
-            dispatched,
-            delivered,
-            history_until,
-        }
+        Self { hub, view, queue, dispatched, delivered, history_until }
     }
 
     /// Waits for the next batch of events, and returns it. It is cancel safe.
@@ -86,10 +76,7 @@ impl Watcher {
                 return Ok(Some(batch));
             }
         }
-        match self
-            .queue
-            .take(limits::WATCH_BATCH_REVISIONS, limits::WATCH_BATCH_BYTES)
-        {
+        match self.queue.take(limits::WATCH_BATCH_REVISIONS, limits::WATCH_BATCH_BYTES) {
             Dequeued::Revisions(revisions) => {
                 let batch = batch_of(revisions);
                 self.advance(self.delivered.max(batch.revision));
@@ -105,10 +92,7 @@ impl Watcher {
                 let news = dispatched > self.delivered;
                 self.advance(self.delivered.max(dispatched));
                 let wanted = news && self.queue.filter.request.progress;
-                Ok(wanted.then(|| WatchBatch {
-                    revision: self.delivered,
-                    events: Vec::new(),
-                }))
+                Ok(wanted.then(|| WatchBatch { revision: self.delivered, events: Vec::new() }))
             }
         }
     }
@@ -128,35 +112,18 @@ impl Watcher {
         let (mut revisions, mut upto) = match self.hub.recent(from, self.history_until, max) {
             Some(recent) => {
                 let full = recent.len() == max;
-                let upto = recent
-                    .last()
-                    .filter(|_| full)
-                    .map_or(self.history_until, |last| last.revision);
-                (
-                    recent
-                        .iter()
-                        .filter_map(|revision| filter.apply(revision))
-                        .collect(),
-                    upto,
-                )
+                let upto = recent.last().filter(|_| full).map_or(self.history_until, |last| last.revision);
+                (recent.iter().filter_map(|revision| filter.apply(revision)).collect(), upto)
             }
             None => {
                 let view = self.view.load();
                 // The floor itself may still be watched.
                 if from < view.horizon.compacted {
-                    return Err(WatchError::Compacted {
-                        compact_revision: view.horizon.compacted,
-                    });
+                    return Err(WatchError::Compacted { compact_revision: view.horizon.compacted });
                 }
                 let wants = |event: &crate::Event| filter.wants(event);
-                let stretch = history::read(
-                    &view.snapshot,
-                    from,
-                    self.history_until,
-                    max,
-                    filter.request.prev_kv,
-                    &wants,
-                );
+                let stretch =
+                    history::read(&view.snapshot, from, self.history_until, max, filter.request.prev_kv, &wants);
                 let stretch = stretch.map_err(|error| WatchError::Storage(error.to_string()))?;
                 (stretch.revisions, stretch.upto)
             }
@@ -203,8 +170,7 @@ fn cut(revisions: &mut Vec<Revision>, upto: &mut i64) {
 
 fn batch_of(revisions: Vec<Revision>) -> WatchBatch {
     let revision = revisions.last().map_or(0, |last| last.revision);
-    let mut events =
-        Vec::with_capacity(revisions.iter().map(|revision| revision.events.len()).sum());
+    let mut events = Vec::with_capacity(revisions.iter().map(|revision| revision.events.len()).sum());
     for revision in revisions {
         events.extend(revision.events.iter().cloned());
     }

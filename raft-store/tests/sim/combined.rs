@@ -44,15 +44,7 @@ enum Fault {
     BadBlock,
 }
 
-const FAULTS: [Fault; 7] = [
-    Behind,
-    Off,
-    Reverted,
-    Emptied,
-    LostLog,
-    LostCurrent,
-    BadBlock,
-];
+const FAULTS: [Fault; 7] = [Behind, Off, Reverted, Emptied, LostLog, LostCurrent, BadBlock];
 
 impl Fault {
     fn keeps_the_writes(self) -> bool {
@@ -104,10 +96,7 @@ impl Outcome {
 
 fn draw(world: &mut World, scenario: &str) -> [Fault; 3] {
     let fixed = FIXED.into_iter().find(|(name, _)| *name == scenario);
-    let count = DRAWN
-        .into_iter()
-        .find(|(name, _)| *name == scenario)
-        .map_or(0, |(_, count)| count);
+    let count = DRAWN.into_iter().find(|(name, _)| *name == scenario).map_or(0, |(_, count)| count);
     loop {
         let mut faults = fixed.map_or([Spared; 3], |(_, faults)| faults);
         faults[..count].fill_with(|| *FAULTS.choose(&mut world.random).expect("it is not empty"));
@@ -140,18 +129,13 @@ pub fn play(world: &mut World, scenario: &str) -> Outcome {
     }
     let first = makes_progress(world);
     let voters = faults.iter().filter(|fault| fault.may_vote_first()).count();
-    assert!(
-        !first || voters >= 2,
-        "a member that has lost its data has voted"
-    );
+    assert!(!first || voters >= 2, "a member that has lost its data has voted");
     if first
         && let Some(leader) = world.leader()
         && faults.contains(&Spared)
     {
         assert!(
-            world.hosts[leader]
-                .store()
-                .is_some_and(|store| store.damage().is_none()),
+            world.hosts[leader].store().is_some_and(|store| store.damage().is_none()),
             "a damaged member still leads"
         );
     }
@@ -168,30 +152,15 @@ pub fn play(world: &mut World, scenario: &str) -> Outcome {
             let _ = fs::remove_file(world.data(at).join("lost+found/repairs.json"));
             world.switch_on(at);
         }
-        world.require("the alarm outlasts the list of repairs", |world| {
-            has_alarm(world)
-        });
+        world.require("the alarm outlasts the list of repairs", |world| has_alarm(world));
     }
-    assert!(
-        lost_writes || !has_alarm(world) || !second,
-        "an alarm without a loss"
-    );
+    assert!(lost_writes || !has_alarm(world) || !second, "an alarm without a loss");
     for at in (0..3).filter(|at| faults[*at] == LostCurrent) {
         let aside = world.data(at).join("lost+found/repair-1/state");
-        let state = if aside.exists() {
-            aside
-        } else {
-            world.state(at)
-        };
-        assert!(
-            Some(contents(&state)) == states[at],
-            "a start has written to a state that it could not read"
-        );
+        let state = if aside.exists() { aside } else { world.state(at) };
+        assert!(Some(contents(&state)) == states[at], "a start has written to a state that it could not read");
     }
-    Outcome {
-        progress: [first, second],
-        lost_writes,
-    }
+    Outcome { progress: [first, second], lost_writes }
 }
 
 /// Makes the writes that must survive the faults, and waits until they are acknowledged. Returns a backup of each member's data that was
@@ -209,9 +178,7 @@ fn write(world: &mut World, faults: [Fault; 3]) -> [Backup; 3] {
     }
     let writer = world.serving()[0];
     for key in (0..KEPT).map(|number| format!("kept-{number}")) {
-        world.require("a write is acknowledged", |world| {
-            world.put(writer, &key, 0).is_ok()
-        });
+        world.require("a write is acknowledged", |world| world.put(writer, &key, 0).is_ok());
     }
     // A log shows that an entry is committed only with a later write.
     world.require_steady_progress(writer);
@@ -243,10 +210,7 @@ fn strike(world: &mut World, at: usize, fault: Fault, backup: &Backup) {
     match fault {
         Spared | Behind | Off => {}
         Reverted => backup.restore(&world.data(at)),
-        Emptied => [world.data(at).join("log"), state]
-            .iter()
-            .try_for_each(fs::remove_dir_all)
-            .expect("they are there"),
+        Emptied => [world.data(at).join("log"), state].iter().try_for_each(fs::remove_dir_all).expect("they are there"),
         LostLog => world.delete_segments(at),
         BadBlock => world.break_blobs(at),
         LostCurrent => fs::remove_file(state.join("CURRENT")).expect("it is there"),
@@ -260,14 +224,8 @@ fn makes_progress(world: &mut World) -> bool {
     let (end, mut streak) = (world.net.now() + LIMIT * MILLI, 0);
     while streak < SECONDS && (streak > 0 || world.net.now() < end) {
         let begun = world.net.now();
-        let is_written = world
-            .leader()
-            .is_some_and(|at| world.put(at, "probe", 0).is_ok());
-        streak = if is_written && world.net.now() - begun < 2_000 * MILLI {
-            streak + 1
-        } else {
-            0
-        };
+        let is_written = world.leader().is_some_and(|at| world.put(at, "probe", 0).is_ok());
+        streak = if is_written && world.net.now() - begun < 2_000 * MILLI { streak + 1 } else { 0 };
         world.pass(1_000);
     }
     streak == SECONDS
@@ -277,13 +235,8 @@ fn makes_progress(world: &mut World) -> bool {
 fn kept(world: &mut World) -> usize {
     let mut found = None;
     world.require("the writes are read", |world| {
-        let request = RangeRequest {
-            range: KeyRange::prefix("kept-"),
-            ..RangeRequest::default()
-        };
-        let pending = world
-            .leader()
-            .map(|at| world.call(at, |store| async move { store.range(request).await }));
+        let request = RangeRequest { range: KeyRange::prefix("kept-"), ..RangeRequest::default() };
+        let pending = world.leader().map(|at| world.call(at, |store| async move { store.range(request).await }));
         found = pending.and_then(|pending| world.await_response(&pending, 10_000)?.ok());
         found.is_some()
     });
@@ -294,11 +247,6 @@ fn kept(world: &mut World) -> usize {
 /// member's old data, and that directory must still contain the old log.
 fn has_alarm(world: &World) -> bool {
     let store = world.leader().and_then(|at| world.hosts[at].store());
-    let members = store
-        .map(|store| store.health().members)
-        .unwrap_or_default();
-    members
-        .iter()
-        .flat_map(|member| member.diverged_data())
-        .any(|path| path.join("log").exists())
+    let members = store.map(|store| store.health().members).unwrap_or_default();
+    members.iter().flat_map(|member| member.diverged_data()).any(|path| path.join("log").exists())
 }

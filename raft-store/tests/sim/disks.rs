@@ -26,18 +26,12 @@ impl World {
     pub fn state(&self, at: usize) -> PathBuf {
         let identity = fs::read(self.data(at).join("store.json")).expect("it has an identity");
         let identity: serde_json::Value = serde_json::from_slice(&identity).expect("it is JSON");
-        self.data(at).join(
-            identity["state_generation"]
-                .as_u64()
-                .map_or("state".to_owned(), |number| format!("state.{number}")),
-        )
+        self.data(at)
+            .join(identity["state_generation"].as_u64().map_or("state".to_owned(), |number| format!("state.{number}")))
     }
 
     pub fn delete_segments(&self, at: usize) {
-        self.segments(at)
-            .iter()
-            .try_for_each(fs::remove_file)
-            .expect("they are there");
+        self.segments(at).iter().try_for_each(fs::remove_file).expect("they are there");
     }
 
     /// Picks a voter whose data will be tampered with, and another voter to observe it, and returns their host indexes. By the time it
@@ -45,11 +39,7 @@ impl World {
     pub fn victim_and_observer(&mut self) -> (usize, usize) {
         let mut voters = self.calm();
         // A leader's own sync may last for seconds while its followers commit.
-        while self
-            .hosts
-            .iter()
-            .any(|host| host.slow_until > self.net.now())
-        {
+        while self.hosts.iter().any(|host| host.slow_until > self.net.now()) {
             self.pass(1_000);
             voters = self.calm();
         }
@@ -69,9 +59,7 @@ impl World {
     /// is in none of its caches.
     pub fn flush_blob(&mut self, at: usize) {
         const BLOB_BYTES: usize = 32 * 1024;
-        self.require("the blob is written", |world| {
-            world.put(at, "blob", BLOB_BYTES).is_ok()
-        });
+        self.require("the blob is written", |world| world.put(at, "blob", BLOB_BYTES).is_ok());
         self.shut_down(at);
         self.calm();
     }
@@ -80,14 +68,9 @@ impl World {
     /// failures at its next comparison of hashes.
     pub fn break_blobs(&self, at: usize) {
         let mut files = files_in(&self.state(at));
-        files.retain(|file| {
-            file.extension()
-                .is_some_and(|extension| extension == "blob")
-        });
+        files.retain(|file| file.extension().is_some_and(|extension| extension == "blob"));
         assert!(!files.is_empty(), "it has no blob file");
-        files
-            .iter()
-            .for_each(|file| libc_seam::make_unreadable(file));
+        files.iter().for_each(|file| libc_seam::make_unreadable(file));
     }
 
     /// Shuts the member `at` down and removes a key from its state database, so that all checksums remain valid. The member is not started
@@ -100,34 +83,20 @@ impl World {
         let families = rocksdb::DB::list_cf(&options, &path).expect("it is a database");
         let state = rocksdb::DB::open_cf(&options, &path, families).expect("it opens");
         let current = state.cf_handle("current").expect("it has the family");
-        state
-            .delete_cf(current, key)
-            .and_then(|()| state.flush_cf(current))
-            .expect("it is written");
+        state.delete_cf(current, key).and_then(|()| state.flush_cf(current)).expect("it is written");
     }
 
     pub fn member_id(&self, at: usize) -> u64 {
-        self.hosts[at]
-            .store()
-            .expect("it serves")
-            .status()
-            .member_id
+        self.hosts[at].store().expect("it serves").status().member_id
     }
 
     fn require_repair(&mut self, observer: usize, at: usize, cause: &str) {
         self.switch_on(at);
-        let has_cause = |health: &MemberHealth| {
-            health
-                .repairs
-                .last()
-                .is_some_and(|repair| repair.cause.contains(cause))
-        };
-        self.require_health(
-            observer,
-            at,
-            &format!("needs a repair ({cause})"),
-            |health| health.is_repairing() && has_cause(health),
-        );
+        let has_cause =
+            |health: &MemberHealth| health.repairs.last().is_some_and(|repair| repair.cause.contains(cause));
+        self.require_health(observer, at, &format!("needs a repair ({cause})"), |health| {
+            health.is_repairing() && has_cause(health)
+        });
         self.require_progress(observer);
     }
 }
@@ -142,17 +111,10 @@ pub fn revert(world: &mut World) {
     world.require_progress(observer);
     backup.restore(&world.data(at));
     world.switch_on(at);
-    world.require_health(
-        observer,
-        at,
-        "reports that it went back in time",
-        |health| {
-            let last = health.repairs.last();
-            last.is_some_and(|repair| {
-                repair.cause.contains("went back in time") && repair.old_data.is_none()
-            })
-        },
-    );
+    world.require_health(observer, at, "reports that it went back in time", |health| {
+        let last = health.repairs.last();
+        last.is_some_and(|repair| repair.cause.contains("went back in time") && repair.old_data.is_none())
+    });
     world.require_progress(at);
 }
 
@@ -169,14 +131,8 @@ pub fn restore_all(world: &mut World) {
         world.calm();
     }
     (0..8).for_each(|_| world.require_progress(newest));
-    world
-        .serving()
-        .into_iter()
-        .for_each(|at| world.switch_off(at));
-    history
-        .watches
-        .iter_mut()
-        .for_each(|watch| watch.attached = false);
+    world.serving().into_iter().for_each(|at| world.switch_off(at));
+    history.watches.iter_mut().for_each(|watch| watch.attached = false);
     history.violations = world.history.lock().violations.clone();
     *world.history.lock() = history;
     for (at, backup) in backups {
@@ -211,12 +167,8 @@ pub fn damage(world: &mut World) {
     let segments = world.segments(at);
     let cause = match kind {
         0 | 1 => {
-            let newest = File::options()
-                .write(true)
-                .open(&segments[segments.len() - 1]);
-            newest
-                .and_then(|file| file.set_len(world.random.random_range(0..4_000)))
-                .expect("it is cut");
+            let newest = File::options().write(true).open(&segments[segments.len() - 1]);
+            newest.and_then(|file| file.set_len(world.random.random_range(0..4_000))).expect("it is cut");
             "the log is damaged"
         }
         2 => {
@@ -260,16 +212,10 @@ pub fn hang(world: &mut World) {
         voters.sort_by_key(|at| (Some(*at) == world.leader()) != takes_leader);
         let (at, observer) = (voters[0], voters[1]);
         world.hosts[at].disk_hung = true;
-        world.require_health(observer, at, "has a hung disk", |health| {
-            health.disk_hung.is_some()
-        });
-        world.require("another member leads", |world| {
-            world.leader().is_some_and(|leader| leader != at)
-        });
+        world.require_health(observer, at, "has a hung disk", |health| health.disk_hung.is_some());
+        world.require("another member leads", |world| world.leader().is_some_and(|leader| leader != at));
         world.require_steady_progress(observer);
-        world.require_health(observer, at, "lags", |health| {
-            health.lag_entries > 0 && !health.lag.is_zero()
-        });
+        world.require_health(observer, at, "lags", |health| health.lag_entries > 0 && !health.lag.is_zero());
         world.hosts[at].disk_hung = false;
     }
 }
@@ -281,19 +227,11 @@ pub fn no_space(world: &mut World) {
     let at = world.leader().unwrap_or(voters[0]);
     let is_refused = |world: &mut World| world.put(at, "probe", 0) == Err(Error::NoSpace);
     world.hosts[at].disk_full = true;
-    world.require("another member leads", |world| {
-        world.leader().is_some_and(|leader| leader != at)
-    });
+    world.require("another member leads", |world| world.leader().is_some_and(|leader| leader != at));
     world.require_progress(at);
-    world
-        .hosts
-        .iter_mut()
-        .for_each(|host| host.disk_full = true);
+    world.hosts.iter_mut().for_each(|host| host.disk_full = true);
     world.require("full disks refuse writes", is_refused);
-    world
-        .hosts
-        .iter_mut()
-        .for_each(|host| host.disk_full = false);
+    world.hosts.iter_mut().for_each(|host| host.disk_full = false);
     world.calm();
     for quota in [1, 0] {
         world.hosts[at].config.quota_backend_bytes = quota;
@@ -321,21 +259,14 @@ pub fn failed_writes(world: &mut World) {
     let (at, observer) = (voters[0], voters[1]);
     world.hosts[at].writes_fail = true;
     world.require("a write waits for space", |world| {
-        world.hosts[at]
-            .store()
-            .is_some_and(|store| store.disk_status().is_waiting)
+        world.hosts[at].store().is_some_and(|store| store.disk_status().is_waiting)
     });
-    world.require("another member leads", |world| {
-        world.leader().is_some_and(|leader| leader != at)
-    });
+    world.require("another member leads", |world| world.leader().is_some_and(|leader| leader != at));
     world.require_steady_progress(observer);
     for at in &voters {
         world.hosts[*at].writes_fail = true;
     }
-    assert!(
-        world.put(observer, "probe", 0).is_err(),
-        "a write that no disk has is acknowledged"
-    );
+    assert!(world.put(observer, "probe", 0).is_err(), "a write that no disk has is acknowledged");
     for at in voters {
         if world.random.random() {
             world.switch_off(at);
@@ -356,10 +287,7 @@ pub fn no_vote_during_repair(world: &mut World) {
     world.switch_on(at);
     world.pass(8_000);
     let aside = world.data(at).join("lost+found/repair-1/state");
-    assert!(
-        world.hosts[at].store().is_none() && !aside.exists(),
-        "it was repaired without a majority"
-    );
+    assert!(world.hosts[at].store().is_none() && !aside.exists(), "it was repaired without a majority");
     world.net.lock().distant.insert(at, 200 * MILLI);
     world.switch_on(third);
     world.require("its data is moved aside", |_| aside.exists());
@@ -410,9 +338,7 @@ pub fn dispute(world: &mut World) {
     world.switch_off(third);
     world.delete_segments(third);
     world.switch_on(wrong);
-    world.require_health(right, wrong, "disputes the hash", |health| {
-        health.hash_mismatch
-    });
+    world.require_health(right, wrong, "disputes the hash", |health| health.hash_mismatch);
     for at in [wrong, right] {
         let record = world.data(at).join("state/dispute.json");
         world.require("the dispute is recorded", |_| record.exists());
@@ -424,26 +350,15 @@ pub fn dispute(world: &mut World) {
         world.switch_on(at);
     }
     world.pass(15_000);
-    assert!(
-        !world.data(third).join("lost+found").exists(),
-        "it got a copy of disputed data"
-    );
+    assert!(!world.data(third).join("lost+found").exists(), "it got a copy of disputed data");
     for id in distrusted {
         world.require("a member is removed", |world| {
             let removed = world.call(right, |store| async move { store.member_remove(id).await });
-            matches!(
-                world.await_response(&removed, 15_000),
-                Some(Ok(_) | Err(Error::MemberNotFound))
-            )
+            matches!(world.await_response(&removed, 15_000), Some(Ok(_) | Err(Error::MemberNotFound)))
         });
     }
-    let added = world.call(right, |store| async move {
-        store.member_add(vec![url(3, 0)], false).await
-    });
-    world
-        .await_response(&added, 10_000)
-        .expect("a response")
-        .expect("a member");
+    let added = world.call(right, |store| async move { store.member_add(vec![url(3, 0)], false).await });
+    world.await_response(&added, 10_000).expect("a response").expect("a member");
     let members = [right, 3].map(|at| (name(at), url(at, 0))).into();
     let new = world.add_host(Bootstrap::Existing { members });
     world.require_progress(new);

@@ -146,9 +146,7 @@ impl World {
             }
         }
         drop(net);
-        self.trace(&format!(
-            "{one:?} and {other:?} are apart ({there}, {back})"
-        ));
+        self.trace(&format!("{one:?} and {other:?} are apart ({there}, {back})"));
         true
     }
 
@@ -194,9 +192,7 @@ impl World {
         if next > 2 {
             let revision = self.random.random_range(1..next);
             self.trace(&format!("compaction to {revision}"));
-            self.call(at, move |store| async move {
-                store.compact(revision, false).await
-            });
+            self.call(at, move |store| async move { store.compact(revision, false).await });
         }
     }
 
@@ -208,18 +204,11 @@ impl World {
             return;
         }
         let (number, learner) = (self.hosts.len(), self.random.random_ratio(1, 4));
-        self.trace(&format!(
-            "{} is added (as learner: {learner})",
-            name(number)
-        ));
+        self.trace(&format!("{} is added (as learner: {learner})", name(number)));
         let urls = vec![url(number, 0)];
         let witness = !learner && self.random.random();
         let pending = self.call(at, move |store| async move {
-            if witness {
-                store.member_add_witness(urls).await
-            } else {
-                store.member_add(urls, learner).await
-            }
+            if witness { store.member_add_witness(urls).await } else { store.member_add(urls, learner).await }
         });
         let response = self.await_response(&pending, 10_000);
         match response {
@@ -241,10 +230,7 @@ impl World {
             return;
         };
         // A repair needs a majority of the others.
-        let is_repairing = self
-            .hosts
-            .iter()
-            .any(|host| host.tampered && !host.retired && host.store().is_none());
+        let is_repairing = self.hosts.iter().any(|host| host.tampered && !host.retired && host.store().is_none());
         if members.len() <= 3 || is_repairing {
             return;
         }
@@ -253,10 +239,7 @@ impl World {
         };
         let id = member.id;
         self.trace(&format!("{} ({id:x}) is removed", member.name));
-        self.call(
-            at,
-            move |store| async move { store.member_remove(id).await },
-        );
+        self.call(at, move |store| async move { store.member_remove(id).await });
     }
 
     /// Moves the member on host `at` to a new peer URL. It asks the cluster to update the member's URL, and then restarts the member at
@@ -269,15 +252,11 @@ impl World {
         let (Some(member), true) = (named, self.hosts[at].is_up()) else {
             return;
         };
-        let moves = member.peer_urls[0]
-            .rsplit_once(':')
-            .and_then(|(_, port)| port.parse::<u32>().ok());
+        let moves = member.peer_urls[0].rsplit_once(':').and_then(|(_, port)| port.parse::<u32>().ok());
         let new = url(at, moves.expect("a port of ours") - 2380 + 1);
         self.trace(&format!("{} moves to {new}", name(at)));
         let (id, urls) = (member.id, vec![new.clone()]);
-        self.call(asked, move |store| async move {
-            store.member_update(id, urls).await
-        });
+        self.call(asked, move |store| async move { store.member_update(id, urls).await });
         let config = &mut self.hosts[at].config;
         config.peer_urls = vec![new.clone()];
         // An earlier move to this address may not have been committed.

@@ -56,7 +56,9 @@ pub enum Seen {
         linearizable: bool,
     },
     /// A write that was rejected, and certainly had no effect.
-    Refused { values: Vec<String> },
+    Refused {
+        values: Vec<String>,
+    },
     /// An operation whose outcome is unknown: it may or may not have taken effect.
     Unknown,
 }
@@ -117,33 +119,25 @@ impl History {
         for event in &batch.events {
             let revision = event.kv.mod_revision;
             if revision < last {
-                self.violations
-                    .push(format!("watch {at}: {revision} came after {last}"));
+                self.violations.push(format!("watch {at}: {revision} came after {last}"));
             }
             last = revision;
             revisions.entry(revision).or_default().push(change(event));
         }
         if batch.revision < last {
-            self.violations.push(format!(
-                "watch {at}: a batch of revision {} holds {last}",
-                batch.revision
-            ));
+            self.violations.push(format!("watch {at}: a batch of revision {} holds {last}", batch.revision));
         }
         let watch = &mut self.watches[at];
         let first = revisions.keys().next().copied().unwrap_or(batch.revision);
         if first < watch.next {
-            self.violations.push(format!(
-                "watch {at}: {first} came though {} was next",
-                watch.next
-            ));
+            self.violations.push(format!("watch {at}: {first} came though {} was next", watch.next));
         }
         for (revision, changes) in revisions {
             if watch.key.is_none() {
                 let known = self.log.entry(revision).or_insert_with(|| changes.clone());
                 if *known != changes {
-                    self.violations.push(format!(
-                        "watch {at}: revision {revision} is {changes:?}, elsewhere {known:?}"
-                    ));
+                    self.violations
+                        .push(format!("watch {at}: revision {revision} is {changes:?}, elsewhere {known:?}"));
                 }
                 self.seen_at.entry(revision).or_insert(now);
             }
@@ -225,11 +219,7 @@ impl History {
 
     /// Checks that every response to a client matches the state of the keys at the response's revision. `states` holds those states, as
     /// replayed from the recorded changes.
-    fn check_responses(
-        &self,
-        states: &BTreeMap<String, BTreeMap<i64, Option<Latest>>>,
-        found: &mut Vec<String>,
-    ) {
+    fn check_responses(&self, states: &BTreeMap<String, BTreeMap<i64, Option<Latest>>>, found: &mut Vec<String>) {
         let at = |key: &str, revision: i64| {
             let versions = states.get(key)?;
             versions.range(..=revision).next_back()?.1.clone()
@@ -237,26 +227,17 @@ impl History {
         let newest = self.log.keys().next_back().copied().unwrap_or(1);
         for op in &self.ops {
             match &op.seen {
-                Seen::Wrote {
-                    revision,
-                    puts,
-                    deletes,
-                    expected,
-                } => {
+                Seen::Wrote { revision, puts, deletes, expected } => {
                     let Some(changes) = self.log.get(revision) else {
                         found.push(format!("acknowledged and lost: {op:?}"));
                         continue;
                     };
                     let put = |key: &str, value: &str| {
                         let is = |held: &Latest| held.value == value;
-                        changes
-                            .iter()
-                            .any(|(changed, new)| changed == key && new.as_ref().is_some_and(is))
+                        changes.iter().any(|(changed, new)| changed == key && new.as_ref().is_some_and(is))
                     };
                     let deleted = |key: &String| changes.contains(&(key.clone(), None));
-                    if !puts.iter().all(|(key, value)| put(key, value))
-                        || !deletes.iter().all(deleted)
-                    {
+                    if !puts.iter().all(|(key, value)| put(key, value)) || !deletes.iter().all(deleted) {
                         found.push(format!("{op:?}, but the log has {changes:?}"));
                     }
                     if let Some((key, modified)) = expected {
@@ -266,12 +247,7 @@ impl History {
                         }
                     }
                 }
-                Seen::Read {
-                    revision,
-                    key,
-                    found: read,
-                    ..
-                } => {
+                Seen::Read { revision, key, found: read, .. } => {
                     let expected = at(key, *revision);
                     if *read != expected || *revision > newest {
                         found.push(format!("{op:?}, but the log says {expected:?}"));
@@ -289,11 +265,7 @@ impl History {
         for op in &self.ops {
             match op.seen {
                 Seen::Wrote { revision, .. } => ended.push((op.ended, revision)),
-                Seen::Read {
-                    revision,
-                    linearizable: true,
-                    ..
-                } => ended.push((op.ended, revision)),
+                Seen::Read { revision, linearizable: true, .. } => ended.push((op.ended, revision)),
                 _ => {}
             }
         }
@@ -311,19 +283,13 @@ impl History {
         for op in &self.ops {
             let (revision, least) = match op.seen {
                 Seen::Wrote { revision, .. } => (revision, before(op.begun) + 1),
-                Seen::Read {
-                    revision,
-                    linearizable: true,
-                    ..
-                } => (revision, before(op.begun)),
+                Seen::Read { revision, linearizable: true, .. } => (revision, before(op.begun)),
                 Seen::Read { revision, .. } => (revision, 0),
                 _ => continue,
             };
             let last = clients.entry(op.client).or_default();
             if revision < least.max(*last) {
-                found.push(format!(
-                    "stale: {op:?}; {least} was acknowledged, {last} seen by this client"
-                ));
+                found.push(format!("stale: {op:?}; {least} was acknowledged, {last} seen by this client"));
             }
             *last = revision;
         }
@@ -382,39 +348,19 @@ mod tests {
     use super::*;
 
     fn value(value: &str, create: i64, modified: i64, version: i64) -> Option<Latest> {
-        Some(Latest {
-            value: value.to_owned(),
-            create,
-            modified,
-            version,
-        })
+        Some(Latest { value: value.to_owned(), create, modified, version })
     }
 
     fn op(begun: u64, ended: u64, seen: Seen) -> Op {
-        Op {
-            client: begun,
-            begun,
-            ended,
-            seen,
-        }
+        Op { client: begun, begun, ended, seen }
     }
 
     fn wrote(revision: i64, put: &str) -> Seen {
-        Seen::Wrote {
-            revision,
-            puts: vec![("k".to_owned(), put.to_owned())],
-            deletes: Vec::new(),
-            expected: None,
-        }
+        Seen::Wrote { revision, puts: vec![("k".to_owned(), put.to_owned())], deletes: Vec::new(), expected: None }
     }
 
     fn read(revision: i64, found: Option<Latest>) -> Seen {
-        Seen::Read {
-            revision,
-            key: "k".to_owned(),
-            found,
-            linearizable: true,
-        }
+        Seen::Read { revision, key: "k".to_owned(), found, linearizable: true }
     }
 
     /// Returns a history with two writes of one key, each delivered to a watch.
@@ -453,38 +399,15 @@ mod tests {
     fn history_checker_detects_each_injected_violation() {
         let newest = || value("b", 2, 3, 2);
         check(|_| {}, "");
-        check(
-            |history| history.ops.push(op(40, 41, read(3, newest()))),
-            "",
-        );
+        check(|history| history.ops.push(op(40, 41, read(3, newest()))), "");
         let old = value("a", 2, 2, 1);
-        check(
-            |history| history.ops.push(op(40, 41, read(2, old.clone()))),
-            "stale",
-        );
-        check(
-            |history| history.ops.push(op(24, 41, read(2, old.clone()))),
-            "",
-        );
-        check(
-            |history| history.ops.push(op(40, 41, read(3, None))),
-            "but the log says",
-        );
-        check(
-            |history| history.ops.push(op(40, 41, wrote(4, "c"))),
-            "acknowledged and lost",
-        );
-        check(
-            |history| history.ops.push(op(40, 41, wrote(3, "c"))),
-            "but the log has",
-        );
-        let refused = Seen::Refused {
-            values: vec!["b".to_owned()],
-        };
-        check(
-            |history| history.ops.push(op(1, 2, refused)),
-            "refused and done",
-        );
+        check(|history| history.ops.push(op(40, 41, read(2, old.clone()))), "stale");
+        check(|history| history.ops.push(op(24, 41, read(2, old.clone()))), "");
+        check(|history| history.ops.push(op(40, 41, read(3, None))), "but the log says");
+        check(|history| history.ops.push(op(40, 41, wrote(4, "c"))), "acknowledged and lost");
+        check(|history| history.ops.push(op(40, 41, wrote(3, "c"))), "but the log has");
+        let refused = Seen::Refused { values: vec!["b".to_owned()] };
+        check(|history| history.ops.push(op(1, 2, refused)), "refused and done");
         let twice = |history: &mut History| {
             let again = vec![("k".to_owned(), value("b", 2, 4, 3))];
             history.log.insert(4, again);

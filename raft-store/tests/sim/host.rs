@@ -104,18 +104,10 @@ impl Host {
 
     pub fn start(&mut self, history: &Shared) {
         libc_seam::set_clock(self.now);
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .expect("a runtime is made");
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime is made");
         self.slot = Slot::default();
         self.busy = false;
-        runtime.spawn(live(
-            self.config.clone(),
-            self.awaits_leader,
-            self.slot.clone(),
-            history.clone(),
-        ));
+        runtime.spawn(live(self.config.clone(), self.awaits_leader, self.slot.clone(), history.clone()));
         self.runtime = Some(runtime);
         self.poke();
     }
@@ -155,8 +147,7 @@ impl Host {
         fault::fail_writes(self.writes_fail);
         // A host that stood still, or had nothing to do, finds that time has passed.
         let now = self.now.max(self.target - self.rate);
-        self.idle_until
-            .set(libc_seam::run(runtime, now, self.target));
+        self.idle_until.set(libc_seam::run(runtime, now, self.target));
         self.now = libc_seam::clock();
     }
 
@@ -210,14 +201,10 @@ async fn live(config: Config, awaits_leader: bool, slot: Slot, history: Shared) 
                 attempts += 1;
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
-            Err(
-                error @ (OpenError::NoCluster { .. }
-                | OpenError::NotAdded { .. }
-                | OpenError::Removed { .. }),
-            ) => return set(HostState::Over(error.to_string())),
-            Err(OpenError::Raft(why))
-                if why.contains("permanently removed") || why.contains("is a copy") =>
-            {
+            Err(error @ (OpenError::NoCluster { .. } | OpenError::NotAdded { .. } | OpenError::Removed { .. })) => {
+                return set(HostState::Over(error.to_string()));
+            }
+            Err(OpenError::Raft(why)) if why.contains("permanently removed") || why.contains("is a copy") => {
                 return set(HostState::Over(why));
             }
             Err(error) => {
@@ -237,11 +224,7 @@ async fn live(config: Config, awaits_leader: bool, slot: Slot, history: Shared) 
         std::future::pending().await
     };
     let why = tokio::select! { why = store.ended() => why, never = serve => never };
-    set(if store.needs_repair() {
-        HostState::NeedsRepair(why)
-    } else {
-        HostState::Over(why)
-    });
+    set(if store.needs_repair() { HostState::NeedsRepair(why) } else { HostState::Over(why) });
 }
 
 /// A backup of a data directory, like a snapshot of the host's virtual disk.
@@ -249,21 +232,11 @@ pub struct Backup(Files);
 
 impl Backup {
     pub fn of(data: &Path) -> Self {
-        let states = SavedDatabases::of(data)
-            .0
-            .into_iter()
-            .flat_map(|(_, files)| files);
-        let others = [data.to_owned(), data.join("log"), data.join("lost+found")]
-            .into_iter()
-            .flat_map(|dir| files_in(&dir));
+        let states = SavedDatabases::of(data).0.into_iter().flat_map(|(_, files)| files);
         let others =
-            others.map(|path| (path.clone(), std::fs::read(path).expect("it can be read")));
-        let relative = |(path, bytes): (PathBuf, _)| {
-            (
-                path.strip_prefix(data).expect("it is below").to_owned(),
-                bytes,
-            )
-        };
+            [data.to_owned(), data.join("log"), data.join("lost+found")].into_iter().flat_map(|dir| files_in(&dir));
+        let others = others.map(|path| (path.clone(), std::fs::read(path).expect("it can be read")));
+        let relative = |(path, bytes): (PathBuf, _)| (path.strip_prefix(data).expect("it is below").to_owned(), bytes);
         Self(states.chain(others).map(relative).collect())
     }
 
@@ -280,10 +253,7 @@ impl Backup {
 /// Returns the files in `dir`, sorted by name.
 pub fn files_in(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let mut files: Vec<_> = entries
-        .map(|entry| entry.path())
-        .filter(|path| path.is_file())
-        .collect();
+    let mut files: Vec<_> = entries.map(|entry| entry.path()).filter(|path| path.is_file()).collect();
     files.sort();
     files
 }
@@ -320,16 +290,8 @@ impl SavedDatabases {
             }
             // What the manifest names is there, for it is read first.
             paths.sort_by_key(|path| {
-                let name = path
-                    .file_name()
-                    .unwrap_or_default()
-                    .to_string_lossy()
-                    .into_owned();
-                (
-                    !name.starts_with("CURRENT"),
-                    !name.starts_with("MANIFEST"),
-                    name,
-                )
+                let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+                (!name.starts_with("CURRENT"), !name.starts_with("MANIFEST"), name)
             });
             let mut files = Vec::new();
             for path in paths {

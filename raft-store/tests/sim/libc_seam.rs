@@ -76,12 +76,7 @@ fn is_unreadable(file: c_int) -> bool {
 
 // SAFETY: the signature and the contract are those of pread(2): `buffer` has room for `len` bytes.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn pread(
-    file: c_int,
-    buffer: *mut c_void,
-    len: size_t,
-    offset: off_t,
-) -> ssize_t {
+unsafe extern "C" fn pread(file: c_int, buffer: *mut c_void, len: size_t, offset: off_t) -> ssize_t {
     if is_unreadable(file) {
         // SAFETY: it is this thread's `errno`.
         unsafe { libc::__errno_location().write(libc::EIO) };
@@ -137,26 +132,11 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_i
 
 // SAFETY: the signature and the contract are those of epoll_wait(2): `events` has room for `max` events.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn epoll_wait(
-    epoll: c_int,
-    events: *mut epoll_event,
-    max: c_int,
-    timeout_millis: c_int,
-) -> c_int {
+unsafe extern "C" fn epoll_wait(epoll: c_int, events: *mut epoll_event, max: c_int, timeout_millis: c_int) -> c_int {
     let wait = |timeout: c_int| {
         let no_mask = std::ptr::null::<c_void>();
         // SAFETY: as called.
-        unsafe {
-            libc::syscall(
-                libc::SYS_epoll_pwait,
-                epoll,
-                events,
-                max,
-                timeout,
-                no_mask,
-                8,
-            ) as c_int
-        }
+        unsafe { libc::syscall(libc::SYS_epoll_pwait, epoll, events, max, timeout, no_mask, 8) as c_int }
     };
     let Some(nanos) = CLOCK.get() else {
         return wait(timeout_millis);

@@ -51,11 +51,7 @@ fn seconds() -> u64 {
 /// Runs the simulation with `seed` on this thread and prints its result. Returns whether it passed.
 fn simulate(seed: u64) -> bool {
     let memory = PathBuf::from("/dev/shm");
-    let dir = if memory.is_dir() {
-        tempfile::tempdir_in(memory)
-    } else {
-        tempfile::tempdir()
-    };
+    let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
     let dir = dir.expect("a directory is made");
     // Tokio would catch a failed assertion of openraft, and a restart would hide it.
     let report = std::panic::take_hook();
@@ -67,10 +63,7 @@ fn simulate(seed: u64) -> bool {
     let wanted = variable("SIM_SCENARIO").unwrap_or_default();
     let is_combined = combined::names().any(|name| name == wanted);
     let scenario = scenarios::all().find(|(name, ..)| *name == wanted);
-    assert!(
-        is_combined || scenario.is_some() || wanted.is_empty(),
-        "no such scenario: {wanted}"
-    );
+    assert!(is_combined || scenario.is_some() || wanted.is_empty(), "no such scenario: {wanted}");
     let sizes = scenario.map_or(&[2, 3, 3, 5][..], |(_, sizes, _)| sizes);
     let sizes = if is_combined { &[3] } else { sizes };
     let mut world = World::new(seed, dir.path().to_owned(), verbose, sizes);
@@ -123,11 +116,8 @@ fn child(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, S
         .env("SIM_QUIET", "1");
     let output = command.output().expect("the child runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let said: String = text(&output.stdout)
-        .lines()
-        .filter(|line| line.starts_with("seed "))
-        .map(|line| format!("{line}\n"))
-        .collect();
+    let said: String =
+        text(&output.stdout).lines().filter(|line| line.starts_with("seed ")).map(|line| format!("{line}\n")).collect();
     if !output.status.success() {
         return (false, format!("{said}{}", text(&output.stderr)));
     }
@@ -135,26 +125,23 @@ fn child(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, S
 }
 
 fn printed<'a>(said: &'a str, label: &str) -> Option<&'a str> {
-    said.lines()
-        .find_map(|line| Some(line.split_once(label)?.1))
+    said.lines().find_map(|line| Some(line.split_once(label)?.1))
 }
 
 /// Runs the simulation with `seed`, as [`child`] does, and returns whether it passed and what it printed. A run that combines several
 /// faults is also compared with a run of plain Raft, without the store's defences against faults. That comparison needs a build with the
 /// `planted-bugs` feature.
 fn verify(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, String) {
-    let outcome =
-        |said: &str| serde_json::from_str::<combined::Outcome>(printed(said, OUTCOME)?).ok();
+    let outcome = |said: &str| serde_json::from_str::<combined::Outcome>(printed(said, OUTCOME)?).ok();
     let (good, said) = child(seed, seconds, scenario, bug);
     let Some(own) = outcome(&said).filter(|_| good && cfg!(feature = "planted-bugs")) else {
         return (good, said);
     };
     // A baseline that fails has lost writes in silence.
     match outcome(&child(seed, seconds, scenario, Some("no-defences")).1) {
-        Some(plain) if own.is_worse_than(&plain) => (
-            false,
-            format!("{said}seed {seed}: VIOLATION: plain Raft keeps running: {plain:?}\n"),
-        ),
+        Some(plain) if own.is_worse_than(&plain) => {
+            (false, format!("{said}seed {seed}: VIOLATION: plain Raft keeps running: {plain:?}\n"))
+        }
         _ => (true, said),
     }
 }
@@ -165,9 +152,7 @@ fn invariants_hold_under_random_faults_for_every_seed() {
         let seed = seed.parse().expect("a number");
         if let Some(filter) = variable("SIM_LOG") {
             let filter = tracing_subscriber::EnvFilter::new(filter);
-            let log = tracing_subscriber::fmt()
-                .with_env_filter(filter)
-                .without_time();
+            let log = tracing_subscriber::fmt().with_env_filter(filter).without_time();
             log.init();
         }
         // A fresh thread: nothing that happened before on this one tells.
@@ -188,9 +173,7 @@ fn invariants_hold_under_random_faults_for_every_seed() {
         _ => wanted.as_str(),
     };
     // A long run has the machine to itself, and a seed uses one core.
-    let workers = end.map_or(1, |_| {
-        std::thread::available_parallelism().map_or(1, usize::from)
-    });
+    let workers = end.map_or(1, |_| std::thread::available_parallelism().map_or(1, usize::from));
     let results = parking_lot::Mutex::new((0, Vec::new(), 0, 0));
     let work = |worker| {
         let own = range.clone().skip(worker).step_by(workers);
@@ -198,8 +181,7 @@ fn invariants_hold_under_random_faults_for_every_seed() {
             let (good, said) = verify(seed, seconds(), scenario_of(seed), None);
             let (passed, failed, simulated, compact) = &mut *results.lock();
             *compact += usize::from(said.contains(COMPACT));
-            *simulated +=
-                printed(&said, SIMULATED).map_or(0, |text| text.parse::<u64>().expect("seconds"));
+            *simulated += printed(&said, SIMULATED).map_or(0, |text| text.parse::<u64>().expect("seconds"));
             print!("{said}");
             if good {
                 *passed += 1;
@@ -216,15 +198,9 @@ fn invariants_hold_under_random_faults_for_every_seed() {
     });
     let (passed, failed, simulated, compact) = results.into_inner();
     let hours = simulated as f64 / 3600.0;
-    println!(
-        "{passed} seeds passed, {} failed, in {hours:.1} simulated hours",
-        failed.len()
-    );
+    println!("{passed} seeds passed, {} failed, in {hours:.1} simulated hours", failed.len());
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
-    assert!(
-        !wanted.is_empty() || 2 * compact >= passed,
-        "only {compact} seeds used data format 3"
-    );
+    assert!(!wanted.is_empty() || 2 * compact >= passed, "only {compact} seeds used data format 3");
 }
 
 fn replay(seed: u64, scenario: &str) -> String {
@@ -279,9 +255,6 @@ fn simulation_detects_each_deliberately_planted_bug() {
     ] {
         let (good, said) = verify(1, 0, scenario, Some(bug));
         println!("{bug}: {said}");
-        assert!(
-            !good && !said.contains("no such bug"),
-            "{scenario} does not find {bug}"
-        );
+        assert!(!good && !said.contains("no such bug"), "{scenario} does not find {bug}");
     }
 }

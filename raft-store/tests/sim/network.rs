@@ -50,10 +50,7 @@ pub struct Quality {
 }
 
 impl Quality {
-    pub const GOOD: Self = Self {
-        latency_micros: (50, 2_000),
-        reset_ratio: 20_000,
-    };
+    pub const GOOD: Self = Self { latency_micros: (50, 2_000), reset_ratio: 20_000 };
 }
 
 struct Listening {
@@ -92,10 +89,7 @@ impl State {
     }
 
     fn is_throttled(&self, id: u64) -> bool {
-        self.pipes
-            .get(&id)
-            .zip(self.throttled)
-            .is_some_and(|(pipe, host)| pipe.from == host || pipe.to == host)
+        self.pipes.get(&id).zip(self.throttled).is_some_and(|(pipe, host)| pipe.from == host || pipe.to == host)
     }
 
     fn arrival(&mut self, id: u64, bytes: usize) -> u64 {
@@ -191,13 +185,7 @@ impl Net {
     pub fn advance(&self, nanos: u64) {
         let mut state = self.lock();
         state.now += nanos;
-        let State {
-            now,
-            blocked,
-            pipes,
-            poked,
-            ..
-        } = &mut *state;
+        let State { now, blocked, pipes, poked, .. } = &mut *state;
         let mut wakers = Vec::new();
         for pipe in pipes.values_mut() {
             let arrived = pipe.pieces.front().map(|(at, _)| *at).or(pipe.closed);
@@ -239,10 +227,7 @@ impl Net {
     }
 
     pub fn of_host(&self, host: usize) -> Arc<dyn PeerNetwork> {
-        Arc::new(HostNet {
-            net: self.clone(),
-            host,
-        })
+        Arc::new(HostNet { net: self.clone(), host })
     }
 }
 
@@ -258,13 +243,9 @@ impl PeerNetwork for HostNet {
         let micros = {
             let mut state = self.net.lock();
             let (least, most) = state.quality.latency_micros;
-            let there = state
-                .listening
-                .get(url)
-                .map_or(self.host, |listening| listening.host);
+            let there = state.listening.get(url).map_or(self.host, |listening| listening.host);
             // The handshakes of TCP and TLS.
-            state.random.random_range(least..=most) * 2
-                + 2 * state.round_trip(self.host, there) / 1_000
+            state.random.random_range(least..=most) * 2 + 2 * state.round_trip(self.host, there) / 1_000
         };
         tokio::time::sleep(Duration::from_micros(micros)).await;
         let (stream, blocked) = {
@@ -276,18 +257,13 @@ impl PeerNetwork for HostNet {
             if state.refused.contains(&(self.host, there)) {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
-            let blocked = state.blocked.contains(&(self.host, there))
-                || state.blocked.contains(&(there, self.host));
+            let blocked = state.blocked.contains(&(self.host, there)) || state.blocked.contains(&(there, self.host));
             if blocked {
                 (None, true)
             } else {
                 state.poked.insert(there);
                 let (out, back) = (state.pipe(self.host, there), state.pipe(there, self.host));
-                let end = |read, write| Stream {
-                    net: self.net.clone(),
-                    read,
-                    write,
-                };
+                let end = |read, write| Stream { net: self.net.clone(), read, write };
                 drop(state);
                 let accepted = accept.send(Box::new(end(out, back)));
                 accepted.map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
@@ -303,16 +279,9 @@ impl PeerNetwork for HostNet {
 
     async fn listen(&self, url: &str) -> io::Result<Box<dyn PeerListener>> {
         let (accept, accepted) = mpsc::unbounded_channel();
-        let listening = Listening {
-            host: self.host,
-            accept,
-        };
+        let listening = Listening { host: self.host, accept };
         self.net.lock().listening.insert(url.to_owned(), listening);
-        Ok(Box::new(Listener {
-            accepted,
-            net: self.net.clone(),
-            url: url.to_owned(),
-        }))
+        Ok(Box::new(Listener { accepted, net: self.net.clone(), url: url.to_owned() }))
     }
 }
 
@@ -343,19 +312,9 @@ struct Stream {
 }
 
 impl AsyncRead for Stream {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut state = self.net.lock();
-        let State {
-            now,
-            blocked,
-            pipes,
-            poked,
-            ..
-        } = &mut *state;
+        let State { now, blocked, pipes, poked, .. } = &mut *state;
         let Some(pipe) = pipes.get_mut(&self.read) else {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         };
@@ -391,11 +350,7 @@ impl AsyncRead for Stream {
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut state = self.net.lock();
         let ratio = state.quality.reset_ratio;
         let breaks = state.random.random_ratio(1, ratio);
@@ -408,11 +363,7 @@ impl AsyncWrite for Stream {
                 }
             }
         }
-        let bytes = if state.is_throttled(self.write) {
-            &bytes[..bytes.len().min(PACKET_BYTES)]
-        } else {
-            bytes
-        };
+        let bytes = if state.is_throttled(self.write) { &bytes[..bytes.len().min(PACKET_BYTES)] } else { bytes };
         let at = match state.pipes.get_mut(&self.write) {
             Some(pipe) if !pipe.reset && pipe.bytes >= PIPE_BYTES => {
                 pipe.writer = Some(context.waker().clone());

@@ -28,10 +28,7 @@ impl World {
     /// Cuts these hosts off from all others.
     fn isolate(&mut self, room: &[usize]) {
         for other in (0..self.hosts.len()).filter(|at| !room.contains(at)) {
-            self.net
-                .lock()
-                .blocked
-                .extend(room.iter().flat_map(|at| [(*at, other), (other, *at)]));
+            self.net.lock().blocked.extend(room.iter().flat_map(|at| [(*at, other), (other, *at)]));
         }
     }
 }
@@ -52,14 +49,9 @@ pub fn clone(world: &mut World) {
     room.push(copy);
     world.isolate(&room);
     world.require_progress(voters[0]);
-    assert!(
-        world.put(room[0], "probe", 0).is_err(),
-        "both rooms accept writes"
-    );
+    assert!(world.put(room[0], "probe", 0).is_err(), "both rooms accept writes");
     world.net.heal(false);
-    world.require("one of the two ends", |world| {
-        world.hosts[copy].retired || world.hosts[voters[0]].retired
-    });
+    world.require("one of the two ends", |world| world.hosts[copy].retired || world.hosts[voters[0]].retired);
 }
 
 /// Restarts a member at another address. It then starts a copy of the member on another machine while the original is cut off from the
@@ -84,11 +76,7 @@ pub fn relocate(world: &mut World) {
 /// member, has moved to another address, or was removed from the cluster.
 pub fn damaged_elsewhere(world: &mut World) {
     let (at, observer) = world.victim_and_observer();
-    let id = world.hosts[at]
-        .store()
-        .expect("it serves")
-        .status()
-        .member_id;
+    let id = world.hosts[at].store().expect("it serves").status().member_id;
     if world.may_move {
         let copy = world.copy_host(at);
         world.delete_segments(copy);
@@ -102,14 +90,8 @@ pub fn damaged_elsewhere(world: &mut World) {
     world.switch_off(at);
     world.delete_segments(at);
     world.require_steady_progress(observer);
-    let removed = world.call(
-        observer,
-        |store| async move { store.member_remove(id).await },
-    );
-    world
-        .await_response(&removed, 15_000)
-        .expect("a response")
-        .expect("it is removed");
+    let removed = world.call(observer, |store| async move { store.member_remove(id).await });
+    world.await_response(&removed, 15_000).expect("a response").expect("it is removed");
     world.switch_on(at);
     world.require("the removed member ends", |world| world.hosts[at].retired);
 }
@@ -118,19 +100,11 @@ pub fn damaged_elsewhere(world: &mut World) {
 /// members restart and no longer know their round-trip times.
 pub fn distance(world: &mut World) {
     let mut voters = world.calm();
-    let round_trip = *[120, 300, 600]
-        .choose(&mut world.random)
-        .expect("it is not empty");
+    let round_trip = *[120, 300, 600].choose(&mut world.random).expect("it is not empty");
     world.trace(&format!("the round trip is {round_trip} ms"));
-    world
-        .net
-        .lock()
-        .distant
-        .extend((0..world.hosts.len()).map(|at| (at, round_trip * MILLI)));
+    world.net.lock().distant.extend((0..world.hosts.len()).map(|at| (at, round_trip * MILLI)));
     let least = Duration::from_millis(round_trip * 9 / 10);
-    world.require_health(voters[0], voters[1], "is distant", |health| {
-        health.round_trip > Some(least)
-    });
+    world.require_health(voters[0], voters[1], "is distant", |health| health.round_trip > Some(least));
     world.require_steady_progress(voters[0]);
     voters.sort_by_key(|at| Some(*at) != world.leader());
     world.switch_off(voters[0]);
@@ -150,9 +124,7 @@ pub fn slow_link(world: &mut World) {
     world.switch_off(at);
     let small = *[0, 6].choose(&mut world.random).expect("it is not empty");
     for bytes in std::iter::repeat_n(60_000, small).chain([600_000]) {
-        world.require("a large value is written", |world| {
-            world.put(other, "probe", bytes).is_ok()
-        });
+        world.require("a large value is written", |world| world.put(other, "probe", bytes).is_ok());
     }
     world.net.lock().throttled = Some(at);
     world.net.lock().distant.insert(at, 50 * MILLI);

@@ -51,8 +51,7 @@ pub const LASTING: [Lasting; 13] = [
 ];
 
 pub fn all() -> impl Iterator<Item = Scenario> {
-    ALL.into_iter()
-        .chain(LASTING.map(|(name, play)| (name, &[3][..], play)))
+    ALL.into_iter().chain(LASTING.map(|(name, play)| (name, &[3][..], play)))
 }
 
 impl World {
@@ -74,16 +73,10 @@ impl World {
         let (begun, value) = (self.net.now(), self.net.now().to_string());
         let pending = self.call(at, |store| async move {
             store.read_index().await?;
-            let put = PutRequest {
-                key: "probe".into(),
-                value: value.into(),
-                ..Default::default()
-            };
+            let put = PutRequest { key: "probe".into(), value: value.into(), ..Default::default() };
             store.put(put).await
         });
-        self.await_response(&pending, 20_000)
-            .expect("a response")
-            .expect("a write");
+        self.await_response(&pending, 20_000).expect("a response").expect("a write");
         (self.net.now() - begun) / MILLI
     }
 
@@ -135,17 +128,12 @@ fn resets(world: &mut World) {
     let (leader, term) = (world.recover(), world.term());
     for round in 0..12 {
         let slowness = if round < 6 { 1 } else { 10 };
-        world
-            .hosts
-            .iter_mut()
-            .for_each(|host| host.slowness = slowness);
+        world.hosts.iter_mut().for_each(|host| host.slowness = slowness);
         if round % 3 == 2 {
             world.hosts[leader].stands_until = world.net.now() + 250 * MILLI;
         }
         let spared = (round % 2 == 0).then_some((leader + 1) % 3);
-        world
-            .net
-            .reset(|from, to| Some(from) != spared && Some(to) != spared);
+        world.net.reset(|from, to| Some(from) != spared && Some(to) != spared);
         world.pass(800);
         assert_eq!(world.term(), term, "round {round}");
     }
@@ -163,10 +151,7 @@ fn removal_after_election(world: &mut World) {
         store.member_remove(former_id).await
     });
     let response = world.await_response(&removal, 15_000);
-    assert!(
-        matches!(response, Some(Err(Error::Unhealthy))),
-        "{response:?}"
-    );
+    assert!(matches!(response, Some(Err(Error::Unhealthy))), "{response:?}");
     world.require_progress(successor);
 }
 
@@ -187,13 +172,8 @@ fn refused(world: &mut World) {
 
 pub fn add_witness(world: &mut World) -> usize {
     let leader = world.recover();
-    let added = world.call(leader, |store| async move {
-        store.member_add_witness(vec![url(2, 0)]).await
-    });
-    world
-        .await_response(&added, 10_000)
-        .expect("a response")
-        .expect("a witness");
+    let added = world.call(leader, |store| async move { store.member_add_witness(vec![url(2, 0)]).await });
+    world.await_response(&added, 10_000).expect("a response").expect("a witness");
     let members = (0..3).map(|at| (name(at), url(at, 0))).collect();
     world.add_host(Bootstrap::Existing { members })
 }
@@ -202,9 +182,7 @@ pub fn add_witness(world: &mut World) -> usize {
 /// requests, and the leader sends it nothing once the removal is in the log.
 fn removed_learner(world: &mut World) {
     let leader = world.recover();
-    let added = world.call(leader, |store| async move {
-        store.member_add(vec![url(3, 0)], true).await
-    });
+    let added = world.call(leader, |store| async move { store.member_add(vec![url(3, 0)], true).await });
     let added = world.await_response(&added, 10_000);
     added.expect("a response").expect("a learner");
     let members = (0..4).map(|at| (name(at), url(at, 0))).collect();
@@ -238,10 +216,7 @@ fn witness(world: &mut World) {
         world.net.lock().blocked.insert((leader, behind));
         world.write(leader);
         let term = world.term().expect("members run");
-        world
-            .hosts
-            .iter_mut()
-            .for_each(|host| host.slowness = slowness);
+        world.hosts.iter_mut().for_each(|host| host.slowness = slowness);
         world.hosts[leader].starts_at = u64::MAX;
         world.hosts[leader].kill(&world.net);
         world.net.heal(false);

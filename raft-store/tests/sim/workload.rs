@@ -30,15 +30,7 @@ pub struct Client {
 
 impl Client {
     pub fn new(id: u64, seed: u64, store: Store, net: Net, history: Shared) -> Self {
-        Self {
-            id,
-            store,
-            net,
-            history,
-            random: StdRng::seed_from_u64(seed),
-            count: 0,
-            known: vec![0; KEYS as usize],
-        }
+        Self { id, store, net, history, random: StdRng::seed_from_u64(seed), count: 0, known: vec![0; KEYS as usize] }
     }
 
     /// Runs this simulated client: it makes random requests and records them in the history, until the simulation tells it to stop.
@@ -57,12 +49,7 @@ impl Client {
                 _ => 0,
             };
             self.net.note(&[self.id, begun, ended, digest]);
-            self.history.lock().ops.push(Op {
-                client: self.id,
-                begun,
-                ended,
-                seen,
-            });
+            self.history.lock().ops.push(Op { client: self.id, begun, ended, seen });
         }
     }
 
@@ -87,12 +74,7 @@ impl Client {
     }
 
     fn failed(&self, error: &Error, values: Vec<String>) -> Seen {
-        *self
-            .history
-            .lock()
-            .errors
-            .entry(error.to_string())
-            .or_default() += 1;
+        *self.history.lock().errors.entry(error.to_string()).or_default() += 1;
         match error {
             Error::TimeoutLeaderFailed | Error::Stopped | Error::OutcomeUnknown(_) => Seen::Unknown,
             _ => Seen::Refused { values },
@@ -115,10 +97,7 @@ impl Client {
     async fn put_two(&mut self, key: &str) -> Seen {
         let (one, other) = (self.value(), self.value());
         let request = TxnRequest {
-            success: vec![
-                RequestOp::Put(put_request(key, &one, 0)),
-                RequestOp::Put(put_request("pair", &other, 0)),
-            ],
+            success: vec![RequestOp::Put(put_request(key, &one, 0)), RequestOp::Put(put_request("pair", &other, 0))],
             ..Default::default()
         };
         match self.store.txn(request).await {
@@ -170,10 +149,7 @@ impl Client {
     }
 
     async fn delete(&mut self, key: &str) -> Seen {
-        let request = DeleteRangeRequest {
-            range: KeyRange::single(key.to_owned()),
-            ..Default::default()
-        };
+        let request = DeleteRangeRequest { range: KeyRange::single(key.to_owned()), ..Default::default() };
         match self.store.delete_range(request).await {
             Ok(response) if response.deleted == 1 => Seen::Wrote {
                 revision: response.revision,
@@ -199,10 +175,7 @@ impl Client {
 
     /// Grants a lease, sometimes renews it, and attaches to it a key that only this client writes.
     async fn lease(&mut self) -> Seen {
-        let request = LeaseGrantRequest {
-            id: 0,
-            ttl: LEASE_TTL,
-        };
+        let request = LeaseGrantRequest { id: 0, ttl: LEASE_TTL };
         let granted = match self.store.lease_grant(request).await {
             Ok(granted) => granted,
             Err(error) => return self.failed(&error, Vec::new()),
@@ -214,17 +187,10 @@ impl Client {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         let asked = self.net.now();
-        let renewed = if renew {
-            self.store.lease_keep_alive(granted.id).await
-        } else {
-            Err(Error::LeaseNotFound)
-        };
+        let renewed = if renew { self.store.lease_keep_alive(granted.id).await } else { Err(Error::LeaseNotFound) };
         if renewed.is_ok_and(|renewed| renewed.ttl > 0) {
             let lasts = LEASE_TTL as u64 * 1_000 * MILLI;
-            self.history
-                .lock()
-                .leased
-                .insert(key.clone(), (asked, lasts));
+            self.history.lock().leased.insert(key.clone(), (asked, lasts));
         }
         match self.store.put(put_request(&key, &value, granted.id)).await {
             Ok(response) => Seen::Wrote {
@@ -239,29 +205,15 @@ impl Client {
 }
 
 fn read(key: &str, revision: i64, found: Option<Latest>, linearizable: bool) -> Seen {
-    Seen::Read {
-        revision,
-        key: key.to_owned(),
-        found,
-        linearizable,
-    }
+    Seen::Read { revision, key: key.to_owned(), found, linearizable }
 }
 
 fn put_request(key: &str, value: &str, lease: i64) -> PutRequest {
-    PutRequest {
-        key: Bytes::from(key.to_owned()),
-        value: Bytes::from(value.to_owned()),
-        lease,
-        ..Default::default()
-    }
+    PutRequest { key: Bytes::from(key.to_owned()), value: Bytes::from(value.to_owned()), lease, ..Default::default() }
 }
 
 fn range_request(key: &str, serializable: bool) -> RangeRequest {
-    RangeRequest {
-        range: KeyRange::single(Bytes::from(key.to_owned())),
-        serializable,
-        ..Default::default()
-    }
+    RangeRequest { range: KeyRange::single(Bytes::from(key.to_owned())), serializable, ..Default::default() }
 }
 
 /// Resumes the simulated watch with the index `at` on the member `store`, and runs it until that member stops.
@@ -275,12 +227,8 @@ pub async fn watch(at: usize, store: Store, net: Net, history: Shared) {
         Some(key) => KeyRange::single(key),
         None => KeyRange::all(),
     };
-    let watcher = store.watch(WatchRequest {
-        range,
-        start_revision: next,
-        progress: at.is_multiple_of(2),
-        ..Default::default()
-    });
+    let watcher =
+        store.watch(WatchRequest { range, start_revision: next, progress: at.is_multiple_of(2), ..Default::default() });
     let mut watcher = match watcher {
         Ok(watcher) => watcher,
         Err(Error::Compacted { compact_revision }) => {

@@ -55,14 +55,9 @@ impl World {
             random,
         };
         let size = *sizes.choose(&mut world.random).expect("it is not empty");
-        let list: Vec<(String, String)> = (0..size)
-            .map(|number| (name(number), url(number, 0)))
-            .collect();
+        let list: Vec<(String, String)> = (0..size).map(|number| (name(number), url(number, 0))).collect();
         for _ in 0..size {
-            let bootstrap = Bootstrap::Static {
-                members: list.clone(),
-                token: "simulated".to_owned(),
-            };
+            let bootstrap = Bootstrap::Static { members: list.clone(), token: "simulated".to_owned() };
             world.add_host(bootstrap);
         }
         let watches = (0..2 * WATCHES).map(|at| Watched {
@@ -141,8 +136,7 @@ impl World {
                 if !host.busy {
                     host.busy = true;
                     if !host.tampered && host.config.data_dir.join("lost+found").exists() {
-                        self.history
-                            .violation(format!("{} was repaired without a cause", name(at)));
+                        self.history.violation(format!("{} was repaired without a cause", name(at)));
                     }
                     self.start_clients(at, &store);
                 }
@@ -154,8 +148,7 @@ impl World {
             }
             HostState::NeedsRepair(why) => {
                 if !host.tampered {
-                    self.history
-                        .violation(format!("{} ends without a cause: {why}", name(at)));
+                    self.history.violation(format!("{} ends without a cause: {why}", name(at)));
                 }
                 host.clear();
                 self.trace(&format!("{} restarts: {why}", name(at)));
@@ -186,10 +179,7 @@ impl World {
 
     /// Returns the index of the simulated host whose member is the leader in the newest term, if there is one.
     pub fn leader(&self) -> Option<usize> {
-        let known = self
-            .serving()
-            .into_iter()
-            .filter_map(|at| Some((at, self.hosts[at].store()?.leader())));
+        let known = self.serving().into_iter().filter_map(|at| Some((at, self.hosts[at].store()?.leader())));
         let newest = known.max_by_key(|(_, now)| (now.term, now.is_leader));
         newest.filter(|(_, now)| now.is_leader).map(|(at, _)| at)
     }
@@ -279,9 +269,7 @@ impl World {
             self.step();
         }
         let Some(members) = self.members(60_000) else {
-            return self
-                .history
-                .violation("no member answers in the end".to_owned());
+            return self.history.violation("no member answers in the end".to_owned());
         };
         self.trace(&format!("in the end: {members:?}"));
         for member in members.iter().filter(|member| !member.name.is_empty()) {
@@ -291,47 +279,31 @@ impl World {
         let behind: Vec<String> = {
             let history = self.history.lock();
             let newest = newest.unwrap_or(1);
-            let behind = history
-                .watches
-                .iter()
-                .enumerate()
-                .filter(|(_, watch)| watch.key.is_none() && watch.next != newest + 1);
-            behind
-                .map(|(at, watch)| {
-                    format!("watch {at} waits for {}, {newest} is there", watch.next)
-                })
-                .collect()
+            let behind =
+                history.watches.iter().enumerate().filter(|(_, watch)| watch.key.is_none() && watch.next != newest + 1);
+            behind.map(|(at, watch)| format!("watch {at} waits for {}, {newest} is there", watch.next)).collect()
         };
         self.history.lock().violations.extend(behind);
         self.check_hashes(&members);
     }
 
     pub fn host_of(&self, member: &Member) -> Option<usize> {
-        self.serving()
-            .into_iter()
-            .find(|at| self.hosts[*at].config.name == member.name)
+        self.serving().into_iter().find(|at| self.hosts[*at].config.name == member.name)
     }
 
     /// Checks that the keys and values that the member serves are those that result from the changes in the simulation's recorded history.
     fn check_member(&mut self, member: &Member) {
         let Some(at) = self.host_of(member) else {
-            return self
-                .history
-                .violation(format!("{} does not serve", member.name));
+            return self.history.violation(format!("{} does not serve", member.name));
         };
         let all = self.call(at, |store| async move {
-            let request = raft_store::RangeRequest {
-                range: raft_store::KeyRange::all(),
-                ..Default::default()
-            };
+            let request = raft_store::RangeRequest { range: raft_store::KeyRange::all(), ..Default::default() };
             store.range(request).await
         });
         let response = match self.await_response(&all, 20_000) {
             Some(Ok(response)) => response,
             other => {
-                return self
-                    .history
-                    .violation(format!("{} in the end: {other:?}", member.name));
+                return self.history.violation(format!("{} in the end: {other:?}", member.name));
             }
         };
         let read: BTreeMap<String, Latest> = response.kvs.iter().map(held).collect();
@@ -361,20 +333,14 @@ impl World {
             let pending = self.call(at, |store| async move { store.hash_kv(0).await });
             match self.await_response(&pending, 20_000) {
                 Some(Ok(hash)) => {
-                    hashes.insert(
-                        member.name.clone(),
-                        (hash.revision, hash.compact_revision, hash.hash),
-                    );
+                    hashes.insert(member.name.clone(), (hash.revision, hash.compact_revision, hash.hash));
                 }
-                other => self
-                    .history
-                    .violation(format!("{}: {other:?}", member.name)),
+                other => self.history.violation(format!("{}: {other:?}", member.name)),
             }
         }
         let distinct: std::collections::BTreeSet<_> = hashes.values().collect();
         if distinct.len() > 1 {
-            self.history
-                .violation(format!("the hashes differ: {hashes:?}"));
+            self.history.violation(format!("the hashes differ: {hashes:?}"));
         }
     }
 }

@@ -14,13 +14,8 @@ use crate::harness::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_serves_writes_reads_and_watches() {
     let cluster = Cluster::bootstrap(3).await;
-    let mut watcher = cluster
-        .member(2)
-        .watch(WatchRequest {
-            range: KeyRange::prefix("k"),
-            ..Default::default()
-        })
-        .unwrap();
+    let mut watcher =
+        cluster.member(2).watch(WatchRequest { range: KeyRange::prefix("k"), ..Default::default() }).unwrap();
     for round in 0..5 {
         for at in 0..3 {
             put(cluster.member(at), &format!("k{at}"), &round.to_string()).await;
@@ -55,17 +50,9 @@ async fn leases_can_be_granted_and_renewed_through_any_member() {
         let lease = cluster.member(at).lease_grant(request).await.unwrap();
         let kept = cluster.member(at).lease_keep_alive(lease.id).await.unwrap();
         assert_eq!(kept.ttl, 60);
-        let request = PutRequest {
-            key: Bytes::from_static(b"leased"),
-            lease: lease.id,
-            ..Default::default()
-        };
+        let request = PutRequest { key: Bytes::from_static(b"leased"), lease: lease.id, ..Default::default() };
         cluster.member(leader).put(request).await.unwrap();
-        let left = cluster
-            .member(at)
-            .lease_time_to_live(lease.id, true)
-            .await
-            .unwrap();
+        let left = cluster.member(at).lease_time_to_live(lease.id, true).await.unwrap();
         assert_eq!((left.granted_ttl, left.keys.len()), (60, 1));
         let gone = cluster.member(at).lease_keep_alive(lease.id + 1).await;
         assert_eq!(gone.unwrap().ttl, 0);
@@ -144,16 +131,12 @@ async fn leader_that_loses_its_quorum_reports_that_there_is_no_leader() {
     let url = cluster.url(leader);
     cluster.switch.cut(&url);
     let mut leadership = cluster.member(leader).leadership();
-    within(leadership.wait_for(|now| now.leader.is_none()))
-        .await
-        .unwrap();
+    within(leadership.wait_for(|now| now.leader.is_none())).await.unwrap();
     assert_eq!(cluster.member(leader).status().leader, None);
     let next = cluster.leader(Some(leader)).await;
     let id = cluster.member(next).status().member_id;
     cluster.switch.heal(&url);
-    within(leadership.wait_for(|now| now.leader == Some(id)))
-        .await
-        .unwrap();
+    within(leadership.wait_for(|now| now.leader == Some(id))).await.unwrap();
     put(cluster.member(leader), "k", "v").await;
     cluster.close().await;
 }
@@ -230,10 +213,7 @@ async fn leadership_is_transferred_on_request_and_when_the_leader_shuts_down() {
         cluster.shutdown(at).await;
         put(cluster.member(other), "rolling", &at.to_string()).await;
         cluster.start(at).await;
-        assert_eq!(
-            get(cluster.member(at), "rolling").await.unwrap().0,
-            at.to_string()
-        );
+        assert_eq!(get(cluster.member(at), "rolling").await.unwrap().0, at.to_string());
     }
     cluster.check_equal().await;
     cluster.close().await;
@@ -245,11 +225,7 @@ async fn members_can_be_added_and_removed() {
     put(cluster.member(0), "old", "x").await;
     for name in ["m1", "m2"] {
         let url = free_url();
-        let (added, _) = cluster
-            .member(0)
-            .member_add(vec![url.clone()], false)
-            .await
-            .unwrap();
+        let (added, _) = cluster.member(0).member_add(vec![url.clone()], false).await.unwrap();
         assert_eq!((added.name.as_str(), added.is_learner), ("", false));
         let members = vec![("m0".to_owned(), cluster.url(0))];
         let at = cluster.add_config(name, &url, Bootstrap::Existing { members });
@@ -261,23 +237,15 @@ async fn members_can_be_added_and_removed() {
         assert!(get(cluster.member(at), "old").await.is_some());
         await_voter(&cluster, at).await;
     }
-    let again = cluster
-        .member(1)
-        .member_add(vec![cluster.url(2)], true)
-        .await;
+    let again = cluster.member(1).member_add(vec![cluster.url(2)], true).await;
     assert_eq!(again.unwrap_err(), Error::PeerUrlExists);
     // A member that is removed, here the leader itself, is let in no more.
     let gone = cluster.leader(None).await;
     let id = cluster.member(gone).status().member_id;
-    let left = within(cluster.member(gone).member_remove(id))
-        .await
-        .unwrap();
+    let left = within(cluster.member(gone).member_remove(id)).await.unwrap();
     assert_eq!(left.len(), 2);
     let why = within(cluster.member(gone).ended()).await;
-    assert_eq!(
-        why,
-        "the member has been permanently removed from the cluster"
-    );
+    assert_eq!(why, "the member has been permanently removed from the cluster");
     let other = (gone + 1) % 3;
     put(cluster.member(other), "two", "x").await;
     let unknown = cluster.member(other).member_remove(id).await;
@@ -310,17 +278,11 @@ async fn member_with_wiped_data_cannot_rejoin_under_its_old_id() {
     let Bootstrap::Static { members, .. } = config.bootstrap else {
         unreachable!("it was founded so");
     };
-    config.bootstrap = Bootstrap::Static {
-        members,
-        token: "other".to_owned(),
-    };
+    config.bootstrap = Bootstrap::Static { members, token: "other".to_owned() };
     let stranger = open(&config).await;
     put(cluster.member(1), "k", "y").await;
     assert_eq!(stranger.status().leader, None);
-    assert_ne!(
-        stranger.status().cluster_id,
-        cluster.member(0).status().cluster_id
-    );
+    assert_ne!(stranger.status().cluster_id, cluster.member(0).status().cluster_id);
     within(stranger.shutdown()).await;
     cluster.close().await;
 }
@@ -342,9 +304,7 @@ async fn member_that_was_offline_for_long_receives_a_snapshot() {
     let revision = cluster.member(0).revision();
     cluster.start(2).await;
     let mut applied = cluster.member(2).applied();
-    within(applied.wait_for(|applied| *applied >= revision))
-        .await
-        .unwrap();
+    within(applied.wait_for(|applied| *applied >= revision)).await.unwrap();
     let found = get(cluster.member(2), "k9").await.unwrap();
     assert_eq!((found.0.len(), found.1), (value.len(), 6));
     cluster.check_equal().await;
@@ -387,10 +347,7 @@ async fn members_authenticate_each_other_by_their_certificates() {
         config.peer_urls = vec![url.clone()];
         config.listen_peer_urls = vec![url.clone()];
         config.peer_tls = tls.clone();
-        config.bootstrap = Bootstrap::Static {
-            members: members.clone(),
-            token: "tls".to_owned(),
-        };
+        config.bootstrap = Bootstrap::Static { members: members.clone(), token: "tls".to_owned() };
         stores.push(open(&config).await);
     }
     for store in &stores {
@@ -398,21 +355,13 @@ async fn members_authenticate_each_other_by_their_certificates() {
         put(store, "k", "x").await;
     }
     // Who shows no certificate is not even told who the members are.
-    let outsider = Tcp::new(PeerTls {
-        trusted_ca_file: tls.trusted_ca_file.clone(),
-        ..Default::default()
-    });
+    let outsider = Tcp::new(PeerTls { trusted_ca_file: tls.trusted_ca_file.clone(), ..Default::default() });
     let mut config = Config::new(dir.path().join("outsider"));
     config.peer_urls = vec![free_url()];
     config.peer_network = Some(std::sync::Arc::new(outsider));
-    config.bootstrap = Bootstrap::Existing {
-        members: members.clone(),
-    };
+    config.bootstrap = Bootstrap::Existing { members: members.clone() };
     let refused = within(Store::open(config)).await.unwrap_err().to_string();
-    assert!(
-        refused.starts_with("none of the cluster's members responded"),
-        "{refused}"
-    );
+    assert!(refused.starts_with("none of the cluster's members responded"), "{refused}");
     for store in stores {
         within(store.shutdown()).await;
     }

@@ -58,18 +58,10 @@ async fn member_with_diverged_data_is_named_in_a_corruption_alarm_and_requests_a
     let id = member.status().member_id;
     assert_eq!(found, Ok(Some(id)));
     let alarms = store.known_alarms();
-    assert!(
-        alarms
-            .iter()
-            .any(|alarm| (alarm.member_id, alarm.kind) == (id, AlarmKind::Corrupt)),
-        "{alarms:?}"
-    );
+    assert!(alarms.iter().any(|alarm| (alarm.member_id, alarm.kind) == (id, AlarmKind::Corrupt)), "{alarms:?}");
     let refused = within(try_put(store, "a", "more")).await;
     assert_eq!(refused, Err(Error::Corrupt));
-    let request = raft_store::RangeRequest {
-        range: raft_store::KeyRange::all(),
-        ..Default::default()
-    };
+    let request = raft_store::RangeRequest { range: raft_store::KeyRange::all(), ..Default::default() };
     assert_eq!(within(store.range(request)).await, Err(Error::Corrupt));
     cluster.close().await;
 }

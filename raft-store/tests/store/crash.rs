@@ -20,19 +20,12 @@ async fn open(dir: &Path) -> Store {
 }
 
 async fn put(store: &Store, key: &str, value: Vec<u8>) -> i64 {
-    let request = PutRequest {
-        key: Bytes::copy_from_slice(key.as_bytes()),
-        value: value.into(),
-        ..Default::default()
-    };
+    let request = PutRequest { key: Bytes::copy_from_slice(key.as_bytes()), value: value.into(), ..Default::default() };
     store.put(request).await.expect("the put succeeds").revision
 }
 
 async fn all(store: &Store) -> Result<RangeResponse, Error> {
-    let request = RangeRequest {
-        range: KeyRange::all(),
-        ..Default::default()
-    };
+    let request = RangeRequest { range: KeyRange::all(), ..Default::default() };
     store.range(request).await
 }
 
@@ -45,10 +38,7 @@ async fn check(dir: &Path, acknowledged: &Acknowledged, what: &str) {
     for (key, revision) in acknowledged {
         let kv = response.kvs.iter().find(|kv| kv.key == key.as_bytes());
         let found = kv.map_or(0, |kv| kv.mod_revision);
-        assert!(
-            found >= *revision,
-            "{what}: {key} was acknowledged at {revision}, found {found}"
-        );
+        assert!(found >= *revision, "{what}: {key} was acknowledged at {revision}, found {found}");
     }
     store.hash_kv(0).await.expect("the history is whole");
     let next = put(&store, "after", b"x".to_vec()).await;
@@ -110,11 +100,7 @@ async fn record(dir: &Path) -> Recorded {
     }
     let log = fs::read(live.join(SEGMENT)).expect("the log is there");
     store.shutdown().await;
-    Recorded {
-        base,
-        log,
-        acknowledged,
-    }
+    Recorded { base, log, acknowledged }
 }
 
 impl Recorded {
@@ -179,10 +165,7 @@ async fn store_with_a_damaged_raft_log_reports_the_damage_and_does_not_open() {
             // Padding between records is not summed: then nothing is missing.
             Ok(store) => {
                 let (_, known) = recorded.acknowledged.last().unwrap();
-                assert!(
-                    store.revision() >= *known.values().max().unwrap(),
-                    "byte {at}"
-                );
+                assert!(store.revision() >= *known.values().max().unwrap(), "byte {at}");
                 store.shutdown().await;
             }
         }
@@ -254,11 +237,7 @@ async fn child(spec: &str) {
     for n in 0..100_000 {
         let key = format!("k{}", n % 50);
         let value = (0..20_000).map(|_| rand::random()).collect();
-        let request = PutRequest {
-            key: key.clone().into(),
-            value,
-            ..Default::default()
-        };
+        let request = PutRequest { key: key.clone().into(), value, ..Default::default() };
         let Ok(response) = store.put(request).await else {
             // The process is about to end.
             std::future::pending::<()>().await;
@@ -290,10 +269,7 @@ fn run_child(test: &str, spec: &str) -> (Acknowledged, String) {
     let program = std::env::current_exe().expect("this test is a program");
     let mut command = Command::new(program);
     command.args(["--exact", "--nocapture", &format!("crash::{test}")]);
-    command
-        .env(CHILD, spec)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
+    command.env(CHILD, spec).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut process: Child = command.spawn().expect("the child starts");
     let mut errors = process.stderr.take().expect("it is piped");
     let said = std::thread::spawn(move || {
@@ -341,10 +317,7 @@ fn a_failed_cleanup_after_a_compaction_ends_the_process() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
     let spec = format!("clean:{}", path.display());
-    let (acknowledged, said) = run_child(
-        "a_failed_cleanup_after_a_compaction_ends_the_process",
-        &spec,
-    );
+    let (acknowledged, said) = run_child("a_failed_cleanup_after_a_compaction_ends_the_process", &spec);
     let expect = "cleaning up after a compaction failed: Input/output error (os error 5); ending";
     assert!(said.contains(expect), "{said}");
     assert_eq!(acknowledged.len(), 31);
@@ -363,10 +336,7 @@ fn a_member_that_dies_while_it_waits_for_space_loses_nothing() {
     let spec = format!("full:{}", path.display());
     let test = "a_member_that_dies_while_it_waits_for_space_loses_nothing";
     let (acknowledged, said) = run_child(test, &spec);
-    assert!(
-        said.contains("a write waits for space") && acknowledged.len() > 10,
-        "{said}"
-    );
+    assert!(said.contains("a write waits for space") && acknowledged.len() > 10, "{said}");
     disk.resize(300 << 20).unwrap();
     runtime.block_on(check(&path, &acknowledged, "after a full disk"));
 }

@@ -21,12 +21,7 @@ async fn save(store: &Store, file: &Path) {
 async fn three_members_restored_from_one_snapshot_form_a_cluster() {
     let mut cluster = Cluster::bootstrap(3).await;
     for n in 0..20 {
-        put(
-            cluster.member(n % 3),
-            &format!("k{}", n % 4),
-            &n.to_string(),
-        )
-        .await;
+        put(cluster.member(n % 3), &format!("k{}", n % 4), &n.to_string()).await;
     }
     let file = cluster.dir("backup");
     save(cluster.member(1), &file).await;
@@ -35,11 +30,8 @@ async fn three_members_restored_from_one_snapshot_form_a_cluster() {
     for at in 0..3 {
         cluster.abort(at).await;
     }
-    let members: BTreeMap<_, _> = cluster
-        .configs
-        .iter()
-        .map(|config| (config.name.clone(), config.peer_urls.clone()))
-        .collect();
+    let members: BTreeMap<_, _> =
+        cluster.configs.iter().map(|config| (config.name.clone(), config.peer_urls.clone())).collect();
     for at in 0..3 {
         let name = cluster.configs[at].name.clone();
         let options = RestoreOptions {
@@ -62,11 +54,7 @@ async fn three_members_restored_from_one_snapshot_form_a_cluster() {
     let new = cluster.member(0).status();
     assert_ne!(new.cluster_id, old.cluster_id);
     assert_eq!(new.members.len(), 3);
-    assert!(
-        new.members
-            .iter()
-            .all(|new| old.members.iter().all(|old| old.id != new.id))
-    );
+    assert!(new.members.iter().all(|new| old.members.iter().all(|old| old.id != new.id)));
     assert_eq!(put(cluster.member(2), "after", "x").await, revision + 1);
     assert_eq!(get(cluster.member(1), "k3").await.unwrap().0, "19");
     cluster.check_equal().await;

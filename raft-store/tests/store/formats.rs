@@ -36,11 +36,7 @@ async fn write(store: &Store, round: &str) {
 async fn history(store: &Store) -> Vec<Vec<KeyValue>> {
     let mut states = Vec::new();
     for revision in 1..=within(store.read_index()).await.unwrap() {
-        let request = RangeRequest {
-            range: KeyRange::all(),
-            revision,
-            ..Default::default()
-        };
+        let request = RangeRequest { range: KeyRange::all(), revision, ..Default::default() };
         states.push(store.range(request).await.unwrap().kvs);
     }
     states

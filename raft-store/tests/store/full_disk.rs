@@ -25,11 +25,7 @@ async fn until(mut holds: impl FnMut() -> bool) {
 async fn put_large(store: &Store, number: usize) -> Result<(), Error> {
     let mut value = vec![0; 256 << 10];
     rand::fill(&mut value[..]);
-    let request = PutRequest {
-        key: format!("large/{number}").into(),
-        value: value.into(),
-        ..Default::default()
-    };
+    let request = PutRequest { key: format!("large/{number}").into(), value: value.into(), ..Default::default() };
     store.put(request).await.map(drop)
 }
 
@@ -82,11 +78,7 @@ async fn a_member_whose_reserved_disk_space_is_used_up_waits_for_space_and_loses
     store.shutdown().await;
     drop(store);
     let store = open(&config).await;
-    let request = RangeRequest {
-        range: KeyRange::prefix("large/"),
-        count_only: true,
-        ..Default::default()
-    };
+    let request = RangeRequest { range: KeyRange::prefix("large/"), count_only: true, ..Default::default() };
     assert!(store.range(request).await.unwrap().count >= written as i64);
     store.shutdown().await;
 }

@@ -60,9 +60,7 @@ impl Switch {
     /// Waits until this simulated network switch has cut off the member with the peer URL `url` from the other members.
     pub async fn until_cut(&self, url: &str) {
         let mut wires = self.0.subscribe();
-        within(wires.wait_for(|wires| wires.cut.contains(url)))
-            .await
-            .unwrap();
+        within(wires.wait_for(|wires| wires.cut.contains(url))).await.unwrap();
     }
 
     /// Returns the number of bytes sent so far to the member at `url`.
@@ -104,11 +102,7 @@ impl PeerNetwork for Switched {
         }
         let stream = self.tcp.dial(url).await?;
         let switch = self.switch.clone();
-        Ok(Box::new(Stream {
-            stream,
-            ends,
-            switch,
-        }))
+        Ok(Box::new(Stream { stream, ends, switch }))
     }
 
     async fn listen(&self, url: &str) -> io::Result<Box<dyn PeerListener>> {
@@ -143,11 +137,7 @@ impl AsyncRead for Stream {
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.check()?;
         let written = ready!(Pin::new(&mut self.stream).poll_write(context, bytes))?;
         let [_, to] = &self.ends;
@@ -190,17 +180,9 @@ impl Cluster {
         let dir = tempfile::tempdir().unwrap();
         let named = |at: usize| (format!("m{at}"), free_url());
         let list: Vec<(String, String)> = (0..size).map(named).collect();
-        let mut cluster = Self {
-            configs: Vec::new(),
-            members: Vec::new(),
-            switch: Switch::default(),
-            _dir: dir,
-        };
+        let mut cluster = Self { configs: Vec::new(), members: Vec::new(), switch: Switch::default(), _dir: dir };
         for (name, url) in &list {
-            let bootstrap = Bootstrap::Static {
-                members: list.clone(),
-                token: "test".to_owned(),
-            };
+            let bootstrap = Bootstrap::Static { members: list.clone(), token: "test".to_owned() };
             let at = cluster.add_config(name, url, bootstrap);
             tune(&mut cluster.configs[at]);
         }
@@ -220,11 +202,8 @@ impl Cluster {
         config.listen_peer_urls = vec![url.to_owned()];
         config.client_urls = vec![format!("http://{name}:2379")];
         config.bootstrap = bootstrap;
-        config.peer_network = Some(Arc::new(Switched {
-            tcp: Tcp::default(),
-            own: url.to_owned(),
-            switch: self.switch.clone(),
-        }));
+        config.peer_network =
+            Some(Arc::new(Switched { tcp: Tcp::default(), own: url.to_owned(), switch: self.switch.clone() }));
         self.configs.push(config);
         self.members.push(None);
         self.configs.len() - 1
@@ -283,11 +262,8 @@ impl Cluster {
                 }
             })
         });
-        let candidates: Vec<_> = led
-            .zip(self.running())
-            .filter(|(_, at)| Some(*at) != not)
-            .map(|(leads, _)| leads)
-            .collect();
+        let candidates: Vec<_> =
+            led.zip(self.running()).filter(|(_, at)| Some(*at) != not).map(|(leads, _)| leads).collect();
         within(futures::future::select_all(candidates)).await.0
     }
 
@@ -299,9 +275,7 @@ impl Cluster {
         let mut hashes = BTreeSet::new();
         for at in running {
             let mut applied = self.member(at).applied();
-            within(applied.wait_for(|revision| *revision >= newest))
-                .await
-                .unwrap();
+            within(applied.wait_for(|revision| *revision >= newest)).await.unwrap();
             let hash = self.member(at).hash_kv(newest).await.unwrap();
             hashes.insert((hash.hash, hash.compact_revision));
         }
@@ -333,34 +307,22 @@ pub async fn open(config: &Config) -> Store {
 }
 
 pub async fn within<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LIMIT, work)
-        .await
-        .expect("it takes less time")
+    tokio::time::timeout(LIMIT, work).await.expect("it takes less time")
 }
 
 pub async fn try_put(store: &Store, key: &str, value: &str) -> Result<i64, Error> {
-    let request = PutRequest {
-        key: Bytes::from(key.to_owned()),
-        value: Bytes::from(value.to_owned()),
-        ..Default::default()
-    };
+    let request =
+        PutRequest { key: Bytes::from(key.to_owned()), value: Bytes::from(value.to_owned()), ..Default::default() };
     store.put(request).await.map(|response| response.revision)
 }
 
 pub async fn put(store: &Store, key: &str, value: &str) -> i64 {
-    within(try_put(store, key, value))
-        .await
-        .expect("the put succeeds")
+    within(try_put(store, key, value)).await.expect("the put succeeds")
 }
 
 pub async fn get(store: &Store, key: &str) -> Option<(String, i64)> {
-    let request = RangeRequest {
-        range: KeyRange::single(Bytes::from(key.to_owned())),
-        ..Default::default()
-    };
-    let response = within(store.range(request))
-        .await
-        .expect("the range succeeds");
+    let request = RangeRequest { range: KeyRange::single(Bytes::from(key.to_owned())), ..Default::default() };
+    let response = within(store.range(request)).await.expect("the range succeeds");
     let kv = response.kvs.into_iter().next()?;
     Some((String::from_utf8(kv.value.to_vec()).unwrap(), kv.version))
 }

@@ -19,29 +19,18 @@ fn value(number: u64) -> String {
 
 fn blob_files(dir: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(dir.join("state")).unwrap();
-    files
-        .map(|file| file.unwrap().path())
-        .filter(|path| path.extension().is_some_and(|end| end == "blob"))
-        .collect()
+    files.map(|file| file.unwrap().path()).filter(|path| path.extension().is_some_and(|end| end == "blob")).collect()
 }
 
 /// Waits until the blob files take at most `bytes`, because they are deleted in the background.
 async fn blobs_shrink_to(dir: &Path, bytes: u64) {
-    let on_disk = || -> u64 {
-        blob_files(dir)
-            .iter()
-            .flat_map(fs::metadata)
-            .map(|file| file.len())
-            .sum()
-    };
+    let on_disk = || -> u64 { blob_files(dir).iter().flat_map(fs::metadata).map(|file| file.len()).sum() };
     let shrink = async {
         while on_disk() > bytes {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(100), shrink)
-        .await
-        .expect("the space comes back");
+    tokio::time::timeout(Duration::from_secs(100), shrink).await.expect("the space comes back");
 }
 
 async fn fill(dir: &Path, count: u64) {
@@ -105,10 +94,7 @@ async fn reading_a_value_from_a_damaged_rocksdb_blob_file_fails_with_data_loss()
         fs::write(file, bytes).unwrap();
     }
     let store = open(&Config::new(dir.path())).await;
-    let request = RangeRequest {
-        range: KeyRange::single("k0"),
-        ..Default::default()
-    };
+    let request = RangeRequest { range: KeyRange::single("k0"), ..Default::default() };
     let error = store.range(request).await.map(drop).unwrap_err();
     assert_eq!(error.code(), Code::DataLoss, "{error}");
     store.shutdown().await;

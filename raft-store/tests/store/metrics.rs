@@ -6,11 +6,8 @@ use bytes::Bytes;
 use raft_store::*;
 
 async fn put(store: &Store, key: &str, bytes: usize) -> i64 {
-    let request = PutRequest {
-        key: Bytes::from(key.to_owned()),
-        value: vec![b'v'; bytes].into(),
-        ..Default::default()
-    };
+    let request =
+        PutRequest { key: Bytes::from(key.to_owned()), value: vec![b'v'; bytes].into(), ..Default::default() };
     store.put(request).await.expect("the put succeeds").revision
 }
 
@@ -36,10 +33,7 @@ async fn watcher_whose_queue_exceeds_the_byte_limit_catches_up_from_history_and_
     const VALUE_BYTES: usize = 1024 * 1024;
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();
-    let request = WatchRequest {
-        range: KeyRange::prefix("k"),
-        ..Default::default()
-    };
+    let request = WatchRequest { range: KeyRange::prefix("k"), ..Default::default() };
     let mut watcher = store.watch(request).unwrap();
     let mut applied = store.applied();
     let fit = limits::WATCH_QUEUE_BYTES / VALUE_BYTES - 1;
@@ -47,17 +41,13 @@ async fn watcher_whose_queue_exceeds_the_byte_limit_catches_up_from_history_and_
     for number in 0..fit {
         revision = put(&store, &format!("k{number}"), VALUE_BYTES).await;
     }
-    within(applied.wait_for(|now| *now >= revision))
-        .await
-        .unwrap();
+    within(applied.wait_for(|now| *now >= revision)).await.unwrap();
     assert_eq!(watching(&store), [0, fit as i64, fit as i64, 0]);
     // Far fewer revisions than a queue may hold.
     for number in 0..3 {
         revision = put(&store, &format!("kk{number}"), VALUE_BYTES).await;
     }
-    within(applied.wait_for(|now| *now >= revision))
-        .await
-        .unwrap();
+    within(applied.wait_for(|now| *now >= revision)).await.unwrap();
     let all = fit as i64 + 3;
     assert_eq!(watching(&store), [1, all, 0, 1]);
     let mut seen = Vec::new();
@@ -79,14 +69,8 @@ async fn watcher_that_starts_in_the_past_counts_as_lagging_until_it_catches_up()
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     let revision = put(&store, "k", 1).await;
     let mut applied = store.applied();
-    within(applied.wait_for(|now| *now >= revision))
-        .await
-        .unwrap();
-    let request = WatchRequest {
-        range: KeyRange::single("k"),
-        start_revision: revision,
-        ..Default::default()
-    };
+    within(applied.wait_for(|now| *now >= revision)).await.unwrap();
+    let request = WatchRequest { range: KeyRange::single("k"), start_revision: revision, ..Default::default() };
     let mut watcher = store.watch(request).unwrap();
     assert_eq!(watching(&store), [1, 1, 0, 0]);
     assert_eq!(within(watcher.next()).await.unwrap().events.len(), 1);
@@ -101,27 +85,19 @@ async fn store_metrics_count_key_value_operations_and_leases() {
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     assert_eq!(store.metrics().revision.get(), store.revision());
     put(&store, "a", 1).await;
-    let range = RangeRequest {
-        range: KeyRange::all(),
-        ..Default::default()
-    };
+    let range = RangeRequest { range: KeyRange::all(), ..Default::default() };
     store.range(range.clone()).await.unwrap();
     store.short_range(&range).await.unwrap();
     let txn = TxnRequest {
         success: vec![
             RequestOp::Range(range.clone()),
-            RequestOp::DeleteRange(DeleteRangeRequest {
-                range: KeyRange::all(),
-                prev_kv: false,
-            }),
+            RequestOp::DeleteRange(DeleteRangeRequest { range: KeyRange::all(), prev_kv: false }),
         ],
         ..Default::default()
     };
     store.txn(txn).await.unwrap();
-    let reads = TxnRequest {
-        success: vec![RequestOp::Range(range.clone()), RequestOp::Range(range)],
-        ..Default::default()
-    };
+    let reads =
+        TxnRequest { success: vec![RequestOp::Range(range.clone()), RequestOp::Range(range)], ..Default::default() };
     store.txn(reads).await.unwrap();
     for id in [7, 8] {
         let request = LeaseGrantRequest { id, ttl: 600 };
@@ -131,19 +107,9 @@ async fn store_metrics_count_key_value_operations_and_leases() {
     store.lease_keep_alive(9).await.unwrap();
     store.lease_revoke(8).await.unwrap();
     let metrics = store.metrics();
-    let operations = [
-        &metrics.puts,
-        &metrics.deletes,
-        &metrics.ranges,
-        &metrics.txns,
-    ];
+    let operations = [&metrics.puts, &metrics.deletes, &metrics.ranges, &metrics.txns];
     assert_eq!(operations.map(|counter| counter.get()), [1, 1, 5, 2]);
-    let leases = [
-        &metrics.leases_granted,
-        &metrics.leases_renewed,
-        &metrics.leases_revoked,
-        &metrics.leases_expired,
-    ];
+    let leases = [&metrics.leases_granted, &metrics.leases_renewed, &metrics.leases_revoked, &metrics.leases_expired];
     assert_eq!(leases.map(|counter| counter.get()), [2, 1, 1, 0]);
     assert_eq!(metrics.leases.get(), 1);
     assert_eq!(metrics.queued_commands.get(), 0);

@@ -9,29 +9,18 @@ async fn open(dir: &std::path::Path) -> Store {
     let filter = tracing_subscriber::EnvFilter::from_default_env();
     // Only the first test of a process sets it.
     let _ = tracing_subscriber::fmt().with_env_filter(filter).try_init();
-    Store::open(Config::new(dir))
-        .await
-        .expect("the store opens")
+    Store::open(Config::new(dir)).await.expect("the store opens")
 }
 
 async fn put(store: &Store, key: &str, value: &str) -> i64 {
-    let request = PutRequest {
-        key: Bytes::from(key.to_owned()),
-        value: Bytes::from(value.to_owned()),
-        ..Default::default()
-    };
+    let request =
+        PutRequest { key: Bytes::from(key.to_owned()), value: Bytes::from(value.to_owned()), ..Default::default() };
     store.put(request).await.expect("the put succeeds").revision
 }
 
 async fn get(store: &Store, key: &str) -> Option<KeyValue> {
     let range = KeyRange::single(Bytes::from(key.to_owned()));
-    let response = store
-        .range(RangeRequest {
-            range,
-            ..Default::default()
-        })
-        .await
-        .expect("the range succeeds");
+    let response = store.range(RangeRequest { range, ..Default::default() }).await.expect("the range succeeds");
     response.kvs.into_iter().next()
 }
 
@@ -47,16 +36,8 @@ async fn events_until(watcher: &mut Watcher, revision: i64) -> Vec<String> {
         let batch = next(watcher).await;
         for event in &batch.events {
             let kv = &event.kv;
-            let kind = if event.kind == EventKind::Put {
-                "put"
-            } else {
-                "delete"
-            };
-            seen.push(format!(
-                "{} {kind} {}",
-                kv.mod_revision,
-                String::from_utf8_lossy(&kv.key)
-            ));
+            let kind = if event.kind == EventKind::Put { "put" } else { "delete" };
+            seen.push(format!("{} {kind} {}", kv.mod_revision, String::from_utf8_lossy(&kv.key)));
         }
         if batch.revision >= revision {
             return seen;
@@ -71,62 +52,27 @@ async fn data_written_to_a_single_member_store_survives_a_restart() {
     assert_eq!(store.revision(), 1);
     assert_eq!(put(&store, "a", "1").await, 2);
     assert_eq!(put(&store, "a", "2").await, 3);
-    let granted = store
-        .lease_grant(LeaseGrantRequest { id: 5, ttl: 100 })
-        .await
-        .unwrap();
+    let granted = store.lease_grant(LeaseGrantRequest { id: 5, ttl: 100 }).await.unwrap();
     assert_eq!((granted.id, granted.ttl, granted.revision), (5, 100, 3));
-    let leased = PutRequest {
-        key: "leased".into(),
-        lease: 5,
-        ..Default::default()
-    };
+    let leased = PutRequest { key: "leased".into(), lease: 5, ..Default::default() };
     store.put(leased).await.unwrap();
     let hash = store.hash_kv(0).await.unwrap();
     let status = store.status();
-    assert_eq!(
-        (status.leader, status.revision),
-        (Some(status.member_id), 4)
-    );
+    assert_eq!((status.leader, status.revision), (Some(status.member_id), 4));
     store.shutdown().await;
-    assert_eq!(
-        store
-            .put(PutRequest {
-                key: "a".into(),
-                ..Default::default()
-            })
-            .await,
-        Err(Error::Stopped)
-    );
+    assert_eq!(store.put(PutRequest { key: "a".into(), ..Default::default() }).await, Err(Error::Stopped));
     drop(store);
 
     let store = open(dir.path()).await;
     assert_eq!(store.revision(), 4);
     let kv = get(&store, "a").await.unwrap();
-    assert_eq!(
-        (
-            kv.create_revision,
-            kv.mod_revision,
-            kv.version,
-            &kv.value[..]
-        ),
-        (2, 3, 2, &b"2"[..])
-    );
+    assert_eq!((kv.create_revision, kv.mod_revision, kv.version, &kv.value[..]), (2, 3, 2, &b"2"[..]));
     assert_eq!(store.hash_kv(0).await.unwrap(), hash);
     assert_eq!(store.status().cluster_id, status.cluster_id);
     let lease = store.lease_time_to_live(5, true).await.unwrap();
-    assert_eq!(
-        (lease.granted_ttl, lease.keys),
-        (100, vec![Bytes::from("leased")])
-    );
-    assert!(
-        lease.ttl >= 98,
-        "a new leader gives every lease its full time"
-    );
-    assert!(matches!(
-        Store::open(Config::new(dir.path())).await,
-        Err(OpenError::Locked { .. })
-    ));
+    assert_eq!((lease.granted_ttl, lease.keys), (100, vec![Bytes::from("leased")]));
+    assert!(lease.ttl >= 98, "a new leader gives every lease its full time");
+    assert!(matches!(Store::open(Config::new(dir.path())).await, Err(OpenError::Locked { .. })));
     store.shutdown().await;
 }
 
@@ -144,10 +90,7 @@ async fn concurrent_writers_share_log_entries_and_each_gets_its_own_response() {
                     assert!(revision > last);
                     last = revision;
                     let kv = get(&store, &format!("k{client}")).await.unwrap();
-                    assert_eq!(
-                        (kv.mod_revision, &kv.value[..]),
-                        (revision, n.to_string().as_bytes())
-                    );
+                    assert_eq!((kv.mod_revision, &kv.value[..]), (revision, n.to_string().as_bytes()));
                 }
             })
         })
@@ -164,12 +107,8 @@ async fn watch_that_asks_for_progress_gets_an_empty_batch_if_no_past_event_match
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Config::new(dir.path())).await.unwrap();
     let revision = put(&store, "other", "x").await;
-    let request = WatchRequest {
-        range: KeyRange::prefix("w/"),
-        start_revision: 1,
-        progress: true,
-        ..Default::default()
-    };
+    let request =
+        WatchRequest { range: KeyRange::prefix("w/"), start_revision: 1, progress: true, ..Default::default() };
     let mut watch = store.watch(request).unwrap();
     let batch = watch.next().await.unwrap();
     assert!(batch.events.is_empty());
@@ -209,13 +148,7 @@ async fn watchers_get_every_event_exactly_once_and_in_order() {
         }
     }
     let range = KeyRange::prefix("w/");
-    let deleted = store
-        .delete_range(DeleteRangeRequest {
-            range,
-            prev_kv: false,
-        })
-        .await
-        .unwrap();
+    let deleted = store.delete_range(DeleteRangeRequest { range, prev_kv: false }).await.unwrap();
     assert_eq!(deleted.deleted, 7);
     let end = deleted.revision;
     expected.extend((0..7).map(|n| format!("{end} delete w/{n}")));
@@ -228,19 +161,12 @@ async fn watchers_get_every_event_exactly_once_and_in_order() {
         .collect();
     assert_eq!(events_until(&mut future, end).await, from_600);
     assert_eq!(events_until(&mut deletes, end).await, expected[2_500..]);
-    assert_eq!(
-        events_until(&mut watch(1, false), end).await,
-        expected,
-        "all of it from history"
-    );
+    assert_eq!(events_until(&mut watch(1, false), end).await, expected, "all of it from history");
 
     // A change that does not concern a watcher still tells it of the revision.
     let other = put(&store, "other", "y").await;
     let batch = next(&mut live).await;
-    assert_eq!(
-        (batch.revision, batch.events.len(), live.progress()),
-        (other, 0, Some(other))
-    );
+    assert_eq!((batch.revision, batch.events.len(), live.progress()), (other, 0, Some(other)));
 
     store.shutdown().await;
     assert_eq!(live.next().await.unwrap_err(), WatchError::Closed);
@@ -257,42 +183,17 @@ async fn watch_can_start_at_the_compaction_revision() {
         put(&store, &format!("w/{n}"), "x").await;
     }
     let range = KeyRange::prefix("w/");
-    let deleted = store
-        .delete_range(DeleteRangeRequest {
-            range: range.clone(),
-            prev_kv: true,
-        })
-        .await
-        .unwrap();
+    let deleted = store.delete_range(DeleteRangeRequest { range: range.clone(), prev_kv: true }).await.unwrap();
     assert_eq!((deleted.deleted, deleted.prev_kvs.len()), (7, 7));
     let end = deleted.revision;
     put(&store, "other", "x").await;
     store.compact(end, true).await.unwrap();
-    let too_old = WatchRequest {
-        range: KeyRange::all(),
-        start_revision: 5,
-        ..Default::default()
-    };
-    assert_eq!(
-        store.watch(too_old).unwrap_err(),
-        Error::Compacted {
-            compact_revision: end
-        }
-    );
-    let request = WatchRequest {
-        range,
-        start_revision: end,
-        ..Default::default()
-    };
+    let too_old = WatchRequest { range: KeyRange::all(), start_revision: 5, ..Default::default() };
+    assert_eq!(store.watch(too_old).unwrap_err(), Error::Compacted { compact_revision: end });
+    let request = WatchRequest { range, start_revision: end, ..Default::default() };
     let expected: Vec<_> = (0..7).map(|n| format!("{end} delete w/{n}")).collect();
-    assert_eq!(
-        events_until(&mut store.watch(request).unwrap(), end).await,
-        expected
-    );
-    let empty = store.watch(WatchRequest {
-        range: KeyRange::span("b", "a"),
-        ..Default::default()
-    });
+    assert_eq!(events_until(&mut store.watch(request).unwrap(), end).await, expected);
+    let empty = store.watch(WatchRequest { range: KeyRange::span("b", "a"), ..Default::default() });
     assert_eq!(empty.unwrap_err(), Error::EmptyWatchRange);
     store.shutdown().await;
 }
@@ -304,58 +205,24 @@ async fn expired_lease_is_revoked_and_its_keys_are_deleted() {
     config.election_timeout = Duration::from_millis(300);
     config.heartbeat = Duration::from_millis(50);
     let store = Store::open(config).await.unwrap();
-    let lease = store
-        .lease_grant(LeaseGrantRequest { id: 0, ttl: 0 })
-        .await
-        .unwrap();
+    let lease = store.lease_grant(LeaseGrantRequest { id: 0, ttl: 0 }).await.unwrap();
     assert!((lease.ttl, lease.id > 0) == (1, true), "{lease:?}");
-    let twice = store
-        .lease_grant(LeaseGrantRequest {
-            id: lease.id,
-            ttl: 5,
-        })
-        .await;
+    let twice = store.lease_grant(LeaseGrantRequest { id: lease.id, ttl: 5 }).await;
     assert_eq!(twice.unwrap_err(), Error::LeaseExists);
     for key in ["b", "a"] {
-        store
-            .put(PutRequest {
-                key: key.into(),
-                lease: lease.id,
-                ..Default::default()
-            })
-            .await
-            .unwrap();
+        store.put(PutRequest { key: key.into(), lease: lease.id, ..Default::default() }).await.unwrap();
     }
-    let request = WatchRequest {
-        range: KeyRange::all(),
-        ..Default::default()
-    };
+    let request = WatchRequest { range: KeyRange::all(), ..Default::default() };
     let mut watcher = store.watch(request).unwrap();
     assert_eq!(store.lease_keep_alive(lease.id).await.unwrap().ttl, 1);
     let batch = next(&mut watcher).await;
-    let keys: Vec<_> = batch
-        .events
-        .iter()
-        .map(|event| (&event.kv.key[..], event.kv.mod_revision))
-        .collect();
+    let keys: Vec<_> = batch.events.iter().map(|event| (&event.kv.key[..], event.kv.mod_revision)).collect();
     assert_eq!(keys, [(&b"a"[..], 4), (&b"b"[..], 4)]);
     assert_eq!(store.lease_keep_alive(lease.id).await.unwrap().ttl, 0);
-    assert_eq!(
-        store.lease_time_to_live(lease.id, false).await.unwrap().ttl,
-        -1
-    );
-    assert_eq!(
-        store.lease_revoke(lease.id).await.unwrap_err(),
-        Error::LeaseNotFound
-    );
-    let too_long = LeaseGrantRequest {
-        id: 0,
-        ttl: 9_000_000_001,
-    };
-    assert_eq!(
-        store.lease_grant(too_long).await.unwrap_err(),
-        Error::LeaseTtlTooLarge
-    );
+    assert_eq!(store.lease_time_to_live(lease.id, false).await.unwrap().ttl, -1);
+    assert_eq!(store.lease_revoke(lease.id).await.unwrap_err(), Error::LeaseNotFound);
+    let too_long = LeaseGrantRequest { id: 0, ttl: 9_000_000_001 };
+    assert_eq!(store.lease_grant(too_long).await.unwrap_err(), Error::LeaseTtlTooLarge);
     store.shutdown().await;
 }
 
@@ -368,11 +235,7 @@ async fn the_state_is_unchanged_after_the_log_is_purged_and_the_store_is_reopene
     // Few at a time: a request's timeout includes its wait behind the others.
     for n in 0..10 {
         let store = store.clone();
-        let request = PutRequest {
-            key: format!("big{n}").into(),
-            value: value.clone(),
-            ..Default::default()
-        };
+        let request = PutRequest { key: format!("big{n}").into(), value: value.clone(), ..Default::default() };
         tasks.push(tokio::spawn(async move {
             for _ in 0..20 {
                 store.put(request.clone()).await.unwrap();
@@ -382,11 +245,7 @@ async fn the_state_is_unchanged_after_the_log_is_purged_and_the_store_is_reopene
     for task in tasks {
         task.await.unwrap();
     }
-    let too_large = PutRequest {
-        key: "x".into(),
-        value: vec![0; 1_600_000].into(),
-        ..Default::default()
-    };
+    let too_large = PutRequest { key: "x".into(), value: vec![0; 1_600_000].into(), ..Default::default() };
     assert_eq!(store.put(too_large).await, Err(Error::RequestTooLarge));
     let segments = || std::fs::read_dir(dir.path().join("log")).unwrap().count();
     // 200 MB went through the log in 8 MB segments. One entry is the reserve of inodes, and one names the newest segment.

@@ -16,19 +16,12 @@ async fn put(store: &Store, key: &str, bytes: usize) -> Result<i64, Error> {
 }
 
 async fn count(store: &Store) -> i64 {
-    let request = RangeRequest {
-        range: KeyRange::all(),
-        count_only: true,
-        ..Default::default()
-    };
+    let request = RangeRequest { range: KeyRange::all(), count_only: true, ..Default::default() };
     store.range(request).await.expect("reads go on").count
 }
 
 async fn delete_all(store: &Store) -> i64 {
-    let request = DeleteRangeRequest {
-        range: KeyRange::all(),
-        prev_kv: false,
-    };
+    let request = DeleteRangeRequest { range: KeyRange::all(), prev_kv: false };
     let deleted = store.delete_range(request).await;
     deleted.expect("deleting needs no space").revision
 }
@@ -50,43 +43,23 @@ async fn writes_over_the_quota_are_rejected_until_the_alarm_is_disarmed() {
         }
         assert!(written < 200, "the quota is not kept");
     };
-    assert_eq!(
-        refused.to_string(),
-        "etcdserver: mvcc: database space exceeded"
-    );
+    assert_eq!(refused.to_string(), "etcdserver: mvcc: database space exceeded");
     // Each value counts once, as in etcd.
     assert!((60..90).contains(&written), "{written}");
-    let alarm = Alarm {
-        member_id: member,
-        kind: AlarmKind::NoSpace,
-    };
+    let alarm = Alarm { member_id: member, kind: AlarmKind::NoSpace };
     assert_eq!(store.alarms().await.unwrap().alarms, [alarm]);
     assert_eq!(count(&store).await, written);
-    let granted = store
-        .lease_grant(LeaseGrantRequest { id: 4, ttl: 1000 })
-        .await;
+    let granted = store.lease_grant(LeaseGrantRequest { id: 4, ttl: 1000 }).await;
     assert_eq!(granted, Err(Error::NoSpace));
     store.lease_revoke(3).await.unwrap();
     let revision = delete_all(&store).await;
     store.compact(revision, true).await.unwrap();
-    assert_eq!(
-        put(&store, "k", 1).await,
-        Err(Error::NoSpace),
-        "the alarm is on"
-    );
-    let off = store
-        .alarm_deactivate(member, AlarmKind::NoSpace)
-        .await
-        .unwrap();
+    assert_eq!(put(&store, "k", 1).await, Err(Error::NoSpace), "the alarm is on");
+    let off = store.alarm_deactivate(member, AlarmKind::NoSpace).await.unwrap();
     assert_eq!(off.alarms, [alarm]);
-    let none = store
-        .alarm_deactivate(member, AlarmKind::NoSpace)
-        .await
-        .unwrap();
+    let none = store.alarm_deactivate(member, AlarmKind::NoSpace).await.unwrap();
     assert_eq!(none.alarms, []);
-    put(&store, "k", 100_000)
-        .await
-        .expect("there is room again");
+    put(&store, "k", 100_000).await.expect("there is room again");
     store.shutdown().await;
 }
 
@@ -123,17 +96,11 @@ async fn cluster_with_the_corrupt_alarm_rejects_reads_and_writes() {
     store.shutdown().await;
     drop(store);
     let store = Store::open(Config::new(dir.path())).await.unwrap();
-    let request = RangeRequest {
-        range: KeyRange::all(),
-        ..Default::default()
-    };
+    let request = RangeRequest { range: KeyRange::all(), ..Default::default() };
     assert_eq!(store.range(request).await, Err(Error::Corrupt));
     assert_eq!(put(&store, "k", 1).await, Err(Error::Corrupt));
     assert_eq!(Error::Corrupt.to_string(), "etcdserver: corrupt cluster");
-    store
-        .alarm_deactivate(77, AlarmKind::Corrupt)
-        .await
-        .unwrap();
+    store.alarm_deactivate(77, AlarmKind::Corrupt).await.unwrap();
     assert_eq!(count(&store).await, 1);
     store.shutdown().await;
 }

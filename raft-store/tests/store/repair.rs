@@ -6,35 +6,24 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_store::{
-    Bootstrap, Config, OpenError, StoppedMember, Store, force_new_cluster,
-    force_new_cluster_accepting_loss,
+    Bootstrap, Config, OpenError, StoppedMember, Store, force_new_cluster, force_new_cluster_accepting_loss,
 };
 
 use crate::harness::*;
 
 fn segments(data_dir: &Path) -> Vec<PathBuf> {
-    let files = fs::read_dir(data_dir.join("log"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
-    files
-        .filter(|file| file.extension().is_some_and(|extension| extension == "log"))
-        .collect()
+    let files = fs::read_dir(data_dir.join("log")).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|file| file.extension().is_some_and(|extension| extension == "log")).collect()
 }
 
 fn delete_segments(data_dir: &Path) {
-    segments(data_dir)
-        .iter()
-        .try_for_each(fs::remove_file)
-        .unwrap();
+    segments(data_dir).iter().try_for_each(fs::remove_file).unwrap();
 }
 
 /// Every file below a directory, with a checksum.
 fn files(directory: &Path) -> BTreeMap<PathBuf, u32> {
     let mut found = BTreeMap::new();
-    for path in fs::read_dir(directory)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-    {
+    for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {
             found.extend(files(&path));
         } else {
@@ -64,33 +53,19 @@ async fn stopped_member(data_dir: &Path) -> Config {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn store_with_missing_files_fails_to_open_changes_nothing_and_opens_once_they_are_back() {
-    for moved in [
-        &["state/CURRENT"][..],
-        &["log"],
-        &["log", "state"],
-        &["store.json"],
-    ] {
+    for moved in [&["state/CURRENT"][..], &["log"], &["log", "state"], &["store.json"]] {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         let config = stopped_member(&data).await;
-        let places = moved
-            .iter()
-            .enumerate()
-            .map(|(at, name)| (data.join(name), dir.path().join(at.to_string())));
-        places
-            .clone()
-            .try_for_each(|(own, away)| fs::rename(own, away))
-            .unwrap();
+        let places = moved.iter().enumerate().map(|(at, name)| (data.join(name), dir.path().join(at.to_string())));
+        places.clone().try_for_each(|(own, away)| fs::rename(own, away)).unwrap();
         let before = files(&data);
         for _ in 0..2 {
             Store::open(config.clone()).await.unwrap_err();
             force_new_cluster(&data).unwrap_err();
         }
         assert_eq!(files(&data), before, "without {moved:?}");
-        places
-            .clone()
-            .try_for_each(|(own, away)| fs::rename(away, own))
-            .unwrap();
+        places.clone().try_for_each(|(own, away)| fs::rename(away, own)).unwrap();
         let store = open(&config).await;
         assert_eq!(get(&store, "a").await.unwrap().0, "flushed");
         store.shutdown().await;
@@ -106,14 +81,9 @@ async fn forcing_a_new_cluster_rejects_data_that_the_leader_found_wrong_unless_l
     let member = StoppedMember::open(dir.path()).unwrap().own().id;
     for (defect, is_accepted) in [("Unreadable", true), ("Wrong", false)] {
         let repair = r#"{"cause":"why","started_unix_seconds":1,"finished_unix_seconds":null,"old_data":null}"#;
-        let marker =
-            format!(r#"{{"member":{member},"number":1,"defect":"{defect}","repair":{repair}}}"#);
+        let marker = format!(r#"{{"member":{member},"number":1,"defect":"{defect}","repair":{repair}}}"#);
         fs::write(dir.path().join("repair.json"), marker).unwrap();
-        assert_eq!(
-            force_new_cluster(dir.path()).is_ok(),
-            is_accepted,
-            "{defect}"
-        );
+        assert_eq!(force_new_cluster(dir.path()).is_ok(), is_accepted, "{defect}");
     }
     assert!(force_new_cluster_accepting_loss(dir.path()).unwrap());
     StoppedMember::verify(dir.path()).unwrap();
@@ -145,8 +115,7 @@ async fn sole_member_without_its_log_refuses_to_start_and_explains_how_to_recove
         for _ in 0..2 {
             let error = Store::open(config.clone()).await.unwrap_err();
             assert!(
-                matches!(error, OpenError::LogCorrupt { .. })
-                    && error.to_string().contains("--force-new-cluster"),
+                matches!(error, OpenError::LogCorrupt { .. }) && error.to_string().contains("--force-new-cluster"),
                 "{error}"
             );
         }
@@ -198,12 +167,7 @@ async fn repaired_member_votes_again_and_its_data_from_before_the_repair_is_kept
     delete_segments(&cluster.configs[0].data_dir);
     cluster.start(0).await;
     let health = cluster.member(0).health();
-    let repair = health
-        .members
-        .iter()
-        .flat_map(|member| &member.repairs)
-        .next()
-        .unwrap();
+    let repair = health.members.iter().flat_map(|member| &member.repairs).next().unwrap();
     assert!(repair.finished_unix_seconds.is_some());
     let old = StoppedMember::open_accepting_loss(repair.old_data.as_ref().unwrap()).unwrap();
     assert_eq!(old.get(b"a").unwrap().unwrap(), "kept");
@@ -238,10 +202,7 @@ async fn a_read_that_finds_a_damaged_block_leads_to_a_repair() {
     for entry in fs::read_dir(cluster.configs[0].data_dir.join("state")).unwrap() {
         let path = entry.unwrap().path();
         let mut bytes = fs::read(&path).unwrap();
-        if let Some(at) = bytes
-            .windows(value.len())
-            .position(|part| part == value.as_bytes())
-        {
+        if let Some(at) = bytes.windows(value.len()).position(|part| part == value.as_bytes()) {
             bytes[at] ^= 1;
             fs::write(path, bytes).unwrap();
         }
@@ -287,15 +248,8 @@ async fn leftover_state_directory_that_store_json_does_not_name_is_moved_to_lost
 async fn a_member_that_has_just_joined_is_reported_as_responding() {
     let mut cluster = Cluster::bootstrap(1).await;
     let url = free_url();
-    let (added, _) = cluster
-        .member(0)
-        .member_add(vec![url.clone()], false)
-        .await
-        .unwrap();
-    let members = vec![
-        ("m0".to_owned(), cluster.url(0)),
-        ("m1".to_owned(), url.clone()),
-    ];
+    let (added, _) = cluster.member(0).member_add(vec![url.clone()], false).await.unwrap();
+    let members = vec![("m0".to_owned(), cluster.url(0)), ("m1".to_owned(), url.clone())];
     let at = cluster.add_config("m1", &url, Bootstrap::Existing { members });
     cluster.start(at).await;
     within(cluster.member(at).ready()).await.unwrap();
@@ -306,9 +260,6 @@ async fn a_member_that_has_just_joined_is_reported_as_responding() {
     })
     .await;
     let health = cluster.member(0).health();
-    assert!(
-        health.members.iter().all(|member| member.responds),
-        "{health:?}"
-    );
+    assert!(health.members.iter().all(|member| member.responds), "{health:?}");
     cluster.close().await;
 }

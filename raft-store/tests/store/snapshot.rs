@@ -26,11 +26,7 @@ async fn put(store: &Store, key: &str, value: &str, lease: i64) -> i64 {
 }
 
 fn at(revision: i64) -> RangeRequest {
-    RangeRequest {
-        range: KeyRange::all(),
-        revision,
-        ..Default::default()
-    }
+    RangeRequest { range: KeyRange::all(), revision, ..Default::default() }
 }
 
 /// Creates a store with 40 revisions on 5 keys, one of them with a lease, compacted at revision 10.
@@ -39,13 +35,7 @@ async fn sample(dir: &Path) -> Store {
     let lease = LeaseGrantRequest { id: 7, ttl: 5000 };
     store.lease_grant(lease).await.expect("it succeeds");
     for n in 2..=40 {
-        put(
-            &store,
-            &format!("k{}", n % 5),
-            &n.to_string(),
-            if n == 40 { 7 } else { 0 },
-        )
-        .await;
+        put(&store, &format!("k{}", n % 5), &n.to_string(), if n == 40 { 7 } else { 0 }).await;
     }
     store.compact(10, true).await.expect("it succeeds");
     store
@@ -88,10 +78,7 @@ async fn restoring_a_saved_snapshot_creates_a_new_cluster_with_the_same_data() {
     let bytes = save(&store, &file).await;
     let status = snapshot_status(&file).unwrap();
     let old = store.status();
-    assert_eq!(
-        (status.revision, status.total_size),
-        (40, bytes.len() as u64)
-    );
+    assert_eq!((status.revision, status.total_size), (40, bytes.len() as u64));
     assert_eq!(status.cluster_id, old.cluster_id);
     let kvs = store.range(at(40)).await.unwrap().kvs;
 
@@ -103,10 +90,7 @@ async fn restoring_a_saved_snapshot_creates_a_new_cluster_with_the_same_data() {
     assert_eq!((found.revision, found.members.len()), (40, 1));
     assert_eq!(found.members[0].id, found.member_id);
     assert_eq!(new.range(at(0)).await.unwrap().kvs, kvs);
-    assert_eq!(
-        new.hash_kv(40).await.unwrap().hash,
-        store.hash_kv(40).await.unwrap().hash
-    );
+    assert_eq!(new.hash_kv(40).await.unwrap().hash, store.hash_kv(40).await.unwrap().hash);
     assert_eq!(new.lease_time_to_live(7, true).await.unwrap().keys, ["k0"]);
     let history = new.range(at(20)).await.unwrap().kvs;
     assert_eq!(history, store.range(at(20)).await.unwrap().kvs);
@@ -130,23 +114,10 @@ async fn restore_with_a_revision_bump_and_mark_compacted_makes_all_earlier_revis
     bumped.mark_compacted = true;
     restore(&file, &bumped).unwrap();
     let new = open(&bumped.data_dir).await;
-    assert_eq!(
-        (new.revision(), new.compacted_revision()),
-        (1_000_040, 1_000_040)
-    );
-    assert_eq!(
-        new.range(at(0)).await.unwrap().kvs,
-        store.range(at(40)).await.unwrap().kvs
-    );
-    assert!(matches!(
-        new.range(at(40)).await,
-        Err(Error::Compacted { .. })
-    ));
-    let old_watch = WatchRequest {
-        range: KeyRange::all(),
-        start_revision: 41,
-        ..Default::default()
-    };
+    assert_eq!((new.revision(), new.compacted_revision()), (1_000_040, 1_000_040));
+    assert_eq!(new.range(at(0)).await.unwrap().kvs, store.range(at(40)).await.unwrap().kvs);
+    assert!(matches!(new.range(at(40)).await, Err(Error::Compacted { .. })));
+    let old_watch = WatchRequest { range: KeyRange::all(), start_revision: 41, ..Default::default() };
     assert!(matches!(new.watch(old_watch), Err(Error::Compacted { .. })));
     assert_eq!(put(&new, "k1", "new", 0).await, 1_000_041);
     new.shutdown().await;
@@ -193,10 +164,7 @@ async fn store_counts_as_freshly_restored_only_until_it_is_started_or_made_a_new
     drop(member);
     let store = open(&new).await;
     let first = (1 << 51) + 1;
-    assert_eq!(
-        (store.status().cluster_id, store.compacted_revision()),
-        (7, first)
-    );
+    assert_eq!((store.status().cluster_id, store.compacted_revision()), (7, first));
     assert_eq!(put(&store, "k1", "new", 0).await, first + 1);
     store.shutdown().await;
 }
@@ -209,10 +177,7 @@ fn snapshot_from_etcd_is_rejected_as_an_etcd_snapshot_and_not_as_a_damaged_file(
     page[16..20].copy_from_slice(&[0xED, 0xDA, 0x0C, 0xED]);
     fs::write(&file, page).unwrap();
     let error = snapshot_status(&file).unwrap_err().to_string();
-    assert!(
-        error.contains("snapshot of etcd") && !error.contains("damaged"),
-        "{error}"
-    );
+    assert!(error.contains("snapshot of etcd") && !error.contains("damaged"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -230,14 +195,8 @@ async fn failed_restore_gives_a_reason_and_leaves_no_files() {
         assert!(error.contains(expect), "{error}");
         assert!(!to.exists() && !dir.path().join("new.restoring").exists());
     };
-    check(
-        &|o| o.name = "m2".to_owned(),
-        "couldn't find local name \"m2\" in the initial cluster",
-    );
-    check(
-        &|o| o.initial_advertise_peer_urls[0].push('1'),
-        "has m1=http://127.0.0.1:2380 but missing",
-    );
+    check(&|o| o.name = "m2".to_owned(), "couldn't find local name \"m2\" in the initial cluster");
+    check(&|o| o.initial_advertise_peer_urls[0].push('1'), "has m1=http://127.0.0.1:2380 but missing");
     check(&|o| o.data_dir = dir.path().join("old"), "not empty");
     let flip = |offset: usize| {
         let mut damaged = bytes.clone();
@@ -245,13 +204,7 @@ async fn failed_restore_gives_a_reason_and_leaves_no_files() {
         fs::write(&file, damaged).unwrap();
     };
     flip(bytes.len() - 1);
-    check(
-        &|_| {},
-        &format!(
-            "backup is damaged: offset {}: the file's SHA-256",
-            bytes.len() - 32
-        ),
-    );
+    check(&|_| {}, &format!("backup is damaged: offset {}: the file's SHA-256", bytes.len() - 32));
     let mut skipping = options(dir.path().join("skipped"));
     skipping.skip_hash_check = true;
     restore(&file, &skipping).unwrap();
@@ -278,11 +231,7 @@ async fn members_restored_from_one_snapshot_get_the_same_cluster_id_and_distinct
         restore(&file, &options).unwrap();
         serde_json::from_slice(&fs::read(options.data_dir.join("store.json")).unwrap()).unwrap()
     };
-    let (a, b, c) = (
-        identity("a", 1, "x"),
-        identity("b", 2, "x"),
-        identity("b", 2, "y"),
-    );
+    let (a, b, c) = (identity("a", 1, "x"), identity("b", 2, "x"), identity("b", 2, "y"));
     assert_eq!(a["cluster_id"], b["cluster_id"]);
     assert_ne!(a["member_id"], b["member_id"]);
     assert_ne!(b["cluster_id"], c["cluster_id"]);
@@ -308,10 +257,7 @@ async fn surviving_member_can_be_turned_into_a_single_member_cluster() {
     let new = store.status();
     assert_eq!(new.members.len(), 1);
     assert_eq!(new.members[0].id, new.member_id);
-    assert_ne!(
-        (new.cluster_id, new.member_id),
-        (old.cluster_id, old.member_id)
-    );
+    assert_ne!((new.cluster_id, new.member_id), (old.cluster_id, old.member_id));
     assert_eq!(store.hash_kv(0).await.unwrap(), hash);
     assert_eq!(put(&store, "last", "again", 0).await, 42);
     store.shutdown().await;

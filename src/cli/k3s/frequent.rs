@@ -107,9 +107,7 @@ fn outcome(text: &str) -> anyhow::Result<Outcome> {
     let mut translation = Translation::new(&role, &Environment::new());
     translation.add_configuration(Configuration::Alone(file.path()))?;
     let line = translation.finish()?;
-    let matches = subcommand("server")
-        .no_binary_name(true)
-        .try_get_matches_from(line.arguments)?;
+    let matches = subcommand("server").no_binary_name(true).try_get_matches_from(line.arguments)?;
     let kubelet = KubeletFlags::from_arg_matches(&matches)?.resolve()?;
     let is_ignored = !line.notices.is_empty() || kubelet.warnings().next().is_some();
     Ok(if is_ignored { Warns } else { Works })
@@ -121,26 +119,15 @@ fn frequently_used_k3s_settings_are_accepted_unless_ignoring_them_is_unsafe() {
     let frequent = SETTINGS.iter().map(|(_, text, expected)| (text, expected));
     for (text, expected) in frequent.chain(BORDER.iter().map(|(text, expected)| (text, expected))) {
         let found = outcome(text);
-        assert_eq!(
-            found.as_ref().unwrap_or(&Refused),
-            expected,
-            "{text}: {found:?}"
-        );
+        assert_eq!(found.as_ref().unwrap_or(&Refused), expected, "{text}: {found:?}");
     }
 }
 
 #[test]
 fn malformed_config_values_are_reported_together_with_the_other_errors() {
-    let text =
-        "node-name: [a, b]\ntls-san: {a: b}\nrootless: true\ncluster-cidr: x\ncluster-dns: y";
+    let text = "node-name: [a, b]\ntls-san: {a: b}\nrootless: true\ncluster-cidr: x\ncluster-dns: y";
     let error = outcome(text).unwrap_err().to_string();
-    for key in [
-        "node-name",
-        "tls-san",
-        "rootless",
-        "cluster-cidr",
-        "cluster-dns",
-    ] {
+    for key in ["node-name", "tls-san", "rootless", "cluster-cidr", "cluster-dns"] {
         assert!(error.contains(key), "{error}");
     }
 }

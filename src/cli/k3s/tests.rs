@@ -12,11 +12,8 @@ use super::*;
 /// Translates a line of the form `VARIABLE=VALUE… ROLE ARGUMENT…`, split as a shell would split it.
 fn translate(line: &str) -> Result<Line> {
     let mut words = line.split(' ').peekable();
-    let variables =
-        std::iter::from_fn(|| words.next_if(|word| word.contains('='))?.split_once('='));
-    let environment = variables
-        .map(|(name, value)| (name.into(), value.into()))
-        .collect();
+    let variables = std::iter::from_fn(|| words.next_if(|word| word.contains('='))?.split_once('='));
+    let environment = variables.map(|(name, value)| (name.into(), value.into())).collect();
     let command = role(words.next().unwrap());
     let mut translation = Translation::new(&command, &environment);
     translation.add(&words.map(OsString::from).collect::<Vec<_>>(), None);
@@ -51,11 +48,7 @@ fn k3s_command_lines_are_translated_to_xebec_flags() {
     ];
     for (given, expect, notices) in cases {
         let line = translate(given).unwrap();
-        assert_eq!(
-            (line.arguments.join(OsStr::new(" ")), line.notices.len()),
-            (expect.into(), notices),
-            "{given}"
-        );
+        assert_eq!((line.arguments.join(OsStr::new(" ")), line.notices.len()), (expect.into(), notices), "{given}");
     }
 }
 
@@ -63,13 +56,7 @@ fn k3s_command_lines_are_translated_to_xebec_flags() {
 fn unknown_keys_in_a_k3s_config_file_are_skipped_with_one_notice_each() {
     let command = role("agent");
     let mut translation = Translation::new(&command, &Environment::new());
-    let keys = [
-        "--no-such-key=a",
-        "--no-such-key=b",
-        "--node-nmae=s3cret",
-        "--https-port=1",
-        "--self-fence",
-    ];
+    let keys = ["--no-such-key=a", "--no-such-key=b", "--node-nmae=s3cret", "--https-port=1", "--self-fence"];
     translation.add(&keys.map(OsString::from), Some("f"));
     let line = translation.finish().unwrap();
     assert_eq!(line.arguments, ["--self-fence"]);
@@ -84,29 +71,14 @@ fn unknown_keys_in_a_k3s_config_file_are_skipped_with_one_notice_each() {
 #[test]
 fn error_for_an_unsupported_k3s_setting_does_not_reveal_its_value() {
     for (given, expect) in [
-        (
-            "K3S_DATASTORE_ENDPOINT=mysql://s3cret server",
-            "K3S_DATASTORE_ENDPOINT: the datastore is embedded",
-        ),
-        (
-            "server --kube-apiserver-arg data-dir=s3cret",
-            "--kube-apiserver-arg data-dir: Xebec has no such",
-        ),
-        (
-            "server --kube-apiserver-arg oidc-secret=s3cret",
-            "--kube-apiserver-arg oidc-secret: Xebec has no such",
-        ),
+        ("K3S_DATASTORE_ENDPOINT=mysql://s3cret server", "K3S_DATASTORE_ENDPOINT: the datastore is embedded"),
+        ("server --kube-apiserver-arg data-dir=s3cret", "--kube-apiserver-arg data-dir: Xebec has no such"),
+        ("server --kube-apiserver-arg oidc-secret=s3cret", "--kube-apiserver-arg oidc-secret: Xebec has no such"),
         ("server --etcd-arg", "--etcd-arg: expected NAME=VALUE"),
-        (
-            "agent --cluster-cidr s3cret",
-            "--cluster-cidr: this is a setting of masters",
-        ),
+        ("agent --cluster-cidr s3cret", "--cluster-cidr: this is a setting of masters"),
     ] {
         let error = translate(given).err().unwrap().to_string();
-        assert!(
-            error.starts_with(expect) && !error.contains("s3cret"),
-            "{error}"
-        );
+        assert!(error.starts_with(expect) && !error.contains("s3cret"), "{error}");
     }
 }
 
@@ -143,10 +115,7 @@ fn k3s_flag_table_agrees_with_the_flags_that_xebec_server_has() {
     let mut rows: Vec<_> = FLAGS.iter().chain(ANY_COMPONENT).collect();
     while let Some((words, effect)) = rows.pop() {
         let named: Vec<&str> = match effect {
-            Effect::Same => words
-                .split(' ')
-                .filter(|word| !word.starts_with(['-', 'K']))
-                .collect(),
+            Effect::Same => words.split(' ').filter(|word| !word.starts_with(['-', 'K'])).collect(),
             Effect::Renamed(flag) | Effect::Address(flag, _) | Effect::Sets(flag) => vec![flag],
             Effect::Needless(text) | Effect::Refused(text) => text
                 .split([' ', ','])
@@ -159,14 +128,9 @@ fn k3s_flag_table_agrees_with_the_flags_that_xebec_server_has() {
             }
             Effect::TokenFile | Effect::FeatureGates | Effect::RuntimeConfig => continue,
         };
-        named
-            .into_iter()
-            .for_each(|flag| assert!(exists(split(flag).0), "{words}: there is no --{flag}"));
+        named.into_iter().for_each(|flag| assert!(exists(split(flag).0), "{words}: there is no --{flag}"));
     }
-    for (words, _) in FLAGS
-        .iter()
-        .filter(|(words, effect)| *words != "disable" && !matches!(effect, Effect::Same))
-    {
+    for (words, _) in FLAGS.iter().filter(|(words, effect)| *words != "disable" && !matches!(effect, Effect::Same)) {
         assert!(!exists(words), "{words} is a flag of Xebec");
     }
 }

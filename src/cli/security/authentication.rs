@@ -5,10 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use auth::{
-    AuthenticationConfiguration, AuthenticationFlags, AuthenticationOptions, TokenFile,
-    TokenWebhook,
-};
+use auth::{AuthenticationConfiguration, AuthenticationFlags, AuthenticationOptions, TokenFile, TokenWebhook};
 use clap::Args;
 use config_files::Reloadable;
 
@@ -48,38 +45,25 @@ impl AuthenticationArgs {
         own_issuers: &[String],
         fingerprints: &mut Fingerprints,
     ) -> Result<AuthenticationOptions> {
-        let flags = AuthenticationFlags {
-            anonymous_auth: self.anonymous_auth,
-            service_account_issuers: own_issuers.to_vec(),
-        };
+        let flags =
+            AuthenticationFlags { anonymous_auth: self.anonymous_auth, service_account_issuers: own_issuers.to_vec() };
         let configuration = match &self.authentication_config {
-            Some(file) => Reloadable::open(file, move |text, previous| {
-                AuthenticationConfiguration::parse(text, &flags, previous)
-            })
-            .context("--authentication-config")?,
+            Some(file) => {
+                Reloadable::open(file, move |text, previous| AuthenticationConfiguration::parse(text, &flags, previous))
+                    .context("--authentication-config")?
+            }
             None => Reloadable::fixed(self.oidc.load(&flags, fingerprints)?),
         };
         let token_file = match &self.token_auth_file {
-            Some(file) => Reloadable::open(file, |text, _| TokenFile::parse(text))
-                .context("--token-auth-file")?,
+            Some(file) => Reloadable::open(file, |text, _| TokenFile::parse(text)).context("--token-auth-file")?,
             None => Reloadable::default(),
         };
         let file = self.authentication_token_webhook_config_file.as_deref();
-        let (version, ttl) = (
-            &self.authentication_token_webhook_version,
-            self.authentication_token_webhook_cache_ttl,
-        );
+        let (version, ttl) = (&self.authentication_token_webhook_version, self.authentication_token_webhook_cache_ttl);
         let webhook = webhook("--authentication-token-webhook-config-file", file)?;
         let webhook = webhook.map(|webhook| Arc::new(TokenWebhook::new(webhook, version, ttl)));
-        fingerprints.add(
-            "--anonymous-auth",
-            self.anonymous_auth.filter(|is_on| !is_on),
-        );
+        fingerprints.add("--anonymous-auth", self.anonymous_auth.filter(|is_on| !is_on));
         fingerprints.add("--authentication-token-webhook-*", webhook.as_ref());
-        Ok(AuthenticationOptions {
-            configuration,
-            token_file,
-            webhook,
-        })
+        Ok(AuthenticationOptions { configuration, token_file, webhook })
     }
 }

@@ -12,8 +12,7 @@ use super::{Fingerprints, webhook};
 use crate::cli::node_loss::time;
 
 /// Makes the authorizers that `--authorization-mode` names.
-pub(super) type OfModes =
-    fn(&[String], Option<WebhookAuthorizer>) -> Result<AuthorizationConfiguration, ConfigError>;
+pub(super) type OfModes = fn(&[String], Option<WebhookAuthorizer>) -> Result<AuthorizationConfiguration, ConfigError>;
 
 #[derive(Args, Debug, Clone)]
 pub struct AuthorizationArgs {
@@ -47,26 +46,15 @@ impl AuthorizationArgs {
             return Reloadable::open(file, |text, _| AuthorizationConfiguration::parse(text))
                 .context("--authorization-config");
         }
-        let modes: Vec<String> = self
-            .authorization_mode
-            .split(',')
-            .map(|mode| mode.trim().to_owned())
-            .collect();
-        let webhook = webhook(
-            "--authorization-webhook-config-file",
-            self.authorization_webhook_config_file.as_deref(),
-        )?;
+        let modes: Vec<String> = self.authorization_mode.split(',').map(|mode| mode.trim().to_owned()).collect();
+        let webhook =
+            webhook("--authorization-webhook-config-file", self.authorization_webhook_config_file.as_deref())?;
         let version = &self.authorization_webhook_version;
-        let (authorized, unauthorized) = (
-            self.authorization_webhook_cache_authorized_ttl,
-            self.authorization_webhook_cache_unauthorized_ttl,
-        );
-        let setting = webhook
-            .as_ref()
-            .map(|webhook| (&modes, webhook, version, authorized, unauthorized));
+        let (authorized, unauthorized) =
+            (self.authorization_webhook_cache_authorized_ttl, self.authorization_webhook_cache_unauthorized_ttl);
+        let setting = webhook.as_ref().map(|webhook| (&modes, webhook, version, authorized, unauthorized));
         fingerprints.add("--authorization-mode or --authorization-webhook-*", setting);
-        let webhook = webhook
-            .map(|webhook| WebhookAuthorizer::new(webhook, version, authorized, unauthorized));
+        let webhook = webhook.map(|webhook| WebhookAuthorizer::new(webhook, version, authorized, unauthorized));
         Ok(Reloadable::fixed(of_modes(&modes, webhook)?))
     }
 }

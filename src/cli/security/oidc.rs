@@ -51,10 +51,7 @@ pub struct OidcArgs {
 }
 
 fn required_claim(text: &str) -> Result<Value> {
-    let (claim, value) = text
-        .split_once('=')
-        .filter(|(claim, _)| !claim.is_empty())
-        .context("expected CLAIM=VALUE")?;
+    let (claim, value) = text.split_once('=').filter(|(claim, _)| !claim.is_empty()).context("expected CLAIM=VALUE")?;
     Ok(json!({"claim": claim.trim(), "requiredValue": value.trim()}))
 }
 
@@ -70,40 +67,22 @@ impl OidcArgs {
         flags: &AuthenticationFlags,
         fingerprints: &mut Fingerprints,
     ) -> Result<AuthenticationConfiguration> {
-        let jwt = self
-            .oidc_issuer_url
-            .as_deref()
-            .map(|url| self.jwt(url))
-            .transpose()?;
-        fingerprints.add(
-            "--oidc-*",
-            jwt.as_ref()
-                .map(|jwt| (jwt.to_string(), &self.oidc_signing_algs)),
-        );
-        AuthenticationConfiguration::of_flags(flags, jwt, &self.oidc_signing_algs).map_err(
-            |mut error| {
-                if let ConfigError::Field { field, .. } = &mut error
-                    && let Some((_, flag)) = FIELDS.iter().find(|(known, _)| known == field)
-                {
-                    *field = flag.to_string();
-                }
-                error.into()
-            },
-        )
+        let jwt = self.oidc_issuer_url.as_deref().map(|url| self.jwt(url)).transpose()?;
+        fingerprints.add("--oidc-*", jwt.as_ref().map(|jwt| (jwt.to_string(), &self.oidc_signing_algs)));
+        AuthenticationConfiguration::of_flags(flags, jwt, &self.oidc_signing_algs).map_err(|mut error| {
+            if let ConfigError::Field { field, .. } = &mut error
+                && let Some((_, flag)) = FIELDS.iter().find(|(known, _)| known == field)
+            {
+                *field = flag.to_string();
+            }
+            error.into()
+        })
     }
 
     fn jwt(&self, url: &str) -> Result<Value> {
         let text = |flag: &Option<String>| flag.clone().unwrap_or_default();
-        let ca = self
-            .oidc_ca_file
-            .as_deref()
-            .map(config_files::read)
-            .transpose()
-            .context("--oidc-ca-file")?;
-        ensure!(
-            ca.as_deref() != Some(""),
-            "--oidc-ca-file: the file is empty"
-        );
+        let ca = self.oidc_ca_file.as_deref().map(config_files::read).transpose().context("--oidc-ca-file")?;
+        ensure!(ca.as_deref() != Some(""), "--oidc-ca-file: the file is empty");
         let prefix = match text(&self.oidc_username_prefix).as_str() {
             "" if self.oidc_username_claim != "email" => format!("{url}#"),
             "-" => String::new(),

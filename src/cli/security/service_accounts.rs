@@ -40,25 +40,19 @@ pub struct ServiceAccountArgs {
 }
 
 fn https_url(text: &str) -> Result<String> {
-    ensure!(
-        Url::parse(text).is_ok_and(|url| url.scheme() == "https"),
-        "expected https://HOST/PATH"
-    );
+    ensure!(Url::parse(text).is_ok_and(|url| url.scheme() == "https"), "expected https://HOST/PATH");
     Ok(text.to_owned())
 }
 
 impl ServiceAccountArgs {
     pub(super) fn load(&self) -> Result<ServiceAccountOptions> {
-        let max_expiration = self
-            .service_account_max_token_expiration
-            .filter(|max| !max.is_zero());
+        let max_expiration = self.service_account_max_token_expiration.filter(|max| !max.is_zero());
         ensure!(
             max_expiration.is_none_or(|max| max.as_secs() >= 3600),
             "--service-account-max-token-expiration must be at least 1h"
         );
         let flag = "--service-account-signing-key-file";
-        let signing_key =
-            keys(self.service_account_signing_key_file.as_slice(), 1).context(flag)?;
+        let signing_key = keys(self.service_account_signing_key_file.as_slice(), 1).context(flag)?;
         if let Some(key) = &signing_key {
             key.sign(&()).context(flag)?;
         }
@@ -67,8 +61,7 @@ impl ServiceAccountArgs {
             audiences: self.api_audiences.clone(),
             jwks_uri: self.service_account_jwks_uri.clone(),
             signing_key,
-            verifying_keys: keys(&self.service_account_key_file, usize::MAX)
-                .context("--service-account-key-file")?,
+            verifying_keys: keys(&self.service_account_key_file, usize::MAX).context("--service-account-key-file")?,
             max_expiration,
             strict_expiration: self.service_account_extend_token_expiration == Some(false),
         })
@@ -81,14 +74,8 @@ fn keys(files: &[PathBuf], most: usize) -> Result<Option<TokenKeys>> {
     for file in files {
         let (text, before) = (config_files::read(file)?, pems.len());
         pems.extend(pki::keys_in_pem(&text).into_iter().take(most));
-        ensure!(
-            pems.len() > before,
-            "{} has no key in PEM of the types RSA or P-256",
-            file.display()
-        );
+        ensure!(pems.len() > before, "{} has no key in PEM of the types RSA or P-256", file.display());
     }
-    let keys = (!pems.is_empty())
-        .then(|| TokenKeys::from_pems(&pems))
-        .transpose();
+    let keys = (!pems.is_empty()).then(|| TokenKeys::from_pems(&pems)).transpose();
     keys.context("expected RSA or P-256 keys, or certificates of such keys")
 }

@@ -58,12 +58,7 @@ impl Question {
             (_, ["history" | "undo"]) => object(&positional, begun),
             _ => return None,
         };
-        let value = |name: &str| {
-            given
-                .iter()
-                .rfind(|(flag, _)| *flag == name)
-                .map(|(_, value)| *value)
-        };
+        let value = |name: &str| given.iter().rfind(|(flag, _)| *flag == name).map(|(_, value)| *value);
         let variable = std::env::var_os("KUBECONFIG").map(Into::into);
         Some(Self {
             wanted,
@@ -107,10 +102,7 @@ fn object(before: &[&str], begun: &str) -> Wanted {
         (None, Some(of)) if !of.contains('/') => (*of, String::new()),
         (None, _) => return Wanted::Type,
     };
-    Wanted::Object {
-        of: of.to_owned(),
-        prefix,
-    }
+    Wanted::Object { of: of.to_owned(), prefix }
 }
 
 #[cfg(test)]
@@ -119,12 +111,7 @@ mod tests {
 
     #[test]
     fn shell_completion_chooses_the_kind_of_candidates_from_the_words_before_the_cursor() {
-        let object = |of: &str, prefix: &str| {
-            Some(Wanted::Object {
-                of: of.into(),
-                prefix: prefix.into(),
-            })
-        };
+        let object = |of: &str, prefix: &str| Some(Wanted::Object { of: of.into(), prefix: prefix.into() });
         for (line, expected) in [
             ("history -n ", Some(Wanted::Namespace)),
             ("ui --namespace=k", Some(Wanted::Namespace)),
@@ -140,11 +127,7 @@ mod tests {
             ("hist", None),
         ] {
             let words = Vec::from_iter(line.split(' ').map(String::from));
-            assert_eq!(
-                Question::of(&words).map(|question| question.wanted),
-                expected,
-                "{line}"
-            );
+            assert_eq!(Question::of(&words).map(|question| question.wanted), expected, "{line}");
         }
     }
 }

@@ -10,25 +10,13 @@ pub struct Progress {
 
 impl Progress {
     pub fn new(total: usize) -> Self {
-        Self {
-            done: 0,
-            total,
-            is_terminal: stderr().is_terminal(),
-        }
+        Self { done: 0, total, is_terminal: stderr().is_terminal() }
     }
 
     pub fn step(&mut self) {
         self.done += 1;
-        let (steps, end) = if self.is_terminal {
-            (100, '\r')
-        } else {
-            (5, '\n')
-        };
-        if self.done == self.total
-            || self
-                .done
-                .is_multiple_of(self.total.div_ceil(steps).max(1000))
-        {
+        let (steps, end) = if self.is_terminal { (100, '\r') } else { (5, '\n') };
+        if self.done == self.total || self.done.is_multiple_of(self.total.div_ceil(steps).max(1000)) {
             let _ = write!(stderr(), "Read {} of {} keys{end}", self.done, self.total);
         }
     }

@@ -56,18 +56,10 @@ impl Source {
                 let channel = runtime.block_on(etcd_client::connect(url, &args.tls))?;
                 let first = runtime.block_on(page(&channel, ZERO, 0))?;
                 let revision = first.header.unwrap_or_default().revision;
-                (
-                    revision,
-                    first.count as usize,
-                    Reader::Etcd(channel, runtime),
-                )
+                (revision, first.count as usize, Reader::Etcd(channel, runtime))
             }
         };
-        Ok(Self {
-            revision,
-            keys,
-            reader,
-        })
+        Ok(Self { revision, keys, reader })
     }
 
     pub fn read(&self, visit: &mut Visit<'_>) -> Result<()> {
@@ -78,9 +70,7 @@ impl Source {
                 let mut next = Some(ZERO);
                 while let Some(from) = next {
                     let page = runtime.block_on(page(channel, from, self.revision))?;
-                    page.kvs
-                        .iter()
-                        .try_for_each(|kv| visit(&kv.key, &kv.value))?;
+                    page.kvs.iter().try_for_each(|kv| visit(&kv.key, &kv.value))?;
                     let last = page.kvs.last().filter(|_| page.more);
                     next = last.map(|last| [&last.key[..], &[0]].concat().into());
                 }
@@ -92,13 +82,7 @@ impl Source {
 
 async fn page(channel: &Channel, key: Bytes, revision: i64) -> Result<RangeResponse> {
     let mut client = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
-    let request = RangeRequest {
-        key,
-        range_end: ZERO,
-        limit: PAGE_KEYS,
-        revision,
-        ..RangeRequest::default()
-    };
+    let request = RangeRequest { key, range_end: ZERO, limit: PAGE_KEYS, revision, ..RangeRequest::default() };
     let response = tokio::time::timeout(TIMEOUT, client.range(request)).await;
     let advice = "etcd did not return its keys; check the URL's scheme, --cert and --key, or import a snapshot";
     Ok(response.context(advice)?.context(advice)?.into_inner())
@@ -106,7 +90,8 @@ async fn page(channel: &Channel, key: Bytes, revision: i64) -> Result<RangeRespo
 
 /// Checks that `file` is a SQLite database. If it is not, the error says what kind of file it is instead.
 fn require_sqlite(file: &Path) -> Result<()> {
-    const EXPECTED: &str = "give a file from `etcdctl snapshot save` or `k3s etcd-snapshot save`, or k3s' server/db/state.db";
+    const EXPECTED: &str =
+        "give a file from `etcdctl snapshot save` or `k3s etcd-snapshot save`, or k3s' server/db/state.db";
     ensure!(!file.is_dir(), "it is a directory: {EXPECTED}");
     let mut start = Vec::new();
     File::open(file)?.take(7).read_to_end(&mut start)?;

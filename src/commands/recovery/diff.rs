@@ -16,8 +16,7 @@ pub async fn run(master: &LocalMaster, old_data: PathBuf, export: Option<PathBuf
     let scratch = super::existing(master)?.join(format!("diff-{}", std::process::id()));
     atomic_file::private_folder(&scratch)?;
     let diff = compare(master, old_data, scratch.clone()).await;
-    std::fs::remove_dir_all(&scratch)
-        .with_context(|| format!("cannot remove {}", scratch.display()))?;
+    std::fs::remove_dir_all(&scratch).with_context(|| format!("cannot remove {}", scratch.display()))?;
     let diff = diff?;
     if let Some(damage) = &diff.damage {
         eprintln!("warning: the old data may be incomplete: {damage}");
@@ -33,9 +32,7 @@ pub async fn run(master: &LocalMaster, old_data: PathBuf, export: Option<PathBuf
 
 async fn compare(master: &LocalMaster, old_data: PathBuf, scratch: PathBuf) -> Result<Diff> {
     let (server, snapshot) = (master.server(), scratch.join("cluster.snapshot"));
-    save_local(&master.data_dir, &snapshot)
-        .await
-        .context("cannot read the cluster's data from this master")?;
+    save_local(&master.data_dir, &snapshot).await.context("cannot read the cluster's data from this master")?;
     tokio::task::spawn_blocking(move || Diff::of(&server, &old_data, &snapshot, &scratch)).await?
 }
 
@@ -47,27 +44,17 @@ fn table(differences: &[Difference]) -> String {
             Kind::Changed => "changed",
             Kind::OnlyInCluster => "only in cluster",
         };
-        text += &format!(
-            "{state:18}{:<9} {}\n",
-            entry.mod_revision,
-            entry.key.escape_ascii()
-        );
+        text += &format!("{state:18}{:<9} {}\n", entry.mod_revision, entry.key.escape_ascii());
     }
     text
 }
 
 fn write_list(differences: &[Difference], file: &Path) -> Result<()> {
     let mut items = Vec::new();
-    for Difference { entry, .. } in differences
-        .iter()
-        .filter(|found| found.kind != Kind::OnlyInCluster)
-    {
+    for Difference { entry, .. } in differences.iter().filter(|found| found.kind != Kind::OnlyInCluster) {
         match serde_json::from_slice::<Value>(&entry.value) {
             Ok(object) if object["metadata"].is_object() => items.push(object),
-            _ => eprintln!(
-                "warning: {} is no API object, and is not exported",
-                entry.key.escape_ascii()
-            ),
+            _ => eprintln!("warning: {} is no API object, and is not exported", entry.key.escape_ascii()),
         }
     }
     prepare_export(&mut items);

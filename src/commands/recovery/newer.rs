@@ -63,13 +63,8 @@ mod tests {
     #[test]
     fn restore_warns_only_if_the_continuous_backup_is_newer_than_the_snapshot() {
         let time = "2027-01-31T09:30:00Z".parse().unwrap();
-        let windows = [50, 100].map(|revision| Window {
-            timeline: 1,
-            from: time,
-            to: time,
-            revision,
-            ends_at_gap: false,
-        });
+        let windows =
+            [50, 100].map(|revision| Window { timeline: 1, from: time, to: time, revision, ends_at_gap: false });
         let text = warning(&windows, 99).unwrap();
         assert!(text.contains("until 2027-01-31T09:30:00Z"), "{text}");
         assert_eq!(warning(&windows, 100), None);

@@ -11,10 +11,7 @@ use crate::cli::Output;
 use crate::cli::recovery::SettingsArgs;
 
 pub async fn run(args: SettingsArgs) -> Result<()> {
-    let change = Change {
-        set: args.set.into_iter().collect(),
-        unset: args.unset.into_iter().collect(),
-    };
+    let change = Change { set: args.set.into_iter().collect(), unset: args.unset.into_iter().collect() };
     let request = if change.set.is_empty() && change.unset.is_empty() {
         Request::get(PATH).body(Vec::new())?
     } else {
@@ -29,11 +26,7 @@ pub async fn run(args: SettingsArgs) -> Result<()> {
 }
 
 pub async fn promote(cluster: &ClusterAccess) -> Result<()> {
-    ask(
-        cluster,
-        Request::post(format!("{PATH}/promote")).body(Vec::new())?,
-    )
-    .await?;
+    ask(cluster, Request::post(format!("{PATH}/promote")).body(Vec::new())?).await?;
     println!("This cluster is not a copy any more. Keep the masters of the original switched off.");
     Ok(())
 }
@@ -51,9 +44,7 @@ async fn ask(cluster: &ClusterAccess, request: Request<Vec<u8>>) -> Result<Listi
 
 fn print(listing: &Listing) {
     let mut table = Table::new();
-    table
-        .load_preset(NOTHING)
-        .set_header(["SETTING", "VALUE", "ORIGIN"]);
+    table.load_preset(NOTHING).set_header(["SETTING", "VALUE", "ORIGIN"]);
     for setting in &listing.settings {
         let value = Some(setting.value.as_str()).filter(|value| !value.is_empty());
         table.add_row([&setting.name, value.unwrap_or("<none>"), &setting.origin]);
@@ -61,10 +52,7 @@ fn print(listing: &Listing) {
     println!("{}", table.trim_fmt());
     for setting in &listing.settings {
         for (master, value) in &setting.ignored_flags {
-            println!(
-                "The flag --{}={value} of {master} has no effect.",
-                setting.name
-            );
+            println!("The flag --{}={value} of {master} has no effect.", setting.name);
         }
     }
     if listing.copy {

@@ -35,9 +35,7 @@ pub(super) fn start(
         backend: control_plane.backend(),
         health: resolved.health.clone(),
     };
-    lifetime
-        .tasks
-        .spawn(addons::run(config, lifetime.shutdown.clone()));
+    lifetime.tasks.spawn(addons::run(config, lifetime.shutdown.clone()));
 }
 
 async fn names(store: Store) -> Option<addons::Masters> {

@@ -15,11 +15,7 @@ use crate::cli::{Component, ServerArgs};
 /// Sets this process's Kubernetes version and feature gates to the cluster's `features`, and returns the API server's security settings.
 /// Those were loaded before the store was read, with the features that this machine last knew, so they are reloaded if the cluster's
 /// features differ.
-pub(super) fn adopt_features(
-    args: &ServerArgs,
-    resolved: &ResolvedConfig,
-    features: Features,
-) -> Result<Security> {
+pub(super) fn adopt_features(args: &ServerArgs, resolved: &ResolvedConfig, features: Features) -> Result<Security> {
     tracing::info!("the cluster has Kubernetes {features}");
     args.kubernetes.warn_about_gates(features.version());
     if features == features::current() {

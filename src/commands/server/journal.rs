@@ -21,26 +21,13 @@ pub(super) fn prepare(
     extensions: &mut Vec<Arc<dyn Extension>>,
 ) -> Arc<History> {
     let (store, versions, quota) = (store.clone(), versions.clone(), args.quota.bytes());
-    let history = History::new(
-        args.journal.limits(quota),
-        JournalHost {
-            store,
-            versions,
-            quota,
-        },
-    );
+    let history = History::new(args.journal.limits(quota), JournalHost { store, versions, quota });
     extensions.push(history.clone());
     history
 }
 
 pub(super) fn maintain(history: Arc<History>, health: &Health, lifetime: &Lifetime) {
-    let (task, space) = (
-        health.check("history-retention", TASK_FIX),
-        health.check("history", SPACE_FIX),
-    );
+    let (task, space) = (health.check("history-retention", TASK_FIX), health.check("history", SPACE_FIX));
     let stop = lifetime.shutdown.clone();
-    lifetime.tasks.spawn(async move {
-        task.keep_running(stop, || history.maintain(&space).boxed())
-            .await
-    });
+    lifetime.tasks.spawn(async move { task.keep_running(stop, || history.maintain(&space).boxed()).await });
 }

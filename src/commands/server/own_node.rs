@@ -64,9 +64,7 @@ pub(super) fn start(
     let stop = lifetime.shutdown.clone();
     if let Some(early) = &lifetime.early_agent {
         let forward = forward(settings.clone(), early.settings.clone());
-        lifetime
-            .tasks
-            .spawn(stop.run_until_cancelled_owned(forward));
+        lifetime.tasks.spawn(stop.run_until_cancelled_owned(forward));
         return Ok(None);
     }
     let server = control_plane.local_address();
@@ -100,9 +98,7 @@ fn spawn(
         let agent = node::run(config.clone(), None, stop.clone());
         async move {
             linked.map_err(|missing| anyhow!("{missing}: {}", missing.fix()))?;
-            agent
-                .await
-                .map_err(|error| anyhow!(health::describe(&error)))
+            agent.await.map_err(|error| anyhow!(health::describe(&error)))
         }
     });
     tokio::spawn(supervised)
@@ -115,11 +111,7 @@ fn config(
     server: SocketAddr,
     pki: &Pki,
 ) -> Result<AgentConfig> {
-    let addresses = [
-        vec![resolved.node_ip],
-        args.agent.further_ips(args.node_ip.as_ref()),
-    ]
-    .concat();
+    let addresses = [vec![resolved.node_ip], args.agent.further_ips(args.node_ip.as_ref())].concat();
     let node = pki.node_identity(&resolved.node_name, &addresses)?;
     // Files, so that renewed certificates are used without a restart.
     let identity = |files: &pki::KeyPairFiles| Identity {

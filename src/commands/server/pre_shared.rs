@@ -28,16 +28,8 @@ pub(super) async fn prepare(
 }
 
 /// Starts the issuer of join tokens. It is called once this master has all the files that a joining master receives.
-pub(super) fn start(
-    issuer: Issuer,
-    control_plane: &ControlPlane,
-    pki: Pki,
-    health: &Health,
-    lifetime: &Lifetime,
-) {
+pub(super) fn start(issuer: Issuer, control_plane: &ControlPlane, pki: Pki, health: &Health, lifetime: &Lifetime) {
     let (admin, stop) = (control_plane.admin(), lifetime.shutdown.clone());
     let check = health.check("token-exchange", TASK_FIX);
-    lifetime
-        .tasks
-        .spawn(async move { check.keep_running(stop, || issuer.run(&admin, &pki)).await });
+    lifetime.tasks.spawn(async move { check.keep_running(stop, || issuer.run(&admin, &pki)).await });
 }

@@ -16,17 +16,13 @@ use crate::commands::local_master::LocalMaster;
 pub async fn run(args: ListArgs) -> Result<()> {
     let master = LocalMaster::find(args.data_dir.as_deref())?;
     let mut table = Table::new();
-    table
-        .load_preset(NOTHING)
-        .set_header(["NAME", "LOCATION", "SIZE", "SAVED"]);
+    table.load_preset(NOTHING).set_header(["NAME", "LOCATION", "SIZE", "SAVED"]);
     let mut add = |location: String, all: Vec<Saved>| {
         for Saved { time, name, size } in all {
             table.add_row([name, location.clone(), human(size), format!("{time:.0}")]);
         }
     };
-    let folder = args
-        .etcd_snapshot_dir
-        .unwrap_or_else(|| master.snapshot_dir());
+    let folder = args.etcd_snapshot_dir.unwrap_or_else(|| master.snapshot_dir());
     add(folder.display().to_string(), local(&folder)?);
     // The local ones are shown also when the bucket is out of reach.
     let remote = match master.bucket(&args.s3)? {
@@ -43,15 +39,9 @@ pub async fn run(args: ListArgs) -> Result<()> {
 
 async fn show_windows(archive: &Archive) -> Result<()> {
     let mut table = Table::new();
-    table
-        .load_preset(NOTHING)
-        .set_header(["TIMELINE", "FROM", "TO", ""]);
+    table.load_preset(NOTHING).set_header(["TIMELINE", "FROM", "TO", ""]);
     for window in windows(archive).await? {
-        let note = if window.ends_at_gap {
-            "the next segment is missing"
-        } else {
-            ""
-        };
+        let note = if window.ends_at_gap { "the next segment is missing" } else { "" };
         table.add_row([
             window.timeline.to_string(),
             format!("{:.3}", window.from),
@@ -60,11 +50,7 @@ async fn show_windows(archive: &Archive) -> Result<()> {
         ]);
     }
     if !table.is_empty() {
-        let _ = writeln!(
-            std::io::stdout().lock(),
-            "\nContinuous backup in {archive}:\n{}",
-            table.trim_fmt()
-        );
+        let _ = writeln!(std::io::stdout().lock(), "\nContinuous backup in {archive}:\n{}", table.trim_fmt());
     }
     Ok(())
 }

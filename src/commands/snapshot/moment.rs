@@ -14,16 +14,12 @@ pub async fn restore_moment<T: Send + 'static>(
     download: &Path,
     restore: impl FnOnce(&Moment) -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let archive =
-        archive.context("--to-time needs --continuous-backup-dir, or the --etcd-s3 flags")?;
+    let archive = archive.context("--to-time needs --continuous-backup-dir, or the --etcd-s3 flags")?;
     atomic_file::private_folder(&std::path::absolute(download)?.with_file_name(""))?;
     let restored = async {
         let moment = Moment::fetch(&archive, target, download).await?;
         for warning in &moment.warnings {
-            eprintln!(
-                "warning: an older snapshot is used: {}",
-                health::describe(warning)
-            );
+            eprintln!("warning: an older snapshot is used: {}", health::describe(warning));
         }
         eprintln!("Restoring {moment} from {archive}.");
         tokio::task::spawn_blocking(move || restore(&moment)).await?

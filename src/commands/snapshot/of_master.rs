@@ -47,9 +47,7 @@ pub async fn fill_in(args: SaveArgs) -> Result<SaveArgs> {
 /// Saves a snapshot of the master in `data_dir`.
 pub async fn save_local(data_dir: &Path, file: &Path) -> Result<()> {
     let (master, endpoint) = find(Some(data_dir)).await?;
-    super::download(&endpoint, &tls(&master), file)
-        .await
-        .map(drop)
+    super::download(&endpoint, &tls(&master), file).await.map(drop)
 }
 
 fn tls(master: &LocalMaster) -> ClientTlsArgs {
@@ -81,8 +79,7 @@ async fn find(data_dir: Option<&Path>) -> Result<(LocalMaster, String)> {
         _ => {
             let installed = master.installed.as_ref();
             let port = installed.map_or(DEFAULT_CLIENT_PORT, |args| args.store_client_port);
-            let address =
-                address(&kubeconfig).context("the admin kubeconfig has no server address")?;
+            let address = address(&kubeconfig).context("the admin kubeconfig has no server address")?;
             (port != 0).then(|| format!("https://{}", SocketAddr::new(address, port)))
         }
     };
@@ -95,24 +92,12 @@ async fn find(data_dir: Option<&Path>) -> Result<(LocalMaster, String)> {
 
 async fn client_url(cluster: &ClusterAccess) -> Result<Option<String>> {
     let all = member::list(&cluster.client().await?).await?;
-    let own = all
-        .members
-        .into_iter()
-        .find(|member| member.id == all.own.id);
-    Ok(own
-        .context("this master is not a member of the store")?
-        .client_urls
-        .pop())
+    let own = all.members.into_iter().find(|member| member.id == all.own.id);
+    Ok(own.context("this master is not a member of the store")?.client_urls.pop())
 }
 
 fn address(kubeconfig: &Kubeconfig) -> Option<IpAddr> {
-    let url = kubeconfig
-        .clusters
-        .first()?
-        .cluster
-        .as_ref()?
-        .server
-        .as_ref()?;
+    let url = kubeconfig.clusters.first()?.cluster.as_ref()?.server.as_ref()?;
     let api: SocketAddr = url.strip_prefix("https://")?.parse().ok()?;
     Some(api.ip())
 }

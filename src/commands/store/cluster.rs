@@ -31,11 +31,7 @@ pub fn configure(args: &PeerArgs, config: &mut Config) -> Result<()> {
 fn listen_urls(args: &PeerArgs) -> Vec<String> {
     if !args.listen_peer_urls.is_empty() || !args.initial_cluster.is_empty() {
         let given = args.listen_peer_urls.clone();
-        return if given.is_empty() {
-            vec![format!("http://{DEFAULT_PEER_ADDRESS}")]
-        } else {
-            given
-        };
+        return if given.is_empty() { vec![format!("http://{DEFAULT_PEER_ADDRESS}")] } else { given };
     }
     match std::net::TcpListener::bind(DEFAULT_PEER_ADDRESS) {
         Ok(_) => vec![format!("http://{DEFAULT_PEER_ADDRESS}")],
@@ -52,11 +48,8 @@ fn listen_urls(args: &PeerArgs) -> Vec<String> {
 fn bootstrap(args: &PeerArgs, name: &str) -> Result<Bootstrap> {
     let mut members = Vec::new();
     for item in &args.initial_cluster {
-        let named = item
-            .split_once('=')
-            .filter(|(name, url)| !name.is_empty() && url.contains("://"));
-        let (name, url) =
-            named.with_context(|| format!("--initial-cluster: {item} is not NAME=URL"))?;
+        let named = item.split_once('=').filter(|(name, url)| !name.is_empty() && url.contains("://"));
+        let (name, url) = named.with_context(|| format!("--initial-cluster: {item} is not NAME=URL"))?;
         members.push((name.to_owned(), url.to_owned()));
     }
     if members.is_empty() {
@@ -64,10 +57,7 @@ fn bootstrap(args: &PeerArgs, name: &str) -> Result<Bootstrap> {
         members.extend(own.map(|url| (name.to_owned(), url.clone())));
     }
     Ok(match args.initial_cluster_state {
-        ClusterState::New => Bootstrap::Static {
-            members,
-            token: args.initial_cluster_token.clone(),
-        },
+        ClusterState::New => Bootstrap::Static { members, token: args.initial_cluster_token.clone() },
         ClusterState::Existing => Bootstrap::Existing { members },
     })
 }
@@ -94,21 +84,12 @@ mod tests {
             };
             assert!(found.contains(expect), "{flags:?}: {found}");
         };
+        check(&[], r#"Static { members: [("a", "http://localhost:2380")], token: "etcd-cluster" }"#);
         check(
-            &[],
-            r#"Static { members: [("a", "http://localhost:2380")], token: "etcd-cluster" }"#,
-        );
-        check(
-            &[
-                "--initial-cluster",
-                "a=http://1:2380,b=http://2:2380,a=http://3:2380",
-            ],
+            &["--initial-cluster", "a=http://1:2380,b=http://2:2380,a=http://3:2380"],
             r#"[("a", "http://1:2380"), ("b", "http://2:2380"), ("a", "http://3:2380")]"#,
         );
         check(&["--initial-cluster", "a"], "a is not NAME=URL");
-        check(
-            &["--initial-cluster-state", "existing"],
-            "Existing { members",
-        );
+        check(&["--initial-cluster-state", "existing"], "Existing { members");
     }
 }

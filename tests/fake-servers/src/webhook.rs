@@ -60,12 +60,7 @@ impl HookServer {
         let listener = listener.expect("a port");
         let address = listener.local_addr().expect("address");
         let recorded = Arc::new(Recorded::default());
-        let task = serve(
-            listener,
-            Arc::new(tls).into(),
-            recorded.clone(),
-            Arc::new(handler),
-        );
+        let task = serve(listener, Arc::new(tls).into(), recorded.clone(), Arc::new(handler));
         Self {
             address,
             ca_bundle: STANDARD.encode(certificate.pem()),
@@ -109,12 +104,7 @@ impl HookServer {
     }
 }
 
-async fn serve(
-    listener: TcpListener,
-    tls: TlsAcceptor,
-    recorded: Arc<Recorded>,
-    handler: Arc<Handler>,
-) {
+async fn serve(listener: TcpListener, tls: TlsAcceptor, recorded: Arc<Recorded>, handler: Arc<Handler>) {
     while let Ok((stream, _)) = listener.accept().await {
         let (tls, recorded, handler) = (tls.clone(), recorded.clone(), handler.clone());
         tokio::spawn(async move {
@@ -140,16 +130,10 @@ async fn respond(
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, hyper::Error> {
     recorded.paths.lock().push(request.uri().to_string());
-    let moved = request
-        .uri()
-        .path()
-        .strip_prefix("/moved")
-        .map(str::to_owned);
+    let moved = request.uri().path().strip_prefix("/moved").map(str::to_owned);
     let body = request.into_body().collect().await?.to_bytes();
     if let Some(rest) = moved {
-        let redirect = Response::builder()
-            .status(308)
-            .header(http::header::LOCATION, rest);
+        let redirect = Response::builder().status(308).header(http::header::LOCATION, rest);
         return Ok(redirect.body(Full::default()).expect("a redirect"));
     }
     let mut review: Value = serde_json::from_slice(&body).expect("a review");
@@ -166,9 +150,7 @@ async fn respond(
     let text = Bytes::from(review.to_string());
     let mut response = Response::new(Full::new(text));
     let json = http::HeaderValue::from_static("application/json");
-    response
-        .headers_mut()
-        .insert(http::header::CONTENT_TYPE, json);
+    response.headers_mut().insert(http::header::CONTENT_TYPE, json);
     Ok(response)
 }
 

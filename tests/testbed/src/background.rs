@@ -33,12 +33,7 @@ impl Background {
                 }
             }
         });
-        Ok(Self {
-            name,
-            child,
-            lines,
-            printed: Vec::new(),
-        })
+        Ok(Self { name, child, lines, printed: Vec::new() })
     }
 
     /// Waits until the program prints a line that contains `part`.
@@ -55,11 +50,7 @@ impl Background {
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    bail!(
-                        "{}: no {part:?} within {limit:?}: {:#?}",
-                        self.name,
-                        self.printed
-                    )
+                    bail!("{}: no {part:?} within {limit:?}: {:#?}", self.name, self.printed)
                 }
                 Err(RecvTimeoutError::Disconnected) => {
                     bail!("{} ended without {part:?}: {:#?}", self.name, self.printed)
@@ -96,12 +87,7 @@ impl Background {
             }
         }
         let status = self.child.wait()?;
-        anyhow::ensure!(
-            status.success(),
-            "{}: {status}: {:#?}",
-            self.name,
-            self.printed
-        );
+        anyhow::ensure!(status.success(), "{}: {status}: {:#?}", self.name, self.printed);
         Ok(std::mem::take(&mut self.printed))
     }
 }

@@ -25,11 +25,7 @@ use crate::wait::eventually;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The flags for a control plane on loopback that runs no pods.
-const WITHOUT_NODE: [&str; 3] = [
-    "--disable-agent",
-    "--advertise-address=127.0.0.1",
-    "--bind-address=127.0.0.1",
-];
+const WITHOUT_NODE: [&str; 3] = ["--disable-agent", "--advertise-address=127.0.0.1", "--bind-address=127.0.0.1"];
 
 /// A test cluster with a single server process, which is stopped and cleaned up on drop.
 pub struct Cluster {
@@ -95,18 +91,10 @@ impl Cluster {
         let directory = tempfile::tempdir()?;
         let unpacked = Command::new("tar")
             .args(["xJf".as_ref(), archive.as_os_str()])
-            .args([
-                "--strip-components=1".as_ref(),
-                "-C".as_ref(),
-                directory.path().as_os_str(),
-            ])
+            .args(["--strip-components=1".as_ref(), "-C".as_ref(), directory.path().as_os_str()])
             .output()?;
         let printed = String::from_utf8_lossy(&unpacked.stderr);
-        ensure!(
-            unpacked.status.success(),
-            "{}: {printed}",
-            archive.display()
-        );
+        ensure!(unpacked.status.success(), "{}: {printed}", archive.display());
         Self::start_in(directory, &WITHOUT_NODE, false)
     }
 
@@ -129,12 +117,7 @@ impl Cluster {
         Self::start_with(directory, flags, with_node, &[])
     }
 
-    fn start_with(
-        directory: tempfile::TempDir,
-        flags: &[&str],
-        with_node: bool,
-        programs: &[PathBuf],
-    ) -> Result<Self> {
+    fn start_with(directory: tempfile::TempDir, flags: &[&str], with_node: bool, programs: &[PathBuf]) -> Result<Self> {
         let port = free_port()?;
         let mut arguments = vec![
             "server".to_owned(),
@@ -171,9 +154,7 @@ impl Cluster {
             None => Command::new(binary()?),
             Some(limit) => {
                 let mut limited = Command::new("prlimit");
-                limited
-                    .arg(format!("--nofile={limit}:{limit}"))
-                    .arg(binary()?);
+                limited.arg(format!("--nofile={limit}:{limit}")).arg(binary()?);
                 limited
             }
         };
@@ -189,25 +170,15 @@ impl Cluster {
     pub fn wait_ready(&mut self) -> Result<()> {
         let log = self.log();
         let kubeconfig = self.kubeconfig();
-        let check = if self.with_node {
-            "--check=node"
-        } else {
-            "--check=api"
-        };
+        let check = if self.with_node { "--check=node" } else { "--check=api" };
         let mut server = self.server.take().context("not started")?;
         let response = eventually("cluster ready", START_TIMEOUT, || {
             if let Some(status) = server.ended()? {
                 bail!("xebec ended with {status}");
             }
             let kubeconfig = format!("--kubeconfig={}", kubeconfig.display());
-            let status = Command::new(binary()?)
-                .args(["status", check, &kubeconfig])
-                .output()?;
-            ensure!(
-                status.status.success(),
-                "{}",
-                String::from_utf8_lossy(&status.stderr)
-            );
+            let status = Command::new(binary()?).args(["status", check, &kubeconfig]).output()?;
+            ensure!(status.status.success(), "{}", String::from_utf8_lossy(&status.stderr));
             Ok(())
         });
         self.server = Some(server);
@@ -247,10 +218,7 @@ impl Cluster {
 
     /// Returns a kubectl for this cluster, which uses the first kubectl binary that was found on this machine.
     pub fn kubectl(&self) -> Result<Kubectl> {
-        let program = kubectls()
-            .into_iter()
-            .next()
-            .context("no kubectl: run scripts/setup-tests.sh")?;
+        let program = kubectls().into_iter().next().context("no kubectl: run scripts/setup-tests.sh")?;
         Ok(Kubectl::new(program, self.kubeconfig()))
     }
 }

@@ -37,9 +37,7 @@ pub fn run(command: &mut Command, input: &str) -> Result<Output> {
     let input = input.to_owned();
     // In a thread of its own: a program may write much before it has read all.
     let writer = std::thread::spawn(move || drop(stdin.write_all(input.as_bytes())));
-    let output = child
-        .wait_with_output()
-        .with_context(|| format!("waiting for {name}"))?;
+    let output = child.wait_with_output().with_context(|| format!("waiting for {name}"))?;
     drop(writer.join());
     let output = Output {
         success: output.status.success(),
@@ -66,11 +64,7 @@ fn printed(command: &Command, ended: std::io::Result<std::process::Output>) -> R
     let ended = ended.with_context(|| format!("{command:?}"))?;
     let stderr = String::from_utf8_lossy(&ended.stderr);
     let stdout = String::from_utf8_lossy(&ended.stdout);
-    ensure!(
-        ended.status.success(),
-        "{command:?}: {stdout}{}",
-        stderr.trim()
-    );
+    ensure!(ended.status.success(), "{command:?}: {stdout}{}", stderr.trim());
     Ok(stdout.into_owned())
 }
 

@@ -54,9 +54,7 @@ pub(crate) fn check_output(command: &Command, outputs: [&str; 2]) {
 
 fn check(text: &str) {
     let has = |line: &str, parts: &[&str]| parts.iter().any(|part| line.contains(part));
-    let found = text
-        .lines()
-        .filter(|line| has(line, &PATTERNS) && !has(line, &EXEMPT));
+    let found = text.lines().filter(|line| has(line, &PATTERNS) && !has(line, &EXEMPT));
     let found = String::from_iter(found.flat_map(|line| [line, "\n"]));
     if found.is_empty() || IS_ALLOWED.load(Ordering::Relaxed) || std::thread::panicking() {
         return;
@@ -64,10 +62,7 @@ fn check(text: &str) {
     let Some(list) = std::env::var_os(LIST) else {
         panic!("xebec has shown debug text:\n{found}");
     };
-    let list = std::fs::File::options()
-        .create(true)
-        .append(true)
-        .open(list);
+    let list = std::fs::File::options().create(true).append(true).open(list);
     let written = list.and_then(|mut list| list.write_all(found.as_bytes()));
     written.expect("the list of debug texts can be written");
 }

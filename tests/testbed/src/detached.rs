@@ -65,19 +65,10 @@ impl Setup {
             *archive = existing(archive)?;
         }
         let plan = &self.plan;
-        ensure!(
-            plan.masters > 0 || plan.agents == 0,
-            "--agents needs a master"
-        );
-        ensure!(
-            self.subnet.octets()[3] == 0,
-            "--subnet must be the first address of a /24, such as 172.30.99.0"
-        );
+        ensure!(plan.masters > 0 || plan.agents == 0, "--agents needs a master");
+        ensure!(self.subnet.octets()[3] == 0, "--subnet must be the first address of a /24, such as 172.30.99.0");
         if self.address.is_some() {
-            ensure!(
-                plan.masters == 1 && plan.nodes() <= 1,
-                "--address has room for one master and one node"
-            );
+            ensure!(plan.masters == 1 && plan.nodes() <= 1, "--address has room for one master and one node");
             ensure_host_is_safe()?;
         }
         Ok(self)
@@ -98,10 +89,7 @@ pub struct Detached {
 impl Detached {
     /// Returns a handle to the testbed in `directory`. New processes log into the folder `logs`, or else into `directory`.
     pub fn new(directory: &Path, logs: Option<&Path>) -> Result<Self> {
-        Ok(Self {
-            directory: std::path::absolute(directory)?,
-            logs: std::path::absolute(logs.unwrap_or(directory))?,
-        })
+        Ok(Self { directory: std::path::absolute(directory)?, logs: std::path::absolute(logs.unwrap_or(directory))? })
     }
 
     /// Creates the test cluster or, if it exists, restarts those of its machines that have stopped. Returns when all masters vote and all
@@ -128,9 +116,7 @@ impl Detached {
             return Ok(());
         };
         let admin = self.admin(&setup, first)?;
-        self.wait("the cluster", &machines, || {
-            admin.check_complete(&setup.plan)
-        })
+        self.wait("the cluster", &machines, || admin.check_complete(&setup.plan))
     }
 
     fn load(&self) -> Result<Option<Setup>> {
@@ -157,8 +143,7 @@ impl Detached {
         fs::create_dir_all(&self.directory)?;
         if wanted.address.is_none() {
             let created = Network::create(BRIDGE, wanted.prefix());
-            let hint =
-                "the network needs root, and a machine or a sandbox has room for one testbed";
+            let hint = "the network needs root, and a machine or a sandbox has room for one testbed";
             std::mem::forget(created.context(hint)?);
         }
         let file = self.directory.join(SETUP_FILE);
@@ -169,10 +154,7 @@ impl Detached {
     fn add(&self, setup: &Setup, machine: &Planned, first: &Planned) -> Result<()> {
         let (host, master) = match setup.address {
             Some(address) => (ManuallyDrop::new(Host::local(address)), address),
-            None => (
-                plug_in(setup, machine.last)?,
-                setup.network().address(first.last),
-            ),
+            None => (plug_in(setup, machine.last)?, setup.network().address(first.last)),
         };
         let data_dir = self.directory.join(&machine.name);
         for archive in setup.images.iter().filter(|_| machine.has_node) {
@@ -236,12 +218,8 @@ impl Detached {
         };
         ensure!(!daemon.runs(), "{name} still runs: stop it first");
         fs::create_dir_all(&self.directory)?;
-        let launch = Launch {
-            namespace: None,
-            program: program.into(),
-            arguments: arguments.to_vec(),
-            log: self.log(name),
-        };
+        let launch =
+            Launch { namespace: None, program: program.into(), arguments: arguments.to_vec(), log: self.log(name) };
         daemon.start(launch, |_| {})
     }
 

@@ -44,8 +44,9 @@ impl Program {
             Program::Etcd34 => etcd_3_4("etcd")?,
             Program::Etcd35 => etcd_3_5("etcd")?,
             // Another program under the same flags, to try a part of the store without the whole binary.
-            Program::Xebec => std::env::var_os("XEBEC_TEST_STORE")
-                .map_or_else(binary, |other| Ok(PathBuf::from(other)))?,
+            Program::Xebec => {
+                std::env::var_os("XEBEC_TEST_STORE").map_or_else(binary, |other| Ok(PathBuf::from(other)))?
+            }
         };
         let mut command = Command::new(program);
         match self {
@@ -69,11 +70,7 @@ pub fn etcd_3_5(program: &str) -> Result<PathBuf> {
 fn installed_etcd(version: &str, program: &str) -> Result<PathBuf> {
     let cache = cache().context("neither XDG_CACHE_HOME nor HOME is set")?;
     let path = cache.join(format!("etcd-{version}/{program}"));
-    anyhow::ensure!(
-        path.is_file(),
-        "{} is missing: run scripts/setup-tests.sh",
-        path.display()
-    );
+    anyhow::ensure!(path.is_file(), "{} is missing: run scripts/setup-tests.sh", path.display());
     Ok(path)
 }
 
@@ -93,28 +90,19 @@ impl Etcdctl {
     /// Returns etcdctl 3.4 and 3.5, both with the given endpoints.
     pub fn at_each(endpoints: &str) -> Result<Vec<Self>> {
         let programs = [etcd_3_4("etcdctl")?, etcd_3_5("etcdctl")?];
-        let ctl = |program| Self {
-            program,
-            endpoint: endpoints.to_owned(),
-        };
+        let ctl = |program| Self { program, endpoint: endpoints.to_owned() };
         Ok(programs.map(ctl).into())
     }
 
     /// Returns the same etcdctl program for another endpoint.
     pub fn at(&self, endpoint: impl Into<String>) -> Self {
-        Self {
-            program: self.program.clone(),
-            endpoint: endpoint.into(),
-        }
+        Self { program: self.program.clone(), endpoint: endpoint.into() }
     }
 
     /// Returns an etcdctl command with these space-separated arguments.
     pub fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command
-            .env("ETCDCTL_API", "3")
-            .args(["--endpoints", &self.endpoint])
-            .args(arguments.split_whitespace());
+        command.env("ETCDCTL_API", "3").args(["--endpoints", &self.endpoint]).args(arguments.split_whitespace());
         command
     }
 
@@ -132,10 +120,7 @@ impl Etcdctl {
     pub fn check(&self, arguments: &str, input: &str, expect: &str) -> Result<()> {
         let printed = self.run(arguments, input)?.ok();
         let printed = printed.with_context(|| format!("{} {arguments}", self.program.display()))?;
-        anyhow::ensure!(
-            printed == expect,
-            "etcdctl {arguments}: {printed:?}, not {expect:?}"
-        );
+        anyhow::ensure!(printed == expect, "etcdctl {arguments}: {printed:?}, not {expect:?}");
         Ok(())
     }
 
@@ -171,14 +156,7 @@ impl StoreProcess {
         flags.extend(store_peer(&peer));
         flags.push(format!("--initial-cluster=default={peer}"));
         let process = Some(spawn(program, directory.path(), port, &flags)?);
-        let store = Self {
-            directory,
-            program,
-            flags,
-            port,
-            process,
-            others: Vec::new(),
-        };
+        let store = Self { directory, program, flags, port, process, others: Vec::new() };
         store.wait_ready()?;
         Ok(store)
     }
@@ -189,15 +167,9 @@ impl StoreProcess {
         let names = ["default", "second", "third"];
         let mut members = Vec::new();
         for name in names {
-            members.push((
-                name,
-                free_port()?,
-                format!("http://127.0.0.1:{}", free_port()?),
-            ));
+            members.push((name, free_port()?, format!("http://127.0.0.1:{}", free_port()?)));
         }
-        let listed = members
-            .iter()
-            .map(|(name, _, peer)| format!("{name}={peer}"));
+        let listed = members.iter().map(|(name, _, peer)| format!("{name}={peer}"));
         let initial = format!("--initial-cluster={}", listed.collect::<Vec<_>>().join(","));
         let (mut processes, mut own) = (Vec::new(), Vec::new());
         for (name, port, peer) in &members {
@@ -205,11 +177,7 @@ impl StoreProcess {
             flags.push(format!("--name={name}"));
             flags.extend(store_peer(peer));
             flags.push(initial.clone());
-            let folder = if processes.is_empty() {
-                directory.path().to_owned()
-            } else {
-                directory.path().join(name)
-            };
+            let folder = if processes.is_empty() { directory.path().to_owned() } else { directory.path().join(name) };
             std::fs::create_dir_all(&folder)?;
             processes.push(spawn(program, &folder, *port, &flags)?);
             if own.is_empty() {
@@ -217,14 +185,7 @@ impl StoreProcess {
             }
         }
         let others = processes.split_off(1);
-        let store = Self {
-            directory,
-            program,
-            flags: own,
-            port: members[0].1,
-            process: processes.pop(),
-            others,
-        };
+        let store = Self { directory, program, flags: own, port: members[0].1, process: processes.pop(), others };
         store.wait_ready()?;
         store.let_another_lead()?;
         Ok(store)
@@ -312,8 +273,6 @@ fn spawn(program: Program, directory: &Path, port: u16, flags: &[String]) -> Res
     let scheme = if tls { "https" } else { "http" };
     let url = format!("{scheme}://127.0.0.1:{port}");
     let mut command = program.command()?;
-    command
-        .args(store(&directory.join("data"), &url))
-        .args(flags);
+    command.args(store(&directory.join("data"), &url)).args(flags);
     Process::start(&mut command, &directory.join("log"))
 }

@@ -37,11 +37,7 @@ pub fn beside(name: &str) -> Result<PathBuf> {
 /// file is missing.
 pub fn built(name: &str) -> Result<PathBuf> {
     let file = beside(name)?;
-    ensure!(
-        file.is_file(),
-        "{} is not built: cargo build --workspace --lib --bins",
-        file.display()
-    );
+    ensure!(file.is_file(), "{} is not built: cargo build --workspace --lib --bins", file.display());
     Ok(file)
 }
 
@@ -54,11 +50,7 @@ pub fn binary() -> Result<PathBuf> {
 /// Returns the path of the archive with the example application's container images. The archive is built once per Cargo target directory.
 pub fn example_images() -> Result<PathBuf> {
     let binary = binary()?;
-    let archive = binary
-        .ancestors()
-        .nth(2)
-        .context("target/PROFILE/xebec")?
-        .join("xebec-example.tar");
+    let archive = binary.ancestors().nth(2).context("target/PROFILE/xebec")?.join("xebec-example.tar");
     if !archive.is_file() {
         output(Command::new(script("build-example-image.sh")).arg(&archive))?;
     }
@@ -99,11 +91,7 @@ pub fn cache() -> Option<PathBuf> {
 pub fn python_clients(name: &str) -> Result<PathBuf> {
     let cache = cache().context("neither XDG_CACHE_HOME nor HOME is set")?;
     let path = cache.join("python").join(name);
-    ensure!(
-        path.join(".installed").is_file(),
-        "{} is missing: run scripts/setup-tests.sh",
-        path.display()
-    );
+    ensure!(path.join(".installed").is_file(), "{} is missing: run scripts/setup-tests.sh", path.display());
     Ok(path)
 }
 

@@ -43,10 +43,7 @@ pub fn store(data_dir: &Path, client_url: &str) -> Vec<String> {
 
 /// Returns the flags that make a member of etcd or `xebec store` listen for its peers at `url`, and advertise that URL.
 pub fn store_peer(url: &str) -> [String; 2] {
-    [
-        format!("--listen-peer-urls={url}"),
-        format!("--initial-advertise-peer-urls={url}"),
-    ]
+    [format!("--listen-peer-urls={url}"), format!("--initial-advertise-peer-urls={url}")]
 }
 
 /// Returns whether `program` is a Xebec binary, going by its file name. Unlike etcd, such a binary needs the subcommand `store` before

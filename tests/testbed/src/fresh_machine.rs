@@ -56,12 +56,7 @@ impl FreshMachine {
 
     /// Boots a copy of this root file system.
     pub fn boot_from(root: &Path, host: Host, name: &str) -> Result<Self> {
-        let mut machine = Self {
-            init: String::new(),
-            holder: None,
-            directory: tempfile::tempdir()?,
-            host,
-        };
+        let mut machine = Self { init: String::new(), holder: None, directory: tempfile::tempdir()?, host };
         output(machine.outside(CREATE_DISK).arg(root).arg(name))?;
         machine.power_on()?;
         Ok(machine)
@@ -76,9 +71,7 @@ impl FreshMachine {
     }
 
     fn power_on(&mut self) -> Result<()> {
-        let mut command = self
-            .host
-            .command(repository().join("tests/testbed/boot.sh"));
+        let mut command = self.host.command(repository().join("tests/testbed/boot.sh"));
         let folder = self.directory.path();
         let holder = Process::start(command.arg(folder), &folder.join("log"))?;
         let parent = self.holder.insert(holder).pid().to_string();
@@ -86,17 +79,12 @@ impl FreshMachine {
             output(Command::new("pgrep").args(["--parent", &parent, "--exact", "systemd"]))
         })?;
         self.init = init.trim().to_owned();
-        eventually("it has booted", TIMEOUT, || {
-            self.run("systemctl is-active multi-user.target ssh")
-                .map(drop)
-        })
+        eventually("it has booted", TIMEOUT, || self.run("systemctl is-active multi-user.target ssh").map(drop))
     }
 
     fn power_off(&mut self) -> Result<()> {
         self.holder.take().context("it is off")?.kill()?;
-        eventually("its processes have ended", TIMEOUT, || {
-            output(&mut self.outside(RELEASE)).map(drop)
-        })
+        eventually("its processes have ended", TIMEOUT, || output(&mut self.outside(RELEASE)).map(drop))
     }
 
     /// Returns a command that runs the shell `script` on the real host rather than inside the simulated machine. The script gets the folder
@@ -128,9 +116,7 @@ impl FreshMachine {
         let key = "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub";
         let key = self.run(key)?;
         for machine in machines {
-            machine.run(&format!(
-                "mkdir -p .ssh; echo '{key}' >.ssh/authorized_keys"
-            ))?;
+            machine.run(&format!("mkdir -p .ssh; echo '{key}' >.ssh/authorized_keys"))?;
             let address = machine.host.address;
             self.run(&format!("ssh-keyscan {address} >>.ssh/known_hosts"))?;
         }
@@ -165,9 +151,7 @@ impl FreshMachine {
     }
 
     pub fn kubectl(&self, arguments: &str) -> Result<String> {
-        self.run(&format!(
-            "kubectl --kubeconfig /var/lib/xebec/server/admin.kubeconfig {arguments}"
-        ))
+        self.run(&format!("kubectl --kubeconfig /var/lib/xebec/server/admin.kubeconfig {arguments}"))
     }
 
     /// Returns an id that changes with each start of Xebec's service.

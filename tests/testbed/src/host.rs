@@ -23,17 +23,11 @@ pub struct Host {
 impl Host {
     /// Returns a host that has one of the caller's own addresses, and no namespace of its own.
     pub(crate) fn local(address: Ipv4Addr) -> Self {
-        Self {
-            name: None,
-            address,
-        }
+        Self { name: None, address }
     }
 
     pub(crate) fn in_namespace(name: &str, address: Ipv4Addr) -> Self {
-        Self {
-            name: Some(name.to_owned()),
-            address,
-        }
+        Self { name: Some(name.to_owned()), address }
     }
 
     pub(crate) fn name(&self) -> Result<&str> {
@@ -68,8 +62,7 @@ impl Host {
         let subnet = format!("{a}.{b}.{c}.0/24 dev eth0 proto kernel scope link src {address}");
         self.ip("link set eth0 up")?;
         self.ip(&format!("route replace {subnet}"))?;
-        self.ip(&format!("route replace default via {a}.{b}.{c}.1"))
-            .map(drop)
+        self.ip(&format!("route replace default via {a}.{b}.{c}.1")).map(drop)
     }
 }
 

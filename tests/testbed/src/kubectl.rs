@@ -17,10 +17,7 @@ pub struct Kubectl {
 
 impl Kubectl {
     pub fn new(program: impl Into<PathBuf>, kubeconfig: impl Into<PathBuf>) -> Self {
-        Self {
-            program: program.into(),
-            kubeconfig: kubeconfig.into(),
-        }
+        Self { program: program.into(), kubeconfig: kubeconfig.into() }
     }
 
     pub fn program(&self) -> &Path {
@@ -34,9 +31,7 @@ impl Kubectl {
     /// Builds a kubectl command with these arguments, without starting it.
     pub fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command
-            .env("KUBECONFIG", &self.kubeconfig)
-            .env_remove("KUBECTL_COMMAND_HEADERS");
+        command.env("KUBECONFIG", &self.kubeconfig).env_remove("KUBECTL_COMMAND_HEADERS");
         command.args(split(arguments));
         command
     }
@@ -59,11 +54,7 @@ impl Kubectl {
     /// Runs a kubectl command that must fail, and returns its standard error.
     pub fn fail(&self, arguments: &str, input: &str) -> Result<String> {
         let output = self.try_run(arguments, input)?;
-        anyhow::ensure!(
-            !output.success,
-            "kubectl {arguments} did not fail: {}",
-            output.stdout
-        );
+        anyhow::ensure!(!output.success, "kubectl {arguments} did not fail: {}", output.stdout);
         Ok(output.stderr)
     }
 }
@@ -97,9 +88,7 @@ pub fn kubectls() -> Vec<PathBuf> {
             .flat_map(|dir| {
                 let direct = dir.join(name);
                 // A versioned kubectl may be beside the target of a link.
-                let beside = std::fs::canonicalize(dir.join("kubectl"))
-                    .ok()
-                    .and_then(|p| Some(p.parent()?.join(name)));
+                let beside = std::fs::canonicalize(dir.join("kubectl")).ok().and_then(|p| Some(p.parent()?.join(name)));
                 [Some(direct), beside]
             })
             .flatten()
@@ -107,12 +96,7 @@ pub fn kubectls() -> Vec<PathBuf> {
     };
     found.extend(on_path("kubectl.1.33"));
     let installed = cache().and_then(|cache| std::fs::read_dir(cache.join("kubectl")).ok());
-    let mut newest: Vec<_> = installed
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-        .collect();
+    let mut newest: Vec<_> = installed.into_iter().flatten().flatten().map(|entry| entry.path()).collect();
     newest.sort();
     found.extend(newest.pop());
     if found.is_empty() {

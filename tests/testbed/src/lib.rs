@@ -42,12 +42,10 @@ pub use cluster::Cluster;
 pub use command::{Output, contains, output, output_async, run};
 pub use detached::{Detached, Setup};
 pub use etcd::{Etcdctl, Program, StoreProcess, etcd_3_4, etcd_3_5};
-pub use faults::{
-    CLOCK_OFFSET, Delays, Disk, Fault, PacketLoss, Preload, Resource, SLOW_FSYNC, can_delay,
-};
+pub use faults::{CLOCK_OFFSET, Delays, Disk, Fault, PacketLoss, Preload, Resource, SLOW_FSYNC, can_delay};
 pub use files::{
-    beside, binary, built, cache, containerd_1_7, example_images, from_conda, provide_images,
-    python, python_clients, repository, script,
+    beside, binary, built, cache, containerd_1_7, example_images, from_conda, provide_images, python, python_clients,
+    repository, script,
 };
 pub use fresh_machine::FreshMachine;
 pub use host::Host;

@@ -106,11 +106,7 @@ impl Loopback {
                 command.arg(format!("--join=https://{}:{https_port}", first.address));
                 command.env("XEBEC_TOKEN", token.trim());
             }
-            let member = LoopbackMember {
-                address,
-                data_dir,
-                process: Process::start_quietly(&mut command, log)?,
-            };
+            let member = LoopbackMember { address, data_dir, process: Process::start_quietly(&mut command, log)? };
             wait(&member).await?;
             cluster.members.push(member);
         }

@@ -46,26 +46,14 @@ impl Machine {
     }
 
     /// Starts a machine like [`Machine::start`], with the binary `program`.
-    pub fn start_program(
-        program: PathBuf,
-        host: Host,
-        role: &str,
-        name: &str,
-        flags: &[String],
-    ) -> Result<Self> {
+    pub fn start_program(program: PathBuf, host: Host, role: &str, name: &str, flags: &[String]) -> Result<Self> {
         let mut machine = Self::prepare(program, host, role, name, flags)?;
         machine.spawn()?;
         Ok(machine)
     }
 
     /// Prepares a machine like [`Machine::start_program`], but runs nothing until [`Machine::spawn`] is called.
-    pub fn prepare(
-        program: PathBuf,
-        host: Host,
-        role: &str,
-        name: &str,
-        flags: &[String],
-    ) -> Result<Self> {
+    pub fn prepare(program: PathBuf, host: Host, role: &str, name: &str, flags: &[String]) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         provide_images(directory.path())?;
         let mut arguments = vec![
@@ -117,8 +105,7 @@ impl Machine {
         disk.mount_ext4(NODE_DISK_BYTES)?;
         self.data_dir = disk.mount_point().join("xebec");
         self.arguments.retain(|it| !it.starts_with("--data-dir="));
-        self.arguments
-            .push(format!("--data-dir={}", self.data_dir.display()));
+        self.arguments.push(format!("--data-dir={}", self.data_dir.display()));
         Ok(())
     }
 
@@ -255,9 +242,7 @@ pub fn token(kubeconfig: &Path, arguments: &[&str]) -> Result<String> {
 /// Runs `xebec …` against the cluster, and returns its output.
 pub fn xebec(kubeconfig: &Path, arguments: &[&str]) -> Result<String> {
     let mut command = Command::new(binary()?);
-    command
-        .args(arguments)
-        .arg(format!("--kubeconfig={}", kubeconfig.display()));
+    command.args(arguments).arg(format!("--kubeconfig={}", kubeconfig.display()));
     run(&mut command, "")?.ok()
 }
 

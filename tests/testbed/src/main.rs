@@ -14,12 +14,7 @@ use testbed::{Detached, Setup};
 #[command(name = "testbed", version, max_term_width = 110)]
 struct Cli {
     /// The directory of the testbed's state, data and logs.
-    #[arg(
-        long,
-        global = true,
-        env = "TESTBED_DIR",
-        default_value = "/var/lib/xebec-ha"
-    )]
+    #[arg(long, global = true, env = "TESTBED_DIR", default_value = "/var/lib/xebec-ha")]
     dir: PathBuf,
     /// Another folder for the logs of new processes, which `down` leaves alone.
     #[arg(long, global = true, value_name = "DIR")]

@@ -54,18 +54,13 @@ impl Network {
 
     /// Returns a network of loopback addresses. Its hosts need no root, and have no links to cut.
     pub fn loopback() -> Self {
-        Self {
-            bridge: None,
-            prefix: [127, 77, process_byte()],
-        }
+        Self { bridge: None, prefix: [127, 77, process_byte()] }
     }
 
     /// Creates a test network with the bridge device `bridge` and the /24 prefix `prefix`. The bridge's name may have at most 11 bytes,
     /// because each host's device name appends four bytes to it, and Linux allows 15.
     pub(crate) fn create(bridge: &str, prefix: [u8; 3]) -> Result<Self> {
-        ip(&format!(
-            "link add {bridge} address {BRIDGE_MAC} type bridge"
-        ))?;
+        ip(&format!("link add {bridge} address {BRIDGE_MAC} type bridge"))?;
         let network = ManuallyDrop::into_inner(Self::existing(bridge, prefix));
         ip(&format!("addr add {}/24 dev {bridge}", network.gateway()))?;
         ip(&format!("link set {bridge} up"))?;
@@ -122,15 +117,12 @@ impl Network {
         if has_link(name) {
             let _ = ip(&format!("link del {name}"));
         }
-        ip(&format!(
-            "link add {name} type veth peer name eth0 netns {name}"
-        ))?;
+        ip(&format!("link add {name} type veth peer name eth0 netns {name}"))?;
         ip(&format!("link set {name} master {bridge} up"))?;
         host.ip("link set lo up")?;
         host.ip(&format!("addr add {}/24 dev eth0", host.address))?;
         host.ip("link set eth0 up")?;
-        host.ip(&format!("route add default via {}", self.gateway()))
-            .map(drop)
+        host.ip(&format!("route add default via {}", self.gateway())).map(drop)
     }
 
     /// Gives the network and a host IPv6 too, with a default route. Returns the host's address.
@@ -212,9 +204,7 @@ fn free(addresses: &[Ipv4Addr], start: u8) -> Option<u8> {
 
 fn addresses_in_use() -> Result<Vec<Ipv4Addr>> {
     let all = nix::ifaddrs::getifaddrs().context("this machine's addresses")?;
-    Ok(all
-        .filter_map(|one| Some(one.address?.as_sockaddr_in()?.ip()))
-        .collect())
+    Ok(all.filter_map(|one| Some(one.address?.as_sockaddr_in()?.ip())).collect())
 }
 
 #[cfg(test)]

@@ -47,11 +47,7 @@ pub(crate) struct Planned {
 impl Plan {
     /// Returns a plan with `masters` masters that run no pods, and `agents` agents.
     pub fn new(masters: u8, agents: u8) -> Self {
-        Self {
-            masters,
-            agents,
-            ..Self::default()
-        }
+        Self { masters, agents, ..Self::default() }
     }
 
     /// The machines in the order of their starts.
@@ -101,10 +97,7 @@ pub(crate) struct Admin<'a> {
 
 impl<'a> Admin<'a> {
     pub fn new(program: &'a Path, data_dir: &Path) -> Self {
-        Self {
-            program,
-            kubeconfig: data_dir.join("server/admin.kubeconfig"),
-        }
+        Self { program, kubeconfig: data_dir.join("server/admin.kubeconfig") }
     }
 
     fn xebec(&self, arguments: &[&str]) -> Result<String> {

@@ -31,12 +31,7 @@ impl Process {
     /// Starts the command, and appends its output to `log`. When the returned process is dropped, the log is printed, and the test fails if
     /// Xebec has logged Rust `Debug` output.
     pub fn start(command: &mut Command, log: &Path) -> Result<Self> {
-        Ok(Self {
-            child: spawn(command, log)?,
-            is_reaped: false,
-            log: log.to_owned(),
-            is_quiet: false,
-        })
+        Ok(Self { child: spawn(command, log)?, is_reaped: false, log: log.to_owned(), is_quiet: false })
     }
 
     /// Starts the command like [`Process::start`], for a caller that is not a test: the log is neither printed nor checked.
@@ -87,9 +82,7 @@ impl Process {
     /// Stops the process with SIGTERM, and waits for a clean exit.
     pub fn stop(mut self) -> Result<()> {
         self.signal("TERM")?;
-        let status = eventually("it ends on SIGTERM", STOP_TIMEOUT, || {
-            self.ended()?.context("still running")
-        })?;
+        let status = eventually("it ends on SIGTERM", STOP_TIMEOUT, || self.ended()?.context("still running"))?;
         ensure!(status.success(), "it ended with {status}: {}", self.tail());
         Ok(())
     }

@@ -64,9 +64,6 @@ mod tests {
     fn seeded_random_generator_always_gives_the_same_numbers() {
         let mut random = Random::new(1);
         assert_eq!(random.next_u64(), 0x910a_2dec_8902_5cc1);
-        assert_ne!(
-            Random::new(1).fork(1).next_u64(),
-            Random::new(1).fork(2).next_u64()
-        );
+        assert_ne!(Random::new(1).fork(1).next_u64(), Random::new(1).fork(2).next_u64());
     }
 }

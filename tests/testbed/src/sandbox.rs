@@ -19,10 +19,7 @@ pub(crate) fn ensure_host_is_safe() -> Result<()> {
 
 /// Fails unless this process may create networks and containers, and does so in a sandbox.
 pub fn ensure_root_in_sandbox() -> Result<()> {
-    ensure!(
-        is_root(),
-        "this test creates networks or containers, and needs root"
-    );
+    ensure!(is_root(), "this test creates networks or containers, and needs root");
     ensure_host_is_safe()
 }
 
@@ -45,10 +42,7 @@ pub fn fail_on_panic() -> Result<()> {
 
 fn restart_in(name: &str) -> Result<()> {
     let wrapper = script(name);
-    let error = Command::new(&wrapper)
-        .arg(std::env::current_exe()?)
-        .args(std::env::args_os().skip(1))
-        .exec();
+    let error = Command::new(&wrapper).arg(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();
     Err(error).with_context(|| format!("failed to run {}", wrapper.display()))
 }
 

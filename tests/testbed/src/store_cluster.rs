@@ -43,19 +43,13 @@ impl StoreCluster {
 
     /// Creates a cluster of three members of the given `program`, with the additional `flags`.
     pub fn bootstrap_with(program: Program, flags: &[&str]) -> Result<Self> {
-        let mut cluster = Self {
-            program,
-            directory: tempfile::tempdir()?,
-            members: Vec::new(),
-        };
+        let mut cluster = Self { program, directory: tempfile::tempdir()?, members: Vec::new() };
         for at in 0..3 {
             let flags = flags.iter().map(|flag| (*flag).to_owned());
             cluster.add(&format!("m{at}"), flags.collect())?;
         }
         let named = cluster.members.iter();
-        let initial: Vec<String> = named
-            .map(|member| format!("{}={}", member.name, member.peer))
-            .collect();
+        let initial: Vec<String> = named.map(|member| format!("{}={}", member.name, member.peer)).collect();
         let flag = format!("--initial-cluster={}", initial.join(","));
         for at in 0..3 {
             cluster.members[at].flags.push(flag.clone());
@@ -67,13 +61,7 @@ impl StoreCluster {
 
     pub fn add(&mut self, name: &str, flags: Vec<String>) -> Result<usize> {
         let url = || Ok::<_, anyhow::Error>(format!("http://127.0.0.1:{}", free_port()?));
-        self.members.push(StoreMember {
-            name: name.to_owned(),
-            client: url()?,
-            peer: url()?,
-            flags,
-            process: None,
-        });
+        self.members.push(StoreMember { name: name.to_owned(), client: url()?, peer: url()?, flags, process: None });
         Ok(self.members.len() - 1)
     }
 
@@ -121,10 +109,7 @@ impl StoreCluster {
     }
 
     pub fn endpoints(&self, members: &[usize]) -> String {
-        let urls: Vec<&str> = members
-            .iter()
-            .map(|at| self.members[*at].client.as_str())
-            .collect();
+        let urls: Vec<&str> = members.iter().map(|at| self.members[*at].client.as_str()).collect();
         urls.join(",")
     }
 
@@ -135,9 +120,7 @@ impl StoreCluster {
             .env("ETCDCTL_ENDPOINTS", self.endpoints(members))
             .arg("--command-timeout=20s")
             .args(arguments.split_whitespace());
-        run(&mut command, "")?
-            .ok()
-            .with_context(|| format!("etcdctl {arguments}"))
+        run(&mut command, "")?.ok().with_context(|| format!("etcdctl {arguments}"))
     }
 
     /// Waits until the members serve clients. A new member may answer once before it learns that it is still a learner, and then rejects
@@ -161,19 +144,14 @@ impl StoreCluster {
         let fields = |line: &str| -> Vec<String> { line.split(", ").map(str::to_owned).collect() };
         let row = |line: &str| {
             let fields = fields(line);
-            (
-                fields.get(2).cloned().unwrap_or_default(),
-                fields.last().cloned().unwrap_or_default(),
-            )
+            (fields.get(2).cloned().unwrap_or_default(), fields.last().cloned().unwrap_or_default())
         };
         Ok(printed.lines().map(row).collect())
     }
 
     pub fn id(&self, at: usize) -> Result<String> {
         let printed = self.etcdctl(&[at], "member list")?;
-        let own = printed
-            .lines()
-            .find(|line| line.contains(&self.members[at].peer));
+        let own = printed.lines().find(|line| line.contains(&self.members[at].peer));
         let id = own.and_then(|line| line.split(',').next());
         Ok(id.context("the member is listed")?.to_owned())
     }
@@ -194,10 +172,8 @@ impl StoreCluster {
         // A read on each makes it catch up first.
         self.await_response(members)?;
         let printed = self.etcdctl(members, "endpoint hashkv")?;
-        let hashes: BTreeSet<_> = printed
-            .lines()
-            .map(|line| line.rsplit(", ").next().unwrap_or_default().to_owned())
-            .collect();
+        let hashes: BTreeSet<_> =
+            printed.lines().map(|line| line.rsplit(", ").next().unwrap_or_default().to_owned()).collect();
         ensure!(hashes.len() == 1, "the members differ: {printed}");
         Ok(())
     }

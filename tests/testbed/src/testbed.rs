@@ -25,19 +25,13 @@ pub struct Testbed {
 impl Testbed {
     /// Starts the machines of `plan`, and returns when all masters vote and all nodes are Ready.
     pub fn start(plan: &Plan) -> Result<Self> {
-        let mut testbed = Self {
-            machines: Vec::new(),
-            faults: Vec::new(),
-            delays: Delays::default(),
-            network: Network::new()?,
-        };
+        let mut testbed =
+            Self { machines: Vec::new(), faults: Vec::new(), delays: Delays::default(), network: Network::new()? };
         for planned in plan.machines() {
             testbed.add(plan, &planned)?;
         }
         let first = admin(testbed.machines.first().context("the plan is empty")?);
-        eventually("the cluster is complete", START_TIMEOUT, || {
-            first.check_complete(plan)
-        })?;
+        eventually("the cluster is complete", START_TIMEOUT, || first.check_complete(plan))?;
         Ok(testbed)
     }
 
@@ -117,10 +111,8 @@ impl Testbed {
     fn update_links(&mut self) -> Result<()> {
         let hosts: Vec<_> = self.machines.iter().map(|one| &one.host).collect();
         for (a, host) in hosts.iter().enumerate() {
-            let losses = (0..hosts.len()).map(|b| PacketLoss {
-                from: hosts[b].address,
-                percent: link(&self.faults, a, b).loss_percent,
-            });
+            let losses = (0..hosts.len())
+                .map(|b| PacketLoss { from: hosts[b].address, percent: link(&self.faults, a, b).loss_percent });
             let losses: Vec<_> = losses.filter(|loss| loss.percent > 0).collect();
             host.set_losses(&losses)?;
         }
@@ -179,17 +171,10 @@ mod tests {
             (1, Fault::Delay(Duration::from_millis(200))),
             (2, Fault::Pause),
         ];
-        for (a, b, loss_percent, millis) in [
-            (0, 0, 0, 0),
-            (0, 1, 100, 200),
-            (2, 0, 100, 0),
-            (1, 2, 15, 200),
-            (2, 3, 0, 0),
-        ] {
-            let expected = Link {
-                loss_percent,
-                round_trip: Duration::from_millis(millis),
-            };
+        for (a, b, loss_percent, millis) in
+            [(0, 0, 0, 0), (0, 1, 100, 200), (2, 0, 100, 0), (1, 2, 15, 200), (2, 3, 0, 0)]
+        {
+            let expected = Link { loss_percent, round_trip: Duration::from_millis(millis) };
             assert_eq!(link(&faults, a, b), expected, "between {a} and {b}");
         }
     }

@@ -15,11 +15,7 @@ fn poll_interval(waited: Duration) -> Duration {
 }
 
 /// Calls `condition` repeatedly until it returns `Ok`. If `timeout` passes first, it fails with the last error of `condition`.
-pub fn eventually<T>(
-    what: &str,
-    timeout: Duration,
-    mut condition: impl FnMut() -> Result<T>,
-) -> Result<T> {
+pub fn eventually<T>(what: &str, timeout: Duration, mut condition: impl FnMut() -> Result<T>) -> Result<T> {
     let start = Instant::now();
     loop {
         match condition() {

@@ -9,9 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    Cluster, Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, token, xebec,
-};
+use tests::{Cluster, Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, token, xebec};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -56,16 +54,12 @@ fn prints(kubectl: &Kubectl, command: &str, expect: &str) -> Result<()> {
 }
 
 fn has_event(kubectl: &Kubectl, text: &str) -> Result<()> {
-    eventually("an Event", WAIT_TIMEOUT, || {
-        contains(&kubectl.run("get events -n kube-system")?, text)
-    })
+    eventually("an Event", WAIT_TIMEOUT, || contains(&kubectl.run("get events -n kube-system")?, text))
 }
 
 fn has_problem(kubectl: &Kubectl, text: &str) -> Result<()> {
     eventually("a problem", WAIT_TIMEOUT, || {
-        let printed = xebec(kubectl.kubeconfig(), &["status"])
-            .err()
-            .context("none")?;
+        let printed = xebec(kubectl.kubeconfig(), &["status"]).err().context("none")?;
         contains(&printed.to_string(), text)
     })?;
     has_event(kubectl, text)
@@ -77,10 +71,7 @@ fn addon_manifests_are_applied_repaired_and_pruned() -> Result<()> {
     let (kubectl, folder) = (cluster.kubectl()?, folder(cluster.data_dir())?);
     let all = ["a", "b", "c"].map(|name| config_map(name, &format!("{name}ä")));
     let notepad = format!("\u{feff}{}", all.concat().replace('\n', "\r\n"));
-    fs::write(
-        folder.join("My maps.YML"),
-        Vec::from_iter(notepad.encode_utf16().flat_map(u16::to_le_bytes)),
-    )?;
+    fs::write(folder.join("My maps.YML"), Vec::from_iter(notepad.encode_utf16().flat_map(u16::to_le_bytes)))?;
     fs::write(folder.join("boats.yaml"), BOATS)?;
     fs::write(folder.join("chart.yaml"), CHART)?;
     for ignored in ["off.yaml.skip", "off.yaml", ".hidden.yaml", "backup.yaml~"] {
@@ -88,10 +79,7 @@ fn addon_manifests_are_applied_repaired_and_pruned() -> Result<()> {
     }
     prints(&kubectl, MASTS, "3")?;
     prints(&kubectl, VALUES, "aä bä cä")?;
-    has_problem(
-        &kubectl,
-        "chart.yaml: HelmChart chart: this kind needs the program helm",
-    )?;
+    has_problem(&kubectl, "chart.yaml: HelmChart chart: this kind needs the program helm")?;
     let uid = || kubectl.run("get configmap c -o jsonpath={.metadata.uid}");
     let first = uid()?;
 
@@ -107,7 +95,8 @@ fn addon_manifests_are_applied_repaired_and_pruned() -> Result<()> {
     prints(&kubectl, VALUES, "aä bä cä")?;
     prints(&kubectl, MASTS, "3")?;
 
-    let own = "{\"apiVersion\": \"sea.example/v1\", \"kind\": \"Boat\", \"metadata\": {\"name\": \"own\"}, \"masts\": 2}";
+    let own =
+        "{\"apiVersion\": \"sea.example/v1\", \"kind\": \"Boat\", \"metadata\": {\"name\": \"own\"}, \"masts\": 2}";
     kubectl.run_with("create --validate=false -f -", own)?;
     fs::write(folder.join("moved.yaml"), &all[2])?;
     for file in ["My maps.YML", "boats.yaml"] {
@@ -117,10 +106,7 @@ fn addon_manifests_are_applied_repaired_and_pruned() -> Result<()> {
     prints(&kubectl, MASTS, "2")?;
     has_event(&kubectl, "kept CustomResourceDefinition")?;
     has_event(&kubectl, "kept Namespace sea")?;
-    ensure!(
-        uid()? == first,
-        "an object that moved to another file was replaced"
-    );
+    ensure!(uid()? == first, "an object that moved to another file was replaced");
 
     // As on a new machine after a restore.
     cluster.kill()?;
@@ -145,17 +131,10 @@ fn addon_manifests_are_applied_repaired_and_pruned() -> Result<()> {
 /// Deletes the objects that were removed from an add-on's manifest but are exempt from automatic pruning. It runs the `kubectl` commands
 /// that `xebec status` shows for them, of which there must be `expected`.
 fn delete_held_objects(kubectl: &Kubectl, expected: usize) -> Result<()> {
-    let printed =
-        xebec(kubectl.kubeconfig(), &["status"]).unwrap_or_else(|error| error.to_string());
-    let commands = Vec::from_iter(
-        printed
-            .lines()
-            .filter_map(|line| line.trim().strip_prefix("kubectl ")),
-    );
+    let printed = xebec(kubectl.kubeconfig(), &["status"]).unwrap_or_else(|error| error.to_string());
+    let commands = Vec::from_iter(printed.lines().filter_map(|line| line.trim().strip_prefix("kubectl ")));
     ensure!(commands.len() == expected, "{printed}");
-    commands
-        .iter()
-        .try_for_each(|command| kubectl.run(command).map(drop))
+    commands.iter().try_for_each(|command| kubectl.run(command).map(drop))
 }
 
 #[test]
@@ -165,24 +144,15 @@ fn ingress_controller_flag_does_not_overwrite_another_traefik_installation() -> 
     let class = "apiVersion: networking.k8s.io/v1\nkind: IngressClass\nmetadata: {name: traefik}\nspec: {controller: traefik.io/ingress-controller}";
     let version = kubectl.run_with("create -f - -o jsonpath={.metadata.resourceVersion}", class)?;
     cluster.stop()?;
-    cluster
-        .arguments
-        .push("--ingress-controller=traefik".into());
+    cluster.arguments.push("--ingress-controller=traefik".into());
     cluster.spawn()?;
-    has_problem(
-        &kubectl,
-        "IngressClass traefik: it belongs to another installation",
-    )?;
+    has_problem(&kubectl, "IngressClass traefik: it belongs to another installation")?;
     cluster.stop()?;
     cluster.arguments.pop();
     cluster.spawn()?;
     has_event(&kubectl, "kept Namespace traefik")?;
     prints(&kubectl, "get deployments -n traefik -o name", "")?;
-    prints(
-        &kubectl,
-        "get ingressclass traefik -o jsonpath={.metadata.resourceVersion}",
-        &version,
-    )
+    prints(&kubectl, "get ingressclass traefik -o jsonpath={.metadata.resourceVersion}", &version)
 }
 
 /// Checks that applying an add-on's manifest a second time changes nothing, because add-ons are reapplied periodically to repair them. A
@@ -191,12 +161,7 @@ fn ingress_controller_flag_does_not_overwrite_another_traefik_installation() -> 
 fn reapplying_an_addon_changes_nothing() -> Result<()> {
     let cluster = Cluster::control_plane_and(&["--controllers=serviceaccount-controller"])?;
     let kubectl = cluster.kubectl()?;
-    let apply = || {
-        kubectl.run_with(
-            "apply --server-side -f - -o jsonpath={..resourceVersion}",
-            WEB,
-        )
-    };
+    let apply = || kubectl.run_with("apply --server-side -f - -o jsonpath={..resourceVersion}", WEB);
     let first = apply()?;
     // The times in managedFields are whole seconds.
     std::thread::park_timeout(Duration::from_secs(1));
@@ -209,12 +174,8 @@ fn masters_with_different_addon_folders_do_not_overwrite_each_other() -> Result<
     let network = Network::new()?;
     let start = |last: u8, join: &[String]| {
         let host = network.host(last)?;
-        let own = [
-            format!("--advertise-address={}", host.address),
-            "--disable-agent".to_owned(),
-        ];
-        let mut master =
-            Machine::start(host, "server", &format!("m{last}"), &[&own, join].concat())?;
+        let own = [format!("--advertise-address={}", host.address), "--disable-agent".to_owned()];
+        let mut master = Machine::start(host, "server", &format!("m{last}"), &[&own, join].concat())?;
         ready_nodes(&master.kubectl()?, 0)?;
         anyhow::Ok((folder(master.data_dir())?.join("a.yaml"), master))
     };
@@ -225,17 +186,12 @@ fn masters_with_different_addon_folders_do_not_overwrite_each_other() -> Result<
     fs::write(&first_file, config_map("a", "first"))?;
     prints(&kubectl, VALUES, "first")?;
     let version = || {
-        eventually("a read", WAIT_TIMEOUT, || {
-            kubectl.run("get configmap a -o jsonpath={.metadata.resourceVersion}")
-        })
+        eventually("a read", WAIT_TIMEOUT, || kubectl.run("get configmap a -o jsonpath={.metadata.resourceVersion}"))
     };
     let before = version()?;
 
     let secret = token(&first.kubeconfig(), &["create", "--role=server"])?;
-    let join = [
-        format!("--join=https://{}:6443", first.host.address),
-        format!("--token={}", secret.trim()),
-    ];
+    let join = [format!("--join=https://{}:6443", first.host.address), format!("--token={}", secret.trim())];
     let (second_file, _second) = start(20, &join)?;
     fs::write(&second_file, config_map("a", "stale"))?;
     has_problem(&kubectl, "a.yaml: differs on m20 from the copy on m10")?;

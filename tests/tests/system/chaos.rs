@@ -34,10 +34,7 @@ fn chaos(flags: &[&str]) -> Result<()> {
 /// optimization. The test is a short version of the training run in `packaging/training.sh`.
 #[test]
 fn benchmark_stops_its_servers_gracefully_instead_of_killing_them() -> Result<()> {
-    for load in [
-        "api --only=create --operations=100",
-        "store --only=put-100 --seconds=0.1",
-    ] {
+    for load in ["api --only=create --operations=100", "store --only=put-100 --seconds=0.1"] {
         let directory = tempfile::tempdir()?;
         let program = directory.path().join("xebec");
         let script = r#"#!/bin/sh
@@ -65,13 +62,7 @@ fn fleet_benchmark_creates_rolls_out_and_removes_a_small_workload_on_three_maste
     let plot = tempfile::NamedTempFile::new()?;
     let start = format!("--start=xebec={}", binary()?.display());
     let plot_flag = format!("--plot={}", plot.path().display());
-    let flags = [
-        &start,
-        &plot_flag,
-        "--masters=3",
-        "--size=6:60",
-        "--rest-seconds=0",
-    ];
+    let flags = [&start, &plot_flag, "--masters=3", "--size=6:60", "--rest-seconds=0"];
     let printed = run_chaos("bench fleet", &flags)?;
     contains(&printed, "of 60 pods have their Event Scheduled")?;
     contains(&printed, "all 6 nodes stayed Ready")?;
@@ -102,12 +93,7 @@ fn store_guarantees_hold_under_faults_with_a_fresh_seed() -> Result<()> {
 #[test]
 fn consistency_guarantees_hold_for_a_cluster_of_masters_under_faults() -> Result<()> {
     // Fewer calls: a master has more to do for each.
-    chaos(&[
-        "--level=cluster",
-        "--seed=1",
-        "--rate=40",
-        "--faults=kill,pause,isolate,clock",
-    ])
+    chaos(&["--level=cluster", "--seed=1", "--rate=40", "--faults=kill,pause,isolate,clock"])
 }
 
 /// Checks that killing leaders loses no write, and that revisions never go backwards. How long writes stall depends on the machine, so only
@@ -138,12 +124,8 @@ fn store_loses_no_acknowledged_write_when_one_of_its_files_is_lost_or_damaged() 
 }
 
 #[test]
-fn operational_procedures_in_the_manual_change_only_what_the_manual_says_they_change() -> Result<()>
-{
+fn operational_procedures_in_the_manual_change_only_what_the_manual_says_they_change() -> Result<()> {
     let procedures = "--procedures=snapshot,replace-master,test-backup,restore";
     let flags = ["--level=operations", "--nodes=1", "--seed=1", procedures];
-    contains(
-        &run_chaos("run", &flags)?,
-        "4 procedures kept the hashes equal",
-    )
+    contains(&run_chaos("run", &flags)?, "4 procedures kept the hashes equal")
 }

@@ -6,9 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    Kubectl, Process, binary, contains, eventually, free_port, kubectls, run, token, xebec,
-};
+use tests::{Kubectl, Process, binary, contains, eventually, free_port, kubectls, run, token, xebec};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -37,10 +35,7 @@ impl Folder {
 
     fn shell(&self, line: &str) -> Command {
         let mut shell = Command::new("sh");
-        shell
-            .current_dir(&self.0)
-            .arg("-c")
-            .arg(format!("exec env PATH=.:\"$PATH\" {line}"));
+        shell.current_dir(&self.0).arg("-c").arg(format!("exec env PATH=.:\"$PATH\" {line}"));
         shell
     }
 
@@ -51,27 +46,14 @@ impl Folder {
              --store-client-port 0 --kube-scheduler-arg secure-port=0 --kube-controller-manager-arg secure-port=0"
         );
         let mut process = Process::start(&mut self.shell(&line), &self.0.path().join("log"))?;
-        let kubectl = Kubectl::new(
-            kubectls().pop().context("no kubectl")?,
-            self.0.path().join("data/server/admin.kubeconfig"),
-        );
-        let ended = eventually("the master is ready", WAIT_TIMEOUT, || {
-            match process.ended()? {
-                None => contains(
-                    &std::fs::read_to_string(self.0.path().join("log"))?,
-                    "server is ready",
-                )
-                .map(|()| None),
-                ended => Ok(ended),
-            }
+        let kubectl =
+            Kubectl::new(kubectls().pop().context("no kubectl")?, self.0.path().join("data/server/admin.kubeconfig"));
+        let ended = eventually("the master is ready", WAIT_TIMEOUT, || match process.ended()? {
+            None => contains(&std::fs::read_to_string(self.0.path().join("log"))?, "server is ready").map(|()| None),
+            ended => Ok(ended),
         })?;
         ensure!(ended.is_none(), "{line}: {}", process.tail());
-        Ok(Master {
-            _process: process,
-            folder: self,
-            port,
-            kubectl,
-        })
+        Ok(Master { _process: process, folder: self, port, kubectl })
     }
 }
 
@@ -79,9 +61,7 @@ impl Master {
     fn has(&self, file: &str, parts: &[&str]) -> Result<()> {
         let path = self.folder.0.path().join(file);
         eventually(file, WAIT_TIMEOUT, || {
-            parts
-                .iter()
-                .try_for_each(|part| contains(&std::fs::read_to_string(&path)?, part))
+            parts.iter().try_for_each(|part| contains(&std::fs::read_to_string(&path)?, part))
         })
     }
 
@@ -101,24 +81,12 @@ fn two_servers_start_from_k3s_flags_and_variables() -> Result<()> {
     )?;
     first.has(
         "log",
-        &[
-            "the pre-shared token is weak",
-            "--cluster-init has no effect",
-            "--disable traefik has no effect",
-        ],
+        &["the pre-shared token is weak", "--cluster-init has no effect", "--disable traefik has no effect"],
     )?;
     first.has_mode("kube/k3s.yaml", 0o644)?;
     first.has("kube/k3s.yaml", &["- name: default\n"])?;
-    contains(
-        &first
-            .kubectl
-            .run("get configmap xebec-config -n kube-system -o yaml")?,
-        "network-backend: wireguard",
-    )?;
-    contains(
-        &first.kubectl.run("get --raw /metrics?component=store")?,
-        "etcd_server_quota_backend_bytes 8589934592",
-    )?;
+    contains(&first.kubectl.run("get configmap xebec-config -n kube-system -o yaml")?, "network-backend: wireguard")?;
+    contains(&first.kubectl.run("get --raw /metrics?component=store")?, "etcd_server_quota_backend_bytes 8589934592")?;
 
     let secret = token(first.kubectl.kubeconfig(), &["create", "--role=server"])?;
     let _second = Folder::new(&[("token", &secret)])?.start(&format!(
@@ -127,10 +95,7 @@ fn two_servers_start_from_k3s_flags_and_variables() -> Result<()> {
         first.port
     ))?;
     eventually("both are members", WAIT_TIMEOUT, || {
-        contains(
-            &xebec(first.kubectl.kubeconfig(), &["member", "list"])?,
-            "second",
-        )
+        contains(&xebec(first.kubectl.kubeconfig(), &["member", "list"])?, "second")
     })
 }
 
@@ -141,32 +106,18 @@ fn k3s_configuration_with_drop_in_files_starts_a_master() -> Result<()> {
             "config.yaml",
             "write-kubeconfig-mode: \"0644\"\ntls-san:\n  - foo.local\nnode-label:\n  - foo=bar\ncluster-init: true\ndisable: traefik",
         ),
-        (
-            "config.yaml.d/10-cni.yaml",
-            "flannel-backend: none\ndisable-network-policy: true\ntls-san: [replaced.local]",
-        ),
-        (
-            "config.yaml.d/20-site.yml",
-            "write-kubeconfig-mode: 0640\ndisable+: [metrics-server]\ntls-san+: added.local",
-        ),
+        ("config.yaml.d/10-cni.yaml", "flannel-backend: none\ndisable-network-policy: true\ntls-san: [replaced.local]"),
+        ("config.yaml.d/20-site.yml", "write-kubeconfig-mode: 0640\ndisable+: [metrics-server]\ntls-san+: added.local"),
         ("config.yaml.d/30-old.yaml.bak", "docker: true"),
     ];
-    let master = Folder::new(&files)?
-        .start("K3S_CONFIG_FILE=config.yaml K3S_KUBECONFIG_OUTPUT=k3s.yaml k3s server")?;
+    let master = Folder::new(&files)?.start("K3S_CONFIG_FILE=config.yaml K3S_KUBECONFIG_OUTPUT=k3s.yaml k3s server")?;
     master.has(
         "log",
-        &[
-            "cluster-init in config.yaml has no effect",
-            "disable traefik in",
-            "disable metrics-server in",
-        ],
+        &["cluster-init in config.yaml has no effect", "disable traefik in", "disable metrics-server in"],
     )?;
     master.has_mode("k3s.yaml", 0o640)?;
     for (name, is_valid) in [("foo", false), ("replaced", true), ("added", true)] {
-        let output = master.kubectl.try_run(
-            &format!("--tls-server-name={name}.local get --raw /version"),
-            "",
-        )?;
+        let output = master.kubectl.try_run(&format!("--tls-server-name={name}.local get --raw /version"), "")?;
         ensure!(output.success == is_valid, "{name}: {}", output.stderr);
     }
     Ok(())
@@ -205,17 +156,12 @@ plugins:
 
 #[test]
 fn pod_security_and_audit_settings_of_a_hardened_k3s_configuration_take_effect() -> Result<()> {
-    let master = Folder::new(&[("config.yaml", HARDENED), ("psa.yaml", ADMISSION)])?
-        .start("k3s server -c config.yaml")?;
+    let master =
+        Folder::new(&[("config.yaml", HARDENED), ("psa.yaml", ADMISSION)])?.start("k3s server -c config.yaml")?;
     eventually("Pod Security is enforced", WAIT_TIMEOUT, || {
-        contains(
-            &master.kubectl.fail("run a --image=a", "")?,
-            "restricted:latest",
-        )
+        contains(&master.kubectl.fail("run a --image=a", "")?, "restricted:latest")
     })?;
-    eventually("kube-system is exempt", WAIT_TIMEOUT, || {
-        master.kubectl.run("run a --image=a -n kube-system")
-    })?;
+    eventually("kube-system is exempt", WAIT_TIMEOUT, || master.kubectl.run("run a --image=a -n kube-system"))?;
     master.has("audit.log", &["pod-security.kubernetes.io/exempt"])?;
     master.has("log", &["secrets-encryption in config.yaml has no effect"])
 }
@@ -242,15 +188,8 @@ fn unsupported_k3s_setting_fails_with_advice_on_what_to_change() -> Result<()> {
     ];
     for (line, parts) in cases {
         let output = run(&mut folder.shell(&format!("{line} --data-dir data")), "")?;
-        ensure!(
-            !output.success && !output.stderr.contains("s3cret"),
-            "{line}: {}",
-            output.stderr
-        );
-        parts
-            .iter()
-            .try_for_each(|part| contains(&output.stderr, part))
-            .context(line)?;
+        ensure!(!output.success && !output.stderr.contains("s3cret"), "{line}: {}", output.stderr);
+        parts.iter().try_for_each(|part| contains(&output.stderr, part)).context(line)?;
     }
     Ok(())
 }

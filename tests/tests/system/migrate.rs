@@ -37,13 +37,7 @@ fn migration_plan_has_every_setting_and_file_of_k3s_and_shows_no_secret() -> Res
         fs::write(file, text.replace("HERE", &here.path().to_string_lossy()))?;
     }
     let plan = |line: &str| {
-        run(
-            Command::new(binary()?)
-                .arg("migrate")
-                .args(line.split(' '))
-                .args(["--", "--skip-checks"]),
-            "",
-        )
+        run(Command::new(binary()?).arg("migrate").args(line.split(' ')).args(["--", "--skip-checks"]), "")
     };
     let refused = plan("control-plane")?;
     ensure!(!refused.success);
@@ -67,12 +61,7 @@ fn migration_plan_has_every_setting_and_file_of_k3s_and_shows_no_secret() -> Res
     ] {
         contains(&both, part)?;
     }
-    ensure!(
-        !["hunter2", "first\n", "coredns", "unwanted"]
-            .iter()
-            .any(|part| both.contains(part)),
-        "{both}"
-    );
+    ensure!(!["hunter2", "first\n", "coredns", "unwanted"].iter().any(|part| both.contains(part)), "{both}");
     ensure!(!fs::exists("/var/lib/xebec")?);
     Ok(())
 }
@@ -121,11 +110,8 @@ items:
 fn claims_of_the_local_path_class_work_and_the_old_k3s_addons_can_be_retired() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
-    let shows = |command: &str, part: &str| {
-        eventually(command, WAIT_TIMEOUT, || {
-            contains(&kubectl.run(command)?, part)
-        })
-    };
+    let shows =
+        |command: &str, part: &str| eventually(command, WAIT_TIMEOUT, || contains(&kubectl.run(command)?, part));
     shows("get serviceaccounts", "default")?;
     kubectl.fail("get storageclass local-path", "")?;
     kubectl.run_with("create -f -", CLAIM)?;
@@ -134,9 +120,7 @@ fn claims_of_the_local_path_class_work_and_the_old_k3s_addons_can_be_retired() -
     kubectl.run("delete storageclass local-path")?;
     kubectl.run_with("apply -n kube-system -f -", OLD_OBJECTS)?;
     for name in ["coredns", "metrics-server", "local-path-provisioner"] {
-        kubectl.run(&format!(
-            "create deployment -n kube-system {name} --image none --replicas 0"
-        ))?;
+        kubectl.run(&format!("create deployment -n kube-system {name} --image none --replicas 0"))?;
     }
     kubectl.run(&format!(
         "patch service -n kube-system kube-dns -p {}",
@@ -144,33 +128,22 @@ fn claims_of_the_local_path_class_work_and_the_old_k3s_addons_can_be_retired() -
     ))?;
     let retire = |flags: &[&str]| {
         let mut command = Command::new(binary()?);
-        command
-            .current_dir(cluster.data_dir())
-            .env("KUBECONFIG", cluster.kubeconfig());
+        command.current_dir(cluster.data_dir()).env("KUBECONFIG", cluster.kubeconfig());
         run(command.args(["migrate", "addons"]).args(flags), "")
     };
     contains(&retire(&["--apply"])?.stderr, "are not Ready: old")?;
     kubectl.run("delete node old")?;
     contains(&retire(&["--apply"])?.stderr, "all settings of coredns")?;
-    contains(
-        &retire(&["--skip-unsupported"])?.ok()?,
-        "`forward . 192.0.2.53`",
-    )?;
+    contains(&retire(&["--skip-unsupported"])?.ok()?, "`forward . 192.0.2.53`")?;
     let workloads = || kubectl.run("get deployments,daemonsets -n kube-system -o name");
     ensure!(workloads()?.lines().count() == 4);
 
     retire(&["--apply", "--skip-unsupported"])?.ok()?;
     ensure!(workloads()?.trim() == "deployment.apps/local-path-provisioner");
-    shows(
-        "get storageclass local-path",
-        "(default)   local.xebec.io   Retain",
-    )?;
+    shows("get storageclass local-path", "(default)   local.xebec.io   Retain")?;
     shows("exec user -- nslookup -type=a pi.", "192.0.2.7")?;
     shows("top nodes", "node-1")?;
     contains(&retire(&["--apply"])?.ok()?, "nothing to retire")?;
-    kubectl.run(&format!(
-        "apply -f {}/retired-coredns.json",
-        cluster.data_dir().display()
-    ))?;
+    kubectl.run(&format!("apply -f {}/retired-coredns.json", cluster.data_dir().display()))?;
     contains(&workloads()?, "coredns")
 }

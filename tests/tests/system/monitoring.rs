@@ -22,17 +22,13 @@ pub fn shipped(file: &str) -> PathBuf {
 }
 
 fn data(file: &str) -> PathBuf {
-    repository()
-        .join("tests/tests/system/monitoring")
-        .join(file)
+    repository().join("tests/tests/system/monitoring").join(file)
 }
 
 /// Returns the lines of a test data file, without empty lines and comments.
 pub fn lines(file: &str) -> Result<Vec<String>> {
     let all = std::fs::read_to_string(data(file))?;
-    let lines = all
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines = all.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     Ok(lines.map(str::to_owned).collect())
 }
 
@@ -46,18 +42,12 @@ fn prometheus_sees_every_component_and_the_loss_of_masters() -> Result<()> {
         return Ok(());
     };
     let mut cluster = Monitored::start()?;
-    let files = [
-        shipped("service-monitors.yaml"),
-        shipped("rules.yaml"),
-        data("service-monitors.yaml"),
-    ];
+    let files = [shipped("service-monitors.yaml"), shipped("rules.yaml"), data("service-monitors.yaml")];
     let prometheus = Prometheus::start(&program, &documents(&files)?, &cluster.access)?;
     ports_need_permissions(&cluster)?;
     prometheus.finds(lines("queries.txt")?.iter().map(String::as_str))?;
     let dashboard = std::fs::read_to_string(shipped("dashboard.json"))?;
-    let dashboard = dashboard
-        .replace("$cluster", ".*")
-        .replace("$__rate_interval", "5m");
+    let dashboard = dashboard.replace("$cluster", ".*").replace("$__rate_interval", "5m");
     let dashboard: Value = serde_json::from_str(&dashboard)?;
     let targets = items(&dashboard["panels"]).flat_map(|panel| items(&panel["targets"]));
     prometheus.finds(targets.map(|target| text(&target["expr"])))?;
@@ -71,10 +61,7 @@ fn prometheus_sees_every_component_and_the_loss_of_masters() -> Result<()> {
         "sum(leader_election_master_status{job='kube-scheduler'}) == 1",
     ])?;
     cluster.masters[1].kill()?;
-    prometheus.finds([
-        "ALERTS{alertname='XebecNoLeader'}",
-        "ALERTS{alertname='XebecHealthCheckFailing',name='etcd'}",
-    ])
+    prometheus.finds(["ALERTS{alertname='XebecNoLeader'}", "ALERTS{alertname='XebecHealthCheckFailing',name='etcd'}"])
 }
 
 fn ports_need_permissions(cluster: &Monitored) -> Result<()> {
@@ -113,16 +100,9 @@ fn promtool_accepts_every_page(cluster: &Monitored) -> Result<()> {
             })?;
             let said = run(promtool()?.args(["check", "metrics"]), &page)?.stderr;
             let is_inherited = |line: &str| {
-                !line.contains("help")
-                    && inherited
-                        .iter()
-                        .any(|name| line.split(' ').next() == Some(name))
+                !line.contains("help") && inherited.iter().any(|name| line.split(' ').next() == Some(name))
             };
-            findings.extend(
-                said.lines()
-                    .filter(|line| !is_inherited(line))
-                    .map(|line| format!("{path}: {line}")),
-            );
+            findings.extend(said.lines().filter(|line| !is_inherited(line)).map(|line| format!("{path}: {line}")));
         }
     }
     ensure!(findings.is_empty(), "{}", findings.join("\n"));
@@ -137,18 +117,12 @@ fn each_shipped_prometheus_alert_fires_only_when_it_should_and_is_documented() -
     for rule in items(&rules["groups"]).flat_map(|group| items(&group["rules"])) {
         let name = text(&rule["alert"]);
         contains(&manual, name)?;
-        let case = read[1]
-            .get(name)
-            .with_context(|| format!("alerts.yaml lacks {name}"))?;
+        let case = read[1].get(name).with_context(|| format!("alerts.yaml lacks {name}"))?;
         for (column, samples) in [(1, json!([{"labels": "{}", "value": 1}])), (2, json!([]))] {
-            let series: Vec<_> = items(case)
-                .map(|row| json!({"series": row[0], "values": row[column]}))
-                .collect();
+            let series: Vec<_> = items(case).map(|row| json!({"series": row[0], "values": row[column]})).collect();
             let firing = format!("count(ALERTS{{alertname='{name}',alertstate='firing'}})");
             let expected = json!({"expr": firing, "eval_time": "80m", "exp_samples": samples});
-            tests.push(
-                json!({"interval": "1m", "input_series": series, "promql_expr_test": [expected]}),
-            );
+            tests.push(json!({"interval": "1m", "input_series": series, "promql_expr_test": [expected]}));
         }
     }
     let directory = tempfile::tempdir()?;
@@ -156,12 +130,9 @@ fn each_shipped_prometheus_alert_fires_only_when_it_should_and_is_documented() -
     std::fs::write(directory.path().join("rules.yml"), rules.to_string())?;
     std::fs::write(
         &file,
-        json!({"rule_files": ["rules.yml"], "evaluation_interval": "5m", "tests": tests})
-            .to_string(),
+        json!({"rule_files": ["rules.yml"], "evaluation_interval": "5m", "tests": tests}).to_string(),
     )?;
-    run(promtool()?.args(["test", "rules"]).arg(file), "")?
-        .ok()
-        .map(drop)
+    run(promtool()?.args(["test", "rules"]).arg(file), "")?.ok().map(drop)
 }
 
 #[test]
@@ -169,12 +140,8 @@ fn master_starts_while_the_scheduler_port_is_in_use_and_binds_it_later() -> Resu
     let port = tests::free_port()?;
     let taken = TcpListener::bind(("127.0.0.1", port))?;
     let mut cluster = Cluster::control_plane_and(&[&format!("--scheduler-port={port}")])?;
-    until("the log names the flag", || {
-        contains(&std::fs::read_to_string(cluster.log())?, "--scheduler-port")
-    })?;
+    until("the log names the flag", || contains(&std::fs::read_to_string(cluster.log())?, "--scheduler-port"))?;
     drop(taken);
-    until("it listens", || {
-        Ok(TcpStream::connect(("127.0.0.1", port))?)
-    })?;
+    until("it listens", || Ok(TcpStream::connect(("127.0.0.1", port))?))?;
     cluster.stop()
 }

@@ -21,13 +21,7 @@ impl Packages {
     }
 
     fn shell(&self, script: &str) -> Result<String> {
-        run(
-            Command::new("sh")
-                .args(["-ec", script])
-                .current_dir(&self.0),
-            "",
-        )?
-        .ok()
+        run(Command::new("sh").args(["-ec", script]).current_dir(&self.0), "")?.ok()
     }
 
     /// Returns the package file that matches a shell pattern.
@@ -37,11 +31,7 @@ impl Packages {
 
     fn are_whole(&self) -> Result<()> {
         self.shell("sha256sum --check SHA256SUMS")?;
-        for list in [
-            "tar -tf *.tar.gz",
-            "dpkg-deb --contents *.deb",
-            "rpm --query --list --package *.rpm",
-        ] {
+        for list in ["tar -tf *.tar.gz", "dpkg-deb --contents *.deb", "rpm --query --list --package *.rpm"] {
             let files = self.shell(list)?;
             for file in [
                 "bin/xebec",
@@ -54,26 +44,14 @@ impl Packages {
                 contains(&files, file)?;
             }
         }
-        for list in [
-            "dpkg-deb --contents *.deb",
-            "rpm --query --list --package *.rpm",
-        ] {
+        for list in ["dpkg-deb --contents *.deb", "rpm --query --list --package *.rpm"] {
             let files = self.shell(list)?;
             contains(&files, "/usr/libexec/xebec/kubectl")?;
             contains(&files, "/usr/share/xebec/images/xebec-example.tar")?;
-            ensure!(
-                !files.contains("bin/kubectl"),
-                "it would conflict with another kubectl"
-            );
+            ensure!(!files.contains("bin/kubectl"), "it would conflict with another kubectl");
         }
         let sbom: Value = serde_json::from_str(&self.shell("cat xebec-[0-9]*.cdx.json")?)?;
-        let has = |name| {
-            sbom["components"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .any(|part| part["name"] == name)
-        };
+        let has = |name| sbom["components"].as_array().into_iter().flatten().any(|part| part["name"] == name);
         ensure!(has("openraft") && has("librocksdb-sys") && !has("proptest"));
         Ok(())
     }
@@ -94,29 +72,19 @@ fn packages_are_intact_and_the_installer_accepts_only_intact_ones() -> Result<()
     let mut server = Command::new("busybox");
     server.args(["httpd", "-f", "-p", &format!("127.0.0.1:{port}"), "-h"]);
     let _server = Process::start(server.arg(&served), &scratch.path().join("log"))?;
-    eventually("the folder is served", WAIT_TIMEOUT, || {
-        Ok(std::net::TcpStream::connect(("127.0.0.1", port))?)
-    })?;
+    eventually("the folder is served", WAIT_TIMEOUT, || Ok(std::net::TcpStream::connect(("127.0.0.1", port))?))?;
     let install = || {
         let script = r#"
             mkdir -p bin
             for name in apt-get xebec; do printf '#!/bin/sh\necho %s "$@"\n' $name >bin/$name; chmod +x bin/$name; done
             PATH=$PWD/bin:$PATH no_proxy=127.0.0.1 sh -s - server --tls-san example <"$1""#;
         let mut command = Command::new("sh");
-        command
-            .args(["-ec", script, "sh"])
-            .current_dir(scratch.path());
+        command.args(["-ec", script, "sh"]).current_dir(scratch.path());
         command.arg(repository().join("packaging/install.sh"));
-        run(
-            command.env("XEBEC_URL", format!("http://127.0.0.1:{port}")),
-            "",
-        )
+        run(command.env("XEBEC_URL", format!("http://127.0.0.1:{port}")), "")
     };
     let printed = install()?.ok()?;
-    contains(
-        &printed,
-        "apt-get install --yes --no-install-recommends ./xebec_",
-    )?;
+    contains(&printed, "apt-get install --yes --no-install-recommends ./xebec_")?;
     contains(&printed, "xebec install server --tls-san example")?;
 
     Packages(served).shell("echo >>$(ls *.deb)")?;

@@ -21,10 +21,7 @@ use tokio_rustls::client::TlsStream;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The impersonation headers for a user who has only the permissions that every authenticated user has.
-pub const NOBODY: [(&str, &str); 2] = [
-    ("impersonate-user", "nobody"),
-    ("impersonate-group", "system:authenticated"),
-];
+pub const NOBODY: [(&str, &str); 2] = [("impersonate-user", "nobody"), ("impersonate-group", "system:authenticated")];
 
 /// The address of an API server, and the credentials with which it is called.
 #[derive(Clone)]
@@ -47,10 +44,7 @@ impl Client {
         let kubeconfig = Kubeconfig::read_from(cluster.kubeconfig())?;
         let options = KubeConfigOptions::default();
         let config = kube::Config::from_custom_kubeconfig(kubeconfig, &options).await?;
-        Ok(Self {
-            tls: config.rustls_client_config()?,
-            port: cluster.port(),
-        })
+        Ok(Self { tls: config.rustls_client_config()?, port: cluster.port() })
     }
 
     /// Opens a TLS connection for `protocol` on which nothing has been sent yet.
@@ -59,9 +53,7 @@ impl Client {
         tls.alpn_protocols = vec![protocol.as_bytes().to_vec()];
         let stream = TcpStream::connect(("127.0.0.1", self.port)).await?;
         let name = "127.0.0.1".try_into()?;
-        Ok(TlsConnector::from(std::sync::Arc::new(tls))
-            .connect(name, stream)
-            .await?)
+        Ok(TlsConnector::from(std::sync::Arc::new(tls)).connect(name, stream).await?)
     }
 
     pub async fn http1(&self) -> Result<http1::SendRequest<Full<Bytes>>> {
@@ -85,10 +77,7 @@ impl Client {
         headers: &[(&str, &str)],
         body: impl Into<Bytes>,
     ) -> Result<Request<Full<Bytes>>> {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(HOST, "127.0.0.1");
+        let mut request = Request::builder().method(method).uri(path).header(HOST, "127.0.0.1");
         if !headers.iter().any(|(name, _)| *name == "content-type") {
             request = request.header(CONTENT_TYPE, "application/json");
         }
@@ -99,12 +88,7 @@ impl Client {
     }
 
     /// Builds a request for HTTP/2.
-    pub fn request2(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<Request<Full<Bytes>>> {
+    pub fn request2(&self, method: Method, path: &str, body: Bytes) -> Result<Request<Full<Bytes>>> {
         Ok(Request::builder()
             .method(method)
             .uri(format!("https://127.0.0.1:{}{path}", self.port))
@@ -132,11 +116,7 @@ impl Client {
         let mut sender = self.http1().await?;
         let response = tokio::time::timeout(WAIT_TIMEOUT, sender.send_request(request));
         let response = response.await.context("no answer")??;
-        Ok(Unread {
-            status: response.status(),
-            _answer: response,
-            _sender: sender,
-        })
+        Ok(Unread { status: response.status(), _answer: response, _sender: sender })
     }
 }
 
@@ -150,8 +130,5 @@ pub struct Unread {
 pub async fn read(response: Response<Incoming>) -> Result<Reply> {
     let status = response.status();
     let body = tokio::time::timeout(WAIT_TIMEOUT, response.into_body().collect());
-    Ok(Reply {
-        status,
-        body: body.await.context("the answer does not end")??.to_bytes(),
-    })
+    Ok(Reply { status, body: body.await.context("the answer does not end")??.to_bytes() })
 }

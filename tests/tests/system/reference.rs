@@ -85,21 +85,13 @@ impl Reference {
     fn start(settings: &Settings) -> Result<Self> {
         let site = Site::start(settings)?;
         let mut programs = Programs::install(&site, settings)?;
-        eventually("all pods are ready", TIMEOUT, || {
-            State::settled(&site.kubectl)
-        })?;
+        eventually("all pods are ready", TIMEOUT, || State::settled(&site.kubectl))?;
         programs.work(&site)?;
         let clients = Clients::start(&site)?;
         clients.wait_until_served()?;
         // A client may have come before its Service's address.
         clients.take_incidents();
-        Ok(Self {
-            state: State::settled(&site.kubectl)?,
-            findings: Vec::new(),
-            clients,
-            programs,
-            site,
-        })
+        Ok(Self { state: State::settled(&site.kubectl)?, findings: Vec::new(), clients, programs, site })
     }
 
     /// Runs one step of the test, and waits for the cluster to recover from it. Returns an error only if the step's action fails or the
@@ -114,12 +106,7 @@ impl Reference {
             incidents.extend(state.changes_since(&self.state));
         }
         let found = findings::unexplained(&incidents, &step.interrupts);
-        println!(
-            "    {:.0?}, {} incidents, {} findings",
-            start.elapsed(),
-            incidents.len(),
-            found.len()
-        );
+        println!("    {:.0?}, {} incidents, {} findings", start.elapsed(), incidents.len(), found.len());
         for Incident { subject, what, .. } in incidents.iter().filter(|_| !found.is_empty()) {
             eprintln!("incident: {subject}: {what}");
         }
@@ -133,11 +120,7 @@ impl Reference {
 
     fn recover(&mut self) -> Result<State> {
         let site = &self.site;
-        let settled = || {
-            eventually("all pods are ready", TIMEOUT, || {
-                State::settled(&site.kubectl)
-            })
-        };
+        let settled = || eventually("all pods are ready", TIMEOUT, || State::settled(&site.kubectl));
         site.wait_until_healthy()?;
         settled()?;
         self.clients.wait_until_served()?;

@@ -31,10 +31,7 @@ const SOFTWARE: [Software; 4] = [
 ];
 
 fn master(host: Host, name: &str, join: &[String]) -> Result<Machine> {
-    let own = [
-        format!("--advertise-address={}", host.address),
-        "--disable-agent".to_owned(),
-    ];
+    let own = [format!("--advertise-address={}", host.address), "--disable-agent".to_owned()];
     Machine::start(host, "server", name, &[&own, join].concat())
 }
 
@@ -83,9 +80,7 @@ fn third_party_software_in_pods_keeps_working_when_the_leading_master_is_killed(
 fn all(step: fn(Software) -> (&'static str, Step), masters: &[Kubectl]) -> Result<()> {
     std::thread::scope(|scope| {
         let steps = SOFTWARE.map(step).into_iter().zip(masters.iter().cycle());
-        let running: Vec<_> = steps
-            .map(|((name, step), kubectl)| (name, scope.spawn(move || step(kubectl))))
-            .collect();
+        let running: Vec<_> = steps.map(|((name, step), kubectl)| (name, scope.spawn(move || step(kubectl)))).collect();
         running.into_iter().try_for_each(|(name, running)| {
             let ended = running.join().map_err(|_| anyhow!("it panicked"));
             ended.flatten().context(name)

@@ -32,14 +32,7 @@ impl Home {
         }
         // In another process: a copy that this one has open for writing could not be run.
         let copy = ["-c", r#"ln "$0" "$1" 2>/dev/null || cp "$0" "$1""#];
-        tests::run(
-            Command::new("sh")
-                .args(copy)
-                .arg(binary()?)
-                .arg(home.path("xebec")),
-            "",
-        )?
-        .ok()?;
+        tests::run(Command::new("sh").args(copy).arg(binary()?).arg(home.path("xebec")), "")?.ok()?;
         Ok(home)
     }
 
@@ -51,23 +44,15 @@ impl Home {
     /// user, even if that is root.
     fn privileged(&self, program: impl AsRef<Path>, words: &str) -> Command {
         let mut command = Command::new(self.path(program));
-        command
-            .args(words.split_whitespace())
-            .current_dir(self.0.path());
-        command
-            .env("HOME", self.0.path())
-            .env("TMPDIR", self.path("tmp"))
-            .env_remove("XDG_CACHE_HOME");
+        command.args(words.split_whitespace()).current_dir(self.0.path());
+        command.env("HOME", self.0.path()).env("TMPDIR", self.path("tmp")).env_remove("XDG_CACHE_HOME");
         command
     }
 
     fn command(&self, program: impl AsRef<Path>, words: &str) -> Command {
         let mut command = self.privileged(program, words);
         if self.0.path().metadata().is_ok_and(|own| own.uid() == 0) {
-            command
-                .uid(NOBODY)
-                .gid(NOBODY)
-                .env("PATH", "/usr/local/bin:/usr/bin:/bin");
+            command.uid(NOBODY).gid(NOBODY).env("PATH", "/usr/local/bin:/usr/bin:/bin");
         }
         command
     }
@@ -95,11 +80,7 @@ impl Home {
         let mark = format!("HOME={}\0", self.0.path().display());
         for process in fs::read_dir("/proc")?.flatten() {
             let read = |name| fs::read_to_string(process.path().join(name)).unwrap_or_default();
-            ensure!(
-                !read("environ").contains(&mark),
-                "{:?} still runs",
-                read("cmdline")
-            );
+            ensure!(!read("environ").contains(&mark), "{:?} still runs", read("cmdline"));
         }
         Ok(())
     }
@@ -113,24 +94,10 @@ struct Run {
 
 impl Run {
     fn start(mut command: Command) -> Result<Self> {
-        command.args([
-            "--start-timeout=4m",
-            "--",
-            "sh",
-            "-c",
-            "echo $KUBECONFIG; exec cat",
-        ]);
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()?;
-        let line = BufReader::new(child.stdout.as_mut().context("piped")?)
-            .lines()
-            .next();
-        Ok(Self {
-            kubectl: Kubectl::new("kubectl", line.context("the command has not run")??),
-            child,
-        })
+        command.args(["--start-timeout=4m", "--", "sh", "-c", "echo $KUBECONFIG; exec cat"]);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let line = BufReader::new(child.stdout.as_mut().context("piped")?).lines().next();
+        Ok(Self { kubectl: Kubectl::new("kubectl", line.context("the command has not run")??), child })
     }
 
     fn finish(mut self) -> Result<()> {
@@ -144,10 +111,7 @@ impl Run {
 fn shows(kubectl: &Kubectl, arguments: &str, words: &str) -> Result<()> {
     eventually(arguments, TIMEOUT, || {
         let printed = kubectl.run(arguments)?;
-        ensure!(
-            printed.split_whitespace().eq(words.split_whitespace()),
-            "expected {words:?}, got {printed:?}"
-        );
+        ensure!(printed.split_whitespace().eq(words.split_whitespace()), "expected {words:?}, got {printed:?}");
         Ok(())
     })
 }
@@ -155,10 +119,6 @@ fn shows(kubectl: &Kubectl, arguments: &str, words: &str) -> Result<()> {
 /// The addresses at which a process listens.
 fn listeners(pid: u32) -> Result<Vec<String>> {
     let all = tests::run(Command::new("ss").arg("-Hlntup"), "")?.ok()?;
-    let own = all
-        .lines()
-        .filter(|line| line.contains(&format!("pid={pid},")));
-    Ok(own
-        .filter_map(|line| Some(line.split_whitespace().nth(4)?.to_owned()))
-        .collect())
+    let own = all.lines().filter(|line| line.contains(&format!("pid={pid},")));
+    Ok(own.filter_map(|line| Some(line.split_whitespace().nth(4)?.to_owned())).collect())
 }

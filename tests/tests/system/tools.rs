@@ -25,14 +25,8 @@ const COMMANDS: [(&str, &str); 9] = [
     ("member list", "leader"),
     ("certificate status", "service-account key"),
     ("secrets-encrypt status", "SECRETS"),
-    (
-        "explain-connection other/a other/b --port 80",
-        "pod other/a not found",
-    ),
-    (
-        "upgrade --rollback --dry-run --skip absent",
-        "the cluster has no machine",
-    ),
+    ("explain-connection other/a other/b --port 80", "pod other/a not found"),
+    ("upgrade --rollback --dry-run --skip absent", "the cluster has no machine"),
     ("report -", "leader"),
 ];
 
@@ -54,10 +48,7 @@ impl Workstation {
 
     fn with_master(data_dir: &Path) -> Result<Self> {
         let station = Self::new()?;
-        station.write(
-            "etc/xebec/server.yaml",
-            format!("data-dir: {}", data_dir.display()),
-        )?;
+        station.write("etc/xebec/server.yaml", format!("data-dir: {}", data_dir.display()))?;
         Ok(station)
     }
 
@@ -66,21 +57,8 @@ impl Workstation {
         // The overlay only provides the mount point, which the host need not have.
         let mount = "cd && mount -t overlay overlay -o lowerdir=etc:/etc /etc && mount --bind etc/xebec /etc/xebec";
         let mut command = Command::new("unshare");
-        command
-            .args([
-                "--mount",
-                "sh",
-                "-c",
-                &format!("{mount} && \"$0\" {arguments}"),
-            ])
-            .arg(binary()?);
-        run(
-            command
-                .env("HOME", self.0.path())
-                .env_remove("KUBECONFIG")
-                .env_remove("KUBECACHEDIR"),
-            "",
-        )
+        command.args(["--mount", "sh", "-c", &format!("{mount} && \"$0\" {arguments}")]).arg(binary()?);
+        run(command.env("HOME", self.0.path()).env_remove("KUBECONFIG").env_remove("KUBECACHEDIR"), "")
     }
 
     fn says(&self, arguments: &str, expected: &str) -> Result<String> {
@@ -88,32 +66,25 @@ impl Workstation {
         for rust in ["Some(", "ApiError", "ServiceError", "panicked"] {
             ensure!(!printed.contains(rust), "xebec {arguments}: {printed}");
         }
-        contains(&printed, expected)
-            .map_err(|error| error.context(format!("xebec {arguments}")))?;
+        contains(&printed, expected).map_err(|error| error.context(format!("xebec {arguments}")))?;
         Ok(printed)
     }
 
     fn reaches_the_cluster(&self, flags: &str) -> Result<()> {
-        COMMANDS.iter().try_for_each(|(command, expected)| {
-            self.says(&format!("{command} {flags}"), expected).map(drop)
-        })
+        COMMANDS.iter().try_for_each(|(command, expected)| self.says(&format!("{command} {flags}"), expected).map(drop))
     }
 }
 
 #[test]
 fn every_command_finds_its_kubeconfig_by_the_same_rule() -> Result<()> {
     let cluster = Cluster::control_plane()?;
-    let (master, laptop) = (
-        Workstation::with_master(cluster.data_dir())?,
-        Workstation::new()?,
-    );
+    let (master, laptop) = (Workstation::with_master(cluster.data_dir())?, Workstation::new()?);
     master.reaches_the_cluster("")?;
     master.run("status --check api")?.ok()?;
     laptop.says("status", "name a cluster with --kubeconfig")?;
 
     let kubectl = cluster.kubectl()?;
-    let mut config: serde_json::Value =
-        serde_json::from_str(&kubectl.run("config view --raw -o json")?)?;
+    let mut config: serde_json::Value = serde_json::from_str(&kubectl.run("config view --raw -o json")?)?;
     laptop.write(".kube/config", config.to_string())?;
     laptop.reaches_the_cluster("")?;
     laptop.says("token list --data-dir absent", "no cluster here")?;
@@ -124,46 +95,28 @@ fn every_command_finds_its_kubeconfig_by_the_same_rule() -> Result<()> {
 
     kubectl.run("create serviceaccount tenant")?;
     kubectl.run("create rolebinding tenant --clusterrole=edit --serviceaccount=default:tenant")?;
-    config["users"][0]["user"] =
-        serde_json::json!({"token": kubectl.run("create token tenant")?.trim()});
+    config["users"][0]["user"] = serde_json::json!({"token": kubectl.run("create token tenant")?.trim()});
     laptop.write(".kube/config", config.to_string())?;
-    contains(
-        &laptop.run("status --context edge")?.ok()?,
-        "You may not see the masters",
-    )?;
-    COMMANDS[1..].iter().try_for_each(|(command, _)| {
-        laptop
-            .says(&format!("{command} --context edge"), "forbidden")
-            .map(drop)
-    })
+    contains(&laptop.run("status --context edge")?.ok()?, "You may not see the masters")?;
+    COMMANDS[1..]
+        .iter()
+        .try_for_each(|(command, _)| laptop.says(&format!("{command} --context edge"), "forbidden").map(drop))
 }
 
 #[test]
 fn usage_mistakes_get_a_helpful_message() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let station = Workstation::with_master(cluster.data_dir())?;
-    station.write(
-        "indented.yaml",
-        "etcd-s3-secret-key: hunter2\n  token: hunter2\n",
-    )?;
+    station.write("indented.yaml", "etcd-s3-secret-key: hunter2\n  token: hunter2\n")?;
     let good = token(&cluster.kubeconfig(), &["create"])?.trim().to_owned();
     let joining = format!("https://127.0.0.1:{} --token {good}", cluster.port());
     for (arguments, expected) in [
         ("server --config indented.yaml", "line 2"),
-        (
-            "status --kubeconfig indented.yaml",
-            "not a valid kubeconfig",
-        ),
+        ("status --kubeconfig indented.yaml", "not a valid kubeconfig"),
         ("check agent --server https://127.0.0.1", "6443"),
         (&format!("check agent --server {joining}"), "ok       token"),
         (&format!("check witness --join {joining}"), "another role"),
-        (
-            &format!(
-                "check agent --server {}00000000",
-                &joining[..joining.len() - 8]
-            ),
-            "ERROR    token",
-        ),
+        (&format!("check agent --server {}00000000", &joining[..joining.len() - 8]), "ERROR    token"),
         ("version", env!("CARGO_PKG_VERSION")),
         ("-h", "Diagnose:"),
         ("install server -h", "These are the common flags"),
@@ -175,12 +128,6 @@ fn usage_mistakes_get_a_helpful_message() -> Result<()> {
     }
     let closed = station.run("status | true")?;
     ensure!(closed.stderr.is_empty(), "{closed:?}");
-    contains(
-        &station.run("status >/dev/full")?.stderr,
-        "error: failed printing",
-    )?;
-    contains(
-        &cluster.kubectl()?.run("get --raw /metrics")?,
-        "xebec_panics_total 0",
-    )
+    contains(&station.run("status >/dev/full")?.stderr, "error: failed printing")?;
+    contains(&cluster.kubectl()?.run("get --raw /metrics")?, "xebec_panics_total 0")
 }

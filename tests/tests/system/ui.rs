@@ -21,10 +21,7 @@ const CAUSES: [&str; 6] = [
 pub fn in_browser(script: &str, cluster: &Cluster) -> Result<()> {
     let script = format!("tests/tests/system/ui/{script}");
     let mut python = python(&script, Some("playwright"))?;
-    python
-        .env("XEBEC", binary()?)
-        .env("KUBECTL", cluster.kubectl()?.program())
-        .env("KUBECONFIG", cluster.kubeconfig());
+    python.env("XEBEC", binary()?).env("KUBECTL", cluster.kubectl()?.program()).env("KUBECONFIG", cluster.kubeconfig());
     print!("{}", run(&mut python, "")?.ok()?);
     Ok(())
 }
@@ -45,10 +42,7 @@ fn web_ui_and_the_report_and_status_commands_explain_why_workloads_do_not_run() 
     let explains = |arguments: &[&str], more: &[&str]| {
         eventually("the causes", WAIT_TIMEOUT, || {
             let printed = xebec(&kubeconfig, arguments)?;
-            CAUSES
-                .iter()
-                .chain(more)
-                .try_for_each(|part| contains(&printed, part))?;
+            CAUSES.iter().chain(more).try_for_each(|part| contains(&printed, part))?;
             Ok(printed)
         })
     };
@@ -56,28 +50,14 @@ fn web_ui_and_the_report_and_status_commands_explain_why_workloads_do_not_run() 
     in_browser("page.py", &cluster)?;
 
     let server = |file: &str| fs::read_to_string(cluster.data_dir().join("server").join(file));
-    let secrets = [
-        token(&kubeconfig, &["create"])?,
-        server("token")?,
-        server("tls/ca.key")?,
-    ]
-    .join("\n");
+    let secrets = [token(&kubeconfig, &["create"])?, server("token")?, server("tls/ca.key")?].join("\n");
     let log = cluster.data_dir().join("careless.log");
     fs::write(&log, format!("{secrets}\nthe last line"))?;
-    let (log, data_dir) = (
-        format!("--log-file={}", log.display()),
-        format!("--data-dir={}", cluster.data_dir().display()),
-    );
+    let (log, data_dir) =
+        (format!("--log-file={}", log.display()), format!("--data-dir={}", cluster.data_dir().display()));
     let arguments = ["report", "-", "--pod-logs", &log, &data_dir];
-    let report = explains(
-        &arguments,
-        &["leader", "== Certificate", "cannot log in", "the last line"],
-    )?;
-    for secret in secrets
-        .lines()
-        .filter(|line| line.len() > 16)
-        .chain(["hunter2"])
-    {
+    let report = explains(&arguments, &["leader", "== Certificate", "cannot log in", "the last line"])?;
+    for secret in secrets.lines().filter(|line| line.len() > 16).chain(["hunter2"]) {
         ensure!(!report.contains(secret), "{secret} is in {report}");
     }
     cluster.stop()?;

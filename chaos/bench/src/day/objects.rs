@@ -19,13 +19,9 @@ pub struct Manifest {
 }
 
 fn manifest(api_version: &str, kind: &str, name: &str, spec: &Value) -> Manifest {
-    let object =
-        json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "spec": spec});
+    let object = json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "spec": spec});
     Manifest {
-        path: format!(
-            "/apis/{api_version}/namespaces/{NAMESPACE}/{}s/{name}",
-            kind.to_lowercase()
-        ),
+        path: format!("/apis/{api_version}/namespaces/{NAMESPACE}/{}s/{name}", kind.to_lowercase()),
         body: object.to_string().into(),
     }
 }
@@ -33,9 +29,7 @@ fn manifest(api_version: &str, kind: &str, name: &str, spec: &Value) -> Manifest
 /// Builds the Secret that stores a Helm release. Random bytes stand in for the compressed release.
 pub fn release(number: usize) -> Bytes {
     let mut random = Random::new(0).fork(number as u64);
-    let bytes: Vec<u8> = (0..RELEASE_BYTES / 8)
-        .flat_map(|_| random.next_u64().to_le_bytes())
-        .collect();
+    let bytes: Vec<u8> = (0..RELEASE_BYTES / 8).flat_map(|_| random.next_u64().to_le_bytes()).collect();
     let secret = json!({
         "metadata": {"name": format!("r{number}"), "labels": {"owner": "helm"}},
         "data": {"release": STANDARD.encode(STANDARD.encode(bytes))},
@@ -65,10 +59,5 @@ pub fn certificate(number: usize) -> Manifest {
 
 pub fn lease(number: usize) -> Manifest {
     let spec = json!({"holderIdentity": "a", "renewTime": format!("{:.6}", Timestamp::now())});
-    manifest(
-        "coordination.k8s.io/v1",
-        "Lease",
-        &format!("l{number}"),
-        &spec,
-    )
+    manifest("coordination.k8s.io/v1", "Lease", &format!("l{number}"), &spec)
 }

@@ -26,20 +26,13 @@ struct Day<'a> {
 
 pub async fn run(session: &Session, crds: &[Manifest], secrets: usize) -> Result<()> {
     let namespace = json!({"metadata": {"name": NAMESPACE}}).to_string();
-    session
-        .connection(0)
-        .post("/api/v1/namespaces", namespace.into())
-        .await?;
+    session.connection(0).post("/api/v1/namespaces", namespace.into()).await?;
     let day = Day { session };
 
     let apply_crds = || day.each(crds.len(), async |to, n| apply(&to, crds[n].clone()).await);
     let deploy = |times: usize| {
         day.each(times * DEPLOYMENTS, async |to, n| {
-            apply(
-                &to.accepting(PROTOBUF),
-                objects::deployment(n % DEPLOYMENTS),
-            )
-            .await
+            apply(&to.accepting(PROTOBUF), objects::deployment(n % DEPLOYMENTS)).await
         })
     };
     let openapi = day.each(1, async |to, _| to.length("/openapi/v2").await.map(drop));
@@ -47,28 +40,13 @@ pub async fn run(session: &Session, crds: &[Manifest], secrets: usize) -> Result
     session.step("CRDs", settled(apply_crds())).await?;
     session.step("OpenAPI v2", openapi).await?;
     session.step("CRDs again, unchanged", apply_crds()).await?;
-    session
-        .step("Secrets of 200 KB", day.each(secrets, create_release))
-        .await?;
-    session
-        .step("5 lists of them", day.each(5, list_releases))
-        .await?;
+    session.step("Secrets of 200 KB", day.each(secrets, create_release)).await?;
+    session.step("5 lists of them", day.each(5, list_releases)).await?;
     session.step("300 Deployments", settled(deploy(1))).await?;
-    session
-        .step("10 times again, unchanged", deploy(10))
-        .await?;
-    session
-        .step("2,000 custom resources", day.each(2000, issue_certificate))
-        .await?;
-    session
-        .step(
-            "a watch of every kind",
-            settled(day.watch_all(&mut watches)),
-        )
-        .await?;
-    session
-        .step("a minute of 20 Leases", day.renew_leases())
-        .await?;
+    session.step("10 times again, unchanged", deploy(10)).await?;
+    session.step("2,000 custom resources", day.each(2000, issue_certificate)).await?;
+    session.step("a watch of every kind", settled(day.watch_all(&mut watches))).await?;
+    session.step("a minute of 20 Leases", day.renew_leases()).await?;
     if let Some(ended) = watches.try_join_next() {
         bail!("the watch {} ended early", ended??);
     }
@@ -80,22 +58,14 @@ impl Day<'_> {
         self.session.connection(number).accepting_gzip()
     }
 
-    async fn each(
-        &self,
-        count: usize,
-        work: impl AsyncFn(Connection, usize) -> Result<()>,
-    ) -> Result<()> {
+    async fn each(&self, count: usize, work: impl AsyncFn(Connection, usize) -> Result<()>) -> Result<()> {
         let all = stream::iter(0..count).map(|number| work(self.connection(number), number));
         all.buffer_unordered(CLIENTS).try_collect().await
     }
 
     /// Watches every resource, as the cluster cache of a GitOps controller does. Each watch task returns its path when it ends.
     async fn watch_all(&self, watches: &mut JoinSet<Result<String>>) -> Result<()> {
-        for (number, path) in watchable(self.session.connection(0))
-            .await?
-            .into_iter()
-            .enumerate()
-        {
+        for (number, path) in watchable(self.session.connection(0)).await?.into_iter().enumerate() {
             let connection = self.connection(number);
             // Without a version, upstream times out where its etcd cannot report progress.
             let path = format!("{path}?watch=1&resourceVersion=0&allowWatchBookmarks=true");
@@ -108,11 +78,7 @@ impl Day<'_> {
         let mut ticks = interval(Duration::from_millis(100));
         for number in 0..600 {
             ticks.tick().await;
-            apply(
-                &self.connection(number).accepting(PROTOBUF),
-                objects::lease(number % 20),
-            )
-            .await?;
+            apply(&self.connection(number).accepting(PROTOBUF), objects::lease(number % 20)).await?;
         }
         Ok(())
     }
@@ -127,17 +93,12 @@ async fn settled(work: impl Future<Output = Result<()>>) -> Result<()> {
 async fn apply(to: &Connection, manifest: Manifest) -> Result<()> {
     let path = format!("{}?fieldManager=gitops&force=true", manifest.path);
     let media_type = "application/apply-patch+yaml";
-    to.call(Method::PATCH, &path, media_type, manifest.body)
-        .await
-        .map(drop)
+    to.call(Method::PATCH, &path, media_type, manifest.body).await.map(drop)
 }
 
 async fn create_release(to: Connection, number: usize) -> Result<()> {
     let path = format!("/api/v1/namespaces/{NAMESPACE}/secrets");
-    to.accepting(PROTOBUF)
-        .post(&path, objects::release(number))
-        .await
-        .map(drop)
+    to.accepting(PROTOBUF).post(&path, objects::release(number)).await.map(drop)
 }
 
 async fn list_releases(from: Connection, _: usize) -> Result<()> {
@@ -151,7 +112,5 @@ async fn issue_certificate(to: Connection, number: usize) -> Result<()> {
     apply(&to, certificate).await?;
     let ready = r#"{"status":{"conditions":[{"type":"Ready","status":"True"}]}}"#;
     let media_type = "application/merge-patch+json";
-    to.call(Method::PATCH, &path, media_type, ready.into())
-        .await
-        .map(drop)
+    to.call(Method::PATCH, &path, media_type, ready.into()).await.map(drop)
 }

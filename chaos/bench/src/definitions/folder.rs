@@ -10,9 +10,7 @@ use super::text;
 /// Returns `count` CRDs: those of the folder's YAML and JSON files, copied into renamed API groups as often as needed.
 pub fn read(folder: &Path, count: usize) -> Result<Vec<Value>> {
     let found = originals(folder)?;
-    (0..count)
-        .map(|number| renamed(&found[number % found.len()], number / found.len()))
-        .collect()
+    (0..count).map(|number| renamed(&found[number % found.len()], number / found.len())).collect()
 }
 
 /// Returns the CRDs in the folder's files, unchanged.
@@ -30,11 +28,7 @@ pub fn originals(folder: &Path) -> Result<Vec<Value>> {
         found.extend(documents);
     }
     found.retain(|document| document["kind"] == "CustomResourceDefinition");
-    ensure!(
-        !found.is_empty(),
-        "no file in {} holds a CustomResourceDefinition",
-        folder.display()
-    );
+    ensure!(!found.is_empty(), "no file in {} holds a CustomResourceDefinition", folder.display());
     Ok(found)
 }
 
@@ -81,21 +75,14 @@ spec: {group: example.org, names: {plural: bs}}
     fn crds_of_a_folder_are_copied_until_the_requested_count_is_reached() {
         let folder = tempfile::tempdir().unwrap();
         let nothing = read(folder.path(), 3).unwrap_err().to_string();
-        assert!(
-            nothing.contains("holds a CustomResourceDefinition"),
-            "{nothing}"
-        );
+        assert!(nothing.contains("holds a CustomResourceDefinition"), "{nothing}");
         std::fs::write(folder.path().join("all.yaml"), FILE).unwrap();
         std::fs::write(folder.path().join("README.md"), "# {").unwrap();
         let definitions = read(folder.path(), 3).unwrap();
         let names: Vec<_> = definitions.iter().map(|d| &d["metadata"]["name"]).collect();
         assert_eq!(
             names,
-            [
-                "as.example.org.b0.example.com",
-                "bs.example.org.b0.example.com",
-                "as.example.org.b1.example.com",
-            ]
+            ["as.example.org.b0.example.com", "bs.example.org.b0.example.com", "as.example.org.b1.example.com",]
         );
     }
 }

@@ -42,8 +42,7 @@ pub fn crd(number: usize) -> Value {
     let group = format!("g{}.bench.example.com", number / GROUP_SIZE);
     let (plural, kind) = (format!("parts{number}"), format!("Part{number}"));
     let mut spec = object(&mut random, DEPTH, SIZE * 2 / 3);
-    spec["properties"]["mode"] =
-        json!({"type": "string", "enum": ["Fixed", "Free"], "default": "Free"});
+    spec["properties"]["mode"] = json!({"type": "string", "enum": ["Fixed", "Free"], "default": "Free"});
     spec["properties"]["size"] = json!({"type": "integer", "minimum": 1});
     spec["x-kubernetes-validations"] = json!([{
         "rule": "self.mode != 'Fixed' || has(self.size)", "message": "the mode Fixed needs a size",

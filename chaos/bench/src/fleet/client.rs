@@ -39,10 +39,7 @@ impl Client {
         for master in masters.iter().cycle().take(count) {
             connections.push(Connection::open(master).await?);
         }
-        Ok(Self {
-            connections,
-            retries: AtomicU64::new(0),
-        })
+        Ok(Self { connections, retries: AtomicU64::new(0) })
     }
 
     pub fn connection(&self, number: usize) -> &Connection {
@@ -65,18 +62,13 @@ impl Client {
         let connection = self.connection(number).accepting(PROTOBUF).accepting_gzip();
         let body = Bytes::from(body);
         for _ in 0..ATTEMPTS {
-            let response = connection
-                .send(method.clone(), path, media_type, body.clone())
-                .await?;
+            let response = connection.send(method.clone(), path, media_type, body.clone()).await?;
             let status = response.status();
             let text = response.into_body().collect().await?.to_bytes();
             match status.as_u16() {
                 _ if status.is_success() || status == needless => return Ok(()),
                 409 | 429 | 500.. => self.retries.fetch_add(1, Ordering::Relaxed),
-                _ => bail!(
-                    "{method} {path}: {status}: {}",
-                    String::from_utf8_lossy(&text)
-                ),
+                _ => bail!("{method} {path}: {status}: {}", String::from_utf8_lossy(&text)),
             };
             tokio::time::sleep(RETRY_DELAY).await;
         }

@@ -68,23 +68,10 @@ impl Kubelets {
     /// Registers a node, and keeps it alive.
     pub async fn join(self: &Arc<Self>, number: usize) -> Result<()> {
         let name = format!("fake-{number:05}");
-        self.client
-            .write(
-                number,
-                Verb::Create,
-                "/api/v1/nodes",
-                objects::node(&name, number),
-            )
-            .await?;
-        self.client
-            .write(number, Verb::Create, LEASES, objects::lease(&name))
-            .await?;
+        self.client.write(number, Verb::Create, "/api/v1/nodes", objects::node(&name, number)).await?;
+        self.client.write(number, Verb::Create, LEASES, objects::lease(&name)).await?;
         self.spawn(self.clone().renew(number, name.clone()));
-        let kubelet = Kubelet {
-            all: self.clone(),
-            number,
-            pods: HashMap::new(),
-        };
+        let kubelet = Kubelet { all: self.clone(), number, pods: HashMap::new() };
         self.spawn(kubelet.run(name));
         Ok(())
     }
@@ -94,9 +81,7 @@ impl Kubelets {
         sleep(RENEW_INTERVAL / 1000 * (number % 1000) as u32).await;
         let path = format!("{LEASES}/{name}");
         loop {
-            self.client
-                .write(number, Verb::MergePatch, &path, objects::lease(&name))
-                .await?;
+            self.client.write(number, Verb::MergePatch, &path, objects::lease(&name)).await?;
             sleep(RENEW_INTERVAL).await;
         }
     }
@@ -114,22 +99,16 @@ impl Kubelet {
         let connection = self.all.client.connection(self.number).accepting(PROTOBUF);
         let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
         loop {
-            let list: PodList =
-                decode(&connection.get(&format!("{path}&resourceVersion=0")).await?)?;
+            let list: PodList = decode(&connection.get(&format!("{path}&resourceVersion=0")).await?)?;
             let mut gone: HashSet<String> = self.pods.keys().cloned().collect();
             for pod in list.items {
                 gone.remove(&pod.metadata.name);
                 self.sync(pod.metadata);
             }
             gone.iter().for_each(|name| self.forget(name));
-            let watch = format!(
-                "{path}&watch=1&timeoutSeconds=3000&resourceVersion={}",
-                list.metadata.resource_version
-            );
-            let response = connection
-                .accepting_gzip()
-                .send(Method::GET, &watch, "", Bytes::new())
-                .await?;
+            let watch =
+                format!("{path}&watch=1&timeoutSeconds=3000&resourceVersion={}", list.metadata.resource_version);
+            let response = connection.accepting_gzip().send(Method::GET, &watch, "", Bytes::new()).await?;
             let accepted = response.status().is_success();
             let mut events = WatchEvents::new(response);
             while accepted && let Some(event) = events.next_protobuf::<WatchEvent>().await? {
@@ -146,9 +125,7 @@ impl Kubelet {
     }
 
     fn sync(&mut self, pod: ObjectMeta) {
-        let wanted = pod
-            .deletion_timestamp
-            .map_or(State::Running, |_| State::Stopped);
+        let wanted = pod.deletion_timestamp.map_or(State::Running, |_| State::Stopped);
         if self.pods.get(&pod.name) == Some(&wanted) {
             return;
         }
@@ -161,14 +138,10 @@ impl Kubelet {
             }
             State::Stopped => (Verb::Delete, "?gracePeriodSeconds=0", String::new()),
         };
-        let path = format!(
-            "/api/v1/namespaces/{}/pods/{}{suffix}",
-            pod.namespace, pod.name
-        );
+        let path = format!("/api/v1/namespaces/{}/pods/{}{suffix}", pod.namespace, pod.name);
         self.pods.insert(pod.name, wanted);
         let (all, number) = (self.all.clone(), self.number);
-        self.all
-            .spawn(async move { all.client.write(number, verb, &path, body).await });
+        self.all.spawn(async move { all.client.write(number, verb, &path, body).await });
     }
 
     fn forget(&mut self, pod: &str) {

@@ -34,34 +34,19 @@ struct Life<'a> {
     latency: Arc<Mutex<Histogram<u64>>>,
 }
 
-pub async fn run(
-    args: &FleetArgs,
-    size: Size,
-    masters: &[Kubeconfig],
-    pids: &[u32],
-) -> Result<Vec<Step>> {
+pub async fn run(args: &FleetArgs, size: Size, masters: &[Kubeconfig], pids: &[u32]) -> Result<Vec<Step>> {
     let kubelets = Kubelets::new(Client::connect(masters, size.nodes).await?);
     let _stop = kubelets.stop.clone().drop_guard();
     let latency = Arc::new(Mutex::new(Histogram::new(3)?));
     kubelets.spawn(probe(Client::connect(masters, 1).await?, latency.clone()));
-    let life = Life {
-        args,
-        size,
-        pids,
-        kubelets,
-        latency,
-    };
+    let life = Life { args, size, pids, kubelets, latency };
     let client = &life.kubelets.client;
     let rest = async || {
         sleep(Duration::from_secs(args.rest_seconds)).await;
         Ok(())
     };
     let mut steps = vec![
-        life.step(
-            "join",
-            for_each(size.nodes, async |number| life.kubelets.join(number).await),
-        )
-        .await?,
+        life.step("join", for_each(size.nodes, async |number| life.kubelets.join(number).await)).await?,
         life.step("create", life.create()).await?,
         life.step("settle", rest()).await?,
         life.step("rest", rest()).await?,
@@ -82,14 +67,10 @@ async fn for_each(count: usize, work: impl AsyncFn(usize) -> Result<()>) -> Resu
 /// Measures write latency as a separate client that keeps updating a ConfigMap over its own connection.
 async fn probe(client: Client, latency: Arc<Mutex<Histogram<u64>>>) -> Result<()> {
     let maps = "/api/v1/namespaces/default/configmaps";
-    client
-        .write(0, Verb::Create, maps, objects::named("probe"))
-        .await?;
+    client.write(0, Verb::Create, maps, objects::named("probe")).await?;
     for number in 0u64.. {
         let (start, patch) = (Instant::now(), format!(r#"{{"data":{{"a":"{number}"}}}}"#));
-        client
-            .write(0, Verb::MergePatch, &format!("{maps}/probe"), patch)
-            .await?;
+        client.write(0, Verb::MergePatch, &format!("{maps}/probe"), patch).await?;
         latency.lock().record(start.elapsed().as_micros() as u64)?;
         sleep(PROBE_INTERVAL).await;
     }
@@ -99,11 +80,7 @@ async fn probe(client: Client, latency: Arc<Mutex<Histogram<u64>>>) -> Result<()
 impl Life<'_> {
     async fn step(&self, name: &str, work: impl Future<Output = Result<()>>) -> Result<Step> {
         self.latency.lock().reset();
-        let work = timeout(
-            Duration::from_secs(self.args.timeout_seconds),
-            timed(self.pids, work),
-        )
-        .await;
+        let work = timeout(Duration::from_secs(self.args.timeout_seconds), timed(self.pids, work)).await;
         let running = self.kubelets.running.load(Ordering::Relaxed);
         let ((), elapsed, used) =
             work.with_context(|| format!("the step {name} did not end; {running} pods run"))??;
@@ -141,27 +118,17 @@ impl Life<'_> {
         self.wait(async || {
             Ok(kubelets.running.load(Ordering::Relaxed) == pods
                 && kubelets.started.load(Ordering::Relaxed) as usize >= pods * generation
-                && verify::complete_deployments(kubelets.client.connection(0), generation).await?
-                    == pods / REPLICAS)
+                && verify::complete_deployments(kubelets.client.connection(0), generation).await? == pods / REPLICAS)
         })
         .await
     }
 
     async fn create(&self) -> Result<()> {
         let client = &self.kubelets.client;
-        client
-            .write(
-                0,
-                Verb::Create,
-                "/api/v1/namespaces",
-                objects::named("fleet"),
-            )
-            .await?;
+        client.write(0, Verb::Create, "/api/v1/namespaces", objects::named("fleet")).await?;
         if self.args.strict {
             let quotas = format!("{NAMESPACE}/resourcequotas");
-            client
-                .write(0, Verb::Create, &quotas, objects::quota())
-                .await?;
+            client.write(0, Verb::Create, &quotas, objects::quota()).await?;
         }
         let services = format!("{NAMESPACE}/services");
         for_each(self.size.pods / REPLICAS, async |number| {
@@ -171,17 +138,8 @@ impl Life<'_> {
                     client.write(number, Verb::Create, path, object).await?;
                 }
             }
-            client
-                .write(number, Verb::Create, &services, objects::service(&name))
-                .await?;
-            client
-                .write(
-                    number,
-                    Verb::Create,
-                    DEPLOYMENTS,
-                    objects::deployment(&name, self.args.strict),
-                )
-                .await
+            client.write(number, Verb::Create, &services, objects::service(&name)).await?;
+            client.write(number, Verb::Create, DEPLOYMENTS, objects::deployment(&name, self.args.strict)).await
         })
         .await?;
         self.rolled_out(1).await
@@ -191,9 +149,7 @@ impl Life<'_> {
         let client = &self.kubelets.client;
         for_each(self.size.pods / REPLICAS, async |number| {
             let path = format!("{DEPLOYMENTS}/a{number}");
-            client
-                .write(number, Verb::JsonPatch, &path, objects::NEW_IMAGE.into())
-                .await
+            client.write(number, Verb::JsonPatch, &path, objects::NEW_IMAGE.into()).await
         })
         .await?;
         self.rolled_out(2).await
@@ -201,14 +157,9 @@ impl Life<'_> {
 
     async fn remove(&self) -> Result<()> {
         let client = &self.kubelets.client;
-        client
-            .write(0, Verb::Delete, NAMESPACE, String::new())
-            .await?;
+        client.write(0, Verb::Delete, NAMESPACE, String::new()).await?;
         self.wait(async || {
-            let response = client
-                .connection(0)
-                .send(Method::GET, NAMESPACE, "", Bytes::new())
-                .await?;
+            let response = client.connection(0).send(Method::GET, NAMESPACE, "", Bytes::new()).await?;
             let status = response.status();
             // An unread body would reset its stream.
             response.into_body().collect().await?;

@@ -9,8 +9,7 @@ use super::{PODS_PER_NODE, REPLICAS};
 
 pub const NAMESPACE: &str = "/api/v1/namespaces/fleet";
 pub const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/fleet/deployments";
-pub const NEW_IMAGE: &str =
-    r#"[{"op":"replace","path":"/spec/template/spec/containers/0/image","value":"app:2"}]"#;
+pub const NEW_IMAGE: &str = r#"[{"op":"replace","path":"/spec/template/spec/containers/0/image","value":"app:2"}]"#;
 
 fn now() -> String {
     format!("{:.0}", Timestamp::now())
@@ -33,7 +32,8 @@ pub fn node(name: &str, number: usize) -> String {
 }
 
 pub fn lease(node: &str) -> String {
-    let spec = json!({"holderIdentity": node, "leaseDurationSeconds": 40, "renewTime": format!("{:.6}", Timestamp::now())});
+    let spec =
+        json!({"holderIdentity": node, "leaseDurationSeconds": 40, "renewTime": format!("{:.6}", Timestamp::now())});
     json!({"metadata": {"name": node}, "spec": spec}).to_string()
 }
 
@@ -42,8 +42,7 @@ pub fn service(name: &str) -> String {
 }
 
 pub fn quota() -> String {
-    json!({"metadata": {"name": "team"}, "spec": {"hard": {"pods": "1M", "requests.cpu": "1M"}}})
-        .to_string()
+    json!({"metadata": {"name": "team"}, "spec": {"hard": {"pods": "1M", "requests.cpu": "1M"}}}).to_string()
 }
 
 /// Returns the PodDisruptionBudget and the NetworkPolicy for the Deployment `name`. Each is a pair of the API path of its collection and
@@ -51,21 +50,13 @@ pub fn quota() -> String {
 pub fn guards(name: &str) -> [(&'static str, String); 2] {
     let own = json!({"matchLabels": {"app": name}});
     [
-        (
-            "/apis/policy/v1/namespaces/fleet/poddisruptionbudgets",
-            json!({"maxUnavailable": 1, "selector": own}),
-        ),
+        ("/apis/policy/v1/namespaces/fleet/poddisruptionbudgets", json!({"maxUnavailable": 1, "selector": own})),
         (
             "/apis/networking.k8s.io/v1/namespaces/fleet/networkpolicies",
             json!({"podSelector": own, "ingress": [{"from": [{"podSelector": own}]}]}),
         ),
     ]
-    .map(|(path, spec)| {
-        (
-            path,
-            json!({"metadata": {"name": name}, "spec": spec}).to_string(),
-        )
-    })
+    .map(|(path, spec)| (path, json!({"metadata": {"name": name}, "spec": spec}).to_string()))
 }
 
 pub fn deployment(name: &str, strict: bool) -> String {
@@ -73,8 +64,7 @@ pub fn deployment(name: &str, strict: bool) -> String {
         "name": "c", "image": "app:1", "ports": [{"containerPort": 80}], "env": [{"name": "MODE", "value": "production"}],
         "readinessProbe": {"httpGet": {"path": "/ready", "port": 80}}, "resources": {"requests": {"cpu": "10m", "memory": "10Mi"}},
     });
-    let mut template =
-        json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [container]}});
+    let mut template = json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [container]}});
     let own = json!({"matchLabels": {"app": name}});
     if strict {
         template["spec"]["affinity"] = json!({"podAntiAffinity": {

@@ -17,10 +17,7 @@ struct Axis {
 impl Axis {
     fn around(values: impl Iterator<Item = f64> + Clone) -> Self {
         let powers = values.map(|value| value.max(1.0).log10().floor() as i32);
-        Self {
-            lowest: powers.clone().min().unwrap_or(0),
-            highest: powers.max().unwrap_or(0) + 1,
-        }
+        Self { lowest: powers.clone().min().unwrap_or(0), highest: powers.max().unwrap_or(0) + 1 }
     }
 
     /// Returns the position of `value` on the axis, from 0 to 1.
@@ -46,15 +43,11 @@ fn panel(runs: &[Run], title: &str, value: fn(&Run) -> f64) -> String {
     let mut parts = vec![format!("<text y='-14' font-weight='bold'>{title}</text>")];
     for (tick, x) in across.ticks().map(|tick| (tick, x(tick))) {
         parts.push(format!("<path d='M{x} 0V{HEIGHT}' stroke='#ddd'/>"));
-        parts.push(format!(
-            "<text x='{x}' y='{HEIGHT}' dy='18' text-anchor='middle'>{tick} pods</text>"
-        ));
+        parts.push(format!("<text x='{x}' y='{HEIGHT}' dy='18' text-anchor='middle'>{tick} pods</text>"));
     }
     for (tick, y) in up.ticks().map(|tick| (tick, y(tick))) {
         parts.push(format!("<path d='M0 {y}H{WIDTH}' stroke='#ddd'/>"));
-        parts.push(format!(
-            "<text x='-6' y='{y}' dy='4' text-anchor='end'>{tick}</text>"
-        ));
+        parts.push(format!("<text x='-6' y='{y}' dy='4' text-anchor='end'>{tick}</text>"));
     }
     for (label, colour) in series(runs) {
         let mut runs: Vec<&Run> = runs.iter().filter(|run| run.label() == label).collect();
@@ -65,10 +58,7 @@ fn panel(runs: &[Run], title: &str, value: fn(&Run) -> f64) -> String {
             parts.push(format!("<circle cx='{x}' cy='{y}' r='4' fill='{colour}'/>"));
             points.push(format!("{x},{y}"));
         }
-        parts.push(format!(
-            "<polyline points='{}' fill='none' stroke='{colour}' stroke-width='2'/>",
-            points.join(" ")
-        ));
+        parts.push(format!("<polyline points='{}' fill='none' stroke='{colour}' stroke-width='2'/>", points.join(" ")));
     }
     parts.join("\n")
 }
@@ -77,15 +67,9 @@ pub fn svg(runs: &[Run]) -> String {
     let cpu = panel(runs, "CPU seconds to create and roll", |run| {
         run.step("create").cpu_seconds + run.step("roll").cpu_seconds
     });
-    let memory = panel(runs, "Resident MB at rest", |run| {
-        run.step("rest").resident_mb
-    });
-    let legend = series(runs).map(|(label, colour)| {
-        format!(
-            "<tspan dx='24' fill='{colour}'>●</tspan> {}",
-            escape(&label)
-        )
-    });
+    let memory = panel(runs, "Resident MB at rest", |run| run.step("rest").resident_mb);
+    let legend =
+        series(runs).map(|(label, colour)| format!("<tspan dx='24' fill='{colour}'>●</tspan> {}", escape(&label)));
     format!(
         "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 880 320' font-family='sans-serif' font-size='12'>
 <rect width='880' height='320' fill='white'/>
@@ -99,7 +83,5 @@ pub fn svg(runs: &[Run]) -> String {
 
 /// Escapes text for the content of an element of SVG or HTML.
 pub fn escape(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

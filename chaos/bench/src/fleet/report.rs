@@ -40,11 +40,7 @@ impl Run {
     }
 
     pub fn step(&self, name: &str) -> Step {
-        self.steps
-            .iter()
-            .find(|step| step.name == name)
-            .cloned()
-            .unwrap_or_default()
+        self.steps.iter().find(|step| step.name == name).cloned().unwrap_or_default()
     }
 }
 
@@ -96,9 +92,7 @@ pub fn print(runs: &[Run]) {
         let times = ["create", "roll", "remove"].map(|name| run.step(name));
         let mut cells = vec![run.size.nodes.to_string(), run.size.pods.to_string()];
         cells.extend(times.map(|step| format!("{:.1} ({:.1})", step.seconds, step.cpu_seconds)));
-        cells.extend(
-            ["rest", "afterwards"].map(|name| format!("{:.0}", run.step(name).resident_mb)),
-        );
+        cells.extend(["rest", "afterwards"].map(|name| format!("{:.0}", run.step(name).resident_mb)));
         let roll = run.step("roll");
         cells.push(format!("{:.0} / {:.0}", roll.p50_ms, roll.p99_ms));
         table.add_row(row(&run.label(), cells));

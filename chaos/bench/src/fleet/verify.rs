@@ -38,17 +38,10 @@ async fn count<T: DeserializeOwned>(
 ) -> Result<usize> {
     let (mut count, mut next) = (0, String::new());
     loop {
-        let page = connection
-            .get(&format!(
-                "{path}?fieldSelector={fields}&limit={PAGE}&continue={next}"
-            ))
-            .await?;
+        let page = connection.get(&format!("{path}?fieldSelector={fields}&limit={PAGE}&continue={next}")).await?;
         let page: Page<T> = serde_json::from_slice(&page)?;
         count += page.items.iter().filter(|item| counts(item)).count();
-        next = page.metadata["continue"]
-            .as_str()
-            .unwrap_or_default()
-            .into();
+        next = page.metadata["continue"].as_str().unwrap_or_default().into();
         if next.is_empty() {
             return Ok(count);
         }
@@ -58,8 +51,7 @@ async fn count<T: DeserializeOwned>(
 pub async fn complete_deployments(connection: &Connection, generation: usize) -> Result<usize> {
     count(connection, DEPLOYMENTS, "", |Object { status }| {
         let replicas = ["replicas", "updatedReplicas", "availableReplicas"];
-        status["observedGeneration"] == generation
-            && replicas.iter().all(|field| status[field] == REPLICAS)
+        status["observedGeneration"] == generation && replicas.iter().all(|field| status[field] == REPLICAS)
     })
     .await
 }
@@ -88,7 +80,9 @@ pub async fn events(client: &Client, masters: usize, pods: usize) -> Result<()> 
         }
         let series = metrics.lines().filter(|line| line.starts_with(DROPPED_EVENTS));
         let dropped: usize = series.filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok()).sum();
-        let found = format!("{stored} of {pods} pods have their Event Scheduled; {dropped} Events of any kind are counted as dropped");
+        let found = format!(
+            "{stored} of {pods} pods have their Event Scheduled; {dropped} Events of any kind are counted as dropped"
+        );
         ensure!(stored + dropped >= pods || !metrics.contains(DROPPED_EVENTS), "{found}");
         println!("  {found}");
         Ok(())

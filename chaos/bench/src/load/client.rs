@@ -34,40 +34,28 @@ impl Program<'_> {
     }
 
     pub async fn create(&self, path: &str, object: &Value) -> Result<()> {
-        self.write(Method::POST, path, "application/json", object)
-            .await
+        self.write(Method::POST, path, "application/json", object).await
     }
 
     pub async fn update(&self, path: &str, object: &Value) -> Result<()> {
-        self.write(Method::PUT, path, "application/json", object)
-            .await
+        self.write(Method::PUT, path, "application/json", object).await
     }
 
     pub async fn merge_patch(&self, path: &str, patch: &Value) -> Result<()> {
-        self.write(Method::PATCH, path, "application/merge-patch+json", patch)
-            .await
+        self.write(Method::PATCH, path, "application/merge-patch+json", patch).await
     }
 
     pub async fn strategic_patch(&self, path: &str, patch: &Value) -> Result<()> {
-        self.write(
-            Method::PATCH,
-            path,
-            "application/strategic-merge-patch+json",
-            patch,
-        )
-        .await
+        self.write(Method::PATCH, path, "application/strategic-merge-patch+json", patch).await
     }
 
     pub async fn apply(&self, path: &str, object: &Value) -> Result<()> {
         let path = format!("{path}?fieldManager=gitops&force=true");
-        self.write(Method::PATCH, &path, "application/apply-patch+yaml", object)
-            .await
+        self.write(Method::PATCH, &path, "application/apply-patch+yaml", object).await
     }
 
     pub async fn delete(&self, path: &str) -> Result<()> {
-        self.call(Method::DELETE, path, "", Bytes::new())
-            .await
-            .map(drop)
+        self.call(Method::DELETE, path, "", Bytes::new()).await.map(drop)
     }
 
     /// Sends an object of a built-in kind as protobuf, and returns the response.
@@ -83,32 +71,16 @@ impl Program<'_> {
         messages::decode(&self.call(method, path, media_type, body.into()).await?)
     }
 
-    async fn write(
-        &self,
-        method: Method,
-        path: &str,
-        media_type: &str,
-        body: &Value,
-    ) -> Result<()> {
-        self.call(method, path, media_type, body.to_string().into())
-            .await
-            .map(drop)
+    async fn write(&self, method: Method, path: &str, media_type: &str, body: &Value) -> Result<()> {
+        self.call(method, path, media_type, body.to_string().into()).await.map(drop)
     }
 
-    async fn call(
-        &self,
-        method: Method,
-        path: &str,
-        media_type: &str,
-        body: Bytes,
-    ) -> Result<Bytes> {
+    async fn call(&self, method: Method, path: &str, media_type: &str, body: Bytes) -> Result<Bytes> {
         let start = Instant::now();
         let response = send(&self.connection, method, path, media_type, body).await?;
         warn_of_unknown_field(path, &response);
         let body = response.into_body().collect().await?.to_bytes();
-        self.latency
-            .lock()
-            .record(start.elapsed().as_micros() as u64)?;
+        self.latency.lock().record(start.elapsed().as_micros() as u64)?;
         Ok(body)
     }
 }
@@ -123,19 +95,14 @@ pub async fn send(
     body: Bytes,
 ) -> Result<Response<Incoming>> {
     for _ in 0..ATTEMPTS {
-        let response = to
-            .send(method.clone(), path, media_type, body.clone())
-            .await?;
+        let response = to.send(method.clone(), path, media_type, body.clone()).await?;
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
         let text = response.into_body().collect().await?.to_bytes();
         if status != StatusCode::TOO_MANY_REQUESTS {
-            bail!(
-                "{method} {path}: {status}: {}",
-                String::from_utf8_lossy(&text)
-            );
+            bail!("{method} {path}: {status}: {}", String::from_utf8_lossy(&text));
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -147,10 +114,7 @@ pub async fn send(
 fn warn_of_unknown_field(path: &str, response: &Response<Incoming>) {
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
     let warnings = response.headers().get_all("warning");
-    let unknown = warnings
-        .iter()
-        .filter_map(|text| text.to_str().ok())
-        .find(|text| text.contains("unknown field"));
+    let unknown = warnings.iter().filter_map(|text| text.to_str().ok()).find(|text| text.contains("unknown field"));
     if let Some(warning) = unknown
         && !HAS_WARNED.swap(true, Ordering::Relaxed)
     {

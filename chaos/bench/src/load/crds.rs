@@ -43,10 +43,7 @@ impl CrdSource {
         crds.retain(|crd| crd["spec"]["conversion"]["strategy"] != "Webhook");
         for kind in kinds::ALL {
             let name = kind.crd_name();
-            if !crds
-                .iter()
-                .any(|crd| crd["metadata"]["name"] == name.as_str())
-            {
+            if !crds.iter().any(|crd| crd["metadata"]["name"] == name.as_str()) {
                 crds.push(generate(kind));
             }
         }
@@ -56,16 +53,11 @@ impl CrdSource {
 
 impl Crd {
     fn new(object: Value) -> Result<Self> {
-        let name = object["metadata"]["name"]
-            .as_str()
-            .context("a CRD has no name")?;
-        let (plural, group) = name
-            .split_once('.')
-            .with_context(|| format!("the name of the CRD {name} has no group"))?;
+        let name = object["metadata"]["name"].as_str().context("a CRD has no name")?;
+        let (plural, group) =
+            name.split_once('.').with_context(|| format!("the name of the CRD {name} has no group"))?;
         let mut versions = object["spec"]["versions"].as_array().into_iter().flatten();
-        let stored = versions
-            .find(|version| version["storage"] == true)
-            .and_then(|version| version["name"].as_str());
+        let stored = versions.find(|version| version["storage"] == true).and_then(|version| version["name"].as_str());
         let stored = stored.with_context(|| format!("the CRD {name} has no stored version"))?;
         Ok(Self {
             path: format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}"),
@@ -78,14 +70,7 @@ impl Crd {
 /// Applies the CRDs, and waits until all masters serve them.
 pub async fn install(session: &Session, crds: &[Crd]) -> Result<()> {
     println!("  {} CRDs are installed", crds.len());
-    session
-        .each(crds.len(), async |n| {
-            session
-                .dynamic("helm", n)
-                .apply(&crds[n].path, &crds[n].object)
-                .await
-        })
-        .await?;
+    session.each(crds.len(), async |n| session.dynamic("helm", n).apply(&crds[n].path, &crds[n].object).await).await?;
     for crd in crds {
         session.wait_until_served(&crd.objects).await?;
     }
@@ -99,11 +84,7 @@ fn generate(kind: &Kind) -> Value {
         "apiVersion": {"type": "string"}, "kind": {"type": "string"}, "metadata": {"type": "object"},
         "spec": schema(&mut random, "spec", &example["spec"]), "status": schema(&mut random, "status", &example["status"]),
     }});
-    let subresources = if kind.has_status_subresource {
-        json!({"status": {}})
-    } else {
-        json!({})
-    };
+    let subresources = if kind.has_status_subresource { json!({"status": {}}) } else { json!({}) };
     json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": kind.crd_name()},
         "spec": {
@@ -159,12 +140,7 @@ mod tests {
     fn describes(schema: &Value, value: &Value) -> bool {
         match value {
             Value::Object(fields) => fields.iter().all(|(name, field)| {
-                describes(
-                    schema["properties"]
-                        .get(name)
-                        .unwrap_or(&schema["additionalProperties"]),
-                    field,
-                )
+                describes(schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]), field)
             }),
             Value::Array(items) => items.iter().all(|item| describes(&schema["items"], item)),
             Value::Number(_) => schema["type"] == "integer",

@@ -33,8 +33,7 @@ fn shares(steps: &[Step]) -> Vec<Share> {
     let mut shares = Vec::new();
     for step in steps {
         if let Role::Writes { count, daily } = step.role {
-            let each =
-                |used: f64, at_rest: f64| (used - at_rest * step.seconds).max(0.0) / count as f64;
+            let each = |used: f64, at_rest: f64| (used - at_rest * step.seconds).max(0.0) / count as f64;
             shares.push(Share {
                 name: step.name.clone(),
                 daily,
@@ -53,14 +52,7 @@ pub fn print(runs: &[Run]) {
         if shares.is_empty() {
             return;
         }
-        let mut table = table([
-            run.server.as_str(),
-            "CPU µs each",
-            "KB each",
-            "a day",
-            "CPU s a day",
-            "MB a day",
-        ]);
+        let mut table = table([run.server.as_str(), "CPU µs each", "KB each", "a day", "CPU s a day", "MB a day"]);
         let (mut all_cpu, mut all_written) = (0.0, 0.0);
         for share in shares {
             let cpu = share.cpu_seconds_each * share.daily as f64;
@@ -89,29 +81,13 @@ mod tests {
 
     #[test]
     fn cost_per_write_excludes_what_an_idle_server_would_have_used_in_the_same_time() {
-        let step = |role, seconds, cpu_seconds, written_mb| Step {
-            role,
-            seconds,
-            cpu_seconds,
-            written_mb,
-            ..Step::default()
-        };
-        let writes = Role::Writes {
-            count: 4,
-            daily: 100,
-        };
-        let steps = [
-            step(writes, 8.0, 6.0, 1.0),
-            step(Role::Plain, 1.0, 9.0, 9.0),
-            step(Role::Idle, 4.0, 1.0, 2.0),
-        ];
-        let found = shares(&steps)
-            .into_iter()
-            .map(|share| (share.daily, share.cpu_seconds_each, share.written_mb_each));
-        assert_eq!(
-            found.collect::<Vec<_>>(),
-            [(86_400, 0.25, 0.5), (100, 1.0, 0.0)]
-        );
+        let step =
+            |role, seconds, cpu_seconds, written_mb| Step { role, seconds, cpu_seconds, written_mb, ..Step::default() };
+        let writes = Role::Writes { count: 4, daily: 100 };
+        let steps = [step(writes, 8.0, 6.0, 1.0), step(Role::Plain, 1.0, 9.0, 9.0), step(Role::Idle, 4.0, 1.0, 2.0)];
+        let found =
+            shares(&steps).into_iter().map(|share| (share.daily, share.cpu_seconds_each, share.written_mb_each));
+        assert_eq!(found.collect::<Vec<_>>(), [(86_400, 0.25, 0.5), (100, 1.0, 0.0)]);
         assert!(shares(&steps[..2]).is_empty());
     }
 }

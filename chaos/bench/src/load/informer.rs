@@ -41,11 +41,7 @@ struct JsonEvent {
 
 impl Informer {
     pub fn new(path: &str, format: Format) -> Self {
-        Self {
-            path: path.into(),
-            format,
-            query: String::new(),
-        }
+        Self { path: path.into(), format, query: String::new() }
     }
 
     pub fn selecting(self, labels: &str) -> Self {
@@ -60,34 +56,21 @@ impl Informer {
         connection: &Connection,
         count: Arc<AtomicU64>,
     ) -> Result<impl Future<Output = Result<()>> + use<>> {
-        let Self {
-            path,
-            format,
-            query,
-        } = self;
+        let Self { path, format, query } = self;
         let (lists, watches) = match format {
             Format::Json => ("application/json", "application/json"),
             Format::Protobuf => (PROTOBUF, PROTOBUF),
             Format::Metadata => (METADATA_LIST, METADATA),
         };
         let list = format!("{path}?limit=500&resourceVersion=0{query}");
-        let list = send(
-            &connection.accepting(lists),
-            Method::GET,
-            &list,
-            "",
-            Bytes::new(),
-        )
-        .await?;
+        let list = send(&connection.accepting(lists), Method::GET, &list, "", Bytes::new()).await?;
         let version = version_of(&list.into_body().collect().await?.to_bytes())?;
-        let watch = format!(
-            "{path}?watch=true&allowWatchBookmarks=true&timeoutSeconds=36000&resourceVersion={version}{query}"
-        );
+        let watch =
+            format!("{path}?watch=true&allowWatchBookmarks=true&timeoutSeconds=36000&resourceVersion={version}{query}");
         let connection = connection.accepting(watches).accepting_gzip();
         let response = send(&connection, Method::GET, &watch, "", Bytes::new()).await?;
         let media_type = response.headers().get("content-type");
-        let is_json =
-            media_type.is_some_and(|text| text.as_bytes().starts_with(b"application/json"));
+        let is_json = media_type.is_some_and(|text| text.as_bytes().starts_with(b"application/json"));
         let mut events = WatchEvents::new(response);
         Ok(async move {
             let _stays_open = connection;
@@ -95,10 +78,7 @@ impl Informer {
                 let event = if is_json {
                     events.next::<JsonEvent>().await?.map(|event| event.r#type)
                 } else {
-                    events
-                        .next_protobuf::<WatchEvent>()
-                        .await?
-                        .map(|event| event.r#type)
+                    events.next_protobuf::<WatchEvent>().await?.map(|event| event.r#type)
                 };
                 match event.as_deref() {
                     None | Some("ERROR") => bail!("the server ended the watch {watch}"),

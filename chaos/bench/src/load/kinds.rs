@@ -18,13 +18,7 @@ pub struct Kind {
     pub status: fn(usize) -> Value,
 }
 
-pub const ALL: [&Kind; 5] = [
-    &APPLICATION,
-    &KUSTOMIZATION,
-    &CERTIFICATE,
-    &DATABASE,
-    &PROMETHEUS,
-];
+pub const ALL: [&Kind; 5] = [&APPLICATION, &KUSTOMIZATION, &CERTIFICATE, &DATABASE, &PROMETHEUS];
 /// The number of distinct values of the label `shard`, by which the benchmark divides its objects among informers.
 pub const SHARDS: usize = 4;
 
@@ -89,9 +83,8 @@ pub const DATABASE: Kind = Kind {
     plural: "clusters",
     has_status_subresource: true,
     spec: |_| {
-        let parameters: Map<_, _> = (0..25)
-            .map(|at| (format!("server_parameter_{at}"), format!("{at}MB").into()))
-            .collect();
+        let parameters: Map<_, _> =
+            (0..25).map(|at| (format!("server_parameter_{at}"), format!("{at}MB").into())).collect();
         json!({"instances": 3, "storage": {"size": "50Gi"}, "postgresql": {"parameters": parameters}})
     },
     status: |_| {
@@ -130,10 +123,7 @@ impl Kind {
     }
 
     pub fn collection(&self) -> String {
-        format!(
-            "/apis/{}/{}/namespaces/{NAMESPACE}/{}",
-            self.group, self.version, self.plural
-        )
+        format!("/apis/{}/{}/namespaces/{NAMESPACE}/{}", self.group, self.version, self.plural)
     }
 
     pub fn path(&self, number: usize) -> String {
@@ -142,11 +132,7 @@ impl Kind {
 
     /// Returns the API path to which a simulated operator writes the status of the object `number`.
     pub fn status_path(&self, number: usize) -> String {
-        let suffix = if self.has_status_subresource {
-            "/status"
-        } else {
-            ""
-        };
+        let suffix = if self.has_status_subresource { "/status" } else { "" };
         format!("{}{suffix}", self.path(number))
     }
 
@@ -159,14 +145,11 @@ impl Kind {
     /// Applies the object of this kind that has the given `number`, and then writes its status.
     pub async fn install(&self, by: &Program<'_>, number: usize) -> Result<()> {
         let mut object = self.bare(number);
-        object["metadata"]["labels"] = json!({"app.kubernetes.io/part-of": team(number), "shard": format!("s{}", number % SHARDS)});
+        object["metadata"]["labels"] =
+            json!({"app.kubernetes.io/part-of": team(number), "shard": format!("s{}", number % SHARDS)});
         object["spec"] = (self.spec)(number);
         by.apply(&self.path(number), &object).await?;
-        by.merge_patch(
-            &self.status_path(number),
-            &json!({"status": (self.status)(number)}),
-        )
-        .await
+        by.merge_patch(&self.status_path(number), &json!({"status": (self.status)(number)})).await
     }
 }
 
@@ -215,21 +198,21 @@ fn deployed(number: usize) -> impl Iterator<Item = Value> {
 pub fn resources(number: usize, progressing: Option<usize>) -> Value {
     let with_health = |(at, mut object): (usize, Value)| {
         object["status"] = "Synced".into();
-        object["health"] =
-            json!({"status": if Some(at) == progressing { "Progressing" } else { "Healthy" }});
+        object["health"] = json!({"status": if Some(at) == progressing { "Progressing" } else { "Healthy" }});
         object
     };
     deployed(number).enumerate().map(with_health).collect()
 }
 
 fn application_status(number: usize) -> Value {
-    let history = (0..10).map(|id| json!({
-        "id": id, "revision": hash(number, 100 + id), "source": source(number), "initiatedBy": {"automated": true},
-        "deployStartedAt": new_time(), "deployedAt": new_time(),
-    }));
+    let history = (0..10).map(|id| {
+        json!({
+            "id": id, "revision": hash(number, 100 + id), "source": source(number), "initiatedBy": {"automated": true},
+            "deployStartedAt": new_time(), "deployedAt": new_time(),
+        })
+    });
     let results = deployed(number).map(|mut object| {
-        object["message"] =
-            format!("{} unchanged", object["name"].as_str().unwrap_or_default()).into();
+        object["message"] = format!("{} unchanged", object["name"].as_str().unwrap_or_default()).into();
         object["status"] = "Synced".into();
         object["hookPhase"] = "Running".into();
         object["syncPhase"] = "Sync".into();
@@ -251,8 +234,7 @@ fn application_status(number: usize) -> Value {
 
 fn kustomization_status(number: usize) -> Value {
     let entry = |object: Value| {
-        let parts = ["namespace", "name", "group", "kind"]
-            .map(|field| object[field].as_str().unwrap_or_default());
+        let parts = ["namespace", "name", "group", "kind"].map(|field| object[field].as_str().unwrap_or_default());
         json!({"id": parts.join("_"), "v": "v1"})
     };
     let entries: Value = deployed(number).map(entry).collect();

@@ -24,26 +24,18 @@ pub fn core(plural: &str) -> String {
 /// Returns a time that no earlier call has returned, so that a patch with it always changes the object.
 pub fn new_time() -> String {
     static SECONDS: AtomicI64 = AtomicI64::new(1_800_000_000);
-    (Timestamp::UNIX_EPOCH + SignedDuration::from_secs(SECONDS.fetch_add(61, Ordering::Relaxed)))
-        .to_string()
+    (Timestamp::UNIX_EPOCH + SignedDuration::from_secs(SECONDS.fetch_add(61, Ordering::Relaxed))).to_string()
 }
 
 /// Returns 40 hexadecimal digits that depend only on the arguments.
 pub fn hash(number: usize, part: usize) -> String {
     let mut random = Random::new(number as u64).fork(part as u64);
-    format!(
-        "{:016x}{:016x}{:08x}",
-        random.next_u64(),
-        random.next_u64(),
-        random.next_u64() as u32
-    )
+    format!("{:016x}{:016x}{:08x}", random.next_u64(), random.next_u64(), random.next_u64() as u32)
 }
 
 /// Builds a pod like those of a typical Helm chart. No scheduler schedules it.
 pub fn pod(name: &str, app: usize) -> Value {
-    let env: Value = (0..12)
-        .map(|at| json!({"name": format!("OPTION_{at}"), "value": hash(app, at)[..20]}))
-        .collect();
+    let env: Value = (0..12).map(|at| json!({"name": format!("OPTION_{at}"), "value": hash(app, at)[..20]})).collect();
     let container = |name: &str, port: u16| {
         let probe = |path: &str| json!({"httpGet": {"path": path, "port": port}});
         json!({
@@ -69,10 +61,7 @@ pub async fn record_event(session: &Session, number: usize) -> Result<String> {
     const REPORTER: &str = "kustomize-controller";
     let subject = format!("s{}", number % 100);
     let name = format!("{subject}.{}", &hash(number, 0)[..16]);
-    let now = Time {
-        nanos: 0,
-        ..Time::now()
-    };
+    let now = Time { nanos: 0, ..Time::now() };
     let event = Event {
         metadata: ObjectMeta::named(&name),
         involved_object: ObjectReference {
@@ -84,9 +73,7 @@ pub async fn record_event(session: &Session, number: usize) -> Result<String> {
         },
         reason: "ReconciliationSucceeded".into(),
         message: format!("The reconciliation took {number} ms, and the next one is in 10m0s"),
-        source: EventSource {
-            component: REPORTER.into(),
-        },
+        source: EventSource { component: REPORTER.into() },
         first_timestamp: now.clone(),
         last_timestamp: now,
         count: 1,
@@ -94,10 +81,7 @@ pub async fn record_event(session: &Session, number: usize) -> Result<String> {
         reporting_component: REPORTER.into(),
     };
     let events = core("events");
-    session
-        .typed(REPORTER, number)
-        .protobuf(Method::POST, &events, ("v1", "Event"), &event)
-        .await?;
+    session.typed(REPORTER, number).protobuf(Method::POST, &events, ("v1", "Event"), &event).await?;
     Ok(format!("{events}/{name}"))
 }
 
@@ -115,19 +99,9 @@ impl Leases {
     }
 
     pub async fn acquire(session: &Session, count: usize) -> Result<Self> {
-        let metadata = (0..count)
-            .map(|at| Mutex::new(ObjectMeta::named(&format!("operator-{at}")).encode_to_vec()));
-        let leases = Self {
-            acquired: Time::now(),
-            metadata: metadata.collect(),
-        };
-        session
-            .each(count, async |at| {
-                leases
-                    .write(session, at, Method::POST, &Self::collection())
-                    .await
-            })
-            .await?;
+        let metadata = (0..count).map(|at| Mutex::new(ObjectMeta::named(&format!("operator-{at}")).encode_to_vec()));
+        let leases = Self { acquired: Time::now(), metadata: metadata.collect() };
+        session.each(count, async |at| leases.write(session, at, Method::POST, &Self::collection()).await).await?;
         Ok(leases)
     }
 
@@ -148,9 +122,7 @@ impl Leases {
         };
         let lease = Object::new(self.metadata[at].lock().clone(), &spec);
         let holder = session.typed("leader-election", at);
-        let stored = holder
-            .protobuf(method, path, ("coordination.k8s.io/v1", "Lease"), &lease)
-            .await?;
+        let stored = holder.protobuf(method, path, ("coordination.k8s.io/v1", "Lease"), &lease).await?;
         *self.metadata[at].lock() = stored.metadata;
         Ok(())
     }

@@ -87,10 +87,7 @@ pub struct Run {
 
 impl Run {
     pub fn new(server: &str) -> Self {
-        Self {
-            server: server.into(),
-            rounds: Vec::new(),
-        }
+        Self { server: server.into(), rounds: Vec::new() }
     }
 
     pub fn add(&mut self, mut steps: Vec<Step>) {
@@ -111,8 +108,7 @@ impl Run {
     /// Returns the benchmark's steps, each with the medians of its measurements over all rounds.
     pub fn medians(&self) -> Vec<Step> {
         let medians = self.rounds[0].iter().enumerate().map(|(at, first)| {
-            let middle =
-                |of: fn(&Step) -> f64| median(self.rounds.iter().map(|round| of(&round[at])));
+            let middle = |of: fn(&Step) -> f64| median(self.rounds.iter().map(|round| of(&round[at])));
             Step {
                 seconds: middle(|step| step.seconds),
                 cpu_seconds: middle(|step| step.cpu_seconds),
@@ -130,12 +126,7 @@ pub fn print(runs: &[Run], costs: &[Cost]) {
     let mut table = Table::new();
     table.load_preset(ASCII_MARKDOWN);
     let names = costs.iter().map(|cost| cost.name());
-    table.set_header(
-        ["", "server", "s"]
-            .into_iter()
-            .chain(names)
-            .collect::<Vec<_>>(),
-    );
+    table.set_header(["", "server", "s"].into_iter().chain(names).collect::<Vec<_>>());
     let medians: Vec<_> = runs.iter().map(Run::medians).collect();
     for at in 0..medians[0].len() {
         for (run, steps) in runs.iter().zip(&medians) {
@@ -162,9 +153,7 @@ pub fn regressions(runs: &[Run], costs: &[Cost], tolerance: Tolerance) -> Vec<St
                 let allowed = before * f64::from(tolerance.percent) / 100.0;
                 if now - before > allowed.max(cost.noise(tolerance)) {
                     let (server, name, cost) = (&run.server, &step.name, cost.name());
-                    lines.push(format!(
-                        "{server}, {name}: {now:.1} {cost}, up from {before:.1}"
-                    ));
+                    lines.push(format!("{server}, {name}: {now:.1} {cost}, up from {before:.1}"));
                 }
             }
         }
@@ -192,15 +181,8 @@ mod tests {
     }
 
     fn compare(role: Role, cost: Cost, before: f64, now: [f64; 3]) -> Vec<String> {
-        let tolerance = Tolerance {
-            percent: 20,
-            noise_mb: 4.0,
-        };
-        regressions(
-            &[run(role, [before; 3]), run(role, now)],
-            &[cost],
-            tolerance,
-        )
+        let tolerance = Tolerance { percent: 20, noise_mb: 4.0 };
+        regressions(&[run(role, [before; 3]), run(role, now)], &[cost], tolerance)
     }
 
     #[test]
@@ -208,26 +190,11 @@ mod tests {
         for (cost, before, now, expected) in [
             (Cost::Cpu, 10.0, [11.0, 30.0, 11.0], None),
             (Cost::Cpu, 0.1, [0.2; 3], None),
-            (
-                Cost::Cpu,
-                10.0,
-                [13.0, 9.0, 13.0],
-                Some("new, lists: 13.0 CPU s, up from 10.0"),
-            ),
+            (Cost::Cpu, 10.0, [13.0, 9.0, 13.0], Some("new, lists: 13.0 CPU s, up from 10.0")),
             (Cost::Written, 10.0, [13.0; 3], None),
-            (
-                Cost::Written,
-                10.0,
-                [15.0; 3],
-                Some("new, lists: 15.0 written MB, up from 10.0"),
-            ),
+            (Cost::Written, 10.0, [15.0; 3], Some("new, lists: 15.0 written MB, up from 10.0")),
             (Cost::Instructions, 100.0, [119.0; 3], None),
-            (
-                Cost::Instructions,
-                100.0,
-                [121.0; 3],
-                Some("new, lists: 121.0 million instructions, up from 100.0"),
-            ),
+            (Cost::Instructions, 100.0, [121.0; 3], Some("new, lists: 121.0 million instructions, up from 100.0")),
         ] {
             let found = compare(Role::Plain, cost, before, now);
             assert_eq!(found.first().map(String::as_str), expected);
@@ -236,9 +203,6 @@ mod tests {
 
     #[test]
     fn timing_dependent_benchmark_step_is_checked_for_regressions_only_as_part_of_the_total() {
-        assert_eq!(
-            compare(Role::Varying, Cost::Cpu, 10.0, [13.0; 3]),
-            ["new, all steps: 13.0 CPU s, up from 10.0"]
-        );
+        assert_eq!(compare(Role::Varying, Cost::Cpu, 10.0, [13.0; 3]), ["new, all steps: 13.0 CPU s, up from 10.0"]);
     }
 }

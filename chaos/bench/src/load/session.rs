@@ -32,8 +32,7 @@ const INFORMERS_PER_CONNECTION: usize = 50;
 const QUIET: Duration = Duration::from_millis(200);
 /// The path of a watch that gets no events. Each connection holds one open, because servers close a connection that has had no stream for a
 /// while.
-const KEEP_ALIVE: &str =
-    "/api/v1/namespaces/default/limitranges?watch=true&resourceVersion=0&timeoutSeconds=36000";
+const KEEP_ALIVE: &str = "/api/v1/namespaces/default/limitranges?watch=true&resourceVersion=0&timeoutSeconds=36000";
 const WAIT_LIMIT: Duration = Duration::from_secs(300);
 
 pub struct Session {
@@ -88,31 +87,20 @@ impl Session {
     /// Returns a simulated client program that requests JSON, as clients of custom resources do. `number` selects the connection that it
     /// uses.
     pub fn dynamic(&self, name: &'static str, number: usize) -> Program<'_> {
-        Program {
-            connection: self.connection(number).named(name),
-            latency: &self.latency,
-        }
+        Program { connection: self.connection(number).named(name), latency: &self.latency }
     }
 
     /// Returns a simulated client program called `name` that uses the connection `number`. It requests protobuf responses, as typed clients
     /// of built-in kinds do.
     pub fn typed(&self, name: &'static str, number: usize) -> Program<'_> {
-        Program {
-            connection: self.connection(number).named(name).accepting(PROTOBUF),
-            latency: &self.latency,
-        }
+        Program { connection: self.connection(number).named(name).accepting(PROTOBUF), latency: &self.latency }
     }
 
     /// Creates the benchmark's namespace, and waits until it has the default ServiceAccount, which pods need.
     pub async fn create_namespace(&self) -> Result<()> {
         let namespace = json!({"metadata": {"name": NAMESPACE}});
-        self.typed("kubectl", 0)
-            .create("/api/v1/namespaces", &namespace)
-            .await?;
-        self.wait_until_served(&format!(
-            "/api/v1/namespaces/{NAMESPACE}/serviceaccounts/default"
-        ))
-        .await
+        self.typed("kubectl", 0).create("/api/v1/namespaces", &namespace).await?;
+        self.wait_until_served(&format!("/api/v1/namespaces/{NAMESPACE}/serviceaccounts/default")).await
     }
 
     /// Waits until a read of the path succeeds on every master.
@@ -126,10 +114,7 @@ impl Session {
     /// Starts informers that run until the load ends. A later step fails if the server has ended one of their watches.
     pub async fn inform(&self, informers: Vec<Informer>) -> Result<()> {
         println!("  {} informers start", informers.len());
-        let count = informers
-            .len()
-            .div_ceil(INFORMERS_PER_CONNECTION)
-            .max(self.masters.len());
+        let count = informers.len().div_ceil(INFORMERS_PER_CONNECTION).max(self.masters.len());
         let mut connections = Vec::new();
         for master in self.masters.iter().cycle().take(count) {
             connections.push(Connection::open(master).await?);
@@ -153,24 +138,14 @@ impl Session {
 
     /// Calls `work` with each number in `0..count`, starting `per_second` calls per second. Calls overlap only if the server is too slow
     /// for that rate, and at most eight consecutive calls run at a time.
-    pub async fn paced(
-        &self,
-        count: usize,
-        per_second: f64,
-        work: impl AsyncFn(usize) -> Result<()>,
-    ) -> Result<()> {
+    pub async fn paced(&self, count: usize, per_second: f64, work: impl AsyncFn(usize) -> Result<()>) -> Result<()> {
         // No pace is slow enough for valgrind, and requests that overlap share work.
         let clients = if self.counts_instructions { 1 } else { CLIENTS };
         self.drive(clients, count, per_second, work).await
     }
 
     /// Calls `work` like [`Session::paced`], but the calls never overlap, so no two of their writes share a disk sync.
-    pub async fn alone(
-        &self,
-        count: usize,
-        per_second: f64,
-        work: impl AsyncFn(usize) -> Result<()>,
-    ) -> Result<()> {
+    pub async fn alone(&self, count: usize, per_second: f64, work: impl AsyncFn(usize) -> Result<()>) -> Result<()> {
         self.drive(1, count, per_second, work).await
     }
 
@@ -183,10 +158,7 @@ impl Session {
     ) -> Result<()> {
         let (start, work) = (Instant::now(), &work);
         let all = stream::iter(0..count).map(|number| async move {
-            sleep_until(
-                start + Duration::from_secs_f64(number as f64 / (per_second * self.size.pace)),
-            )
-            .await;
+            sleep_until(start + Duration::from_secs_f64(number as f64 / (per_second * self.size.pace))).await;
             work(number).await
         });
         all.buffered(clients).try_collect().await
@@ -206,12 +178,7 @@ impl Session {
     }
 
     /// Runs `work` as the benchmark step `name`, and measures it until the watch events that it causes have been delivered.
-    pub async fn step_as(
-        &self,
-        role: Role,
-        name: &str,
-        work: impl Future<Output = Result<()>>,
-    ) -> Result<()> {
+    pub async fn step_as(&self, role: Role, name: &str, work: impl Future<Output = Result<()>>) -> Result<()> {
         self.latency.lock().reset();
         let events = self.events.load(Ordering::Relaxed);
         let (instructions, wakeups) = (self.instructions().await?, cpu::wakeups(&self.pids)?);
@@ -219,9 +186,7 @@ impl Session {
             work.await?;
             self.deliver_events().await
         };
-        let ((), elapsed, used) = timed(&self.pids, work)
-            .await
-            .with_context(|| name.to_owned())?;
+        let ((), elapsed, used) = timed(&self.pids, work).await.with_context(|| name.to_owned())?;
         let step = Step {
             name: name.into(),
             role,
@@ -229,8 +194,7 @@ impl Session {
             cpu_seconds: used.unwrap_or_default().cpu.as_secs_f64(),
             written_mb: used.unwrap_or_default().written as f64 / 1e6,
             anonymous_mb: cpu::anonymous(&self.pids)? as f64 / 1e6,
-            million_instructions: self.instructions().await?.saturating_sub(instructions) as f64
-                / 1e6,
+            million_instructions: self.instructions().await?.saturating_sub(instructions) as f64 / 1e6,
         };
         println!(
             "  {name}: {elapsed:.1?}, {} wake-ups{}",
@@ -246,12 +210,8 @@ impl Session {
         if latency.is_empty() {
             return String::new();
         }
-        let [p50, p99, most] =
-            [0.5, 0.99, 1.0].map(|quantile| latency.value_at_quantile(quantile) as f64 / 1e3);
-        format!(
-            ", {events} events, {} requests, p50 {p50:.1} ms, p99 {p99:.1} ms, slowest {most:.1} ms",
-            latency.len()
-        )
+        let [p50, p99, most] = [0.5, 0.99, 1.0].map(|quantile| latency.value_at_quantile(quantile) as f64 / 1e3);
+        format!(", {events} events, {} requests, p50 {p50:.1} ms, p99 {p99:.1} ms, slowest {most:.1} ms", latency.len())
     }
 
     async fn deliver_events(&self) -> Result<()> {

@@ -37,9 +37,7 @@ impl Drop for Nodes {
 
 impl Nodes {
     pub async fn join(session: &Session) -> Result<Self> {
-        let nodes = Self(Kubelets::new(
-            Client::connect(&session.masters, NODES).await?,
-        ));
+        let nodes = Self(Kubelets::new(Client::connect(&session.masters, NODES).await?));
         for number in 0..NODES {
             nodes.0.join(number).await?;
         }
@@ -50,27 +48,15 @@ impl Nodes {
     pub async fn run_jobs(&self, session: &Session, count: usize) -> Result<()> {
         let jobs = format!("/apis/batch/v1/namespaces/{NAMESPACE}/jobs");
         let watch = format!("{}?watch=true&resourceVersion=0", core("pods"));
-        let pods = session
-            .connection(0)
-            .send(Method::GET, &watch, "", Bytes::new())
-            .await?;
+        let pods = session.connection(0).send(Method::GET, &watch, "", Bytes::new()).await?;
         ensure!(pods.status().is_success(), "{watch}: {}", pods.status());
-        let create = session.paced(count, 15.0, async |n| {
-            session
-                .typed("cloudnative-pg", n)
-                .create(&jobs, &job(n))
-                .await
-        });
+        let create =
+            session.paced(count, 15.0, async |n| session.typed("cloudnative-pg", n).create(&jobs, &job(n)).await);
         let finished = tokio::try_join!(create, self.finish_pods(WatchEvents::new(pods), count));
         self.0.check()?;
         finished?;
         until(STALL_LIMIT, async || {
-            let left: Value = serde_json::from_slice(
-                &session
-                    .connection(0)
-                    .get(&format!("{jobs}?limit=1"))
-                    .await?,
-            )?;
+            let left: Value = serde_json::from_slice(&session.connection(0).get(&format!("{jobs}?limit=1")).await?)?;
             ensure!(left["items"][0].is_null(), "a finished Job is not removed");
             Ok(())
         })
@@ -82,24 +68,16 @@ impl Nodes {
         let (mut running, mut deleted) = (HashSet::new(), 0);
         while deleted < count {
             let event = timeout(STALL_LIMIT, events.next::<Value>()).await;
-            let event = event
-                .with_context(|| format!("only {deleted} of {count} Jobs have finished"))??;
+            let event = event.with_context(|| format!("only {deleted} of {count} Jobs have finished"))??;
             let event = event.context("the server ended the watch of pods")?;
-            let name = event["object"]["metadata"]["name"]
-                .as_str()
-                .unwrap_or_default();
+            let name = event["object"]["metadata"]["name"].as_str().unwrap_or_default();
             if event["type"] == "DELETED" {
                 deleted += 1;
-            } else if event["object"]["status"]["phase"] == "Running"
-                && running.insert(name.to_owned())
-            {
+            } else if event["object"]["status"]["phase"] == "Running" && running.insert(name.to_owned()) {
                 let (kubelets, path) = (self.0.clone(), core(&format!("pods/{name}/status")));
                 self.0.spawn(async move {
                     sleep(RUN_TIME).await;
-                    kubelets
-                        .client
-                        .write(0, Verb::StrategicPatch, &path, succeeded())
-                        .await
+                    kubelets.client.write(0, Verb::StrategicPatch, &path, succeeded()).await
                 });
             }
         }
@@ -124,8 +102,8 @@ fn job(number: usize) -> Value {
 
 fn succeeded() -> String {
     let now = format!("{:.0}", Timestamp::now());
-    let conditions = ["ContainersReady", "Ready"]
-        .map(|name| json!({"type": name, "status": "False", "reason": "PodCompleted"}));
+    let conditions =
+        ["ContainersReady", "Ready"].map(|name| json!({"type": name, "status": "False", "reason": "PodCompleted"}));
     let container = json!({
         "name": "c", "image": "app", "imageID": format!("sha256:{:064}", 1), "ready": false, "started": false, "restartCount": 0,
         "state": {"terminated": {"exitCode": 0, "reason": "Completed", "startedAt": now, "finishedAt": now}},

@@ -70,62 +70,24 @@ struct NonResourceAttributes {
 pub async fn issue_and_review(session: &Session, number: usize) -> Result<()> {
     const AUTHENTICATION: &str = "authentication.k8s.io/v1";
     let proxy = session.typed("kube-rbac-proxy", number);
-    let request = Object::new(
-        Vec::new(),
-        &TokenRequestSpec {
-            expiration_seconds: 3600,
-        },
-    );
+    let request = Object::new(Vec::new(), &TokenRequestSpec { expiration_seconds: 3600 });
     let path = core("serviceaccounts/default/token");
-    let issued = proxy
-        .protobuf(
-            Method::POST,
-            &path,
-            (AUTHENTICATION, "TokenRequest"),
-            &request,
-        )
-        .await?;
+    let issued = proxy.protobuf(Method::POST, &path, (AUTHENTICATION, "TokenRequest"), &request).await?;
 
     let review = Object::new(Vec::new(), &Token::decode(issued.status.as_slice())?);
     let path = format!("/apis/{AUTHENTICATION}/tokenreviews");
-    let reviewed = proxy
-        .protobuf(
-            Method::POST,
-            &path,
-            (AUTHENTICATION, "TokenReview"),
-            &review,
-        )
-        .await?;
-    let TokenReviewStatus {
-        authenticated,
-        user,
-    } = TokenReviewStatus::decode(reviewed.status.as_slice())?;
-    ensure!(
-        authenticated,
-        "the server rejected a token that it had just issued"
-    );
+    let reviewed = proxy.protobuf(Method::POST, &path, (AUTHENTICATION, "TokenReview"), &review).await?;
+    let TokenReviewStatus { authenticated, user } = TokenReviewStatus::decode(reviewed.status.as_slice())?;
+    ensure!(authenticated, "the server rejected a token that it had just issued");
 
-    let secrets = ResourceAttributes {
-        namespace: NAMESPACE.into(),
-        verb: "list".into(),
-        resource: "secrets".into(),
-    };
-    let metrics = NonResourceAttributes {
-        path: "/metrics".into(),
-        verb: "get".into(),
-    };
+    let secrets = ResourceAttributes { namespace: NAMESPACE.into(), verb: "list".into(), resource: "secrets".into() };
+    let metrics = NonResourceAttributes { path: "/metrics".into(), verb: "get".into() };
     for (resource, non_resource) in [(Some(secrets), None), (None, Some(metrics))] {
-        let spec = AccessReviewSpec {
-            resource,
-            non_resource,
-            user: user.username.clone(),
-            groups: user.groups.clone(),
-        };
+        let spec =
+            AccessReviewSpec { resource, non_resource, user: user.username.clone(), groups: user.groups.clone() };
         let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
         let kind = ("authorization.k8s.io/v1", "SubjectAccessReview");
-        proxy
-            .protobuf(Method::POST, path, kind, &Object::new(Vec::new(), &spec))
-            .await?;
+        proxy.protobuf(Method::POST, path, kind, &Object::new(Vec::new(), &spec)).await?;
     }
     Ok(())
 }

@@ -16,8 +16,7 @@ use crate::measure::run_all;
 
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const MAPS: &str = "/api/v1/namespaces/journal/configmaps";
-const FIRST_CHANGE: &str =
-    "/apis/history.xebec.io/v1/namespaces/journal/changes?resource=configmaps&name=first";
+const FIRST_CHANGE: &str = "/apis/history.xebec.io/v1/namespaces/journal/changes?resource=configmaps&name=first";
 const MAP_COUNT: usize = 500;
 const WORKERS: usize = 50;
 /// The number of changes that are written between two checks of whether the server's change journal is full.
@@ -37,24 +36,15 @@ pub async fn fill_journal(to: &Connection) -> Result<()> {
         println!("  this server has no journal");
         return Ok(());
     };
-    ensure!(
-        is_recorded,
-        "--full-journal: the server's journal records nothing"
-    );
+    ensure!(is_recorded, "--full-journal: the server's journal records nothing");
     let connections = std::slice::from_ref(to);
-    let create = move |to: Connection, n: usize| async move {
-        to.post(MAPS, named(&format!("m{n}"))).await.map(drop)
-    };
+    let create = move |to: Connection, n: usize| async move { to.post(MAPS, named(&format!("m{n}"))).await.map(drop) };
     run_all(connections, WORKERS, MAP_COUNT, create).await?;
     for batch in 1..=MOST_BATCHES {
         let change = move |to: Connection, n: usize| async move {
-            let (path, patch) = (
-                format!("{MAPS}/m{}", n % MAP_COUNT),
-                json!({"data": {"change": format!("{batch}.{n}")}}),
-            );
-            to.call(Method::PATCH, &path, MERGE_PATCH, patch.to_string().into())
-                .await
-                .map(drop)
+            let (path, patch) =
+                (format!("{MAPS}/m{}", n % MAP_COUNT), json!({"data": {"change": format!("{batch}.{n}")}}));
+            to.call(Method::PATCH, &path, MERGE_PATCH, patch.to_string().into()).await.map(drop)
         };
         run_all(connections, WORKERS, BATCH, change).await?;
         if has_first_change(to).await? == Some(false) {
@@ -62,43 +52,28 @@ pub async fn fill_journal(to: &Connection) -> Result<()> {
             return Ok(());
         }
     }
-    bail!(
-        "--full-journal: the journal is not full after {} changes; lower --history-max-size",
-        MOST_BATCHES * BATCH
-    )
+    bail!("--full-journal: the journal is not full after {} changes; lower --history-max-size", MOST_BATCHES * BATCH)
 }
 
 /// Returns whether the server's change journal still has an entry for the benchmark's ConfigMap `first`, or `None` if the server has no
 /// journal.
 async fn has_first_change(from: &Connection) -> Result<Option<bool>> {
-    let response = from
-        .send(Method::GET, FIRST_CHANGE, "", Bytes::new())
-        .await?;
+    let response = from.send(Method::GET, FIRST_CHANGE, "", Bytes::new()).await?;
     let status = response.status();
     let body = response.into_body().collect().await?.to_bytes();
     if status == StatusCode::NOT_FOUND {
         return Ok(None);
     }
-    ensure!(
-        status.is_success(),
-        "{FIRST_CHANGE}: {status}: {}",
-        String::from_utf8_lossy(&body)
-    );
+    ensure!(status.is_success(), "{FIRST_CHANGE}: {status}: {}", String::from_utf8_lossy(&body));
     let list: Value = serde_json::from_slice(&body)?;
-    Ok(Some(
-        !list["items"]
-            .as_array()
-            .context("the journal's response has no items")?
-            .is_empty(),
-    ))
+    Ok(Some(!list["items"].as_array().context("the journal's response has no items")?.is_empty()))
 }
 
 /// Warms up the server by writing `megabytes` of values that neither compression nor delta encoding makes much smaller.
 pub async fn warm_up(to: &Connection, megabytes: usize) -> Result<()> {
     let mut random = Random::new(0);
     let values = (0..megabytes * 1_000_000 / WARM_UP_VALUE_BYTES).map(|_| {
-        let words =
-            (0..WARM_UP_VALUE_BYTES * 3 / 4 / 8).flat_map(|_| random.next_u64().to_le_bytes());
+        let words = (0..WARM_UP_VALUE_BYTES * 3 / 4 / 8).flat_map(|_| random.next_u64().to_le_bytes());
         STANDARD.encode(words.collect::<Vec<u8>>())
     });
     rewrite_event(to, values).await.map(drop)
@@ -124,8 +99,7 @@ async fn rewrite_event(to: &Connection, values: impl Iterator<Item = String>) ->
     for value in values {
         let patch = format!(r#"{{"metadata":{{"annotations":{{"value":"{value}"}}}}}}"#);
         let start = Instant::now();
-        to.call(Method::PATCH, &path, MERGE_PATCH, patch.into())
-            .await?;
+        to.call(Method::PATCH, &path, MERGE_PATCH, patch.into()).await?;
         fastest = fastest.min(start.elapsed());
     }
     to.call(Method::DELETE, &path, "", Bytes::new()).await?;

@@ -47,11 +47,7 @@ pub struct Case {
 }
 
 const fn case(name: &'static str, clients: usize, kind: Kind) -> Case {
-    Case {
-        name,
-        clients,
-        kind,
-    }
+    Case { name, clients, kind }
 }
 
 /// All benchmark cases, in the order in which they run.
@@ -112,11 +108,7 @@ struct Succeeded {
 }
 
 pub fn put_request(number: u64) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key(number),
-        value: value(number),
-        ..Default::default()
-    }
+    pb::PutRequest { key: key(number), value: value(number), ..Default::default() }
 }
 
 async fn put(wire: Wire, number: u64) -> Result<()> {
@@ -124,10 +116,7 @@ async fn put(wire: Wire, number: u64) -> Result<()> {
 }
 
 async fn get(wire: Wire, number: u64) -> Result<()> {
-    let request = pb::RangeRequest {
-        key: key(number),
-        ..Default::default()
-    };
+    let request = pb::RangeRequest { key: key(number), ..Default::default() };
     let reply = Rows::decode(wire.call("KV/Range", &request).await?)?;
     ensure!(reply.kvs.len() == 1, "a key is missing");
     Ok(())
@@ -147,10 +136,7 @@ async fn range(wire: Wire, number: u64) -> Result<()> {
 
 async fn read_modify_write(wire: Wire, number: u64) -> Result<()> {
     use pb::compare::{CompareResult, CompareTarget, TargetUnion};
-    let read = pb::RangeRequest {
-        key: key(number),
-        ..Default::default()
-    };
+    let read = pb::RangeRequest { key: key(number), ..Default::default() };
     let found = Rows::decode(wire.call("KV/Range", &read).await?)?;
     let revision = found.kvs.first().map_or(0, |kv| kv.mod_revision);
     let compare = pb::Compare {

@@ -73,10 +73,7 @@ pub async fn run(server: &Server, updates: u64, compact_every: Duration) -> Resu
     }
     let row = put_request(0);
     let row_bytes = (row.key.len() + row.value.len()) as u64;
-    let mut found = Churn {
-        live: KEYS * row_bytes,
-        ..Default::default()
-    };
+    let mut found = Churn { live: KEYS * row_bytes, ..Default::default() };
     let mut looks = interval(POLL_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut compacted_at = (start, 0);
@@ -123,10 +120,7 @@ async fn come_to_rest(server: &Server) -> u64 {
 
 async fn compact(client: &Client, revision: i64, physical: bool) -> Result<()> {
     let request = pb::CompactionRequest { revision, physical };
-    client
-        .unary::<pb::CompactionResponse>("KV/Compact", &request)
-        .await
-        .map(drop)
+    client.unary::<pb::CompactionResponse>("KV/Compact", &request).await.map(drop)
 }
 
 async fn update(client: Client, progress: Rc<Progress>, updates: u64) -> Result<()> {
@@ -140,9 +134,7 @@ async fn update(client: Client, progress: Rc<Progress>, updates: u64) -> Result<
         let now = Instant::now();
         let silent = now - progress.last_response.replace(now);
         progress.stall.set(progress.stall.get().max(silent));
-        progress
-            .slowest
-            .set(progress.slowest.get().max(now - begun));
+        progress.slowest.set(progress.slowest.get().max(now - begun));
         progress.answered.set(progress.answered.get() + 1);
         let revision = reply.header.map_or(0, |header| header.revision);
         progress.revision.set(progress.revision.get().max(revision));

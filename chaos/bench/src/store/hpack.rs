@@ -32,12 +32,7 @@ pub struct Headers {
 
 impl Headers {
     pub fn new(address: &str) -> Self {
-        Self {
-            address: address.to_owned(),
-            methods: Vec::new(),
-            others: None,
-            sent: 0,
-        }
+        Self { address: address.to_owned(), methods: Vec::new(), others: None, sent: 0 }
     }
 
     /// Encodes the header block for a call of `method`.

@@ -37,9 +37,7 @@ impl Tally {
 
     fn record(&self, latency: Duration) {
         // Saturating: an hour is not exceeded.
-        self.0
-            .borrow_mut()
-            .saturating_record(latency.as_micros() as u64);
+        self.0.borrow_mut().saturating_record(latency.as_micros() as u64);
     }
 
     fn take(self) -> Histogram<u64> {
@@ -62,13 +60,7 @@ pub struct Pace {
 
 /// Runs `operation(wire, n)` on `workers` concurrent workers that share the connections, and measures the round. `n` counts the round's
 /// operations.
-pub async fn run<F, Fut>(
-    server: &Server,
-    wires: &[Wire],
-    workers: usize,
-    pace: Pace,
-    operation: F,
-) -> Result<Sample>
+pub async fn run<F, Fut>(server: &Server, wires: &[Wire], workers: usize, pace: Pace, operation: F) -> Result<Sample>
 where
     F: Fn(Wire, u64) -> Fut + 'static,
     Fut: Future<Output = Result<()>> + 'static,
@@ -81,14 +73,7 @@ where
     let mut tasks = JoinSet::new();
     for worker in 0..workers {
         let wire = wires[worker % wires.len()].clone();
-        let work = work(
-            wire,
-            start,
-            pace,
-            next.clone(),
-            tally.clone(),
-            operation.clone(),
-        );
+        let work = work(wire, start, pace, next.clone(), tally.clone(), operation.clone());
         tasks.spawn_local(work);
     }
     while let Some(done) = tasks.join_next().await {
@@ -96,12 +81,7 @@ where
     }
     let elapsed = start.elapsed();
     let latency = tally.take();
-    Ok(Sample {
-        count: latency.len(),
-        elapsed,
-        cpu: used(server, before)?,
-        latency,
-    })
+    Ok(Sample { count: latency.len(), elapsed, cpu: used(server, before)?, latency })
 }
 
 /// Returns the CPU time that the server has used since its total was `before`, or `None` if the server's processes are not known.

@@ -21,23 +21,11 @@ pub struct Summary {
 impl Summary {
     /// Computes the medians over `rounds`, which must not be empty.
     pub fn of(rounds: &[Sample]) -> Self {
-        let percentile = |q: f64| {
-            median(
-                rounds
-                    .iter()
-                    .map(|s| s.latency.value_at_quantile(q) as f64 / 1000.0),
-            )
-        };
-        let cpu: Option<Vec<f64>> = rounds
-            .iter()
-            .map(|s| Some(s.cpu?.as_secs_f64() * 1e6 / s.count.max(1) as f64))
-            .collect();
+        let percentile = |q: f64| median(rounds.iter().map(|s| s.latency.value_at_quantile(q) as f64 / 1000.0));
+        let cpu: Option<Vec<f64>> =
+            rounds.iter().map(|s| Some(s.cpu?.as_secs_f64() * 1e6 / s.count.max(1) as f64)).collect();
         Self {
-            rate: median(
-                rounds
-                    .iter()
-                    .map(|s| s.count as f64 / s.elapsed.as_secs_f64()),
-            ),
+            rate: median(rounds.iter().map(|s| s.count as f64 / s.elapsed.as_secs_f64())),
             p50_ms: percentile(0.5),
             p99_ms: percentile(0.99),
             cpu_micros: cpu.map(|cpu| median(cpu.into_iter())),
@@ -63,26 +51,14 @@ pub fn table<const N: usize>(header: [&str; N]) -> Table {
 }
 
 pub fn row(name: &str, cells: impl IntoIterator<Item = String>) -> Vec<Cell> {
-    let cells = cells
-        .into_iter()
-        .map(|text| Cell::new(text).set_alignment(CellAlignment::Right));
+    let cells = cells.into_iter().map(|text| Cell::new(text).set_alignment(CellAlignment::Right));
     [Cell::new(name)].into_iter().chain(cells).collect()
 }
 
 /// Prints the benchmark results as a table. For each case it shows the results of every server, and their ratios to those of the first
 /// server.
 pub fn print_cases(results: &[(String, Vec<(String, Summary)>)]) {
-    let mut table = table([
-        "",
-        "server",
-        "per s",
-        "p50 ms",
-        "p99 ms",
-        "CPU µs each",
-        "rate",
-        "p99",
-        "per CPU second",
-    ]);
+    let mut table = table(["", "server", "per s", "p50 ms", "p99 ms", "CPU µs each", "rate", "p99", "per CPU second"]);
     for (case, servers) in results {
         let Some((_, base)) = servers.first() else {
             continue;
@@ -98,9 +74,7 @@ pub fn print_cases(results: &[(String, Vec<(String, Summary)>)]) {
                 format!("{:.0}", summary.rate),
                 format!("{:.2}", summary.p50_ms),
                 format!("{:.2}", summary.p99_ms),
-                summary
-                    .cpu_micros
-                    .map_or(String::new(), |cpu| format!("{cpu:.1}")),
+                summary.cpu_micros.map_or(String::new(), |cpu| format!("{cpu:.1}")),
                 times(Some(summary.rate / base.rate)),
                 times(Some(summary.p99_ms / base.p99_ms)),
                 times(cpu.map(|(theirs, ours)| theirs / ours)),
@@ -122,10 +96,7 @@ pub struct Footprint {
 pub fn print_footprints(what: &str, servers: &[(String, Footprint)]) {
     let mut table = table([what, "resident MB", "CPU, % of a core"]);
     for (server, footprint) in servers {
-        let cells = [
-            format!("{:.1}", footprint.resident_bytes as f64 / 1e6),
-            format!("{:.2}", footprint.cpu * 100.0),
-        ];
+        let cells = [format!("{:.1}", footprint.resident_bytes as f64 / 1e6), format!("{:.2}", footprint.cpu * 100.0)];
         table.add_row(row(server, cells));
     }
     println!("{table}");
@@ -155,10 +126,7 @@ pub fn print_churn(servers: &[(String, Churn)]) {
             mb(churn.live),
             mb(churn.history),
             mb(churn.largest),
-            format!(
-                "{:.2}",
-                churn.largest as f64 / (churn.live + churn.history) as f64
-            ),
+            format!("{:.2}", churn.largest as f64 / (churn.live + churn.history) as f64),
             mb(churn.last),
         ];
         table.add_row(row(server, cells));

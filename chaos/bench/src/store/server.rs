@@ -41,10 +41,7 @@ impl std::str::FromStr for Peer {
     fn from_str(text: &str) -> Result<Self> {
         let (name, urls) = text.split_once('=').context("NAME=URL is wanted")?;
         let urls = urls.split(',').map(str::to_owned).collect();
-        Ok(Self {
-            name: name.to_owned(),
-            urls,
-        })
+        Ok(Self { name: name.to_owned(), urls })
     }
 }
 
@@ -75,10 +72,7 @@ impl std::str::FromStr for Start {
 
     fn from_str(text: &str) -> Result<Self> {
         let (name, program) = text.split_once('=').unwrap_or((text, text));
-        Ok(Self {
-            name: name.to_owned(),
-            program: program.into(),
-        })
+        Ok(Self { name: name.to_owned(), program: program.into() })
     }
 }
 
@@ -91,14 +85,7 @@ impl Start {
         extra: &[String],
         environment: &[(String, String)],
     ) -> Result<Server> {
-        let cluster = Loopback::stores(
-            &self.program,
-            folder,
-            &self.name,
-            members,
-            extra,
-            environment,
-        )?;
+        let cluster = Loopback::stores(&self.program, folder, &self.name, members, extra, environment)?;
         let members = || cluster.members.iter();
         let server = Server {
             name: self.name.clone(),
@@ -146,8 +133,7 @@ impl Server {
         for number in 0..count {
             let url = &self.urls[number % self.urls.len()];
             let address = url.strip_prefix("http://");
-            let address =
-                address.with_context(|| format!("{url}: only http:// can be measured"))?;
+            let address = address.with_context(|| format!("{url}: only http:// can be measured"))?;
             wires.push(Wire::connect(address.trim_end_matches('/')).await?);
         }
         Ok(wires)

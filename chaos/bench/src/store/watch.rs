@@ -34,9 +34,7 @@ pub async fn run_watchers(clients: &[Client], prefix: &str) -> Result<Vec<Stream
         range_end: end.into(),
         ..Default::default()
     };
-    let first = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
+    let first = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
     let mut streams = Vec::new();
     for number in 0..WATCHERS {
         let client = &clients[number % clients.len()];
@@ -51,14 +49,9 @@ pub async fn run_watchers(clients: &[Client], prefix: &str) -> Result<Vec<Stream
 }
 
 pub async fn run(server: &Server, wires: &[Wire], workers: usize, pace: Pace) -> Result<Sample> {
-    let watching = server
-        .connect(server.urls.len().next_multiple_of(2))
-        .await?;
+    let watching = server.connect(server.urls.len().next_multiple_of(2)).await?;
     let streams = run_watchers(&watching, "/watched/").await?;
-    let seen = Rc::new(Seen {
-        events: Cell::new(0),
-        news: Notify::new(),
-    });
+    let seen = Rc::new(Seen { events: Cell::new(0), news: Notify::new() });
     let mut tasks = JoinSet::new();
     for stream in streams {
         tasks.spawn_local(count(stream, seen.clone()));
@@ -75,12 +68,7 @@ pub async fn run(server: &Server, wires: &[Wire], workers: usize, pace: Pace) ->
     if timeout(DRAIN_LIMIT, all).await.is_err() {
         bail!("{} of {expected} events arrived", seen.events.get());
     }
-    Ok(Sample {
-        count: expected,
-        elapsed: start.elapsed(),
-        cpu: used(server, before)?,
-        latency: puts.latency,
-    })
+    Ok(Sample { count: expected, elapsed: start.elapsed(), cpu: used(server, before)?, latency: puts.latency })
 }
 
 async fn puts(server: &Server, wires: &[Wire], workers: usize, pace: Pace) -> Result<Sample> {
@@ -98,8 +86,7 @@ async fn puts(server: &Server, wires: &[Wire], workers: usize, pace: Pace) -> Re
 async fn count(mut stream: Stream, seen: Rc<Seen>) {
     // The stream's end shows as missing events.
     while let Ok(Some(response)) = stream.next::<pb::WatchResponse>().await {
-        seen.events
-            .set(seen.events.get() + response.events.len() as u64);
+        seen.events.set(seen.events.get() + response.events.len() as u64);
         seen.news.notify_one();
     }
 }

@@ -136,15 +136,9 @@ impl Wire {
         if let Some(Err(why)) = call.done {
             bail!("{method}: {why}");
         }
-        ensure!(
-            call.reply.len() >= MESSAGE_HEADER,
-            "{method}: the server refused"
-        );
+        ensure!(call.reply.len() >= MESSAGE_HEADER, "{method}: the server refused");
         let len = (&call.reply[1..MESSAGE_HEADER]).get_u32() as usize;
-        ensure!(
-            call.reply[0] == 0 && call.reply.len() == MESSAGE_HEADER + len,
-            "{method}: not one plain message"
-        );
+        ensure!(call.reply[0] == 0 && call.reply.len() == MESSAGE_HEADER + len, "{method}: not one plain message");
         call.reply.advance(MESSAGE_HEADER);
         Ok(call.reply.freeze())
     }
@@ -165,29 +159,14 @@ fn renew_window(out: &mut BytesMut, by: u32) {
 impl State {
     fn begin(&mut self, method: &'static str, request: &impl Message) -> Result<u32> {
         let len = request.encoded_len();
-        ensure!(
-            len + MESSAGE_HEADER <= FRAME_BYTES,
-            "a request of more than one frame"
-        );
+        ensure!(len + MESSAGE_HEADER <= FRAME_BYTES, "a request of more than one frame");
         let stream = self.next_stream;
         self.next_stream += 2;
         let block = self.headers.block(method);
-        frame(
-            &mut self.out,
-            kind::HEADERS,
-            flag::END_HEADERS,
-            stream,
-            block.len(),
-        );
+        frame(&mut self.out, kind::HEADERS, flag::END_HEADERS, stream, block.len());
         self.out.extend_from_slice(&block);
         let before = self.out.len();
-        frame(
-            &mut self.out,
-            kind::DATA,
-            flag::END_STREAM,
-            stream,
-            MESSAGE_HEADER + len,
-        );
+        frame(&mut self.out, kind::DATA, flag::END_STREAM, stream, MESSAGE_HEADER + len);
         self.out.put_u8(0);
         self.out.put_u32(len as u32);
         request.encode(&mut self.out)?;
@@ -267,11 +246,7 @@ impl State {
             }
             kind::GO_AWAY => bail!("the server goes away"),
             kind::WINDOW_UPDATE if stream == 0 => {
-                self.room += i64::from(
-                    payload
-                        .first_chunk()
-                        .map_or(0, |by| u32::from_be_bytes(*by)),
-                );
+                self.room += i64::from(payload.first_chunk().map_or(0, |by| u32::from_be_bytes(*by)));
                 self.send_held();
             }
             // Headers are not read: a call that was refused has no message. Streams' windows are never used up.
@@ -302,12 +277,7 @@ async fn serve(mut stream: TcpStream, state: &RefCell<State>) -> anyhow::Error {
 
 type Ended = Result<std::convert::Infallible>;
 
-fn poll_read(
-    stream: &mut TcpStream,
-    state: &RefCell<State>,
-    read: &mut BytesMut,
-    cx: &mut Context<'_>,
-) -> Poll<Ended> {
+fn poll_read(stream: &mut TcpStream, state: &RefCell<State>, read: &mut BytesMut, cx: &mut Context<'_>) -> Poll<Ended> {
     loop {
         read.reserve(READ_BYTES / 4);
         match ready!(poll_read_buf(Pin::new(&mut *stream), cx, read)).context("reading") {

@@ -32,12 +32,7 @@ const UNMANAGED: &str = "helmcharts.helm.cattle.io/unmanaged";
 const MANAGER: &str = "xebec";
 const TRUSTED_NAMESPACE: &str = "kube-system";
 /// The fields of a HelmChart that describe the Job in which k3s runs Helm.
-const JOB_FIELDS: [&str; 4] = [
-    "jobImage",
-    "backOffLimit",
-    "podSecurityContext",
-    "securityContext",
-];
+const JOB_FIELDS: [&str; 4] = ["jobImage", "backOffLimit", "podSecurityContext", "securityContext"];
 const FIRST_RETRY: Duration = Duration::from_secs(5);
 const LAST_RETRY: Duration = Duration::from_secs(300);
 
@@ -86,57 +81,34 @@ pub struct Charts<'a> {
 
 impl<'a> Charts<'a> {
     pub fn new(helm: &'a HelmConfig, client: Client, check: &'a Check) -> Self {
-        let (api, events) = (
-            Api::new(client.clone()),
-            EventRecorder::start(client.clone(), "xebec-helm"),
-        );
-        Self {
-            helm,
-            client,
-            api,
-            events,
-            check,
-            failures: Mutex::default(),
-        }
+        let (api, events) = (Api::new(client.clone()), EventRecorder::start(client.clone(), "xebec-helm"));
+        Self { helm, client, api, events, check, failures: Mutex::default() }
     }
 
     pub fn report_crds(&self, written: Result<(), Status>) {
         match written {
             Ok(()) => self.report(),
-            Err(status) => self.check.fail(format_args!(
-                "cannot write the CRDs of {GROUP}: {}",
-                status.message
-            )),
+            Err(status) => self.check.fail(format_args!("cannot write the CRDs of {GROUP}: {}", status.message)),
         }
     }
 
     fn report(&self) {
         let failures = self.failures.lock();
-        let lines = failures.iter().map(|((namespace, name), failure)| {
-            format!("HelmChart {namespace}/{name}: {}", failure.summary)
-        });
-        if failures.is_empty() {
-            self.check.pass()
-        } else {
-            self.check.fail(abridged(&Vec::from_iter(lines), " | "))
-        }
+        let lines = failures
+            .iter()
+            .map(|((namespace, name), failure)| format!("HelmChart {namespace}/{name}: {}", failure.summary));
+        if failures.is_empty() { self.check.pass() } else { self.check.fail(abridged(&Vec::from_iter(lines), " | ")) }
     }
 
     /// Reconciles one HelmChart, and returns the delay after which to retry, if a retry is needed.
     pub async fn sync(&self, key: &Key) -> Option<Duration> {
         let paths = super::crds::PLURALS.map(|plural| path(plural, &key.0, &key.1));
-        let Ok((mut chart, config)) =
-            tokio::try_join!(self.api.get_json(&paths[0]), self.api.get_json(&paths[1]))
+        let Ok((mut chart, config)) = tokio::try_join!(self.api.get_json(&paths[0]), self.api.get_json(&paths[1]))
         else {
             return Some(FIRST_RETRY);
         };
-        let version = format!(
-            "{} {} {} {}",
-            chart.uid(),
-            chart.generation(),
-            is_managed(&chart),
-            config.resource_version()
-        );
+        let version =
+            format!("{} {} {} {}", chart.uid(), chart.generation(), is_managed(&chart), config.resource_version());
         let last = self
             .failures
             .lock()
@@ -151,29 +123,17 @@ impl<'a> Charts<'a> {
             outcome => outcome.err(),
         };
         if let Some(error) = &error
-            && let Ok(true) = self
-                .set_status(&mut chart, "Failed", &error.to_string())
-                .await
+            && let Ok(true) = self.set_status(&mut chart, "Failed", &error.to_string()).await
         {
             self.record(&chart, EventType::Warning, "Failed", error.summary());
         }
         // A tenant's HelmChart that is refused is no problem of the cluster. The resync notices a new permission.
-        let failure = error
-            .filter(|error| !matches!(error, ChartError::Forbidden(_)))
-            .map(|error| {
-                let longest = if matches!(error, ChartError::Helm(_) | ChartError::Timeout(_)) {
-                    LAST_RETRY
-                } else {
-                    RESYNC
-                };
-                let delay = last.map_or(FIRST_RETRY, |(delay, _)| longest.min(2 * delay));
-                Failure {
-                    version,
-                    delay,
-                    retry_at: Instant::now() + delay,
-                    summary: error.summary(),
-                }
-            });
+        let failure = error.filter(|error| !matches!(error, ChartError::Forbidden(_))).map(|error| {
+            let longest =
+                if matches!(error, ChartError::Helm(_) | ChartError::Timeout(_)) { LAST_RETRY } else { RESYNC };
+            let delay = last.map_or(FIRST_RETRY, |(delay, _)| longest.min(2 * delay));
+            Failure { version, delay, retry_at: Instant::now() + delay, summary: error.summary() }
+        });
         let delay = failure.as_ref().map(|failure| failure.delay);
         match failure {
             Some(failure) => self.failures.lock().insert(key.clone(), failure),
@@ -183,12 +143,7 @@ impl<'a> Charts<'a> {
         delay
     }
 
-    async fn reconcile(
-        &self,
-        key: &Key,
-        chart: &mut Value,
-        config: &Value,
-    ) -> Result<(), ChartError> {
+    async fn reconcile(&self, key: &Key, chart: &mut Value, config: &Value) -> Result<(), ChartError> {
         if is_managed(chart) {
             match (chart.is_being_deleted(), self.is_permitted(chart).await?) {
                 (false, true) => return self.install(chart, config).await,
@@ -213,12 +168,11 @@ impl<'a> Charts<'a> {
             return Ok(true);
         }
         let User { name, groups } = user(chart);
-        let spec = json!({"user": name, "groups": groups, "resourceAttributes": {"verb": "*", "group": "*", "resource": "*"}});
+        let spec =
+            json!({"user": name, "groups": groups, "resourceAttributes": {"verb": "*", "group": "*", "resource": "*"}});
         let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec});
         let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews".to_owned();
-        Ok(write(&self.client, Verb::Post, path, review)
-            .await?
-            .flag(&["status", "allowed"]))
+        Ok(write(&self.client, Verb::Post, path, review).await?.flag(&["status", "allowed"]))
     }
 
     fn guard<'g>(&'g self, chart: &Value, release: &'g Release) -> Guard<'g> {
@@ -236,21 +190,12 @@ impl<'a> Charts<'a> {
         let is_from_k3s = known.is_none() && !chart.text(&["status", "jobName"]).is_empty();
         let mut record = Record {
             storage: release.collection(),
-            created: current.is_none()
-                || is_from_k3s
-                || known.as_ref().is_some_and(|known| known.created),
+            created: current.is_none() || is_from_k3s || known.as_ref().is_some_and(|known| known.created),
             digest: inputs.digest(),
             verified: was_guarded && known.as_ref().is_some_and(|known| known.verified),
         };
         if let Some(known) = known.clone().filter(|known| known.verified && !was_guarded) {
-            self.save(
-                chart,
-                &Record {
-                    verified: false,
-                    ..known
-                },
-            )
-            .await?;
+            self.save(chart, &Record { verified: false, ..known }).await?;
         }
         let applied = known.map(|known| known.digest);
         if is_from_k3s && status == Some("deployed") {
@@ -271,13 +216,9 @@ impl<'a> Charts<'a> {
                 record.verified = true;
             }
             let has_begun = applied.as_deref() == Some("");
-            let operation = self
-                .prepare(&release, current.as_ref(), has_begun, timeout)
-                .await?;
+            let operation = self.prepare(&release, current.as_ref(), has_begun, timeout).await?;
             let upgraded = current.as_ref().filter(|_| operation == Operation::Upgrade);
-            inputs
-                .upgrade_flags
-                .extend(apply_flags(chart, config, upgraded)?);
+            inputs.upgrade_flags.extend(apply_flags(chart, config, upgraded)?);
             let digest = std::mem::take(&mut record.digest);
             self.save(chart, &record).await?;
             if !has_begun {
@@ -293,10 +234,7 @@ impl<'a> Charts<'a> {
     }
 
     fn record_deployment(&self, chart: &Value, release: &Release) {
-        let message = format!(
-            "deployed the release in the namespace {}",
-            release.namespace
-        );
+        let message = format!("deployed the release in the namespace {}", release.namespace);
         self.record(chart, EventType::Normal, "Deployed", message);
         for field in JOB_FIELDS {
             if !chart["spec"][field].is_null() {
@@ -318,19 +256,13 @@ impl<'a> Charts<'a> {
     ) -> Result<Operation, ChartError> {
         let was_deployed = release.was_deployed(&self.api).await?;
         let Some(current) = current else {
-            return Ok(if was_deployed {
-                Operation::Upgrade
-            } else {
-                Operation::Install
-            });
+            return Ok(if was_deployed { Operation::Upgrade } else { Operation::Install });
         };
         // Helm waits for hooks before and after its writes.
         let is_overdue = current.age(Timestamp::now()) > 2 * timeout;
         match current.status() {
             "deployed" | "failed" => {}
-            "pending-install" | "pending-upgrade" if has_begun => {
-                current.mark_failed(&self.client).await?
-            }
+            "pending-install" | "pending-upgrade" if has_begun => current.mark_failed(&self.client).await?,
             _ if is_overdue => current.mark_failed(&self.client).await?,
             status => return Err(ChartError::Busy(status.to_owned())),
         }
@@ -339,12 +271,7 @@ impl<'a> Charts<'a> {
             return Ok(Operation::Install);
         }
         let deployed = release.deployed(&self.api).await?;
-        for object in deployed
-            .as_ref()
-            .unwrap_or(current)
-            .data_objects(&self.client)
-            .await?
-        {
+        for object in deployed.as_ref().unwrap_or(current).data_objects(&self.client).await? {
             let keep = json!({"metadata": {"annotations": {RESOURCE_POLICY: "keep"}}});
             write(&self.client, Verb::Patch, object.path, keep).await?;
         }
@@ -355,8 +282,7 @@ impl<'a> Charts<'a> {
         let release = Release::of(chart);
         let record = Record::of(chart, &release).unwrap_or_default();
         if !record.created {
-            let message =
-                "nothing was uninstalled, because this HelmChart has not installed a release";
+            let message = "nothing was uninstalled, because this HelmChart has not installed a release";
             self.record(chart, EventType::Normal, "UninstallSkipped", message.into());
         } else if let Some(current) = release.current(&self.api).await? {
             let guard = self.guard(chart, &release);
@@ -364,37 +290,22 @@ impl<'a> Charts<'a> {
                 guard.verify_records().await?;
             }
             if let Some(data) = current.data_objects(&self.client).await?.first() {
-                let driver = if release.driver == "secret" {
-                    ""
-                } else {
-                    "HELM_DRIVER=configmap "
-                };
+                let driver = if release.driver == "secret" { "" } else { "HELM_DRIVER=configmap " };
                 return Err(ChartError::HeldBack {
                     object: data.id.to_string(),
                     reason: data.reason.text(),
-                    command: format!(
-                        "{driver}helm uninstall -n {} {}",
-                        release.namespace, release.name
-                    ),
+                    command: format!("{driver}helm uninstall -n {} {}", release.namespace, release.name),
                 });
             }
-            Helm::new(self.helm, &release, user(chart), inputs::timeout(chart)?)?
-                .uninstall()
-                .await?;
-            self.record(
-                chart,
-                EventType::Normal,
-                "Uninstalled",
-                "uninstalled the release".into(),
-            );
+            Helm::new(self.helm, &release, user(chart), inputs::timeout(chart)?)?.uninstall().await?;
+            self.record(chart, EventType::Normal, "Uninstalled", "uninstalled the release".into());
         }
         Ok(())
     }
 
     async fn save(&self, chart: &mut Value, record: &Record) -> Result<(), Status> {
         let text = json!(record).to_string();
-        let mut metadata =
-            json!({"uid": chart.uid(), "annotations": {RECORD: text, MANAGED_BY: MANAGER}});
+        let mut metadata = json!({"uid": chart.uid(), "annotations": {RECORD: text, MANAGED_BY: MANAGER}});
         if !chart.finalizers().any(|name| name == FINALIZER) {
             metadata["finalizers"] = chart.finalizers().chain([FINALIZER]).collect();
             metadata["resourceVersion"] = chart.resource_version().into();
@@ -405,12 +316,7 @@ impl<'a> Charts<'a> {
     }
 
     /// Sets the HelmChart's status, and returns whether it has changed.
-    async fn set_status(
-        &self,
-        chart: &mut Value,
-        reason: &str,
-        message: &str,
-    ) -> Result<bool, Status> {
+    async fn set_status(&self, chart: &mut Value, reason: &str, message: &str) -> Result<bool, Status> {
         let truth = |is_true| if is_true { "True" } else { "False" };
         let generation = chart.generation();
         let mut status = json!({"conditions": [
@@ -424,17 +330,11 @@ impl<'a> Charts<'a> {
         if chart.annotation(RECORD).is_some() {
             status["jobName"] = Value::Null;
         }
-        self.patch(chart, "/status", json!({"status": status}))
-            .await?;
+        self.patch(chart, "/status", json!({"status": status})).await?;
         Ok(true)
     }
 
-    async fn patch(
-        &self,
-        chart: &mut Value,
-        subresource: &str,
-        patch: Value,
-    ) -> Result<(), Status> {
+    async fn patch(&self, chart: &mut Value, subresource: &str, patch: Value) -> Result<(), Status> {
         let path = path("helmcharts", chart.namespace(), chart.name()) + subresource;
         let generation = chart.generation();
         *chart = write(&self.client, Verb::Patch, path, patch).await?;
@@ -452,8 +352,7 @@ impl<'a> Charts<'a> {
             uid: Some(chart.uid().into()),
             ..ObjectReference::default()
         };
-        self.events
-            .record_about(reference, event_type, reason, message);
+        self.events.record_about(reference, event_type, reason, message);
     }
 }
 
@@ -464,31 +363,20 @@ fn path(plural: &str, namespace: &str, name: &str) -> String {
 fn is_managed(chart: &Value) -> bool {
     !chart.is_null()
         && chart.annotation(UNMANAGED).is_none()
-        && chart
-            .annotation(MANAGED_BY)
-            .is_none_or(|name| name == MANAGER)
+        && chart.annotation(MANAGED_BY).is_none_or(|name| name == MANAGER)
 }
 
 fn other_finalizers(chart: &Value) -> Value {
-    chart
-        .finalizers()
-        .filter(|name| *name != FINALIZER)
-        .collect()
+    chart.finalizers().filter(|name| *name != FINALIZER).collect()
 }
 
 /// Returns the user that Helm impersonates for a HelmChart. The user has the name of the service account that k3s creates for the HelmChart
 /// and binds to cluster-admin. A HelmChart that was imported from k3s thus keeps its permissions.
 fn user(chart: &Value) -> User {
     let namespace = chart.namespace();
-    let mut groups = vec![
-        format!("xebec:helm:{namespace}"),
-        "system:authenticated".into(),
-    ];
+    let mut groups = vec![format!("xebec:helm:{namespace}"), "system:authenticated".into()];
     groups.extend((namespace == TRUSTED_NAMESPACE).then(|| "system:masters".into()));
-    User {
-        name: format!("system:serviceaccount:{namespace}:helm-{}", chart.name()),
-        groups,
-    }
+    User { name: format!("system:serviceaccount:{namespace}:helm-{}", chart.name()), groups }
 }
 
 /// Returns a field's value from the HelmChartConfig if it is set there, and otherwise from the HelmChart.
@@ -498,24 +386,14 @@ fn setting<'a>(chart: &'a Value, config: &'a Value, field: &str) -> &'a Value {
 
 /// Returns Helm's flags for server-side apply. Only Helm 4 has them. `--force-conflicts` is added only with server-side apply, because Helm
 /// rejects it otherwise.
-fn apply_flags(
-    chart: &Value,
-    config: &Value,
-    current: Option<&Revision>,
-) -> Result<Vec<String>, ChartError> {
-    let chosen = setting(chart, config, "serverSide")
-        .as_str()
-        .filter(|word| *word != "auto");
+fn apply_flags(chart: &Value, config: &Value, current: Option<&Revision>) -> Result<Vec<String>, ChartError> {
+    let chosen = setting(chart, config, "serverSide").as_str().filter(|word| *word != "auto");
     let is_server_side = match (chosen, current) {
         (Some(word), _) => word == "true",
         (None, Some(current)) => current.content()?["apply_method"] == "ssa",
         (None, None) => true,
     };
-    let force = (is_server_side && setting(chart, config, "forceConflicts") == true)
-        .then(|| "--force-conflicts".to_owned());
-    Ok(chosen
-        .map(|word| format!("--server-side={word}"))
-        .into_iter()
-        .chain(force)
-        .collect())
+    let force =
+        (is_server_side && setting(chart, config, "forceConflicts") == true).then(|| "--force-conflicts".to_owned());
+    Ok(chosen.map(|word| format!("--server-side={word}")).into_iter().chain(force).collect())
 }

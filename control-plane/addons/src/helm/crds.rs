@@ -9,8 +9,7 @@ use crate::objects::{Api, CRD};
 
 pub const PLURALS: [&str; 2] = ["helmcharts", "helmchartconfigs"];
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-const CONDITIONS: &str =
-    "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties/conditions";
+const CONDITIONS: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties/conditions";
 
 /// Creates the HelmChart and HelmChartConfig CRDs if they are missing. An existing CRD that came from k3s only gets the field
 /// `observedGeneration` added to its schema. If the CRD is so old that its schema has no conditions, it is patched with the whole
@@ -37,20 +36,12 @@ pub async fn ensure(client: &Client) -> Result<(), Status> {
 fn add_observed_generation(crd: &mut Value) -> bool {
     crd.pointer_mut(&format!("{CONDITIONS}/items/properties"))
         .and_then(Value::as_object_mut)
-        .is_some_and(|fields| {
-            fields
-                .insert("observedGeneration".into(), typed("integer"))
-                .is_none()
-        })
+        .is_some_and(|fields| fields.insert("observedGeneration".into(), typed("integer")).is_none())
 }
 
 /// Builds the schema of an object. Each row has the space-separated names of several fields, and the schema that they share.
 fn object(rows: &[(&str, Value)]) -> Value {
-    let fields = rows.iter().flat_map(|(names, schema)| {
-        names
-            .split(' ')
-            .map(|name| (name.to_owned(), schema.clone()))
-    });
+    let fields = rows.iter().flat_map(|(names, schema)| names.split(' ').map(|name| (name.to_owned(), schema.clone())));
     json!({"type": "object", "properties": Map::from_iter(fields)})
 }
 
@@ -67,16 +58,10 @@ fn one_of(words: &[&str]) -> Value {
 }
 
 fn common_fields() -> Vec<(&'static str, Value)> {
-    let secret = object(&[
-        ("name", typed("string")),
-        ("keys", array(typed("string"))),
-        ("ignoreUpdates", typed("boolean")),
-    ]);
+    let secret =
+        object(&[("name", typed("string")), ("keys", array(typed("string"))), ("ignoreUpdates", typed("boolean"))]);
     vec![
-        (
-            "values",
-            json!({"x-kubernetes-preserve-unknown-fields": true}),
-        ),
+        ("values", json!({"x-kubernetes-preserve-unknown-fields": true})),
         ("valuesContent", typed("string")),
         ("valuesSecrets", array(secret)),
         ("failurePolicy", one_of(&["abort", "reinstall", "retry"])),
@@ -89,21 +74,19 @@ fn chart() -> Value {
     let mut spec = common_fields();
     spec.extend([
         ("targetNamespace chart version repo repoCA chartContent timeout helmVersion jobImage", typed("string")),
-        ("createNamespace bootstrap takeOwnership authPassCredentials insecureSkipTLSVerify plainHTTP", typed("boolean")),
+        (
+            "createNamespace bootstrap takeOwnership authPassCredentials insecureSkipTLSVerify plainHTTP",
+            typed("boolean"),
+        ),
         ("repoCAConfigMap authSecret dockerRegistrySecret", object(&[("name", typed("string"))])),
         ("podSecurityContext securityContext", json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})),
         ("set", json!({"type": "object", "additionalProperties": {"x-kubernetes-int-or-string": true}})),
         ("backOffLimit", typed("integer")),
         ("driver", one_of(&["secret", "configmap"])),
     ]);
-    let condition = object(&[
-        ("type status reason message", typed("string")),
-        ("observedGeneration", typed("integer")),
-    ]);
-    let status = object(&[
-        ("jobName", typed("string")),
-        ("conditions", array(condition)),
-    ]);
+    let condition =
+        object(&[("type status reason message", typed("string")), ("observedGeneration", typed("integer"))]);
+    let status = object(&[("jobName", typed("string")), ("conditions", array(condition))]);
     let columns = [
         ("Chart", ".spec.chart"),
         ("Version", ".spec.version"),
@@ -111,25 +94,16 @@ fn chart() -> Value {
         ("Ready", ".status.conditions[?(@.type=='Ready')].status"),
         ("Failed", ".status.conditions[?(@.type=='Failed')].status"),
     ];
-    let mut crd = definition(
-        "HelmChart",
-        "hc",
-        object(&[("spec", object(&spec)), ("status", status)]),
-    );
+    let mut crd = definition("HelmChart", "hc", object(&[("spec", object(&spec)), ("status", status)]));
     let version = &mut crd["spec"]["versions"][0];
     version["subresources"] = json!({"status": {}});
-    version["additionalPrinterColumns"] = Value::from_iter(
-        columns.map(|(name, path)| json!({"name": name, "type": "string", "jsonPath": path})),
-    );
+    version["additionalPrinterColumns"] =
+        Value::from_iter(columns.map(|(name, path)| json!({"name": name, "type": "string", "jsonPath": path})));
     crd
 }
 
 fn config() -> Value {
-    definition(
-        "HelmChartConfig",
-        "hcc",
-        object(&[("spec", object(&common_fields()))]),
-    )
+    definition("HelmChartConfig", "hcc", object(&[("spec", object(&common_fields()))]))
 }
 
 fn definition(kind: &str, short_name: &str, schema: Value) -> Value {

@@ -46,11 +46,7 @@ pub enum ChartError {
     #[error(
         "the release was not uninstalled because of {object}: {reason}; to delete it all the same, run `{command}`"
     )]
-    HeldBack {
-        object: String,
-        reason: &'static str,
-        command: String,
-    },
+    HeldBack { object: String, reason: &'static str, command: String },
 }
 
 impl From<Status> for ChartError {

@@ -19,10 +19,7 @@ const API_VERSION: &str = "admissionregistration.k8s.io/v1";
 /// The name of a kind and its plural resource name.
 type Kind = (&'static str, &'static str);
 const POLICIES: Kind = ("ValidatingAdmissionPolicy", "validatingadmissionpolicies");
-const BINDINGS: Kind = (
-    "ValidatingAdmissionPolicyBinding",
-    "validatingadmissionpolicybindings",
-);
+const BINDINGS: Kind = ("ValidatingAdmissionPolicyBinding", "validatingadmissionpolicybindings");
 const POLICY: &str = "xebec-helm-releases";
 /// A CEL expression that tests whether the user counts as an administrator, which is anyone who may write the Secrets of `kube-system`.
 /// Such a user controls that namespace's HelmCharts anyway.
@@ -78,9 +75,7 @@ impl<'a> Guard<'a> {
             },
         });
         let had_policy = self.put(POLICIES, POLICY, policy, "validations").await?;
-        let had_binding = self
-            .put(BINDINGS, &self.name, binding, "matchResources")
-            .await?;
+        let had_binding = self.put(BINDINGS, &self.name, binding, "matchResources").await?;
         if !(had_policy && had_binding) {
             tokio::time::sleep(PROPAGATION).await;
         }
@@ -117,11 +112,7 @@ impl<'a> Guard<'a> {
         let mut numbers = Vec::new();
         let note = |revision: Revision| numbers.push(revision.stored_number());
         self.release.visit(self.api, "", note).await?;
-        let last = numbers
-            .into_iter()
-            .collect::<Result<Vec<_>, _>>()?
-            .into_iter()
-            .max();
+        let last = numbers.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().max();
         let mut used = Vec::new();
         let choose = |revision: Revision| {
             if revision.status() == "deployed" || revision.stored_number().ok() == last {
@@ -148,9 +139,7 @@ impl<'a> Guard<'a> {
     /// Returns whether Helm may delete the object. It may if the object is in the release's namespace, or has Helm's annotations for this
     /// release. The annotations can be trusted outside the namespace, because the namespace's users cannot set them there.
     fn may_delete(&self, live: &Value) -> bool {
-        let Release {
-            name, namespace, ..
-        } = self.release;
+        let Release { name, namespace, .. } = self.release;
         live.namespace() == namespace
             || live.annotation("meta.helm.sh/release-name") == Some(name)
                 && live.annotation("meta.helm.sh/release-namespace") == Some(namespace)
@@ -183,9 +172,7 @@ fn collection((_, plural): Kind) -> String {
 /// Returns whether `live` contains all of `wanted`. It may have further fields, such as defaults.
 fn contains(live: &Value, wanted: &Value) -> bool {
     match wanted {
-        Value::Object(fields) => fields
-            .iter()
-            .all(|(key, value)| contains(&live[key], value)),
+        Value::Object(fields) => fields.iter().all(|(key, value)| contains(&live[key], value)),
         _ => live == wanted,
     }
 }

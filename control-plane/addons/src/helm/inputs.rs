@@ -38,33 +38,21 @@ pub enum Source {
 
 impl Source {
     pub fn of(spec: &Value) -> Result<Self, ChartError> {
-        let [chart, repo, content] =
-            ["chart", "repo", "chartContent"].map(|field| spec.text(&[field]));
+        let [chart, repo, content] = ["chart", "repo", "chartContent"].map(|field| spec.text(&[field]));
         let is_http = |url: &str| url.starts_with("https://") || url.starts_with("http://");
         let is_below = |path: &str| {
-            !path.is_empty()
-                && Path::new(path)
-                    .components()
-                    .all(|part| matches!(part, Component::Normal(_)))
+            !path.is_empty() && Path::new(path).components().all(|part| matches!(part, Component::Normal(_)))
         };
         let in_repository = |url: &str, chart: &str| {
             if is_below(chart) {
-                Ok(Self::Repository {
-                    url: url.into(),
-                    chart: chart.into(),
-                })
+                Ok(Self::Repository { url: url.into(), chart: chart.into() })
             } else {
-                Err(Invalid(
-                    "chart",
-                    "expected the name of a chart in the repository",
-                ))
+                Err(Invalid("chart", "expected the name of a chart in the repository"))
             }
         };
         if !content.is_empty() {
             let archive = BASE64_STANDARD.decode(String::from_iter(content.split_whitespace()));
-            archive
-                .map(Self::Archive)
-                .map_err(|_| Invalid("chartContent", "expected a .tgz file in base64"))
+            archive.map(Self::Archive).map_err(|_| Invalid("chartContent", "expected a .tgz file in base64"))
         } else if let Some(file) = chart.strip_prefix(STATIC_URL) {
             is_below(file)
                 .then(|| Self::Static(file.into()))
@@ -74,17 +62,11 @@ impl Source {
         } else if is_http(repo) {
             in_repository(repo, chart)
         } else if !repo.is_empty() {
-            Err(Invalid(
-                "repo",
-                "expected an http or https URL; put an oci:// URL into spec.chart",
-            ))
+            Err(Invalid("repo", "expected an http or https URL; put an oci:// URL into spec.chart"))
         } else if let Some(chart) = chart.strip_prefix("stable/") {
             in_repository(STABLE_REPOSITORY, chart)
         } else {
-            Err(Invalid(
-                "chart",
-                "expected an http, https or oci URL, or a name together with spec.repo",
-            ))
+            Err(Invalid("chart", "expected an http, https or oci URL, or a name together with spec.repo"))
         }
     }
 }
@@ -109,39 +91,18 @@ impl Inputs {
     pub async fn gather(api: &Api, chart: &Value, config: &Value) -> Result<Self, ChartError> {
         let (spec, namespace) = (&chart["spec"], chart.namespace());
         if spec.text(&["helmVersion"]) == "v2" {
-            return Err(Invalid(
-                "helmVersion",
-                "Helm 2 is not supported; remove the field",
-            ));
+            return Err(Invalid("helmVersion", "Helm 2 is not supported; remove the field"));
         }
-        let mut inputs = Self {
-            upgrade_flags: set_flags(spec),
-            ..Self::default()
-        };
+        let mut inputs = Self { upgrade_flags: set_flags(spec), ..Self::default() };
         let source = ["chart", "repo", "version", "chartContent"].map(|field| spec.text(&[field]));
-        inputs
-            .digests
-            .push(digest(&json!([source, inputs.upgrade_flags]).to_string()));
-        inputs
-            .upgrade_flags
-            .push(format!("--version={}", spec.text(&["version"])));
+        inputs.digests.push(digest(&json!([source, inputs.upgrade_flags]).to_string()));
+        inputs.upgrade_flags.push(format!("--version={}", spec.text(&["version"])));
         let switch = |field: &str, flag: &str| spec.flag(&[field]).then(|| flag.to_owned());
-        inputs
-            .upgrade_flags
-            .extend(switch("createNamespace", "--create-namespace"));
-        inputs
-            .upgrade_flags
-            .extend(switch("takeOwnership", "--take-ownership"));
-        inputs
-            .upgrade_flags
-            .extend(switch("plainHTTP", "--plain-http"));
-        inputs.tls_flags.extend(switch(
-            "insecureSkipTLSVerify",
-            "--insecure-skip-tls-verify",
-        ));
-        inputs
-            .repository_flags
-            .extend(switch("authPassCredentials", "--pass-credentials"));
+        inputs.upgrade_flags.extend(switch("createNamespace", "--create-namespace"));
+        inputs.upgrade_flags.extend(switch("takeOwnership", "--take-ownership"));
+        inputs.upgrade_flags.extend(switch("plainHTTP", "--plain-http"));
+        inputs.tls_flags.extend(switch("insecureSkipTLSVerify", "--insecure-skip-tls-verify"));
+        inputs.repository_flags.extend(switch("authPassCredentials", "--pass-credentials"));
         inputs.add_values(api, namespace, spec).await?;
         inputs.add_values(api, namespace, &config["spec"]).await?;
         inputs.add_credentials(api, namespace, spec).await?;
@@ -154,12 +115,7 @@ impl Inputs {
         digest(&self.digests.concat())
     }
 
-    async fn add_values(
-        &mut self,
-        api: &Api,
-        namespace: &str,
-        spec: &Value,
-    ) -> Result<(), ChartError> {
+    async fn add_values(&mut self, api: &Api, namespace: &str, spec: &Value) -> Result<(), ChartError> {
         self.add_values_file(spec.text(&["valuesContent"]).into(), true)?;
         if !spec["values"].is_null() {
             let mut values = spec["values"].clone();
@@ -178,10 +134,7 @@ impl Inputs {
                     Some(values) => self.add_values_file(values, !is_optional)?,
                     None if is_optional => {}
                     None => {
-                        return Err(Missing(
-                            "valuesSecrets",
-                            format!("the key {key} of the Secret {name}"),
-                        ));
+                        return Err(Missing("valuesSecrets", format!("the key {key} of the Secret {name}")));
                     }
                 }
             }
@@ -193,8 +146,7 @@ impl Inputs {
         if values.is_empty() {
             return Ok(());
         }
-        self.digests
-            .extend(is_followed.then(|| digest(&String::from_utf8_lossy(&values))));
+        self.digests.extend(is_followed.then(|| digest(&String::from_utf8_lossy(&values))));
         let name = format!("values-{}.yaml", self.files.len());
         self.upgrade_flags.push(format!("--values={name}"));
         self.files.push((name, values));
@@ -206,12 +158,7 @@ impl Inputs {
         }
     }
 
-    async fn add_credentials(
-        &mut self,
-        api: &Api,
-        namespace: &str,
-        spec: &Value,
-    ) -> Result<(), ChartError> {
+    async fn add_credentials(&mut self, api: &Api, namespace: &str, spec: &Value) -> Result<(), ChartError> {
         let authorities = referenced(api, namespace, "configmaps", spec, "repoCAConfigMap").await?;
         let mut bundle = spec.text(&["repoCA"]).to_owned();
         for (_, pem) in authorities.map(&["data"]).into_iter().flatten() {
@@ -224,21 +171,16 @@ impl Inputs {
             ("key-file", data(&auth, "tls.key")),
         ];
         for (flag, content) in files {
-            self.tls_flags
-                .extend(content.is_some().then(|| format!("--{flag}={flag}")));
-            self.files
-                .extend(content.map(|content| (flag.to_owned(), content)));
+            self.tls_flags.extend(content.is_some().then(|| format!("--{flag}={flag}")));
+            self.files.extend(content.map(|content| (flag.to_owned(), content)));
         }
         if let Some((user, password)) = data(&auth, "username").zip(data(&auth, "password")) {
             let user = format!("--username={}", String::from_utf8_lossy(&user).trim_end());
-            self.repository_flags
-                .extend([user, "--password-stdin".into()]);
+            self.repository_flags.extend([user, "--password-stdin".into()]);
             self.password = password;
         }
         let registry = referenced(api, namespace, "secrets", spec, "dockerRegistrySecret").await?;
-        self.files.extend(
-            data(&registry, ".dockerconfigjson").map(|json| (REGISTRY_CONFIG.to_owned(), json)),
-        );
+        self.files.extend(data(&registry, ".dockerconfigjson").map(|json| (REGISTRY_CONFIG.to_owned(), json)));
         Ok(())
     }
 }
@@ -276,23 +218,21 @@ fn data(secret: &Value, key: &str) -> Option<Vec<u8>> {
 fn set_flags(spec: &Value) -> Vec<String> {
     let mut settings = Vec::from_iter(spec.map(&["set"]).into_iter().flatten());
     settings.sort_by_key(|(key, _)| *key);
-    let flags = settings
-        .into_iter()
-        .map(|(key, value)| match value.as_str() {
-            None => format!("--set={key}={value}"),
-            Some(word) if ["true", "false", "null"].contains(&word.to_lowercase().as_str()) => {
-                format!("--set={key}={word}")
+    let flags = settings.into_iter().map(|(key, value)| match value.as_str() {
+        None => format!("--set={key}={value}"),
+        Some(word) if ["true", "false", "null"].contains(&word.to_lowercase().as_str()) => {
+            format!("--set={key}={word}")
+        }
+        Some(text) => {
+            let (mut flag, mut is_escaped) = (format!("--set-string={key}="), false);
+            for c in text.chars() {
+                flag.extend((c == ',' && !is_escaped).then_some('\\'));
+                flag.push(c);
+                is_escaped = c == '\\' && !is_escaped;
             }
-            Some(text) => {
-                let (mut flag, mut is_escaped) = (format!("--set-string={key}="), false);
-                for c in text.chars() {
-                    flag.extend((c == ',' && !is_escaped).then_some('\\'));
-                    flag.push(c);
-                    is_escaped = c == '\\' && !is_escaped;
-                }
-                flag
-            }
-        });
+            flag
+        }
+    });
     flags.collect()
 }
 
@@ -302,13 +242,8 @@ pub fn timeout(chart: &Value) -> Result<Duration, ChartError> {
     if text.is_empty() {
         return Ok(DEFAULT_TIMEOUT);
     }
-    let time = component_helpers::parse_duration(text)
-        .ok()
-        .and_then(|time| Duration::try_from(time).ok());
-    time.filter(|time| *time <= MAX_TIMEOUT).ok_or(Invalid(
-        "timeout",
-        "expected a time such as 10m, at most 1h",
-    ))
+    let time = component_helpers::parse_duration(text).ok().and_then(|time| Duration::try_from(time).ok());
+    time.filter(|time| *time <= MAX_TIMEOUT).ok_or(Invalid("timeout", "expected a time such as 10m, at most 1h"))
 }
 
 #[cfg(test)]
@@ -331,21 +266,13 @@ mod tests {
             }
         }
         let wrapped = json!({"chart": "ignored", "chartContent": "YW\nJj\n"});
-        assert_eq!(
-            Source::of(&wrapped).unwrap(),
-            Source::Archive(b"abc".into())
-        );
+        assert_eq!(Source::of(&wrapped).unwrap(), Source::Archive(b"abc".into()));
     }
 
     #[test]
     fn helm_set_flags_preserve_the_types_of_values_and_the_commas_in_them() {
         let spec = json!({"set": {"d": r"a,b\,c\\,d", "a": 1, "b": "1", "c": "True"}});
-        let expected = [
-            "--set=a=1",
-            "--set-string=b=1",
-            "--set=c=True",
-            r"--set-string=d=a\,b\,c\\\,d",
-        ];
+        let expected = ["--set=a=1", "--set-string=b=1", "--set=c=True", r"--set-string=d=a\,b\,c\\\,d"];
         assert_eq!(set_flags(&spec), expected);
     }
 }

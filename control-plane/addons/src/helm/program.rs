@@ -25,15 +25,8 @@ const MAX_MESSAGE_BYTES: usize = 2000;
 /// The time that a Helm process gets for downloads and API requests. Its total time limit is this time plus twice Helm's `--timeout`, which
 /// applies once to the chart's hooks before Helm's writes and once to those after them.
 const EXTRA_TIME: Duration = Duration::from_secs(120);
-const INHERITED: [&str; 7] = [
-    "PATH",
-    "HTTP_PROXY",
-    "HTTPS_PROXY",
-    "http_proxy",
-    "https_proxy",
-    "SSL_CERT_FILE",
-    "SSL_CERT_DIR",
-];
+const INHERITED: [&str; 7] =
+    ["PATH", "HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"];
 
 /// Removes the temporary home directories of Helm runs, which remain if the master was killed. They hold chart values and credentials.
 pub fn remove_leftovers(config: &HelmConfig) {
@@ -66,27 +59,14 @@ impl<'a> Helm<'a> {
         user: User,
         timeout: Duration,
     ) -> Result<Self, ChartError> {
-        let program =
-            std::path::absolute((config.find_program)(NAME).ok_or(ChartError::NoProgram)?)?;
+        let program = std::path::absolute((config.find_program)(NAME).ok_or(ChartError::NoProgram)?)?;
         let homes = config.directory.join(NAME);
         atomic_file::private_folder(&homes).map_err(io::Error::other)?;
         let home = tempfile::tempdir_in(homes)?;
-        Ok(Self {
-            config,
-            release,
-            user,
-            timeout,
-            program,
-            home,
-        })
+        Ok(Self { config, release, user, timeout, program, home })
     }
 
-    pub async fn deploy(
-        &self,
-        operation: Operation,
-        source: Source,
-        inputs: &Inputs,
-    ) -> Result<(), ChartError> {
+    pub async fn deploy(&self, operation: Operation, source: Source, inputs: &Inputs) -> Result<(), ChartError> {
         for (name, content) in &inputs.files {
             tokio::fs::write(self.home.path().join(name), content).await?;
         }
@@ -100,17 +80,12 @@ impl<'a> Helm<'a> {
             Source::Static(name) => match self.config.directory.join("static").join(name) {
                 file if file.is_file() => file,
                 file => {
-                    return Err(ChartError::Missing(
-                        "chart",
-                        format!("{} on the leading master", file.display()),
-                    ));
+                    return Err(ChartError::Missing("chart", format!("{} on the leading master", file.display())));
                 }
             },
             Source::Repository { url, chart } => {
                 let mut add = self.command();
-                add.args(["repo", "add"])
-                    .args(&inputs.tls_flags)
-                    .args(&inputs.repository_flags);
+                add.args(["repo", "add"]).args(&inputs.tls_flags).args(&inputs.repository_flags);
                 add.args(["--", "repository", &url]);
                 self.run(add, &inputs.password).await?;
                 format!("repository/{chart}").into()
@@ -140,30 +115,13 @@ impl<'a> Helm<'a> {
     }
 
     fn command(&self) -> Command {
-        let (mut command, home, api) = (
-            Command::new(&self.program),
-            self.home.path(),
-            self.config.api,
-        );
-        let no_proxy = std::env::var("NO_PROXY")
-            .or_else(|_| std::env::var("no_proxy"))
-            .unwrap_or_default();
+        let (mut command, home, api) = (Command::new(&self.program), self.home.path(), self.config.api);
+        let no_proxy = std::env::var("NO_PROXY").or_else(|_| std::env::var("no_proxy")).unwrap_or_default();
         command
             .current_dir(home)
             .env_clear()
-            .envs(
-                INHERITED
-                    .into_iter()
-                    .filter_map(|name| Some((name, std::env::var_os(name)?))),
-            )
-            .env(
-                "NO_PROXY",
-                if no_proxy == "*" {
-                    no_proxy
-                } else {
-                    format!("{api},{no_proxy}")
-                },
-            )
+            .envs(INHERITED.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
+            .env("NO_PROXY", if no_proxy == "*" { no_proxy } else { format!("{api},{no_proxy}") })
             .envs([("HOME", home), ("TMPDIR", home)])
             .env("KUBECONFIG", &self.config.kubeconfig)
             .env("HELM_KUBEAPISERVER", format!("https://{api}"))
@@ -202,32 +160,18 @@ impl<'a> Helm<'a> {
             }
             match child.wait().await? {
                 status if status.success() => Ok(()),
-                status => Err(ChartError::Helm(format!(
-                    "{} ({status})",
-                    String::from_utf8_lossy(&tail).trim()
-                ))),
+                status => Err(ChartError::Helm(format!("{} ({status})", String::from_utf8_lossy(&tail).trim()))),
             }
         };
         let limit = 2 * self.timeout + EXTRA_TIME;
-        tokio::time::timeout(limit, ended)
-            .await
-            .unwrap_or(Err(ChartError::Timeout(limit.as_secs())))
+        tokio::time::timeout(limit, ended).await.unwrap_or(Err(ChartError::Timeout(limit.as_secs())))
     }
 }
 
 fn limit_itself() -> io::Result<()> {
-    for (resource, bytes) in [
-        (Resource::Data, MAX_MEMORY_BYTES),
-        (Resource::Fsize, MAX_FILE_BYTES),
-    ] {
+    for (resource, bytes) in [(Resource::Data, MAX_MEMORY_BYTES), (Resource::Fsize, MAX_FILE_BYTES)] {
         // This fails only if the limit is lower already.
-        let _ = setrlimit(
-            resource,
-            Rlimit {
-                current: Some(bytes),
-                maximum: Some(bytes),
-            },
-        );
+        let _ = setrlimit(resource, Rlimit { current: Some(bytes), maximum: Some(bytes) });
     }
     Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
 }

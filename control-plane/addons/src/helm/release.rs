@@ -52,26 +52,17 @@ impl Release {
         Self {
             name: chart.name().to_owned(),
             namespace: target.unwrap_or(chart.namespace()).to_owned(),
-            driver: if chart["spec"]["driver"] == "configmap" {
-                "configmap"
-            } else {
-                "secret"
-            },
+            driver: if chart["spec"]["driver"] == "configmap" { "configmap" } else { "secret" },
         }
     }
 
     pub fn collection(&self) -> String {
-        format!(
-            "/api/v1/namespaces/{}/{}s",
-            escape(&self.namespace),
-            self.driver
-        )
+        format!("/api/v1/namespaces/{}/{}s", escape(&self.namespace), self.driver)
     }
 
     /// Returns the release's newest revision that is neither superseded nor uninstalled.
     pub async fn current(&self, api: &Api) -> Result<Option<Revision>, ChartError> {
-        self.newest(api, "status notin (superseded,uninstalled)")
-            .await
+        self.newest(api, "status notin (superseded,uninstalled)").await
     }
 
     pub async fn deployed(&self, api: &Api) -> Result<Option<Revision>, ChartError> {
@@ -81,10 +72,7 @@ impl Release {
     async fn newest(&self, api: &Api, selector: &str) -> Result<Option<Revision>, ChartError> {
         let mut newest: Option<Revision> = None;
         self.visit(api, selector, |revision| {
-            if newest
-                .as_ref()
-                .is_none_or(|known| known.number() < revision.number())
-            {
+            if newest.as_ref().is_none_or(|known| known.number() < revision.number()) {
                 newest = Some(revision);
             }
         })
@@ -93,19 +81,11 @@ impl Release {
     }
 
     /// Calls `visit` for each revision of the Helm release whose labels match the selector, in no particular order.
-    pub async fn visit(
-        &self,
-        api: &Api,
-        selector: &str,
-        mut visit: impl FnMut(Revision),
-    ) -> Result<(), ChartError> {
+    pub async fn visit(&self, api: &Api, selector: &str, mut visit: impl FnMut(Revision)) -> Result<(), ChartError> {
         let selector = format!("owner=helm,name={},{selector}", self.name);
         let (selector, mut token) = (escape(selector.trim_end_matches(',')), String::new());
         for _ in 0..MAX_REVISIONS / PAGE {
-            let path = format!(
-                "{}?labelSelector={selector}&limit={PAGE}&continue={token}",
-                self.collection()
-            );
+            let path = format!("{}?labelSelector={selector}&limit={PAGE}&continue={token}", self.collection());
             let page = api.get_json(&path).await?;
             for object in page.list(&["items"]) {
                 visit(Revision {
@@ -150,8 +130,7 @@ impl Release {
 /// Returns every value that Go's JSON decoder, which ignores the case of keys, could read as the field `name`.
 fn fields<'a>(content: &'a Value, name: &'a str) -> impl Iterator<Item = &'a Value> {
     let all = content.as_object().into_iter().flatten();
-    all.filter(move |(key, _)| key.to_uppercase() == name.to_uppercase())
-        .map(|(_, value)| value)
+    all.filter(move |(key, _)| key.to_uppercase() == name.to_uppercase()).map(|(_, value)| value)
 }
 
 impl Revision {
@@ -169,14 +148,9 @@ impl Revision {
 
     /// How long ago Helm gave the revision its status.
     pub fn age(&self, now: Timestamp) -> Duration {
-        let created = self
-            .object
-            .text(&["metadata", "creationTimestamp"])
-            .parse()
-            .ok();
+        let created = self.object.text(&["metadata", "creationTimestamp"]).parse().ok();
         let modified = self.object.label("modifiedAt");
-        let modified =
-            modified.and_then(|seconds| Timestamp::from_second(seconds.parse().ok()?).ok());
+        let modified = modified.and_then(|seconds| Timestamp::from_second(seconds.parse().ok()?).ok());
         let age = now.duration_since(created.max(modified).unwrap_or(now));
         age.try_into().unwrap_or_default()
     }
@@ -187,20 +161,13 @@ impl Revision {
 
     pub fn content(&self) -> Result<Value, ChartError> {
         let decode = || {
-            let mut bytes = BASE64_STANDARD
-                .decode(self.object.text(&["data", "release"]))
-                .ok()?;
+            let mut bytes = BASE64_STANDARD.decode(self.object.text(&["data", "release"])).ok()?;
             if self.is_secret {
                 bytes = BASE64_STANDARD.decode(bytes).ok()?;
             }
             let mut json = Vec::new();
-            GzDecoder::new(&*bytes)
-                .take(MAX_BYTES)
-                .read_to_end(&mut json)
-                .ok()?;
-            serde_json::from_slice(&json)
-                .ok()
-                .filter(|content: &Value| content["info"].is_object())
+            GzDecoder::new(&*bytes).take(MAX_BYTES).read_to_end(&mut json).ok()?;
+            serde_json::from_slice(&json).ok().filter(|content: &Value| content["info"].is_object())
         };
         decode().ok_or_else(|| self.damaged())
     }
@@ -211,20 +178,13 @@ impl Revision {
         let (mut content, mut compressed) = (self.content()?, Vec::new());
         content.set(&["info", "status"], "failed");
         content.set(&["info", "description"], "helm was interrupted");
-        GzEncoder::new(content.to_string().as_bytes(), Compression::default())
-            .read_to_end(&mut compressed)?;
+        GzEncoder::new(content.to_string().as_bytes(), Compression::default()).read_to_end(&mut compressed)?;
         let mut text = BASE64_STANDARD.encode(compressed);
         if self.is_secret {
             text = BASE64_STANDARD.encode(text);
         }
         let metadata = json!({"resourceVersion": self.object.resource_version(), "labels": {"status": "failed"}});
-        write(
-            client,
-            Verb::Patch,
-            self.path.clone(),
-            json!({"metadata": metadata, "data": {"release": text}}),
-        )
-        .await?;
+        write(client, Verb::Patch, self.path.clone(), json!({"metadata": metadata, "data": {"release": text}})).await?;
         Ok(())
     }
 
@@ -248,9 +208,7 @@ impl Revision {
     /// Returns the revision number inside the release data that Helm has stored for this revision. Helm orders revisions by this number,
     /// and ignores the `version` label of the object that holds the data.
     pub fn stored_number(&self) -> Result<Option<i64>, ChartError> {
-        Ok(fields(&self.content()?, "version")
-            .filter_map(Value::as_i64)
-            .max())
+        Ok(fields(&self.content()?, "version").filter_map(Value::as_i64).max())
     }
 
     /// Returns the existing objects of this Helm revision whose deletion may lose data. Objects that the chart already protects with
@@ -263,11 +221,7 @@ impl Revision {
                 && let Some((path, live)) = pruner.api.find(&id).await?
                 && let Some(reason) = pruner.risk_to_data(&id, &live).await?
             {
-                found.push(DataObject {
-                    id: ObjectId::of(&live),
-                    path,
-                    reason,
-                });
+                found.push(DataObject { id: ObjectId::of(&live), path, reason });
             }
         }
         Ok(found)

@@ -6,9 +6,7 @@ use std::sync::Arc;
 
 use api_client::{Client, User, Verb};
 use api_machinery::ObjectExt;
-use api_server::{
-    ApiServer, KeyRange, MemoryStore, Op, SecurityConfig, SecurityParts, Settings, Store, Txn,
-};
+use api_server::{ApiServer, KeyRange, MemoryStore, Op, SecurityConfig, SecurityParts, Settings, Store, Txn};
 use bytes::Bytes;
 use futures::FutureExt;
 use pki::{Pki, PkiConfig};
@@ -42,11 +40,7 @@ impl Cluster {
             options: Default::default(),
             default_tolerations: Default::default(),
         };
-        let parts = SecurityParts::new(
-            &Pki::load_or_create(directory, &certificates).unwrap(),
-            security,
-        )
-        .unwrap();
+        let parts = SecurityParts::new(&Pki::load_or_create(directory, &certificates).unwrap(), security).unwrap();
         let config = api_server::Config {
             listen: None,
             tls: None,
@@ -71,9 +65,7 @@ impl Cluster {
         store.txn(snapshot).await.unwrap();
         Self {
             id: rand::random(),
-            server: ApiServer::start(config, Arc::new(store.clone()))
-                .await
-                .unwrap(),
+            server: ApiServer::start(config, Arc::new(store.clone())).await.unwrap(),
             store,
             running: CancellationToken::new(),
             leaderships: Default::default(),
@@ -81,21 +73,9 @@ impl Cluster {
     }
 
     pub async fn snapshot(&self) -> Txn {
-        let entries = self
-            .store
-            .range(KeyRange::prefix(b"/"), 0, 0)
-            .await
-            .unwrap()
-            .entries;
-        let puts = entries.into_iter().map(|entry| Op::Put {
-            key: entry.key,
-            value: entry.value,
-            lease: 0,
-        });
-        Txn {
-            then: puts.collect(),
-            ..Txn::default()
-        }
+        let entries = self.store.range(KeyRange::prefix(b"/"), 0, 0).await.unwrap().entries;
+        let puts = entries.into_iter().map(|entry| Op::Put { key: entry.key, value: entry.value, lease: 0 });
+        Txn { then: puts.collect(), ..Txn::default() }
     }
 
     pub fn restart_addons(&mut self, directory: &Path) {
@@ -129,24 +109,14 @@ impl Cluster {
 
     /// Sends a request to `path`, which is relative to `/api/v1/namespaces`.
     pub async fn call(&self, verb: Verb, path: &str, body: Value) -> Value {
-        let user = User {
-            name: "admin".into(),
-            groups: vec!["system:masters".into()],
-        };
+        let user = User { name: "admin".into(), groups: vec!["system:masters".into()] };
         let client = Client::new(self.server.backend(), Arc::new(user));
-        let response = client.raw(
-            verb,
-            format!("/api/v1/namespaces/{path}"),
-            "application/json",
-            body.to_string().into(),
-        );
+        let response =
+            client.raw(verb, format!("/api/v1/namespaces/{path}"), "application/json", body.to_string().into());
         serde_json::from_slice(&response.await.unwrap()).unwrap()
     }
 
     pub async fn list(&self, path: &str) -> Vec<Value> {
-        self.call(Verb::Get, path, Value::Null)
-            .await
-            .list(&["items"])
-            .to_vec()
+        self.call(Verb::Get, path, Value::Null).await.list(&["items"]).to_vec()
     }
 }

@@ -47,12 +47,7 @@ impl OperationOptions {
         Self::write("UpdateOptions", field_manager, field_validation, dry_run)
     }
 
-    fn write(
-        kind: &'static str,
-        field_manager: &str,
-        field_validation: &str,
-        dry_run: bool,
-    ) -> Self {
+    fn write(kind: &'static str, field_manager: &str, field_validation: &str, dry_run: bool) -> Self {
         Self::Write(WriteOptions {
             kind,
             dry_run,
@@ -77,10 +72,7 @@ impl WriteOptions {
         if self.dry_run {
             value["dryRun"] = json!(["All"]);
         }
-        let texts = [
-            ("fieldManager", &self.field_manager),
-            ("fieldValidation", &self.field_validation),
-        ];
+        let texts = [("fieldManager", &self.field_manager), ("fieldValidation", &self.field_validation)];
         for (field, text) in texts.into_iter().filter(|(_, text)| !text.is_empty()) {
             value[field] = json!(text);
         }
@@ -93,10 +85,7 @@ fn delete(options: &DeleteOptions) -> Value {
     if let Some(seconds) = options.grace_period_seconds {
         value["gracePeriodSeconds"] = json!(seconds);
     }
-    let preconditions = [
-        ("uid", &options.uid),
-        ("resourceVersion", &options.resource_version),
-    ];
+    let preconditions = [("uid", &options.uid), ("resourceVersion", &options.resource_version)];
     for (field, text) in preconditions {
         if let Some(text) = text {
             value["preconditions"][field] = json!(text);

@@ -59,11 +59,7 @@ impl ReinvocationContext {
     /// Returns whether the webhook or policy `id` of `plugin` must be called in the current round of mutating admission. All are called in
     /// the first round. In the reinvocation round, only those that were marked for reinvocation are called.
     pub fn wants(&self, plugin: &'static str, id: &str) -> bool {
-        let again = || {
-            self.plugins
-                .get(plugin)
-                .is_some_and(|c| c.again.contains(id))
-        };
+        let again = || self.plugins.get(plugin).is_some_and(|c| c.again.contains(id));
         !self.is_reinvocation || again()
     }
 
@@ -117,10 +113,7 @@ mod tests {
         let again = ["a", "b", "c"].into_iter();
         let again: Vec<_> = again.filter(|id| reinvocation.wants(PLUGIN, id)).collect();
         assert_eq!(again, expect, "{changes:?}");
-        assert!(
-            !reinvocation.begin_reinvocation(),
-            "there is no third round"
-        );
+        assert!(!reinvocation.begin_reinvocation(), "there is no third round");
     }
 
     #[test]

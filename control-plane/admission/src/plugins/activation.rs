@@ -30,11 +30,7 @@ pub(super) struct ActivationSource<'w> {
 }
 
 impl<'w> ActivationSource<'w> {
-    pub fn new(
-        authorization: &'w Authorization,
-        write: &'w Attributes,
-        versioned: &'w VersionedAttributes,
-    ) -> Self {
+    pub fn new(authorization: &'w Authorization, write: &'w Attributes, versioned: &'w VersionedAttributes) -> Self {
         Self {
             write,
             mapping: &versioned.mapping,
@@ -43,10 +39,7 @@ impl<'w> ActivationSource<'w> {
             request: OnceLock::new(),
             namespace: None,
             namespace_object: OnceLock::new(),
-            authorizer: CelAuthorizer {
-                authorization,
-                user: &write.user,
-            },
+            authorizer: CelAuthorizer { authorization, user: &write.user },
         }
     }
 
@@ -66,27 +59,17 @@ impl<'w> ActivationSource<'w> {
     }
 
     /// Builds the CEL activation, with only the variables that `reads` names.
-    pub fn activation<'v>(
-        &'v self,
-        reads: UsedVariables,
-        params: Option<&'v Value>,
-    ) -> Activation<'v> {
+    pub fn activation<'v>(&'v self, reads: UsedVariables, params: Option<&'v Value>) -> Activation<'v> {
         let mut activation = Activation::new()
             .json("object", &self.object, None)
             .json("oldObject", self.old, None)
             .json("params", params.unwrap_or(&NULL), None);
         if reads.request {
-            let request = self
-                .request
-                .get_or_init(|| request(self.write, self.mapping));
+            let request = self.request.get_or_init(|| request(self.write, self.mapping));
             activation = activation.json("request", request, None);
         }
         if reads.namespace {
-            let known = || {
-                self.namespace
-                    .as_deref()
-                    .map_or(Value::Null, namespace_object)
-            };
+            let known = || self.namespace.as_deref().map_or(Value::Null, namespace_object);
             let known = self.namespace_object.get_or_init(known);
             activation = activation.json("namespaceObject", known, None);
         }
@@ -100,7 +83,8 @@ impl<'w> ActivationSource<'w> {
 /// Builds the CEL variable `request`, which is an AdmissionReview's request without its objects.
 fn request(write: &Attributes, mapping: &ResourceMapping) -> Value {
     let kind = |kind: &GroupVersionKind| json!({"group": &*kind.group, "version": &*kind.version, "kind": &*kind.kind});
-    let resource = |group: &str, version: &str, resource: &str| json!({"group": group, "version": version, "resource": resource});
+    let resource =
+        |group: &str, version: &str, resource: &str| json!({"group": group, "version": version, "resource": resource});
     let mut request = json!({
         "kind": kind(&mapping.kind),
         "resource": resource(&mapping.group, &mapping.version, &mapping.resource),
@@ -176,18 +160,11 @@ impl Authorizer for CelAuthorizer<'_> {
     fn authorize(&self, question: &AccessRequest<'_>) -> Decision {
         let account = question.service_account.map(|(namespace, name)| UserInfo {
             name: format!("system:serviceaccount:{namespace}:{name}"),
-            groups: vec![
-                "system:serviceaccounts".to_owned(),
-                format!("system:serviceaccounts:{namespace}"),
-            ],
+            groups: vec!["system:serviceaccounts".to_owned(), format!("system:serviceaccounts:{namespace}")],
             ..UserInfo::default()
         });
         let query = match question.target {
-            Target::Path(path) => AccessQuery {
-                verb: question.verb,
-                path,
-                ..AccessQuery::default()
-            },
+            Target::Path(path) => AccessQuery { verb: question.verb, path, ..AccessQuery::default() },
             Target::Resource(target) => AccessQuery {
                 verb: question.verb,
                 is_resource: true,
@@ -204,10 +181,6 @@ impl Authorizer for CelAuthorizer<'_> {
         };
         let user = account.as_ref().unwrap_or(self.user);
         let decision = self.authorization.decide(user, &query);
-        Decision {
-            allowed: decision.is_allowed(),
-            reason: decision.reason,
-            error: None,
-        }
+        Decision { allowed: decision.is_allowed(), reason: decision.reason, error: None }
     }
 }

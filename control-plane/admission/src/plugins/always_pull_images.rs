@@ -19,15 +19,9 @@ pub(super) struct AlwaysPullImages;
 fn other_policies(pod: &Value) -> Vec<(String, String, &'static str)> {
     let places = CONTAINER_LISTS.map(|list| (list, "", "imagePullPolicy"));
     let mut found = Vec::new();
-    for (list, inner, field) in places
-        .into_iter()
-        .chain([("volumes", "/image", "pullPolicy")])
-    {
+    for (list, inner, field) in places.into_iter().chain([("volumes", "/image", "pullPolicy")]) {
         for (at, item) in pod.list(&["spec", list]).iter().enumerate() {
-            if item
-                .pointer(inner)
-                .is_some_and(|holder| holder.is_object() && holder[field] != "Always")
-            {
+            if item.pointer(inner).is_some_and(|holder| holder.is_object() && holder[field] != "Always") {
                 found.push((
                     format!("/spec/{list}/{at}{inner}"),
                     format!("spec.{list}[{at}]{}", inner.replace('/', ".")),
@@ -40,9 +34,7 @@ fn other_policies(pod: &Value) -> Vec<(String, String, &'static str)> {
 }
 
 fn images(pod: &Value) -> HashSet<&str> {
-    containers(pod)
-        .map(|container| container.text(&["image"]))
-        .collect()
+    containers(pod).map(|container| container.text(&["image"])).collect()
 }
 
 #[dyn_async]
@@ -53,8 +45,7 @@ impl Admission for AlwaysPullImages {
 
     fn handles(&self, attributes: &Attributes) -> bool {
         let update = attributes.object.as_ref().zip(attributes.old.as_ref());
-        writes(attributes, "pods")
-            && update.is_none_or(|(pod, old)| !images(pod).is_subset(&images(old)))
+        writes(attributes, "pods") && update.is_none_or(|(pod, old)| !images(pod).is_subset(&images(old)))
     }
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
@@ -75,7 +66,10 @@ impl Admission for AlwaysPullImages {
         };
         other_policies(pod).first().map_or(Ok(()), |(pointer, path, field)| {
             let policy = pod.pointer(pointer).map_or("", |holder| holder.text(&[field]));
-            Err(forbid(attributes, format!("{path}.{field}: Unsupported value: {policy:?}: supported values: \"Always\"")))
+            Err(forbid(
+                attributes,
+                format!("{path}.{field}: Unsupported value: {policy:?}: supported values: \"Always\""),
+            ))
         })
     }
 }

@@ -9,12 +9,7 @@ use super::{forbid, writes};
 use crate::interfaces::{Admission, Attributes};
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
-const TERMS: [&str; 4] = [
-    "spec",
-    "affinity",
-    "podAntiAffinity",
-    "requiredDuringSchedulingIgnoredDuringExecution",
-];
+const TERMS: [&str; 4] = ["spec", "affinity", "podAntiAffinity", "requiredDuringSchedulingIgnoredDuringExecution"];
 
 pub(super) struct LimitPodHardAntiAffinityTopology;
 
@@ -30,15 +25,10 @@ impl Admission for LimitPodHardAntiAffinityTopology {
 
     async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
         let terms = attributes.object.iter().flat_map(|pod| pod.list(&TERMS));
-        let other = terms
-            .map(|term| term.text(&["topologyKey"]))
-            .find(|key| *key != HOSTNAME);
+        let other = terms.map(|term| term.text(&["topologyKey"])).find(|key| *key != HOSTNAME);
         other.map_or(Ok(()), |key| {
             let field = "affinity.PodAntiAffinity.RequiredDuringScheduling";
-            Err(forbid(
-                attributes,
-                format!("{field} has TopologyKey {key} but only key {HOSTNAME} is allowed"),
-            ))
+            Err(forbid(attributes, format!("{field} has TopologyKey {key} but only key {HOSTNAME} is allowed")))
         })
     }
 }

@@ -21,20 +21,11 @@ const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 /// (`DOMAIN/*`).
 fn is_authorized(authorization: &Authorization, user: &UserInfo, verb: &str, signer: &str) -> bool {
     let ask = |name: &str| {
-        let query = AccessQuery {
-            verb,
-            is_resource: true,
-            group: GROUP,
-            resource: "signers",
-            name,
-            ..AccessQuery::default()
-        };
+        let query =
+            AccessQuery { verb, is_resource: true, group: GROUP, resource: "signers", name, ..AccessQuery::default() };
         authorization.decide(user, &query).is_allowed()
     };
-    ask(signer)
-        || signer
-            .split_once('/')
-            .is_some_and(|(domain, _)| ask(&format!("{domain}/*")))
+    ask(signer) || signer.split_once('/').is_some_and(|(domain, _)| ask(&format!("{domain}/*")))
 }
 
 pub(super) struct CertificateApproval {
@@ -48,24 +39,16 @@ impl Admission for CertificateApproval {
     }
 
     fn handles(&self, attributes: &Attributes) -> bool {
-        attributes.is(GROUP, "certificatesigningrequests/approval")
-            && attributes.operation == Operation::Update
+        attributes.is(GROUP, "certificatesigningrequests/approval") && attributes.operation == Operation::Update
     }
 
     async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
         // Of the old object: the signer cannot be changed by this request.
-        let signer = attributes
-            .old
-            .as_ref()
-            .map(|old| old.text(&["spec", "signerName"]))
-            .unwrap_or_default();
+        let signer = attributes.old.as_ref().map(|old| old.text(&["spec", "signerName"])).unwrap_or_default();
         if is_authorized(&self.authorization, &attributes.user, "approve", signer) {
             return Ok(());
         }
-        let reason = format!(
-            "user not permitted to approve requests with signerName {}",
-            go_quote(signer)
-        );
+        let reason = format!("user not permitted to approve requests with signerName {}", go_quote(signer));
         Err(forbid(attributes, reason))
     }
 }
@@ -81,31 +64,21 @@ impl Admission for CertificateSigning {
     }
 
     fn handles(&self, attributes: &Attributes) -> bool {
-        attributes.is(GROUP, "certificatesigningrequests/status")
-            && attributes.operation == Operation::Update
+        attributes.is(GROUP, "certificatesigningrequests/status") && attributes.operation == Operation::Update
     }
 
     async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
         let (Some(new), Some(old)) = (&attributes.object, &attributes.old) else {
             return Ok(());
         };
-        if ["certificate", "conditions"]
-            .iter()
-            .all(|field| new["status"][field] == old["status"][field])
-        {
+        if ["certificate", "conditions"].iter().all(|field| new["status"][field] == old["status"][field]) {
             return Ok(());
         }
         let signer = old.text(&["spec", "signerName"]);
         if is_authorized(&self.authorization, &attributes.user, "sign", signer) {
             return Ok(());
         }
-        Err(forbid(
-            attributes,
-            format!(
-                "user not permitted to sign requests with signerName {}",
-                go_quote(signer)
-            ),
-        ))
+        Err(forbid(attributes, format!("user not permitted to sign requests with signerName {}", go_quote(signer))))
     }
 }
 
@@ -122,8 +95,7 @@ impl Admission for PodCertificateSigning {
     }
 
     fn handles(&self, attributes: &Attributes) -> bool {
-        attributes.is(GROUP, "podcertificaterequests/status")
-            && attributes.operation == Operation::Update
+        attributes.is(GROUP, "podcertificaterequests/status") && attributes.operation == Operation::Update
     }
 
     async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
@@ -131,23 +103,12 @@ impl Admission for PodCertificateSigning {
             return Ok(());
         };
         let (user, signer) = (&attributes.user, old.text(&["spec", "signerName"]));
-        if new["status"] == old["status"]
-            || is_authorized(&self.authorization, user, "sign", signer)
-        {
+        if new["status"] == old["status"] || is_authorized(&self.authorization, user, "sign", signer) {
             return Ok(());
         }
-        let why = format!(
-            "User {} is not permitted to \"sign\" for signer {}",
-            go_quote(&user.name),
-            go_quote(signer)
-        );
+        let why = format!("User {} is not permitted to \"sign\" for signer {}", go_quote(&user.name), go_quote(signer));
         let error = FieldError::forbidden(&FieldPath::root("spec.signerName"), why);
-        Err(Status::invalid(
-            GROUP,
-            "PodCertificateRequest",
-            old.name(),
-            &[error],
-        ))
+        Err(Status::invalid(GROUP, "PodCertificateRequest", old.name(), &[error]))
     }
 }
 
@@ -175,18 +136,10 @@ impl Admission for ClusterTrustBundleAttest {
             return Ok(());
         }
         let signer = bundle.text(&["spec", "signerName"]);
-        if signer.is_empty()
-            || is_authorized(&self.authorization, &attributes.user, "attest", signer)
-        {
+        if signer.is_empty() || is_authorized(&self.authorization, &attributes.user, "attest", signer) {
             return Ok(());
         }
-        Err(forbid(
-            attributes,
-            format!(
-                "user not permitted to attest for signerName {}",
-                go_quote(signer)
-            ),
-        ))
+        Err(forbid(attributes, format!("user not permitted to attest for signerName {}", go_quote(signer))))
     }
 }
 
@@ -199,8 +152,7 @@ impl Admission for CertificateSubjectRestriction {
     }
 
     fn handles(&self, attributes: &Attributes) -> bool {
-        attributes.is(GROUP, "certificatesigningrequests")
-            && attributes.operation == Operation::Create
+        attributes.is(GROUP, "certificatesigningrequests") && attributes.operation == Operation::Create
     }
 
     async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
@@ -210,14 +162,10 @@ impl Admission for CertificateSubjectRestriction {
         if request.text(&["spec", "signerName"]) != CLIENT_SIGNER {
             return Ok(());
         }
-        let pem = STANDARD
-            .decode(request.text(&["spec", "request"]))
-            .unwrap_or_default();
-        let summary = parse_csr(&pem)
-            .map_err(|error| forbid(attributes, format!("failed to parse CSR: {error}")))?;
+        let pem = STANDARD.decode(request.text(&["spec", "request"])).unwrap_or_default();
+        let summary = parse_csr(&pem).map_err(|error| forbid(attributes, format!("failed to parse CSR: {error}")))?;
         if summary.organizations.iter().any(|o| o == SUPERUSERS) {
-            let reason =
-                format!("use of {CLIENT_SIGNER} signer with {SUPERUSERS} group is not allowed");
+            let reason = format!("use of {CLIENT_SIGNER} signer with {SUPERUSERS} group is not allowed");
             return Err(forbid(attributes, reason));
         }
         Ok(())
@@ -235,17 +183,12 @@ impl Admission for CertificateRequester {
     }
 
     fn handles(&self, attributes: &Attributes) -> bool {
-        attributes.is(GROUP, "certificatesigningrequests")
-            && attributes.operation == Operation::Create
+        attributes.is(GROUP, "certificatesigningrequests") && attributes.operation == Operation::Create
     }
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
         let user = attributes.user.clone();
-        let Some(spec) = attributes
-            .object
-            .as_mut()
-            .and_then(|o| o["spec"].as_object_mut())
-        else {
+        let Some(spec) = attributes.object.as_mut().and_then(|o| o["spec"].as_object_mut()) else {
             return Ok(());
         };
         for field in ["username", "uid", "groups", "extra"] {

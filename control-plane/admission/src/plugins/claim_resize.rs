@@ -20,15 +20,11 @@ pub(super) struct PersistentVolumeClaimResize {
 }
 
 fn size(claim: &Value) -> Quantity {
-    Quantity::parse(claim.text(&["spec", "resources", "requests", "storage"]))
-        .unwrap_or(Quantity::ZERO)
+    Quantity::parse(claim.text(&["spec", "resources", "requests", "storage"])).unwrap_or(Quantity::ZERO)
 }
 
 fn class(claim: &Value) -> &str {
-    match claim
-        .field(&["metadata", "annotations", CLASS_ANNOTATION])
-        .and_then(Value::as_str)
-    {
+    match claim.field(&["metadata", "annotations", CLASS_ANNOTATION]).and_then(Value::as_str) {
         Some(class) => class,
         None => claim.text(&["spec", "storageClassName"]),
     }
@@ -52,15 +48,10 @@ impl Admission for PersistentVolumeClaimResize {
             return Ok(());
         }
         if old.text(&["status", "phase"]) != "Bound" {
-            return Err(forbid(
-                attributes,
-                "Only bound persistent volume claims can be expanded",
-            ));
+            return Err(forbid(attributes, "Only bound persistent volume claims can be expanded"));
         }
         let name = class(claim);
-        let found = self
-            .reader
-            .get("storage.k8s.io", "storageclasses", "", name);
+        let found = self.reader.get("storage.k8s.io", "storageclasses", "", name);
         let expands = found.is_some_and(|class| class.flag(&["allowVolumeExpansion"]));
         if name.is_empty() || name != class(old) || !expands {
             let reason = "only dynamically provisioned pvc can be resized and the storageclass that provisions the \

@@ -34,17 +34,15 @@ impl Admission for DefaultIngressClass {
             return Ok(());
         };
         if !ingress["spec"]["ingressClassName"].is_null()
-            || ingress
-                .field(&["metadata", "annotations", CLASS_ANNOTATION])
-                .is_some()
+            || ingress.field(&["metadata", "annotations", CLASS_ANNOTATION]).is_some()
         {
             return Ok(());
         }
         let classes = self.reader.list(GROUP, "ingressclasses", None);
         let classes = classes.iter().map(|class| &**class);
-        if let Some(class) = default_class(classes, |c| {
-            c.text(&["metadata", "annotations", DEFAULT_ANNOTATION]) == "true"
-        }) {
+        if let Some(class) =
+            default_class(classes, |c| c.text(&["metadata", "annotations", DEFAULT_ANNOTATION]) == "true")
+        {
             ingress["spec"]["ingressClassName"] = class.into();
         }
         Ok(())

@@ -31,9 +31,7 @@ impl Admission for DefaultStorageClass {
         let Some(claim) = &mut attributes.object else {
             return Ok(());
         };
-        if claim
-            .field(&["metadata", "annotations", CLASS_ANNOTATION])
-            .is_some()
+        if claim.field(&["metadata", "annotations", CLASS_ANNOTATION]).is_some()
             || !claim["spec"]["storageClassName"].is_null()
         {
             return Ok(());

@@ -19,10 +19,7 @@ pub struct DefaultTolerations {
 
 impl Default for DefaultTolerations {
     fn default() -> Self {
-        Self {
-            not_ready_seconds: 300,
-            unreachable_seconds: 300,
-        }
+        Self { not_ready_seconds: 300, unreachable_seconds: 300 }
     }
 }
 
@@ -35,8 +32,7 @@ impl Admission for DefaultTolerationSeconds {
     }
 
     fn handles(&self, attributes: &Attributes) -> bool {
-        attributes.is("", "pods")
-            && matches!(attributes.operation, Operation::Create | Operation::Update)
+        attributes.is("", "pods") && matches!(attributes.operation, Operation::Create | Operation::Update)
     }
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
@@ -48,12 +44,11 @@ impl Admission for DefaultTolerationSeconds {
             ("node.kubernetes.io/unreachable", self.0.unreachable_seconds),
         ];
         for (taint, seconds) in taints {
-            let tolerates = |t: &Value| {
-                ["", taint].contains(&t.text(&["key"]))
-                    && ["", "NoExecute"].contains(&t.text(&["effect"]))
-            };
+            let tolerates =
+                |t: &Value| ["", taint].contains(&t.text(&["key"])) && ["", "NoExecute"].contains(&t.text(&["effect"]));
             if !pod.list(&["spec", "tolerations"]).iter().any(tolerates) {
-                let toleration = json!({"key": taint, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
+                let toleration =
+                    json!({"key": taint, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
                 push(&mut pod["spec"]["tolerations"], toleration);
             }
         }

@@ -37,9 +37,7 @@ impl Admission for DevicePermissions {
     fn handles(&self, attributes: &Attributes) -> bool {
         let is_status = attributes.is(GROUP, "resourceclaims/status");
         match attributes.operation {
-            Operation::Create => {
-                attributes.is(GROUP, CLAIMS) || attributes.is(GROUP, "resourceclaimtemplates")
-            }
+            Operation::Create => attributes.is(GROUP, CLAIMS) || attributes.is(GROUP, "resourceclaimtemplates"),
             Operation::Update => is_status,
             _ => false,
         }
@@ -86,30 +84,19 @@ fn asks_for_admin_access(object: &Value, old: Option<&Value>) -> Option<String> 
 }
 
 impl DevicePermissions {
-    async fn admin_access(
-        &self,
-        attributes: &Attributes,
-        field: &str,
-    ) -> Result<Option<FieldError>, Status> {
+    async fn admin_access(&self, attributes: &Attributes, field: &str) -> Result<Option<FieldError>, Status> {
         let name = &attributes.namespace;
         let namespace = self.reader.get_latest("", "namespaces", "", name).await?;
-        let label = namespace
-            .as_ref()
-            .and_then(|found| found.label(ADMIN_LABEL));
+        let label = namespace.as_ref().and_then(|found| found.label(ADMIN_LABEL));
         Ok((label != Some("true")).then(|| {
-            let detail = format!(
-                "admin access to devices requires the `{ADMIN_LABEL}: true` label on the containing namespace"
-            );
+            let detail =
+                format!("admin access to devices requires the `{ADMIN_LABEL}: true` label on the containing namespace");
             FieldError::forbidden(&FieldPath::root(field), detail)
         }))
     }
 
     /// Returns the reason for the denial if the user is allowed none of the queries, and otherwise `None`.
-    fn may_not<'q>(
-        &self,
-        user: &UserInfo,
-        queries: impl Iterator<Item = AccessQuery<'q>>,
-    ) -> Option<String> {
+    fn may_not<'q>(&self, user: &UserInfo, queries: impl Iterator<Item = AccessQuery<'q>>) -> Option<String> {
         let mut rejection = None;
         for query in queries {
             match self.authorization.require(user, &query) {
@@ -121,8 +108,7 @@ impl DevicePermissions {
     }
 
     fn binding(&self, attributes: &Attributes, object: &Value, old: &Value) -> Option<FieldError> {
-        let changed =
-            |field: &str| object.field(&["status", field]) != old.field(&["status", field]);
+        let changed = |field: &str| object.field(&["status", field]) != old.field(&["status", field]);
         if !changed("allocation") && !changed("reservedFor") {
             return None;
         }
@@ -133,50 +119,28 @@ impl DevicePermissions {
             "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", \
              verb=\"{verb}\" permission: {rejection}"
         );
-        Some(FieldError::forbidden(
-            &FieldPath::root("status.allocation"),
-            detail,
-        ))
+        Some(FieldError::forbidden(&FieldPath::root("status.allocation"), detail))
     }
 
-    fn device_status(
-        &self,
-        attributes: &Attributes,
-        object: &Value,
-        old: &Value,
-    ) -> Vec<FieldError> {
+    fn device_status(&self, attributes: &Attributes, object: &Value, old: &Value) -> Vec<FieldError> {
         if object.field(&["status", "allocation"]).is_none() {
             return Vec::new();
         }
         let user = &attributes.user;
-        let prefixes: &[&str] = if is_on_node_of(user, object) {
-            &["associated-node:", "arbitrary-node:"]
-        } else {
-            &["arbitrary-node:"]
-        };
-        let verbs: Vec<String> = prefixes
-            .iter()
-            .map(|prefix| format!("{prefix}{}", attributes.verb))
-            .collect();
+        let prefixes: &[&str] =
+            if is_on_node_of(user, object) { &["associated-node:", "arbitrary-node:"] } else { &["arbitrary-node:"] };
+        let verbs: Vec<String> = prefixes.iter().map(|prefix| format!("{prefix}{}", attributes.verb)).collect();
         let namespace = &attributes.namespace;
         let refuse = |driver: &str| {
-            let queries = verbs
-                .iter()
-                .map(|verb| query(attributes, verb, "driver", namespace, driver));
+            let queries = verbs.iter().map(|verb| query(attributes, verb, "driver", namespace, driver));
             let rejection = self.may_not(user, queries)?;
             let detail = format!(
                 "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"[{}]\" permission: {rejection}",
                 verbs.join(" ")
             );
-            Some(FieldError::forbidden(
-                &FieldPath::root("status.devices"),
-                detail,
-            ))
+            Some(FieldError::forbidden(&FieldPath::root("status.devices"), detail))
         };
-        changed_drivers(object, old)
-            .into_iter()
-            .filter_map(refuse)
-            .collect()
+        changed_drivers(object, old).into_iter().filter_map(refuse).collect()
     }
 }
 
@@ -206,10 +170,7 @@ fn changed_drivers<'o>(object: &'o Value, old: &'o Value) -> BTreeSet<&'o str> {
     let (new, old) = (devices(object), devices(old));
     let added = new.iter().filter(|device| !old.contains(device));
     let removed = old.iter().filter(|device| !new.contains(device));
-    added
-        .chain(removed)
-        .map(|device| device.text(&["driver"]))
-        .collect()
+    added.chain(removed).map(|device| device.text(&["driver"])).collect()
 }
 
 /// Returns whether the user is a service account on the single node whose devices are allocated to the claim.
@@ -224,13 +185,8 @@ fn is_on_node_of(user: &UserInfo, claim: &Value) -> bool {
     let names_node = term.list(&["matchExpressions"]).is_empty()
         && field.text(&["key"]) == "metadata.name"
         && field.text(&["operator"]) == "In";
-    match (
-        field.list(&["values"]),
-        user.extra.get(NODE_NAME).map(Vec::as_slice),
-    ) {
-        ([node], Some([own])) => {
-            names_node && node == own && user.name.starts_with("system:serviceaccount:")
-        }
+    match (field.list(&["values"]), user.extra.get(NODE_NAME).map(Vec::as_slice)) {
+        ([node], Some([own])) => names_node && node == own && user.name.starts_with("system:serviceaccount:"),
         _ => false,
     }
 }
@@ -244,21 +200,13 @@ mod tests {
     use crate::plugins::admission_plugins;
     use crate::testing::admission_context;
 
-    async fn write(
-        objects: &Arc<Objects>,
-        resource: &str,
-        object: Value,
-        old: Option<Value>,
-    ) -> Result<(), String> {
+    async fn write(objects: &Arc<Objects>, resource: &str, object: Value, old: Option<Value>) -> Result<(), String> {
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
         let operation = match old {
             Some(_) => Operation::Update,
             None => Operation::Create,
         };
-        let user = UserInfo {
-            name: "jane".into(),
-            ..UserInfo::default()
-        };
+        let user = UserInfo { name: "jane".into(), ..UserInfo::default() };
         let attributes = Attributes {
             operation,
             verb: "update",
@@ -300,33 +248,19 @@ mod tests {
         let devices = json!({"devices": {"requests": [request]}});
         let claim = json!({"spec": devices});
         let template = json!({"spec": {"spec": devices}});
-        let namespace =
-            |value: &str| json!({"metadata": {"name": "default", "labels": {ADMIN_LABEL: value}}});
+        let namespace = |value: &str| json!({"metadata": {"name": "default", "labels": {ADMIN_LABEL: value}}});
         objects.put("", "namespaces", namespace("false"));
         for (resource, object) in [(CLAIMS, &claim), ("resourceclaimtemplates", &template)] {
             let rejection = write(&objects, resource, object.clone(), None).await;
-            assert!(
-                rejection
-                    .expect_err("no label")
-                    .contains("spec.devices.requests[0].adminAccess: Forbidden")
-            );
+            assert!(rejection.expect_err("no label").contains("spec.devices.requests[0].adminAccess: Forbidden"));
         }
-        let results =
-            json!({"status": {"allocation": {"devices": {"results": [{"adminAccess": true}]}}}});
+        let results = json!({"status": {"allocation": {"devices": {"results": [{"adminAccess": true}]}}}});
         let none = Some(json!({}));
         allow(&objects, "resourceclaims/binding", "update");
-        let rejection = write(
-            &objects,
-            "resourceclaims/status",
-            results.clone(),
-            none.clone(),
-        )
-        .await;
+        let rejection = write(&objects, "resourceclaims/status", results.clone(), none.clone()).await;
         rejection.expect_err("no label");
         objects.put("", "namespaces", namespace("true"));
-        write(&objects, CLAIMS, claim, None)
-            .await
-            .expect("has the label");
+        write(&objects, CLAIMS, claim, None).await.expect("has the label");
         let outcome = write(&objects, "resourceclaims/status", results, none).await;
         outcome.expect("has the label");
     }

@@ -36,16 +36,9 @@ pub(super) struct Configuration {
 
 impl Configuration {
     pub(super) fn decode(document: Value) -> Result<Self, ConfigError> {
-        let configuration: Self = decode_kind(
-            document,
-            "Configuration",
-            &["eventratelimit.admission.k8s.io/v1alpha1"],
-        )?;
-        require(
-            !configuration.limits.is_empty(),
-            "limits",
-            "must not be empty",
-        )?;
+        let configuration: Self =
+            decode_kind(document, "Configuration", &["eventratelimit.admission.k8s.io/v1alpha1"])?;
+        require(!configuration.limits.is_empty(), "limits", "must not be empty")?;
         Ok(configuration)
     }
 }
@@ -72,9 +65,7 @@ impl LimitType {
         match (self, &attributes.object) {
             (Self::Namespace, _) => attributes.namespace.clone(),
             (Self::User, _) => attributes.user.name.clone(),
-            (Self::SourceAndObject, Some(event)) => {
-                SOURCE_AND_OBJECT.map(|path| event.text(&path)).concat()
-            }
+            (Self::SourceAndObject, Some(event)) => SOURCE_AND_OBJECT.map(|path| event.text(&path)).concat(),
             _ => String::new(),
         }
     }
@@ -90,21 +81,13 @@ struct Buckets {
 
 impl Buckets {
     fn new(limit: Limit) -> Self {
-        Self {
-            limit,
-            hasher: RandomState::new(),
-            buckets: HashMap::new(),
-        }
+        Self { limit, hasher: RandomState::new(), buckets: HashMap::new() }
     }
 
     fn take(&mut self, key: &str, now: Instant) -> bool {
         let [qps, burst] = [self.limit.qps, self.limit.burst].map(|number| f64::from(number.get()));
         let key = self.hasher.hash_one(key);
-        let size = self
-            .limit
-            .cache_size
-            .filter(|size| *size > 0)
-            .unwrap_or(DEFAULT_CACHE_SIZE);
+        let size = self.limit.cache_size.filter(|size| *size > 0).unwrap_or(DEFAULT_CACHE_SIZE);
         if self.buckets.len() >= size && !self.buckets.contains_key(&key) {
             // The least recently used eighth goes.
             let mut uses: Vec<Instant> = self.buckets.values().map(|(used, _)| *used).collect();
@@ -123,14 +106,7 @@ pub(super) struct EventRateLimit(Mutex<Vec<Buckets>>);
 
 impl EventRateLimit {
     pub(super) fn new(configuration: &Configuration) -> Self {
-        Self(Mutex::new(
-            configuration
-                .limits
-                .iter()
-                .copied()
-                .map(Buckets::new)
-                .collect(),
-        ))
+        Self(Mutex::new(configuration.limits.iter().copied().map(Buckets::new).collect()))
     }
 }
 
@@ -148,16 +124,11 @@ impl Admission for EventRateLimit {
         let reached = |buckets: &mut Buckets| {
             let limit = buckets.limit.r#type;
             let key = limit.key(attributes);
-            (!buckets.take(&key, Instant::now()))
-                .then(|| format!("limit reached on type {limit:?} for key {key}"))
+            (!buckets.take(&key, Instant::now())).then(|| format!("limit reached on type {limit:?} for key {key}"))
         };
         let errors = self.0.lock().iter_mut().filter_map(reached).collect();
         aggregate(errors).map_or(Ok(()), |errors| {
-            Err(Status::new(
-                429,
-                Reason::TooManyRequests,
-                format!("Too many requests: {errors}"),
-            ))
+            Err(Status::new(429, Reason::TooManyRequests, format!("Too many requests: {errors}")))
         })
     }
 }
@@ -171,24 +142,10 @@ mod tests {
     #[test]
     fn event_rate_limit_buckets_refill_up_to_the_burst_and_their_number_is_capped_by_cache_size() {
         let limit = serde_json::json!({"type": "User", "qps": 2, "burst": 3, "cacheSize": 2});
-        let (mut buckets, start) = (
-            Buckets::new(Limit::deserialize(limit).unwrap()),
-            Instant::now(),
-        );
-        for (key, second, expect) in [
-            ("a", 0, 3),
-            ("b", 0, 3),
-            ("a", 1, 2),
-            ("c", 1, 3),
-            ("a", 1, 0),
-            ("a", 60, 3),
-        ] {
+        let (mut buckets, start) = (Buckets::new(Limit::deserialize(limit).unwrap()), Instant::now());
+        for (key, second, expect) in [("a", 0, 3), ("b", 0, 3), ("a", 1, 2), ("c", 1, 3), ("a", 1, 0), ("a", 60, 3)] {
             let now = start + Duration::from_secs(second);
-            assert_eq!(
-                (0..9).filter(|_| buckets.take(key, now)).count(),
-                expect,
-                "{key} at {second}"
-            );
+            assert_eq!((0..9).filter(|_| buckets.take(key, now)).count(), expect, "{key} at {second}");
             assert!(buckets.buckets.len() <= 2);
         }
     }

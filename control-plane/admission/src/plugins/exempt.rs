@@ -18,8 +18,7 @@ pub(super) fn is_exempt_from_policies(write: &Attributes) -> bool {
 }
 
 pub(super) fn is_exempt_from_webhooks(write: &Attributes) -> bool {
-    is_review(&write.group, &write.resource)
-        && features::enabled(Gate::ExcludeAdmissionWebhookVirtualResources)
+    is_review(&write.group, &write.resource) && features::enabled(Gate::ExcludeAdmissionWebhookVirtualResources)
 }
 
 /// Returns whether the write is exempt from the admission webhooks and policies that are stored in the API. Webhooks and policies that are
@@ -91,9 +90,7 @@ mod tests {
             ..Attributes::default()
         };
         for is_on in [false, true] {
-            features::set(
-                features::current().with(Gate::ExcludeAdmissionWebhookVirtualResources, is_on),
-            );
+            features::set(features::current().with(Gate::ExcludeAdmissionWebhookVirtualResources, is_on));
             assert!(is_exempt_from_policies(&review));
             assert_eq!(is_exempt_from_webhooks(&review), is_on);
         }

@@ -3,9 +3,7 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/admission/plugin/cel`.
 
 use api_machinery::ObjectExt;
-use cel::{
-    Activation, Budget, Error, ErrorKind, LIMIT_OF_MATCH_CONDITIONS, Program, Value as Evaluated,
-};
+use cel::{Activation, Budget, Error, ErrorKind, LIMIT_OF_MATCH_CONDITIONS, Program, Value as Evaluated};
 use serde_json::Value;
 use validation::{CompileError, CompiledExpression, ExpressionCompiler, ReturnType, UsedVariables};
 
@@ -28,11 +26,7 @@ impl Expression {
             Ok(compiled) => (Ok(compiled.program), compiled.reads),
             Err(rejection) => (Err(rejection.text().to_owned()), UsedVariables::default()),
         };
-        Self {
-            text: text.to_owned(),
-            reads,
-            program,
-        }
+        Self { text: text.to_owned(), reads, program }
     }
 
     /// Evaluates the expression. The inner error is the expression's own failure, and the outer error means that the cost budget is
@@ -51,9 +45,7 @@ impl Expression {
             Err(error) if error.kind() == ErrorKind::Budget => Err(error),
             Err(error) => {
                 let text = &self.text;
-                Ok(Err(format!(
-                    "expression '{text}' resulted in error: {error}"
-                )))
+                Ok(Err(format!("expression '{text}' resulted in error: {error}")))
             }
         }
     }
@@ -67,18 +59,10 @@ pub(super) struct Conditions {
 
 impl Conditions {
     pub fn new(conditions: &[Value], expressions: &ExpressionCompiler) -> Self {
-        let compile = |condition: &Value| {
-            Expression::new(
-                expressions,
-                condition.text(&["expression"]),
-                ReturnType::Bool,
-            )
-        };
+        let compile =
+            |condition: &Value| Expression::new(expressions, condition.text(&["expression"]), ReturnType::Bool);
         let expressions: Vec<_> = conditions.iter().map(compile).collect();
-        Self {
-            reads: reads_of(&expressions),
-            expressions,
-        }
+        Self { reads: reads_of(&expressions), expressions }
     }
 
     pub fn is_empty(&self) -> bool {

@@ -29,11 +29,8 @@ impl Admission for ExtendedResourceToleration {
         let Some(pod) = &mut attributes.object else {
             return Ok(());
         };
-        let requests =
-            containers(pod).filter_map(|container| container.map(&["resources", "requests"]));
-        let names: BTreeSet<String> = requests
-            .flat_map(|requests| requests.keys().cloned())
-            .collect();
+        let requests = containers(pod).filter_map(|container| container.map(&["resources", "requests"]));
+        let names: BTreeSet<String> = requests.flat_map(|requests| requests.keys().cloned()).collect();
         for name in names.iter().filter(|name| is_extended_resource_name(name)) {
             let toleration = json!({"key": name, "operator": "Exists", "effect": "NoSchedule"});
             if !pod.list(&["spec", "tolerations"]).contains(&toleration) {

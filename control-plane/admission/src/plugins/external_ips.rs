@@ -15,10 +15,7 @@ use crate::interfaces::{Admission, Attributes};
 pub(super) struct DenyServiceExternalIps;
 
 fn addresses(service: Option<&Value>) -> HashSet<&Value> {
-    service
-        .into_iter()
-        .flat_map(|service| service.list(&["spec", "externalIPs"]))
-        .collect()
+    service.into_iter().flat_map(|service| service.list(&["spec", "externalIPs"])).collect()
 }
 
 #[dyn_async]
@@ -35,10 +32,7 @@ impl Admission for DenyServiceExternalIps {
         if addresses(attributes.object.as_ref()).is_subset(&addresses(attributes.old.as_deref())) {
             Ok(())
         } else {
-            Err(forbid(
-                attributes,
-                "Use of external IPs is denied by admission control",
-            ))
+            Err(forbid(attributes, "Use of external IPs is denied by admission control"))
         }
     }
 }

@@ -53,15 +53,10 @@ impl Configuration {
             .map_err(|error| error.below("imagePolicy.kubeConfigFile"))?;
         // 0 is the default, and -1 is none.
         let or = |value: i32, default| {
-            if value == 0 {
-                default
-            } else {
-                u64::try_from(value).unwrap_or(0)
-            }
+            if value == 0 { default } else { u64::try_from(value).unwrap_or(0) }
         };
         Ok(Self {
-            webhook: webhook
-                .with_backoff(Duration::from_millis(or(spec.backoff_milliseconds, 500))),
+            webhook: webhook.with_backoff(Duration::from_millis(or(spec.backoff_milliseconds, 500))),
             allow_ttl: Duration::from_secs(or(spec.allow_seconds, 300)),
             deny_ttl: Duration::from_secs(or(spec.deny_seconds, 30)),
             default_allow: spec.default_allow,
@@ -70,11 +65,7 @@ impl Configuration {
 
     async fn ask(self, review: Value) -> Result<(Value, Duration), CallError> {
         let status: Value = self.webhook.review(&review, TIMEOUT).await?;
-        let ttl = if status.flag(&["allowed"]) {
-            self.allow_ttl
-        } else {
-            self.deny_ttl
-        };
+        let ttl = if status.flag(&["allowed"]) { self.allow_ttl } else { self.deny_ttl };
         Ok((status, ttl))
     }
 }
@@ -87,27 +78,17 @@ pub(super) struct ImagePolicyWebhook {
 
 impl ImagePolicyWebhook {
     pub(super) fn new(configuration: Option<Configuration>) -> Self {
-        Self {
-            configuration,
-            cache: ResponseCache::default(),
-        }
+        Self { configuration, cache: ResponseCache::default() }
     }
 }
 
 fn review(attributes: &Attributes, pod: &Value) -> Value {
-    let lists: &[&str] = if attributes.subresource.is_empty() {
-        &["containers", "initContainers"]
-    } else {
-        &["ephemeralContainers"]
-    };
+    let lists: &[&str] =
+        if attributes.subresource.is_empty() { &["containers", "initContainers"] } else { &["ephemeralContainers"] };
     let containers = lists.iter().flat_map(|list| pod.list(&["spec", list]));
-    let containers: Vec<_> = containers
-        .map(|container| json!({"image": container["image"]}))
-        .collect();
+    let containers: Vec<_> = containers.map(|container| json!({"image": container["image"]})).collect();
     let annotations = pod.map(&["metadata", "annotations"]).into_iter().flatten();
-    let annotations: BTreeMap<_, _> = annotations
-        .filter(|(key, _)| key.contains(".image-policy.k8s.io/"))
-        .collect();
+    let annotations: BTreeMap<_, _> = annotations.filter(|(key, _)| key.contains(".image-policy.k8s.io/")).collect();
     json!({
         "kind": "ImageReview", "apiVersion": "imagepolicy.k8s.io/v1alpha1", "metadata": {},
         "spec": {"containers": containers, "annotations": annotations, "namespace": attributes.namespace},
@@ -131,41 +112,26 @@ impl Admission for ImagePolicyWebhook {
         };
         let review = review(attributes, pod);
         let key = review.to_string();
-        let status = match flow_control::release_while(
-            self.cache.get(&key, configuration.clone().ask(review)),
-        )
-        .await
-        {
+        let status = match flow_control::release_while(self.cache.get(&key, configuration.clone().ask(review))).await {
             Ok(status) => status,
             Err(error) if configuration.default_allow && error != CallError::Busy => {
                 tracing::warn!(%error, "image policy webhook failed; admitting the pod because of defaultAllow");
                 json!({"allowed": true, "auditAnnotations": {"failed-open": "true"}})
             }
             Err(error) => {
-                return Err(forbid(
-                    attributes,
-                    format!("image policy webhook failed: {error}"),
-                ));
+                return Err(forbid(attributes, format!("image policy webhook failed: {error}")));
             }
         };
         for (key, value) in status.map(&["auditAnnotations"]).into_iter().flatten() {
             let key = format!("imagepolicywebhook.image-policy.k8s.io/{key}");
-            attributes
-                .recorder
-                .annotate(AuditLevel::Metadata, &key, || {
-                    value.as_str().unwrap_or_default().into()
-                });
+            attributes.recorder.annotate(AuditLevel::Metadata, &key, || value.as_str().unwrap_or_default().into());
         }
         match status.text(&["reason"]) {
             _ if status.flag(&["allowed"]) => Ok(()),
-            "" => Err(forbid(
-                attributes,
-                "one or more images rejected by webhook backend",
-            )),
-            reason => Err(forbid(
-                attributes,
-                format!("image policy webhook backend denied one or more images: {reason}"),
-            )),
+            "" => Err(forbid(attributes, "one or more images rejected by webhook backend")),
+            reason => {
+                Err(forbid(attributes, format!("image policy webhook backend denied one or more images: {reason}")))
+            }
         }
     }
 }

@@ -56,21 +56,13 @@ pub(super) const MUTATING_POLICIES: Plugin = Plugin {
 pub(super) const VALIDATING_POLICIES: Plugin = Plugin {
     name: "ValidatingAdmissionPolicy",
     configuration: "ValidatingAdmissionPolicyConfiguration",
-    kinds: &[
-        "ValidatingAdmissionPolicy",
-        "ValidatingAdmissionPolicyBinding",
-    ],
+    kinds: &["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"],
     check: "validating-policy-manifests",
 };
 
 impl Plugin {
     pub fn named(name: &str) -> Option<&'static Self> {
-        let all = [
-            &MUTATING_WEBHOOKS,
-            &VALIDATING_WEBHOOKS,
-            &MUTATING_POLICIES,
-            &VALIDATING_POLICIES,
-        ];
+        let all = [&MUTATING_WEBHOOKS, &VALIDATING_WEBHOOKS, &MUTATING_POLICIES, &VALIDATING_POLICIES];
         all.into_iter().find(|plugin| plugin.name == name)
     }
 }
@@ -146,10 +138,7 @@ pub(super) struct StaticHooks<T> {
 
 impl<T> StaticHooks<T> {
     pub fn new(manifests: Option<Manifests>) -> Self {
-        Self {
-            manifests,
-            compiled: Mutex::new((Arc::default(), Arc::default())),
-        }
+        Self { manifests, compiled: Mutex::new((Arc::default(), Arc::default())) }
     }
 
     /// Returns the admission hooks that apply to `write`. The hooks from static manifest files come first. They are followed by the

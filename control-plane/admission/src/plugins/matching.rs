@@ -71,11 +71,7 @@ impl MatchResources {
     /// # Errors
     ///
     /// Returns 404 if the namespace whose labels are needed does not exist, and 500 for an invalid selector.
-    pub async fn matches(
-        &self,
-        write: &Attributes,
-        lookups: &Lookups<'_>,
-    ) -> Result<Option<ResourceMapping>, Status> {
+    pub async fn matches(&self, write: &Attributes, lookups: &Lookups<'_>) -> Result<Option<ResourceMapping>, Status> {
         let mapping = match &self.rules {
             Some(rules) => self.find(rules, write, lookups),
             None => Some(request_mapping(write)),
@@ -91,12 +87,7 @@ impl MatchResources {
 
     /// Returns the resource and version under which one of `rules` matches the write. It first tries those of the request, and then
     /// equivalent ones if the `matchPolicy` allows them. Returns `None` if no rule matches.
-    fn find(
-        &self,
-        rules: &[Rule],
-        write: &Attributes,
-        lookups: &Lookups<'_>,
-    ) -> Option<ResourceMapping> {
+    fn find(&self, rules: &[Rule], write: &Attributes, lookups: &Lookups<'_>) -> Option<ResourceMapping> {
         let own = (write.group.as_str(), write.version.as_str());
         if rules.iter().any(|rule| rule.matches(write, own)) {
             return Some(request_mapping(write));
@@ -112,9 +103,7 @@ impl MatchResources {
         };
         rules
             .iter()
-            .find_map(|rule| {
-                others().find(|mapping| rule.matches(write, (&mapping.group, &mapping.version)))
-            })
+            .find_map(|rule| others().find(|mapping| rule.matches(write, (&mapping.group, &mapping.version))))
             .cloned()
     }
 }
@@ -129,9 +118,7 @@ fn selects_object(selector: &LabelSelector, write: &Attributes) -> bool {
         let metadata = object.field(&["metadata"]);
         metadata.is_some_and(|metadata| selector.matches(&metadata.map(&["labels"])))
     };
-    selector.is_everything()
-        || write.object.as_ref().is_some_and(selects)
-        || write.old.as_deref().is_some_and(selects)
+    selector.is_everything() || write.object.as_ref().is_some_and(selects) || write.old.as_deref().is_some_and(selects)
 }
 
 async fn selects_namespace(

@@ -40,15 +40,9 @@ impl Admission for NamespaceLifecycle {
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
         if attributes.operation == Operation::Delete {
-            let immortal =
-                attributes.subresource.is_empty() && IMMORTAL.contains(&attributes.name.as_str());
+            let immortal = attributes.subresource.is_empty() && IMMORTAL.contains(&attributes.name.as_str());
             return if immortal {
-                Err(Status::forbidden(
-                    "",
-                    "namespaces",
-                    &attributes.name,
-                    "this namespace may not be deleted",
-                ))
+                Err(Status::forbidden("", "namespaces", &attributes.name, "this namespace may not be deleted"))
             } else {
                 Ok(())
             };
@@ -58,9 +52,7 @@ impl Admission for NamespaceLifecycle {
         if namespace.text(&["status", "phase"]) != "Terminating" {
             return Ok(());
         }
-        let reason = format!(
-            "unable to create new content in namespace {name} because it is being terminated"
-        );
+        let reason = format!("unable to create new content in namespace {name} because it is being terminated");
         Err(forbid(attributes, reason).with_cause(StatusCause {
             cause_type: "NamespaceTerminating".into(),
             message: format!("namespace {name} is being terminated"),

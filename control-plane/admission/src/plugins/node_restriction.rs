@@ -40,10 +40,7 @@ const OWN_LABELS: [&str; 11] = [
 ];
 const OWN_LABEL_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 const RESTRICTED_DOMAIN: &str = "node-restriction.kubernetes.io";
-const NODE_SIGNERS: [&str; 2] = [
-    "kubernetes.io/kubelet-serving",
-    "kubernetes.io/kube-apiserver-client-kubelet",
-];
+const NODE_SIGNERS: [&str; 2] = ["kubernetes.io/kubelet-serving", "kubernetes.io/kube-apiserver-client-kubelet"];
 
 pub(super) struct NodeRestriction {
     pub(super) reader: Arc<dyn ObjectReader>,
@@ -83,9 +80,7 @@ impl Admission for NodeRestriction {
             }
             ("resource.k8s.io", "resourceslices") => check_slice(attributes, node),
             ("certificates.k8s.io", "certificatesigningrequests") => check_csr(attributes, node),
-            ("certificates.k8s.io", "podcertificaterequests") => {
-                self.pod_certificate(attributes, node).await?
-            }
+            ("certificates.k8s.io", "podcertificaterequests") => self.pod_certificate(attributes, node).await?,
             _ => Ok(()),
         };
         checked.map_err(|reason| forbid(attributes, reason))
@@ -94,53 +89,40 @@ impl Admission for NodeRestriction {
 
 impl NodeRestriction {
     async fn find_pod(&self, attributes: &Attributes, name: &str) -> Result<Arc<Value>, Status> {
-        let found = self
-            .reader
-            .get_latest("", "pods", &attributes.namespace, name)
-            .await?;
+        let found = self.reader.get_latest("", "pods", &attributes.namespace, name).await?;
         found.ok_or_else(|| Status::not_found("", "pods", name))
     }
 
     async fn pod(&self, attributes: &Attributes, node: &str) -> Result<Decision, Status> {
         let quoted = go_quote(node);
-        Ok(
-            match (attributes.subresource.as_str(), attributes.operation) {
-                ("", Operation::Create) => self.mirror_pod(attributes, node),
-                ("", Operation::Delete) => {
-                    let pod = self.find_pod(attributes, &attributes.name).await?;
-                    if pod.text(&["spec", "nodeName"]) == node {
-                        Ok(())
-                    } else {
-                        Err(format!(
-                            "node {quoted} can only delete pods with spec.nodeName set to itself"
-                        ))
-                    }
+        Ok(match (attributes.subresource.as_str(), attributes.operation) {
+            ("", Operation::Create) => self.mirror_pod(attributes, node),
+            ("", Operation::Delete) => {
+                let pod = self.find_pod(attributes, &attributes.name).await?;
+                if pod.text(&["spec", "nodeName"]) == node {
+                    Ok(())
+                } else {
+                    Err(format!("node {quoted} can only delete pods with spec.nodeName set to itself"))
                 }
-                ("", operation) => Err(format!(
-                    "unexpected operation {}, node {quoted} can only create and delete mirror pods",
-                    go_quote(operation.as_str())
-                )),
-                ("status", Operation::Update) => check_pod_status(attributes, node),
-                ("eviction", Operation::Create) => {
-                    let pod = self.find_pod(attributes, &object_name(attributes)).await?;
-                    if pod.text(&["spec", "nodeName"]) == node {
-                        Ok(())
-                    } else {
-                        Err(format!(
-                            "node {node} can only evict pods with spec.nodeName set to itself"
-                        ))
-                    }
+            }
+            ("", operation) => Err(format!(
+                "unexpected operation {}, node {quoted} can only create and delete mirror pods",
+                go_quote(operation.as_str())
+            )),
+            ("status", Operation::Update) => check_pod_status(attributes, node),
+            ("eviction", Operation::Create) => {
+                let pod = self.find_pod(attributes, &object_name(attributes)).await?;
+                if pod.text(&["spec", "nodeName"]) == node {
+                    Ok(())
+                } else {
+                    Err(format!("node {node} can only evict pods with spec.nodeName set to itself"))
                 }
-                ("status" | "eviction", operation) => Err(format!(
-                    "unexpected operation {}",
-                    go_quote(operation.as_str())
-                )),
-                (other, _) => Err(format!(
-                    "unexpected pod subresource {}, only 'status' and 'eviction' are allowed",
-                    go_quote(other)
-                )),
-            },
-        )
+            }
+            ("status" | "eviction", operation) => Err(format!("unexpected operation {}", go_quote(operation.as_str()))),
+            (other, _) => {
+                Err(format!("unexpected pod subresource {}, only 'status' and 'eviction' are allowed", go_quote(other)))
+            }
+        })
     }
 
     fn mirror_pod(&self, attributes: &Attributes, node: &str) -> Decision {
@@ -155,58 +137,37 @@ impl NodeRestriction {
             ));
         }
         if pod.text(&["spec", "nodeName"]) != node {
-            return Err(format!(
-                "node {quoted} can only create pods with spec.nodeName set to itself"
-            ));
+            return Err(format!("node {quoted} can only create pods with spec.nodeName set to itself"));
         }
         let owner = match pod.list(&["metadata", "ownerReferences"]) {
             [owner] => owner,
             [] => {
-                return Err(format!(
-                    "node {quoted} can only create pods with an owner reference set to itself"
-                ));
+                return Err(format!("node {quoted} can only create pods with an owner reference set to itself"));
             }
             _ => {
-                return Err(format!(
-                    "node {quoted} can only create pods with a single owner reference set to itself"
-                ));
+                return Err(format!("node {quoted} can only create pods with a single owner reference set to itself"));
             }
         };
-        if owner.text(&["apiVersion"]) != "v1"
-            || owner.text(&["kind"]) != "Node"
-            || owner.text(&["name"]) != node
-        {
-            return Err(format!(
-                "node {quoted} can only create pods with an owner reference set to itself"
-            ));
+        if owner.text(&["apiVersion"]) != "v1" || owner.text(&["kind"]) != "Node" || owner.text(&["name"]) != node {
+            return Err(format!("node {quoted} can only create pods with an owner reference set to itself"));
         }
         if !owner.flag(&["controller"]) {
-            return Err(format!(
-                "node {quoted} can only create pods with a controller owner reference set to itself"
-            ));
+            return Err(format!("node {quoted} can only create pods with a controller owner reference set to itself"));
         }
         if owner.flag(&["blockOwnerDeletion"]) {
-            return Err(format!(
-                "node {quoted} must not set blockOwnerDeletion on an owner reference"
-            ));
+            return Err(format!("node {quoted} must not set blockOwnerDeletion on an owner reference"));
         }
         let Some(object) = self.reader.get("", "nodes", "", node) else {
             return Err(format!("node {quoted} not found"));
         };
         let (expected, uid) = (owner.text(&["uid"]), object.uid());
         if expected != uid {
-            return Err(format!(
-                "node {node} UID mismatch: expected {expected} got {uid}"
-            ));
+            return Err(format!("node {node} UID mismatch: expected {expected} got {uid}"));
         }
         match mirror_pod::api_reference(pod) {
             Ok(None) => Ok(()),
-            Ok(Some(kind)) => Err(format!(
-                "node {quoted} can not create pods that reference {kind}"
-            )),
-            Err(error) => Err(format!(
-                "error checking mirror pod for API references: {error}"
-            )),
+            Ok(Some(kind)) => Err(format!("node {quoted} can not create pods that reference {kind}")),
+            Err(error) => Err(format!("error checking mirror pod for API references: {error}")),
         }
     }
 
@@ -219,17 +180,12 @@ impl NodeRestriction {
         };
         let reference = &request["spec"]["boundObjectRef"];
         let name = reference.text(&["name"]);
-        if reference.text(&["apiVersion"]) != "v1"
-            || reference.text(&["kind"]) != "Pod"
-            || name.is_empty()
-        {
+        if reference.text(&["apiVersion"]) != "v1" || reference.text(&["kind"]) != "Pod" || name.is_empty() {
             return Ok(Err("node requested token not bound to a pod".into()));
         }
         let uid = reference.text(&["uid"]);
         if uid.is_empty() {
-            return Ok(Err(
-                "node requested token with a pod binding without a uid".into()
-            ));
+            return Ok(Err("node requested token with a pod binding without a uid".into()));
         }
         let pod = self.find_pod(attributes, name).await?;
         if pod.uid() != uid {
@@ -239,9 +195,7 @@ impl NodeRestriction {
             )));
         }
         if pod.text(&["spec", "nodeName"]) != node {
-            return Ok(Err(
-                "node requested token bound to a pod scheduled on a different node".into(),
-            ));
+            return Ok(Err("node requested token bound to a pod scheduled on a different node".into()));
         }
         Ok(self.audience(attributes, request, &pod))
     }
@@ -256,9 +210,7 @@ impl NodeRestriction {
         let asked = |volume: &Value| {
             let projected = volume.list(&["projected", "sources"]).iter();
             let projected = projected.filter_map(|s| s.get("serviceAccountToken"));
-            projected
-                .into_iter()
-                .any(|t| t.text(&["audience"]) == audience)
+            projected.into_iter().any(|t| t.text(&["audience"]) == audience)
                 || self.driver_asks(volume.text(&["csi", "driver"]), audience)
                 || self.driver_asks(&self.claim_driver(pod, volume), audience)
         };
@@ -273,11 +225,7 @@ impl NodeRestriction {
             name: &attributes.name,
             ..AccessQuery::default()
         };
-        if self
-            .authorization
-            .decide(&attributes.user, &query)
-            .is_allowed()
-        {
+        if self.authorization.decide(&attributes.user, &query).is_allowed() {
             return Ok(());
         }
         Err(format!(
@@ -288,15 +236,8 @@ impl NodeRestriction {
     }
 
     fn driver_asks(&self, driver: &str, audience: &str) -> bool {
-        let found = self
-            .reader
-            .get("storage.k8s.io", "csidrivers", "", driver)
-            .filter(|_| !driver.is_empty());
-        found.is_some_and(|d| {
-            d.list(&["spec", "tokenRequests"])
-                .iter()
-                .any(|t| t.text(&["audience"]) == audience)
-        })
+        let found = self.reader.get("storage.k8s.io", "csidrivers", "", driver).filter(|_| !driver.is_empty());
+        found.is_some_and(|d| d.list(&["spec", "tokenRequests"]).iter().any(|t| t.text(&["audience"]) == audience))
     }
 
     fn claim_driver(&self, pod: &Value, volume: &Value) -> String {
@@ -306,16 +247,9 @@ impl NodeRestriction {
             }
             name => name.to_owned(),
         };
-        let claim = self
-            .reader
-            .get("", "persistentvolumeclaims", pod.namespace(), &claim);
-        let volume = claim.and_then(|c| {
-            self.reader
-                .get("", "persistentvolumes", "", c.text(&["spec", "volumeName"]))
-        });
-        volume
-            .map(|v| v.text(&["spec", "csi", "driver"]).to_owned())
-            .unwrap_or_default()
+        let claim = self.reader.get("", "persistentvolumeclaims", pod.namespace(), &claim);
+        let volume = claim.and_then(|c| self.reader.get("", "persistentvolumes", "", c.text(&["spec", "volumeName"])));
+        volume.map(|v| v.text(&["spec", "csi", "driver"]).to_owned()).unwrap_or_default()
     }
 }
 
@@ -325,30 +259,17 @@ fn check_pod_status(attributes: &Attributes, node: &str) -> Decision {
     };
     let quoted = go_quote(node);
     if old.text(&["spec", "nodeName"]) != node {
-        return Err(format!(
-            "node {quoted} can only update pod status for pods with spec.nodeName set to itself"
-        ));
+        return Err(format!("node {quoted} can only update pod status for pods with spec.nodeName set to itself"));
     }
-    let labels = |pod: &Value| {
-        pod.map(&["metadata", "labels"])
-            .cloned()
-            .unwrap_or_default()
-    };
+    let labels = |pod: &Value| pod.map(&["metadata", "labels"]).cloned().unwrap_or_default();
     if labels(new) != labels(old) {
-        return Err(format!(
-            "node {quoted} cannot update labels through pod status"
-        ));
+        return Err(format!("node {quoted} cannot update labels through pod status"));
     }
     if new["status"]["resourceClaimStatuses"] != old["status"]["resourceClaimStatuses"] {
-        return Err(format!(
-            "node {quoted} cannot update resource claim statues"
-        ));
+        return Err(format!("node {quoted} cannot update resource claim statues"));
     }
-    if new["status"]["extendedResourceClaimStatus"] != old["status"]["extendedResourceClaimStatus"]
-    {
-        return Err(format!(
-            "node {quoted} cannot update extended resource claim status"
-        ));
+    if new["status"]["extendedResourceClaimStatus"] != old["status"]["extendedResourceClaimStatus"] {
+        return Err(format!("node {quoted} cannot update extended resource claim status"));
     }
     Ok(())
 }
@@ -357,10 +278,7 @@ fn check_node(attributes: &Attributes, node: &str) -> Decision {
     let quoted = go_quote(node);
     let name = object_name(attributes);
     if name != node {
-        return Err(format!(
-            "node {quoted} is not allowed to modify node {}",
-            go_quote(&name)
-        ));
+        return Err(format!("node {quoted} is not allowed to modify node {}", go_quote(&name)));
     }
     let Some(new) = &attributes.object else {
         return Ok(());
@@ -369,20 +287,16 @@ fn check_node(attributes: &Attributes, node: &str) -> Decision {
     let old = attributes.old.as_deref().unwrap_or(&nothing);
     let forbidden = forbidden_labels(new, old);
     match attributes.operation {
-        Operation::Create if !new["spec"]["configSource"].is_null() => Err(format!(
-            "node {quoted} is not allowed to create pods with a non-nil configSource"
-        )),
-        Operation::Create if !forbidden.is_empty() => Err(format!(
-            "node {quoted} is not allowed to set the following labels: {}",
-            forbidden.join(", ")
-        )),
+        Operation::Create if !new["spec"]["configSource"].is_null() => {
+            Err(format!("node {quoted} is not allowed to create pods with a non-nil configSource"))
+        }
+        Operation::Create if !forbidden.is_empty() => {
+            Err(format!("node {quoted} is not allowed to set the following labels: {}", forbidden.join(", ")))
+        }
         Operation::Update => {
             let [had, has] = [old, new].map(|n| n.text(&["metadata", "annotations", NODE_KEY]));
             if !had.is_empty() && had != has {
-                tracing::warn!(
-                    node,
-                    "rejected a second machine that registers with this Node's name"
-                );
+                tracing::warn!(node, "rejected a second machine that registers with this Node's name");
                 return Err(format!("the Node {quoted} belongs to another machine"));
             }
             let config = &new["spec"]["configSource"];
@@ -398,20 +312,13 @@ fn check_node(attributes: &Attributes, node: &str) -> Decision {
             if !ranges.is_empty() && new.list(&["spec", "podCIDRs"]) != ranges {
                 return Err(format!("node {quoted} is not allowed to modify podCIDRs"));
             }
-            if new.list(&["metadata", "ownerReferences"])
-                != old.list(&["metadata", "ownerReferences"])
-            {
-                return Err(format!(
-                    "node {quoted} is not allowed to modify ownerReferences"
-                ));
+            if new.list(&["metadata", "ownerReferences"]) != old.list(&["metadata", "ownerReferences"]) {
+                return Err(format!("node {quoted} is not allowed to modify ownerReferences"));
             }
             if forbidden.is_empty() {
                 return Ok(());
             }
-            Err(format!(
-                "is not allowed to modify labels: {}",
-                forbidden.join(", ")
-            ))
+            Err(format!("is not allowed to modify labels: {}", forbidden.join(", ")))
         }
         _ => Ok(()),
     }
@@ -419,31 +326,17 @@ fn check_node(attributes: &Attributes, node: &str) -> Decision {
 
 /// Returns the changed labels that a node is not allowed to change, sorted.
 fn forbidden_labels(new: &Value, old: &Value) -> Vec<String> {
-    let labels = |node: &Value| {
-        node.map(&["metadata", "labels"])
-            .cloned()
-            .unwrap_or_default()
-    };
+    let labels = |node: &Value| node.map(&["metadata", "labels"]).cloned().unwrap_or_default();
     let (new, old) = (labels(new), labels(old));
     let keys: std::collections::BTreeSet<&String> = new.keys().chain(old.keys()).collect();
-    let changed = keys
-        .into_iter()
-        .filter(|key| new.get(*key) != old.get(*key));
-    changed
-        .filter(|key| is_forbidden_node_label(key))
-        .cloned()
-        .collect()
+    let changed = keys.into_iter().filter(|key| new.get(*key) != old.get(*key));
+    changed.filter(|key| is_forbidden_node_label(key)).cloned().collect()
 }
 
 /// Whether a node may not set this label on its own Node.
 pub fn is_forbidden_node_label(key: &str) -> bool {
     let domain = key.split_once('/').map_or("", |(domain, _)| domain);
-    let within = |parent: &str| {
-        domain == parent
-            || domain
-                .strip_suffix(parent)
-                .is_some_and(|d| d.ends_with('.'))
-    };
+    let within = |parent: &str| domain == parent || domain.strip_suffix(parent).is_some_and(|d| d.ends_with('.'));
     if within(RESTRICTED_DOMAIN) {
         return true;
     }
@@ -462,20 +355,10 @@ fn check_claim(attributes: &Attributes, node: &str) -> Decision {
         let mut claim = claim.clone();
         for (parent, fields) in [
             ("metadata", &["resourceVersion", "managedFields"][..]),
-            (
-                "status",
-                &[
-                    "capacity",
-                    "conditions",
-                    "allocatedResources",
-                    "allocatedResourceStatuses",
-                ][..],
-            ),
+            ("status", &["capacity", "conditions", "allocatedResources", "allocatedResourceStatuses"][..]),
         ] {
             for field in fields {
-                claim[parent]
-                    .as_object_mut()
-                    .map(|object| object.remove(*field));
+                claim[parent].as_object_mut().map(|object| object.remove(*field));
             }
         }
         claim
@@ -491,10 +374,7 @@ fn check_claim(attributes: &Attributes, node: &str) -> Decision {
 
 fn check_lease(attributes: &Attributes, node: &str) -> Decision {
     if attributes.namespace != LEASE_NAMESPACE {
-        return Err(format!(
-            "can only access leases in the {} system namespace",
-            go_quote(LEASE_NAMESPACE)
-        ));
+        return Err(format!("can only access leases in the {} system namespace", go_quote(LEASE_NAMESPACE)));
     }
     if object_name(attributes) != node {
         return Err("can only access node lease with the same name as the requesting node".into());
@@ -511,42 +391,28 @@ fn check_slice(attributes: &Attributes, node: &str) -> Decision {
     if object.is_some_and(|o| o.text(&["spec", "nodeName"]) == node) {
         return Ok(());
     }
-    Err(format!(
-        "can only {verb} ResourceSlice with the same NodeName as the requesting node"
-    ))
+    Err(format!("can only {verb} ResourceSlice with the same NodeName as the requesting node"))
 }
 
 fn check_csr(attributes: &Attributes, node: &str) -> Decision {
-    let Some(request) = attributes
-        .object
-        .as_ref()
-        .filter(|_| attributes.operation == Operation::Create)
-    else {
+    let Some(request) = attributes.object.as_ref().filter(|_| attributes.operation == Operation::Create) else {
         return Ok(());
     };
     if !NODE_SIGNERS.contains(&request.text(&["spec", "signerName"])) {
         return Ok(());
     }
-    let pem = STANDARD
-        .decode(request.text(&["spec", "request"]))
-        .unwrap_or_default();
+    let pem = STANDARD.decode(request.text(&["spec", "request"])).unwrap_or_default();
     let summary = parse_csr(&pem).map_err(|error| format!("unable to parse csr: {error}"))?;
     if summary.common_name == format!("system:node:{node}") {
         return Ok(());
     }
-    Err(format!(
-        "can only create a node CSR with CN=system:node:{node}"
-    ))
+    Err(format!("can only create a node CSR with CN=system:node:{node}"))
 }
 
 /// Returns the name of the write's object. On create, the name is only in the object itself.
 fn object_name(attributes: &Attributes) -> String {
     match attributes.name.as_str() {
-        "" => attributes
-            .object
-            .as_ref()
-            .map(|o| o.name().to_owned())
-            .unwrap_or_default(),
+        "" => attributes.object.as_ref().map(|o| o.name().to_owned()).unwrap_or_default(),
         name => name.to_owned(),
     }
 }

@@ -6,18 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use config_files::{
-    APISERVER_CONFIG, ConfigError, beside, decode_kind, each, parse, read, require,
-};
+use config_files::{APISERVER_CONFIG, ConfigError, beside, decode_kind, each, parse, read, require};
 use futures::future::join_all;
 use health::Health;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::manifests::{Manifests, Plugin};
-use super::{
-    event_rate_limit, image_policy, pod_node_selector, pod_security, pod_toleration_restriction,
-};
+use super::{event_rate_limit, image_policy, pod_node_selector, pod_security, pod_toleration_restriction};
 
 const ENABLE: &str = "--enable-admission-plugins";
 const DISABLE: &str = "--disable-admission-plugins";
@@ -122,41 +118,20 @@ impl fmt::Debug for AdmissionOptions {
 
 impl AdmissionOptions {
     /// Builds the options from the lists of enabled and disabled plugins and from `--admission-control-config-file`.
-    pub fn load(
-        enable: &[String],
-        disable: &[String],
-        file: Option<&Path>,
-    ) -> Result<Self, ConfigError> {
+    pub fn load(enable: &[String], disable: &[String], file: Option<&Path>) -> Result<Self, ConfigError> {
         let mut options = Self::default();
         options.switch(ENABLE, enable, &OFF_BY_DEFAULT, &ON_BY_DEFAULT)?;
-        options.switch(
-            DISABLE,
-            disable,
-            &ON_BY_DEFAULT,
-            &[&OFF_BY_DEFAULT[..], &ABSENT].concat(),
-        )?;
-        if let Some(both) = enable
-            .iter()
-            .find(|name| !name.is_empty() && disable.contains(name))
-        {
-            return Err(ConfigError::field(
-                ENABLE,
-                format!("{both} is also in {DISABLE}"),
-            ));
+        options.switch(DISABLE, disable, &ON_BY_DEFAULT, &[&OFF_BY_DEFAULT[..], &ABSENT].concat())?;
+        if let Some(both) = enable.iter().find(|name| !name.is_empty() && disable.contains(name)) {
+            return Err(ConfigError::field(ENABLE, format!("{both} is also in {DISABLE}")));
         }
         let configured = match file {
-            Some(file) => options
-                .configure_all(&read(file)?, file)
-                .map_err(|error| error.in_file(file))?,
+            Some(file) => options.configure_all(&read(file)?, file).map_err(|error| error.in_file(file))?,
             None => BTreeSet::new(),
         };
         for name in ["EventRateLimit", "ImagePolicyWebhook"] {
             let reason = format!("{name} needs a configuration in --admission-control-config-file");
-            require(
-                !options.is_enabled(name) || configured.contains(name),
-                ENABLE,
-                reason,
-            )?;
+            require(!options.is_enabled(name) || configured.contains(name), ENABLE, reason)?;
         }
         Ok(options)
     }
@@ -188,20 +163,13 @@ impl AdmissionOptions {
         changed: &[&str],
         unchanged: &[&str],
     ) -> Result<(), ConfigError> {
-        for name in names
-            .iter()
-            .map(|name| name.trim())
-            .filter(|name| !name.is_empty())
-        {
+        for name in names.iter().map(|name| name.trim()).filter(|name| !name.is_empty()) {
             if changed.contains(&name) {
                 self.switched.insert(name.to_owned());
             } else if !unchanged.contains(&name) && !REDUNDANT.contains(&name) {
                 return Err(ConfigError::field(
                     flag,
-                    format!(
-                        "there is no plugin {name}; choose from {}",
-                        changed.join(", ")
-                    ),
+                    format!("there is no plugin {name}; choose from {}", changed.join(", ")),
                 ));
             }
         }
@@ -210,38 +178,21 @@ impl AdmissionOptions {
 
     /// Applies an AdmissionConfiguration, and returns the names of the plugins that it configures.
     fn configure_all(&mut self, text: &str, file: &Path) -> Result<BTreeSet<String>, ConfigError> {
-        let document: Document =
-            decode_kind(parse(text)?, "AdmissionConfiguration", &APISERVER_CONFIG)?;
+        let document: Document = decode_kind(parse(text)?, "AdmissionConfiguration", &APISERVER_CONFIG)?;
         let mut names = BTreeSet::new();
-        each(
-            "plugins",
-            document.plugins,
-            |PluginSpec {
-                 name,
-                 path,
-                 configuration,
-             }| {
-                require(
-                    names.insert(name.clone()),
-                    "name",
-                    "another item has the same",
-                )?;
-                match (configuration, path.map(|path| beside(file, &path))) {
-                    (Some(document), _) => self
-                        .configure(&name, document, file)
-                        .map_err(|error| error.below("configuration")),
-                    (None, Some(path)) => {
-                        let configured = parse(&read(&path)?)
-                            .and_then(|document| self.configure(&name, document, &path));
-                        configured.map_err(|error| error.in_file(&path))
-                    }
-                    (None, None) => Err(ConfigError::field(
-                        "configuration",
-                        "required unless path is set",
-                    )),
+        each("plugins", document.plugins, |PluginSpec { name, path, configuration }| {
+            require(names.insert(name.clone()), "name", "another item has the same")?;
+            match (configuration, path.map(|path| beside(file, &path))) {
+                (Some(document), _) => {
+                    self.configure(&name, document, file).map_err(|error| error.below("configuration"))
                 }
-            },
-        )?;
+                (None, Some(path)) => {
+                    let configured = parse(&read(&path)?).and_then(|document| self.configure(&name, document, &path));
+                    configured.map_err(|error| error.in_file(&path))
+                }
+                (None, None) => Err(ConfigError::field("configuration", "required unless path is set")),
+            }
+        })?;
         Ok(names)
     }
 
@@ -252,25 +203,17 @@ impl AdmissionOptions {
                 "the configuration of an admission plugin has no effect: the plugin is not enabled"
             ),
             "PodSecurity" => self.pod_security = pod_security::Configuration::decode(document)?,
-            "EventRateLimit" => {
-                self.event_limits = event_rate_limit::Configuration::decode(document)?
-            }
-            "PodNodeSelector" => {
-                self.node_selectors = pod_node_selector::Configuration::decode(document)?
-            }
+            "EventRateLimit" => self.event_limits = event_rate_limit::Configuration::decode(document)?,
+            "PodNodeSelector" => self.node_selectors = pod_node_selector::Configuration::decode(document)?,
             "PodTolerationRestriction" => {
                 self.tolerations = pod_toleration_restriction::Configuration::decode(document)?
             }
-            "ImagePolicyWebhook" => {
-                self.image_policy = Some(image_policy::Configuration::decode(document, file)?)
-            }
+            "ImagePolicyWebhook" => self.image_policy = Some(image_policy::Configuration::decode(document, file)?),
             _ => {
                 let why = format!("no configuration of {plugin} is supported: remove this item");
-                let plugin =
-                    Plugin::named(plugin).ok_or_else(|| ConfigError::field("kind", why))?;
+                let plugin = Plugin::named(plugin).ok_or_else(|| ConfigError::field("kind", why))?;
                 let manifests = Manifests::open(plugin, document)?;
-                self.manifests
-                    .extend(manifests.map(|one| (plugin.name, one)));
+                self.manifests.extend(manifests.map(|one| (plugin.name, one)));
             }
         }
         Ok(())

@@ -24,26 +24,16 @@ fn owners(object: Option<&Value>) -> &[Value] {
 }
 
 fn blocking(object: Option<&Value>) -> impl Iterator<Item = &Value> {
-    owners(object)
-        .iter()
-        .filter(|owner| owner.flag(&["blockOwnerDeletion"]))
+    owners(object).iter().filter(|owner| owner.flag(&["blockOwnerDeletion"]))
 }
 
 impl OwnerReferencesPermissionEnforcement {
-    fn require(
-        &self,
-        attributes: &Attributes,
-        query: &AccessQuery<'_>,
-        message: &str,
-    ) -> Result<(), Status> {
+    fn require(&self, attributes: &Attributes, query: &AccessQuery<'_>, message: &str) -> Result<(), Status> {
         let decision = self.authorization.decide(&attributes.user, query);
         if decision.is_allowed() {
             Ok(())
         } else {
-            Err(forbid(
-                attributes,
-                format!("{message}: {}, <nil>", decision.reason),
-            ))
+            Err(forbid(attributes, format!("{message}: {}, <nil>", decision.reason)))
         }
     }
 
@@ -58,11 +48,7 @@ impl OwnerReferencesPermissionEnforcement {
             name: "*",
             ..AccessQuery::default()
         };
-        if self
-            .authorization
-            .decide(&attributes.user, &any)
-            .is_allowed()
-        {
+        if self.authorization.decide(&attributes.user, &any).is_allowed() {
             return Ok(());
         }
         let (api_version, kind) = (owner.text(&["apiVersion"]), owner.text(&["kind"]));
@@ -73,27 +59,14 @@ impl OwnerReferencesPermissionEnforcement {
             kind: kind.to_owned().into(),
         };
         let Some((mapping, is_namespaced)) = self.interfaces.resource_of(&wanted) else {
-            let reason =
-                format!("cannot find RESTMapping for APIVersion {api_version} Kind {kind}");
-            return Err(forbid(
-                attributes,
-                format!("cannot set blockOwnerDeletion in this case because {reason}"),
-            ));
+            let reason = format!("cannot find RESTMapping for APIVersion {api_version} Kind {kind}");
+            return Err(forbid(attributes, format!("cannot set blockOwnerDeletion in this case because {reason}")));
         };
-        let namespace = if is_namespaced {
-            &attributes.namespace
-        } else {
-            ""
-        };
-        let query = AccessQuery {
-            group,
-            version,
-            resource: &mapping.resource,
-            namespace,
-            name: owner.text(&["name"]),
-            ..any
-        };
-        let message = "cannot set blockOwnerDeletion if an ownerReference refers to a resource you can't set finalizers on";
+        let namespace = if is_namespaced { &attributes.namespace } else { "" };
+        let query =
+            AccessQuery { group, version, resource: &mapping.resource, namespace, name: owner.text(&["name"]), ..any };
+        let message =
+            "cannot set blockOwnerDeletion if an ownerReference refers to a resource you can't set finalizers on";
         self.require(attributes, &query, message)
     }
 }
@@ -112,15 +85,7 @@ impl Admission for OwnerReferencesPermissionEnforcement {
 
     async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
         if attributes.operation == Operation::Update {
-            let Attributes {
-                group,
-                version,
-                resource,
-                subresource,
-                namespace,
-                name,
-                ..
-            } = attributes;
+            let Attributes { group, version, resource, subresource, namespace, name, .. } = attributes;
             let query = AccessQuery {
                 verb: "delete",
                 is_resource: true,
@@ -132,17 +97,10 @@ impl Admission for OwnerReferencesPermissionEnforcement {
                 name,
                 ..AccessQuery::default()
             };
-            self.require(
-                attributes,
-                &query,
-                "cannot set an ownerRef on a resource you can't delete",
-            )?;
+            self.require(attributes, &query, "cannot set an ownerRef on a resource you can't delete")?;
         }
-        let before: HashSet<_> = blocking(attributes.old.as_deref())
-            .map(|owner| &owner["uid"])
-            .collect();
-        let mut new =
-            blocking(attributes.object.as_ref()).filter(|owner| !before.contains(&owner["uid"]));
+        let before: HashSet<_> = blocking(attributes.old.as_deref()).map(|owner| &owner["uid"]).collect();
+        let mut new = blocking(attributes.object.as_ref()).filter(|owner| !before.contains(&owner["uid"]));
         new.try_for_each(|owner| self.may_block(attributes, owner))
     }
 }

@@ -36,11 +36,7 @@ impl ParamPermissions {
     fn resource(&self, kind: &Value) -> ReadScope {
         let any = || "*".to_owned();
         if !kind.is_object() {
-            return ReadScope {
-                group: any(),
-                version: any(),
-                resource: any(),
-            };
+            return ReadScope { group: any(), version: any(), resource: any() };
         }
         let version = kind.text(&["apiVersion"]);
         let (group, version) = version.split_once('/').unwrap_or(("", version));
@@ -57,14 +53,7 @@ impl ParamPermissions {
         }
     }
 
-    fn may(
-        &self,
-        attributes: &Attributes,
-        verb: &str,
-        read: &ReadScope,
-        namespace: &str,
-        name: &str,
-    ) -> bool {
+    fn may(&self, attributes: &Attributes, verb: &str, read: &ReadScope, namespace: &str, name: &str) -> bool {
         let query = AccessQuery {
             verb,
             is_resource: true,
@@ -93,30 +82,21 @@ impl ParamPermissions {
         ))
     }
 
-    async fn check_binding(
-        &self,
-        attributes: &Attributes,
-        object: &Value,
-        policies: &str,
-    ) -> Result<(), String> {
+    async fn check_binding(&self, attributes: &Attributes, object: &Value, policies: &str) -> Result<(), String> {
         let policy = object.text(&["spec", "policyName"]);
         let found = self.reader.get_latest(GROUP, policies, "", policy).await;
         let found = found.ok().flatten();
         let kind = found.as_ref().map(|policy| &policy["spec"]["paramKind"]);
         let read = self.resource(kind.unwrap_or(&Value::Null));
-        let (namespace, name) = (
-            object.text(&["spec", "paramRef", "namespace"]),
-            object.text(&["spec", "paramRef", "name"]),
-        );
+        let (namespace, name) =
+            (object.text(&["spec", "paramRef", "namespace"]), object.text(&["spec", "paramRef", "name"]));
         let verb = if name.is_empty() { "list" } else { "get" };
         if self.may(attributes, verb, &read, namespace, name) {
             return Ok(());
         }
         let user = go_quote(&attributes.user.name);
         Err(match found {
-            Some(_) => format!(
-                "user {user} does not have \"{verb}\" permission on the object referenced by paramRef"
-            ),
+            Some(_) => format!("user {user} does not have \"{verb}\" permission on the object referenced by paramRef"),
             None => format!(
                 "unable to get policy {policy} to determine minimum required permissions and user {user} does not have \
                  \"{verb}\" permission for all groups, versions and resources"
@@ -164,15 +144,9 @@ impl Admission for ParamPermissions {
                     return Ok(());
                 }
                 let (kind, policies) = if bindings.starts_with('v') {
-                    (
-                        "ValidatingAdmissionPolicyBinding",
-                        "validatingadmissionpolicies",
-                    )
+                    ("ValidatingAdmissionPolicyBinding", "validatingadmissionpolicies")
                 } else {
-                    (
-                        "MutatingAdmissionPolicyBinding",
-                        "mutatingadmissionpolicies",
-                    )
+                    ("MutatingAdmissionPolicyBinding", "mutatingadmissionpolicies")
                 };
                 let outcome = self.check_binding(attributes, object, policies).await;
                 ("paramRef", kind, outcome)
@@ -211,16 +185,8 @@ mod tests {
         objects.put(group, "clusterrolebindings", binding);
     }
 
-    async fn write(
-        objects: &Arc<Objects>,
-        resource: &str,
-        spec: Value,
-        old: Option<Value>,
-    ) -> Result<(), String> {
-        let jane = UserInfo {
-            name: "jane".into(),
-            ..UserInfo::default()
-        };
+    async fn write(objects: &Arc<Objects>, resource: &str, spec: Value, old: Option<Value>) -> Result<(), String> {
+        let jane = UserInfo { name: "jane".into(), ..UserInfo::default() };
         let object = |spec| json!({"metadata": {"name": "p"}, "spec": spec});
         let attributes = Attributes {
             operation: match old {
@@ -248,10 +214,7 @@ mod tests {
     async fn author_of_an_admission_policy_must_be_allowed_to_read_its_parameter_objects() {
         for kind in ["validating", "mutating"] {
             let objects = Arc::new(Objects::default());
-            let (policies, bindings) = (
-                format!("{kind}admissionpolicies"),
-                format!("{kind}admissionpolicybindings"),
-            );
+            let (policies, bindings) = (format!("{kind}admissionpolicies"), format!("{kind}admissionpolicybindings"));
             let policy = json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}});
             let named = json!({"policyName": "p", "paramRef": {"name": "s", "namespace": "a"}});
             let all = json!({"policyName": "p", "paramRef": {"selector": {}}});
@@ -266,9 +229,7 @@ mod tests {
             objects.put(GROUP, &policies, stored);
             for (resource, spec) in [(&policies, &policy), (&bindings, &named), (&bindings, &all)] {
                 ask(resource, spec, None).await.expect_err("not allowed");
-                ask(resource, spec, Some(&json!({})))
-                    .await
-                    .expect_err("not allowed");
+                ask(resource, spec, Some(&json!({}))).await.expect_err("not allowed");
                 ask(resource, spec, Some(spec)).await.expect("as before");
             }
             allow(&objects, &["get"]);

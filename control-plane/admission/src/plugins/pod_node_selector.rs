@@ -27,16 +27,12 @@ impl TryFrom<String> for Labels {
 
     fn try_from(text: String) -> Result<Self, String> {
         let label = |term: &str| {
-            let (key, value) = term
-                .split_once('=')
-                .map(|(key, value)| (key.trim(), value.trim()))?;
+            let (key, value) = term.split_once('=').map(|(key, value)| (key.trim(), value.trim()))?;
             (qualified_name_errors(key).is_empty() && label_value_errors(value).is_empty())
                 .then(|| (key.into(), value.into()))
         };
         let labels: Option<_> = text.split_terminator(',').map(label).collect();
-        labels
-            .map(Self)
-            .ok_or_else(|| format!("invalid selector {text:?}: expected KEY=VALUE[,KEY=VALUE]"))
+        labels.map(Self).ok_or_else(|| format!("invalid selector {text:?}: expected KEY=VALUE[,KEY=VALUE]"))
     }
 }
 
@@ -70,35 +66,18 @@ impl PodNodeSelector {
                 .map_err(|error| forbid(attributes, format!("{ANNOTATION}: {error}")))?,
             None => selectors.get(CLUSTER_DEFAULT).cloned().unwrap_or_default(),
         };
-        for (key, value) in attributes
-            .object
-            .iter()
-            .filter_map(|pod| pod.map(&["spec", "nodeSelector"]))
-            .flatten()
-        {
+        for (key, value) in attributes.object.iter().filter_map(|pod| pod.map(&["spec", "nodeSelector"])).flatten() {
             let value = value.as_str().unwrap_or_default();
-            if merged
-                .insert(key.clone(), value.into())
-                .is_some_and(|other| other != value)
-            {
+            if merged.insert(key.clone(), value.into()).is_some_and(|other| other != value) {
                 return Err(forbid(
                     attributes,
                     "pod node label selector conflicts with its namespace node label selector",
                 ));
             }
         }
-        let allowed = selectors
-            .get(&attributes.namespace)
-            .filter(|allowed| !allowed.0.is_empty());
-        if allowed.is_some_and(|allowed| {
-            merged
-                .iter()
-                .any(|(key, value)| allowed.0.get(key) != Some(value))
-        }) {
-            return Err(forbid(
-                attributes,
-                "pod node label selector labels conflict with its namespace whitelist",
-            ));
+        let allowed = selectors.get(&attributes.namespace).filter(|allowed| !allowed.0.is_empty());
+        if allowed.is_some_and(|allowed| merged.iter().any(|(key, value)| allowed.0.get(key) != Some(value))) {
+            return Err(forbid(attributes, "pod node label selector labels conflict with its namespace whitelist"));
         }
         Ok(Labels(merged))
     }

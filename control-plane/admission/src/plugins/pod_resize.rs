@@ -40,18 +40,13 @@ impl Admission for PodResizeValidator {
             return Err(forbid(attributes, format!("node {quoted} not found")));
         };
         let refuse = |cause: &'static str, reason: String| {
-            let cause = StatusCause {
-                cause_type: cause.into(),
-                message: String::new(),
-                field: String::new(),
-            };
+            let cause = StatusCause { cause_type: cause.into(), message: String::new(), field: String::new() };
             Err(forbid(attributes, reason).with_cause(cause))
         };
         let system = node.text(&["metadata", "labels", "kubernetes.io/os"]);
         if !matches!(system, "" | "linux") {
             let system = go_quote(system);
-            let reason =
-                format!("pod resize is only supported on linux nodes, node {quoted} is {system}");
+            let reason = format!("pod resize is only supported on linux nodes, node {quoted} is {system}");
             return refuse("UnsupportedPlatform", reason);
         }
         match insufficient_resources(pod, &node) {
@@ -66,27 +61,13 @@ type Unit = fn(Quantity) -> i64;
 
 /// Returns an error message if the pod requests more CPU or memory than its node's allocatable resources.
 fn insufficient_resources(pod: &Value, node: &Value) -> Option<String> {
-    let (asked, there) = (
-        pod_requests(pod, Options::default()),
-        quantities(node.field(&["status", "allocatable"])),
-    );
+    let (asked, there) = (pod_requests(pod, Options::default()), quantities(node.field(&["status", "allocatable"])));
     let units: [(&str, Unit); 2] = [("cpu", Quantity::milli_value), ("memory", Quantity::value)];
     let of = |list: &ResourceList, name: &str| list.get(name).copied().unwrap_or(Quantity::ZERO);
     let lacking = units.iter().filter_map(|(name, unit)| {
         let (asked, there) = (of(&asked, name), of(&there, name));
-        (asked > there).then(|| {
-            format!(
-                "{name}, requested: {}, allocatable: {}",
-                unit(asked),
-                unit(there)
-            )
-        })
+        (asked > there).then(|| format!("{name}, requested: {}, allocatable: {}", unit(asked), unit(there)))
     });
     let lacking: Vec<String> = lacking.collect();
-    (!lacking.is_empty()).then(|| {
-        format!(
-            "node didn't have enough allocatable resources: {}",
-            lacking.join("; ")
-        )
-    })
+    (!lacking.is_empty()).then(|| format!("node didn't have enough allocatable resources: {}", lacking.join("; ")))
 }

@@ -37,26 +37,13 @@ const TEMPLATES: [(&str, &str, &[&str]); 9] = [
     ("apps", "statefulsets", &["spec", "template"]),
     ("apps", "daemonsets", &["spec", "template"]),
     ("batch", "jobs", &["spec", "template"]),
-    (
-        "batch",
-        "cronjobs",
-        &["spec", "jobTemplate", "spec", "template"],
-    ),
+    ("batch", "cronjobs", &["spec", "jobTemplate", "spec", "template"]),
     ("", "pods", &[]),
 ];
 
 /// The pod subresources that Pod Security admission skips, because they cannot change the pod's spec. Every other subresource is checked,
 /// including future ones.
-const NO_POD: [&str; 8] = [
-    "attach",
-    "binding",
-    "eviction",
-    "exec",
-    "log",
-    "portforward",
-    "proxy",
-    "status",
-];
+const NO_POD: [&str; 8] = ["attach", "binding", "eviction", "exec", "log", "portforward", "proxy", "status"];
 
 pub(super) struct PodSecurity {
     pub(super) reader: Arc<dyn ObjectReader>,
@@ -65,10 +52,7 @@ pub(super) struct PodSecurity {
 
 /// Returns a description of the pod's violations of the policy, if it has any.
 fn violation(policy: Policy, pod: &Value) -> Option<String> {
-    let found: Vec<String> = violations(policy, pod)
-        .iter()
-        .map(Violation::to_string)
-        .collect();
+    let found: Vec<String> = violations(policy, pod).iter().map(Violation::to_string).collect();
     (!found.is_empty()).then(|| {
         let policy = go_quote(&policy.to_string());
         format!("PodSecurity {policy}: {}", found.join(", "))
@@ -79,25 +63,16 @@ impl PodSecurity {
     /// Enforces the namespace's policy on a pod, and adds warnings and audit annotations for both pods and templates.
     fn evaluate(&self, attributes: &Attributes, pod: &Value) -> Result<(), Status> {
         let recorder = &attributes.recorder;
-        let Configuration {
-            defaults,
-            exemptions,
-        } = &self.configuration;
+        let Configuration { defaults, exemptions } = &self.configuration;
         if let Some(reason) = exemptions.reason(&attributes.namespace, &attributes.user.name, pod) {
-            recorder.annotate(
-                AuditLevel::Metadata,
-                "pod-security.kubernetes.io/exempt",
-                || reason.into(),
-            );
+            recorder.annotate(AuditLevel::Metadata, "pod-security.kubernetes.io/exempt", || reason.into());
             return Ok(());
         }
         let namespace = self.reader.get("", "namespaces", "", &attributes.namespace);
         let policies = namespace.map_or(*defaults, |namespace| defaults.in_namespace(&namespace));
         if let Some(found) = violation(policies.audit, pod) {
             let key = "pod-security.kubernetes.io/audit-violations";
-            recorder.annotate(AuditLevel::Metadata, key, || {
-                format!("would violate {found}")
-            });
+            recorder.annotate(AuditLevel::Metadata, key, || format!("would violate {found}"));
         }
         if attributes.resource == "pods" {
             let key = "pod-security.kubernetes.io/enforce-policy";
@@ -114,21 +89,12 @@ impl PodSecurity {
 
     /// Returns warnings about existing pods that violate the namespace's new policy.
     fn existing(&self, namespace: &Value, old: &Value) -> Vec<String> {
-        let Configuration {
-            defaults,
-            exemptions,
-        } = &self.configuration;
+        let Configuration { defaults, exemptions } = &self.configuration;
         let [new, old] = [namespace, old].map(|one| defaults.in_namespace(one).enforce);
-        if new == old
-            || new.level == Level::Privileged
-            || (new.minor == old.minor && new.level < old.level)
-        {
+        if new == old || new.level == Level::Privileged || (new.minor == old.minor && new.level < old.level) {
             return Vec::new();
         }
-        if exemptions
-            .reason(namespace.name(), "", &Value::Null)
-            .is_some()
-        {
+        if exemptions.reason(namespace.name(), "", &Value::Null).is_some() {
             return vec![format!(
                 "namespace {} is exempt from Pod Security, and the policy (enforce={new}) will be ignored",
                 go_quote(namespace.name())
@@ -140,10 +106,7 @@ impl PodSecurity {
         for pod in pods.iter().take(EXISTING_PODS_LIMIT) {
             let reasons: Vec<String> = violations(new, pod).into_iter().map(|v| v.reason).collect();
             if !reasons.is_empty() {
-                by_reason
-                    .entry(reasons.join(", "))
-                    .or_insert_with(|| (pod.name().into(), 0))
-                    .1 += 1;
+                by_reason.entry(reasons.join(", ")).or_insert_with(|| (pod.name().into(), 0)).1 += 1;
             }
         }
         if by_reason.is_empty() {
@@ -159,9 +122,7 @@ impl PodSecurity {
             .collect();
         warnings.sort();
         let (name, policy) = (go_quote(namespace.name()), go_quote(&new.to_string()));
-        let head = format!(
-            "existing pods in namespace {name} violate the new PodSecurity enforce level {policy}"
-        );
+        let head = format!("existing pods in namespace {name} violate the new PodSecurity enforce level {policy}");
         warnings.insert(0, head);
         warnings
     }
@@ -175,19 +136,15 @@ fn pod_of(attributes: &Attributes) -> Option<&Value> {
     let old = attributes.old.as_ref().and_then(|old| old.field(path));
     let same = old.is_some_and(|old| match path {
         [] => same_images(pod, old),
-        _ => {
-            old["spec"] == pod["spec"]
-                && old["metadata"]["annotations"] == pod["metadata"]["annotations"]
-        }
+        _ => old["spec"] == pod["spec"] && old["metadata"]["annotations"] == pod["metadata"]["annotations"],
     });
     (!same).then_some(pod)
 }
 
 /// Returns the field path at which the written object holds a pod or a pod template, or `None` if it holds neither.
 fn template_of(attributes: &Attributes) -> Option<&'static [&'static str]> {
-    let (_, resource, path) = TEMPLATES.iter().find(|(group, resource, _)| {
-        attributes.group == *group && attributes.resource == *resource
-    })?;
+    let (_, resource, path) =
+        TEMPLATES.iter().find(|(group, resource, _)| attributes.group == *group && attributes.resource == *resource)?;
     let counts = match *resource {
         "pods" => !NO_POD.contains(&attributes.subresource.as_str()),
         _ => attributes.subresource.is_empty(),
@@ -199,8 +156,7 @@ fn template_of(attributes: &Attributes) -> Option<&'static [&'static str]> {
 fn same_images(pod: &Value, old: &Value) -> bool {
     let own = ["containers", "initContainers"];
     let before: HashSet<_> = images(old, "ephemeralContainers").collect();
-    own.iter()
-        .all(|list| images(pod, list).eq(images(old, list)))
+    own.iter().all(|list| images(pod, list).eq(images(old, list)))
         && images(pod, "ephemeralContainers").all(|container| before.contains(&container))
 }
 
@@ -222,8 +178,7 @@ impl Admission for PodSecurity {
     }
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
-        if let ("namespaces", Some(namespace)) = (attributes.resource.as_str(), &attributes.object)
-        {
+        if let ("namespaces", Some(namespace)) = (attributes.resource.as_str(), &attributes.object) {
             let old = attributes.old.as_deref().unwrap_or(&Value::Null);
             let warnings = self.existing(namespace, old).into_iter();
             warnings.for_each(|sentence| attributes.recorder.warn(sentence));
@@ -238,10 +193,7 @@ impl Admission for PodSecurity {
                     return Ok(());
                 };
                 let errors = policy::label_errors(namespace);
-                let known = attributes
-                    .old
-                    .as_ref()
-                    .is_some_and(|old| policy::label_errors(old) == errors);
+                let known = attributes.old.as_ref().is_some_and(|old| policy::label_errors(old) == errors);
                 if errors.is_empty() || known {
                     return Ok(());
                 }
@@ -260,23 +212,13 @@ mod tests {
 
     #[test]
     fn windows_os_and_host_users_do_not_relax_pod_security_checks() {
-        for said in [
-            json!({}),
-            json!({"os": {"name": "windows"}}),
-            json!({"hostUsers": false}),
-        ] {
+        for said in [json!({}), json!({"os": {"name": "windows"}}), json!({"hostUsers": false})] {
             let mut pod = json!({"spec": said});
             pod["spec"]["containers"] = json!([{"name": "c", "securityContext": {"runAsUser": 0}}]);
-            let reasons: Vec<String> = violations(
-                Policy {
-                    level: Level::Restricted,
-                    minor: None,
-                },
-                &pod,
-            )
-            .into_iter()
-            .map(|violation| violation.reason)
-            .collect();
+            let reasons: Vec<String> = violations(Policy { level: Level::Restricted, minor: None }, &pod)
+                .into_iter()
+                .map(|violation| violation.reason)
+                .collect();
             let expect = [
                 "allowPrivilegeEscalation != false",
                 "unrestricted capabilities",
@@ -313,13 +255,7 @@ mod tests {
             (KubernetesVersion::V1_37, None, true),
         ] {
             features::set(Features::of(version));
-            let found = violations(
-                Policy {
-                    level: Level::Baseline,
-                    minor,
-                },
-                &pod,
-            );
+            let found = violations(Policy { level: Level::Baseline, minor }, &pod);
             assert_eq!(found.is_empty(), is_allowed, "{version} {minor:?}");
         }
     }

@@ -38,9 +38,8 @@ impl Toleration {
     /// Returns whether this toleration tolerates every taint that `other` does.
     fn covers(&self, other: &Self) -> bool {
         let any_value = self.operator == "Exists";
-        let same_value = matches!(&*self.operator, "" | "Equal")
-            && other.operator == "Equal"
-            && self.value == other.value;
+        let same_value =
+            matches!(&*self.operator, "" | "Equal") && other.operator == "Equal" && self.value == other.value;
         let seconds = |one: &Self| one.seconds.unwrap_or(i64::MAX);
         self == other
             || ((self.key == other.key || (self.key.is_empty() && any_value))
@@ -51,12 +50,8 @@ impl Toleration {
 }
 
 fn of_pod(attributes: &Attributes) -> Result<Vec<Toleration>, Status> {
-    let all = attributes
-        .object
-        .iter()
-        .flat_map(|pod| pod.list(&["spec", "tolerations"]));
-    all.map(|one| Toleration::deserialize(one).map_err(|error| forbid(attributes, error)))
-        .collect()
+    let all = attributes.object.iter().flat_map(|pod| pod.list(&["spec", "tolerations"]));
+    all.map(|one| Toleration::deserialize(one).map_err(|error| forbid(attributes, error))).collect()
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -68,11 +63,7 @@ pub(super) struct Configuration {
 
 impl Configuration {
     pub(super) fn decode(document: Value) -> Result<Self, ConfigError> {
-        decode_kind(
-            document,
-            "Configuration",
-            &["podtolerationrestriction.admission.k8s.io/v1alpha1"],
-        )
+        decode_kind(document, "Configuration", &["podtolerationrestriction.admission.k8s.io/v1alpha1"])
     }
 }
 
@@ -82,17 +73,14 @@ pub(super) struct PodTolerationRestriction {
 }
 
 impl PodTolerationRestriction {
-    async fn of_namespace(
-        &self,
-        attributes: &Attributes,
-        annotation: &str,
-    ) -> Result<Option<Vec<Toleration>>, Status> {
+    async fn of_namespace(&self, attributes: &Attributes, annotation: &str) -> Result<Option<Vec<Toleration>>, Status> {
         let namespace = namespace_of(&*self.reader, attributes).await?;
         match namespace["metadata"]["annotations"][annotation].as_str() {
             None => Ok(None),
             Some("") => Ok(Some(Vec::new())),
-            Some(text) => serde_json::from_str(text)
-                .map_err(|error| forbid(attributes, format!("{annotation}: {error}"))),
+            Some(text) => {
+                serde_json::from_str(text).map_err(|error| forbid(attributes, format!("{annotation}: {error}")))
+            }
         }
     }
 }
@@ -110,9 +98,7 @@ impl Admission for PodTolerationRestriction {
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
         let is_new = attributes.operation == Operation::Create;
         let mut added = if is_new {
-            self.of_namespace(attributes, DEFAULTS)
-                .await?
-                .unwrap_or_else(|| self.configuration.default.clone())
+            self.of_namespace(attributes, DEFAULTS).await?.unwrap_or_else(|| self.configuration.default.clone())
         } else {
             Vec::new()
         };
@@ -143,22 +129,12 @@ impl Admission for PodTolerationRestriction {
 
     async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
         let annotated = self.of_namespace(attributes, ALLOWED).await?;
-        let (scope, allowed) = annotated
-            .as_ref()
-            .map_or(("cluster", &self.configuration.whitelist), |own| {
-                ("namespace", own)
-            });
-        if allowed.is_empty()
-            || of_pod(attributes)?
-                .iter()
-                .all(|own| allowed.iter().any(|one| one.covers(own)))
-        {
+        let (scope, allowed) =
+            annotated.as_ref().map_or(("cluster", &self.configuration.whitelist), |own| ("namespace", own));
+        if allowed.is_empty() || of_pod(attributes)?.iter().all(|own| allowed.iter().any(|one| one.covers(own))) {
             return Ok(());
         }
         let subject = "pod tolerations (possibly merged with namespace default tolerations)";
-        Err(forbid(
-            attributes,
-            format!("{subject} conflict with its {scope} whitelist"),
-        ))
+        Err(forbid(attributes, format!("{subject} conflict with its {scope} whitelist")))
     }
 }

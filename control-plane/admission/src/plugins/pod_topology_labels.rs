@@ -11,10 +11,7 @@ use dyn_async::dyn_async;
 
 use crate::interfaces::{Admission, Attributes, Operation};
 
-const LABELS: [&str; 2] = [
-    "topology.kubernetes.io/zone",
-    "topology.kubernetes.io/region",
-];
+const LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 
 pub(super) struct PodTopologyLabels {
     pub(super) reader: Arc<dyn ObjectReader>,
@@ -42,11 +39,7 @@ impl Admission for PodTopologyLabels {
             return Ok(());
         };
         let name = object.text(node_name);
-        let Some(node) = self
-            .reader
-            .get("", "nodes", "", name)
-            .filter(|_| !name.is_empty())
-        else {
+        let Some(node) = self.reader.get("", "nodes", "", name).filter(|_| !name.is_empty()) else {
             return Ok(());
         };
         for label in LABELS {

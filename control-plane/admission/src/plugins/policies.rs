@@ -37,11 +37,7 @@ struct Shared {
 
 impl Shared {
     fn new(context: &AdmissionContext, is_mutating: bool) -> Self {
-        let plugin = if is_mutating {
-            &MUTATING_POLICIES
-        } else {
-            &VALIDATING_POLICIES
-        };
+        let plugin = if is_mutating { &MUTATING_POLICIES } else { &VALIDATING_POLICIES };
         let manifests = context.options.manifests_of(plugin);
         Self {
             reader: context.reader.clone(),
@@ -57,9 +53,7 @@ impl Shared {
 
     fn may_match(&self, write: &Attributes) -> bool {
         let hooks = self.hooks.for_write(write);
-        hooks
-            .iter()
-            .any(|hook| hook.policy.criteria.may_match(write))
+        hooks.iter().any(|hook| hook.policy.criteria.may_match(write))
     }
 }
 

@@ -23,18 +23,11 @@ impl Priority {
     /// Returns the global default PriorityClass. If several are marked by mistake, the one with the lowest value wins.
     fn default_class(&self) -> Option<Arc<Value>> {
         let classes = self.reader.list(GROUP, PLURAL, None);
-        classes
-            .into_iter()
-            .filter(|c| c.flag(&["globalDefault"]))
-            .min_by_key(|c| c.number(&["value"]))
+        classes.into_iter().filter(|c| c.flag(&["globalDefault"])).min_by_key(|c| c.number(&["value"]))
     }
 
     /// Returns the priority class name, the priority value and the preemption policy for a pod that names `class`.
-    async fn resolve(
-        &self,
-        attributes: &Attributes,
-        class: &str,
-    ) -> Result<(String, i64, String), Status> {
+    async fn resolve(&self, attributes: &Attributes, class: &str) -> Result<(String, i64, String), Status> {
         let found = if class.is_empty() {
             match self.default_class() {
                 Some(class) => class,
@@ -47,20 +40,11 @@ impl Priority {
                     .reader
                     .get_latest(GROUP, PLURAL, "", class)
                     .await?
-                    .ok_or_else(|| {
-                        forbid(
-                            attributes,
-                            format!("no PriorityClass with name {class} was found"),
-                        )
-                    })?,
+                    .ok_or_else(|| forbid(attributes, format!("no PriorityClass with name {class} was found")))?,
             }
         };
         let value = found.number(&["value"]).unwrap_or_default();
-        Ok((
-            found.name().into(),
-            value,
-            found.text(&["preemptionPolicy"]).into(),
-        ))
+        Ok((found.name().into(), value, found.text(&["preemptionPolicy"]).into()))
     }
 
     async fn admit_new_pod(&self, attributes: &mut Attributes) -> Result<(), Status> {
@@ -69,10 +53,7 @@ impl Priority {
         };
         let class = pod.text(&["spec", "priorityClassName"]).to_owned();
         let (class, value, policy) = self.resolve(attributes, &class).await?;
-        if let Some(given) = pod
-            .number(&["spec", "priority"])
-            .filter(|given| *given != value)
-        {
+        if let Some(given) = pod.number(&["spec", "priority"]).filter(|given| *given != value) {
             return Err(forbid(
                 attributes,
                 format!(
@@ -135,24 +116,15 @@ impl Admission for Priority {
     }
 
     async fn validate(&self, attributes: &Attributes) -> Result<(), Status> {
-        let Some(class) = attributes
-            .object
-            .as_ref()
-            .filter(|o| o.flag(&["globalDefault"]))
-        else {
+        let Some(class) = attributes.object.as_ref().filter(|o| o.flag(&["globalDefault"])) else {
             return Ok(());
         };
-        let Some(default) = self
-            .default_class()
-            .filter(|_| attributes.resource == PLURAL)
-        else {
+        let Some(default) = self.default_class().filter(|_| attributes.resource == PLURAL) else {
             return Ok(());
         };
         if attributes.operation == Operation::Create || default.name() != class.name() {
-            let reason = format!(
-                "PriorityClass {} is already marked as default. Only one default can exist",
-                default.name()
-            );
+            let reason =
+                format!("PriorityClass {} is already marked as default. Only one default can exist", default.name());
             return Err(forbid(attributes, reason));
         }
         Ok(())

@@ -5,9 +5,7 @@
 use std::sync::Arc;
 
 use api_machinery::{Status, go_quote};
-use auth::rbac::{
-    GROUP, PolicyRule, Rbac, RoleRef, missing_permissions, not_found, quoted_list, rules_in,
-};
+use auth::rbac::{GROUP, PolicyRule, Rbac, RoleRef, missing_permissions, not_found, quoted_list, rules_in};
 use auth::{AccessQuery, Authorization};
 use dyn_async::dyn_async;
 use serde::Deserialize;
@@ -37,28 +35,16 @@ impl RbacEscalation {
             is_resource: true,
             ..AccessQuery::default()
         };
-        if self
-            .authorization
-            .decide(&attributes.user, &query)
-            .is_allowed()
-        {
+        if self.authorization.decide(&attributes.user, &query).is_allowed() {
             return Ok(());
         }
         self.confirm(attributes, &rules_in(object))?;
-        let aggregated = |role: &Value| {
-            role["aggregationRule"]["clusterRoleSelectors"]
-                .as_array()
-                .is_some_and(|s| !s.is_empty())
-        };
+        let aggregated =
+            |role: &Value| role["aggregationRule"]["clusterRoleSelectors"].as_array().is_some_and(|s| !s.is_empty());
         if (aggregated(object) || attributes.old.as_deref().is_some_and(aggregated))
-            && self
-                .missing(attributes, &PolicyRule::everything())
-                .is_some()
+            && self.missing(attributes, &PolicyRule::everything()).is_some()
         {
-            return Err(refuse(
-                attributes,
-                "must have cluster-admin privileges to use the aggregationRule",
-            ));
+            return Err(refuse(attributes, "must have cluster-admin privileges to use the aggregationRule"));
         }
         Ok(())
     }
@@ -82,29 +68,19 @@ impl RbacEscalation {
             is_resource: true,
             ..AccessQuery::default()
         };
-        if self
-            .authorization
-            .decide(&attributes.user, &query)
-            .is_allowed()
-        {
+        if self.authorization.decide(&attributes.user, &query).is_allowed() {
             return Ok(());
         }
         let rules = self
             .rbac
             .rules_of(&role, &attributes.namespace)
             .ok_or_else(|| Status::not_found(GROUP, resource, &role.name))
-            .inspect_err(|_| {
-                tracing::debug!(
-                    reason = not_found(&role),
-                    "role binding refers to a missing role"
-                )
-            })?;
+            .inspect_err(|_| tracing::debug!(reason = not_found(&role), "role binding refers to a missing role"))?;
         self.confirm(attributes, &rules)
     }
 
     fn confirm(&self, attributes: &Attributes, wanted: &[PolicyRule]) -> Result<(), Status> {
-        self.missing(attributes, wanted)
-            .map_or(Ok(()), |reason| Err(refuse(attributes, &reason)))
+        self.missing(attributes, wanted).map_or(Ok(()), |reason| Err(refuse(attributes, &reason)))
     }
 
     /// The message that lists the user's missing permissions, if there are any.
@@ -135,12 +111,7 @@ fn refuse(attributes: &Attributes, reason: &str) -> Status {
 /// Returns whether an update changes only the fields that the garbage collector writes.
 pub(crate) fn only_for_garbage_collection(object: &Value, old: &Arc<Value>) -> bool {
     let mut object = object.clone();
-    for field in [
-        "ownerReferences",
-        "finalizers",
-        "resourceVersion",
-        "managedFields",
-    ] {
+    for field in ["ownerReferences", "finalizers", "resourceVersion", "managedFields"] {
         match old["metadata"].get(field) {
             Some(value) => object["metadata"][field] = value.clone(),
             None => {
@@ -168,11 +139,7 @@ impl Admission for RbacEscalation {
         let Some(object) = &attributes.object else {
             return Ok(());
         };
-        if attributes
-            .old
-            .as_ref()
-            .is_some_and(|old| only_for_garbage_collection(object, old))
-        {
+        if attributes.old.as_ref().is_some_and(|old| only_for_garbage_collection(object, old)) {
             return Ok(());
         }
         match attributes.resource.as_str() {

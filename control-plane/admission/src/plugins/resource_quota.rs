@@ -33,11 +33,7 @@ pub use controller::run_quota_controller;
 /// only avoid write conflicts; the conditional write ensures correctness.
 const LOCKS: usize = 64;
 /// The resources that quotas never count, as upstream.
-const IGNORED: [(&str, &str); 3] = [
-    ("", "events"),
-    ("events.k8s.io", "events"),
-    ("", "bindings"),
-];
+const IGNORED: [(&str, &str); 3] = [("", "events"), ("events.k8s.io", "events"), ("", "bindings")];
 
 pub(super) struct ResourceQuota {
     reader: Arc<dyn ObjectReader>,
@@ -48,11 +44,7 @@ pub(super) struct ResourceQuota {
 impl ResourceQuota {
     pub(super) fn new(reader: Arc<dyn ObjectReader>) -> Self {
         let locks = std::iter::repeat_with(Arc::default).take(LOCKS).collect();
-        Self {
-            reader,
-            locks,
-            hasher: RandomState::new(),
-        }
+        Self { reader, locks, hasher: RandomState::new() }
     }
 
     /// Waits until the caches have caught up with all writes in the store, so that they hold every object that the quotas count.
@@ -80,10 +72,7 @@ impl ResourceQuota {
             && (group, resource) == ("", "pods")
             && let Some(missing) = usage::missing_requests(object, &tracked)
         {
-            return Err(forbid(
-                attributes,
-                format!("failed quota: {}: {missing}", quota.name()),
-            ));
+            return Err(forbid(attributes, format!("failed quota: {}: {missing}", quota.name())));
         }
         let of = |object: &Value| {
             if scope::matches(quota, group, resource, object) {
@@ -110,9 +99,7 @@ impl ResourceQuota {
         // Not counted yet, or counted before something went away: recount before refusing.
         self.catch_up().await?;
         let used = count::usage(&*self.reader, quota);
-        add_within_quota(quota, &hard, used, &delta)
-            .map(Some)
-            .map_err(|reason| forbid(attributes, reason))
+        add_within_quota(quota, &hard, used, &delta).map(Some).map_err(|reason| forbid(attributes, reason))
     }
 }
 
@@ -132,16 +119,12 @@ fn add_within_quota(
         .collect();
     if over.is_empty() {
         // What was not counted in cannot be given back.
-        used.values_mut()
-            .for_each(|amount| *amount = (*amount).max(Quantity::ZERO));
+        used.values_mut().for_each(|amount| *amount = (*amount).max(Quantity::ZERO));
         return Ok(used);
     }
     let show = |list: &ResourceList| {
         let amount = |name: &&String| list.get(*name).copied().unwrap_or(Quantity::ZERO);
-        over.iter()
-            .map(|name| format!("{name}={}", amount(name)))
-            .collect::<Vec<_>>()
-            .join(",")
+        over.iter().map(|name| format!("{name}={}", amount(name))).collect::<Vec<_>>().join(",")
     };
     Err(format!(
         "exceeded quota: {}, requested: {}, used: {}, limited: {}",
@@ -189,10 +172,8 @@ impl Admission for ResourceQuota {
             (Operation::Update, "resize") => resource == ("", "pods"),
             (Operation::Update, "") if resource == ("", "pods") => {
                 // Nothing else that counts can change in a running pod.
-                let deadline = |pod: Option<&Value>| {
-                    pod.and_then(|p| p.number(&["spec", "activeDeadlineSeconds"]))
-                        .is_some()
-                };
+                let deadline =
+                    |pod: Option<&Value>| pod.and_then(|p| p.number(&["spec", "activeDeadlineSeconds"])).is_some();
                 deadline(attributes.object.as_ref()) != deadline(attributes.old.as_deref())
             }
             (Operation::Update, "") => {
@@ -200,8 +181,7 @@ impl Admission for ResourceQuota {
             }
             (Operation::Update, "status") => {
                 resource == ("", "persistentvolumeclaims")
-                    && counted_status(attributes.object.as_ref())
-                        != counted_status(attributes.old.as_deref())
+                    && counted_status(attributes.object.as_ref()) != counted_status(attributes.old.as_deref())
             }
             _ => false,
         }
@@ -228,11 +208,7 @@ impl Admission for ResourceQuota {
             let mut changed = Value::clone(&quota);
             changed["status"]["hard"] = changed["spec"]["hard"].clone();
             changed["status"]["used"] = to_value(&used);
-            plan.companions.push(CompanionWrite {
-                group: "",
-                resource: "resourcequotas",
-                object: changed,
-            });
+            plan.companions.push(CompanionWrite { group: "", resource: "resourcequotas", object: changed });
         }
         Ok(plan)
     }

@@ -18,24 +18,14 @@ pub(super) struct RuntimeClass {
 
 impl RuntimeClass {
     async fn class_of(&self, attributes: &Attributes) -> Result<Option<Arc<Value>>, Status> {
-        let name = attributes
-            .object
-            .as_ref()
-            .map(|pod| pod.text(&["spec", "runtimeClassName"]))
-            .unwrap_or_default();
+        let name = attributes.object.as_ref().map(|pod| pod.text(&["spec", "runtimeClassName"])).unwrap_or_default();
         if name.is_empty() {
             return Ok(None);
         }
-        let found = self
-            .reader
-            .get_latest("node.k8s.io", "runtimeclasses", "", name)
-            .await?;
+        let found = self.reader.get_latest("node.k8s.io", "runtimeclasses", "", name).await?;
         match found {
             Some(class) => Ok(Some(class)),
-            None => Err(forbid(
-                attributes,
-                format!("pod rejected: RuntimeClass {} not found", go_quote(name)),
-            )),
+            None => Err(forbid(attributes, format!("pod rejected: RuntimeClass {} not found", go_quote(name)))),
         }
     }
 }
@@ -60,19 +50,13 @@ impl Admission for RuntimeClass {
             return Ok(());
         };
         let given = &pod["spec"]["overhead"];
-        if overhead.is_object()
-            && given.as_object().is_some_and(|o| !o.is_empty())
-            && given != overhead
-        {
-            let reason =
-                "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
+        if overhead.is_object() && given.as_object().is_some_and(|o| !o.is_empty()) && given != overhead {
+            let reason = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
             return Err(forbid(attributes, reason));
         }
         for (key, value) in selector.into_iter().flatten() {
             let value = value.as_str().unwrap_or_default();
-            if let Some(given) = pod
-                .field(&["spec", "nodeSelector", key])
-                .and_then(Value::as_str)
+            if let Some(given) = pod.field(&["spec", "nodeSelector", key]).and_then(Value::as_str)
                 && given != value
             {
                 let reason = format!(
@@ -102,22 +86,16 @@ impl Admission for RuntimeClass {
         let Some(pod) = &attributes.object else {
             return Ok(());
         };
-        let has_overhead = pod
-            .map(&["spec", "overhead"])
-            .is_some_and(|o| !o.is_empty());
+        let has_overhead = pod.map(&["spec", "overhead"]).is_some_and(|o| !o.is_empty());
         if !has_overhead {
             return Ok(());
         }
         let class = self.class_of(attributes).await?;
-        let defined = class
-            .as_ref()
-            .map(|c| &c["overhead"]["podFixed"])
-            .filter(|o| o.is_object());
+        let defined = class.as_ref().map(|c| &c["overhead"]["podFixed"]).filter(|o| o.is_object());
         match defined {
             Some(defined) if *defined == pod["spec"]["overhead"] => Ok(()),
             Some(_) => {
-                let reason =
-                    "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
+                let reason = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
                 Err(forbid(attributes, reason))
             }
             None => {

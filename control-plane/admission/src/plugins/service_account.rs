@@ -53,11 +53,7 @@ impl ServiceAccount {
             if attempt > 0 {
                 tokio::time::sleep(DEFAULT_INTERVAL).await;
             }
-            if let Some(account) = self
-                .reader
-                .get_latest("", "serviceaccounts", namespace, name)
-                .await?
-            {
+            if let Some(account) = self.reader.get_latest("", "serviceaccounts", namespace, name).await? {
                 return Ok(account);
             }
         }
@@ -73,8 +69,7 @@ impl Admission for ServiceAccount {
 
     fn handles(&self, attributes: &Attributes) -> bool {
         attributes.is("", "pods") && attributes.operation == Operation::Create
-            || attributes.is("", "pods/ephemeralcontainers")
-                && attributes.operation == Operation::Update
+            || attributes.is("", "pods/ephemeralcontainers") && attributes.operation == Operation::Update
     }
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
@@ -99,16 +94,12 @@ impl Admission for ServiceAccount {
         // The old name of the field says the same.
         pod["spec"]["serviceAccount"] = name.into();
         let wanted = pod["spec"]["automountServiceAccountToken"].as_bool();
-        if wanted
-            .or(account["automountServiceAccountToken"].as_bool())
-            .unwrap_or(true)
-        {
+        if wanted.or(account["automountServiceAccountToken"].as_bool()).unwrap_or(true) {
             mount_token(pod);
         }
         let secrets = account.list(&["imagePullSecrets"]);
         if pod.list(&["spec", "imagePullSecrets"]).is_empty() && !secrets.is_empty() {
-            pod["spec"]["imagePullSecrets"] =
-                secrets.iter().map(|s| json!({"name": s["name"]})).collect();
+            pod["spec"]["imagePullSecrets"] = secrets.iter().map(|s| json!({"name": s["name"]})).collect();
         }
         Ok(())
     }
@@ -142,14 +133,8 @@ fn check_mirror(pod: &Value) -> Result<(), &'static str> {
     if pod_references(Referent::Secret).any(pod, &mut |_| true) {
         return Err("a mirror pod may not reference secrets");
     }
-    let sources = pod
-        .list(&["spec", "volumes"])
-        .iter()
-        .flat_map(|v| v.list(&["projected", "sources"]));
-    if sources
-        .into_iter()
-        .any(|s| s.get("serviceAccountToken").is_some())
-    {
+    let sources = pod.list(&["spec", "volumes"]).iter().flat_map(|v| v.list(&["projected", "sources"]));
+    if sources.into_iter().any(|s| s.get("serviceAccountToken").is_some()) {
         return Err("a mirror pod may not use ServiceAccountToken volume projections");
     }
     Ok(())
@@ -157,39 +142,21 @@ fn check_mirror(pod: &Value) -> Result<(), &'static str> {
 
 fn mount_token(pod: &mut Value) {
     let volumes = pod.list(&["spec", "volumes"]);
-    let existing = volumes
-        .iter()
-        .map(|v| v.text(&["name"]))
-        .find(|name| name.starts_with(VOLUME_PREFIX));
+    let existing = volumes.iter().map(|v| v.text(&["name"])).find(|name| name.starts_with(VOLUME_PREFIX));
     let has_volume = existing.is_some();
-    let volume = existing.map_or_else(
-        || generate_name(VOLUME_PREFIX, rand::random()),
-        String::from,
-    );
+    let volume = existing.map_or_else(|| generate_name(VOLUME_PREFIX, rand::random()), String::from);
     let mount = json!({"name": volume, "readOnly": true, "mountPath": MOUNT_PATH});
     let mut mounted = false;
     for field in ["initContainers", "containers"] {
-        for container in pod["spec"]
-            .get_mut(field)
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten()
-        {
-            if !container
-                .list(&["volumeMounts"])
-                .iter()
-                .any(|m| m["mountPath"] == MOUNT_PATH)
-            {
+        for container in pod["spec"].get_mut(field).and_then(Value::as_array_mut).into_iter().flatten() {
+            if !container.list(&["volumeMounts"]).iter().any(|m| m["mountPath"] == MOUNT_PATH) {
                 push(&mut container["volumeMounts"], mount.clone());
                 mounted = true;
             }
         }
     }
     if mounted && !has_volume {
-        push(
-            &mut pod["spec"]["volumes"],
-            json!({"name": volume, "projected": token_volume()}),
-        );
+        push(&mut pod["spec"]["volumes"], json!({"name": volume, "projected": token_volume()}));
     }
 }
 

@@ -12,11 +12,7 @@ use crate::interfaces::{Admission, Attributes, Operation};
 const PROTECTED: [(&str, &str, &str); 3] = [
     ("", "persistentvolumes", "kubernetes.io/pv-protection"),
     ("", "persistentvolumeclaims", "kubernetes.io/pvc-protection"),
-    (
-        "storage.k8s.io",
-        "volumeattributesclasses",
-        "kubernetes.io/vac-protection",
-    ),
+    ("storage.k8s.io", "volumeattributesclasses", "kubernetes.io/vac-protection"),
 ];
 
 pub(super) struct StorageObjectInUseProtection;
@@ -28,8 +24,7 @@ impl Admission for StorageObjectInUseProtection {
     }
 
     fn handles(&self, attributes: &Attributes) -> bool {
-        attributes.operation == Operation::Create
-            && PROTECTED.iter().any(|(g, r, _)| attributes.is(g, r))
+        attributes.operation == Operation::Create && PROTECTED.iter().any(|(g, r, _)| attributes.is(g, r))
     }
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
@@ -37,11 +32,7 @@ impl Admission for StorageObjectInUseProtection {
         let (Some((_, _, finalizer)), Some(object)) = (row, &mut attributes.object) else {
             return Ok(());
         };
-        if !object
-            .list(&["metadata", "finalizers"])
-            .iter()
-            .any(|f| f == finalizer)
-        {
+        if !object.list(&["metadata", "finalizers"]).iter().any(|f| f == finalizer) {
             push(&mut object["metadata"]["finalizers"], (*finalizer).into());
         }
         Ok(())

@@ -28,15 +28,9 @@ impl Admission for TaintNodesByCondition {
         let Some(node) = &mut attributes.object else {
             return Ok(());
         };
-        let tainted = node
-            .list(&["spec", "taints"])
-            .iter()
-            .any(|t| t["key"] == KEY && t["effect"] == EFFECT);
+        let tainted = node.list(&["spec", "taints"]).iter().any(|t| t["key"] == KEY && t["effect"] == EFFECT);
         if !tainted {
-            push(
-                &mut node["spec"]["taints"],
-                json!({"key": KEY, "effect": EFFECT}),
-            );
+            push(&mut node["spec"]["taints"], json!({"key": KEY, "effect": EFFECT}));
         }
         Ok(())
     }

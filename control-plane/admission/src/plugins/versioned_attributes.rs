@@ -34,11 +34,7 @@ pub(crate) struct Serialized {
 
 impl VersionedAttributes {
     pub fn new(mapping: ResourceMapping, converted: Option<Converted>) -> Self {
-        Self {
-            mapping,
-            converted,
-            serialized: OnceLock::new(),
-        }
+        Self { mapping, converted, serialized: OnceLock::new() }
     }
 
     /// Converts the write's objects to the version of `mapping`.
@@ -83,13 +79,9 @@ impl VersionedAttributes {
 
     /// Returns the new and the old object as JSON. They are serialized on the first call.
     pub fn serialized(&self, write: &Attributes) -> &Serialized {
-        let raw = |object: Option<&Value>| {
-            to_raw_value(&object).expect("what was read from JSON can be written as JSON")
-        };
-        self.serialized.get_or_init(|| Serialized {
-            object: raw(self.object(write)),
-            old: raw(self.old(write)),
-        })
+        let raw =
+            |object: Option<&Value>| to_raw_value(&object).expect("what was read from JSON can be written as JSON");
+        self.serialized.get_or_init(|| Serialized { object: raw(self.object(write)), old: raw(self.old(write)) })
     }
 }
 
@@ -100,10 +92,7 @@ async fn converted(
     mapping: &ResourceMapping,
 ) -> Result<Option<Value>, Status> {
     match object {
-        Some(object) => interfaces
-            .convert(object.clone(), own, mapping)
-            .await
-            .map(Some),
+        Some(object) => interfaces.convert(object.clone(), own, mapping).await.map(Some),
         None => Ok(None),
     }
 }

@@ -73,36 +73,21 @@ mod tests {
     #[test]
     fn webhook_client_config_determines_the_url_and_the_tls_server_name() {
         for (config, url, name) in [
-            (
-                json!({"url": "https://a.example/x/"}),
-                "https://a.example:443/x",
-                "a.example",
-            ),
-            (
-                json!({"url": "https://[::1]:8443"}),
-                "https://[::1]:8443/",
-                "::1",
-            ),
+            (json!({"url": "https://a.example/x/"}), "https://a.example:443/x", "a.example"),
+            (json!({"url": "https://[::1]:8443"}), "https://[::1]:8443/", "::1"),
             (json!({"url": "https://[::1]"}), "https://[::1]:443/", "::1"),
             (
                 json!({"service": {"namespace": "n", "name": "s", "port": 8443, "path": "/v"}}),
                 "https://s.n.svc:8443/v",
                 "s.n.svc",
             ),
-            (
-                json!({"service": {"namespace": "n", "name": "s"}}),
-                "https://s.n.svc:443/",
-                "s.n.svc",
-            ),
+            (json!({"service": {"namespace": "n", "name": "s"}}), "https://s.n.svc:443/", "s.n.svc"),
             (json!({"url": "http://a.example"}), "", ""),
             (json!({}), "", ""),
         ] {
             let parsed = ClientConfig::new(&config);
             let server_name = parsed.location.as_ref().map(Location::server_name);
-            assert_eq!(
-                (parsed.url(), server_name.unwrap_or_default()),
-                (url.into(), name.into())
-            );
+            assert_eq!((parsed.url(), server_name.unwrap_or_default()), (url.into(), name.into()));
         }
     }
 }

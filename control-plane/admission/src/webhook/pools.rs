@@ -26,11 +26,7 @@ pub(super) struct Pools {
 
 impl Pools {
     pub(super) fn new(connector: Connector) -> Self {
-        Self {
-            common: connector.clone().client(),
-            connector,
-            by_endpoint: Mutex::default(),
-        }
+        Self { common: connector.clone().client(), connector, by_endpoint: Mutex::default() }
     }
 
     /// Returns the HTTP client for one webhook call. With load balancing enabled, that is the connection pool of one of the webhook's

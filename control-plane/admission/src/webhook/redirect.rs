@@ -17,9 +17,7 @@ pub(super) const REQUESTS_LIMIT: usize = 10;
 pub(super) enum RedirectError {
     #[error("redirect to {0:?} is not followed: it is not an https URL")]
     NotHttps(String),
-    #[error(
-        "redirect to {0:?} is not followed: it leaves the Service; give the webhook a url instead"
-    )]
+    #[error("redirect to {0:?} is not followed: it leaves the Service; give the webhook a url instead")]
     LeavesService(String),
     #[error("stopped after {REQUESTS_LIMIT} redirects")]
     TooMany,
@@ -51,10 +49,7 @@ impl Hop {
         let target = target.split('#').next().unwrap_or_default();
         let (reference, query) = target.split_at(target.find('?').unwrap_or(target.len()));
         let own = self.path.split('?').next().unwrap_or_default();
-        let has_scheme = reference
-            .split('/')
-            .next()
-            .is_some_and(|first| first.contains(':'));
+        let has_scheme = reference.split('/').next().is_some_and(|first| first.contains(':'));
         let (location, path) = match reference {
             "" => (self.location.clone(), own.to_owned()),
             _ if has_scheme => self.absolute(reference)?,
@@ -66,11 +61,7 @@ impl Hop {
             }
         };
         let path = without_dots(&path) + query;
-        Ok(Some(Self {
-            location,
-            path,
-            is_post,
-        }))
+        Ok(Some(Self { location, path, is_post }))
     }
 
     fn absolute(&self, url: &str) -> Result<(Location, String), RedirectError> {
@@ -104,17 +95,9 @@ mod tests {
     use super::*;
 
     fn check(location: &Location, status: u16, target: &str, expect: &str) {
-        let hop = Hop {
-            location: location.clone(),
-            path: "/a/b?timeout=1s".into(),
-            is_post: true,
-        };
+        let hop = Hop { location: location.clone(), path: "/a/b?timeout=1s".into(), is_post: true };
         let next = match hop.next(StatusCode::from_u16(status).expect("a status"), target) {
-            Ok(Some(next)) => format!(
-                "{} {}",
-                if next.is_post { "POST" } else { "GET" },
-                next.url()
-            ),
+            Ok(Some(next)) => format!("{} {}", if next.is_post { "POST" } else { "GET" }, next.url()),
             Ok(None) => "none".into(),
             Err(error) => error.to_string(),
         };
@@ -124,39 +107,15 @@ mod tests {
     #[test]
     fn webhook_redirect_locations_are_resolved_as_in_the_go_http_client() {
         let host = &Location::Host("h".into(), 443);
-        check(
-            host,
-            308,
-            "/a/b/?timeout=1s",
-            "POST https://h:443/a/b/?timeout=1s",
-        );
+        check(host, 308, "/a/b/?timeout=1s", "POST https://h:443/a/b/?timeout=1s");
         check(host, 307, "../c#d", "POST https://h:443/c");
-        check(
-            host,
-            307,
-            "?x=https://y",
-            "POST https://h:443/a/b?x=https://y",
-        );
+        check(host, 307, "?x=https://y", "POST https://h:443/a/b?x=https://y");
         check(host, 307, "//other:8443?x", "POST https://other:8443/?x");
         check(host, 302, "https://h/c/", "GET https://h:443/c/");
         check(host, 304, "/c", "none");
         check(host, 307, "http://h/c", "it is not an https URL");
-        let service = &Location::Service {
-            namespace: "n".into(),
-            name: "s".into(),
-            port: 443,
-        };
-        check(
-            service,
-            308,
-            "https://s.n.svc/c/",
-            "POST https://s.n.svc:443/c/",
-        );
-        check(
-            service,
-            308,
-            "https://other/",
-            "give the webhook a url instead",
-        );
+        let service = &Location::Service { namespace: "n".into(), name: "s".into(), port: 443 };
+        check(service, 308, "https://s.n.svc/c/", "POST https://s.n.svc:443/c/");
+        check(service, 308, "https://other/", "give the webhook a url instead");
     }
 }

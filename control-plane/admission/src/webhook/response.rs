@@ -58,18 +58,15 @@ impl WebhookError {
 }
 
 /// Reads a webhook's response. `permits` limits the number of large responses that are read from this server at a time.
-pub(super) async fn read(
-    response: Response<Incoming>,
-    url: &str,
-    permits: &Semaphore,
-) -> Result<Reply, WebhookError> {
+pub(super) async fn read(response: Response<Incoming>, url: &str, permits: &Semaphore) -> Result<Reply, WebhookError> {
     let (head, mut incoming) = response.into_parts();
     let mut body = BytesMut::new();
     let (mut _server_permit, mut permit) = (None, None);
     while let Some(frame) = incoming.frame().await {
         let frame = frame.map_err(|error| {
             let reason = cause(&error);
-            let message = format!("unexpected error when reading response body. Please retry. Original error: {reason}");
+            let message =
+                format!("unexpected error when reading response body. Please retry. Original error: {reason}");
             WebhookError { code: 503, message }
         })?;
         let data = frame.into_data().unwrap_or_default();
@@ -84,10 +81,7 @@ pub(super) async fn read(
         body.extend_from_slice(&data);
     }
     match head.status.as_u16() {
-        200..=206 => Ok(Reply {
-            body: body.freeze(),
-            _permit: permit,
-        }),
+        200..=206 => Ok(Reply { body: body.freeze(), _permit: permit }),
         code => Err(status_error(code, &text(&head.headers, &body))),
     }
 }
@@ -130,9 +124,7 @@ fn status_error(code: u16, text: &str) -> WebhookError {
             format!("an error on the server ({text}) has prevented the request from succeeding")
         }
         (_, "") => {
-            format!(
-                "the server responded with the status code {code} but did not return more information"
-            )
+            format!("the server responded with the status code {code} but did not return more information")
         }
         _ => sentence.to_owned(),
     };

@@ -44,10 +44,7 @@ async fn webhook_connections_are_reused_and_shared() {
 
 #[tokio::test]
 async fn webhook_server_must_present_a_certificate_signed_by_its_configured_ca_bundle() {
-    let (server, other) = (
-        HookServer::start(|_| allowed()).await,
-        HookServer::start(|_| allowed()).await,
-    );
+    let (server, other) = (HookServer::start(|_| allowed()).await, HookServer::start(|_| allowed()).await);
     let mut config = server.client_config();
     let unknown = "x509: certificate signed by unknown authority";
     for bundle in [json!(other.ca_bundle), Value::Null] {
@@ -57,10 +54,7 @@ async fn webhook_server_must_present_a_certificate_signed_by_its_configured_ca_b
     }
     config["caBundle"] = json!(STANDARD.encode("no certificate"));
     let error = post(&servers(), &config).await.expect_err("no bundle");
-    assert!(
-        error.contains("unable to load root certificates"),
-        "{error}"
-    );
+    assert!(error.contains("unable to load root certificates"), "{error}");
     assert_eq!(server.connections(), 0);
 }
 
@@ -81,10 +75,7 @@ async fn webhook_service_reference_resolves_to_a_ready_endpoint() {
     let object = json!({"metadata": metadata, "spec": {"ports": ports}});
     objects.put("", "services", object);
     let empty = call().await.expect_err("no endpoints");
-    assert_eq!(
-        empty,
-        format!("{head}no endpoints available for service \"hook\"")
-    );
+    assert_eq!(empty, format!("{head}no endpoints available for service \"hook\""));
     let pod = json!({
         "metadata": {"namespace": "default", "name": "p"},
         "spec": {"nodeName": "far"}, "status": {"podIP": "10.42.7.2"},
@@ -100,10 +91,7 @@ async fn webhook_service_reference_resolves_to_a_ready_endpoint() {
         ],
     });
     objects.put("discovery.k8s.io", "endpointslices", slice);
-    dialer.add_tunnel(
-        "far",
-        fake_servers::tunnel(StatusCode::OK, Some(server.address)).await,
-    );
+    dialer.add_tunnel("far", fake_servers::tunnel(StatusCode::OK, Some(server.address)).await);
     call().await.expect("a response");
 }
 
@@ -113,12 +101,9 @@ async fn sequential_webhook_calls_are_spread_over_the_endpoints_of_the_service()
     let server = HookServer::start(|_| allowed()).await;
     let objects = Arc::new(Objects::default());
     let dialer = Arc::new(Dialer::new(objects.clone()));
-    let in_default = |name: &str| json!({"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": "hook"}});
-    objects.put(
-        "",
-        "services",
-        json!({"metadata": in_default("hook"), "spec": {"ports": [{"port": 443}]}}),
-    );
+    let in_default =
+        |name: &str| json!({"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": "hook"}});
+    objects.put("", "services", json!({"metadata": in_default("hook"), "spec": {"ports": [{"port": 443}]}}));
     let endpoints = [("a", "10.42.7.1"), ("b", "10.42.7.2")].map(|(name, address)| {
         let pod = json!({"metadata": in_default(name), "spec": {"nodeName": "far"}, "status": {"podIP": address}});
         objects.put("", "pods", pod);
@@ -126,50 +111,32 @@ async fn sequential_webhook_calls_are_spread_over_the_endpoints_of_the_service()
     });
     let slice = json!({"metadata": in_default("hook-1"), "ports": [{"port": 9443}], "endpoints": endpoints});
     objects.put("discovery.k8s.io", "endpointslices", slice);
-    dialer.add_tunnel(
-        "far",
-        fake_servers::tunnel(StatusCode::OK, Some(server.address)).await,
-    );
+    dialer.add_tunnel("far", fake_servers::tunnel(StatusCode::OK, Some(server.address)).await);
     let servers = WebhookServers::new(dialer);
-    let config =
-        json!({"service": {"namespace": "default", "name": "hook"}, "caBundle": server.ca_bundle});
+    let config = json!({"service": {"namespace": "default", "name": "hook"}, "caBundle": server.ca_bundle});
     let _kept = servers.at(&config);
     // Both endpoints lead to the one server, which sees a connection for each. The chance to miss one is 2^-63.
     for _ in 0..64 {
         post(&servers, &config).await.expect("a response");
     }
-    assert!(
-        (2..32).contains(&server.connections()),
-        "{}",
-        server.connections()
-    );
+    assert!((2..32).contains(&server.connections()), "{}", server.connections());
 }
 
 #[tokio::test]
 async fn webhook_redirects_resend_the_admission_review_and_are_limited_in_number() {
-    let (server, other) = (
-        HookServer::start(|_| allowed()).await,
-        HookServer::start(|_| allowed()).await,
-    );
+    let (server, other) = (HookServer::start(|_| allowed()).await, HookServer::start(|_| allowed()).await);
     let bundle = [&server, &other].map(|s| STANDARD.decode(&s.ca_bundle).expect("base64"));
     let at = |path: &str| {
         let url = format!("https://{}{path}", server.address);
         json!({"url": url, "caBundle": STANDARD.encode(bundle.concat())})
     };
-    for path in [
-        "/moved/moved/x".to_owned(),
-        format!("/moved//{}/y", other.address),
-    ] {
+    for path in ["/moved/moved/x".to_owned(), format!("/moved//{}/y", other.address)] {
         let review = post(&servers(), &at(&path)).await.expect("a response");
         assert_eq!(review["response"]["uid"], "u");
     }
     assert_eq!(other.paths(), ["/y"]);
     let endless = post(&servers(), &at(&("/moved".repeat(10) + "/x"))).await;
-    assert!(
-        endless
-            .expect_err("too many")
-            .ends_with("stopped after 10 redirects")
-    );
+    assert!(endless.expect_err("too many").ends_with("stopped after 10 redirects"));
 }
 
 #[tokio::test]
@@ -178,10 +145,7 @@ async fn webhook_url_is_reached_through_the_https_proxy() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let servers = behind(ProxySettings {
         http_proxy: String::new(),
-        https_proxy: format!(
-            "http://me:secret@{}",
-            listener.local_addr().expect("address")
-        ),
+        https_proxy: format!("http://me:secret@{}", listener.local_addr().expect("address")),
         no_proxy: String::new(),
     });
     let address = server.address;
@@ -193,10 +157,7 @@ async fn webhook_url_is_reached_through_the_https_proxy() {
             assert!(head.starts_with("CONNECT hook.default.svc:443 "), "{head}");
             assert!(head.contains(&STANDARD.encode("me:secret")), "{head}");
             let response = format!("HTTP/1.1 {status}\r\n\r\n");
-            client
-                .write_all(response.as_bytes())
-                .await
-                .expect("written");
+            client.write_all(response.as_bytes()).await.expect("written");
             if status == "200 OK" {
                 let mut server = TcpStream::connect(address).await.expect("the webhook");
                 copy_bidirectional(&mut client, &mut server).await.ok();
@@ -205,25 +166,17 @@ async fn webhook_url_is_reached_through_the_https_proxy() {
     });
     let config = json!({"url": "https://hook.default.svc/x", "caBundle": server.ca_bundle});
     let status_error = post(&servers, &config).await.expect_err("refused");
-    assert!(
-        status_error.contains("CONNECT with 403 Forbidden"),
-        "{status_error}"
-    );
+    assert!(status_error.contains("CONNECT with 403 Forbidden"), "{status_error}");
     post(&servers, &config).await.expect("a response");
 }
 
 #[tokio::test]
 async fn webhook_call_errors_name_their_cause() {
     let none = post(&servers(), &json!({})).await.expect_err("no URL");
-    assert_eq!(
-        none,
-        "webhook configuration must have either service or URL"
-    );
+    assert_eq!(none, "webhook configuration must have either service or URL");
     let address = format!("127.0.0.1:{}", testbed_core::free_port().expect("a port"));
     let config = json!({"url": format!("https://{address}/x")});
-    let status_error = post(&servers(), &config)
-        .await
-        .expect_err("nobody is there");
+    let status_error = post(&servers(), &config).await.expect_err("nobody is there");
     let expect = format!("dial tcp {address}: connect: connection refused");
     assert!(status_error.ends_with(&expect), "{status_error}");
     let silent = HookServer::start(|_| Value::Null).await;

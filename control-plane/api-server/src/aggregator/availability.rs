@@ -56,11 +56,7 @@ struct Condition {
 
 impl Condition {
     fn failed(reason: &'static str, message: String) -> Self {
-        Self {
-            status: "False",
-            reason,
-            message,
-        }
+        Self { status: "False", reason, message }
     }
 }
 
@@ -76,11 +72,7 @@ impl Availability {
     /// Keeps the `Available` condition of every APIService up to date, and an APIService registered for each group of custom resources.
     /// Runs until it is dropped.
     pub async fn keep(self, backend: Arc<dyn Backend>, client: Client) {
-        let watched = [
-            (GROUP, PLURAL),
-            ("", "services"),
-            ("discovery.k8s.io", "endpointslices"),
-        ];
+        let watched = [(GROUP, PLURAL), ("", "services"), ("discovery.k8s.io", "endpointslices")];
         let mut streams = Vec::new();
         for (group, plural) in watched {
             match backend.watch(group, plural) {
@@ -135,11 +127,7 @@ impl Availability {
             checks.push(async move {
                 let condition = self.check_service(service).await;
                 let written = write(client, service, &condition).await;
-                (
-                    service.name(),
-                    written,
-                    condition.reason == FAILED_DISCOVERY_CHECK,
-                )
+                (service.name(), written, condition.reason == FAILED_DISCOVERY_CHECK)
             });
         }
         let mut is_done = true;
@@ -180,29 +168,17 @@ impl Availability {
         if let Err(condition) = self.check_endpoints(service, namespace, name) {
             return condition;
         }
-        let (group, version) = (
-            service.text(&["spec", "group"]),
-            service.text(&["spec", "version"]),
-        );
+        let (group, version) = (service.text(&["spec", "group"]), service.text(&["spec", "version"]));
         let known = self.0.remote(group, version);
         let remote = Remote::of(&self.0, service, Priority::default(), known.as_ref());
         match check_discovery(&remote).await {
-            Ok(()) => Condition {
-                status: "True",
-                reason: "Passed",
-                message: "all checks passed".into(),
-            },
+            Ok(()) => Condition { status: "True", reason: "Passed", message: "all checks passed".into() },
             Err(error) => Condition::failed(FAILED_DISCOVERY_CHECK, error.to_string()),
         }
     }
 
     /// Checks that the APIService's Service exists and has a ready endpoint.
-    fn check_endpoints(
-        &self,
-        service: &Value,
-        namespace: &str,
-        name: &str,
-    ) -> Result<(), Condition> {
+    fn check_endpoints(&self, service: &Value, namespace: &str, name: &str) -> Result<(), Condition> {
         let within = go_quote(namespace);
         let found = self.0.reader.get("", "services", namespace, name);
         let found = found.ok_or_else(|| {
@@ -214,12 +190,10 @@ impl Availability {
         }
         let port = service.number(&["spec", "service", "port"]).unwrap_or(443);
         let mut ports = found.list(&["spec", "ports"]).iter();
-        let port = ports
-            .find(|p| p.number(&["port"]) == Some(port))
-            .ok_or_else(|| {
-                let message = format!("service/{name} in {within} is not listening on port {port}");
-                Condition::failed("ServicePortError", message)
-            })?;
+        let port = ports.find(|p| p.number(&["port"]) == Some(port)).ok_or_else(|| {
+            let message = format!("service/{name} in {within} is not listening on port {port}");
+            Condition::failed("ServicePortError", message)
+        })?;
         let slices = self.0.dialer.slices(namespace, name);
         if slices.is_empty() {
             let message = format!("cannot find endpointslices for service/{name} in {within}");
@@ -236,18 +210,14 @@ impl Availability {
             return Ok(());
         }
         let port = go_quote(port);
-        let message = format!(
-            "endpointslices for service/{name} in {within} have no addresses with port name {port}"
-        );
+        let message = format!("endpointslices for service/{name} in {within} have no addresses with port name {port}");
         Err(Condition::failed("MissingEndpoints", message))
     }
 }
 
 /// Returns the namespace and name of the Service that an APIService refers to, if it has one.
 fn behind(service: &Value) -> Option<(&str, &str)> {
-    let service = service
-        .field(&["spec", "service"])
-        .filter(|s| s.is_object())?;
+    let service = service.field(&["spec", "service"]).filter(|s| s.is_object())?;
     Some((service.text(&["namespace"]), service.text(&["name"])))
 }
 
@@ -271,24 +241,13 @@ async fn check_discovery(remote: &Remote) -> Result<(), RemoteError> {
         })
     });
     let received = select_ok(attempts).await;
-    received
-        .map(drop)
-        .map_err(|error| RemoteError::Unavailable {
-            url,
-            source: Box::new(error),
-        })
+    received.map(drop).map_err(|error| RemoteError::Unavailable { url, source: Box::new(error) })
 }
 
 async fn attempt(transport: &Transport, path: &str) -> Result<(), RemoteError> {
-    let stream = transport
-        .single
-        .open()
-        .await
-        .map_err(RemoteError::request)?;
+    let stream = transport.single.open().await.map_err(RemoteError::request)?;
     let body = outgoing_body(RequestBody::Ready(Bytes::new()), false);
-    let mut request = Request::get(path)
-        .body(body)
-        .map_err(RemoteError::request)?;
+    let mut request = Request::get(path).body(body).map_err(RemoteError::request)?;
     let host = HeaderValue::from_str(&transport.authority).map_err(RemoteError::request)?;
     request.headers_mut().insert(HOST, host);
     identity::set_headers(request.headers_mut(), &aggregator_user());
@@ -303,26 +262,15 @@ async fn attempt(transport: &Transport, path: &str) -> Result<(), RemoteError> {
 }
 
 async fn write(client: &Client, service: &Value, condition: &Condition) -> Result<(), Status> {
-    let Condition {
-        status,
-        reason,
-        message,
-    } = condition;
-    let desired =
-        json!({"type": "Available", "status": status, "reason": reason, "message": message});
+    let Condition { status, reason, message } = condition;
+    let desired = json!({"type": "Available", "status": status, "reason": reason, "message": message});
     let mut checked = service.clone();
     conditions::set(&mut checked, desired, &format_time(Timestamp::now()));
     if checked["status"] == service["status"] {
         return Ok(());
     }
     let name = service.name();
-    tracing::info!(
-        name,
-        status,
-        reason,
-        detail = message,
-        "APIService availability changed"
-    );
+    tracing::info!(name, status, reason, detail = message, "APIService availability changed");
     // Others may have added conditions of their own since.
     let patch = json!({
         "metadata": {"resourceVersion": service.resource_version()},

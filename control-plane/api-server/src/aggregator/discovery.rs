@@ -33,8 +33,7 @@ impl Aggregator {
         let Some(versions) = snapshot.remote.get(group) else {
             return own;
         };
-        let empty =
-            || json!({"kind": "APIGroup", "apiVersion": "v1", "name": group, "versions": []});
+        let empty = || json!({"kind": "APIGroup", "apiVersion": "v1", "name": group, "versions": []});
         let mut document = own.unwrap_or_else(empty);
         for remote in versions.values() {
             Form::Plain.add_version(&mut document, remote);
@@ -97,16 +96,10 @@ impl Form {
 
 fn aggregated_version(remote: &Remote) -> Value {
     let discovered = remote.server.discovered.load();
-    let is_current = remote.is_available
-        && discovered
-            .as_ref()
-            .is_some_and(|discovered| discovered.is_current);
+    let is_current = remote.is_available && discovered.as_ref().is_some_and(|discovered| discovered.is_current);
     let mut version = Map::new();
     version.insert("version".into(), remote.version.as_str().into());
-    if let Some(discovered) = discovered
-        .as_ref()
-        .filter(|discovered| !discovered.resources.is_empty())
-    {
+    if let Some(discovered) = discovered.as_ref().filter(|discovered| !discovered.resources.is_empty()) {
         version.insert("resources".into(), discovered.resources.clone().into());
     }
     let freshness = if is_current { "Current" } else { "Stale" };

@@ -37,9 +37,6 @@ impl RemoteError {
     }
 
     pub fn invalid(path: &str, error: impl Into<Cause>) -> Self {
-        Self::Invalid {
-            path: path.to_owned(),
-            source: error.into(),
-        }
+        Self::Invalid { path: path.to_owned(), source: error.into() }
     }
 }

@@ -55,11 +55,7 @@ mod tests {
             name: "jané".into(),
             uid: "7".into(),
             groups: vec!["a".into(), "b".into()],
-            extra: [(
-                "example.com/scopes%".to_owned(),
-                vec!["x".to_owned(), "y".to_owned()],
-            )]
-            .into(),
+            extra: [("example.com/scopes%".to_owned(), vec!["x".to_owned(), "y".to_owned()])].into(),
         };
         let mut headers = HeaderMap::new();
         set_headers(&mut headers, &user);

@@ -60,11 +60,7 @@ mod tests {
         metrics.record("v1.c", None);
         metrics.forget("v1.c");
         let text = ApiServer.page().finish();
-        let is_own = |line: &&str| {
-            ["v1.a\"", "v1.b\"", "v1.c\""]
-                .iter()
-                .any(|name| line.contains(name))
-        };
+        let is_own = |line: &&str| ["v1.a\"", "v1.b\"", "v1.c\""].iter().any(|name| line.contains(name));
         let mut lines: Vec<&str> = text.lines().filter(is_own).collect();
         lines.sort_unstable();
         let expect = [

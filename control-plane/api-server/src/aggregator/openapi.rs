@@ -13,10 +13,7 @@ impl Aggregator {
     pub fn add_v3_paths(&self, index: &mut Value) {
         for remote in self.now.load().all() {
             let discovered = remote.server.discovered.load();
-            if let Some(url) = discovered
-                .as_ref()
-                .and_then(|discovered| discovered.openapi_v3.as_ref())
-            {
+            if let Some(url) = discovered.as_ref().and_then(|discovered| discovered.openapi_v3.as_ref()) {
                 let path = format!("apis/{}/{}", remote.group, remote.version);
                 index["paths"][path] = json!({"serverRelativeURL": url});
             }
@@ -27,10 +24,7 @@ impl Aggregator {
     pub fn add_v2(&self, parts: &mut OpenApiParts) {
         for remote in self.now.load().all() {
             if let Some(discovered) = &*remote.server.discovered.load() {
-                let (paths, definitions) = (
-                    &discovered.openapi_v2.paths,
-                    &discovered.openapi_v2.definitions,
-                );
+                let (paths, definitions) = (&discovered.openapi_v2.paths, &discovered.openapi_v2.definitions);
                 parts.paths.extend(paths.clone());
                 parts.definitions.extend(definitions.clone());
             }

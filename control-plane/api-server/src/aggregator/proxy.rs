@@ -26,20 +26,13 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 ///
 /// Fails if the request cannot be forwarded.
-pub(crate) async fn proxy(
-    cx: &Context,
-    remote: &Remote,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(crate) async fn proxy(cx: &Context, remote: &Remote, body: RequestBody) -> Result<Response, Status> {
     if cx.info.is_resource && !is_plain(&cx.info) {
         let why = "the request path is ambiguous";
         return Ok(refuse(StatusCode::BAD_REQUEST, why));
     }
     if !remote.is_available {
-        return Ok(refuse(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "service unavailable",
-        ));
+        return Ok(refuse(StatusCode::SERVICE_UNAVAILABLE, "service unavailable"));
     }
     let transport = match remote.server.transport() {
         Ok(transport) => transport,
@@ -49,9 +42,7 @@ pub(crate) async fn proxy(
     let response = if cx.info.is_resource {
         asked.await
     } else {
-        timeout(DISCOVERY_TIMEOUT, asked)
-            .await
-            .unwrap_or(Err(RemoteError::Timeout))
+        timeout(DISCOVERY_TIMEOUT, asked).await.unwrap_or(Err(RemoteError::Timeout))
     };
     let response = match response {
         Ok(response) => response,
@@ -83,11 +74,7 @@ fn is_plain(info: &RequestInfo) -> bool {
     })
 }
 
-async fn ask(
-    cx: &Context,
-    transport: &Transport,
-    body: RequestBody,
-) -> Result<Response, RemoteError> {
+async fn ask(cx: &Context, transport: &Transport, body: RequestBody) -> Result<Response, RemoteError> {
     let upgrade = cx.upgrade.lock().take();
     let path = match cx.raw_query.as_str() {
         "" => cx.info.path.clone(),
@@ -98,11 +85,7 @@ async fn ask(
     *request.headers_mut() = outgoing_headers(&cx.headers, upgrade.is_some());
     identity::set_headers(request.headers_mut(), &cx.user);
     if upgrade.is_none() {
-        let client = if cx.info.verb == "watch" {
-            &transport.watches
-        } else {
-            &transport.client
-        };
+        let client = if cx.info.verb == "watch" { &transport.watches } else { &transport.client };
         let received = client.request(request).await;
         return received.map(passed_on).map_err(RemoteError::request);
     }

@@ -38,11 +38,7 @@ pub(super) fn desired(crds: &Crds) -> GroupVersions {
 /// # Errors
 ///
 /// Returns the error of the first rejected write.
-pub(super) async fn register(
-    client: &Client,
-    desired: &GroupVersions,
-    existing: &[Arc<Value>],
-) -> Result<(), Status> {
+pub(super) async fn register(client: &Client, desired: &GroupVersions, existing: &[Arc<Value>]) -> Result<(), Status> {
     let collection = format!("/apis/{GROUP}/v1/{PLURAL}");
     let name_of = |(group, version): &(String, String)| format!("{version}.{group}");
     for location in desired {
@@ -58,9 +54,9 @@ pub(super) async fn register(
         }
     }
     let names: BTreeSet<String> = desired.iter().map(name_of).collect();
-    let left = existing.iter().filter(|service| {
-        service.label(AUTOMANAGED.0) == Some(AUTOMANAGED.1) && !names.contains(service.name())
-    });
+    let left = existing
+        .iter()
+        .filter(|service| service.label(AUTOMANAGED.0) == Some(AUTOMANAGED.1) && !names.contains(service.name()));
     for service in left {
         let path = format!("{collection}/{}", service.name());
         let options = json!({"preconditions": {"uid": service.uid()}});
@@ -116,9 +112,6 @@ mod tests {
         none.expect("taken away");
         let gone = calls.take();
         let paths: Vec<&str> = gone.iter().map(|(path, _)| path.as_str()).collect();
-        assert_eq!(
-            paths,
-            ["/apis/apiregistration.k8s.io/v1/apiservices/v1.a.io"]
-        );
+        assert_eq!(paths, ["/apis/apiregistration.k8s.io/v1/apiservices/v1.a.io"]);
     }
 }

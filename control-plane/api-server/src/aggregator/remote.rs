@@ -78,12 +78,7 @@ pub(super) struct Discovered {
 }
 
 impl Remote {
-    pub(super) fn of(
-        all: &Aggregator,
-        service: &Value,
-        priority: Priority,
-        known: Option<&Arc<Remote>>,
-    ) -> Self {
+    pub(super) fn of(all: &Aggregator, service: &Value, priority: Priority, known: Option<&Arc<Remote>>) -> Self {
         let spec = |field: &str| service.text(&["spec", field]).to_owned();
         let behind = |field: &str| service.text(&["spec", "service", field]).to_owned();
         let port = service.number(&["spec", "service", "port"]);
@@ -110,9 +105,7 @@ impl Remote {
     /// Returns whether the aggregated API server's discovery document lists the resource `plural`.
     pub(super) fn lists(&self, plural: &str) -> bool {
         let discovered = self.server.discovered.load();
-        let mut resources = discovered
-            .iter()
-            .flat_map(|discovered| &discovered.resources);
+        let mut resources = discovered.iter().flat_map(|discovered| &discovered.resources);
         resources.any(|resource| resource["resource"] == plural)
     }
 
@@ -144,10 +137,7 @@ impl Remote {
                         %error,
                         "discovery of aggregated API failed"
                     );
-                    self.server.record(Discovered {
-                        is_current: false,
-                        ..self.server.known()
-                    });
+                    self.server.record(Discovered { is_current: false, ..self.server.known() });
                 }
             }
             if attempt < RETRIES_LIMIT {
@@ -192,15 +182,11 @@ impl Remote {
             let response = response.map_err(RemoteError::request)?;
             if response.status() != StatusCode::OK {
                 let url = format!("https://{}{path}", transport.authority);
-                return Err(RemoteError::Status {
-                    url,
-                    status: response.status(),
-                });
+                return Err(RemoteError::Status { url, status: response.status() });
             }
             let body = Limited::new(response.into_body(), DOCUMENT_BYTES_LIMIT);
             let body = body.collect().await.map_err(RemoteError::request)?;
-            let parsed =
-                parse_json(&body.to_bytes()).map_err(|error| RemoteError::invalid(path, error))?;
+            let parsed = parse_json(&body.to_bytes()).map_err(|error| RemoteError::invalid(path, error))?;
             Ok(parsed.value)
         };
         let asked = timeout(DISCOVERY_TIMEOUT, asked).await;
@@ -210,11 +196,7 @@ impl Remote {
 
 /// Returns the user that aggregated servers see for the aggregator's own requests.
 pub(crate) fn aggregator_user() -> UserInfo {
-    UserInfo {
-        name: "system:kube-aggregator".into(),
-        groups: vec!["system:masters".into()],
-        ..UserInfo::default()
-    }
+    UserInfo { name: "system:kube-aggregator".into(), groups: vec!["system:masters".into()], ..UserInfo::default() }
 }
 
 impl Server {
@@ -234,17 +216,11 @@ impl Server {
     ///
     /// Fails if the `caBundle` cannot be used.
     pub fn transport(&self) -> Result<&Transport, RemoteError> {
-        self.transport
-            .as_ref()
-            .map_err(|error| RemoteError::Config(error.clone()))
+        self.transport.as_ref().map_err(|error| RemoteError::Config(error.clone()))
     }
 
     fn known(&self) -> Discovered {
-        self.discovered
-            .load()
-            .as_deref()
-            .cloned()
-            .unwrap_or_default()
+        self.discovered.load().as_deref().cloned().unwrap_or_default()
     }
 
     fn record(&self, discovered: Discovered) {
@@ -256,18 +232,10 @@ impl Server {
 }
 
 impl Transport {
-    fn new(
-        all: &Aggregator,
-        (location, bundle, is_insecure): &(Location, String, bool),
-    ) -> Result<Self, RemoteError> {
+    fn new(all: &Aggregator, (location, bundle, is_insecure): &(Location, String, bool)) -> Result<Self, RemoteError> {
         let bundle = STANDARD.decode(bundle).map_err(RemoteError::CaBundle)?;
-        let trust = if *is_insecure {
-            Trust::SkipVerify
-        } else {
-            Trust::Bundle(&bundle)
-        };
-        let mut tls =
-            client_tls(trust, all.identity.clone()).map_err(|e| RemoteError::Tls(e.into()))?;
+        let trust = if *is_insecure { Trust::SkipVerify } else { Trust::Bundle(&bundle) };
+        let mut tls = client_tls(trust, all.identity.clone()).map_err(|e| RemoteError::Tls(e.into()))?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let connector = |tls| Connector::new(all.dialer.clone(), location.clone(), tls);
         let single = connector(tls.clone());
@@ -281,17 +249,10 @@ impl Transport {
     }
 
     /// Builds a request to the aggregated server, without headers. `path` includes the query.
-    pub fn request(
-        &self,
-        path: &str,
-        body: RequestBody,
-        upgrades: bool,
-    ) -> Result<Request<Outgoing>, RemoteError> {
+    pub fn request(&self, path: &str, body: RequestBody, upgrades: bool) -> Result<Request<Outgoing>, RemoteError> {
         let uri = format!("https://{}{path}", self.authority);
         let mut request = Request::new(outgoing_body(body, upgrades));
-        *request.uri_mut() = uri
-            .parse::<http::Uri>()
-            .map_err(|e| RemoteError::invalid(path, e))?;
+        *request.uri_mut() = uri.parse::<http::Uri>().map_err(|e| RemoteError::invalid(path, e))?;
         Ok(request)
     }
 }

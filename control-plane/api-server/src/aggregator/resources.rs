@@ -7,16 +7,11 @@ use serde_json::{Map, Value, json};
 
 /// Converts an `APIResourceList` into the resources of aggregated discovery, in which subresources are nested in their parent resource.
 pub(super) fn aggregated(group: &str, version: &str, list: &Value) -> Vec<Value> {
-    let (subresources, resources): (Vec<&Value>, Vec<&Value>) = list
-        .list(&["resources"])
-        .iter()
-        .partition(|resource| resource.text(&["name"]).contains('/'));
+    let (subresources, resources): (Vec<&Value>, Vec<&Value>) =
+        list.list(&["resources"]).iter().partition(|resource| resource.text(&["name"]).contains('/'));
     // Some APIs list only subresources. Their parent gets an entry without kind and verbs, which clients do not show.
     let mut parents: Vec<Value> = Vec::new();
-    let mut known: BTreeSet<&str> = resources
-        .iter()
-        .map(|resource| resource.text(&["name"]))
-        .collect();
+    let mut known: BTreeSet<&str> = resources.iter().map(|resource| resource.text(&["name"])).collect();
     for part in &subresources {
         let (parent, _) = part.text(&["name"]).split_once('/').unwrap_or_default();
         if known.insert(parent) {
@@ -43,11 +38,7 @@ pub(super) fn aggregated(group: &str, version: &str, list: &Value) -> Vec<Value>
     };
     let whole = |resource: &Value| {
         let plural = resource.text(&["name"]);
-        let scope = if resource.flag(&["namespaced"]) {
-            "Namespaced"
-        } else {
-            "Cluster"
-        };
+        let scope = if resource.flag(&["namespaced"]) { "Namespaced" } else { "Cluster" };
         let mut entry = Map::new();
         let mut put = |field: &str, value: Value| {
             if !value.is_null() && value != json!([]) {
@@ -64,12 +55,7 @@ pub(super) fn aggregated(group: &str, version: &str, list: &Value) -> Vec<Value>
         put("subresources", of(plural).into());
         Value::Object(entry)
     };
-    resources
-        .iter()
-        .copied()
-        .chain(&parents)
-        .map(whole)
-        .collect()
+    resources.iter().copied().chain(&parents).map(whole).collect()
 }
 
 #[cfg(test)]
@@ -85,8 +71,7 @@ mod tests {
              "group": "autoscaling", "version": "v1"},
             {"name": "fischers", "singularName": "fischer", "namespaced": false, "kind": "Fischer", "verbs": ["get"]},
         ]});
-        let own =
-            |kind: &str| json!({"group": "wardle.example.com", "version": "v1", "kind": kind});
+        let own = |kind: &str| json!({"group": "wardle.example.com", "version": "v1", "kind": kind});
         let scale = json!({"group": "autoscaling", "version": "v1", "kind": "Scale"});
         let expect = json!([
             {"resource": "flunders", "responseKind": own("Flunder"), "scope": "Namespaced",
@@ -101,14 +86,9 @@ mod tests {
     #[test]
     fn subresource_without_a_parent_gets_an_empty_parent_resource() {
         let part = |name: &str| json!({"name": name, "namespaced": true, "kind": "List", "verbs": ["get"]});
-        let found = aggregated(
-            "g",
-            "v1",
-            &json!({"resources": [part("pods/a"), part("pods/b")]}),
-        );
+        let found = aggregated("g", "v1", &json!({"resources": [part("pods/a"), part("pods/b")]}));
         let kind = json!({"group": "g", "version": "v1", "kind": "List"});
-        let parts = ["a", "b"]
-            .map(|name| json!({"subresource": name, "responseKind": kind, "verbs": ["get"]}));
+        let parts = ["a", "b"].map(|name| json!({"subresource": name, "responseKind": kind, "verbs": ["get"]}));
         let expect = json!([{"resource": "pods", "responseKind": {"group": "", "version": "", "kind": ""},
             "scope": "Namespaced", "singularResource": "", "subresources": parts}]);
         assert_eq!(json!(found), expect);

@@ -34,10 +34,7 @@ fn thing(name: &str) -> Value {
 async fn respond(request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
     let whole = |value: Value| Full::new(Bytes::from(value.to_string())).boxed();
     let path = request.uri().path().to_owned();
-    let is_watch = request
-        .uri()
-        .query()
-        .is_some_and(|query| query.contains("watch=1"));
+    let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=1"));
     let body = match path.as_str() {
         "/apis/things.io/v1" => whole(json!({
             "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "things.io/v1",
@@ -64,12 +61,8 @@ async fn respond(request: Request<Incoming>) -> Result<Response<Body>, Infallibl
             "items": [{"metadata": thing("a")["metadata"]}],
         })),
         _ => {
-            let headers = request
-                .headers()
-                .iter()
-                .filter(|(name, _)| name.as_str().starts_with("x-remote-"));
-            let pairs =
-                headers.map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")));
+            let headers = request.headers().iter().filter(|(name, _)| name.as_str().starts_with("x-remote-"));
+            let pairs = headers.map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")));
             whole(
                 json!({"path": request.uri().path_and_query().map(|p| p.as_str()), "user": pairs.collect::<Vec<_>>()}),
             )
@@ -81,9 +74,7 @@ async fn respond(request: Request<Incoming>) -> Result<Response<Body>, Infallibl
     }
     if request.headers().contains_key(UPGRADE) {
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-        response
-            .headers_mut()
-            .insert(CONNECTION, "Upgrade".parse().expect("a value"));
+        response.headers_mut().insert(CONNECTION, "Upgrade".parse().expect("a value"));
     }
     Ok(response)
 }
@@ -139,16 +130,10 @@ async fn register(cluster: &Cluster) {
     use base64::Engine;
     let core = cluster.server.core();
     let (address, certificate) = other_server().await;
-    core.dialer.add_tunnel(
-        "far",
-        fake_servers::tunnel(StatusCode::OK, Some(address)).await,
-    );
+    core.dialer.add_tunnel("far", fake_servers::tunnel(StatusCode::OK, Some(address)).await);
     let client = Client::new(
         cluster.server.backend(),
-        Arc::new(User {
-            name: "admin".into(),
-            groups: vec!["system:masters".into()],
-        }),
+        Arc::new(User { name: "admin".into(), groups: vec!["system:masters".into()] }),
     );
     let availability = cluster.server.availability();
     tokio::spawn(availability.keep(cluster.server.backend(), client));
@@ -162,17 +147,14 @@ async fn register(cluster: &Cluster) {
     let refused = cluster.ask(Verb::Get, THINGS, JSON, &Value::Null).await;
     assert_eq!(refused, Err((503, "service unavailable".into())));
     let service = json!({"metadata": {"name": "things"}, "spec": {"ports": [{"port": 443}]}});
-    cluster
-        .post("/api/v1/namespaces/default/services", &service)
-        .await;
+    cluster.post("/api/v1/namespaces/default/services", &service).await;
     until(cluster, "EndpointsNotFound").await;
-    let pod = json!({"metadata": {"name": "p"}, "spec": {"nodeName": "far", "containers": [{"name": "c", "image": "i"}]}});
+    let pod =
+        json!({"metadata": {"name": "p"}, "spec": {"nodeName": "far", "containers": [{"name": "c", "image": "i"}]}});
     cluster.post("/api/v1/namespaces/default/pods", &pod).await;
     let status = json!({"status": {"podIP": "192.0.2.7", "podIPs": [{"ip": "192.0.2.7"}]}});
     let path = "/api/v1/namespaces/default/pods/p/status";
-    let changed = cluster
-        .ask(Verb::Patch, path, crate::testing::cluster::MERGE, &status)
-        .await;
+    let changed = cluster.ask(Verb::Patch, path, crate::testing::cluster::MERGE, &status).await;
     changed.expect("the pod's address");
     let target = json!({"kind": "Pod", "namespace": "default", "name": "p"});
     let slice = json!({
@@ -189,9 +171,7 @@ async fn register(cluster: &Cluster) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), discovered)
-        .await
-        .expect("told");
+    tokio::time::timeout(Duration::from_secs(20), discovered).await.expect("told");
 }
 
 #[tokio::test]
@@ -199,21 +179,11 @@ async fn requests_for_an_aggregated_group_reach_its_server() {
     let cluster = Cluster::start().await;
     register(&cluster).await;
 
-    let jane = async |path: &str| {
-        cluster
-            .by("jane", Verb::Get, path, JSON, &Value::Null)
-            .await
-    };
-    let refused = jane(&format!("{THINGS}/a"))
-        .await
-        .expect_err("no permission");
+    let jane = async |path: &str| cluster.by("jane", Verb::Get, path, JSON, &Value::Null).await;
+    let refused = jane(&format!("{THINGS}/a")).await.expect_err("no permission");
     assert_eq!(refused.0, 403);
-    cluster
-        .grant("jane", &["get"], "things.io", &["things", "things/missing"])
-        .await;
-    let seen = jane(&format!("{THINGS}/a%20b?x=%2F"))
-        .await
-        .expect("a response");
+    cluster.grant("jane", &["get"], "things.io", &["things", "things/missing"]).await;
+    let seen = jane(&format!("{THINGS}/a%20b?x=%2F")).await.expect("a response");
     let expect = json!({
         "path": format!("{THINGS}/a%20b?x=%2F"),
         "user": ["x-remote-user: jane", "x-remote-group: system:authenticated"],
@@ -224,11 +194,7 @@ async fn requests_for_an_aggregated_group_reach_its_server() {
 
     everything_is_listed(&cluster).await;
 
-    let watched = cluster
-        .server
-        .backend()
-        .watch("things.io", "things")
-        .expect("a watch");
+    let watched = cluster.server.backend().watch("things.io", "things").expect("a watch");
     let seen: Vec<String> = watched
         .take(3)
         .map(|event| match event {
@@ -238,23 +204,14 @@ async fn requests_for_an_aggregated_group_reach_its_server() {
         })
         .collect()
         .await;
-    assert!(
-        seen[0].starts_with("applied ") && seen[0].contains(r#""kind":"Thing""#),
-        "{seen:?}"
-    );
-    assert_eq!(
-        seen[1..],
-        ["Synced".to_owned(), format!("deleted {}", thing("a"))]
-    );
+    assert!(seen[0].starts_with("applied ") && seen[0].contains(r#""kind":"Thing""#), "{seen:?}");
+    assert_eq!(seen[1..], ["Synced".to_owned(), format!("deleted {}", thing("a"))]);
     no_response_ends_a_watch(&cluster).await;
 }
 
 /// Asserts that a watch on an aggregated server stays open whatever that server responds, even if the response is not a list of objects.
 async fn no_response_ends_a_watch(cluster: &Cluster) {
-    for (plural, expect) in [
-        ("lists", &["Synced"][..]),
-        ("numbers", &["Synced", "Restarted", "Synced"]),
-    ] {
+    for (plural, expect) in [("lists", &["Synced"][..]), ("numbers", &["Synced", "Restarted", "Synced"])] {
         let watched = cluster.server.backend().watch("things.io", plural);
         let events = watched.expect("a watch").take(expect.len());
         let seen: Vec<String> = events.map(|event| format!("{event:?}")).collect().await;
@@ -299,16 +256,9 @@ async fn an_api_service_replaces_a_built_in_group_until_the_api_service_is_delet
 
 async fn everything_is_listed(cluster: &Cluster) {
     let list = cluster.get("/apis").await;
-    let names: Vec<&str> = list
-        .list(&["groups"])
-        .iter()
-        .map(|group| group.text(&["name"]))
-        .collect();
+    let names: Vec<&str> = list.list(&["groups"]).iter().map(|group| group.text(&["name"])).collect();
     assert_eq!(names[0], "apiregistration.k8s.io");
-    assert!(
-        names.contains(&"things.io") && names.contains(&"apps"),
-        "{names:?}"
-    );
+    assert!(names.contains(&"things.io") && names.contains(&"apps"), "{names:?}");
     let group = cluster.get("/apis/things.io").await;
     let version = json!({"groupVersion": "things.io/v1", "version": "v1"});
     let expect = json!({
@@ -327,10 +277,7 @@ async fn everything_is_listed(cluster: &Cluster) {
 fn discovery_orders_groups_and_versions_by_priority() {
     let mut snapshot = Snapshot::default();
     let mut put = |group: &str, version: &str, priority: (i64, i64)| {
-        let priority = Priority {
-            group: priority.0,
-            version: priority.1,
-        };
+        let priority = Priority { group: priority.0, version: priority.1 };
         let of = snapshot.priorities.entry(group.into()).or_default();
         of.insert(version.into(), priority);
     };

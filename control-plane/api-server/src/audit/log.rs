@@ -48,29 +48,13 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn open(config: &AuditConfig) -> Result<(Self, LogWriter), AuditError> {
-        let failed = |source| AuditError::Write {
-            path: config.path.clone(),
-            source,
-        };
+        let failed = |source| AuditError::Write { path: config.path.clone(), source };
         let output = Output::open(config).map_err(failed)?;
         let (queue, lines) = mpsc::channel(QUEUE_LIMIT);
         let bytes = Arc::new(AtomicUsize::new(0));
-        let writer = LogWriter {
-            state: Arc::new(Mutex::new((lines, output))),
-            bytes: bytes.clone(),
-        };
-        let webhook = config
-            .webhook
-            .clone()
-            .map(|config| Arc::new(WebhookBackend::new(config)));
-        Ok((
-            Self {
-                queue,
-                bytes,
-                webhook,
-            },
-            writer,
-        ))
+        let writer = LogWriter { state: Arc::new(Mutex::new((lines, output))), bytes: bytes.clone() };
+        let webhook = config.webhook.clone().map(|config| Arc::new(WebhookBackend::new(config)));
+        Ok((Self { queue, bytes, webhook }, writer))
     }
 
     /// Queues a line for the audit log. The line must end with its line feed.
@@ -144,11 +128,7 @@ fn write(lines: &mut mpsc::Receiver<Message>, bytes: &AtomicUsize, output: &mut 
                 }
                 Message::Flush(done) => waiting.push(done),
             }
-            next = if batch.len() < BATCH_BYTES {
-                lines.try_recv().ok()
-            } else {
-                None
-            };
+            next = if batch.len() < BATCH_BYTES { lines.try_recv().ok() } else { None };
         }
         if let Err(error) = output.write(&batch) {
             ERRORS.with([]).inc();
@@ -182,17 +162,10 @@ impl Output {
             return Ok(Self::Standard);
         }
         if let Some(folder) = config.path.parent() {
-            DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(folder)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         }
         let (file, size) = open(&config.path)?;
-        Ok(Self::File(LogFile {
-            config: config.clone(),
-            file,
-            size,
-        }))
+        Ok(Self::File(LogFile { config: config.clone(), file, size }))
     }
 
     fn write(&mut self, lines: &[u8]) -> io::Result<()> {
@@ -216,11 +189,7 @@ struct LogFile {
 
 /// Opens the log file, and returns it with its size. Only its owner may read it, because it shows every user's actions.
 fn open(path: &Path) -> io::Result<(File, u64)> {
-    let file = OpenOptions::new()
-        .create(true)
-        .append(true)
-        .mode(0o600)
-        .open(path)?;
+    let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
     let size = file.metadata()?.len();
     Ok((file, size))
 }
@@ -228,11 +197,7 @@ fn open(path: &Path) -> io::Result<(File, u64)> {
 impl LogFile {
     fn write(&mut self, lines: &[u8]) -> io::Result<()> {
         let length = lines.len() as u64;
-        let limit = self
-            .config
-            .max_size_megabytes
-            .max(1)
-            .saturating_mul(MEGABYTE);
+        let limit = self.config.max_size_megabytes.max(1).saturating_mul(MEGABYTE);
         if self.size > 0 && self.size + length > limit {
             self.rotate()?;
         }
@@ -281,15 +246,13 @@ fn compress(path: &Path) -> io::Result<()> {
     let mut packed = path.to_owned();
     packed.as_mut_os_string().push(".gz");
     let mut encoder = GzEncoder::new(open(&packed)?.0, Compression::fast());
-    let copied =
-        io::copy(&mut File::open(path)?, &mut encoder).and_then(|_| encoder.finish()?.sync_all());
+    let copied = io::copy(&mut File::open(path)?, &mut encoder).and_then(|_| encoder.finish()?.sync_all());
     fs::remove_file(if copied.is_ok() { path } else { &packed })?;
     copied
 }
 
 fn parts(path: &Path) -> (String, String) {
-    let text =
-        |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
+    let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     let extension = match path.extension() {
         Some(extension) => format!(".{}", text(Some(extension))),
         None => String::new(),
@@ -312,9 +275,7 @@ fn backups(path: &Path) -> io::Result<Vec<PathBuf>> {
     };
     let is_backup = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let middle = name
-            .strip_prefix(&stem)
-            .and_then(|n| n.trim_end_matches(".gz").strip_suffix(&extension));
+        let middle = name.strip_prefix(&stem).and_then(|n| n.trim_end_matches(".gz").strip_suffix(&extension));
         middle.is_some_and(|time| time.starts_with(|c: char| c.is_ascii_digit()))
     };
     let paths = fs::read_dir(directory)?.map(|entry| entry.map(|e| e.path()));
@@ -339,9 +300,7 @@ mod tests {
             webhook: None,
         };
         for day in 1..=3 {
-            let old = directory
-                .path()
-                .join(format!("audit-2020-01-0{day}T00-00-00.000.log"));
+            let old = directory.path().join(format!("audit-2020-01-0{day}T00-00-00.000.log"));
             fs::write(old, "old").expect("write");
         }
         fs::write(directory.path().join("audit-notes.log"), "mine").expect("write");
@@ -358,10 +317,7 @@ mod tests {
         names.sort();
         assert_eq!(names.len(), 4, "{names:?}");
         assert_eq!(names[0], "audit-2020-01-03T00-00-00.000.log");
-        assert_eq!(
-            (names[2].as_str(), names[3].as_str()),
-            ("audit-notes.log", "audit.log")
-        );
+        assert_eq!((names[2].as_str(), names[3].as_str()), ("audit-notes.log", "audit.log"));
         let size = fs::metadata(&config.path).expect("there").len();
         assert_eq!(size, line.len() as u64);
     }
@@ -369,10 +325,7 @@ mod tests {
     #[test]
     fn rotated_audit_log_files_have_the_same_name_format_as_upstream() {
         let time: Timestamp = "2026-01-02T03:04:05.678Z".parse().expect("a time");
-        assert_eq!(
-            backup_name(Path::new("/a/audit.log"), time),
-            Path::new("/a/audit-2026-01-02T03-04-05.678.log")
-        );
+        assert_eq!(backup_name(Path::new("/a/audit.log"), time), Path::new("/a/audit-2026-01-02T03-04-05.678.log"));
     }
 
     #[test]

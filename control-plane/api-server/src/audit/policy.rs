@@ -125,25 +125,15 @@ pub enum PolicyError {
     #[error("unknown group version field {api_version}, Kind={kind} in policy")]
     Kind { api_version: String, kind: String },
     #[error("rules[{index}].{field}: Invalid value: {detail}")]
-    Rule {
-        index: usize,
-        field: String,
-        detail: String,
-    },
+    Rule { index: usize, field: String, detail: String },
     #[error("loaded illegal policy with 0 rules")]
     NoRules,
 }
 
 impl Policy {
     pub(super) fn load(path: &Path) -> Result<Self, AuditError> {
-        let text = text_file::read(path).map_err(|source| AuditError::Read {
-            path: path.to_owned(),
-            source,
-        })?;
-        Self::parse(&text).map_err(|source| AuditError::Policy {
-            path: path.to_owned(),
-            source,
-        })
+        let text = text_file::read(path).map_err(|source| AuditError::Read { path: path.to_owned(), source })?;
+        Self::parse(&text).map_err(|source| AuditError::Policy { path: path.to_owned(), source })
     }
 
     /// Returns the audit policy that applies unless an administrator configures one.
@@ -154,17 +144,10 @@ impl Policy {
     pub(super) fn parse(text: &str) -> Result<Self, PolicyError> {
         let policy: Self = config_files::single_document(text).map_err(PolicyError::Decode)?;
         if policy.api_version != API_VERSION || policy.kind != "Policy" {
-            return Err(PolicyError::Kind {
-                api_version: policy.api_version,
-                kind: policy.kind,
-            });
+            return Err(PolicyError::Kind { api_version: policy.api_version, kind: policy.kind });
         }
         for (index, rule) in policy.rules.iter().enumerate() {
-            rule.check().map_err(|(field, detail)| PolicyError::Rule {
-                index,
-                field: field.to_owned(),
-                detail,
-            })?;
+            rule.check().map_err(|(field, detail)| PolicyError::Rule { index, field: field.to_owned(), detail })?;
         }
         if policy.rules.is_empty() {
             return Err(PolicyError::NoRules);
@@ -174,32 +157,18 @@ impl Policy {
 
     /// Returns the paths of the audit policy's unknown fields. As in upstream, such fields are not an error.
     pub(super) fn unknown_fields(&self) -> Vec<String> {
-        let mut paths = Vec::from_iter(
-            self.unknown
-                .keys()
-                .filter(|key| *key != "metadata")
-                .cloned(),
-        );
+        let mut paths = Vec::from_iter(self.unknown.keys().filter(|key| *key != "metadata").cloned());
         for (i, rule) in self.rules.iter().enumerate() {
             paths.extend(rule.unknown.keys().map(|key| format!("rules[{i}].{key}")));
             for (j, group) in rule.resources.iter().enumerate() {
-                paths.extend(
-                    group
-                        .unknown
-                        .keys()
-                        .map(|key| format!("rules[{i}].resources[{j}].{key}")),
-                );
+                paths.extend(group.unknown.keys().map(|key| format!("rules[{i}].resources[{j}].{key}")));
             }
         }
         paths
     }
 
     /// Returns the audit settings for a request, or `None` if the request is not audited.
-    pub(super) fn evaluate(
-        &self,
-        user: Option<&UserInfo>,
-        info: &RequestInfo,
-    ) -> Option<RequestAuditConfig> {
+    pub(super) fn evaluate(&self, user: Option<&UserInfo>, info: &RequestInfo) -> Option<RequestAuditConfig> {
         let rule = self.rules.iter().find(|rule| rule.matches(user, info))?;
         if rule.level == Level::None {
             return None;
@@ -222,33 +191,21 @@ impl Rule {
     fn check(&self) -> Result<(), (&'static str, String)> {
         for url in self.non_resource_urls.iter().filter(|url| *url != "*") {
             if !url.starts_with('/') {
-                let why =
-                    format!("{url:?}: non-resource URL rules must begin with a '/' character");
+                let why = format!("{url:?}: non-resource URL rules must begin with a '/' character");
                 return Err(("nonResourceURLs", why));
             }
             if url.strip_suffix('*').unwrap_or(url).contains('*') {
-                let why = format!(
-                    "{url:?}: non-resource URL wildcards '*' must be the final character of the rule"
-                );
+                let why = format!("{url:?}: non-resource URL wildcards '*' must be the final character of the rule");
                 return Err(("nonResourceURLs", why));
             }
         }
-        for GroupResources {
-            group,
-            resources,
-            resource_names,
-            ..
-        } in &self.resources
-        {
+        for GroupResources { group, resources, resource_names, .. } in &self.resources {
             let errors = match group.as_str() {
                 "" | "*" => Vec::new(),
                 group => dns_subdomain_errors(group),
             };
             if !errors.is_empty() {
-                return Err((
-                    "resources.group",
-                    format!("{group:?}: {}", errors.join(",")),
-                ));
+                return Err(("resources.group", format!("{group:?}: {}", errors.join(","))));
             }
             if !resource_names.is_empty() && resources.is_empty() {
                 let why = "using resourceNames requires at least one resource";
@@ -267,9 +224,7 @@ impl Rule {
         if !self.users.is_empty() && !user.is_some_and(|u| has(&self.users, &u.name)) {
             return false;
         }
-        if !self.user_groups.is_empty()
-            && !user.is_some_and(|u| u.groups.iter().any(|g| has(&self.user_groups, g)))
-        {
+        if !self.user_groups.is_empty() && !user.is_some_and(|u| u.groups.iter().any(|g| has(&self.user_groups, g))) {
             return false;
         }
         if !self.verbs.is_empty() && !has(&self.verbs, info.verb) {
@@ -279,11 +234,7 @@ impl Rule {
             return self.matches_resource(info);
         }
         self.non_resource_urls.is_empty()
-            || !info.is_resource
-                && self
-                    .non_resource_urls
-                    .iter()
-                    .any(|url| path_matches(&info.path, url))
+            || !info.is_resource && self.non_resource_urls.iter().any(|url| path_matches(&info.path, url))
     }
 
     fn matches_resource(&self, info: &RequestInfo) -> bool {
@@ -309,24 +260,20 @@ impl GroupResources {
             return false;
         }
         let (resource, subresource) = (info.resource.as_str(), info.subresource.as_str());
-        self.resources
-            .iter()
-            .any(|audit_config| match audit_config.split_once('/') {
-                None => audit_config == "*" || subresource.is_empty() && audit_config == resource,
-                // As upstream: `pods/*` is also the pods themselves, `*/status` only a subresource.
-                Some((audit_config, "*")) if audit_config == resource => true,
-                Some(("*", audit_config)) => !subresource.is_empty() && audit_config == subresource,
-                Some(audit_config) => audit_config == (resource, subresource),
-            })
+        self.resources.iter().any(|audit_config| match audit_config.split_once('/') {
+            None => audit_config == "*" || subresource.is_empty() && audit_config == resource,
+            // As upstream: `pods/*` is also the pods themselves, `*/status` only a subresource.
+            Some((audit_config, "*")) if audit_config == resource => true,
+            Some(("*", audit_config)) => !subresource.is_empty() && audit_config == subresource,
+            Some(audit_config) => audit_config == (resource, subresource),
+        })
     }
 }
 
 fn path_matches(path: &str, audit_config: &str) -> bool {
     audit_config == "*"
         || audit_config == path
-        || audit_config
-            .strip_suffix('*')
-            .is_some_and(|prefix| path.starts_with(prefix))
+        || audit_config.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -342,9 +289,7 @@ mod tests {
         };
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
         let info = RequestInfo::parse(&method, path, query);
-        policy
-            .evaluate(Some(&user), &info)
-            .map_or(Level::None, |w| w.level)
+        policy.evaluate(Some(&user), &info).map_or(Level::None, |w| w.level)
     }
 
     #[test]
@@ -357,54 +302,23 @@ mod tests {
         check(&[], Method::GET, "/api/v1/pods", Level::None);
         check(&[], Method::GET, "/healthz", Level::None);
         check(&[], Method::GET, "/api/v1/secrets?watch=1", Level::Metadata);
-        check(
-            &node,
-            Method::GET,
-            "/api/v1/namespaces/a/secrets/b",
-            Level::None,
-        );
-        check(
-            &[],
-            Method::POST,
-            "/api/v1/namespaces/a/pods",
-            Level::Metadata,
-        );
-        check(
-            &[],
-            Method::POST,
-            "/api/v1/namespaces/a/pods/b/exec",
-            Level::Metadata,
-        );
+        check(&node, Method::GET, "/api/v1/namespaces/a/secrets/b", Level::None);
+        check(&[], Method::POST, "/api/v1/namespaces/a/pods", Level::Metadata);
+        check(&[], Method::POST, "/api/v1/namespaces/a/pods/b/exec", Level::Metadata);
         check(&node, Method::PATCH, "/api/v1/nodes/n/status", Level::None);
         check(&node, Method::PATCH, "/api/v1/nodes/n", Level::Metadata);
-        check(
-            &[],
-            Method::PATCH,
-            "/api/v1/nodes/n/status",
-            Level::Metadata,
-        );
-        check(
-            &[],
-            Method::POST,
-            "/api/v1/namespaces/a/events",
-            Level::None,
-        );
+        check(&[], Method::PATCH, "/api/v1/nodes/n/status", Level::Metadata);
+        check(&[], Method::POST, "/api/v1/namespaces/a/events", Level::None);
         let lease = "/apis/coordination.k8s.io/v1/namespaces/a/leases/b";
         check(&[], Method::PUT, lease, Level::None);
         let review = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
         check(&[], Method::POST, review, Level::None);
-        check(
-            &[],
-            Method::POST,
-            "/xebec/secrets-encryption",
-            Level::Metadata,
-        );
+        check(&[], Method::POST, "/xebec/secrets-encryption", Level::Metadata);
     }
 
     fn one_rule(rule: &str) -> Policy {
-        let text = format!(
-            "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n- {{level: Request, {rule}}}\n- level: None\n"
-        );
+        let text =
+            format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n- {{level: Request, {rule}}}\n- level: None\n");
         Policy::parse(&text).expect("a policy")
     }
 
@@ -414,10 +328,7 @@ mod tests {
             let level = evaluate(&one_rule(rule), "alice", &["staff"], Method::GET, url);
             assert_eq!(level == Level::Request, expect, "{rule} {url}");
         };
-        let (pod, log) = (
-            "/api/v1/namespaces/a/pods/b",
-            "/api/v1/namespaces/a/pods/b/log",
-        );
+        let (pod, log) = ("/api/v1/namespaces/a/pods/b", "/api/v1/namespaces/a/pods/b/log");
         check("users: [alice]", pod, true);
         check("users: [bob]", pod, false);
         check("userGroups: [other, staff]", "/healthz", true);
@@ -436,16 +347,8 @@ mod tests {
         check("resources: [{resources: ['*']}]", log, true);
         check("resources: [{group: apps}]", pod, false);
         check("resources: [{group: '*'}]", pod, true);
-        check(
-            "resources: [{resources: [pods], resourceNames: [b]}]",
-            pod,
-            true,
-        );
-        check(
-            "resources: [{resources: [pods], resourceNames: [c]}]",
-            pod,
-            false,
-        );
+        check("resources: [{resources: [pods], resourceNames: [b]}]", pod, true);
+        check("resources: [{resources: [pods], resourceNames: [c]}]", pod, false);
         check("nonResourceURLs: [/health*]", "/healthz", true);
         check("nonResourceURLs: ['*']", pod, false);
     }
@@ -472,13 +375,8 @@ mod tests {
             "[{level: None, resources: [{resourceNames: [a]}]}]",
             "using resourceNames requires at least one resource",
         );
-        check(
-            "[{level: None, resources: [{group: A/v1}]}]",
-            "resources.group",
-        );
-        let error = Policy::parse("apiVersion: v1\nkind: Pod\nrules: [{level: None}]")
-            .unwrap_err()
-            .to_string();
+        check("[{level: None, resources: [{group: A/v1}]}]", "resources.group");
+        let error = Policy::parse("apiVersion: v1\nkind: Pod\nrules: [{level: None}]").unwrap_err().to_string();
         assert_eq!(error, "unknown group version field v1, Kind=Pod in policy");
     }
 }

@@ -9,8 +9,7 @@ use std::sync::Arc;
 
 use admission::{AuditLevel, RequestRecorder};
 use api_machinery::{
-    Schema, Status, decode_protobuf, format_micro_time, is_protobuf, parse_stored,
-    protobuf_metadata, scan,
+    Schema, Status, decode_protobuf, format_micro_time, is_protobuf, parse_stored, protobuf_metadata, scan,
 };
 use auth::{Decision, RequestInfo, UserInfo};
 use bytes::Bytes;
@@ -124,15 +123,9 @@ impl Record {
     }
 
     pub fn decided(&mut self, decision: &Decision) {
-        let word = if decision.is_allowed() {
-            "allow"
-        } else {
-            "forbid"
-        };
-        self.annotations
-            .insert("authorization.k8s.io/decision", word.to_owned());
-        self.annotations
-            .insert("authorization.k8s.io/reason", decision.reason.clone());
+        let word = if decision.is_allowed() { "allow" } else { "forbid" };
+        self.annotations.insert("authorization.k8s.io/decision", word.to_owned());
+        self.annotations.insert("authorization.k8s.io/reason", decision.reason.clone());
     }
 
     /// Attaches the request's recorder, so that its annotations are logged even if the request is aborted.
@@ -182,12 +175,8 @@ impl Record {
             Ok(response) => {
                 self.status = Some(json!({"metadata": {}, "code": response.status.as_u16()}));
                 if whole {
-                    response.body =
-                        std::mem::take(&mut response.body).gathered(RESPONSE_BYTES_LIMIT);
-                    if matches!(
-                        response.body,
-                        ResponseBody::List(_) | ResponseBody::Pieces(_)
-                    ) {
+                    response.body = std::mem::take(&mut response.body).gathered(RESPONSE_BYTES_LIMIT);
+                    if matches!(response.body, ResponseBody::List(_) | ResponseBody::Pieces(_)) {
                         self.annotations.insert(TRUNCATED, "true".to_owned());
                     }
                 }
@@ -197,11 +186,7 @@ impl Record {
                     if self.verb != "create" {
                         self.complete_reference(self.recorder.identity());
                     }
-                    let stored = |field| {
-                        scan::metadata_text(&body, field)
-                            .unwrap_or_default()
-                            .into_owned()
-                    };
+                    let stored = |field| scan::metadata_text(&body, field).unwrap_or_default().into_owned();
                     self.complete_reference(RequestRecorder::IDENTITY.map(stored));
                     if whole {
                         let object = parse_stored(&body);

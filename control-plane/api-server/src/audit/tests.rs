@@ -48,11 +48,7 @@ fn begin(auditor: &Auditor, method: Method, path: &str) -> Option<Box<Record>> {
         remote: Some([127, 0, 0, 1].into()),
         in_process: false,
     };
-    let user = UserInfo {
-        name: "alice".into(),
-        groups: vec!["staff".into()],
-        ..UserInfo::default()
-    };
+    let user = UserInfo { name: "alice".into(), groups: vec!["staff".into()], ..UserInfo::default() };
     let info = RequestInfo::parse(&method, path, "");
     auditor.begin(Some(&user.into()), &info, &received)
 }
@@ -60,8 +56,7 @@ fn begin(auditor: &Auditor, method: Method, path: &str) -> Option<Box<Record>> {
 const CREATED: &str = r#"{"kind":"ConfigMap","metadata":{"resourceVersion":"7","name":"m","uid":"u","managedFields":[{}]},"data":{"a":"b"}}"#;
 
 fn create(auditor: &Auditor) {
-    let mut record =
-        begin(auditor, Method::POST, "/api/v1/namespaces/ns/configmaps").expect("wanted");
+    let mut record = begin(auditor, Method::POST, "/api/v1/namespaces/ns/configmaps").expect("wanted");
     record.decided(&Decision::allow("because"));
     let body = Bytes::from("{\"metadata\":{\"name\":\"m\",\"managedFields\":[{}]}}");
     record.set_request_body(&body, |body| serde_json::from_slice(body).ok());
@@ -76,10 +71,7 @@ fn create(auditor: &Auditor) {
 #[tokio::test]
 async fn audit_events_have_the_same_shape_as_upstream() {
     let directory = tempfile::tempdir().expect("directory");
-    let auditor = auditor(
-        directory.path(),
-        "[{level: Metadata, omitStages: [RequestReceived]}]",
-    );
+    let auditor = auditor(directory.path(), "[{level: Metadata, omitStages: [RequestReceived]}]");
     create(&auditor);
     let mut lines = lines(&auditor, directory.path()).await;
     assert_eq!(lines.len(), 1);
@@ -115,10 +107,7 @@ async fn protobuf_responses_are_audited_like_json_responses() {
         record.expect("wanted").conclude(&mut outcome, false);
         let lines = lines(&auditor, directory.path()).await;
         let object = &lines[0]["objectRef"];
-        assert_eq!(
-            (&object["name"], &object["uid"]),
-            (&"m".into(), &"u".into())
-        );
+        assert_eq!((&object["name"], &object["uid"]), (&"m".into(), &"u".into()));
         let data = lines[0]["responseObject"]["data"]["a"].as_str();
         assert_eq!(data, is_whole.then_some("b"));
     }
@@ -127,44 +116,25 @@ async fn protobuf_responses_are_audited_like_json_responses() {
 #[tokio::test]
 async fn audit_policy_decides_which_requests_are_logged_and_in_how_much_detail() {
     let directory = tempfile::tempdir().expect("directory");
-    let auditor = auditor(
-        directory.path(),
-        "[{level: None, verbs: [get]}, {level: RequestResponse, omitManagedFields: true}]",
-    );
+    let auditor =
+        auditor(directory.path(), "[{level: None, verbs: [get]}, {level: RequestResponse, omitManagedFields: true}]");
     assert!(begin(&auditor, Method::GET, "/api/v1/pods/a").is_none());
     create(&auditor);
-    let record = begin(
-        &auditor,
-        Method::DELETE,
-        "/api/v1/namespaces/ns/configmaps/m",
-    );
+    let record = begin(&auditor, Method::DELETE, "/api/v1/namespaces/ns/configmaps/m");
     let mut refused = Err(Status::not_found("", "configmaps", "m"));
     record.expect("wanted").conclude(&mut refused, false);
     drop(begin(&auditor, Method::PUT, "/api/v1/nodes/n"));
     let lines = lines(&auditor, directory.path()).await;
-    let stages: Vec<&str> = lines
-        .iter()
-        .map(|l| l["stage"].as_str().expect("stage"))
-        .collect();
+    let stages: Vec<&str> = lines.iter().map(|l| l["stage"].as_str().expect("stage")).collect();
     assert_eq!(stages, ["RequestReceived", "ResponseComplete"].repeat(3));
     assert_eq!(lines[0]["auditID"], lines[1]["auditID"]);
-    assert_eq!(
-        lines[1]["requestObject"],
-        serde_json::json!({"metadata": {"name": "m"}})
-    );
+    assert_eq!(lines[1]["requestObject"], serde_json::json!({"metadata": {"name": "m"}}));
     assert_eq!(lines[1]["responseObject"]["data"]["a"], "b");
-    assert!(
-        lines[1]["responseObject"]["metadata"]
-            .get("managedFields")
-            .is_none()
-    );
+    assert!(lines[1]["responseObject"]["metadata"].get("managedFields").is_none());
     assert_eq!(lines[3]["responseStatus"]["reason"], "NotFound");
     assert_eq!(lines[3]["responseStatus"]["code"], 404);
     assert_eq!(lines[3]["responseObject"]["kind"], "Status");
-    assert_eq!(
-        lines[5]["responseStatus"]["message"],
-        "Connection closed early"
-    );
+    assert_eq!(lines[5]["responseStatus"]["message"], "Connection closed early");
 }
 
 #[tokio::test]
@@ -178,12 +148,7 @@ async fn list_response_that_is_too_large_is_omitted_from_the_audit_event() {
         let body = crate::endpoints::body::ResponseBody::Pieces(Box::new(pieces.map(Ok)));
         let mut outcome = Ok(Response::new(StatusCode::OK, crate::endpoints::JSON, body));
         record.conclude(&mut outcome, false);
-        let sent = outcome
-            .expect("a response")
-            .body
-            .collect()
-            .await
-            .expect("body");
+        let sent = outcome.expect("a response").body.collect().await.expect("body");
         assert_eq!(sent.len(), (megabytes << 20) + 2);
         let lines = lines(&auditor, directory.path()).await;
         let event = lines.last().expect("an event");
@@ -222,40 +187,23 @@ fn missing_audit_policy_file_is_an_error() {
         webhook: None,
     };
     let error = Auditor::open(&config).err().expect("refused");
-    assert!(
-        error
-            .to_string()
-            .starts_with("failed to read audit policy /nowhere/policy.yaml"),
-        "{error}"
-    );
+    assert!(error.to_string().starts_with("failed to read audit policy /nowhere/policy.yaml"), "{error}");
 }
 
 #[tokio::test]
 async fn audit_event_of_a_create_takes_the_name_from_the_response_or_on_failure_from_the_request() {
     let directory = tempfile::tempdir().expect("a directory");
-    let auditor = auditor(
-        directory.path(),
-        "[{level: Metadata, omitStages: [RequestReceived], stray: 1}]\n---",
-    );
+    let auditor = auditor(directory.path(), "[{level: Metadata, omitStages: [RequestReceived], stray: 1}]\n---");
     assert_eq!(auditor.0.policy.unknown_fields(), ["rules[0].stray"]);
-    for mut outcome in [
-        Ok(Response::json(StatusCode::CREATED, CREATED)),
-        Err(api_machinery::Status::bad_request("no")),
-    ] {
-        let mut record =
-            begin(&auditor, Method::POST, "/api/v1/namespaces/ns/configmaps").expect("wanted");
+    for mut outcome in [Ok(Response::json(StatusCode::CREATED, CREATED)), Err(api_machinery::Status::bad_request("no"))]
+    {
+        let mut record = begin(&auditor, Method::POST, "/api/v1/namespaces/ns/configmaps").expect("wanted");
         let recorder = Arc::new(admission::RequestRecorder::default());
         record.track(recorder.clone());
-        record.set_request_body(
-            &Bytes::from(r#"{"metadata":{"name":"first","name":"second"}}"#),
-            |_| None,
-        );
+        record.set_request_body(&Bytes::from(r#"{"metadata":{"name":"first","name":"second"}}"#), |_| None);
         recorder.decoded(&serde_json::json!({"metadata": {"name": "second"}}));
         record.conclude(&mut outcome, false);
     }
     let lines = lines(&auditor, directory.path()).await;
-    assert_eq!(
-        Vec::from_iter(lines.iter().map(|line| &line["objectRef"]["name"])),
-        ["m", "second"]
-    );
+    assert_eq!(Vec::from_iter(lines.iter().map(|line| &line["objectRef"]["name"])), ["m", "second"]);
 }

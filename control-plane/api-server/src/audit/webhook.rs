@@ -25,8 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum for the audit webhook's batch wait and retry backoff. It applies even if the configuration sets a shorter time.
 const MIN_WAIT: Duration = Duration::from_millis(10);
-const LIST_HEAD: &[u8] =
-    br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#;
+const LIST_HEAD: &[u8] = br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#;
 
 #[derive(Clone, Debug)]
 pub struct AuditWebhookConfig {
@@ -53,11 +52,7 @@ pub(crate) struct WebhookBackend {
 
 impl WebhookBackend {
     pub(super) fn new(config: AuditWebhookConfig) -> Self {
-        Self {
-            config,
-            buffer: Mutex::default(),
-            batch_full: Notify::new(),
-        }
+        Self { config, buffer: Mutex::default(), batch_full: Notify::new() }
     }
 
     pub(super) fn push(&self, line: &[u8]) {
@@ -69,8 +64,7 @@ impl WebhookBackend {
         }
         buffer.bytes += event.len();
         buffer.events.push_back(event);
-        if buffer.events.len() >= self.config.max_batch_size.min(self.config.buffer_size)
-            || buffer.bytes >= BATCH_BYTES
+        if buffer.events.len() >= self.config.max_batch_size.min(self.config.buffer_size) || buffer.bytes >= BATCH_BYTES
         {
             self.batch_full.notify_one();
         }
@@ -78,25 +72,19 @@ impl WebhookBackend {
 
     /// Sends audit events until `stop` is cancelled, and then flushes the buffer.
     pub async fn run(self: Arc<Self>, health: Health, task: Check, stop: CancellationToken) {
-        let fix = "check the webhook and its kubeconfig; apiserver_audit_error_total counts the events that were dropped";
+        let fix =
+            "check the webhook and its kubeconfig; apiserver_audit_error_total counts the events that were dropped";
         let check = health.check("audit-webhook", fix);
         task.keep_running(stop, || self.keep_sending(&check)).await;
         if timeout(SHUTDOWN_TIMEOUT, self.send_buffered()).await != Ok(Ok(())) {
             let events = self.buffer.lock().events.len();
-            tracing::warn!(
-                events,
-                "failed to send the last audit events to the webhook"
-            );
+            tracing::warn!(events, "failed to send the last audit events to the webhook");
         }
     }
 
     async fn keep_sending(&self, check: &Check) {
         loop {
-            let _ = timeout(
-                self.config.max_batch_wait.max(MIN_WAIT),
-                self.batch_full.notified(),
-            )
-            .await;
+            let _ = timeout(self.config.max_batch_wait.max(MIN_WAIT), self.batch_full.notified()).await;
             while let Err(error) = self.send_buffered().await {
                 check.fail(format!("{}: {error}", self.config.webhook));
                 sleep(self.config.backoff.max(MIN_WAIT)).await;
@@ -110,9 +98,7 @@ impl WebhookBackend {
         let mut left = self.buffer.lock().events.len();
         while left > 0 {
             let (count, body) = self.batch();
-            let sent = timeout(TIMEOUT, self.config.webhook.post(body))
-                .await
-                .unwrap_or(Err(CallError::Timeout));
+            let sent = timeout(TIMEOUT, self.config.webhook.post(body)).await.unwrap_or(Err(CallError::Timeout));
             // Such a batch would never be taken, and would hold up all others.
             let is_rejected = matches!(sent, Err(CallError::Status(400 | 413 | 422)));
             if is_rejected {
@@ -120,11 +106,7 @@ impl WebhookBackend {
             }
             if is_rejected || sent.is_ok() {
                 let buffer = &mut *self.buffer.lock();
-                buffer.bytes -= buffer
-                    .events
-                    .drain(..count)
-                    .map(|event| event.len())
-                    .sum::<usize>();
+                buffer.bytes -= buffer.events.drain(..count).map(|event| event.len()).sum::<usize>();
             }
             sent?;
             left = left.saturating_sub(count);
@@ -140,18 +122,7 @@ impl WebhookBackend {
             bytes - event.len() < BATCH_BYTES
         };
         let size = self.config.max_batch_size.max(1);
-        let events: Vec<Bytes> = self
-            .buffer
-            .lock()
-            .events
-            .iter()
-            .take(size)
-            .take_while(fits)
-            .cloned()
-            .collect();
-        (
-            events.len(),
-            [LIST_HEAD, &events.join(&b','), b"]}"].concat().into(),
-        )
+        let events: Vec<Bytes> = self.buffer.lock().events.iter().take(size).take_while(fits).cloned().collect();
+        (events.len(), [LIST_HEAD, &events.join(&b','), b"]}"].concat().into())
     }
 }

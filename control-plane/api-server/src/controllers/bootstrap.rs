@@ -25,23 +25,13 @@ pub(crate) async fn run(core: &Arc<Core>) -> Result<(), Status> {
     let backend = crate::loopback::Loopback::default();
     backend.fill(core.clone());
     // Together, so that the store can flush them together; namespaces first, because the others live in them.
-    let (namespaces, others): (Vec<_>, Vec<_>) = objects(core)
-        .into_iter()
-        .partition(|(_, object)| object.kind() == "Namespace");
+    let (namespaces, others): (Vec<_>, Vec<_>) =
+        objects(core).into_iter().partition(|(_, object)| object.kind() == "Namespace");
     for wave in [namespaces, others] {
-        try_join_all(
-            wave.iter()
-                .map(|(path, object)| ensure(&backend, path, object)),
-        )
-        .await?;
+        try_join_all(wave.iter().map(|(path, object)| ensure(&backend, path, object))).await?;
     }
     let endpoints = own_endpoints(core);
-    try_join_all(
-        endpoints
-            .iter()
-            .map(|(path, object)| ensure(&backend, path, object)),
-    )
-    .await?;
+    try_join_all(endpoints.iter().map(|(path, object)| ensure(&backend, path, object))).await?;
     Ok(())
 }
 
@@ -97,10 +87,8 @@ async fn exists(backend: &impl Backend, path: &str) -> Result<bool, Status> {
 fn objects(core: &Core) -> Vec<(&'static str, Value)> {
     let mut objects = Vec::new();
     for name in NAMESPACES {
-        objects.push((
-            "/api/v1/namespaces",
-            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}),
-        ));
+        objects
+            .push(("/api/v1/namespaces", json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})));
     }
     for (name, value, about) in [
         (
@@ -114,19 +102,25 @@ fn objects(core: &Core) -> Vec<(&'static str, Value)> {
             "Used for system critical pods that must not be moved from their current node.",
         ),
     ] {
-        objects.push(("/apis/scheduling.k8s.io/v1/priorityclasses", json!({
-            "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name},
-            "value": value, "description": about,
-        })));
+        objects.push((
+            "/apis/scheduling.k8s.io/v1/priorityclasses",
+            json!({
+                "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name},
+                "value": value, "description": about,
+            }),
+        ));
     }
     let (network, length) = core.settings.service_cidr;
     // The settings may name any address of the range, the object only the first.
     let range = IpNet::new(network, length).ok();
     let range = range.map(|range| range.trunc().to_string());
-    objects.push(("/apis/networking.k8s.io/v1/servicecidrs", json!({
-        "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": {"name": "kubernetes"},
-        "spec": {"cidrs": range.as_slice()},
-    })));
+    objects.push((
+        "/apis/networking.k8s.io/v1/servicecidrs",
+        json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": {"name": "kubernetes"},
+            "spec": {"cidrs": range.as_slice()},
+        }),
+    ));
     objects.push(("/api/v1/namespaces/default/services", json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {
@@ -153,20 +147,8 @@ async fn ensure(backend: &impl Backend, path: &str, object: &Value) -> Result<()
     }
 }
 
-async fn write(
-    backend: &impl Backend,
-    verb: Verb,
-    path: String,
-    object: &Value,
-) -> Result<(), Status> {
+async fn write(backend: &impl Backend, verb: Verb, path: String, object: &Value) -> Result<(), Status> {
     let body = Bytes::from(object.to_string());
-    let call = Call {
-        user: User::api_server(),
-        verb,
-        path,
-        content_type: "application/json",
-        body,
-        fence: None,
-    };
+    let call = Call { user: User::api_server(), verb, path, content_type: "application/json", body, fence: None };
     backend.call(call).await.map(drop)
 }

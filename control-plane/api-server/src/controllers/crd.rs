@@ -111,8 +111,7 @@ impl CrdController {
         let Ok(synced) = work.await else {
             tracing::error!("failed to sync CRDs; relisting");
             // The next snapshot is made without them, as at the start.
-            self.ending
-                .extend(std::mem::take(&mut self.crds).into_values());
+            self.ending.extend(std::mem::take(&mut self.crds).into_values());
             self.watch = everything(&self.core);
             return;
         };
@@ -180,10 +179,7 @@ fn sync(mut crds: Crds, changes: Changes, core: &Core) -> Synced {
         let value = object.parse();
         if let Some(before) = before.as_ref().filter(|b| b.is_same(&value, &object)) {
             before.crd_state.goes_on(object.revision);
-            let same = CrdInfo {
-                object,
-                ..CrdInfo::clone(before)
-            };
+            let same = CrdInfo { object, ..CrdInfo::clone(before) };
             crds.insert(name, Arc::new(same));
             continue;
         }
@@ -200,21 +196,12 @@ fn sync(mut crds: Crds, changes: Changes, core: &Core) -> Synced {
     }
     // Names that became free, or whose owner was found, may be what others of the group wait for.
     let groups: Vec<&str> = ended.iter().map(|d| &*d.spec.group).collect();
-    let waits =
-        |crd: &CrdInfo| groups.contains(&&*crd.spec.group) && crd.spec.names_accepted != Some(true);
-    let waiting = crds
-        .iter()
-        .filter(|(name, d)| !examined.contains(name) && waits(d));
+    let waits = |crd: &CrdInfo| groups.contains(&&*crd.spec.group) && crd.spec.names_accepted != Some(true);
+    let waiting = crds.iter().filter(|(name, d)| !examined.contains(name) && waits(d));
     let waiting: Vec<Arc<str>> = waiting.map(|(name, _)| name.clone()).collect();
     examined.extend(waiting);
-    let decisions = examined
-        .iter()
-        .filter_map(|name| guarded(name, || decide(&crds, name)));
-    Synced {
-        decisions: decisions.collect(),
-        crds,
-        ended,
-    }
+    let decisions = examined.iter().filter_map(|name| guarded(name, || decide(&crds, name)));
+    Synced { decisions: decisions.collect(), crds, ended }
 }
 
 /// Runs `work` for one CRD, and logs a panic instead of propagating it, so that no stored CRD keeps the server from starting and serving
@@ -234,20 +221,15 @@ fn guarded<T>(name: &str, work: impl FnOnce() -> Option<T>) -> Option<T> {
 fn decide(crds: &Crds, name: &Arc<str>) -> Option<StatusUpdate> {
     let crd = crds.get(name)?;
     let object = crd.object.parse();
-    let others = crds
-        .iter()
-        .filter(|(other, d)| *other != name && d.spec.group == crd.spec.group)
-        .map(|(_, other)| other);
-    let is_before = |other: &CrdInfo| {
-        other.spec.names_accepted.is_none() && other.object.revision < crd.object.revision
-    };
+    let others =
+        crds.iter().filter(|(other, d)| *other != name && d.spec.group == crd.spec.group).map(|(_, other)| other);
+    let is_before =
+        |other: &CrdInfo| other.spec.names_accepted.is_none() && other.object.revision < crd.object.revision;
     let mut before = others.clone().filter(|other| is_before(other)).peekable();
     if crd.spec.names_accepted.is_none() && before.peek().is_some() {
         let wanted = before.map(|other| &other.spec.names);
         let next = structural::next_status(&object, wanted, Timestamp::now());
-        if next.is_some_and(|status| {
-            condition(&json!({"status": status}), "NamesAccepted") != Some(true)
-        }) {
+        if next.is_some_and(|status| condition(&json!({"status": status}), "NamesAccepted") != Some(true)) {
             return None;
         }
     }
@@ -255,9 +237,5 @@ fn decide(crds: &Crds, name: &Arc<str>) -> Option<StatusUpdate> {
     let own = crd.is_reserved.then_some(&crd.spec.names);
     let taken = others.map(|other| &other.spec.accepted).chain(own);
     let next = structural::next_status(&object, taken, Timestamp::now())?;
-    Some(StatusUpdate {
-        name: name.clone(),
-        revision: crd.object.revision,
-        status: next,
-    })
+    Some(StatusUpdate { name: name.clone(), revision: crd.object.revision, status: next })
 }

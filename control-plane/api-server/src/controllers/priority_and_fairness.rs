@@ -45,11 +45,7 @@ pub(crate) struct Controller {
 impl Controller {
     pub fn new(core: Arc<Core>, backend: Arc<dyn Backend>, reader: Arc<dyn ObjectReader>) -> Self {
         let client = Client::new(backend, User::api_server());
-        Self {
-            core,
-            client,
-            reader,
-        }
+        Self { core, client, reader }
     }
 
     /// Restores the default FlowSchemas and priority levels, writes the status of the FlowSchemas, and configures flow control. It runs
@@ -107,17 +103,12 @@ impl Controller {
 
     fn configure(&self) {
         let (levels, schemas) = (self.stored(LEVELS), self.stored(SCHEMAS));
-        self.core
-            .flow
-            .configure(&borrowed(&levels), &borrowed(&schemas));
+        self.core.flow.configure(&borrowed(&levels), &borrowed(&schemas));
     }
 
     async fn restore_defaults(&self) {
         let mut writes = Vec::new();
-        for (plural, defaults) in [
-            (LEVELS, bootstrap::levels()),
-            (SCHEMAS, bootstrap::schemas()),
-        ] {
+        for (plural, defaults) in [(LEVELS, bootstrap::levels()), (SCHEMAS, bootstrap::schemas())] {
             let path = |object: &Value| format!("{plural}/{}", object.name());
             for change in bootstrap::changes(defaults, &borrowed(&self.stored(plural))) {
                 let (verb, path, body) = match change {
@@ -125,11 +116,7 @@ impl Controller {
                     Change::Update(object) => (Verb::Put, path(&object), object),
                     Change::Delete(object) => {
                         let unchanged = json!({"resourceVersion": object.resource_version()});
-                        (
-                            Verb::Delete,
-                            path(&object),
-                            json!({"preconditions": unchanged}),
-                        )
+                        (Verb::Delete, path(&object), json!({"preconditions": unchanged}))
                     }
                 };
                 writes.push(self.write(verb, path, PRODUCER, body));
@@ -157,9 +144,7 @@ impl Controller {
     /// are ignored.
     async fn write(&self, verb: Verb, path: String, manager: &str, body: Value) {
         let url = format!("/apis/{GROUP}/v1/{path}?fieldManager={manager}");
-        let written = self
-            .client
-            .raw(verb, url, "application/json", body.to_string().into());
+        let written = self.client.raw(verb, url, "application/json", body.to_string().into());
         if let Err(error) = written.await
             && !matches!(error.code, 404 | 409)
         {
@@ -173,13 +158,8 @@ fn borrowed(objects: &[Arc<Value>]) -> Vec<&Value> {
 }
 
 fn dangling(level: &str, exists: bool) -> Value {
-    let (status, reason, end) = if exists {
-        ("False", "Found", "and it exists")
-    } else {
-        ("True", "NotFound", "but there is no such object")
-    };
-    let message = format!(
-        "This FlowSchema references the PriorityLevelConfiguration object named {level:?} {end}"
-    );
+    let (status, reason, end) =
+        if exists { ("False", "Found", "and it exists") } else { ("True", "NotFound", "but there is no such object") };
+    let message = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {end}");
     json!({"type": "Dangling", "status": status, "reason": reason, "message": message})
 }

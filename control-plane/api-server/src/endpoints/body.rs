@@ -73,9 +73,7 @@ impl ResponseBody {
             Self::Bytes(bytes) => Ok(bytes),
             Self::List(list) => Ok(list.into_bytes()),
             Self::Pieces(pieces) => joined(pieces).map_err(Status::internal_error),
-            Self::Stream(stream) => received(stream, limit)
-                .await
-                .map_err(Status::internal_error),
+            Self::Stream(stream) => received(stream, limit).await.map_err(Status::internal_error),
         }
     }
 
@@ -127,18 +125,13 @@ impl Body for ResponseBody {
     type Data = Bytes;
     type Error = std::io::Error;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match self.get_mut() {
             Self::Bytes(bytes) if bytes.is_empty() => Poll::Ready(None),
             Self::Bytes(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
             Self::List(list) => Poll::Ready(list.next_chunk().map(|c| c.map(Frame::data))),
             Self::Pieces(pieces) => Poll::Ready(pieces.next().map(|p| p.map(Frame::data))),
-            Self::Stream(stream) => stream
-                .poll_next_unpin(cx)
-                .map(|p| p.map(|r| r.map(Frame::data))),
+            Self::Stream(stream) => stream.poll_next_unpin(cx).map(|p| p.map(|r| r.map(Frame::data))),
         }
     }
 

@@ -16,15 +16,10 @@ use crate::endpoints::body::{Pieces, ResponseBody};
 const SMALLEST_BYTES: u64 = 128 << 10;
 
 pub(crate) fn is_accepted(headers: &HeaderMap) -> bool {
-    let accepted = headers
-        .get(ACCEPT_ENCODING)
-        .and_then(|v| v.to_str().ok())
-        .unwrap_or_default();
+    let accepted = headers.get(ACCEPT_ENCODING).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let is_gzip = |coding: &str| {
         let (name, weight) = coding.split_once(';').unwrap_or((coding, "q=1"));
-        let weight = weight
-            .split_once('=')
-            .and_then(|(_, q)| q.trim().parse::<f32>().ok());
+        let weight = weight.split_once('=').and_then(|(_, q)| q.trim().parse::<f32>().ok());
         name.trim() == "gzip" && weight.is_some_and(|weight| weight > 0.0)
     };
     accepted.split(',').any(is_gzip) && features::enabled(features::Gate::APIResponseCompression)
@@ -36,9 +31,7 @@ pub(crate) fn compress(response: &mut Response) {
         return;
     }
     let source: Pieces = match std::mem::take(&mut response.body) {
-        ResponseBody::Bytes(bytes) if bytes.len() as u64 >= SMALLEST_BYTES => {
-            Box::new(std::iter::once(Ok(bytes)))
-        }
+        ResponseBody::Bytes(bytes) if bytes.len() as u64 >= SMALLEST_BYTES => Box::new(std::iter::once(Ok(bytes))),
         ResponseBody::List(mut list) if list.remaining() >= SMALLEST_BYTES => {
             Box::new(std::iter::from_fn(move || list.next_chunk()))
         }
@@ -73,12 +66,8 @@ pub(crate) fn compress_stream(response: &mut Response) {
 }
 
 fn mark_as_gzip(response: &mut Response) {
-    response
-        .headers
-        .insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    response
-        .headers
-        .insert(VARY, HeaderValue::from_static("Accept-Encoding"));
+    response.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    response.headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
 }
 
 #[cfg(test)]
@@ -94,8 +83,7 @@ mod tests {
             ("gzip; q=0.000", false),
             ("identity", false),
         ] {
-            let headers =
-                HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(header))]);
+            let headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static(header))]);
             assert_eq!(is_accepted(&headers), expected, "{header}");
         }
     }

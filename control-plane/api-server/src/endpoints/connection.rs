@@ -22,11 +22,7 @@ struct Permits {
 
 impl ConnectionGuard {
     pub fn new(slot: OwnedSemaphorePermit) -> Self {
-        Self(Arc::new(Permits {
-            _slot: slot,
-            taken_over: OnceLock::new(),
-            counted: OnceLock::new(),
-        }))
+        Self(Arc::new(Permits { _slot: slot, taken_over: OnceLock::new(), counted: OnceLock::new() }))
     }
 
     /// Counts this connection in the metric of long-running requests until it is closed, by holding the gauge's guard `open`.

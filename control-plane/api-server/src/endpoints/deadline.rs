@@ -18,17 +18,10 @@ pub const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) fn of(timeout: &str, longest: Duration) -> Result<Instant, Status> {
     let timeout = match timeout {
         "" => SignedDuration::ZERO,
-        _ => parse_duration(timeout).map_err(|error| {
-            Status::bad_request(format!(
-                "invalid timeout specified in the request URL - {error}"
-            ))
-        })?,
+        _ => parse_duration(timeout)
+            .map_err(|error| Status::bad_request(format!("invalid timeout specified in the request URL - {error}")))?,
     };
-    let timeout = if timeout.is_positive() {
-        longest.min(timeout.unsigned_abs())
-    } else {
-        longest
-    };
+    let timeout = if timeout.is_positive() { longest.min(timeout.unsigned_abs()) } else { longest };
     Ok(Instant::now() + timeout)
 }
 
@@ -68,20 +61,13 @@ mod tests {
 
     #[test]
     fn a_request_can_shorten_the_servers_timeout_but_not_extend_it() {
-        for (parameter, longest, expected) in [
-            ("", 300, 300),
-            ("0s", 300, 300),
-            ("2m", 300, 120),
-            ("1h", 300, 300),
-            ("2m", 10, 10),
-        ] {
+        for (parameter, longest, expected) in
+            [("", 300, 300), ("0s", 300, 300), ("2m", 300, 120), ("1h", 300, 300), ("2m", 10, 10)]
+        {
             let before = Instant::now();
             let deadline = of(parameter, Duration::from_secs(longest)).expect("a valid timeout");
             let start = deadline - Duration::from_secs(expected);
-            assert!(
-                (before..=Instant::now()).contains(&start),
-                "{parameter} {longest}"
-            );
+            assert!((before..=Instant::now()).contains(&start), "{parameter} {longest}");
         }
     }
 }

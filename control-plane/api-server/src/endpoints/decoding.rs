@@ -4,8 +4,8 @@
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/runtime/serializer`.
 
 use api_machinery::{
-    DecodeError, EmptyField, ObjectExt, ObjectMutExt, Schema, Status, StrictError, go_quote,
-    in_document_order, parse_json, strict_decoding_message, value_name,
+    DecodeError, EmptyField, ObjectExt, ObjectMutExt, Schema, Status, StrictError, go_quote, in_document_order,
+    parse_json, strict_decoding_message, value_name,
 };
 use serde_json::Value;
 
@@ -38,24 +38,14 @@ pub(crate) fn parse(
             if let Some(error) = misstated(&parsed.value) {
                 return Err(unreadable(expected.kind, &error, body));
             }
-            Ok((
-                parsed.value,
-                parsed
-                    .duplicates
-                    .into_iter()
-                    .map(StrictError::Duplicate)
-                    .collect(),
-            ))
+            Ok((parsed.value, parsed.duplicates.into_iter().map(StrictError::Duplicate).collect()))
         }
         BodyFormat::Yaml => {
             let (value, repeated) = crate::endpoints::yaml::parse(body)
                 .map_err(|e| Status::bad_request(format!("error parsing the body as YAML: {e}")))?;
             Ok((value, repeated.into_iter().collect()))
         }
-        BodyFormat::Protobuf => Ok((
-            protobuf::decode(body, expected.api_version, expected.kind)?,
-            Vec::new(),
-        )),
+        BodyFormat::Protobuf => Ok((protobuf::decode(body, expected.api_version, expected.kind)?, Vec::new())),
     }
 }
 
@@ -78,28 +68,23 @@ fn unrecognized(kind: &str, why: &str, body: &[u8]) -> Status {
     if body.len() > SUMMARY_BYTES {
         summary.push_str(" ...");
     }
-    Status::bad_request(format!(
-        "the object provided is unrecognized (must be of type {kind}): {why} ({summary})"
-    ))
+    Status::bad_request(format!("the object provided is unrecognized (must be of type {kind}): {why} ({summary})"))
 }
 
 /// Returns the error message that upstream's JSON decoder gives if the body is not an object, or if its `apiVersion` or `kind` is not a
 /// string. Returns `None` otherwise.
 fn misstated(value: &Value) -> Option<String> {
-    const STATED: &str = r#"struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }"#;
+    const STATED: &str =
+        r#"struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }"#;
     let Value::Object(map) = value else {
         let found = value_name(value);
-        return Some(format!(
-            "json: cannot unmarshal {found} into Go value of type {STATED}"
-        ));
+        return Some(format!("json: cannot unmarshal {found} into Go value of type {STATED}"));
     };
     let (field, value) = map.iter().find(|(field, value)| {
         matches!(field.as_str(), "apiVersion" | "kind") && !(value.is_string() || value.is_null())
     })?;
     let found = value_name(value);
-    Some(format!(
-        "json: cannot unmarshal {found} into Go struct field .{field} of type string"
-    ))
+    Some(format!("json: cannot unmarshal {found} into Go struct field .{field} of type string"))
 }
 
 /// Decodes the body of a write to `resource`.
@@ -113,10 +98,7 @@ pub(crate) fn object(
     validation: FieldValidation,
     body: &[u8],
 ) -> Result<Value, Status> {
-    let expected = Expected {
-        api_version: &resource.api_version,
-        kind: &resource.kind.kind,
-    };
+    let expected = Expected { api_version: &resource.api_version, kind: &resource.kind.kind };
     let (mut value, duplicates) = parse(cx.content_type(), body, &expected)?;
     cx.recorder.decoded(&value);
     if resource.kind.is_custom() {
@@ -125,9 +107,7 @@ pub(crate) fn object(
     check_resource_kind(resource, &mut value)?;
     let mut found = duplicates;
     let mut empty = Vec::new();
-    let fields = complete_telling(resource, &mut value, &mut empty, |error| {
-        not_handled(&expected, &error.to_string())
-    });
+    let fields = complete_telling(resource, &mut value, &mut empty, |error| not_handled(&expected, &error.to_string()));
     found.extend(fields?);
     cx.recorder.stated_empty(empty);
     in_document_order(body, &mut found);
@@ -143,10 +123,7 @@ pub(crate) fn complete(resource: &Resource, value: &mut Value) -> Result<Vec<Str
 
 /// Validates the result of a server-side apply against its type and applies defaults, like [`complete`]. The difference is that null values
 /// in a custom resource are kept.
-pub(crate) fn complete_applied(
-    resource: &Resource,
-    value: &mut Value,
-) -> Result<Vec<StrictError>, Status> {
+pub(crate) fn complete_applied(resource: &Resource, value: &mut Value) -> Result<Vec<StrictError>, Status> {
     let Types::Custom(version) = &resource.types else {
         return complete(resource, value);
     };
@@ -156,10 +133,7 @@ pub(crate) fn complete_applied(
 }
 
 fn malformed(resource: &Resource, error: &DecodeError) -> Status {
-    let expected = Expected {
-        api_version: &resource.api_version,
-        kind: &resource.kind.kind,
-    };
+    let expected = Expected { api_version: &resource.api_version, kind: &resource.kind.kind };
     not_handled(&expected, &error.to_string())
 }
 
@@ -213,20 +187,15 @@ pub(crate) fn report(
 fn not_handled(expected: &Expected<'_>, why: &str) -> Status {
     let kind = expected.kind;
     let version = expected.api_version.rsplit('/').next().unwrap_or_default();
-    Status::bad_request(format!(
-        "{kind} in version {version:?} cannot be handled as a {kind}: {why}"
-    ))
+    Status::bad_request(format!("{kind} in version {version:?} cannot be handled as a {kind}: {why}"))
 }
 
 /// Rejects an apply configuration that repeats a YAML key, if `validation` is strict.
-pub(crate) fn check_repeated_keys(
-    validation: FieldValidation,
-    repeated: Option<&StrictError>,
-) -> Result<(), Status> {
+pub(crate) fn check_repeated_keys(validation: FieldValidation, repeated: Option<&StrictError>) -> Result<(), Status> {
     match (validation, repeated) {
-        (FieldValidation::Strict, Some(error)) => Err(Status::bad_request(format!(
-            "error strict decoding YAML: {error}"
-        ))),
+        (FieldValidation::Strict, Some(error)) => {
+            Err(Status::bad_request(format!("error strict decoding YAML: {error}")))
+        }
         _ => Ok(()),
     }
 }
@@ -234,10 +203,7 @@ pub(crate) fn check_repeated_keys(
 /// Rejects a custom resource that has no `kind`, or whose `apiVersion` differs from the one in the URL. Only built-in kinds may omit these
 /// two fields and get them from the URL.
 fn require_stated_type(value: &Value, expected: &Expected<'_>, body: &[u8]) -> Result<(), Status> {
-    let found = Expected {
-        api_version: value.api_version(),
-        kind: value.kind(),
-    };
+    let found = Expected { api_version: value.api_version(), kind: value.kind() };
     if found.kind.is_empty() {
         let shown = String::from_utf8_lossy(body);
         let why = format!("Object 'Kind' is missing in '{shown}'");
@@ -255,10 +221,7 @@ pub(crate) fn check_resource_kind(resource: &Resource, value: &mut Value) -> Res
     if resource.kind.is_custom() && !value.kind().is_empty() && !value.api_version().is_empty() {
         return Ok(());
     }
-    let expected = Expected {
-        api_version: &resource.api_version,
-        kind: &resource.kind.kind,
-    };
+    let expected = Expected { api_version: &resource.api_version, kind: &resource.kind.kind };
     check_kind(value, &expected)
 }
 
@@ -269,19 +232,13 @@ pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>) -> Result<(
         let why = misstated(value).unwrap_or_default();
         return Err(unreadable(expected.kind, &why, &[]));
     };
-    for (field, default) in [
-        ("apiVersion", expected.api_version),
-        ("kind", expected.kind),
-    ] {
+    for (field, default) in [("apiVersion", expected.api_version), ("kind", expected.kind)] {
         let slot = map.entry(field).or_insert(Value::Null);
         if slot.is_null() || slot.as_str() == Some("") {
             *slot = default.into();
         }
     }
-    let found = Expected {
-        api_version: value.api_version(),
-        kind: value.kind(),
-    };
+    let found = Expected { api_version: value.api_version(), kind: value.kind() };
     if (found.api_version, found.kind) == (expected.api_version, expected.kind) {
         Ok(())
     } else {
@@ -292,8 +249,7 @@ pub(crate) fn check_kind(value: &mut Value, expected: &Expected<'_>) -> Result<(
 /// Returns the error for a request body whose kind or API version differs from the one that the URL names.
 fn foreign(found: &Expected<'_>, expected: &Expected<'_>) -> Status {
     let target = package(expected);
-    let source =
-        package(found).filter(|source| target.is_some_and(|t| scheme(t) == scheme(source)));
+    let source = package(found).filter(|source| target.is_some_and(|t| scheme(t) == scheme(source)));
     let version = found.api_version.rsplit('/').next().unwrap_or_default();
     let why = match (source, target) {
         (None, Some(target)) => format!(
@@ -302,10 +258,9 @@ fn foreign(found: &Expected<'_>, expected: &Expected<'_>) -> Status {
             go_quote(found.api_version),
             scheme(target)
         ),
-        (Some(source), Some(target)) if (source, found.kind) != (target, expected.kind) => format!(
-            "converting ({version}.{}) to ({target}.{}): unknown conversion",
-            found.kind, expected.kind
-        ),
+        (Some(source), Some(target)) if (source, found.kind) != (target, expected.kind) => {
+            format!("converting ({version}.{}) to ({target}.{}): unknown conversion", found.kind, expected.kind)
+        }
         _ => {
             return Status::bad_request(format!(
                 "the API version in the data ({}) does not match the expected API version ({})",
@@ -323,10 +278,7 @@ fn foreign(found: &Expected<'_>, expected: &Expected<'_>) -> Status {
 
 /// Returns the name of upstream's Go package for a built-in kind, or `None` if no built-in API has the kind in that version.
 fn package<'a>(stated: &Expected<'a>) -> Option<&'a str> {
-    let (group, version) = stated
-        .api_version
-        .rsplit_once('/')
-        .unwrap_or(("", stated.api_version));
+    let (group, version) = stated.api_version.rsplit_once('/').unwrap_or(("", stated.api_version));
     Schema::global().kind(group, version, stated.kind)?;
     match group {
         "" | "events.k8s.io" => Some("core"),
@@ -350,10 +302,7 @@ mod tests {
 
     use super::*;
 
-    const POD: Expected<'static> = Expected {
-        api_version: "v1",
-        kind: "Pod",
-    };
+    const POD: Expected<'static> = Expected { api_version: "v1", kind: "Pod" };
 
     #[test]
     fn request_body_of_an_unexpected_kind_is_rejected_with_the_upstream_message() {
@@ -382,10 +331,7 @@ mod tests {
             let refused = check_kind(&mut object, &POD).err();
             assert_eq!(refused.map(|status| status.message).as_deref(), expected);
         }
-        let scaler = |api_version| Expected {
-            api_version,
-            kind: "HorizontalPodAutoscaler",
-        };
+        let scaler = |api_version| Expected { api_version, kind: "HorizontalPodAutoscaler" };
         let mut object = json!({"apiVersion": "autoscaling/v1"});
         let refused = check_kind(&mut object, &scaler("autoscaling/v2")).expect_err("a version");
         assert_eq!(

@@ -118,9 +118,7 @@ impl HeavyWork {
         let (sender, receiver) = mpsc::channel(1);
         runtime.spawn(async move {
             // A piece is made when the channel has capacity.
-            while let Ok(Ok(reservation)) =
-                tokio::time::timeout(UNREAD_TIMEOUT, sender.reserve()).await
-            {
+            while let Ok(Ok(reservation)) = tokio::time::timeout(UNREAD_TIMEOUT, sender.reserve()).await {
                 // The end is a piece too: a stream that breaks off must not look complete.
                 let piece = tokio::select! {
                     piece = source.next() => piece,

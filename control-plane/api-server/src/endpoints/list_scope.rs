@@ -22,18 +22,9 @@ impl Context {
         let is_watch = info.verb == "watch";
         query.check_list(is_watch)?;
         // A cluster-scoped kind is in no namespace, though the path of a Namespace names one.
-        let namespace = if resource.kind.namespaced {
-            info.namespace.as_str()
-        } else {
-            ""
-        };
-        let selection =
-            Selection::new(&resource.kind, &query.label_selector, &query.field_selector)?;
-        let name = if info.is_named {
-            Some(info.name.as_str())
-        } else {
-            selection.name()
-        };
+        let namespace = if resource.kind.namespaced { info.namespace.as_str() } else { "" };
+        let selection = Selection::new(&resource.kind, &query.label_selector, &query.field_selector)?;
+        let name = if info.is_named { Some(info.name.as_str()) } else { selection.name() };
         if info.is_named && !query.field_selector.is_empty() && selection.name() != name {
             let why = "fieldSelector metadata.name doesn't match requested name";
             return Err(Status::bad_request(why));
@@ -44,12 +35,7 @@ impl Context {
         {
             keys = keys.of_object(name);
         }
-        Ok(Scope::new(
-            namespace,
-            keys,
-            selection,
-            read_revision(query, is_watch)?,
-        ))
+        Ok(Scope::new(namespace, keys, selection, read_revision(query, is_watch)?))
     }
 }
 

@@ -89,10 +89,7 @@ impl Context {
     }
 
     pub fn content_type(&self) -> &str {
-        self.headers
-            .get(CONTENT_TYPE)
-            .and_then(|v| v.to_str().ok())
-            .unwrap_or_default()
+        self.headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default()
     }
 }
 
@@ -112,11 +109,7 @@ impl Response {
     pub fn new(status: StatusCode, content_type: HeaderValue, body: ResponseBody) -> Self {
         let mut headers = HeaderMap::with_capacity(6);
         headers.insert(CONTENT_TYPE, content_type);
-        Self {
-            status,
-            headers,
-            body,
-        }
+        Self { status, headers, body }
     }
 
     pub fn json(status: StatusCode, body: impl Into<Bytes>) -> Self {

@@ -50,10 +50,7 @@ pub(crate) struct Offered {
 }
 
 impl Offered {
-    pub const ALL: Self = Self {
-        protobuf: true,
-        table: true,
-    };
+    pub const ALL: Self = Self { protobuf: true, table: true };
 }
 
 impl Accepted {
@@ -87,8 +84,7 @@ impl Accepted {
         if accept == "application/json" || accept.trim().is_empty() {
             return Some(Self::default());
         }
-        let mut clauses: Vec<(f32, &str)> =
-            accept.split(',').map(|c| (quality(c), c.trim())).collect();
+        let mut clauses: Vec<(f32, &str)> = accept.split(',').map(|c| (quality(c), c.trim())).collect();
         clauses.sort_by(|a, b| b.0.total_cmp(&a.0));
         let mut offered = clauses.into_iter().filter_map(|(_, c)| Self::parse(c));
         offered.find(can_be_given)
@@ -121,14 +117,10 @@ impl Accepted {
         let shape = match (form, group, version) {
             ("", ..) => Shape::Object,
             ("Table", "meta.k8s.io", "v1" | "v1beta1") => Shape::Table(version),
-            (
-                "PartialObjectMetadata" | "PartialObjectMetadataList",
-                "meta.k8s.io",
-                "v1" | "v1beta1",
-            ) => Shape::Metadata(version),
-            ("APIGroupDiscoveryList", "apidiscovery.k8s.io", "v2" | "v2beta1") => {
-                Shape::Discovery(version)
+            ("PartialObjectMetadata" | "PartialObjectMetadataList", "meta.k8s.io", "v1" | "v1beta1") => {
+                Shape::Metadata(version)
             }
+            ("APIGroupDiscoveryList", "apidiscovery.k8s.io", "v2" | "v2beta1") => Shape::Discovery(version),
             _ => return None,
         };
         Some(Self { format, shape })
@@ -140,10 +132,7 @@ impl Accepted {
 }
 
 fn quality(clause: &str) -> f32 {
-    let q = clause
-        .split(';')
-        .filter_map(|p| p.trim().strip_prefix("q="))
-        .next();
+    let q = clause.split(';').filter_map(|p| p.trim().strip_prefix("q=")).next();
     q.and_then(|q| q.parse().ok()).unwrap_or(1.0)
 }
 
@@ -179,19 +168,14 @@ mod tests {
     use super::*;
 
     fn check(accept: &str, is_built_in: bool, expect: Result<(Format, Shape), u16>) {
-        let offered = Offered {
-            protobuf: is_built_in,
-            ..Offered::ALL
-        };
+        let offered = Offered { protobuf: is_built_in, ..Offered::ALL };
         check_forms(accept, offered, expect);
     }
 
     fn check_forms(accept: &str, offered: Offered, expect: Result<(Format, Shape), u16>) {
         let mut headers = HeaderMap::new();
         headers.insert(ACCEPT, accept.parse().expect("header"));
-        let got = Accepted::of(&headers, offered)
-            .map(|a| (a.format, a.shape))
-            .map_err(|s| s.code);
+        let got = Accepted::of(&headers, offered).map(|a| (a.format, a.shape)).map_err(|s| s.code);
         assert_eq!(got, expect, "{accept}");
     }
 
@@ -204,21 +188,14 @@ mod tests {
             true,
             Ok((Format::Json, Shape::Table("v1"))),
         );
-        check(
-            "application/json;as=Nothing;v=v1;g=x, */*;q=0.5",
-            true,
-            Ok((Format::Json, Shape::Object)),
-        );
+        check("application/json;as=Nothing;v=v1;g=x, */*;q=0.5", true, Ok((Format::Json, Shape::Object)));
         check("text/html", true, Err(406));
     }
 
     #[test]
     fn table_request_for_a_kind_without_tables_falls_back_to_the_next_accepted_media_type() {
         const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
-        let offered = Offered {
-            table: false,
-            ..Offered::ALL
-        };
+        let offered = Offered { table: false, ..Offered::ALL };
         check_forms(TABLE, offered, Err(406));
         let or_json = format!("{TABLE},application/json");
         check_forms(&or_json, offered, Ok((Format::Json, Shape::Object)));

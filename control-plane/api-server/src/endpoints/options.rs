@@ -73,12 +73,8 @@ fn number<T: std::str::FromStr>(text: &str) -> Result<Option<T>, Status> {
     if text.is_empty() {
         return Ok(None);
     }
-    let invalid = || {
-        Status::bad_request(format!(
-            "strconv.ParseInt: parsing {}: invalid syntax",
-            api_machinery::go_quote(text)
-        ))
-    };
+    let invalid =
+        || Status::bad_request(format!("strconv.ParseInt: parsing {}: invalid syntax", api_machinery::go_quote(text)));
     text.parse().map(Some).map_err(|_| invalid())
 }
 
@@ -86,11 +82,7 @@ impl Query {
     /// Returns the maximum number of objects in one page of a list, or 0 for no limit. As in upstream's watch cache, a list at
     /// `resourceVersion=0` ignores `limit`.
     pub(crate) fn page_limit(&self) -> usize {
-        if self.resource_version == "0" && self.continue_token.is_empty() {
-            0
-        } else {
-            self.limit
-        }
+        if self.resource_version == "0" && self.continue_token.is_empty() { 0 } else { self.limit }
     }
 
     /// Parses a raw query string.
@@ -113,12 +105,8 @@ impl Query {
                 "watch" => query.watch = query_bool(text),
                 "allowWatchBookmarks" => query.allow_watch_bookmarks = query_bool(text),
                 "sendInitialEvents" => query.send_initial_events = Some(query_bool(text)),
-                "timeoutSeconds" => {
-                    query.timeout_seconds = number::<i64>(text)?.map(|n| n.max(0).unsigned_abs())
-                }
-                "limit" => {
-                    query.limit = number::<i64>(text)?.unwrap_or(0).max(0).unsigned_abs() as usize
-                }
+                "timeoutSeconds" => query.timeout_seconds = number::<i64>(text)?.map(|n| n.max(0).unsigned_abs()),
+                "limit" => query.limit = number::<i64>(text)?.unwrap_or(0).max(0).unsigned_abs() as usize,
                 "continue" => query.continue_token = value.into_owned(),
                 "resourceVersion" => query.resource_version = value.into_owned(),
                 "resourceVersionMatch" => query.resource_version_match = value.into_owned(),
@@ -218,17 +206,11 @@ impl Query {
                 errors.push(FieldError::forbidden(&path, why));
             }
             if !self.continue_token.is_empty() {
-                errors.push(FieldError::forbidden(
-                    &path,
-                    "resourceVersionMatch is forbidden when continue is provided",
-                ));
+                errors
+                    .push(FieldError::forbidden(&path, "resourceVersionMatch is forbidden when continue is provided"));
             }
             if self.version_match().is_none() {
-                errors.push(FieldError::not_supported(
-                    &path,
-                    mode,
-                    &["Exact", "NotOlderThan", ""],
-                ));
+                errors.push(FieldError::not_supported(&path, mode, &["Exact", "NotOlderThan", ""]));
             }
             if mode == "Exact" && self.resource_version == "0" {
                 let why = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
@@ -237,10 +219,7 @@ impl Query {
         }
         if self.send_initial_events.is_some() {
             let path = FieldPath::root("sendInitialEvents");
-            errors.push(FieldError::forbidden(
-                &path,
-                "sendInitialEvents is forbidden for list",
-            ));
+            errors.push(FieldError::forbidden(&path, "sendInitialEvents is forbidden for list"));
         }
     }
 
@@ -255,18 +234,14 @@ impl Query {
             return;
         }
         if self.send_initial_events.is_none() {
-            let why =
-                "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
+            let why = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
             errors.push(FieldError::forbidden(&path, why));
         }
         if mode != "NotOlderThan" {
             errors.push(FieldError::not_supported(&path, mode, &["NotOlderThan"]));
         }
         if !self.continue_token.is_empty() {
-            errors.push(FieldError::forbidden(
-                &path,
-                "resourceVersionMatch is forbidden when continue is provided",
-            ));
+            errors.push(FieldError::forbidden(&path, "resourceVersionMatch is forbidden when continue is provided"));
         }
     }
 }
@@ -287,10 +262,7 @@ fn dry_run(values: &[String], options_kind: &str) -> Result<bool, Status> {
 /// Returns an `Invalid` error (422) if `text` is not a number.
 pub(crate) fn parse_revision(text: &str) -> Result<u64, Status> {
     text.parse().map_err(|_| {
-        let why = format!(
-            "strconv.ParseUint: parsing {}: invalid syntax",
-            api_machinery::go_quote(text)
-        );
+        let why = format!("strconv.ParseUint: parsing {}: invalid syntax", api_machinery::go_quote(text));
         let error = FieldError::invalid(&FieldPath::root("resourceVersion"), text, why);
         Status::invalid("", "ListOptions", "", &[error])
     })
@@ -315,8 +287,8 @@ pub(crate) fn delete_options(body: Option<&Value>, query: &Query) -> Result<Dele
     };
     // kubectl sends dryRun in the query and a body besides.
     options.dry_run |= query.dry_run("DeleteOptions")?;
-    options.ignores_read_errors = options.ignores_read_errors
-        && features::enabled(features::Gate::AllowUnsafeMalformedObjectDeletion);
+    options.ignores_read_errors =
+        options.ignores_read_errors && features::enabled(features::Gate::AllowUnsafeMalformedObjectDeletion);
     check_propagation(&options)?;
     Ok(options)
 }
@@ -327,16 +299,10 @@ pub(crate) const IGNORE_READ_ERRORS: &str = "ignoreStoreReadErrorWithClusterBrea
 fn delete_options_of(body: &Value) -> Result<DeleteOptions, Status> {
     let text = |value: &Value| value.as_str().map(str::to_owned);
     if !body.is_object() {
-        return Err(Status::bad_request(
-            "the body of a delete must be a DeleteOptions object",
-        ));
+        return Err(Status::bad_request("the body of a delete must be a DeleteOptions object"));
     }
-    let values: Vec<String> = body["dryRun"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|v| v.as_str().unwrap_or_default().to_owned())
-        .collect();
+    let values: Vec<String> =
+        body["dryRun"].as_array().into_iter().flatten().map(|v| v.as_str().unwrap_or_default().to_owned()).collect();
     Ok(DeleteOptions {
         grace_period_seconds: body["gracePeriodSeconds"].as_i64(),
         uid: text(&body["preconditions"]["uid"]),
@@ -351,24 +317,13 @@ fn delete_options_of(body: &Value) -> Result<DeleteOptions, Status> {
 fn check_propagation(options: &DeleteOptions) -> Result<(), Status> {
     let path = FieldPath::root("propagationPolicy");
     let error = match options.propagation_policy.as_deref() {
-        Some(policy) if options.orphan_dependents.is_some() => FieldError::invalid(
-            &path,
-            policy,
-            "orphanDependents and deletionPropagation cannot be both set",
-        ),
+        Some(policy) if options.orphan_dependents.is_some() => {
+            FieldError::invalid(&path, policy, "orphanDependents and deletionPropagation cannot be both set")
+        }
         None | Some("Orphan" | "Background" | "Foreground") => return Ok(()),
-        Some(policy) => FieldError::not_supported(
-            &path,
-            policy,
-            &["Background", "Foreground", "Orphan", "nil"],
-        ),
+        Some(policy) => FieldError::not_supported(&path, policy, &["Background", "Foreground", "Orphan", "nil"]),
     };
-    Err(Status::invalid(
-        "meta.k8s.io",
-        "DeleteOptions",
-        "",
-        &[error],
-    ))
+    Err(Status::invalid("meta.k8s.io", "DeleteOptions", "", &[error]))
 }
 
 #[cfg(test)]
@@ -376,20 +331,13 @@ mod tests {
     use super::*;
 
     fn check(query: &str, watch: bool, expect: &str) {
-        let outcome = Query::parse(query)
-            .and_then(|q| q.check_list(watch).and_then(|()| q.revision().map(drop)));
-        assert_eq!(
-            outcome.map_or_else(|s| s.message, |()| String::new()),
-            expect,
-            "{query}"
-        );
+        let outcome = Query::parse(query).and_then(|q| q.check_list(watch).and_then(|()| q.revision().map(drop)));
+        assert_eq!(outcome.map_or_else(|s| s.message, |()| String::new()), expect, "{query}");
     }
 
     #[test]
     fn first_value_of_a_repeated_query_parameter_wins() {
-        let query =
-            Query::parse("fieldSelector=metadata.name%3Da&fieldSelector=&dryRun=All&dryRun=x")
-                .expect("parses");
+        let query = Query::parse("fieldSelector=metadata.name%3Da&fieldSelector=&dryRun=All&dryRun=x").expect("parses");
         assert_eq!(query.field_selector, "metadata.name=a");
         assert!(query.dry_run("CreateOptions").is_err());
     }
@@ -404,16 +352,8 @@ mod tests {
             "ListOptions.meta.k8s.io \"\" is invalid: resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden \
              unless resourceVersion is provided",
         );
-        check(
-            "sendInitialEvents=true&resourceVersionMatch=NotOlderThan",
-            true,
-            "",
-        );
-        check(
-            "limit=x",
-            false,
-            "strconv.ParseInt: parsing \"x\": invalid syntax",
-        );
+        check("sendInitialEvents=true&resourceVersionMatch=NotOlderThan", true, "");
+        check("limit=x", false, "strconv.ParseInt: parsing \"x\": invalid syntax");
     }
 
     #[test]
@@ -423,13 +363,7 @@ mod tests {
         assert_eq!(from_query.grace_period_seconds, Some(3));
         let body = serde_json::json!({"gracePeriodSeconds": 0, "preconditions": {"uid": "u"}, "dryRun": ["All"]});
         let from_body = delete_options(Some(&body), &query).expect("options");
-        assert_eq!(
-            (from_body.grace_period_seconds, from_body.dry_run),
-            (Some(0), true)
-        );
-        assert_eq!(
-            (from_body.uid.as_deref(), from_body.propagation_policy),
-            (Some("u"), None)
-        );
+        assert_eq!((from_body.grace_period_seconds, from_body.dry_run), (Some(0), true));
+        assert_eq!((from_body.uid.as_deref(), from_body.propagation_policy), (Some("u"), None));
     }
 }

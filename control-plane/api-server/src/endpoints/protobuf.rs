@@ -9,7 +9,6 @@ use serde_json::Value;
 ///
 /// Returns 400 if the bytes are not such an object.
 pub(crate) fn decode(body: &[u8], api_version: &str, kind: &str) -> Result<Value, Status> {
-    decode_protobuf(Schema::global(), body, (api_version, kind)).map_err(|error| {
-        Status::bad_request(format!("error decoding the body as protobuf: {error}"))
-    })
+    decode_protobuf(Schema::global(), body, (api_version, kind))
+        .map_err(|error| Status::bad_request(format!("error decoding the body as protobuf: {error}")))
 }

@@ -42,18 +42,11 @@ fn row(resource: &Resource, stored: &[u8]) -> Result<Row, Status> {
 }
 
 fn version_of(object: &Value) -> ListMeta {
-    ListMeta {
-        resource_version: object.resource_version().to_owned(),
-        ..ListMeta::default()
-    }
+    ListMeta { resource_version: object.resource_version().to_owned(), ..ListMeta::default() }
 }
 
 /// Renders a cached object as a response.
-pub(crate) fn cached(
-    cx: &Context,
-    resource: &Resource,
-    stored: &CachedObject,
-) -> Result<Response, Status> {
+pub(crate) fn cached(cx: &Context, resource: &Resource, stored: &CachedObject) -> Result<Response, Status> {
     if cx.accepted.format == Format::Protobuf && resource.conversion.is_none() {
         return protobuf::object(StatusCode::OK, cx.accepted.shape, &stored.protobuf());
     }
@@ -61,25 +54,14 @@ pub(crate) fn cached(
 }
 
 /// Renders an object in its storage version as a response.
-pub(crate) fn object(
-    cx: &Context,
-    resource: &Resource,
-    status: StatusCode,
-    stored: Bytes,
-) -> Result<Response, Status> {
+pub(crate) fn object(cx: &Context, resource: &Resource, status: StatusCode, stored: Bytes) -> Result<Response, Status> {
     if cx.accepted.is_plain() && resource.conversion.is_none() && !cx.query.pretty {
         return Ok(Response::json(status, [&stored[..], b"\n"].concat()));
     }
     if cx.accepted.format == Format::Protobuf && resource.conversion.is_none() {
         return protobuf::object(status, cx.accepted.shape, &recent_protobuf(&stored));
     }
-    let shaped = event_object(
-        resource,
-        cx.accepted,
-        &cx.query.include_object,
-        true,
-        &stored,
-    )?;
+    let shaped = event_object(resource, cx.accepted, &cx.query.include_object, true, &stored)?;
     value(cx, status, &shaped)
 }
 
@@ -88,12 +70,7 @@ pub(crate) fn value(cx: &Context, status: StatusCode, value: &Value) -> Result<R
     written(status, cx.accepted.format, cx.query.pretty, value)
 }
 
-fn written(
-    status: StatusCode,
-    format: Format,
-    is_pretty: bool,
-    value: &Value,
-) -> Result<Response, Status> {
+fn written(status: StatusCode, format: Format, is_pretty: bool, value: &Value) -> Result<Response, Status> {
     let Some(serializer) = Serializer::of(format, is_pretty) else {
         return protobuf::value(status, value);
     };
@@ -106,9 +83,7 @@ pub(crate) fn status(status: &Status, format: Format, is_pretty: bool) -> Respon
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = rejection(code, format, is_pretty, status.to_json());
     if let Some(seconds) = status.retry_after_seconds() {
-        response
-            .headers
-            .insert(http::header::RETRY_AFTER, seconds.into());
+        response.headers.insert(http::header::RETRY_AFTER, seconds.into());
     }
     response
 }
@@ -153,17 +128,9 @@ pub(crate) async fn list(
             resource.api_version,
             serde_json::to_string(meta).map_err(Status::internal_error)?
         );
-        let items = if resource.kind.is_custom() {
-            Items::Json
-        } else {
-            Items::UntypedJson
-        };
+        let items = if resource.kind.is_custom() { Items::Json } else { Items::UntypedJson };
         let body = ListBody::new(head.into(), objects, b"]}\n", items);
-        return Ok(Response::new(
-            StatusCode::OK,
-            JSON,
-            ResponseBody::List(Box::new(body)),
-        ));
+        return Ok(Response::new(StatusCode::OK, JSON, ResponseBody::List(Box::new(body))));
     }
     let Some(serializer) = Serializer::of(cx.accepted.format, cx.query.pretty) else {
         return protobuf::list(heavy, cx, resource, meta, objects).await;
@@ -175,11 +142,7 @@ pub(crate) async fn list(
     } else {
         ResponseBody::Pieces(Box::new(pieces.map(|p| p.map_err(std::io::Error::other))))
     };
-    Ok(Response::new(
-        StatusCode::OK,
-        serializer.content_type(),
-        body,
-    ))
+    Ok(Response::new(StatusCode::OK, serializer.content_type(), body))
 }
 
 fn joined(mut all: Vec<u8>, piece: Result<Bytes, Status>) -> Result<Vec<u8>, Status> {

@@ -4,9 +4,7 @@
 
 use std::sync::Arc;
 
-use api_machinery::{
-    ColumnSet, IncludeObject, ListMeta, Status, Table, TableRow, Timestamp, columns_of, go_quote,
-};
+use api_machinery::{ColumnSet, IncludeObject, ListMeta, Status, Table, TableRow, Timestamp, columns_of, go_quote};
 use serde_json::Value;
 use structural::Version;
 
@@ -66,18 +64,11 @@ pub(crate) fn render(
 /// # Errors
 ///
 /// Returns 400 for an unknown `includeObject`.
-pub(crate) fn of_unstored(
-    cx: &Context,
-    columns: &'static ColumnSet,
-    items: &[Value],
-) -> Result<Option<Value>, Status> {
+pub(crate) fn of_unstored(cx: &Context, columns: &'static ColumnSet, items: &[Value]) -> Result<Option<Value>, Status> {
     let Shape::Table(version) = cx.accepted.shape else {
         return Ok(None);
     };
-    let row = |item: &Value| Row {
-        stored: item.clone(),
-        served: item.clone(),
-    };
+    let row = |item: &Value| Row { stored: item.clone(), served: item.clone() };
     let rows: Vec<Row> = items.iter().map(row).collect();
     let include = &cx.query.include_object;
     let columns = Columns::BuiltIn(columns);
@@ -94,9 +85,7 @@ fn with_columns(
     let include = include(include_object)?;
     let now = Timestamp::now();
     let mut document = empty(columns, meta, version)?;
-    let rows = rows
-        .iter()
-        .map(|r| row(columns, &r.stored, &r.served, include, now));
+    let rows = rows.iter().map(|r| row(columns, &r.stored, &r.served, include, now));
     document["rows"] = rows.collect::<Result<Vec<_>, _>>()?.into();
     Ok(document)
 }

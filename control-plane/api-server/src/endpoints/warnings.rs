@@ -14,10 +14,7 @@ const SHORT_CHARACTERS: usize = 256;
 /// Adds the `sentences` to the response as `Warning` headers, which kubectl prints to the user.
 pub(crate) fn add_warnings(response: &mut Response, sentences: &[String]) {
     for sentence in shown(sentences) {
-        let quoted = sentence
-            .replace('\\', "\\\\")
-            .replace('"', "\\\"")
-            .replace(['\r', '\n'], " ");
+        let quoted = sentence.replace('\\', "\\\\").replace('"', "\\\"").replace(['\r', '\n'], " ");
         if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{quoted}\"")) {
             response.headers.append(WARNING, value);
         }
@@ -35,22 +32,19 @@ fn shown(sentences: &[String]) -> impl Iterator<Item = &str> {
     let fitting = fitting.count();
     let is_short = fitting < sentences.len();
     let mut written = 0;
-    sentences
-        .iter()
-        .enumerate()
-        .map_while(move |(at, sentence)| {
-            if !is_short {
-                return Some(sentence.as_str());
-            }
-            // Those that came before the first that did not fit are there in any case.
-            if at > fitting && written >= CHARACTERS_LIMIT {
-                return None;
-            }
-            let end = sentence.char_indices().nth(SHORT_CHARACTERS);
-            let short = end.map_or(sentence.as_str(), |(end, _)| &sentence[..end]);
-            written += short.chars().count();
-            Some(short)
-        })
+    sentences.iter().enumerate().map_while(move |(at, sentence)| {
+        if !is_short {
+            return Some(sentence.as_str());
+        }
+        // Those that came before the first that did not fit are there in any case.
+        if at > fitting && written >= CHARACTERS_LIMIT {
+            return None;
+        }
+        let end = sentence.char_indices().nth(SHORT_CHARACTERS);
+        let short = end.map_or(sentence.as_str(), |(end, _)| &sentence[..end]);
+        written += short.chars().count();
+        Some(short)
+    })
 }
 
 #[cfg(test)]

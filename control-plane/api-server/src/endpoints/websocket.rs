@@ -110,11 +110,7 @@ impl WebSocketClient {
         let first = first.and_then(|v| v.to_str().ok()?.split(',').next());
         let first = first.map(|protocol| protocol.trim().to_owned());
         let protocols = [BINARY.to_owned(), BASE64.to_owned()];
-        Ok(Some(Self(
-            client
-                .max_message_size(RECEIVED_BYTES_LIMIT)
-                .protocols(protocols.into_iter().chain(first)),
-        )))
+        Ok(Some(Self(client.max_message_size(RECEIVED_BYTES_LIMIT).protocols(protocols.into_iter().chain(first)))))
     }
 
     /// Returns the kind of WebSocket message, binary or base64, in which the negotiated subprotocol carries raw bytes.
@@ -127,14 +123,8 @@ impl WebSocketClient {
 
     /// Builds the upgrade response, and sends the stream's chunks until the stream ends or the client disconnects.
     pub fn response(self, pieces: ByteStream, messages: Messages) -> Response {
-        let response = self
-            .0
-            .on_upgrade(move |socket| carry(socket, pieces, messages));
-        Response {
-            status: response.status(),
-            headers: response.headers().clone(),
-            body: ResponseBody::default(),
-        }
+        let response = self.0.on_upgrade(move |socket| carry(socket, pieces, messages));
+        Response { status: response.status(), headers: response.headers().clone(), body: ResponseBody::default() }
     }
 }
 
@@ -177,11 +167,7 @@ mod tests {
         };
         let text = |text: &'static str| Message::Text(Utf8Bytes::from_static(text));
         let binary = |bytes: &'static [u8]| Message::Binary(Bytes::from_static(bytes));
-        check(
-            Messages::Lines,
-            b"{}\n{1}\n",
-            &[text("{}\n"), text("{1}\n")],
-        );
+        check(Messages::Lines, b"{}\n{1}\n", &[text("{}\n"), text("{1}\n")]);
         let frames = b"\0\0\0\x02ab\0\0\0\x01c";
         check(Messages::Frames, frames, &[binary(b"ab"), binary(b"c")]);
         check(Messages::Frames, b"\0\0\0\x09ab", &[binary(b"ab")]);

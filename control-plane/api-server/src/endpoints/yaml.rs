@@ -54,9 +54,7 @@ fn exceeded_limit(error: &serde_saphyr::Error) -> Option<String> {
     Some(match breach {
         BudgetBreach::Nodes { .. } => format!("more than {} keys and values", budget.max_nodes),
         BudgetBreach::Depth { .. } => format!("more than {} levels", budget.max_depth),
-        BudgetBreach::Aliases { .. } | BudgetBreach::AliasAnchorRatio { .. } => {
-            "too many aliases".to_owned()
-        }
+        BudgetBreach::Aliases { .. } | BudgetBreach::AliasAnchorRatio { .. } => "too many aliases".to_owned(),
         BudgetBreach::Anchors { .. } => "too many anchors".to_owned(),
         BudgetBreach::MergeKeys { .. } => "too many merge keys".to_owned(),
         _ => "more content than the parser accepts".to_owned(),
@@ -77,12 +75,8 @@ pub fn parse(body: &[u8]) -> Result<(Value, Option<StrictError>), YamlError> {
 /// text is not a JSON object. It also returns `None` if the text has floats or duplicate keys, because the YAML parser treats those
 /// differently.
 fn parse_as_json(text: &str) -> Option<Value> {
-    let parsed = text
-        .starts_with('{')
-        .then(|| parse_json(text.as_bytes()))?
-        .ok()?;
-    (parsed.duplicates.is_empty() && !any_value(&parsed.value, Value::is_f64))
-        .then_some(parsed.value)
+    let parsed = text.starts_with('{').then(|| parse_json(text.as_bytes()))?.ok()?;
+    (parsed.duplicates.is_empty() && !any_value(&parsed.value, Value::is_f64)).then_some(parsed.value)
 }
 
 fn parse_as_yaml(text: &str) -> Result<(Value, Option<StrictError>), YamlError> {
@@ -229,13 +223,7 @@ mod tests {
             "",
         ] {
             let expect = serde_saphyr::from_str::<Value>(text).map_err(|e| e.to_string());
-            assert_eq!(
-                parse(text.as_bytes())
-                    .map(|p| p.0)
-                    .map_err(|e| e.to_string()),
-                expect,
-                "{text}"
-            );
+            assert_eq!(parse(text.as_bytes()).map(|p| p.0).map_err(|e| e.to_string()), expect, "{text}");
         }
         let mode = parse(b"defaultMode: 0400").expect("valid");
         assert_eq!(mode.0, json!({"defaultMode": 256}));
@@ -245,8 +233,7 @@ mod tests {
 
     #[test]
     fn last_duplicate_yaml_key_wins_and_each_duplicate_is_reported() {
-        let text =
-            "a: 1\na: 2\nb:\n- c: x\n  d: &d {e: 1}\n  c: z\nf:\n  <<: *d\n  e: 2\na:\n  g: 3\n";
+        let text = "a: 1\na: 2\nb:\n- c: x\n  d: &d {e: 1}\n  c: z\nf:\n  <<: *d\n  e: 2\na:\n  g: 3\n";
         let (value, repeated) = parse(text.as_bytes()).expect("valid");
         let expect = json!({"a": {"g": 3}, "b": [{"c": "z", "d": {"e": 1}}], "f": {"e": 2}});
         assert_eq!(value, expect);
@@ -264,8 +251,7 @@ mod tests {
         let deep = format!("a: {}{}", "[".repeat(70), "]".repeat(70));
         // Without optimization, the parser needs much stack for each level.
         let thread = std::thread::Builder::new().stack_size(32 << 20);
-        let parsed =
-            thread.spawn(move || parse(deep.as_bytes()).map(drop).map_err(|e| e.to_string()));
+        let parsed = thread.spawn(move || parse(deep.as_bytes()).map(drop).map_err(|e| e.to_string()));
         let outcome = parsed.expect("a thread").join().expect("no panic");
         let expected = "the YAML document has more than 64 levels; write it as JSON";
         assert_eq!(outcome, Err(expected.to_owned()));
@@ -284,13 +270,8 @@ mod tests {
     fn yaml_alias_expansion_is_limited_in_size() {
         let long = "x".repeat(100_000);
         let aliases = "*t, ".repeat(40_000);
-        let error = parse(format!("a: &t {long}\nb: [{aliases}]\n").as_bytes())
-            .expect_err("4 GB")
-            .to_string();
-        assert!(
-            error.contains("bytes of text once its aliases are replaced"),
-            "{error}"
-        );
+        let error = parse(format!("a: &t {long}\nb: [{aliases}]\n").as_bytes()).expect_err("4 GB").to_string();
+        assert!(error.contains("bytes of text once its aliases are replaced"), "{error}");
         let ten = |of: &str| format!("[{}]", [of; 10].join(","));
         let mut nested = format!("l0: &l0 {}\n", "y".repeat(1000));
         for level in 1..9 {
@@ -302,18 +283,14 @@ mod tests {
 
     /// Generates JSON text with duplicate keys, and with strings that YAML would read differently without their quotes.
     fn json_text() -> impl Strategy<Value = String> {
-        let string =
-            || r#""(a|b|<<|null|~|yes|010|\.inf|\*a|[ :#é😀]{0,3}|\\[nt/"\\]|\\u00[0-9a-f]{2})""#;
+        let string = || r#""(a|b|<<|null|~|yes|010|\.inf|\*a|[ :#é😀]{0,3}|\\[nt/"\\]|\\u00[0-9a-f]{2})""#;
         let scalar = r"null|true|-?(0|[1-9][0-9]{0,20})(\.[05]|e2)?";
         let object = move |values: BoxedStrategy<String>| {
-            let member = (string(), " ?", values)
-                .prop_map(|(key, space, value)| format!("{key}:{space}{value}"));
-            prop::collection::vec(member, 0..4)
-                .prop_map(|members| format!("{{{}}}", members.join(",")))
+            let member = (string(), " ?", values).prop_map(|(key, space, value)| format!("{key}:{space}{value}"));
+            prop::collection::vec(member, 0..4).prop_map(|members| format!("{{{}}}", members.join(",")))
         };
         let values = prop_oneof![string(), scalar].prop_recursive(3, 12, 3, move |inner| {
-            let list = prop::collection::vec(inner.clone(), 0..3)
-                .prop_map(|items| format!("[{}]", items.join(",\n ")));
+            let list = prop::collection::vec(inner.clone(), 0..3).prop_map(|items| format!("[{}]", items.join(",\n ")));
             prop_oneof![list, object(inner)]
         });
         object(values.boxed())

@@ -57,26 +57,15 @@ pub(crate) fn body_kind(resource: &Resource, subresource: &str) -> GroupVersionK
     let own = (kind.group.clone(), resource.version.clone().into());
     let row = kind.subresource(subresource);
     let (group, version) = match row {
-        Some(row) => (
-            row.group.clone().unwrap_or(own.0),
-            row.version.clone().unwrap_or(own.1),
-        ),
+        Some(row) => (row.group.clone().unwrap_or(own.0), row.version.clone().unwrap_or(own.1)),
         None => own,
     };
-    GroupVersionKind {
-        group,
-        version,
-        kind: row.map_or_else(|| kind.kind.clone(), |row| row.kind.clone()),
-    }
+    GroupVersionKind { group, version, kind: row.map_or_else(|| kind.kind.clone(), |row| row.kind.clone()) }
 }
 
 /// Sets the object that admission plugins see in `attributes`: the object as it will be stored, but in the request's API version. If
 /// `object` had to be converted to that version, returns the unconverted object.
-pub(crate) fn show(
-    attributes: &mut Attributes,
-    resource: &Resource,
-    object: Value,
-) -> Option<Value> {
+pub(crate) fn show(attributes: &mut Attributes, resource: &Resource, object: Value) -> Option<Value> {
     let Some(conversion) = resource.before_rules() else {
         attributes.object = Some(object);
         return None;
@@ -161,16 +150,9 @@ impl Core {
 
     /// Adds to the write's transaction the writes of other objects that admission plugins want committed atomically with it. `settled`
     /// holds the plugins' commit plans, which list those writes.
-    pub fn add_extra_ops(
-        &self,
-        extra_ops: &mut ExtraOps,
-        settled: &[CommitPlan],
-    ) -> Result<(), Status> {
+    pub fn add_extra_ops(&self, extra_ops: &mut ExtraOps, settled: &[CommitPlan]) -> Result<(), Status> {
         for along in settled.iter().flat_map(|settlement| &settlement.companions) {
-            let resource = self
-                .registry
-                .preferred(along.group, along.resource)
-                .ok_or_else(Status::no_such_path)?;
+            let resource = self.registry.preferred(along.group, along.resource).ok_or_else(Status::no_such_path)?;
             extra_ops.change(&resource, &along.object)?;
         }
         Ok(())

@@ -74,9 +74,7 @@ pub fn allocations_of(service: &Value) -> Vec<(Bytes, Bytes)> {
     let addresses = addresses::held(service).into_iter();
     let addresses = addresses.map(|address| addresses::entry(address, service));
     let ports = ports::held(service).into_iter();
-    addresses
-        .chain(ports.map(|port| ports::entry(port, service)))
-        .collect()
+    addresses.chain(ports.map(|port| ports::entry(port, service))).collect()
 }
 
 fn service_type(service: &Value) -> &str {

@@ -23,11 +23,7 @@ impl Core {
 /// # Errors
 ///
 /// Returns 403 unless the decision is to allow.
-pub(crate) fn require(
-    decision: &Decision,
-    user: &UserInfo,
-    info: &RequestInfo,
-) -> Result<(), Status> {
+pub(crate) fn require(decision: &Decision, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
     if decision.is_allowed() {
         return Ok(());
     }

@@ -6,8 +6,8 @@
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields`.
 
 use api_machinery::{
-    ApplyError, FieldError, FieldPath, ObjectExt, ObjectMutExt, Reason, Status, StatusCause,
-    Timestamp, format_time, reset_fields,
+    ApplyError, FieldError, FieldPath, ObjectExt, ObjectMutExt, Reason, Status, StatusCause, Timestamp, format_time,
+    reset_fields,
 };
 use http::header::USER_AGENT;
 use serde_json::Value;
@@ -26,17 +26,12 @@ fn manager(cx: &Context) -> &str {
         return &cx.query.field_manager;
     }
     let agent = cx.headers.get(USER_AGENT).and_then(|v| v.to_str().ok());
-    agent
-        .and_then(|a| a.split('/').next())
-        .filter(|a| !a.is_empty())
-        .unwrap_or("unknown")
+    agent.and_then(|a| a.split('/').next()).filter(|a| !a.is_empty()).unwrap_or("unknown")
 }
 
 /// Returns the newly created `object` with a `managedFields` entry that makes the request's field manager the owner of its fields.
 pub(crate) fn created(cx: &Context, resource: &Resource, object: Value) -> Value {
-    as_author(cx, resource, None, |author| {
-        resource.types.track(author, None, object)
-    })
+    as_author(cx, resource, None, |author| resource.types.track(author, None, object))
 }
 
 /// Returns the changed object with its `managedFields` updated.
@@ -55,9 +50,7 @@ pub(crate) fn track(
         object.remove_field(&MANAGED_FIELDS);
         return object;
     }
-    as_author(cx, resource, Some(conversions), |author| {
-        resource.types.track(author, Some(current), object)
-    })
+    as_author(cx, resource, Some(conversions), |author| resource.types.track(author, Some(current), object))
 }
 
 /// Calls `act` with the field manager options of this request.
@@ -96,11 +89,9 @@ pub(crate) fn merge(
     config: &Value,
 ) -> Result<Value, Status> {
     let force = is_forced(cx)?;
-    let applied = as_author(cx, resource, Some(conversions), |author| {
-        resource.types.apply(author, current, config, force)
-    });
     let applied =
-        applied.ok_or_else(|| Status::not_implemented("server-side apply of this kind"))?;
+        as_author(cx, resource, Some(conversions), |author| resource.types.apply(author, current, config, force));
+    let applied = applied.ok_or_else(|| Status::not_implemented("server-side apply of this kind"))?;
     applied.map_err(rejection)
 }
 

@@ -71,10 +71,7 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<R
     if path.is_empty() {
         return Ok(index(core));
     }
-    let cx = Context {
-        accepted: Accepted::of(&cx.headers, Offered::ALL).unwrap_or_default(),
-        ..cx
-    };
+    let cx = Context { accepted: Accepted::of(&cx.headers, Offered::ALL).unwrap_or_default(), ..cx };
     if path.starts_with("/api") || path.starts_with("/openapi") {
         // Who has seen a CRD on any server finds what it defines. Without a quorum, discovery shows what is known.
         let _ = tokio::time::timeout(DISCOVERY_SYNC_TIMEOUT, core.caches.catch_up()).await;
@@ -97,10 +94,7 @@ pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<R
 }
 
 /// Returns the extension that serves a path, and the rest of the path.
-pub(super) fn extension<'a>(
-    core: &'a Core,
-    path: &'a str,
-) -> Option<(&'a Arc<dyn Extension>, &'a str)> {
+pub(super) fn extension<'a>(core: &'a Core, path: &'a str) -> Option<(&'a Arc<dyn Extension>, &'a str)> {
     core.extensions.iter().find_map(|extension| {
         let rest = path.strip_prefix(extension.path())?;
         let below = rest.is_empty() || rest.starts_with('/');
@@ -141,24 +135,19 @@ pub(super) async fn call_extension(
 /// Serves a watch of an extension's path. It counts towards the user's limit of watches.
 async fn watch(core: &Core, cx: &Context, extension: &dyn Extension) -> Result<Response, Status> {
     let seat = core.flow.stream(&cx.user.name, true)?;
-    let lines = flow_control::release_while(extension.watch())
-        .await?
-        .map(move |lines| {
-            let _ends_with_the_stream = &seat;
-            Ok(lines)
-        });
+    let lines = flow_control::release_while(extension.watch()).await?.map(move |lines| {
+        let _ends_with_the_stream = &seat;
+        Ok(lines)
+    });
     let lines = lines.take_until(core.stop.clone().cancelled_owned());
     let body = ResponseBody::Stream(Box::pin(lines));
     Ok(Response::new(StatusCode::OK, JSON, body))
 }
 
 fn flow_control_table(core: &Core, cx: &Context, table: &str) -> Result<Response, Status> {
-    let with_details = auth::query_pairs(&cx.raw_query)
-        .any(|(key, value)| key == "includeRequestDetails" && !value.is_empty());
-    let text = core
-        .flow
-        .dump(table, with_details)
-        .ok_or_else(Status::no_such_path)?;
+    let with_details =
+        auth::query_pairs(&cx.raw_query).any(|(key, value)| key == "includeRequestDetails" && !value.is_empty());
+    let text = core.flow.dump(table, with_details).ok_or_else(Status::no_such_path)?;
     Ok(Response::text(StatusCode::OK, text))
 }
 

@@ -19,19 +19,10 @@ pub(crate) enum Field {
 /// null if no object exists.
 ///
 /// Upstream: `Preconditions.Check` in `staging/src/k8s.io/apiserver/pkg/storage/interfaces.go`.
-pub(crate) fn check_stored(
-    resource: &Resource,
-    body: &Value,
-    current: &Value,
-    field: Field,
-) -> Result<(), Status> {
+pub(crate) fn check_stored(resource: &Resource, body: &Value, current: &Value, field: Field) -> Result<(), Status> {
     let (field, wanted, actual) = match field {
         Field::Uid => ("UID", body.uid(), current.uid()),
-        Field::ResourceVersion => (
-            "ResourceVersion",
-            body.resource_version(),
-            current.resource_version(),
-        ),
+        Field::ResourceVersion => ("ResourceVersion", body.resource_version(), current.resource_version()),
     };
     if wanted.is_empty() || wanted == actual {
         return Ok(());
@@ -48,22 +39,12 @@ pub(crate) fn check_stored(
 }
 
 /// Rejects an object whose uid differs from the current object's. The error names the resource or subresource `plural`.
-pub(crate) fn check_uid(
-    resource: &Resource,
-    plural: &str,
-    object: &Value,
-    current: &Value,
-) -> Result<(), Status> {
+pub(crate) fn check_uid(resource: &Resource, plural: &str, object: &Value, current: &Value) -> Result<(), Status> {
     match object.uid() {
         uid if uid.is_empty() || uid == current.uid() => Ok(()),
-        uid => Err(Status::precondition_failed(
-            &resource.kind.group,
-            plural,
-            current.name(),
-            "UID",
-            uid,
-            current.uid(),
-        )),
+        uid => {
+            Err(Status::precondition_failed(&resource.kind.group, plural, current.name(), "UID", uid, current.uid()))
+        }
     }
 }
 
@@ -72,11 +53,7 @@ pub(crate) fn check_uid(
 ///
 /// A uid that differs from the stored one gives 409, which Xebec's agents and controllers take to mean that the object was replaced. For a
 /// patch, upstream responds with 422 instead.
-pub(crate) fn check_update(
-    resource: &Resource,
-    object: &mut Value,
-    old: &Value,
-) -> Result<(), Status> {
+pub(crate) fn check_update(resource: &Resource, object: &mut Value, old: &Value) -> Result<(), Status> {
     match object.resource_version() {
         "" | "0" if resource.strategy_options.updates_unconditionally => {
             object.set(&["metadata", "resourceVersion"], old.resource_version());
@@ -92,19 +69,8 @@ pub(crate) fn check_update(
 }
 
 /// Checks the preconditions of a deletion or an eviction.
-pub(crate) fn check_delete(
-    resource: &Resource,
-    object: &Value,
-    options: &DeleteOptions,
-) -> Result<(), Status> {
-    let conflict = |why: String| {
-        Err(Status::conflict(
-            &resource.kind.group,
-            &resource.kind.kind,
-            object.name(),
-            why,
-        ))
-    };
+pub(crate) fn check_delete(resource: &Resource, object: &Value, options: &DeleteOptions) -> Result<(), Status> {
+    let conflict = |why: String| Err(Status::conflict(&resource.kind.group, &resource.kind.kind, object.name(), why));
     if let Some(uid) = options.uid.as_deref().filter(|uid| *uid != object.uid()) {
         return conflict(format!(
             "the UID in the precondition ({uid}) does not match the UID in record ({}). The object might have been deleted \
@@ -112,11 +78,7 @@ pub(crate) fn check_delete(
             object.uid()
         ));
     }
-    if let Some(version) = options
-        .resource_version
-        .as_deref()
-        .filter(|v| *v != object.resource_version())
-    {
+    if let Some(version) = options.resource_version.as_deref().filter(|v| *v != object.resource_version()) {
         return conflict(format!(
             "the ResourceVersion in the precondition ({version}) does not match the ResourceVersion in record ({}). The \
              object might have been modified",

@@ -33,11 +33,7 @@ type ByNode = HashMap<String, Arc<NodeStats>>;
 /// # Errors
 ///
 /// Returns 404 for an object that does not exist or has no metrics yet, and 400 for an invalid selector.
-pub(crate) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-) -> Result<Response, Status> {
+pub(crate) async fn run(core: &Core, cx: &Context, resource: &Resource) -> Result<Response, Status> {
     let measured = core.registry.preferred("", &resource.kind.plural);
     let measured = measured.ok_or_else(Status::no_such_path)?;
     // The kind is another, the selectors, the namespace and the name are those of the objects that are measured.
@@ -104,9 +100,7 @@ async fn pods(scraper: &Scraper, objects: &[Arc<CachedObject>]) -> Vec<Value> {
         let (_, oldest) = containers.iter().min_by_key(|(_, usage)| usage.at)?;
         let mut item = item(pod, oldest);
         let used = containers.iter();
-        item["containers"] = used
-            .map(|(name, usage)| json!({"name": name, "usage": usage.quantities()}))
-            .collect();
+        item["containers"] = used.map(|(name, usage)| json!({"name": name, "usage": usage.quantities()})).collect();
         Some(item)
     });
     shown.collect()
@@ -120,9 +114,8 @@ fn item(object: &CachedObject, usage: &Usage) -> Value {
     }
     metadata["creationTimestamp"] = format_time(Timestamp::now()).into();
     let labels = object.labels().iter();
-    let labels: serde_json::Map<String, Value> = labels
-        .map(|(key, value)| (key.to_string(), value.as_ref().into()))
-        .collect();
+    let labels: serde_json::Map<String, Value> =
+        labels.map(|(key, value)| (key.to_string(), value.as_ref().into())).collect();
     if !labels.is_empty() {
         metadata["labels"] = labels.into();
     }

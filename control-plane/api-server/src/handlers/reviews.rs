@@ -25,20 +25,11 @@ pub struct Reviews {
 
 impl Reviews {
     pub fn new(authentication: Authentication, authorization: Authorization) -> Self {
-        Self {
-            authentication,
-            authorization,
-        }
+        Self { authentication, authorization }
     }
 
     /// Evaluates a review that `user` has submitted, and returns the same object with its status. `namespace` is the request's namespace.
-    pub async fn create(
-        &self,
-        user: &UserInfo,
-        namespace: &str,
-        kind: &str,
-        mut object: Value,
-    ) -> StatusResult<Value> {
+    pub async fn create(&self, user: &UserInfo, namespace: &str, kind: &str, mut object: Value) -> StatusResult<Value> {
         object["status"] = match kind {
             "SubjectAccessReview" => access::subject(self, &object).await,
             "SelfSubjectAccessReview" => access::own(self, user, &object).await,
@@ -46,9 +37,7 @@ impl Reviews {
             "SelfSubjectRulesReview" => own_rules(self, user, &object),
             "SelfSubjectReview" => Ok(json!({"userInfo": user_value(user)})),
             "TokenReview" => token(self, &object).await,
-            _ => Err(Status::internal_error(format!(
-                "{kind} is not a review kind"
-            ))),
+            _ => Err(Status::internal_error(format!("{kind} is not a review kind"))),
         }?;
         Ok(object)
     }
@@ -66,8 +55,7 @@ fn own_rules(reviews: &Reviews, user: &UserInfo, object: &Value) -> StatusResult
     let resource_rules = pick(
         |r| !r.resources.is_empty(),
         |r| {
-            let mut rule =
-                json!({"verbs": r.verbs, "apiGroups": r.api_groups, "resources": r.resources});
+            let mut rule = json!({"verbs": r.verbs, "apiGroups": r.api_groups, "resources": r.resources});
             if !r.resource_names.is_empty() {
                 rule["resourceNames"] = json!(r.resource_names);
             }
@@ -92,24 +80,16 @@ fn own_rules(reviews: &Reviews, user: &UserInfo, object: &Value) -> StatusResult
 async fn token(reviews: &Reviews, object: &Value) -> StatusResult<Value> {
     let token = object.text(&["spec", "token"]);
     if token.is_empty() {
-        return Err(Status::bad_request(
-            "token is required for TokenReview in authentication",
-        ));
+        return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
     let asked = object.list(&["spec", "audiences"]).iter();
     let audiences: Vec<String> = asked.filter_map(|a| a.as_str().map(String::from)).collect();
-    Ok(
-        match reviews
-            .authentication
-            .token(token, &audiences, Timestamp::now())
-            .await
-        {
-            Ok((user, good_for)) => {
-                json!({"authenticated": true, "user": user_value(&user), "audiences": good_for})
-            }
-            Err(error) => json!({"user": {}, "error": format!("[invalid bearer token, {error}]")}),
-        },
-    )
+    Ok(match reviews.authentication.token(token, &audiences, Timestamp::now()).await {
+        Ok((user, good_for)) => {
+            json!({"authenticated": true, "user": user_value(&user), "audiences": good_for})
+        }
+        Err(error) => json!({"user": {}, "error": format!("[invalid bearer token, {error}]")}),
+    })
 }
 
 fn user_value(user: &UserInfo) -> Value {

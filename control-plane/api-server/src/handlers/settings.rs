@@ -41,10 +41,7 @@ pub struct ServiceRanges {
 
 impl Default for ServiceRanges {
     fn default() -> Self {
-        Self {
-            secondary_cidr: None,
-            node_ports: 30000..=32767,
-        }
+        Self { secondary_cidr: None, node_ports: 30000..=32767 }
     }
 }
 

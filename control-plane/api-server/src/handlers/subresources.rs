@@ -41,11 +41,7 @@ const TABLE: &[(&str, &str, Handler)] = &[
     ("pods", "log", handler!(node_connection::log)),
     ("pods", "exec", handler!(node_connection::stream)),
     ("pods", "attach", handler!(node_connection::stream)),
-    (
-        "pods",
-        "portforward",
-        handler!(node_connection::port_forward),
-    ),
+    ("pods", "portforward", handler!(node_connection::port_forward)),
     ("pods", "proxy", handler!(network_proxy::pod)),
     ("services", "proxy", handler!(network_proxy::service)),
     ("nodes", "proxy", handler!(network_proxy::node)),
@@ -64,23 +60,11 @@ pub(crate) fn has_own_form(info: &RequestInfo) -> bool {
 /// # Errors
 ///
 /// Returns 404 if the kind does not have the subresource, and 405 if the subresource does not support the verb.
-pub(crate) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(crate) async fn run(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     let info = &cx.info;
-    let row = resource
-        .kind
-        .subresource(&info.subresource)
-        .ok_or_else(|| {
-            if resource.kind.is_custom() {
-                resource.not_found(&info.name)
-            } else {
-                Status::no_such_path()
-            }
-        })?;
+    let row = resource.kind.subresource(&info.subresource).ok_or_else(|| {
+        if resource.kind.is_custom() { resource.not_found(&info.name) } else { Status::no_such_path() }
+    })?;
     // Proxies pass on requests that the API itself knows no verb for.
     let passed_on = info.subresource == "proxy" && cx.method == http::Method::OPTIONS;
     let offered = passed_on || row.verbs.iter().any(|verb| verb.as_str() == info.verb);
@@ -90,9 +74,9 @@ pub(crate) async fn run(
     if let Some(options) = connect::options(&row.kind, cx) {
         connect::admit(core, cx, resource, options).await?;
     }
-    let handler = TABLE.iter().find(|(plural, name, _)| {
-        *name == info.subresource && (*plural == "*" || *plural == info.resource)
-    });
+    let handler = TABLE
+        .iter()
+        .find(|(plural, name, _)| *name == info.subresource && (*plural == "*" || *plural == info.resource));
     if let Some((_, _, handler)) = handler {
         return handler(core, cx, resource, body).await;
     }
@@ -108,10 +92,7 @@ mod tests;
 
 /// Builds the response to a successful binding or eviction. `pod` is the pod's resulting state.
 fn created(cx: &Context, pod: &[u8]) -> Result<Response, Status> {
-    let status = serde_json::json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-    render::value(
-        cx,
-        http::StatusCode::CREATED,
-        &render::with_version_of(pod, status),
-    )
+    let status =
+        serde_json::json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
+    render::value(cx, http::StatusCode::CREATED, &render::with_version_of(pod, status))
 }

@@ -25,9 +25,7 @@ impl VirtualResource for TokenRequests {
             DisabledFields::new(id, features::current()).drop_from(&mut request.object, None);
         }
         let (namespace, name) = (request.namespace, request.name);
-        let created = self
-            .0
-            .create(namespace, name, request.object, Timestamp::now());
+        let created = self.0.create(namespace, name, request.object, Timestamp::now());
         created.await
     }
 }

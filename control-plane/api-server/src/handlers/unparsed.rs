@@ -65,12 +65,7 @@ impl<'a> Unparsed<'a> {
     ///
     /// If a merge `patch` is given for a custom resource, the parts that the patch does not touch also stay unparsed. The caller must then
     /// change nothing but the metadata and what the patch changes, and the object must have been stored under the current schema.
-    pub fn split(
-        cx: &Context,
-        resource: &Resource,
-        stored: &'a [u8],
-        patch: Option<&Value>,
-    ) -> Option<(Value, Self)> {
+    pub fn split(cx: &Context, resource: &Resource, stored: &'a [u8], patch: Option<&Value>) -> Option<(Value, Self)> {
         if !allows_text(resource) {
             return None;
         }
@@ -86,8 +81,7 @@ impl<'a> Unparsed<'a> {
                 (list, rest, Untouched::default())
             }
         };
-        if !list.starts_with(b"[") || resource.kind.is_custom() && !has_one_version(resource, list)
-        {
+        if !list.starts_with(b"[") || resource.kind.is_custom() && !has_one_version(resource, list) {
             return None;
         }
         let (names, mut spec) = (unread(cx, resource), Vec::new());
@@ -101,44 +95,23 @@ impl<'a> Unparsed<'a> {
         let managed_fields = Some(list.into());
         let mut object = parse_stored(&rest)?;
         resource.stale_fields.remove_from(&mut object);
-        Some((
-            object,
-            Self {
-                managed_fields,
-                spec,
-                untouched,
-            },
-        ))
+        Some((object, Self { managed_fields, spec, untouched }))
     }
 
     /// Computes the `managedFields` of a new object like [`created`](super::field_manager::created), but directly as JSON text. Returns
     /// `None` if that is not possible for this object, and the caller must then use that other function.
     pub fn created(cx: &Context, resource: &Resource, object: &mut Value) -> Option<Self> {
-        if !allows_text(resource)
-            || object.field(&MANAGED_FIELDS).is_some()
-            || object.map(&["metadata"]).is_none()
-        {
+        if !allows_text(resource) || object.field(&MANAGED_FIELDS).is_some() || object.map(&["metadata"]).is_none() {
             return None;
         }
-        let list = as_author(cx, resource, None, |author| {
-            resource.types.track_created(author, object)
-        })?;
+        let list = as_author(cx, resource, None, |author| resource.types.track_created(author, object))?;
         object.set(&MANAGED_FIELDS, Value::Null);
-        Some(Self {
-            managed_fields: Some(list.into()),
-            ..Self::default()
-        })
+        Some(Self { managed_fields: Some(list.into()), ..Self::default() })
     }
 
     /// Updates the object's `managedFields` like [`track`](super::field_manager::track), but without parsing them. Returns whether they are
     /// unchanged. Returns `None` if they cannot be updated that way, and the caller must then use that other function.
-    pub fn track(
-        &mut self,
-        cx: &Context,
-        resource: &Resource,
-        current: &Value,
-        object: &mut Value,
-    ) -> Option<bool> {
+    pub fn track(&mut self, cx: &Context, resource: &Resource, current: &Value, object: &mut Value) -> Option<bool> {
         let list = self.managed_fields.as_deref()?;
         let is_stored = |sent: &Value| {
             serde_json::to_vec(sent).is_ok_and(|sent| sent == list)
@@ -149,9 +122,8 @@ impl<'a> Unparsed<'a> {
         }
         object.remove_field(&MANAGED_FIELDS);
         self.set_nulls(object);
-        let after = as_author(cx, resource, None, |author| {
-            resource.types.track_updated(author, list, current, object)
-        })?;
+        let after =
+            as_author(cx, resource, None, |author| resource.types.track_updated(author, list, current, object))?;
         let is_unchanged = after == list;
         if let Cow::Owned(after) = after {
             self.managed_fields = Some(after.into());
@@ -185,24 +157,21 @@ impl<'a> Unparsed<'a> {
             rest = replace_in_spec(&rest, stored).into();
         }
         let whole = scan::replace_managed_fields(&rest, list);
-        let (_, whole) =
-            whole.ok_or_else(|| Status::internal_error("the object has no metadata"))?;
+        let (_, whole) = whole.ok_or_else(|| Status::internal_error("the object has no metadata"))?;
         if self.untouched.is_empty() {
             return Ok(whole.into());
         }
-        let whole = self.untouched.restore(&whole).ok_or_else(|| {
-            Status::internal_error("the write has changed a field that its patch does not name")
-        })?;
+        let whole = self
+            .untouched
+            .restore(&whole)
+            .ok_or_else(|| Status::internal_error("the write has changed a field that its patch does not name"))?;
         Ok(whole.into())
     }
 }
 
 /// Returns the object's JSON with some fields of `spec` replaced. `replace` is called with the name and the value of each field, and
 /// returns the new value, or `None` to keep the field.
-fn replace_in_spec<'r>(
-    json: &[u8],
-    mut replace: impl FnMut(&[u8], &[u8]) -> Option<&'r [u8]>,
-) -> Vec<u8> {
+fn replace_in_spec<'r>(json: &[u8], mut replace: impl FnMut(&[u8], &[u8]) -> Option<&'r [u8]>) -> Vec<u8> {
     let mut splice = Splice::new(json);
     for (name, value) in scan::members(scan::from(json, &["spec"]).unwrap_or_default()) {
         if let Some(other) = replace(name, value) {

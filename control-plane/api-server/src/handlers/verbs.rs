@@ -44,24 +44,14 @@ pub(crate) use update::{Body, Change, UpdatePath, replace_object, update_object}
 /// Returns the `Status` that is sent to the client.
 pub(crate) async fn run(core: &Core, cx: Context, body: RequestBody) -> Result<Response, Status> {
     if let Some((extension, rest)) = nonresource::extension(core, &cx.info.path) {
-        return Box::pin(nonresource::call_extension(
-            core,
-            &cx,
-            extension.as_ref(),
-            rest,
-            body,
-        ))
-        .await;
+        return Box::pin(nonresource::call_extension(core, &cx, extension.as_ref(), rest, body)).await;
     }
     if let Some(remote) = core.aggregator.remote_for(&cx.info) {
         return Box::pin(aggregator::proxy(&cx, &remote, body)).await;
     }
     let resource = find(core, &cx.info).await?;
     let accepted = Accepted::of(&cx.headers, offered(&resource, &cx.info));
-    let cx = Context {
-        accepted: accepted.clone().unwrap_or_default(),
-        ..cx
-    };
+    let cx = Context { accepted: accepted.clone().unwrap_or_default(), ..cx };
     if has_route(&resource.kind, &cx.info) && !subresources::has_own_form(&cx.info) {
         accepted?;
     }
@@ -79,18 +69,12 @@ fn offered(resource: &Resource, info: &RequestInfo) -> Offered {
         Some(part) => part.verbs,
         None => resource.kind.verbs,
     };
-    Offered {
-        protobuf: resource.types.has_protobuf(),
-        table: verbs != Verbs::CREATE,
-    }
+    Offered { protobuf: resource.types.has_protobuf(), table: verbs != Verbs::CREATE }
 }
 
 /// The resource that a request is about.
 async fn find(core: &Core, info: &RequestInfo) -> Result<Arc<Resource>, Status> {
-    let find = || {
-        core.registry
-            .resource(&info.group, &info.version, &info.resource)
-    };
+    let find = || core.registry.resource(&info.group, &info.version, &info.resource);
     if let Some(resource) = find() {
         return Ok(resource);
     }
@@ -101,12 +85,7 @@ async fn find(core: &Core, info: &RequestInfo) -> Result<Arc<Resource>, Status> 
     find().ok_or_else(Status::no_such_path)
 }
 
-async fn run_on(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+async fn run_on(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     if let Some(warning) = resource.types.deprecation() {
         cx.warn(warning);
     }
@@ -124,23 +103,14 @@ async fn run_on(
 /// This matters for security: a request for a namespaced path is authorized by permissions in that namespace alone, so it must not reach
 /// anything outside the namespace.
 fn has_route(kind: &Kind, info: &RequestInfo) -> bool {
-    let scope_matches = if kind.namespaced {
-        info.in_namespace || !info.is_named
-    } else {
-        !info.in_namespace
-    };
+    let scope_matches = if kind.namespaced { info.in_namespace || !info.is_named } else { !info.in_namespace };
     let watches_part = info.verb == "watch" && !info.subresource.is_empty();
     scope_matches && !watches_part && (info.rest.is_empty() || info.subresource == "proxy")
 }
 
 /// Dispatches a request to its verb's handler. The futures of all but the smallest handlers are boxed. Otherwise this function's future,
 /// which is moved in memory before it starts, would be as large as that of the largest handler.
-async fn run_verb(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+async fn run_verb(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     check_verb(resource, cx)?;
     if resource.cache.is_none() {
         return Box::pin(virtual_resources::run(core, cx, resource, body)).await;

@@ -4,9 +4,7 @@
 //! Upstream: `pkg/registry/core/componentstatus`.
 
 use admission::Operation;
-use api_machinery::{
-    Form, ObjectMutExt, Schema, Status, StrictError, apply_defaults, columns_of, decode,
-};
+use api_machinery::{Form, ObjectMutExt, Schema, Status, StrictError, apply_defaults, columns_of, decode};
 use http::StatusCode;
 use serde_json::{Value, json};
 
@@ -18,12 +16,7 @@ use crate::handlers::{Core, admission_chain, resource_metrics, subresources};
 use crate::registry::Resource;
 use crate::storage::readiness::ETCD;
 
-pub(crate) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(crate) async fn run(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     match resource.kind.plural.as_ref() {
         "componentstatuses" => component_statuses(core, cx, resource),
         "bindings" => subresources::bind(core, cx, body).await,
@@ -41,21 +34,14 @@ pub(crate) async fn create(
     plural: &str,
     body: RequestBody,
 ) -> Result<Response, Status> {
-    let Some(handler) = core
-        .virtual_resources
-        .iter()
-        .find(|v| v.resource() == (resource.kind.group.as_ref(), plural))
+    let Some(handler) = core.virtual_resources.iter().find(|v| v.resource() == (resource.kind.group.as_ref(), plural))
     else {
         return Err(Status::not_implemented(plural));
     };
     let dry_run = cx.query.dry_run("CreateOptions")?;
-    let mut attributes =
-        admission_chain::attributes(cx, resource, Operation::Create, None, None, dry_run);
+    let mut attributes = admission_chain::attributes(cx, resource, Operation::Create, None, None, dry_run);
     let api_version = attributes.kind.api_version();
-    let expected = Expected {
-        api_version: &api_version,
-        kind: &attributes.kind.kind,
-    };
+    let expected = Expected { api_version: &api_version, kind: &attributes.kind.kind };
     attributes.object = Some(body_of(cx, &expected, &body.read().await?)?);
     core.admit_and_validate(&mut attributes).await?;
     let request = VirtualRequest {
@@ -91,19 +77,12 @@ pub(crate) fn body_of(cx: &Context, expected: &Expected<'_>, body: &[u8]) -> Res
 /// # Errors
 ///
 /// Returns 400 for a value that does not fit its type.
-pub(crate) fn typed(
-    expected: &Expected<'_>,
-    object: &mut Value,
-) -> Result<Vec<StrictError>, Status> {
-    let (group, version) = expected
-        .api_version
-        .rsplit_once('/')
-        .unwrap_or(("", expected.api_version));
+pub(crate) fn typed(expected: &Expected<'_>, object: &mut Value) -> Result<Vec<StrictError>, Status> {
+    let (group, version) = expected.api_version.rsplit_once('/').unwrap_or(("", expected.api_version));
     let Some(id) = Schema::global().kind(group, version, expected.kind) else {
         return Ok(Vec::new());
     };
-    let found = decode(Schema::global(), id, object, Form::Complete)
-        .map_err(|e| Status::bad_request(e.to_string()))?;
+    let found = decode(Schema::global(), id, object, Form::Complete).map_err(|e| Status::bad_request(e.to_string()))?;
     apply_defaults(Schema::global(), id, object);
     Ok(found)
 }

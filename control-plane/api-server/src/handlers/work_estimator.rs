@@ -35,39 +35,22 @@ const BYTES_PER_SEAT: usize = 100_000;
 const WATCHES_PER_SEAT: usize = 100;
 
 /// Returns the number of flow control seats that a request needs. Its priority level caps that number.
-pub(crate) fn seats(
-    core: &Core,
-    request: &RequestDigest<'_>,
-    query: &Query,
-    body_bytes: usize,
-) -> usize {
+pub(crate) fn seats(core: &Core, request: &RequestDigest<'_>, query: &Query, body_bytes: usize) -> usize {
     let is_scan = match request.verb {
         "list" | "deletecollection" => true,
-        "watch" => query
-            .send_initial_events
-            .unwrap_or(matches!(query.resource_version.as_str(), "" | "0")),
+        "watch" => query.send_initial_events.unwrap_or(matches!(query.resource_version.as_str(), "" | "0")),
         "create" | "update" | "patch" | "delete" => {
-            return 1
-                + body_bytes / BYTES_PER_SEAT
-                + core.flow.watchers(request) / WATCHES_PER_SEAT;
+            return 1 + body_bytes / BYTES_PER_SEAT + core.flow.watchers(request) / WATCHES_PER_SEAT;
         }
         _ => false,
     };
     if !is_scan || !request.name.is_empty() {
         return 1;
     }
-    let resource = core
-        .registry
-        .resource(request.api_group, request.api_version, request.resource);
+    let resource = core.registry.resource(request.api_group, request.api_version, request.resource);
     let stored = resource.and_then(|r| Some(r.source()?.len())).unwrap_or(0);
-    let is_page = query.page_limit() > 0
-        && query.label_selector.is_empty()
-        && query.field_selector.is_empty();
-    let scanned = if is_page {
-        stored.min(query.limit)
-    } else {
-        stored
-    };
+    let is_page = query.page_limit() > 0 && query.label_selector.is_empty() && query.field_selector.is_empty();
+    let scanned = if is_page { stored.min(query.limit) } else { stored };
     scanned.div_ceil(OBJECTS_PER_SEAT)
 }
 
@@ -93,9 +76,7 @@ pub(crate) fn is_heavy(core: &Core, cx: &Context, body_bytes: usize) -> bool {
     if is_small {
         return false;
     }
-    let resource = core
-        .registry
-        .resource(&info.group, &info.version, &info.resource);
+    let resource = core.registry.resource(&info.group, &info.version, &info.resource);
     let Some(resource) = resource else {
         return false;
     };
@@ -103,9 +84,7 @@ pub(crate) fn is_heavy(core: &Core, cx: &Context, body_bytes: usize) -> bool {
         return false;
     };
     match info.verb {
-        "list" | "watch" | "deletecollection" => {
-            cache.len().saturating_mul(steps_per_object(&cx.query)) >= HEAVY_STEPS
-        }
+        "list" | "watch" | "deletecollection" => cache.len().saturating_mul(steps_per_object(&cx.query)) >= HEAVY_STEPS,
         _ => {
             let key = resource.key(&info.namespace, &info.name);
             cache.get(&key).is_some_and(|o| o.json_len() >= HEAVY_BYTES)
@@ -123,14 +102,9 @@ fn is_plain(cx: &Context) -> bool {
 fn steps_per_object(query: &Query) -> usize {
     // Every term has its comma, also those within a set.
     let terms = |selector: &str| {
-        if selector.is_empty() {
-            0
-        } else {
-            1 + selector.bytes().filter(|b| *b == b',').count()
-        }
+        if selector.is_empty() { 0 } else { 1 + selector.bytes().filter(|b| *b == b',').count() }
     };
-    let into_the_past =
-        !query.continue_token.is_empty() || !matches!(query.resource_version.as_str(), "" | "0");
+    let into_the_past = !query.continue_token.is_empty() || !matches!(query.resource_version.as_str(), "" | "0");
     STEPS_PER_OBJECT
         + terms(&query.label_selector) * STEPS_PER_LABEL
         + terms(&query.field_selector) * STEPS_PER_FIELD

@@ -36,11 +36,7 @@ impl ExtraOps {
         });
         let mut object = object.clone();
         object.remove_field(&["metadata", "resourceVersion"]);
-        self.ops.push(Op::Put {
-            key,
-            value: encode(&object)?,
-            lease: 0,
-        });
+        self.ops.push(Op::Put { key, value: encode(&object)?, lease: 0 });
         Ok(())
     }
 }
@@ -109,16 +105,8 @@ async fn recorded(
         }
         None => None,
     };
-    let write = Write {
-        before: unconverted
-            .as_ref()
-            .map(|entry| &*entry.value)
-            .or(write.before),
-        ..write
-    };
-    Ok(extensions()
-        .flat_map(|extension| extension.record(&write))
-        .collect())
+    let write = Write { before: unconverted.as_ref().map(|entry| &*entry.value).or(write.before), ..write };
+    Ok(extensions().flat_map(|extension| extension.record(&write)).collect())
 }
 
 /// Stores an object on the condition that `current` is unchanged or, without `current`, that no object exists.
@@ -133,22 +121,13 @@ pub(crate) async fn put(
 ) -> Result<Outcome, Status> {
     let stored_at = storage_key(resource, key)?;
     let expected = current.map_or(0, |current| current.revision);
-    extra_ops
-        .ops
-        .extend(recorded(core, cx, resource, current, Some(&value)).await?);
+    extra_ops.ops.extend(recorded(core, cx, resource, current, Some(&value)).await?);
     let lease = if resource.stored("write")?.prefix == EVENTS_PREFIX {
-        core.event_leases
-            .current(core.store.as_ref())
-            .await
-            .map_err(from_store)?
+        core.event_leases.current(core.store.as_ref()).await.map_err(from_store)?
     } else {
         0
     };
-    let op = Op::Put {
-        key: stored_at.clone(),
-        value: value.clone(),
-        lease,
-    };
+    let op = Op::Put { key: stored_at.clone(), value: value.clone(), lease };
     if let Some(crd_state) = &resource.crd_state {
         extra_ops.compares.push(crd_state.unchanged());
     }
@@ -160,9 +139,7 @@ pub(crate) async fn put(
     }
     let outcome = failed(key, expected, result.gets.into_iter().next().flatten());
     if let (Outcome::ExtraCompareFailed, Some(crd_state)) = (&outcome, &resource.crd_state) {
-        crd_state
-            .refresh(&core.registry, &core.caches, resource)
-            .await?;
+        crd_state.refresh(&core.registry, &core.caches, resource).await?;
     }
     Ok(outcome)
 }
@@ -175,22 +152,14 @@ pub(crate) async fn delete(
     object: &CachedObject,
     mut extra_ops: ExtraOps,
 ) -> Result<Outcome, Status> {
-    extra_ops
-        .ops
-        .extend(recorded(core, cx, resource, Some(object), None).await?);
+    extra_ops.ops.extend(recorded(core, cx, resource, Some(object), None).await?);
     let stored_at = storage_key(resource, &object.key)?;
-    let op = Op::Delete {
-        key: stored_at.clone(),
-    };
+    let op = Op::Delete { key: stored_at.clone() };
     let result = commit(core, cx, stored_at, object.revision, op, extra_ops).await?;
     if result.succeeded {
         return Ok(Outcome::Done(object.json_at(result.revision)));
     }
-    Ok(failed(
-        &object.key,
-        object.revision,
-        result.gets.into_iter().next().flatten(),
-    ))
+    Ok(failed(&object.key, object.revision, result.gets.into_iter().next().flatten()))
 }
 
 async fn commit(
@@ -202,22 +171,12 @@ async fn commit(
     extra_ops: ExtraOps,
 ) -> Result<crate::storage::store::TxnResult, Status> {
     // A webhook with `failurePolicy: Ignore` that the deadline cut off has not allowed the write.
-    cx.deadline
-        .map(crate::endpoints::deadline::left)
-        .transpose()?;
-    let mut compares = vec![Compare::ModRevision {
-        key: key.clone(),
-        revision: expected,
-    }];
+    cx.deadline.map(crate::endpoints::deadline::left).transpose()?;
+    let mut compares = vec![Compare::ModRevision { key: key.clone(), revision: expected }];
     compares.extend(extra_ops.compares);
     let mut then = vec![op];
     then.extend(extra_ops.ops);
-    let txn = Txn {
-        compares,
-        then,
-        otherwise: vec![Op::Get { key }],
-        fence: cx.fence.clone(),
-    };
+    let txn = Txn { compares, then, otherwise: vec![Op::Get { key }], fence: cx.fence.clone() };
     let result = core.store.txn(txn).await.map_err(from_store)?;
     if result.succeeded {
         cx.recorder.written();
@@ -229,9 +188,5 @@ fn failed(key: &str, expected: Revision, found: Option<crate::storage::store::En
     if found.as_ref().map_or(0, |e| e.mod_revision) == expected {
         return Outcome::ExtraCompareFailed;
     }
-    Outcome::Changed(
-        found
-            .and_then(|entry| CachedObject::new(key.into(), &entry))
-            .map(Arc::new),
-    )
+    Outcome::Changed(found.and_then(|entry| CachedObject::new(key.into(), &entry)).map(Arc::new))
 }

@@ -119,11 +119,7 @@ impl Reflector {
                 Err(status) => {
                     tracing::warn!(path, %status, "failed to list the objects of an aggregated API");
                     // Who waits for all that exists does not wait for a server that is away.
-                    if is_first {
-                        self.emit(RawEvent::Synced).await
-                    } else {
-                        Ok(())
-                    }
+                    if is_first { self.emit(RawEvent::Synced).await } else { Ok(()) }
                 }
             };
             is_first = false;
@@ -175,10 +171,7 @@ impl Reflector {
         }
         self.emit(RawEvent::Synced).await?;
         loop {
-            let query = format!(
-                "watch=1&allowWatchBookmarks=true&resourceVersion={}",
-                escape(&revision)
-            );
+            let query = format!("watch=1&allowWatchBookmarks=true&resourceVersion={}", escape(&revision));
             let Ok(ResponseBody::Stream(stream)) = self.ask(path, &query).await else {
                 return Ok(());
             };
@@ -232,9 +225,7 @@ impl Reflector {
 }
 
 /// Splits a byte stream into lines. The stream ends at a line that is too long.
-fn lines(
-    stream: impl Stream<Item = Result<Bytes, std::io::Error>> + Unpin,
-) -> impl Stream<Item = Bytes> {
+fn lines(stream: impl Stream<Item = Result<Bytes, std::io::Error>> + Unpin) -> impl Stream<Item = Bytes> {
     let state = (stream, BytesMut::new());
     futures::stream::unfold(state, |(mut stream, mut buffer)| async move {
         loop {
@@ -267,8 +258,6 @@ mod tests {
         assert_eq!(listed.add_page(br#"{"items": null}"#).expect("a page"), "");
         assert_eq!(listed.objects, [r#"{"apiVersion":"a/v1","kind":"Thing"}"#]);
         listed.bytes = LIST_BYTES_LIMIT;
-        listed
-            .add_page(br#"{"items": [{}]}"#)
-            .expect_err("too much");
+        listed.add_page(br#"{"items": [{}]}"#).expect_err("too much");
     }
 }

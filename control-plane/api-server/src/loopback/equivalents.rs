@@ -28,9 +28,7 @@ impl ObjectInterfaces for Loopback {
         let Some(kind) = table.group_resource(group, resource) else {
             return Vec::new();
         };
-        let same_storage = |other: &Kind| {
-            other.storage_prefix.is_some() && other.storage_prefix == kind.storage_prefix
-        };
+        let same_storage = |other: &Kind| other.storage_prefix.is_some() && other.storage_prefix == kind.storage_prefix;
         let mut same: Vec<_> = table.iter().filter(|other| same_storage(other)).collect();
         if same.is_empty() {
             same.push(kind);
@@ -42,12 +40,7 @@ impl ObjectInterfaces for Loopback {
             .collect()
     }
 
-    async fn convert(
-        &self,
-        mut object: Value,
-        from: &ResourceMapping,
-        to: &ResourceMapping,
-    ) -> Result<Value, Status> {
+    async fn convert(&self, mut object: Value, from: &ResourceMapping, to: &ResourceMapping) -> Result<Value, Status> {
         // The body of `scale` and its like is the same under every name of the resource.
         if from.kind == to.kind {
             return Ok(object);
@@ -69,17 +62,10 @@ impl ObjectInterfaces for Loopback {
         }
     }
 
-    fn complete(
-        &self,
-        form: &ResourceMapping,
-        object: &mut Value,
-    ) -> Result<Vec<StrictError>, Status> {
+    fn complete(&self, form: &ResourceMapping, object: &mut Value) -> Result<Vec<StrictError>, Status> {
         let internal = |status: Status| Status::internal_error(status.message);
         let api_version = form.kind.api_version();
-        let expected = Expected {
-            api_version: &api_version,
-            kind: &form.kind.kind,
-        };
+        let expected = Expected { api_version: &api_version, kind: &form.kind.kind };
         decoding::check_kind(object, &expected).map_err(internal)?;
         let resource = resource(self.core()?, form)?;
         if resource.kind.kind == form.kind.kind {
@@ -89,12 +75,7 @@ impl ObjectInterfaces for Loopback {
         }
     }
 
-    fn merge(
-        &self,
-        form: &ResourceMapping,
-        object: &Value,
-        mut config: Value,
-    ) -> Result<Value, String> {
+    fn merge(&self, form: &ResourceMapping, object: &Value, mut config: Value) -> Result<Value, String> {
         let resource = self.core().and_then(|core| resource(core, form));
         let resource = resource.map_err(|status| status.message)?;
         config.set(&["apiVersion"], object.api_version());
@@ -106,18 +87,14 @@ impl ObjectInterfaces for Loopback {
     fn resource_of(&self, kind: &GroupVersionKind) -> Option<(ResourceMapping, bool)> {
         let snapshot = self.core().ok()?.registry.snapshot();
         let mut rows = snapshot.table.iter();
-        let row = rows.find(|row| {
-            row.group == kind.group && row.kind == kind.kind && row.serves(&kind.version)
-        })?;
+        let row = rows.find(|row| row.group == kind.group && row.kind == kind.kind && row.serves(&kind.version))?;
         let resource = snapshot.get(&row.group, &kind.version, &row.plural)?;
         Some((served_form(resource, ""), row.namespaced))
     }
 }
 
 fn resource(core: &Core, form: &ResourceMapping) -> Result<Arc<Resource>, Status> {
-    core.registry
-        .resource(&form.group, &form.version, &form.resource)
-        .ok_or_else(Status::no_such_path)
+    core.registry.resource(&form.group, &form.version, &form.resource).ok_or_else(Status::no_such_path)
 }
 
 fn served_form(resource: &Resource, subresource: &str) -> ResourceMapping {

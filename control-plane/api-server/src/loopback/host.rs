@@ -70,42 +70,25 @@ impl Host for ExtensionHost {
 
     fn count(&self, group: &str, plural: &str) -> usize {
         let resource = self.core.registry.preferred(group, plural);
-        resource
-            .and_then(|resource| Some(resource.source()?.len()))
-            .unwrap_or(0)
+        resource.and_then(|resource| Some(resource.source()?.len())).unwrap_or(0)
     }
 
     async fn allows(&self, caller: &ExtensionRequest<'_>, info: &RequestInfo) -> bool {
         // Impersonation may be limited to some verbs and resources.
         if let Some(user) = &caller.origin.impersonator
-            && self
-                .core
-                .impersonation
-                .impersonate(user, caller.headers, info)
-                .await
-                .is_err()
+            && self.core.impersonation.impersonate(user, caller.headers, info).await.is_err()
         {
             return false;
         }
-        self.core
-            .authorizer
-            .authorize_async(caller.user, info)
-            .await
-            .is_allowed()
+        self.core.authorizer.authorize_async(caller.user, info).await.is_allowed()
     }
 
     fn audit_read(&self, caller: &ExtensionRequest<'_>, path: &str, info: &RequestInfo) {
-        let received = Received {
-            path,
-            query: "",
-            headers: caller.headers,
-            remote: caller.origin.remote,
-            in_process: false,
-        };
+        let received =
+            Received { path, query: "", headers: caller.headers, remote: caller.origin.remote, in_process: false };
         let audit = self.core.audit.as_ref();
         let user = authenticated(caller);
-        if let Some(mut record) = audit.and_then(|audit| audit.begin(Some(&user), info, &received))
-        {
+        if let Some(mut record) = audit.and_then(|audit| audit.begin(Some(&user), info, &received)) {
             if caller.origin.impersonator.is_some() {
                 record.set_impersonated_user(caller.user);
             }
@@ -122,12 +105,8 @@ impl Host for ExtensionHost {
         body: Bytes,
         undo: Undo,
     ) -> Result<(), Status> {
-        let described = caller
-            .headers
-            .iter()
-            .filter(|(name, _)| describes_caller(name));
-        let mut headers =
-            HeaderMap::from_iter(described.map(|(name, value)| (name.clone(), value.clone())));
+        let described = caller.headers.iter().filter(|(name, _)| describes_caller(name));
+        let mut headers = HeaderMap::from_iter(described.map(|(name, value)| (name.clone(), value.clone())));
         headers.insert(CONTENT_TYPE, JSON);
         let request = Request {
             method,

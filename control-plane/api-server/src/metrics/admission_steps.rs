@@ -38,22 +38,11 @@ pub(crate) struct StepTimer {
 impl StepTimer {
     pub fn start(step: &'static str, write: &Attributes) -> Self {
         let now = Instant::now();
-        Self {
-            step,
-            operation: write.operation.as_str(),
-            rejected: "false",
-            started: now,
-            last: now,
-        }
+        Self { step, operation: write.operation.as_str(), rejected: "false", started: now, last: now }
     }
 
     /// Records the duration and outcome of the admission plugin `name` in the metrics, and returns `outcome` unchanged.
-    pub fn plugin(
-        &mut self,
-        name: &str,
-        outcome: Result<(), Status>,
-        write: &Attributes,
-    ) -> Result<(), Status> {
+    pub fn plugin(&mut self, name: &str, outcome: Result<(), Status>, write: &Attributes) -> Result<(), Status> {
         let before = std::mem::replace(&mut self.last, Instant::now());
         let took = self.last - before;
         if outcome.is_err() {
@@ -71,8 +60,6 @@ impl StepTimer {
 impl Drop for StepTimer {
     fn drop(&mut self) {
         let labels = [self.operation, self.rejected, self.step];
-        STEPS
-            .with(labels)
-            .observe((self.last - self.started).as_secs_f64());
+        STEPS.with(labels).observe((self.last - self.started).as_secs_f64());
     }
 }

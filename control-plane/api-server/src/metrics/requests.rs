@@ -24,21 +24,16 @@ use crate::registry::Resource;
 use crate::registry::snapshot::Registry;
 
 const SECONDS: [f64; 23] = [
-    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0,
-    10.0, 15.0, 20.0, 30.0, 45.0, 60.0,
+    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
+    45.0, 60.0,
 ];
 /// The non-resource paths whose requests are timed in the metrics. The path is the value of the label `subresource`.
 const PATHS: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
 #[rustfmt::skip]
 const LABELS: [&str; 7] = ["component", "group", "resource", "scope", "subresource", "verb", "version"];
 
-static REQUESTS: Removable<Counter, 9> = Removable::new(
-    ApiServer,
-    "apiserver_request_total",
-    "Requests",
-    and(LABELS, &["dry_run", "code"]),
-    &[],
-);
+static REQUESTS: Removable<Counter, 9> =
+    Removable::new(ApiServer, "apiserver_request_total", "Requests", and(LABELS, &["dry_run", "code"]), &[]);
 static TERMINATIONS: Removable<Counter, 8> = Removable::new(
     ApiServer,
     "apiserver_request_terminations_total",
@@ -67,24 +62,13 @@ static SIZES: Removable<Histogram, 7> = Removable::new(
     LABELS,
     &exponential_buckets::<7>(1000.0, 10.0),
 );
-static LONG_RUNNING: Removable<Gauge, 7> = Removable::new(
-    ApiServer,
-    "apiserver_longrunning_requests",
-    "Watches and other streams that are open",
-    LABELS,
-    &[],
-);
+static LONG_RUNNING: Removable<Gauge, 7> =
+    Removable::new(ApiServer, "apiserver_longrunning_requests", "Watches and other streams that are open", LABELS, &[]);
 static DEPRECATED: Removable<Gauge, 5> = Removable::new(
     ApiServer,
     "apiserver_requested_deprecated_apis",
     "Deprecated APIs that were requested",
-    [
-        "group",
-        "removed_release",
-        "resource",
-        "subresource",
-        "version",
-    ],
+    ["group", "removed_release", "resource", "subresource", "version"],
     &[],
 );
 
@@ -154,14 +138,9 @@ pub(crate) struct RequestTimer {
 }
 
 impl RequestTimer {
-    pub fn start(
-        request: &Request,
-        info: &RequestInfo,
-        is_stream: bool,
-        registry: &Registry,
-    ) -> Self {
-        let is_dry_run = request.query.contains("dryRun")
-            && query_pairs(&request.query).any(|(key, _)| key == "dryRun");
+    pub fn start(request: &Request, info: &RequestInfo, is_stream: bool, registry: &Registry) -> Self {
+        let is_dry_run =
+            request.query.contains("dryRun") && query_pairs(&request.query).any(|(key, _)| key == "dryRun");
         Self {
             started: Instant::now(),
             verb: verb(info, is_stream, &request.headers),
@@ -169,10 +148,7 @@ impl RequestTimer {
             dry_run: if is_dry_run { "All" } else { "" },
             target: target(info, registry),
             client: request.user.as_ref().map(|user| RestClient::of(&user.name)),
-            connection: request
-                .upgrade
-                .as_ref()
-                .and_then(|_| request.connection.clone()),
+            connection: request.upgrade.as_ref().and_then(|_| request.connection.clone()),
         }
     }
 
@@ -196,22 +172,14 @@ impl RequestTimer {
             _ => true,
         };
         let [group, version, resource, part] = if is_named { self.names() } else { [""; 4] };
-        let component = if self.scope.is_empty() {
-            ""
-        } else {
-            "apiserver"
-        };
-        [
-            component, group, resource, self.scope, part, self.verb, version,
-        ]
+        let component = if self.scope.is_empty() { "" } else { "apiserver" };
+        [component, group, resource, self.scope, part, self.verb, version]
     }
 
     /// Records the metrics of a finished request. `waited` is the time spent in webhooks and flow control.
     pub fn finish(&self, outcome: &mut Result<Response, Status>, waited: Duration) {
         let took = self.started.elapsed();
-        let code = outcome
-            .as_ref()
-            .map_or_else(|s| s.code, |r| r.status.as_u16());
+        let code = outcome.as_ref().map_or_else(|s| s.code, |r| r.status.as_u16());
         let status = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let labels = self.labels(code);
         let requests = REQUESTS.with(and(labels, &[self.dry_run, status.as_str()]));
@@ -237,9 +205,7 @@ impl RequestTimer {
             }
             return;
         }
-        DURATIONS
-            .with(and(labels, &[self.dry_run]))
-            .observe(took.as_secs_f64());
+        DURATIONS.with(and(labels, &[self.dry_run])).observe(took.as_secs_f64());
         if self.dry_run.is_empty() {
             let own = took.saturating_sub(waited);
             SLI_DURATIONS.with(labels).observe(own.as_secs_f64());
@@ -253,25 +219,20 @@ impl RequestTimer {
     fn record_deprecation(&self) {
         let [group, version, plural, part] = self.names();
         if let (Target::Served(resource, _), None) = (&self.target, self.client)
-            && (resource.types.deprecation().is_some()
-                || (group, plural) == ("", "componentstatuses"))
+            && (resource.types.deprecation().is_some() || (group, plural) == ("", "componentstatuses"))
         {
             DEPRECATED.with([group, "", plural, part, version]).set(1.0);
         }
     }
 
     fn keep_while_open(&self, response: &mut Response, open: GaugeGuard<Arc<Gauge>>) {
-        if let (StatusCode::SWITCHING_PROTOCOLS, Some(connection)) =
-            (response.status, &self.connection)
-        {
+        if let (StatusCode::SWITCHING_PROTOCOLS, Some(connection)) = (response.status, &self.connection) {
             return connection.count(open);
         }
         response.body = match std::mem::take(&mut response.body) {
-            ResponseBody::Stream(stream) => {
-                ResponseBody::Stream(Box::pin(stream.inspect(move |_| {
-                    let _ends_with_the_stream = &open;
-                })))
-            }
+            ResponseBody::Stream(stream) => ResponseBody::Stream(Box::pin(stream.inspect(move |_| {
+                let _ends_with_the_stream = &open;
+            }))),
             other => other,
         };
     }
@@ -304,17 +265,10 @@ fn target(info: &RequestInfo, registry: &Registry) -> Target {
     }
     if let Some(resource) = registry.resource(&info.group, &info.version, &info.resource) {
         let parts = &resource.kind.subresources;
-        let part = parts
-            .iter()
-            .position(|part| *part.name == *info.subresource);
+        let part = parts.iter().position(|part| *part.name == *info.subresource);
         return Target::Served(resource, part);
     }
-    let names = [
-        &info.group,
-        &info.version,
-        &info.resource,
-        &info.subresource,
-    ];
+    let names = [&info.group, &info.version, &info.resource, &info.subresource];
     Target::Unknown(Box::new(names.map(String::clone)))
 }
 

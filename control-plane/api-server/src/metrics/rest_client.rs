@@ -6,9 +6,7 @@ use component_metrics::{Component, CounterVec, HistogramVec};
 use http::StatusCode;
 
 const HOST: &str = "loopback";
-const SECONDS: [f64; 12] = [
-    0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0,
-];
+const SECONDS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 
 static API_SERVER: RestClient = RestClient::new(Component::ApiServer);
 static SCHEDULER: RestClient = RestClient::new(Component::Scheduler);
@@ -51,8 +49,6 @@ impl RestClient {
             other => other,
         };
         self.requests.with([status.as_str(), HOST, method]).inc();
-        self.durations
-            .with([HOST, method])
-            .observe(took.as_secs_f64());
+        self.durations.with([HOST, method]).observe(took.as_secs_f64());
     }
 }

@@ -24,10 +24,7 @@ static HEADS: LazyLock<Budget> = LazyLock::new(|| Budget::new(64 << 20));
 ///
 /// Returns 429 if that address has used up its share.
 pub(super) fn reserve(request: &Request) -> Result<Option<Reservation<'static>>, Status> {
-    let headers = request
-        .headers
-        .iter()
-        .map(|(name, value)| BYTES_PER_HEADER + name.as_str().len() + value.len());
+    let headers = request.headers.iter().map(|(name, value)| BYTES_PER_HEADER + name.as_str().len() + value.len());
     let bytes = request.path.len() + request.query.len() + headers.sum::<usize>();
     if bytes < SMALL_BYTES {
         return Ok(None);
@@ -36,9 +33,6 @@ pub(super) fn reserve(request: &Request) -> Result<Option<Reservation<'static>>,
     if reservation.grow_to(bytes) {
         Ok(Some(reservation))
     } else {
-        Err(Status::too_many_requests(
-            "Too many requests with large headers, please try again later.",
-            1,
-        ))
+        Err(Status::too_many_requests("Too many requests with large headers, please try again later.", 1))
     }
 }

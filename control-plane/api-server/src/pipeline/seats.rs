@@ -22,20 +22,12 @@ pub(super) struct Classified {
 impl Core {
     /// Classifies a request for flow control. Returns `None` if the request needs no seats of its own. That is the case for `exec`, logs
     /// and similar streams, and for an in-process call that is made while handling another request, which already holds seats.
-    pub(super) fn classify(
-        &self,
-        user: &UserInfo,
-        info: &RequestInfo,
-        is_loopback: bool,
-    ) -> Option<Classified> {
+    pub(super) fn classify(&self, user: &UserInfo, info: &RequestInfo, is_loopback: bool) -> Option<Classified> {
         if subresources::has_own_form(info) || flow_control::holds_seats() {
             return None;
         }
         let schema = self.flow.classify(&digest(user, info));
-        Some(Classified {
-            schema,
-            is_loopback,
-        })
+        Some(Classified { schema, is_loopback })
     }
 
     pub(super) async fn wait_for_seats(
@@ -47,14 +39,9 @@ impl Core {
         let Some(classified) = classified else {
             return Ok(None);
         };
-        let request = RequestDigest {
-            is_loopback: classified.is_loopback,
-            ..digest(&cx.user, &cx.info)
-        };
+        let request = RequestDigest { is_loopback: classified.is_loopback, ..digest(&cx.user, &cx.info) };
         let seats = work_estimator::seats(self, &request, &cx.query, body_bytes);
-        let entered = self
-            .flow
-            .enter(&classified.schema, &request, seats, cx.deadline);
+        let entered = self.flow.enter(&classified.schema, &request, seats, cx.deadline);
         let began = Instant::now();
         let outcome = entered.await;
         cx.recorder.add_wait(began.elapsed());
@@ -64,10 +51,7 @@ impl Core {
     pub(super) fn count_stream(&self, cx: &Context, is_watch: bool) -> Result<StreamSeat, Status> {
         let mut seat = self.flow.stream(&cx.user.name, is_watch)?;
         // The watch cache finds watches of one object or node by an index.
-        if is_watch
-            && cx.info.name.is_empty()
-            && !cx.query.field_selector.contains("spec.nodeName=")
-        {
+        if is_watch && cx.info.name.is_empty() && !cx.query.field_selector.contains("spec.nodeName=") {
             seat.track(&digest(&cx.user, &cx.info));
         }
         Ok(seat)

@@ -6,9 +6,9 @@ use auth::without_token;
 use http::HeaderMap;
 use http::header::{
     ACCEPT, ACCEPT_ENCODING, ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS,
-    ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, CONNECTION, CONTENT_LENGTH, HOST,
-    HeaderName, HeaderValue, LOCATION, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION,
-    SEC_WEBSOCKET_PROTOCOL, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+    ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, CONNECTION, CONTENT_LENGTH, HOST, HeaderName,
+    HeaderValue, LOCATION, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL, TE, TRAILER,
+    TRANSFER_ENCODING, UPGRADE,
 };
 
 /// The hop-by-hop headers, which apply to one connection only.
@@ -25,12 +25,7 @@ const OF_CONNECTION: [HeaderName; 10] = [
     HeaderName::from_static("proxy-connection"),
 ];
 /// The headers that carry the caller's identity or credentials, which the API server has already verified.
-const OF_CALLER: [&str; 4] = [
-    "authorization",
-    "x-remote-user",
-    "x-remote-uid",
-    "x-remote-group",
-];
+const OF_CALLER: [&str; 4] = ["authorization", "x-remote-user", "x-remote-uid", "x-remote-group"];
 const OF_CALLER_PREFIXES: [&str; 2] = ["impersonate-", "x-remote-extra-"];
 /// The CORS response headers. A proxied server must not decide which origins may read the API server's responses.
 const CROSS_ORIGIN: [HeaderName; 4] = [
@@ -52,10 +47,7 @@ pub(crate) fn outgoing(client: &HeaderMap, upgrades: bool) -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(client.len());
     for (name, value) in client {
         let text = name.as_str();
-        let is_private = OF_CALLER.contains(&text)
-            || OF_CALLER_PREFIXES
-                .iter()
-                .any(|prefix| text.starts_with(prefix));
+        let is_private = OF_CALLER.contains(&text) || OF_CALLER_PREFIXES.iter().any(|prefix| text.starts_with(prefix));
         let stays = match *name {
             UPGRADE => upgrades,
             _ => !OF_CONNECTION.contains(name) && !listed.iter().any(|n| n == text),
@@ -126,16 +118,8 @@ impl ProxyPrefix {
         if !is_own || !path.starts_with('/') {
             return None;
         }
-        let origin = if has_host && host == asked {
-            &text[..text.len() - path.len()]
-        } else {
-            ""
-        };
-        let prefix = if path.starts_with(&self.prefix) {
-            ""
-        } else {
-            &self.prefix
-        };
+        let origin = if has_host && host == asked { &text[..text.len() - path.len()] } else { "" };
+        let prefix = if path.starts_with(&self.prefix) { "" } else { &self.prefix };
         Some(format!("{origin}{prefix}{path}"))
     }
 }
@@ -177,10 +161,8 @@ mod tests {
         ]);
         let seen = |upgrades| {
             let sent = outgoing(&client, upgrades);
-            let mut sent: Vec<String> = sent
-                .iter()
-                .map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")))
-                .collect();
+            let mut sent: Vec<String> =
+                sent.iter().map(|(name, value)| format!("{name}: {}", value.to_str().expect("text"))).collect();
             sent.sort();
             sent
         };
@@ -188,10 +170,7 @@ mod tests {
         let protocol = "sec-websocket-protocol: v4.channel.k8s.io";
         assert_eq!(seen(false), [always[0], always[1], protocol]);
         let upgrade = ["connection: Upgrade", "upgrade: websocket"];
-        assert_eq!(
-            seen(true),
-            [always[0], upgrade[0], always[1], protocol, upgrade[1]]
-        );
+        assert_eq!(seen(true), [always[0], upgrade[0], always[1], protocol, upgrade[1]]);
     }
 
     #[test]
@@ -201,8 +180,7 @@ mod tests {
             path: "/api/v1/namespaces/a/pods/p/proxy/".into(),
         };
         let check = |location: &str, expect: &str| {
-            let mut response =
-                headers(&[("location", location), ("access-control-allow-origin", "*")]);
+            let mut response = headers(&[("location", location), ("access-control-allow-origin", "*")]);
             proxy_prefix.adapt(&mut response, "10.42.0.7:8080", "localhost:8001");
             assert_eq!(response.len(), 1);
             assert_eq!(response["location"], expect);
@@ -212,10 +190,7 @@ mod tests {
         check("http://10.42.0.7:8080/login?next=/", inside);
         check("//10.42.0.7:8080/login?next=/", inside);
         check(inside, inside);
-        check(
-            "http://localhost:8001/login?next=/",
-            &format!("http://localhost:8001{inside}"),
-        );
+        check("http://localhost:8001/login?next=/", &format!("http://localhost:8001{inside}"));
         check("login", "login");
         check("https://example.org/login", "https://example.org/login");
     }

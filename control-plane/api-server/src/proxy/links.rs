@@ -44,9 +44,7 @@ const ATTRIBUTES: [(&str, &[&str]); 25] = [
 ];
 
 /// The HTML elements whose content is raw text, even if it looks like markup.
-const TEXT_ONLY: [&str; 8] = [
-    "iframe", "noembed", "noframes", "script", "style", "textarea", "title", "xmp",
-];
+const TEXT_ONLY: [&str; 8] = ["iframe", "noembed", "noframes", "script", "style", "textarea", "title", "xmp"];
 
 /// Rewrites the links in a proxied response, if it is a complete, uncompressed HTML page. `lead` returns the replacement for a link.
 pub(super) fn adapt<F>(response: &mut Response, lead: F)
@@ -93,11 +91,7 @@ struct Page<F> {
 
 impl<F: Fn(&str) -> Option<String>> Page<F> {
     fn new(lead: F) -> Self {
-        Self {
-            lead,
-            state: State::Markup,
-            pending: Vec::new(),
-        }
+        Self { lead, state: State::Markup, pending: Vec::new() }
     }
 
     /// Consumes the next bytes of the page, and returns the output that is ready to be sent.
@@ -200,8 +194,7 @@ impl Tag {
             let position = text[from..].iter().position(|b| is_wanted(*b));
             position.map(|position| from + position)
         };
-        let lower =
-            |from: usize, to: usize| String::from_utf8_lossy(&text[from..to]).to_lowercase();
+        let lower = |from: usize, to: usize| String::from_utf8_lossy(&text[from..to]).to_lowercase();
         let mut at = next(1, |b| is_space(b) || matches!(b, b'/' | b'>'))?;
         let name = lower(1, at);
         let mut attributes = Vec::new();
@@ -209,11 +202,7 @@ impl Tag {
             at = next(at, |b| !is_space(b) && b != b'/')?;
             if text[at] == b'>' {
                 let end = at + 1;
-                return Some(Self {
-                    name,
-                    attributes,
-                    end,
-                });
+                return Some(Self { name, attributes, end });
             }
             // A name may begin with what ends the others.
             let end = next(at + 1, |b| is_space(b) || matches!(b, b'/' | b'>' | b'='))?;
@@ -271,22 +260,13 @@ mod tests {
                 "<A Class=b HREF = '/x?a&amp;b' /><img src=/y alt=\"<a href='/z'>\">",
                 "<A Class=b HREF = '/p/x?a&amp;b' /><img src=/p/y alt=\"<a href='/z'>\">",
             ),
-            (
-                "<a href=x title=/y><p src=\"/z\">",
-                "<a href=x title=/y><p src=\"/z\">",
-            ),
-            (
-                "<!--><a href=/1><!-- <a href=/2> --><a href=/3>",
-                "<!--><a href=/p/1><!-- <a href=/2> --><a href=/p/3>",
-            ),
+            ("<a href=x title=/y><p src=\"/z\">", "<a href=x title=/y><p src=\"/z\">"),
+            ("<!--><a href=/1><!-- <a href=/2> --><a href=/3>", "<!--><a href=/p/1><!-- <a href=/2> --><a href=/p/3>"),
             (
                 "<script src=\"/s\">a<b; '<a href=\"/x\">'</SCRIPT><a href=/4>",
                 "<script src=\"/p/s\">a<b; '<a href=\"/x\">'</SCRIPT><a href=/p/4>",
             ),
-            (
-                "1 < 2 </a href=/x> <a href=\"/x",
-                "1 < 2 </a href=/x> <a href=\"/x",
-            ),
+            ("1 < 2 </a href=/x> <a href=\"/x", "1 < 2 </a href=/x> <a href=\"/x"),
         ] {
             check(page, expect);
         }

@@ -13,11 +13,7 @@ use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 pub(crate) struct ByRecord<S>(pub S);
 
 impl<S: AsyncBufRead + Unpin> AsyncRead for ByRecord<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let record = ready!(Pin::new(&mut self.0).poll_fill_buf(cx))?;
         let length = record.len().min(buffer.remaining());
         if length > 0 {
@@ -29,11 +25,7 @@ impl<S: AsyncBufRead + Unpin> AsyncRead for ByRecord<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for ByRecord<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }
 

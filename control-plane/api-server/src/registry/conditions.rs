@@ -13,10 +13,7 @@ pub(crate) fn set(object: &mut Value, mut condition: Value, now: &str) {
         .filter(|old| old.text(&["status"]) == condition.text(&["status"]))
         .map(|old| old.text(&["lastTransitionTime"]).to_owned())
         .filter(|t| !t.is_empty());
-    condition.set(
-        &["lastTransitionTime"],
-        since.unwrap_or_else(|| now.to_owned()),
-    );
+    condition.set(&["lastTransitionTime"], since.unwrap_or_else(|| now.to_owned()));
     match at {
         Some(i) => conditions[i] = condition,
         None => conditions.push(condition),

@@ -22,10 +22,7 @@ pub(crate) use webhook::Converter;
 #[derive(Clone)]
 pub(crate) enum Conversion {
     BuiltIn(&'static ConversionFuncs),
-    Custom {
-        served: Arc<Version>,
-        stored: Arc<Version>,
-    },
+    Custom { served: Arc<Version>, stored: Arc<Version> },
 }
 
 /// All versions of a custom resource, served or not.
@@ -49,9 +46,7 @@ impl CustomVersions {
     pub async fn convert(&self, objects: Vec<Value>, to: &str) -> Result<Vec<Value>, Status> {
         match (&self.converter, self.find(to)) {
             (Some(converter), Some(version)) => converter.convert(objects, version).await,
-            _ => Err(Status::internal_error(format!(
-                "no webhook converts to {to}"
-            ))),
+            _ => Err(Status::internal_error(format!("no webhook converts to {to}"))),
         }
     }
 }
@@ -91,15 +86,8 @@ pub(crate) fn convert_to(version: &Version, object: &mut Value) {
 /// that convert between the two versions.
 type Row = (&'static str, &'static str, &'static str, ConversionFuncs);
 
-static TABLE: &[Row] = &[
-    (
-        "autoscaling",
-        "v1",
-        "HorizontalPodAutoscaler",
-        autoscaling::V1,
-    ),
-    ("events.k8s.io", "v1", "Event", events::V1),
-];
+static TABLE: &[Row] =
+    &[("autoscaling", "v1", "HorizontalPodAutoscaler", autoscaling::V1), ("events.k8s.io", "v1", "Event", events::V1)];
 
 /// Returns the conversion of a served version, or `None` if it is the storage version.
 pub(crate) fn conversion_for(group: &str, version: &str, kind: &str) -> Option<Conversion> {

@@ -6,9 +6,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields/internal/versionconverter.go`.
 
-use api_machinery::{
-    ObjectExt, ObjectMutExt, OtherVersion, Schema, Status, TypeId, Versions, same,
-};
+use api_machinery::{ObjectExt, ObjectMutExt, OtherVersion, Schema, Status, TypeId, Versions, same};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -40,11 +38,7 @@ impl Conversions {
                 return Err("the object has field managers in too many versions".to_owned());
             }
             None => {
-                all.push(ConversionRequest {
-                    object,
-                    to: to.to_owned(),
-                    converted: None,
-                });
+                all.push(ConversionRequest { object, to: to.to_owned(), converted: None });
                 None
             }
         };
@@ -58,10 +52,7 @@ impl Conversions {
     /// # Errors
     ///
     /// Returns the error of the last run.
-    pub async fn resolve<T>(
-        resource: &Resource,
-        work: impl Fn(&Self) -> Result<T, Status>,
-    ) -> Result<T, Status> {
+    pub async fn resolve<T>(resource: &Resource, work: impl Fn(&Self) -> Result<T, Status>) -> Result<T, Status> {
         let conversions = Self::default();
         loop {
             let outcome = work(&conversions);
@@ -82,8 +73,7 @@ impl Conversions {
     }
 
     async fn fetch(&self, versions: &CustomVersions, to: &str) {
-        let is_meant =
-            |request: &ConversionRequest| request.to == to && request.converted.is_none();
+        let is_meant = |request: &ConversionRequest| request.to == to && request.converted.is_none();
         let objects: Vec<Value> = {
             let all = self.0.lock();
             let meant = all.iter().filter(|request| is_meant(request));
@@ -111,9 +101,7 @@ impl<'a> Versions<CustomType<'a>> for ManagerVersions<'a> {
     fn find(&self, api_version: &str) -> OtherVersion<CustomType<'a>> {
         let resource: &'a Resource = self.resource;
         let version = resource.versions.as_ref().and_then(|v| v.find(api_version));
-        version.map_or(OtherVersion::Removed, |version| {
-            OtherVersion::Converted(CustomType(&version.schema))
-        })
+        version.map_or(OtherVersion::Removed, |version| OtherVersion::Converted(CustomType(&version.schema)))
     }
 
     fn convert(&self, object: &Value, from: &str, to: &str) -> Result<Value, String> {
@@ -143,8 +131,7 @@ impl Versions<TypeId> for ManagerVersions<'_> {
         let converts = is_stored || conversion_for(group, version, &kind.kind).is_some();
         let id = Schema::global().kind(group, version, &kind.kind);
         // Versions that Kubernetes has removed, such as `apps/v1beta2`, named their fields as the present ones do.
-        id.filter(|_| converts)
-            .map_or(OtherVersion::Same, OtherVersion::Converted)
+        id.filter(|_| converts).map_or(OtherVersion::Same, OtherVersion::Converted)
     }
 
     fn convert(&self, object: &Value, from: &str, to: &str) -> Result<Value, String> {

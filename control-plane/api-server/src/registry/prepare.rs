@@ -5,9 +5,9 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/registry/rest`.
 
 use api_machinery::{
-    FieldError, FieldErrors, FieldPath, NameOf, ObjectExt, ObjectMutExt, Status, Timestamp,
-    dns_label_errors, dns_subdomain_errors, format_time, path_segment_errors,
-    validate_known_finalizers, validate_meta_create, validate_meta_update,
+    FieldError, FieldErrors, FieldPath, NameOf, ObjectExt, ObjectMutExt, Status, Timestamp, dns_label_errors,
+    dns_subdomain_errors, format_time, path_segment_errors, validate_known_finalizers, validate_meta_create,
+    validate_meta_update,
 };
 use serde_json::Value;
 use validation::{NameFormat, SubresourceUpdate, canonical_ip_error, copy_field, with_members};
@@ -15,24 +15,15 @@ use validation::{NameFormat, SubresourceUpdate, canonical_ip_error, copy_field, 
 use crate::registry::Resource;
 
 /// The metadata fields that the server sets and a client cannot.
-const SYSTEM_FIELDS: [&str; 5] = [
-    "uid",
-    "creationTimestamp",
-    "deletionTimestamp",
-    "deletionGracePeriodSeconds",
-    "generation",
-];
+const SYSTEM_FIELDS: [&str; 5] =
+    ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "generation"];
 
 /// Sets the object's namespace to that of the request.
 ///
 /// # Errors
 ///
 /// Returns 400 if the object names a different namespace.
-pub(crate) fn ensure_namespace(
-    resource: &Resource,
-    namespace: &str,
-    object: &mut Value,
-) -> Result<(), Status> {
+pub(crate) fn ensure_namespace(resource: &Resource, namespace: &str, object: &mut Value) -> Result<(), Status> {
     if !resource.kind.namespaced {
         object.remove_field(&["metadata", "namespace"]);
         return Ok(());
@@ -54,11 +45,7 @@ pub(crate) fn ensure_namespace(
 /// # Errors
 ///
 /// Returns 422 with every invalid field.
-pub(crate) fn create(
-    resource: &Resource,
-    object: &mut Value,
-    uid: String,
-) -> Result<Vec<String>, Status> {
+pub(crate) fn create(resource: &Resource, object: &mut Value, uid: String) -> Result<Vec<String>, Status> {
     if let Some(crd_state) = &resource.crd_state {
         crd_state.require_not_terminating(resource, object.name())?;
     }
@@ -66,12 +53,8 @@ pub(crate) fn create(
         object.remove_field(&["metadata", field]);
     }
     object.set(&["metadata", "uid"], uid);
-    object.set(
-        &["metadata", "creationTimestamp"],
-        format_time(Timestamp::now()),
-    );
-    if resource.kind.generation
-        && resource.strategy_options.generation != validation::GenerationPolicy::FromFirstChange
+    object.set(&["metadata", "creationTimestamp"], format_time(Timestamp::now()));
+    if resource.kind.generation && resource.strategy_options.generation != validation::GenerationPolicy::FromFirstChange
     {
         object.set(&["metadata", "generation"], 1);
     }
@@ -84,11 +67,9 @@ pub(crate) fn create(
     resource.disabled_fields.drop_from(object, None);
     resource.strategy().prepare_create(object);
     let format = resource.strategy_options.names;
-    let mut errors = validate_meta_create(object, resource.kind.namespaced, |name| {
-        match (format, name) {
-            (NameFormat::LongName, NameOf::Base(_)) => Vec::new(),
-            _ => name_errors(format, &name.checked()),
-        }
+    let mut errors = validate_meta_create(object, resource.kind.namespaced, |name| match (format, name) {
+        (NameFormat::LongName, NameOf::Base(_)) => Vec::new(),
+        _ => name_errors(format, &name.checked()),
     });
     if has_known_finalizers(resource) {
         validate_known_finalizers(object, None, &mut errors);
@@ -146,12 +127,7 @@ pub(crate) fn update_status(
     old: &Value,
     warnings: &mut Vec<String>,
 ) -> Result<(), Status> {
-    *object = with_members(
-        object.take(),
-        old,
-        &["status"],
-        resource.strategy_options.status_keeps,
-    );
+    *object = with_members(object.take(), old, &["status"], resource.strategy_options.status_keeps);
     copy_field(object, old, &["metadata", "generation"]);
     resource.disabled_fields.drop_from(object, Some(old));
     let rules = resource.strategy();
@@ -203,9 +179,7 @@ fn count_change(resource: &Resource, object: &mut Value, old: &Value) {
             let labels = |object: &Value| object.map(&["metadata", "labels"]).cloned();
             labels(object) != labels(old) || differs(has_status, object, old)
         }
-        GenerationPolicy::Desired | GenerationPolicy::FromFirstChange => {
-            differs(has_status, object, old)
-        }
+        GenerationPolicy::Desired | GenerationPolicy::FromFirstChange => differs(has_status, object, old),
     };
     if counts {
         object.set(&["metadata", "generation"], old.generation() + 1);
@@ -219,10 +193,7 @@ fn keep_system_fields(object: &mut Value, old: &Value) {
     copy_field(object, old, &["metadata", "creationTimestamp"]);
     if old.is_being_deleted() {
         copy_field(object, old, &["metadata", "deletionTimestamp"]);
-        if object
-            .number(&["metadata", "deletionGracePeriodSeconds"])
-            .is_none()
-        {
+        if object.number(&["metadata", "deletionGracePeriodSeconds"]).is_none() {
             copy_field(object, old, &["metadata", "deletionGracePeriodSeconds"]);
         }
     } else {
@@ -242,8 +213,7 @@ fn differs(has_status: bool, object: &Value, old: &Value) -> bool {
         _ => true,
     };
     let is_changed = |key: &String| !api_machinery::same_option(new.get(key), old.get(key));
-    new.keys().filter(own).any(is_changed)
-        || old.keys().filter(own).any(|key| !new.contains_key(key))
+    new.keys().filter(own).any(is_changed) || old.keys().filter(own).any(|key| !new.contains_key(key))
 }
 
 /// Checks the object's size limits. Runs before the kind's validation, so that the limits also bound the work of validation.
@@ -255,12 +225,7 @@ fn check_size(resource: &Resource, object: &Value, old: Option<&Value>) -> Resul
 
 /// Validates a metadata update. Each error is repeated `checks()` times, because upstream validates the metadata that many times and
 /// reports the error each time.
-fn metadata_errors(
-    resource: &Resource,
-    object: &Value,
-    old: &Value,
-    checks: impl Fn() -> usize,
-) -> FieldErrors {
+fn metadata_errors(resource: &Resource, object: &Value, old: &Value, checks: impl Fn() -> usize) -> FieldErrors {
     let mut errors = validate_meta_update(object, old);
     if has_known_finalizers(resource) {
         validate_known_finalizers(object, Some(old), &mut errors);
@@ -277,11 +242,7 @@ fn metadata_errors(
 /// Returns whether this resource's finalizers must be standard Kubernetes finalizers unless they have a domain prefix. Custom resources and
 /// the kinds that extend the API, such as CRDs, APIServices and webhook configurations, allow any finalizer name.
 fn has_known_finalizers(resource: &Resource) -> bool {
-    const EXTENDING: [&str; 3] = [
-        "admissionregistration.k8s.io",
-        "apiextensions.k8s.io",
-        "apiregistration.k8s.io",
-    ];
+    const EXTENDING: [&str; 3] = ["admissionregistration.k8s.io", "apiextensions.k8s.io", "apiregistration.k8s.io"];
     !resource.kind.is_custom() && !EXTENDING.contains(&&*resource.kind.storage_group)
 }
 
@@ -304,26 +265,13 @@ pub(crate) fn name_errors(format: NameFormat, name: &str) -> Vec<String> {
 /// # Errors
 ///
 /// Returns 422 unless `errors` is empty.
-pub(crate) fn invalid(
-    resource: &Resource,
-    object: &Value,
-    errors: FieldErrors,
-) -> Result<(), Status> {
+pub(crate) fn invalid(resource: &Resource, object: &Value, errors: FieldErrors) -> Result<(), Status> {
     if errors.is_empty() {
         return Ok(());
     }
     // Clients may give a custom resource another kind, which is one of the errors.
-    let kind = if resource.kind.is_custom() {
-        object.kind()
-    } else {
-        &resource.kind.kind
-    };
-    Err(Status::invalid(
-        &resource.kind.storage_group,
-        kind,
-        object.name(),
-        &errors,
-    ))
+    let kind = if resource.kind.is_custom() { object.kind() } else { &resource.kind.kind };
+    Err(Status::invalid(&resource.kind.storage_group, kind, object.name(), &errors))
 }
 
 /// Checks that the object's name matches the name in the URL.
@@ -346,11 +294,7 @@ pub(crate) fn check_name(object: &Value, name: &str) -> Result<(), Status> {
 /// Returns the 422 error for an update without a `resourceVersion`.
 pub(crate) fn missing_resource_version(resource: &Resource, name: &str) -> Status {
     let path = FieldPath::root("metadata");
-    let error = FieldError::invalid(
-        &path.child("resourceVersion"),
-        0,
-        "must be specified for an update",
-    );
+    let error = FieldError::invalid(&path.child("resourceVersion"), 0, "must be specified for an update");
     Status::invalid(&resource.kind.group, &resource.kind.plural, name, &[error])
 }
 
@@ -361,10 +305,7 @@ mod tests {
     use super::*;
 
     fn object() -> impl Strategy<Value = Value> {
-        let members = prop::collection::vec(
-            ("kind|metadata|spec|status", prop::option::of(0..2u8)),
-            0..4,
-        );
+        let members = prop::collection::vec(("kind|metadata|spec|status", prop::option::of(0..2u8)), 0..4);
         members.prop_map(Value::from_iter)
     }
 

@@ -34,13 +34,7 @@ impl CacheReader {
         self.caches.parsed.get(object, parse)
     }
 
-    fn list_containing(
-        &self,
-        group: &str,
-        plural: &str,
-        namespace: Option<&str>,
-        json: &str,
-    ) -> Vec<Arc<Value>> {
+    fn list_containing(&self, group: &str, plural: &str, namespace: Option<&str>, json: &str) -> Vec<Arc<Value>> {
         let Some(cache) = self.cache(group, plural) else {
             return Vec::new();
         };
@@ -59,42 +53,24 @@ impl CacheReader {
 }
 
 fn key(namespace: &str, name: &str) -> String {
-    if namespace.is_empty() {
-        name.to_owned()
-    } else {
-        [namespace, "/", name].concat()
-    }
+    if namespace.is_empty() { name.to_owned() } else { [namespace, "/", name].concat() }
 }
 
 #[dyn_async]
 impl ObjectReader for CacheReader {
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
-        self.cache(group, plural)?
-            .get(&key(namespace, name))
-            .map(|object| self.parsed(group, plural, &object))
+        self.cache(group, plural)?.get(&key(namespace, name)).map(|object| self.parsed(group, plural, &object))
     }
 
     fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
         self.list_containing(group, plural, namespace, "")
     }
 
-    fn list_naming(
-        &self,
-        group: &str,
-        plural: &str,
-        namespace: Option<&str>,
-        name: &str,
-    ) -> Vec<Arc<Value>> {
+    fn list_naming(&self, group: &str, plural: &str, namespace: Option<&str>, name: &str) -> Vec<Arc<Value>> {
         self.list_containing(group, plural, namespace, &Value::from(name).to_string())
     }
 
-    fn any_pod_on(
-        &self,
-        node: &str,
-        namespace: &str,
-        hint: &str,
-        test: &dyn Fn(&Value) -> bool,
-    ) -> bool {
+    fn any_pod_on(&self, node: &str, namespace: &str, hint: &str, test: &dyn Fn(&Value) -> bool) -> bool {
         let Some(cache) = self.cache("", "pods") else {
             return false;
         };
@@ -102,8 +78,7 @@ impl ObjectReader for CacheReader {
         let hint = memchr::memmem::Finder::new(hint);
         pods.sort_by_cached_key(|pod| hint.find(&pod.json()).is_none());
         // Not kept: when all nodes start, that would be every pod.
-        pods.iter()
-            .any(|pod| test(&pod.parse_without_managed_fields()))
+        pods.iter().any(|pod| test(&pod.parse_without_managed_fields()))
     }
 
     fn changes(&self, group: &str, plural: &str) -> Arc<AtomicU64> {
@@ -113,9 +88,7 @@ impl ObjectReader for CacheReader {
 
     fn changed_since(&self, group: &str, plural: &str, revision: Option<u64>) -> ChangedObjects {
         let cache = self.cache(group, plural);
-        cache.map_or_else(ChangedObjects::default, |cache| {
-            cache.changed_since(revision)
-        })
+        cache.map_or_else(ChangedObjects::default, |cache| cache.changed_since(revision))
     }
 
     async fn get_latest(
@@ -125,10 +98,7 @@ impl ObjectReader for CacheReader {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Arc<Value>>, Status> {
-        self.caches
-            .catch_up()
-            .await
-            .map_err(crate::storage::errors::from_feed)?;
+        self.caches.catch_up().await.map_err(crate::storage::errors::from_feed)?;
         Ok(self.get(group, plural, namespace, name))
     }
 }

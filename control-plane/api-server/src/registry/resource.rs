@@ -50,9 +50,7 @@ pub(crate) struct Resource {
 impl Resource {
     /// Creates the resource for one version of a built-in kind.
     pub fn built_in(kind: &Arc<Kind>, version: &str, caches: &Caches) -> Self {
-        let cache = kind
-            .storage_list_prefix(None)
-            .and_then(|prefix| caches.by_prefix(&prefix));
+        let cache = kind.storage_list_prefix(None).and_then(|prefix| caches.by_prefix(&prefix));
         let features = features::current();
         let schema = Schema::of(features.version());
         let id = schema.kind(&kind.group, version, &kind.kind);
@@ -148,10 +146,7 @@ impl Resource {
     /// # Errors
     ///
     /// Returns the conversion webhook's errors.
-    pub async fn present(
-        &self,
-        objects: Vec<Arc<CachedObject>>,
-    ) -> Result<Vec<Arc<CachedObject>>, Status> {
+    pub async fn present(&self, objects: Vec<Arc<CachedObject>>) -> Result<Vec<Arc<CachedObject>>, Status> {
         if let Some(view) = &self.view {
             return view.present(&objects).await;
         }
@@ -173,10 +168,7 @@ impl Resource {
     /// # Errors
     ///
     /// Returns the conversion webhook's errors.
-    pub async fn present_one(
-        &self,
-        object: Arc<CachedObject>,
-    ) -> Result<Arc<CachedObject>, Status> {
+    pub async fn present_one(&self, object: Arc<CachedObject>) -> Result<Arc<CachedObject>, Status> {
         let present = self.present(vec![object]).await?.pop();
         present.ok_or_else(|| Status::internal_error("the object has no metadata"))
     }
@@ -199,15 +191,8 @@ impl Resource {
     /// # Errors
     ///
     /// Returns the errors of the store and of the conversion webhook.
-    pub async fn wait_until_fresh(
-        &self,
-        caches: &Caches,
-        read_revision: ReadRevision,
-    ) -> Result<(), Status> {
-        caches
-            .wait_until_fresh(read_revision)
-            .await
-            .map_err(from_feed)?;
+    pub async fn wait_until_fresh(&self, caches: &Caches, read_revision: ReadRevision) -> Result<(), Status> {
+        caches.wait_until_fresh(read_revision).await.map_err(from_feed)?;
         match &self.view {
             Some(view) => view.wait_until_fresh(caches).await,
             None => Ok(()),
@@ -228,10 +213,7 @@ impl Resource {
         caches: &Caches,
         read_revision: ReadRevision,
     ) -> Result<Option<&Arc<KindCache>>, Status> {
-        caches
-            .wait_until_fresh(read_revision)
-            .await
-            .map_err(from_feed)?;
+        caches.wait_until_fresh(read_revision).await.map_err(from_feed)?;
         let Some(view) = &self.view else {
             return Ok(None);
         };
@@ -252,10 +234,7 @@ impl Resource {
         read_revision: ReadRevision,
         key: &str,
     ) -> Result<Option<Arc<CachedObject>>, Status> {
-        let Some(source) = self
-            .wait_until_fresh_or_source(caches, read_revision)
-            .await?
-        else {
+        let Some(source) = self.wait_until_fresh_or_source(caches, read_revision).await? else {
             let cache = self.stored("get")?;
             return if cache.holds_objects() {
                 Ok(cache.get(key))
@@ -291,18 +270,12 @@ impl Resource {
     ///
     /// Returns 405 for kinds that are not stored.
     pub fn stored(&self, action: &str) -> Result<&Arc<KindCache>, Status> {
-        self.cache.as_ref().ok_or_else(|| {
-            Status::method_not_supported(&self.kind.group, &self.kind.plural, action)
-        })
+        self.cache.as_ref().ok_or_else(|| Status::method_not_supported(&self.kind.group, &self.kind.plural, action))
     }
 
     /// Returns an object's key, relative to the kind's key prefix.
     pub fn key(&self, namespace: &str, name: &str) -> String {
-        if self.kind.namespaced {
-            [namespace, "/", name].concat()
-        } else {
-            name.to_owned()
-        }
+        if self.kind.namespaced { [namespace, "/", name].concat() } else { name.to_owned() }
     }
 
     pub fn is(&self, group: &str, plural: &str) -> bool {

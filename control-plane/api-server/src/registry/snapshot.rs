@@ -50,12 +50,7 @@ impl RegistrySnapshot {
                 by_plural.insert(kind.plural.to_string(), resource);
             }
         }
-        Self {
-            table,
-            by_group,
-            crds,
-            documents: Documents::default(),
-        }
+        Self { table, by_group, crds, documents: Documents::default() }
     }
 
     pub fn get(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Resource>> {
@@ -73,11 +68,7 @@ impl RegistrySnapshot {
     /// # Errors
     ///
     /// Returns the error of `make`.
-    pub fn document<E>(
-        &self,
-        name: &str,
-        make: impl FnOnce(&Self) -> Result<Vec<u8>, E>,
-    ) -> Result<Document, E> {
+    pub fn document<E>(&self, name: &str, make: impl FnOnce(&Self) -> Result<Vec<u8>, E>) -> Result<Document, E> {
         self.document_at(0, name, make)
     }
 
@@ -109,10 +100,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Registry {
     pub fn new(first: RegistrySnapshot) -> Self {
-        Self {
-            snapshot: ArcSwap::from_pointee(first),
-            revision: watch::Sender::new(0),
-        }
+        Self { snapshot: ArcSwap::from_pointee(first), revision: watch::Sender::new(0) }
     }
 
     /// The current snapshot.

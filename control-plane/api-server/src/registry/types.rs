@@ -8,10 +8,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use api_machinery::{
-    ApplyError, DecodeError, EmptyField, FieldManager, FieldSet, Form, ObjectType, Schema,
-    StrategicMergeError, StrictError, TypeId, Versions, apply, apply_defaults,
-    decode_reporting_empty, managed_fields_after_create, managed_fields_after_update,
-    merge_configuration, strategic_merge, update_managed_fields,
+    ApplyError, DecodeError, EmptyField, FieldManager, FieldSet, Form, ObjectType, Schema, StrategicMergeError,
+    StrictError, TypeId, Versions, apply, apply_defaults, decode_reporting_empty, managed_fields_after_create,
+    managed_fields_after_update, merge_configuration, strategic_merge, update_managed_fields,
 };
 use serde_json::Value;
 use structural::{Scale, Version};
@@ -89,11 +88,7 @@ impl Types {
     /// # Errors
     ///
     /// Returns an error for the first value that does not fit its type.
-    pub fn complete(
-        &self,
-        object: &mut Value,
-        empty: &mut Vec<EmptyField>,
-    ) -> Result<Vec<StrictError>, DecodeError> {
+    pub fn complete(&self, object: &mut Value, empty: &mut Vec<EmptyField>) -> Result<Vec<StrictError>, DecodeError> {
         match self {
             Self::BuiltIn(None, _) => Ok(Vec::new()),
             Self::BuiltIn(Some(id), _) => {
@@ -107,11 +102,7 @@ impl Types {
     }
 
     /// Applies a strategic merge patch to an object. Returns `None` if the type does not define how its lists merge.
-    pub fn strategic_merge(
-        &self,
-        object: &Value,
-        patch: &Value,
-    ) -> Option<Result<Value, StrategicMergeError>> {
+    pub fn strategic_merge(&self, object: &Value, patch: &Value) -> Option<Result<Value, StrategicMergeError>> {
         let Self::BuiltIn(Some(id), _) = self else {
             return None;
         };
@@ -170,9 +161,7 @@ impl Types {
     pub fn track_created(&self, author: &ManagerOptions<'_>, new: &Value) -> Option<Vec<u8>> {
         match self {
             Self::BuiltIn(id, _) => managed_fields_after_create(&typed(author, (*id)?), new),
-            Self::Custom(version) => {
-                managed_fields_after_create(&typed(author, CustomType(&version.schema)), new)
-            }
+            Self::Custom(version) => managed_fields_after_create(&typed(author, CustomType(&version.schema)), new),
         }
     }
 
@@ -187,9 +176,7 @@ impl Types {
         new: &Value,
     ) -> Option<Cow<'l, [u8]>> {
         match self {
-            Self::BuiltIn(id, _) => {
-                managed_fields_after_update(&typed(author, (*id)?), list, live, new)
-            }
+            Self::BuiltIn(id, _) => managed_fields_after_update(&typed(author, (*id)?), list, live, new),
             Self::Custom(version) => {
                 let writer = typed(author, CustomType(&version.schema));
                 managed_fields_after_update(&writer, list, live, new)

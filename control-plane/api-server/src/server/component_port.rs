@@ -76,12 +76,7 @@ impl ComponentPort {
 
 impl ApiServer {
     /// Serves a component's port until the shutdown.
-    pub fn serve_component(
-        &self,
-        port: ComponentPort,
-        address: SocketAddr,
-        tls: Arc<rustls::ServerConfig>,
-    ) {
+    pub fn serve_component(&self, port: ComponentPort, address: SocketAddr, tls: Arc<rustls::ServerConfig>) {
         let (core, connections) = (self.core.clone(), self.connections.clone());
         let serve = move || {
             let (core, connections, tls) = (core.clone(), connections.clone(), tls.clone());
@@ -91,7 +86,6 @@ impl ApiServer {
             }
         };
         let check = self.core.health.check(port.flag(), TASK_FIX);
-        self.connections
-            .spawn(check.keep_running(self.core.stop.clone(), serve));
+        self.connections.spawn(check.keep_running(self.core.stop.clone(), serve));
     }
 }

@@ -97,12 +97,7 @@ pub(crate) async fn serve(
                 continue;
             }
         };
-        let caller = Caller {
-            peer: None,
-            remote,
-            lasting: ConnectionGuard::new(slot),
-            component,
-        };
+        let caller = Caller { peer: None, remote, lasting: ConnectionGuard::new(slot), component };
         let (acceptor, core, stop) = (acceptor.clone(), core.clone(), stop.clone());
         tasks.spawn(connection(stream, caller, acceptor, core, stop));
     }
@@ -134,17 +129,13 @@ async fn connection(
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(tls)) => {
             let chain = tls.get_ref().1.peer_certificates();
-            let peer =
-                chain.map(|c| PeerCertificates(c.iter().map(|c| c.clone().into_owned()).collect()));
+            let peer = chain.map(|c| PeerCertificates(c.iter().map(|c| c.clone().into_owned()).collect()));
             if tls.get_ref().1.alpn_protocol() != Some(b"h2") {
                 // It has one response at a time, and an upgrade hands it to another task.
                 return http(tls, caller(peer), core, stop).await;
             }
             let (corked, cork) = cork::cork(tls, HELD_BYTES);
-            if let Err(error) = cork
-                .around(Box::pin(http(corked, caller(peer), core, stop)))
-                .await
-            {
+            if let Err(error) = cork.around(Box::pin(http(corked, caller(peer), core, stop))).await {
                 tracing::debug!(%error, "connection ended");
             }
         }
@@ -218,10 +209,7 @@ async fn respond(
             None => return ComponentPort::not_found(),
         }
     }
-    let upgrade = request
-        .headers()
-        .contains_key(http::header::UPGRADE)
-        .then(|| hyper::upgrade::on(&mut request));
+    let upgrade = request.headers().contains_key(http::header::UPGRADE).then(|| hyper::upgrade::on(&mut request));
     let is_head = request.method() == http::Method::HEAD;
     let (parts, body) = request.into_parts();
     let is_held_back = parts.headers.contains_key(http::header::EXPECT);
@@ -246,9 +234,7 @@ async fn respond(
     }
     response.body = match response.body {
         _ if is_head => ResponseBody::default(),
-        ResponseBody::Pieces(pieces) => {
-            ResponseBody::Stream(core.heavy.stream(futures::stream::iter(pieces)))
-        }
+        ResponseBody::Pieces(pieces) => ResponseBody::Stream(core.heavy.stream(futures::stream::iter(pieces))),
         ResponseBody::List(list) => {
             list.end_when_unread();
             ResponseBody::List(list)

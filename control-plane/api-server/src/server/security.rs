@@ -7,13 +7,11 @@ mod objects;
 
 use std::sync::Arc;
 
-use admission::{
-    AdmissionContext, AdmissionOptions, DefaultTolerations, WebhookServers, admission_plugins,
-};
+use admission::{AdmissionContext, AdmissionOptions, DefaultTolerations, WebhookServers, admission_plugins};
 use api_client::{Client, User};
 use auth::{
-    Authentication, AuthenticationOptions, Authorization, AuthorizationConfiguration,
-    ServiceAccountOptions, ServiceAccountTokens, TokenConfig,
+    Authentication, AuthenticationOptions, Authorization, AuthorizationConfiguration, ServiceAccountOptions,
+    ServiceAccountTokens, TokenConfig,
 };
 use config_files::Reloadable;
 use health::Health;
@@ -74,12 +72,7 @@ impl SecurityParts {
     ///
     /// Fails if a key or certificate is unusable.
     pub fn new(pki: &Pki, config: SecurityConfig) -> Result<Self, PkiError> {
-        Ok(Self {
-            trust: pki.client_trust()?,
-            keys: pki.token_keys(),
-            front_proxy: pki.front_proxy_identity(),
-            config,
-        })
+        Ok(Self { trust: pki.client_trust()?, keys: pki.token_keys(), front_proxy: pki.front_proxy_identity(), config })
     }
 
     /// Returns the path and JSON of the OpenID documents with which other parties verify this cluster's tokens.
@@ -87,27 +80,14 @@ impl SecurityParts {
         let (config, keys) = (self.token_config(), self.keys.clone());
         let (same, published) = (config.clone(), keys.clone());
         [
-            (
-                "/.well-known/openid-configuration",
-                Box::new(move || config.openid_configuration(&keys)),
-            ),
-            (
-                "/openid/v1/jwks",
-                Box::new(move || same.key_set(&published)),
-            ),
+            ("/.well-known/openid-configuration", Box::new(move || config.openid_configuration(&keys))),
+            ("/openid/v1/jwks", Box::new(move || same.key_set(&published))),
         ]
     }
 
     fn token_config(&self) -> TokenConfig {
-        let issuer = format!(
-            "https://kubernetes.default.svc.{}",
-            self.config.cluster_domain
-        );
-        TokenConfig::new(
-            &issuer,
-            &self.config.server_url,
-            self.config.options.service_accounts.clone(),
-        )
+        let issuer = format!("https://kubernetes.default.svc.{}", self.config.cluster_domain);
+        TokenConfig::new(&issuer, &self.config.server_url, self.config.options.service_accounts.clone())
     }
 
     /// Builds authentication, authorization and admission on top of the caches.
@@ -117,14 +97,8 @@ impl SecurityParts {
         let tokens = ServiceAccountTokens::new(self.token_config(), self.keys, reader.clone());
         tokens.track_legacy_tokens(Client::new(inside.backend, User::api_server()));
         let options = self.config.options;
-        let authorization =
-            Authorization::new(reader.clone()).with_configuration(options.authorization);
-        let authentication = Authentication::new(
-            self.trust,
-            tokens.clone(),
-            reader.clone(),
-            options.authentication,
-        );
+        let authorization = Authorization::new(reader.clone()).with_configuration(options.authorization);
+        let authentication = Authentication::new(self.trust, tokens.clone(), reader.clone(), options.authentication);
         let context = AdmissionContext {
             webhook_servers: Arc::new(WebhookServers::new(inside.dialer)),
             interfaces: inside.interfaces,

@@ -21,11 +21,7 @@ const HISTORY_CLEARINGS: usize = 3;
 
 /// Compacts the history periodically until `stop` is cancelled. Several API servers may do so at once, because compacting twice is
 /// harmless. `on_removed` gets the key prefixes of deleted CRDs when their caches are freed.
-pub(crate) async fn run(
-    caches: Arc<Caches>,
-    stop: CancellationToken,
-    on_removed: fn(&BTreeSet<String>),
-) {
+pub(crate) async fn run(caches: Arc<Caches>, stop: CancellationToken, on_removed: fn(&BTreeSet<String>)) {
     let mut last = caches.revision();
     let mut recent = [0; HISTORY_CLEARINGS];
     loop {

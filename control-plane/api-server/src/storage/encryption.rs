@@ -40,11 +40,7 @@ const RING_KEY: &str = "/xebec/encryption-keys";
 #[derive(Debug, thiserror::Error)]
 pub enum EncryptionError {
     #[error("cannot {action} {}: {source}", path.display())]
-    File {
-        action: &'static str,
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    File { action: &'static str, path: PathBuf, source: std::io::Error },
     #[error("invalid encryption key file {}: {reason}", path.display())]
     Unusable { path: PathBuf, reason: String },
     #[error(
@@ -64,9 +60,7 @@ pub enum EncryptionError {
 
 /// Whether the value of this key is to be encrypted.
 fn is_encrypted(key: &[u8]) -> bool {
-    ENCRYPTED_PREFIXES
-        .iter()
-        .any(|prefix| key.starts_with(prefix.as_bytes()))
+    ENCRYPTED_PREFIXES.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
 }
 
 /// Returns whether the store key holds an earlier state of a Secret in the change journal. Such a value may be impossible to decrypt, if

@@ -25,9 +25,7 @@ pub fn from_store(error: StoreError) -> Status {
 /// Returns the `Status` for a cache that did not reach the revision that a read needs.
 pub(crate) fn from_feed(error: FeedError) -> Status {
     match error {
-        FeedError::Behind { wanted, current } => {
-            Status::too_large_resource_version(wanted, current, 1)
-        }
+        FeedError::Behind { wanted, current } => Status::too_large_resource_version(wanted, current, 1),
         FeedError::Store(error) => from_store(error),
     }
 }

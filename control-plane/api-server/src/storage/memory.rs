@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::storage::store::{
-    Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch,
-    Txn, TxnResult, WatchBatch,
+    Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreEvent, StoreWatch, Txn, TxnResult,
+    WatchBatch,
 };
 
 /// The state of a key from one revision until its next change. `entry` is `None` if the key was deleted at that revision.
@@ -53,15 +53,9 @@ impl MemoryStore {
     /// Creates a store that holds `entries` at `revision`, with no earlier history. It rejects transactions larger than
     /// `max_request_bytes`.
     pub fn with_entries(revision: Revision, entries: Vec<Entry>, max_request_bytes: usize) -> Self {
-        let keys = entries.into_iter().map(|entry| {
-            (
-                entry.key.clone(),
-                vec![Version {
-                    revision: entry.mod_revision,
-                    entry: Some(entry),
-                }],
-            )
-        });
+        let keys = entries
+            .into_iter()
+            .map(|entry| (entry.key.clone(), vec![Version { revision: entry.mod_revision, entry: Some(entry) }]));
         // The changes of `revision` itself are lost too, so the history begins with an empty revision.
         let first = revision + 1;
         let inner = Inner {
@@ -72,20 +66,13 @@ impl MemoryStore {
             leases: HashMap::new(),
             next_lease: 1,
         };
-        Self {
-            inner: Arc::new(Mutex::new(inner)),
-            applied: Arc::new(watch::Sender::new(first)),
-            max_request_bytes,
-        }
+        Self { inner: Arc::new(Mutex::new(inner)), applied: Arc::new(watch::Sender::new(first)), max_request_bytes }
     }
 
     /// The current revision, and all entries at it.
     pub fn entries(&self) -> (Revision, Vec<Entry>) {
         let inner = self.inner.lock();
-        let entries = inner
-            .keys
-            .values()
-            .filter_map(|versions| versions.last()?.entry.clone());
+        let entries = inner.keys.values().filter_map(|versions| versions.last()?.entry.clone());
         (inner.revision, entries.collect())
     }
 }
@@ -97,9 +84,7 @@ impl Inner {
 
     fn holds(&self, compare: &Compare) -> bool {
         match compare {
-            Compare::ModRevision { key, revision } => {
-                self.current(key).map_or(0, |e| e.mod_revision) == *revision
-            }
+            Compare::ModRevision { key, revision } => self.current(key).map_or(0, |e| e.mod_revision) == *revision,
             Compare::CreateRevision { key, revision } => {
                 self.current(key).map_or(0, |e| e.create_revision) == *revision
             }
@@ -109,22 +94,11 @@ impl Inner {
     fn put(&mut self, revision: Revision, key: Bytes, value: Bytes, lease: i64) {
         let previous = self.current(&key).cloned();
         let create_revision = previous.as_ref().map_or(revision, |p| p.create_revision);
-        let entry = Entry {
-            key: key.clone(),
-            value,
-            create_revision,
-            mod_revision: revision,
-            lease,
-        };
+        let entry = Entry { key: key.clone(), value, create_revision, mod_revision: revision, lease };
         if lease != 0 {
             self.leases.entry(lease).or_default().push(key.clone());
         }
-        self.record(StoreEvent {
-            key,
-            revision,
-            current: Some(entry),
-            previous,
-        });
+        self.record(StoreEvent { key, revision, current: Some(entry), previous });
     }
 
     /// Deletes a key, and returns whether it existed.
@@ -132,24 +106,13 @@ impl Inner {
         let Some(previous) = self.current(&key).cloned() else {
             return false;
         };
-        self.record(StoreEvent {
-            key,
-            revision,
-            current: None,
-            previous: Some(previous),
-        });
+        self.record(StoreEvent { key, revision, current: None, previous: Some(previous) });
         true
     }
 
     fn record(&mut self, event: StoreEvent) {
-        let version = Version {
-            revision: event.revision,
-            entry: event.current.clone(),
-        };
-        self.keys
-            .entry(event.key.clone())
-            .or_default()
-            .push(version);
+        let version = Version { revision: event.revision, entry: event.current.clone() };
+        self.keys.entry(event.key.clone()).or_default().push(version);
         self.log.push_back(event);
     }
 
@@ -174,18 +137,12 @@ impl Inner {
     }
 
     fn range(&self, range: &KeyRange, limit: usize, at: Revision) -> RangeResult {
-        let mut result = RangeResult {
-            revision: self.revision,
-            ..RangeResult::default()
-        };
+        let mut result = RangeResult { revision: self.revision, ..RangeResult::default() };
         // A client's continue token can start beyond the end.
         if range.start > range.end {
             return result;
         }
-        let bounds = (
-            Bound::Included(range.start.clone()),
-            Bound::Excluded(range.end.clone()),
-        );
+        let bounds = (Bound::Included(range.start.clone()), Bound::Excluded(range.end.clone()));
         for versions in self.keys.range(bounds).map(|(_, v)| v) {
             let version = versions.iter().rev().find(|v| v.revision <= at);
             let Some(entry) = version.and_then(|v| v.entry.as_ref()) else {
@@ -201,12 +158,7 @@ impl Inner {
     }
 }
 
-fn expire_later(
-    inner: Weak<Mutex<Inner>>,
-    applied: Weak<watch::Sender<Revision>>,
-    lease: i64,
-    ttl: Duration,
-) {
+fn expire_later(inner: Weak<Mutex<Inner>>, applied: Weak<watch::Sender<Revision>>, lease: i64, ttl: Duration) {
     tokio::spawn(async move {
         tokio::time::sleep(ttl).await;
         let (Some(inner), Some(applied)) = (inner.upgrade(), applied.upgrade()) else {
@@ -215,11 +167,7 @@ fn expire_later(
         let mut inner = inner.lock();
         let keys = inner.leases.remove(&lease).unwrap_or_default();
         let still_attached = |key: &Bytes| inner.current(key).is_some_and(|e| e.lease == lease);
-        let ops = keys
-            .into_iter()
-            .filter(still_attached)
-            .map(|key| Op::Delete { key })
-            .collect();
+        let ops = keys.into_iter().filter(still_attached).map(|key| Op::Delete { key }).collect();
         inner.run(ops);
         applied.send_replace(inner.revision);
     });
@@ -232,27 +180,15 @@ impl Store for MemoryStore {
         Ok((inner.current(key).cloned(), inner.revision))
     }
 
-    async fn range(
-        &self,
-        range: KeyRange,
-        limit: usize,
-        revision: Revision,
-    ) -> Result<RangeResult, StoreError> {
+    async fn range(&self, range: KeyRange, limit: usize, revision: Revision) -> Result<RangeResult, StoreError> {
         let inner = self.inner.lock();
         if revision > inner.revision {
             return Err(StoreError::FutureRevision(revision));
         }
         if revision != 0 && revision < inner.compacted {
-            return Err(StoreError::Compacted {
-                requested: revision,
-                compacted: inner.compacted,
-            });
+            return Err(StoreError::Compacted { requested: revision, compacted: inner.compacted });
         }
-        let at = if revision == 0 {
-            inner.revision
-        } else {
-            revision
-        };
+        let at = if revision == 0 { inner.revision } else { revision };
         Ok(inner.range(&range, limit, at))
     }
 
@@ -269,25 +205,12 @@ impl Store for MemoryStore {
         let succeeded = txn.compares.iter().all(|c| inner.holds(c));
         let gets = inner.run(if succeeded { txn.then } else { txn.otherwise });
         self.applied.send_replace(inner.revision);
-        Ok(TxnResult {
-            succeeded,
-            revision: inner.revision,
-            gets,
-        })
+        Ok(TxnResult { succeeded, revision: inner.revision, gets })
     }
 
-    async fn watch(
-        &self,
-        range: KeyRange,
-        from: Revision,
-    ) -> Result<Box<dyn StoreWatch>, StoreError> {
+    async fn watch(&self, range: KeyRange, from: Revision) -> Result<Box<dyn StoreWatch>, StoreError> {
         let applied = self.applied.subscribe();
-        Ok(Box::new(MemoryWatch {
-            inner: self.inner.clone(),
-            applied,
-            range,
-            next: from,
-        }))
+        Ok(Box::new(MemoryWatch { inner: self.inner.clone(), applied, range, next: from }))
     }
 
     async fn read_index(&self) -> Result<Revision, StoreError> {
@@ -306,15 +229,9 @@ impl Store for MemoryStore {
         inner.compacted = inner.compacted.max(revision);
         inner.log.retain(|e| e.revision >= revision);
         inner.keys.retain(|_, versions| {
-            let keep_from = versions
-                .iter()
-                .rposition(|v| v.revision <= revision)
-                .unwrap_or(0);
+            let keep_from = versions.iter().rposition(|v| v.revision <= revision).unwrap_or(0);
             versions.drain(..keep_from);
-            versions.len() > 1
-                || versions
-                    .iter()
-                    .any(|v| v.entry.is_some() || v.revision > revision)
+            versions.len() > 1 || versions.iter().any(|v| v.entry.is_some() || v.revision > revision)
         });
         Ok(())
     }
@@ -325,12 +242,7 @@ impl Store for MemoryStore {
         inner.next_lease += 1;
         inner.leases.insert(lease, Vec::new());
         let ttl = Duration::from_secs(ttl_seconds.max(1).unsigned_abs());
-        expire_later(
-            Arc::downgrade(&self.inner),
-            Arc::downgrade(&self.applied),
-            lease,
-            ttl,
-        );
+        expire_later(Arc::downgrade(&self.inner), Arc::downgrade(&self.applied), lease, ttl);
         Ok(lease)
     }
 }
@@ -361,10 +273,7 @@ impl MemoryWatch {
     fn ready(&mut self) -> Result<Option<WatchBatch>, StoreError> {
         let inner = self.inner.lock();
         if self.next < inner.compacted {
-            return Err(StoreError::Compacted {
-                requested: self.next,
-                compacted: inner.compacted,
-            });
+            return Err(StoreError::Compacted { requested: self.next, compacted: inner.compacted });
         }
         if self.next > inner.revision {
             return Ok(None);
@@ -373,10 +282,7 @@ impl MemoryWatch {
         let in_range = |e: &&StoreEvent| e.key >= self.range.start && e.key < self.range.end;
         let events = inner.log.range(first..).filter(in_range).cloned().collect();
         self.next = inner.revision + 1;
-        Ok(Some(WatchBatch {
-            events,
-            revision: inner.revision,
-        }))
+        Ok(Some(WatchBatch { events, revision: inner.revision }))
     }
 }
 
@@ -385,68 +291,34 @@ mod tests {
     use super::*;
 
     fn put(key: &'static str, value: &'static str) -> Op {
-        Op::Put {
-            key: key.into(),
-            value: value.into(),
-            lease: 0,
-        }
+        Op::Put { key: key.into(), value: value.into(), lease: 0 }
     }
 
     #[tokio::test]
     async fn history_of_the_in_memory_store_can_be_read_and_watched_until_it_is_compacted() {
         let store = MemoryStore::default();
         for value in ["1", "2", "3"] {
-            store
-                .txn(Txn {
-                    then: vec![put("/a", value)],
-                    ..Txn::default()
-                })
-                .await
-                .expect("put");
+            store.txn(Txn { then: vec![put("/a", value)], ..Txn::default() }).await.expect("put");
         }
-        let old = store
-            .range(KeyRange::prefix(b"/"), 0, 3)
-            .await
-            .expect("range");
+        let old = store.range(KeyRange::prefix(b"/"), 0, 3).await.expect("range");
         assert_eq!(old.entries[0].value, "2");
         let mut watch = store.watch(KeyRange::prefix(b"/"), 3).await.expect("watch");
         let batch = watch.next().await.expect("batch");
-        let seen: Vec<_> = batch
-            .events
-            .iter()
-            .map(|e| e.current.as_ref().expect("put").value.clone())
-            .collect();
-        assert_eq!(
-            (seen, batch.revision),
-            (vec![Bytes::from("2"), Bytes::from("3")], 4)
-        );
+        let seen: Vec<_> = batch.events.iter().map(|e| e.current.as_ref().expect("put").value.clone()).collect();
+        assert_eq!((seen, batch.revision), (vec![Bytes::from("2"), Bytes::from("3")], 4));
         store.compact(4).await.expect("compact");
         assert!(matches!(
             store.range(KeyRange::prefix(b"/"), 0, 3).await,
-            Err(StoreError::Compacted {
-                requested: 3,
-                compacted: 4
-            })
+            Err(StoreError::Compacted { requested: 3, compacted: 4 })
         ));
-        assert_eq!(
-            store
-                .range(KeyRange::prefix(b"/"), 0, 4)
-                .await
-                .expect("range")
-                .entries
-                .len(),
-            1
-        );
+        assert_eq!(store.range(KeyRange::prefix(b"/"), 0, 4).await.expect("range").entries.len(), 1);
     }
 
     #[tokio::test]
     async fn transaction_whose_compare_fails_runs_the_otherwise_branch() {
         let store = MemoryStore::default();
         let create = || Txn {
-            compares: vec![Compare::ModRevision {
-                key: "/a".into(),
-                revision: 0,
-            }],
+            compares: vec![Compare::ModRevision { key: "/a".into(), revision: 0 }],
             then: vec![put("/a", "x")],
             otherwise: vec![Op::Get { key: "/a".into() }],
             fence: None,

@@ -29,10 +29,7 @@ pub fn quorum_check(health: &Health) -> Check {
 /// Runs the readiness probe until the future is dropped.
 pub(crate) async fn probe(store: &dyn Store, caches: &Caches, health: &Health) {
     let etcd = quorum_check(health);
-    let synced = health.check(
-        INFORMER_SYNC,
-        "check for CPU starvation or a slow disk on this master",
-    );
+    let synced = health.check(INFORMER_SYNC, "check for CPU starvation or a slow disk on this master");
     loop {
         let revision = quorum_read(|| store.read_index()).await;
         etcd.record(&revision);
@@ -75,13 +72,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn quorum_probe_survives_an_election_and_times_out_on_lost_quorum() {
-        for (outage_seconds, hangs, passes) in [
-            (0, false, true),
-            (4, false, true),
-            (4, true, true),
-            (600, false, false),
-            (600, true, false),
-        ] {
+        for (outage_seconds, hangs, passes) in
+            [(0, false, true), (4, false, true), (4, true, true), (600, false, false), (600, true, false)]
+        {
             let began = Instant::now();
             let back = began + Duration::from_secs(outage_seconds);
             let read = || async move {

@@ -60,36 +60,19 @@ impl Scope {
 
     /// Creates a scope that covers the objects among `keys` that `selection` matches. `namespace` is the namespace that the keys are in, or
     /// empty.
-    pub fn new(
-        namespace: &str,
-        keys: Keys,
-        selection: Selection,
-        read_revision: ReadRevision,
-    ) -> Self {
-        Self {
-            namespace: namespace.to_owned(),
-            keys,
-            selection,
-            metadata: None,
-            read_revision,
-        }
+    pub fn new(namespace: &str, keys: Keys, selection: Selection, read_revision: ReadRevision) -> Self {
+        Self { namespace: namespace.to_owned(), keys, selection, metadata: None, read_revision }
     }
 
     /// Returns a watch scope that covers all objects of a kind, but reports an update only if it changes one of the `metadata` fields in
     /// `members`.
     pub fn of_metadata(members: &'static [&'static str]) -> Self {
-        Self {
-            metadata: Some(members),
-            ..Self::everything()
-        }
+        Self { metadata: Some(members), ..Self::everything() }
     }
 
     /// Returns the scope with the same keys and no selectors.
     pub fn unfiltered(&self) -> Self {
-        Self {
-            selection: Selection::everything(),
-            ..self.clone()
-        }
+        Self { selection: Selection::everything(), ..self.clone() }
     }
 
     /// Returns the range of keys that the scope covers.
@@ -118,15 +101,12 @@ impl Scope {
         if !self.keys.contain(event.key()) {
             return None;
         }
-        let shown = |object: &Option<Arc<CachedObject>>| {
-            object.as_ref().is_some_and(|object| self.selects(object))
-        };
+        let shown = |object: &Option<Arc<CachedObject>>| object.as_ref().is_some_and(|object| self.selects(object));
         match (shown(&event.previous), shown(&event.current)) {
             (false, true) => Some(EventType::Added),
-            (true, true) => self
-                .metadata
-                .is_none_or(|members| event.changes_metadata(members))
-                .then_some(EventType::Modified),
+            (true, true) => {
+                self.metadata.is_none_or(|members| event.changes_metadata(members)).then_some(EventType::Modified)
+            }
             (true, false) => Some(EventType::Deleted),
             (false, false) => None,
         }

@@ -46,10 +46,7 @@ impl KeyRange {
                 break;
             }
         }
-        Self {
-            start: Bytes::copy_from_slice(prefix),
-            end: end.into(),
-        }
+        Self { start: Bytes::copy_from_slice(prefix), end: end.into() }
     }
 }
 
@@ -141,10 +138,7 @@ pub trait StoreWatch: Send {
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("required revision {requested} has been compacted, the oldest is {compacted}")]
-    Compacted {
-        requested: Revision,
-        compacted: Revision,
-    },
+    Compacted { requested: Revision, compacted: Revision },
     #[error("required revision {0} is a future revision")]
     FutureRevision(Revision),
     /// The write's leadership fence no longer holds, because another process is the leader.
@@ -175,12 +169,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns the entries of a range in key order. A `revision` of 0 is a linearizable read of the latest state, and a `limit` of 0 means
     /// no limit.
-    async fn range(
-        &self,
-        range: KeyRange,
-        limit: usize,
-        revision: Revision,
-    ) -> Result<RangeResult, StoreError>;
+    async fn range(&self, range: KeyRange, limit: usize, revision: Revision) -> Result<RangeResult, StoreError>;
 
     /// Returns all keys in `range` at `revision`, in order.
     async fn keys(&self, range: KeyRange, revision: Revision) -> Result<Vec<Bytes>, StoreError> {
@@ -191,19 +180,11 @@ pub trait Store: Send + Sync + 'static {
     async fn txn(&self, txn: Txn) -> Result<TxnResult, StoreError>;
 
     /// Watches every change in `range`, starting at the revision `from` (inclusive).
-    async fn watch(
-        &self,
-        range: KeyRange,
-        from: Revision,
-    ) -> Result<Box<dyn StoreWatch>, StoreError>;
+    async fn watch(&self, range: KeyRange, from: Revision) -> Result<Box<dyn StoreWatch>, StoreError>;
 
     /// Watches like [`Store::watch`], but events may omit the previous value if it would have to be decrypted. It is meant for the watch
     /// cache, which already holds the previous values of Secrets.
-    async fn watch_for_cache(
-        &self,
-        range: KeyRange,
-        from: Revision,
-    ) -> Result<Box<dyn StoreWatch>, StoreError> {
+    async fn watch_for_cache(&self, range: KeyRange, from: Revision) -> Result<Box<dyn StoreWatch>, StoreError> {
         self.watch(range, from).await
     }
 

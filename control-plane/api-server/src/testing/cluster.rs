@@ -16,8 +16,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::{
-    ApiServer, AuditConfig, Config, DEFAULT_REQUEST_TIMEOUT, MemoryStore, SecurityConfig,
-    SecurityParts, Settings, ensure_security_objects,
+    ApiServer, AuditConfig, Config, DEFAULT_REQUEST_TIMEOUT, MemoryStore, SecurityConfig, SecurityParts, Settings,
+    ensure_security_objects,
 };
 
 pub(crate) const JSON: &str = "application/json";
@@ -96,23 +96,12 @@ impl Cluster {
             documents: Vec::new(),
             security: Box::new(|inside| parts.build(inside)),
         };
-        let server = ApiServer::start(config, Arc::new(store))
-            .await
-            .expect("started");
+        let server = ApiServer::start(config, Arc::new(store)).await.expect("started");
         let groups = superuser().groups.clone();
-        let itself = User {
-            name: "system:apiserver".into(),
-            groups,
-        };
+        let itself = User { name: "system:apiserver".into(), groups };
         let client = Client::new(server.backend(), Arc::new(itself));
-        ensure_security_objects(&client, &server.reader(), &pki, url)
-            .await
-            .expect("objects");
-        let cluster = Self {
-            server,
-            pki,
-            directory,
-        };
+        ensure_security_objects(&client, &server.reader(), &pki, url).await.expect("objects");
+        let cluster = Self { server, pki, directory };
         let account = json!({"metadata": {"name": "default"}});
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
         // It may be there.
@@ -121,14 +110,7 @@ impl Cluster {
         cluster
     }
 
-    async fn call(
-        &self,
-        user: Arc<User>,
-        verb: Verb,
-        path: &str,
-        media: &'static str,
-        body: &Value,
-    ) -> Outcome {
+    async fn call(&self, user: Arc<User>, verb: Verb, path: &str, media: &'static str, body: &Value) -> Outcome {
         let call = Call {
             user,
             verb,
@@ -146,26 +128,12 @@ impl Cluster {
     }
 
     /// Sends a request as `user`, who has the permissions given by [`Cluster::grant`].
-    pub(crate) async fn by(
-        &self,
-        user: &str,
-        verb: Verb,
-        path: &str,
-        media: &'static str,
-        body: &Value,
-    ) -> Outcome {
-        self.call(User::component(user), verb, path, media, body)
-            .await
+    pub(crate) async fn by(&self, user: &str, verb: Verb, path: &str, media: &'static str, body: &Value) -> Outcome {
+        self.call(User::component(user), verb, path, media, body).await
     }
 
     /// Sends a request as a superuser.
-    pub(crate) async fn ask(
-        &self,
-        verb: Verb,
-        path: &str,
-        media: &'static str,
-        body: &Value,
-    ) -> Outcome {
+    pub(crate) async fn ask(&self, verb: Verb, path: &str, media: &'static str, body: &Value) -> Outcome {
         self.call(superuser(), verb, path, media, body).await
     }
 
@@ -221,14 +189,10 @@ impl Cluster {
             "roleRef": {"kind": "ClusterRole", "name": role["metadata"]["name"]},
             "subjects": [{"kind": "User", "name": user}],
         });
-        self.post(&format!("{RBAC}/clusterrolebindings"), &binding)
-            .await;
+        self.post(&format!("{RBAC}/clusterrolebindings"), &binding).await;
     }
 }
 
 fn superuser() -> Arc<User> {
-    Arc::new(User {
-        name: "admin".into(),
-        groups: vec!["system:masters".into(), "system:authenticated".into()],
-    })
+    Arc::new(User { name: "admin".into(), groups: vec!["system:masters".into(), "system:authenticated".into()] })
 }

@@ -58,8 +58,7 @@ fn crates(webhook: &HookServer) -> Value {
             "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}},
         })
     });
-    let webhook =
-        json!({"clientConfig": webhook.client_config(), "conversionReviewVersions": ["v1"]});
+    let webhook = json!({"clientConfig": webhook.client_config(), "conversionReviewVersions": ["v1"]});
     json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "crates.example.com"},
@@ -87,18 +86,11 @@ async fn custom_resources_written_in_one_version_are_readable_in_another_through
     for number in 0..5 {
         create(&server, NEW, &format!("n{number}"), number).await;
     }
-    assert!(
-        webhook.take().is_empty(),
-        "nobody asked for the other version"
-    );
+    assert!(webhook.take().is_empty(), "nobody asked for the other version");
     let list = server.get(OLD).await.expect("a list");
     let items = list["items"].as_array().expect("items");
     assert_eq!((items.len(), &items[3]["spec"]), (5, &json!({"size": 3})));
-    assert_eq!(
-        webhook.take().len(),
-        1,
-        "all objects are converted by one call"
-    );
+    assert_eq!(webhook.take().len(), 1, "all objects are converted by one call");
     server.get(OLD).await.expect("a list");
     server.get(&format!("{OLD}/n1")).await.expect("an object");
     assert!(webhook.take().is_empty(), "what is converted is kept");
@@ -111,16 +103,10 @@ async fn custom_resources_written_in_one_version_are_readable_in_another_through
     let patch = json!({"spec": {"size": 8}});
     let patched = server.merge(&format!("{OLD}/old"), &patch).await;
     let patched = patched.expect("patched");
-    assert_eq!(
-        (&patched["spec"], &patched["metadata"]["generation"]),
-        (&json!({"size": 8}), &json!(2))
-    );
+    assert_eq!((&patched["spec"], &patched["metadata"]["generation"]), (&json!({"size": 8}), &json!(2)));
     let stored = server.get(&path).await.expect("an object");
     assert_eq!(stored["spec"], json!({"amount": 8}));
-    server
-        .delete(&format!("{OLD}/old"), &Value::Null)
-        .await
-        .expect("deleted");
+    server.delete(&format!("{OLD}/old"), &Value::Null).await.expect("deleted");
     assert_eq!(refused(server.get(&path).await).0, 404);
 }
 
@@ -131,8 +117,7 @@ async fn watch_of_a_custom_resource_sends_objects_converted_by_the_conversion_we
     let list = server.get(OLD).await.expect("a list");
     let revision = &list["metadata"]["resourceVersion"];
     let revision = revision.as_str().expect("a revision");
-    let request =
-        format!("GET {OLD}?watch=1&resourceVersion={revision} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    let request = format!("GET {OLD}?watch=1&resourceVersion={revision} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     let (head, mut events) = server.http(&request).await;
     assert!(head.contains("200"), "{head}");
     create(&server, NEW, "a", 4).await;
@@ -152,8 +137,7 @@ async fn watches_of_every_version_see_the_deletion_of_a_deleted_crds_objects() {
     create(&server, NEW, "a", 4).await;
     let mut watches = Vec::new();
     for path in [OLD, NEW] {
-        let request =
-            format!("GET {path}?watch=1 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+        let request = format!("GET {path}?watch=1 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
         watches.push(server.http(&request).await.1);
     }
     let crd = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/crates.example.com";
@@ -193,16 +177,10 @@ async fn custom_resources_stay_readable_when_the_conversion_webhook_fails_on_ano
     assert_eq!(list["items"][0]["spec"], json!({"size": 1}));
     for (selector, count) in [("labelSelector=!a", 1), ("labelSelector=a", 0)] {
         let list = server.get(&format!("{OLD}?{selector}")).await;
-        assert_eq!(
-            list.expect("a list")["items"].as_array().map(Vec::len),
-            Some(count)
-        );
+        assert_eq!(list.expect("a list")["items"].as_array().map(Vec::len), Some(count));
     }
     let (code, message) = refused(server.get(&format!("{OLD}?watch=1")).await);
-    assert!(
-        code == 500 && !message.contains("no such size"),
-        "{message}"
-    );
+    assert!(code == 500 && !message.contains("no such size"), "{message}");
     let path = format!("{OLD}/a");
     let found = server.get(&path).await.expect("another object");
     assert_eq!(found["spec"], json!({"size": 1}));
@@ -216,10 +194,7 @@ async fn custom_resources_stay_readable_when_the_conversion_webhook_fails_on_ano
         assert_eq!(code, 500);
         assert!(message.ends_with("failed: no such size"), "{message}");
     }
-    server
-        .delete(&path, &Value::Null)
-        .await
-        .expect("another object is deleted");
+    server.delete(&path, &Value::Null).await.expect("another object is deleted");
     assert_eq!(refused(server.get(&path).await).0, 404);
     let lucky = json!({"spec": {"amount": 7}});
     let stored = format!("{}/unlucky", elsewhere(NEW));
@@ -251,30 +226,18 @@ async fn conversion_webhook_response_with_too_many_json_values_is_rejected() {
     let zeros = || json!({"result": {"status": "Success"}, "more": vec![0; 500_000]});
     let (server, webhook) = (start().await, HookServer::start(move |_| zeros()).await);
     define(&server, &crates(&webhook)).await;
-    let object =
-        json!({"apiVersion": "example.com/v1", "kind": "Crate", "metadata": {"name": "a"}});
+    let object = json!({"apiVersion": "example.com/v1", "kind": "Crate", "metadata": {"name": "a"}});
     let (code, message) = refused(server.post(OLD, &object).await);
-    assert!(
-        code == 500 && message.contains("max number of values"),
-        "{message}"
-    );
+    assert!(code == 500 && message.contains("max number of values"), "{message}");
 }
 
 #[tokio::test]
 async fn timeout_parameter_is_validated_and_ends_a_request_that_waits_for_conversion() {
     let (server, silent) = (start().await, HookServer::start(|_| Value::Null).await);
     define(&server, &crates(&silent)).await;
-    let object =
-        json!({"apiVersion": "example.com/v1", "kind": "Crate", "metadata": {"name": "a"}});
-    for (path, timeout, expected) in [
-        (OLD, "0.2s", 504),
-        (NEW, "1ns", 504),
-        (NEW, "soon", 400),
-        (NEW, "5", 400),
-    ] {
-        let outcome = server
-            .post(&format!("{path}?timeout={timeout}"), &object)
-            .await;
+    let object = json!({"apiVersion": "example.com/v1", "kind": "Crate", "metadata": {"name": "a"}});
+    for (path, timeout, expected) in [(OLD, "0.2s", 504), (NEW, "1ns", 504), (NEW, "soon", 400), (NEW, "5", 400)] {
+        let outcome = server.post(&format!("{path}?timeout={timeout}"), &object).await;
         assert_eq!(refused(outcome).0, expected, "{timeout}");
     }
     for timeout in ["", "0", "-1s", "2h"] {

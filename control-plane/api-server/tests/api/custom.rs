@@ -103,9 +103,7 @@ pub(super) async fn define(server: &Server, crd: &Value) -> Value {
 fn gets_no_names(response: &Result<Value, Status>) -> bool {
     let conditions = response.as_ref().expect("it")["status"]["conditions"].clone();
     let conditions = conditions.as_array().cloned().unwrap_or_default();
-    conditions
-        .iter()
-        .any(|c| c["type"] == "NamesAccepted" && c["status"] == "False")
+    conditions.iter().any(|c| c["type"] == "NamesAccepted" && c["status"] == "False")
 }
 
 fn is_gone(response: &Result<Value, Status>) -> bool {
@@ -121,10 +119,7 @@ async fn an_object_is_pruned_defaulted_and_validated_by_its_crd() {
     assert_eq!(crd["status"]["storedVersions"], json!(["v1"]));
 
     let given = json!({"color": "red", "unknown": 1});
-    let created = server
-        .post(GADGETS, &gadget("a", given))
-        .await
-        .expect("created");
+    let created = server.post(GADGETS, &gadget("a", given)).await.expect("created");
     assert_eq!(created["spec"], json!({"color": "red", "size": 3}));
     assert_eq!(created["metadata"]["generation"], 1);
     let path = format!("{GADGETS}/a");
@@ -144,32 +139,16 @@ async fn an_object_is_pruned_defaulted_and_validated_by_its_crd() {
     let status = json!({"spec": {"size": 9}, "status": {"phase": "yes", "replicas": 2}});
     let patched = server.merge(&format!("{path}/status"), &status).await;
     let patched = patched.expect("status");
-    assert_eq!(
-        (&patched["spec"]["size"], &patched["status"]["phase"]),
-        (&json!(4), &json!("yes"))
-    );
+    assert_eq!((&patched["spec"]["size"], &patched["status"]["phase"]), (&json!(4), &json!("yes")));
     assert_eq!(patched["metadata"]["generation"], 2);
 
     let scale = json!({"spec": {"replicas": 5}});
-    let scaled = server
-        .merge(&format!("{path}/scale"), &scale)
-        .await
-        .expect("scaled");
-    assert_eq!(
-        (&scaled["spec"]["replicas"], &scaled["status"]["replicas"]),
-        (&json!(5), &json!(2))
-    );
-    let list = server
-        .get(&format!("{GADGETS}?fieldSelector=spec.color%3Dred"))
-        .await;
+    let scaled = server.merge(&format!("{path}/scale"), &scale).await.expect("scaled");
+    assert_eq!((&scaled["spec"]["replicas"], &scaled["status"]["replicas"]), (&json!(5), &json!(2)));
+    let list = server.get(&format!("{GADGETS}?fieldSelector=spec.color%3Dred")).await;
     let list = list.expect("a list");
-    assert_eq!(
-        (&list["kind"], list["items"].as_array().map(Vec::len)),
-        (&json!("GadgetList"), Some(1))
-    );
-    let none = server
-        .get(&format!("{GADGETS}?fieldSelector=spec.color%3Dblue"))
-        .await;
+    assert_eq!((&list["kind"], list["items"].as_array().map(Vec::len)), (&json!("GadgetList"), Some(1)));
+    let none = server.get(&format!("{GADGETS}?fieldSelector=spec.color%3Dblue")).await;
     assert_eq!(none.expect("a list")["items"], json!([]));
 }
 
@@ -178,10 +157,7 @@ async fn each_crd_version_serves_only_the_fields_of_its_own_schema() {
     let server = start().await;
     define(&server, &gadgets()).await;
     let spec = json!({"extra": "x", "size": 1});
-    server
-        .post(GADGETS, &gadget("a", spec))
-        .await
-        .expect("created");
+    server.post(GADGETS, &gadget("a", spec)).await.expect("created");
     let older = GADGETS.replace("v1", "v1beta1");
     let shown = server.get(&format!("{older}/a")).await.expect("get");
     assert_eq!(shown["apiVersion"], "example.com/v1beta1");
@@ -191,30 +167,22 @@ async fn each_crd_version_serves_only_the_fields_of_its_own_schema() {
     let created = server.post(&older, &created).await.expect("created");
     assert_eq!(created["apiVersion"], "example.com/v1beta1");
     let stored = server.get(&format!("{GADGETS}/b")).await.expect("get");
-    assert_eq!(
-        (&stored["apiVersion"], &stored["spec"]["color"]),
-        (&json!("example.com/v1"), &json!("blue"))
-    );
+    assert_eq!((&stored["apiVersion"], &stored["spec"]["color"]), (&json!("example.com/v1"), &json!("blue")));
 }
 
 #[tokio::test]
 async fn changed_crd_schema_prunes_and_defaults_existing_objects_when_they_are_read() {
     let server = start().await;
     let mut crd = define(&server, &gadgets()).await;
-    server
-        .post(GADGETS, &gadget("a", json!({"extra": "x"})))
-        .await
-        .expect("created");
-    let properties =
-        crd.pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties");
+    server.post(GADGETS, &gadget("a", json!({"extra": "x"}))).await.expect("created");
+    let properties = crd.pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties");
     let properties = properties.and_then(Value::as_object_mut).expect("a schema");
     properties.remove("extra");
     properties.insert("late".into(), json!({"type": "string", "default": "now"}));
     let path = format!("{CRDS}/gadgets.example.com");
     server.put(&path, &crd).await.expect("changed");
     let changed = json!({"size": 3, "late": "now"});
-    let is_changed =
-        |response: &Result<Value, Status>| response.as_ref().is_ok_and(|a| a["spec"] == changed);
+    let is_changed = |response: &Result<Value, Status>| response.as_ref().is_ok_and(|a| a["spec"] == changed);
     until(&server, &format!("{GADGETS}/a"), is_changed).await;
     let list = server.get(GADGETS).await.expect("a list");
     assert_eq!(list["items"][0]["spec"], changed);
@@ -249,10 +217,7 @@ async fn all_api_servers_serve_a_new_crd_at_once_and_drop_it_only_after_its_obje
             items.is_some_and(|items| items.len() == 1)
         };
         until(&servers[0], GADGETS, only_held).await;
-        let still = servers[1]
-            .get(&path)
-            .await
-            .expect("it waits for its object");
+        let still = servers[1].get(&path).await.expect("it waits for its object");
         assert_eq!(still["metadata"]["uid"], crd["metadata"]["uid"]);
         let release = json!({"metadata": {"finalizers": null}});
         let released = servers[2].merge(&format!("{GADGETS}/held"), &release).await;
@@ -268,17 +233,8 @@ async fn all_api_servers_serve_a_new_crd_at_once_and_drop_it_only_after_its_obje
 async fn keep(store: &MemoryStore, crd: &Value) {
     let name = crd["metadata"]["name"].as_str().expect("name");
     let key = format!("/registry/apiextensions.k8s.io/customresourcedefinitions/{name}");
-    let put = Op::Put {
-        key: key.into(),
-        value: crd.to_string().into(),
-        lease: 0,
-    };
-    let txn = Txn {
-        compares: Vec::new(),
-        then: vec![put],
-        otherwise: Vec::new(),
-        fence: None,
-    };
+    let put = Op::Put { key: key.into(), value: crd.to_string().into(), lease: 0 };
+    let txn = Txn { compares: Vec::new(), then: vec![put], otherwise: Vec::new(), fence: None };
     store.txn(txn).await.expect("stored");
 }
 
@@ -294,10 +250,7 @@ async fn crd_stored_by_an_older_server_is_served_even_if_another_stored_crd_is_m
     let server = start_over(store, |_| Vec::new()).await;
     let path = format!("{CRDS}/gadgets.example.com");
     until(&server, &path, is_established).await;
-    server
-        .post(GADGETS, &gadget("a", json!({})))
-        .await
-        .expect("created");
+    server.post(GADGETS, &gadget("a", json!({}))).await.expect("created");
 }
 
 #[tokio::test]
@@ -326,8 +279,7 @@ async fn deleting_a_crd_that_duplicates_a_built_in_kind_leaves_the_objects_of_th
         "annotations": {"api-approved.kubernetes.io": "unapproved, to see what happens"},
     });
     rival["spec"]["group"] = "apiextensions.k8s.io".into();
-    rival["spec"]["names"] =
-        json!({"plural": "customresourcedefinitions", "kind": "CustomResourceDefinition"});
+    rival["spec"]["names"] = json!({"plural": "customresourcedefinitions", "kind": "CustomResourceDefinition"});
     server.post(CRDS, &rival).await.expect("stored");
     let path = format!("{CRDS}/customresourcedefinitions.apiextensions.k8s.io");
     until(&server, &path, gets_no_names).await;
@@ -391,20 +343,14 @@ async fn a_changed_crd_takes_effect_at_once_on_another_server_for_all_requests()
     for round in 0..20 {
         let (field, short_name) = (format!("f{round}"), format!("g{round}"));
         let schema = &mut crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
-        schema["properties"]["spec"]["properties"][&field] =
-            json!({"type": "integer", "default": 1});
+        schema["properties"]["spec"]["properties"][&field] = json!({"type": "integer", "default": 1});
         crd["spec"]["names"]["shortNames"] = json!([short_name]);
         let path = format!("{CRDS}/gadgets.example.com");
         let patch = json!({"spec": crd["spec"]});
         one.merge(&path, &patch).await.expect("changed");
         let new = gadget(&field, json!({&field: 2}));
         let (response, expected) = match round % 5 {
-            0 => (
-                other
-                    .post(&format!("{GADGETS}?fieldValidation=Strict"), &new)
-                    .await,
-                2,
-            ),
+            0 => (other.post(&format!("{GADGETS}?fieldValidation=Strict"), &new).await, 2),
             1 => (other.post(&format!("{GADGETS}?dryRun=All"), &new).await, 2),
             2 => (other.merge(&object, &json!({"spec": {&field: 2}})).await, 2),
             3 => (other.get(&object).await, 1),
@@ -419,11 +365,7 @@ async fn a_changed_crd_takes_effect_at_once_on_another_server_for_all_requests()
                 continue;
             }
         };
-        assert_eq!(
-            response.expect("taken")["spec"][&field],
-            expected,
-            "{round}"
-        );
+        assert_eq!(response.expect("taken")["spec"][&field], expected, "{round}");
     }
 }
 
@@ -437,10 +379,7 @@ async fn server_side_apply_of_null_is_rejected_unless_the_field_has_a_default() 
         server.raw(Verb::Patch, &path, "application/apply-patch+yaml", config)
     };
     let (code, message) = refused(apply(json!({"color": null})).await);
-    assert!(
-        code == 422 && message.contains("spec.color in body must be of type string"),
-        "{message}"
-    );
+    assert!(code == 422 && message.contains("spec.color in body must be of type string"), "{message}");
     let applied = apply(json!({"size": null})).await.expect("applied");
     assert_eq!(applied["spec"], json!({"size": 3}));
 }
@@ -449,9 +388,7 @@ async fn server_side_apply_of_null_is_rejected_unless_the_field_has_a_default() 
 async fn scale_update_whose_body_names_another_namespace_is_rejected() {
     let server = start().await;
     define(&server, &gadgets()).await;
-    let created = server
-        .post(GADGETS, &gadget("a", json!({"replicas": 1})))
-        .await;
+    let created = server.post(GADGETS, &gadget("a", json!({"replicas": 1}))).await;
     created.expect("created");
     let path = format!("{GADGETS}/a/scale");
     let mut scale = server.get(&path).await.expect("a scale");
@@ -468,14 +405,8 @@ async fn a_custom_resource_named_events_does_not_expire() {
     define(&server, &crd).await;
     let path = GADGETS.replace("gadgets", "events");
     until(&server, &path, Result::is_ok).await;
-    server
-        .post(&path, &gadget("a", json!({})))
-        .await
-        .expect("created");
-    let stored = server
-        .store
-        .get(b"/registry/example.com/events/default/a")
-        .await;
+    server.post(&path, &gadget("a", json!({}))).await.expect("created");
+    let stored = server.store.get(b"/registry/example.com/events/default/a").await;
     assert_eq!(stored.expect("read").0.expect("stored").lease, 0);
 }
 
@@ -506,10 +437,7 @@ async fn crd_deletion_begun_by_a_failed_server_finishes_although_its_objects_kee
     crd["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     crd["metadata"]["finalizers"] = json!([structural::CLEANUP_FINALIZER]);
     let begun = json!({"type": "Terminating", "status": "True", "reason": "InstanceDeletionInProgress", "lastTransitionTime": "2026-01-01T00:00:00Z"});
-    crd["status"]["conditions"]
-        .as_array_mut()
-        .expect("established")
-        .push(begun);
+    crd["status"]["conditions"].as_array_mut().expect("established").push(begun);
     keep(&server.store, &crd).await;
     let deadline = Instant::now() + Duration::from_secs(100);
     let mut ticks = tokio::time::interval(Duration::from_millis(200));

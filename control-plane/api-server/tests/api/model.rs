@@ -128,12 +128,11 @@ impl Part {
     /// Returns the objects in the model's `state` that this list or watch filter selects, in key order. Each is given as its namespace, its
     /// name, and the unique number of the write that last changed it.
     fn shown(&self, state: &State) -> Vec<(String, String, u64)> {
-        let of_part = state.iter().filter(|((namespace, name), object)| {
-            self.contains((namespace.as_str(), name.as_str()), object)
-        });
-        let mut shown: Vec<_> = of_part
-            .map(|((namespace, name), o)| (namespace.clone(), name.clone(), o.number))
-            .collect();
+        let of_part = state
+            .iter()
+            .filter(|((namespace, name), object)| self.contains((namespace.as_str(), name.as_str()), object));
+        let mut shown: Vec<_> =
+            of_part.map(|((namespace, name), o)| (namespace.clone(), name.clone(), o.number)).collect();
         shown.sort_by_key(|(namespace, name, _)| format!("{namespace}/{name}"));
         shown
     }
@@ -150,10 +149,7 @@ fn encoded(text: &str) -> String {
 /// The response formats in which objects are requested. Each is a pair of `Accept` headers: one for lists and one for watches.
 const FORMS: [(&str, &str); 3] = [
     ("application/json", "application/json"),
-    (
-        "application/json;as=Table;v=v1;g=meta.k8s.io",
-        "application/json;as=Table;v=v1;g=meta.k8s.io",
-    ),
+    ("application/json;as=Table;v=v1;g=meta.k8s.io", "application/json;as=Table;v=v1;g=meta.k8s.io"),
     (
         "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io",
         "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io",
@@ -186,29 +182,17 @@ pub struct Model {
 
 impl Model {
     pub async fn new(client: Client, subject: Subject) -> Self {
-        let mut model = Self {
-            client,
-            subject,
-            states: Vec::new(),
-            watches: Vec::new(),
-            number: 0,
-        };
+        let mut model = Self { client, subject, states: Vec::new(), watches: Vec::new(), number: 0 };
         for name in NAMESPACES {
             let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
-            model
-                .ask("POST", "/api/v1/namespaces", FORMS[0].0, &body)
-                .await;
+            model.ask("POST", "/api/v1/namespaces", FORMS[0].0, &body).await;
         }
         // Objects of others are there like our own.
         let list = model.list("", "", FORMS[0].0).await;
         let others = list["items"].as_array().expect("items").iter().map(|item| {
             let (namespace, name, number) = identity(item);
             let field = item[model.subject.field].as_str().unwrap_or_default();
-            let object = Object {
-                label: String::new(),
-                field: field.to_owned(),
-                number,
-            };
+            let object = Object { label: String::new(), field: field.to_owned(), number };
             ((namespace, name), object)
         });
         let state = others.collect();
@@ -312,11 +296,7 @@ impl Model {
         }
         self.number += 1;
         let mut state = self.state().clone();
-        let object = Object {
-            label: label.to_owned(),
-            field: field.to_owned(),
-            number: self.number,
-        };
+        let object = Object { label: label.to_owned(), field: field.to_owned(), number: self.number };
         let is_new = state.insert(key.clone(), object).is_none();
         let url = self.collection("/api/v1", &key.0);
         let label = (!label.is_empty()).then_some(label);
@@ -366,8 +346,7 @@ impl Model {
                 break;
             }
             token = continued.to_owned();
-            self.change(step.map(|n| n.wrapping_mul(7).wrapping_add(shown.len() as u8)))
-                .await;
+            self.change(step.map(|n| n.wrapping_mul(7).wrapping_add(shown.len() as u8))).await;
         }
         assert_eq!(shown, expected, "{what}");
     }
@@ -376,10 +355,7 @@ impl Model {
     async fn compare_past(&mut self, step: Step) {
         let part = Part::new(&self.subject, step);
         let (revision, state) = &self.states[usize::from(step[5]) % self.states.len()];
-        let query = format!(
-            "{}&resourceVersionMatch=Exact&resourceVersion={revision}",
-            part.query(&self.subject)
-        );
+        let query = format!("{}&resourceVersionMatch=Exact&resourceVersion={revision}", part.query(&self.subject));
         let list = self.list(part.namespace, &query, FORMS[0].0).await;
         let items = list["items"].as_array().expect("items");
         let shown: Vec<_> = items.iter().map(identity).collect();
@@ -430,18 +406,10 @@ impl Model {
         }
         more = format!("{more}&{}", part.query(&self.subject));
         let url = format!("{path}?{more}");
-        let request = Request::get(&url)
-            .header("accept", FORMS[form].1)
-            .body(Vec::new())
-            .expect("a request");
+        let request = Request::get(&url).header("accept", FORMS[form].1).body(Vec::new()).expect("a request");
         let lines = self.client.request_stream(request).await;
         let lines = lines.unwrap_or_else(|error| panic!("{url}: {error}"));
-        self.watches.push(Watch {
-            url,
-            part,
-            lines: Box::pin(lines),
-            expected,
-        });
+        self.watches.push(Watch { url, part, lines: Box::pin(lines), expected });
     }
 
     /// Verifies a watch's events. It first makes a change that the watch must send last, so that no unexpected event can hide after the
@@ -476,11 +444,7 @@ impl Model {
             })
         });
         for (namespace, name, label, field) in all {
-            let object = Object {
-                label: label.to_owned(),
-                field: field.to_owned(),
-                number: 0,
-            };
+            let object = Object { label: label.to_owned(), field: field.to_owned(), number: 0 };
             if part.contains((namespace, name), &object) {
                 return Some(((namespace.to_owned(), name.to_owned()), label, field));
             }
@@ -501,12 +465,7 @@ impl Model {
         let list = self.list("", "", FORMS[0].0).await;
         let items = list["items"].as_array().expect("items");
         let left: Vec<_> = items.iter().map(identity).collect();
-        let everything = Part {
-            namespace: "",
-            labels: 0,
-            fields: 0,
-            ..part
-        };
+        let everything = Part { namespace: "", labels: 0, fields: 0, ..part };
         assert_eq!(left, everything.shown(&state), "after DELETE {url}");
         // Nobody knows in which order they went: later questions begin here.
         self.states = vec![(revision(&list), state)];
@@ -524,8 +483,7 @@ fn events(part: &Part, before: &State, after: &State) -> Vec<Event> {
     let sent = keys.into_iter().filter_map(|key| {
         let shown = |state: &State| {
             let object = state.get(key)?;
-            part.contains((&key.0, &key.1), object)
-                .then_some(object.number)
+            part.contains((&key.0, &key.1), object).then_some(object.number)
         };
         let (kind, number) = match (shown(before), shown(after)) {
             (None, Some(number)) => ("ADDED", number),

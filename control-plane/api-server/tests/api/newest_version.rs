@@ -19,21 +19,11 @@ async fn unsafe_delete_is_allowed_only_for_an_unreadable_object() {
     let store = MemoryStore::default();
     let server = start_at(KubernetesVersion::NEWEST, &store).await;
     let key = "/registry/configmaps/default/broken";
-    let put = Op::Put {
-        key: key.into(),
-        value: "no object".into(),
-        lease: 0,
-    };
-    let txn = Txn {
-        then: vec![put],
-        ..Txn::default()
-    };
+    let put = Op::Put { key: key.into(), value: "no object".into(), lease: 0 };
+    let txn = Txn { then: vec![put], ..Txn::default() };
     store.txn(txn).await.expect("stored");
     let is_stored = async || store.get(key.as_bytes()).await.expect("read").0.is_some();
-    server
-        .post(MAPS, &map("intact", ""))
-        .await
-        .expect("created");
+    server.post(MAPS, &map("intact", "")).await.expect("created");
     let delete = async |name: &str, mut options: Value| {
         options["ignoreStoreReadErrorWithClusterBreakingPotential"] = true.into();
         let outcome = server.delete(&format!("{MAPS}{name}"), &options).await;
@@ -42,32 +32,20 @@ async fn unsafe_delete_is_allowed_only_for_an_unreadable_object() {
     assert_eq!(delete("/intact", json!({})).await, 409);
     assert_eq!(delete("/missing", json!({})).await, 404);
     assert_eq!(delete("", json!({})).await, 422);
-    assert_eq!(
-        delete("/broken", json!({"gracePeriodSeconds": 0})).await,
-        422
-    );
+    assert_eq!(delete("/broken", json!({"gracePeriodSeconds": 0})).await, 422);
     assert_eq!(delete("/broken", json!({"dryRun": ["All"]})).await, 200);
     assert!(is_stored().await);
     assert_eq!(delete("/broken", json!({})).await, 200);
     assert!(!is_stored().await);
-    server
-        .post(MAPS, &map("broken", ""))
-        .await
-        .expect("the name is free");
+    server.post(MAPS, &map("broken", "")).await.expect("the name is free");
 }
 
 #[tokio::test]
 async fn watch_response_is_compressed_only_if_it_begins_with_initial_events() {
     let server = start_at(KubernetesVersion::NEWEST, &MemoryStore::default()).await;
     let list = "&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
-    for (query, coding, expected) in [
-        (list, "gzip", true),
-        (list, "identity", false),
-        ("", "gzip", false),
-    ] {
-        let request = format!(
-            "GET {MAPS}?watch=true{query} HTTP/1.1\r\nHost: a\r\nAccept-Encoding: {coding}\r\n\r\n"
-        );
+    for (query, coding, expected) in [(list, "gzip", true), (list, "identity", false), ("", "gzip", false)] {
+        let request = format!("GET {MAPS}?watch=true{query} HTTP/1.1\r\nHost: a\r\nAccept-Encoding: {coding}\r\n\r\n");
         let head = server.http(&request).await.0.to_lowercase();
         assert!(head.starts_with("http/1.1 200"), "{head}");
         assert_eq!(head.contains("content-encoding: gzip"), expected, "{head}");
@@ -90,10 +68,7 @@ async fn strict_patch_succeeds_on_an_object_stored_with_a_field_of_a_later_kuber
     let store = MemoryStore::default();
     let later = start_at(KubernetesVersion::V1_37, &store).await;
     let node = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSINode", "metadata": {"name": "n"}, "spec": {"drivers": []}});
-    assert_eq!(
-        later.post(NODES, &node).await.expect("created")["status"],
-        json!({})
-    );
+    assert_eq!(later.post(NODES, &node).await.expect("created")["status"], json!({}));
     let lowered = start_at(KubernetesVersion::V1_36, &store).await;
     let path = format!("{NODES}/n?fieldValidation=Strict");
     let patch = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
@@ -111,27 +86,19 @@ async fn get_with_an_invalid_resource_version_is_a_bad_request() {
 #[tokio::test]
 async fn responses_to_delete_binding_and_eviction_have_a_resource_version() {
     const PODS: &str = "/api/v1/namespaces/default/pods";
-    for (version, expected) in [
-        (KubernetesVersion::V1_36, false),
-        (KubernetesVersion::V1_37, true),
-    ] {
+    for (version, expected) in [(KubernetesVersion::V1_36, false), (KubernetesVersion::V1_37, true)] {
         let server = start_at(version, &MemoryStore::default()).await;
         server.post(MAPS, &map("a", "")).await.expect("created");
         let pod = server.post(PODS, &crate::pod("p")).await.expect("created");
-        let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "p"}, "target": {"name": "n"}});
-        let eviction =
-            json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
+        let binding =
+            json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "p"}, "target": {"name": "n"}});
+        let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
         let answers = [
             server.delete(&format!("{MAPS}/a"), &json!({})).await,
             server.post(&format!("{PODS}/p/binding"), &binding).await,
             server.post(&format!("{PODS}/p/eviction"), &eviction).await,
         ];
-        let revision = |object: &Value| {
-            object["metadata"]["resourceVersion"]
-                .as_str()?
-                .parse::<u64>()
-                .ok()
-        };
+        let revision = |object: &Value| object["metadata"]["resourceVersion"].as_str()?.parse::<u64>().ok();
         for answer in answers {
             let answer = answer.expect("accepted");
             assert_eq!(revision(&answer) > revision(&pod), expected, "{answer}");
@@ -146,15 +113,8 @@ async fn list_at_resource_version_zero_ignores_its_limit() {
         server.post(MAPS, &map(name, "")).await.expect("created");
     }
     for (query, is_paged) in [("limit=1", true), ("limit=1&resourceVersion=0", false)] {
-        let list = server
-            .get(&format!("{MAPS}?{query}"))
-            .await
-            .expect("listed");
-        assert_eq!(
-            list["items"].as_array().expect("items").len() == 1,
-            is_paged,
-            "{query}"
-        );
+        let list = server.get(&format!("{MAPS}?{query}")).await.expect("listed");
+        assert_eq!(list["items"].as_array().expect("items").len() == 1, is_paged, "{query}");
     }
 }
 
@@ -162,8 +122,6 @@ async fn list_at_resource_version_zero_ignores_its_limit() {
 async fn request_may_have_hundreds_of_headers() {
     let server = start_at(KubernetesVersion::NEWEST, &MemoryStore::default()).await;
     let headers = "X-Group: a\r\n".repeat(500);
-    let (head, _) = server
-        .http(&format!("GET {MAPS} HTTP/1.1\r\nHost: a\r\n{headers}\r\n"))
-        .await;
+    let (head, _) = server.http(&format!("GET {MAPS} HTTP/1.1\r\nHost: a\r\n{headers}\r\n")).await;
     assert!(head.to_lowercase().starts_with("http/1.1 200"), "{head}");
 }

@@ -20,13 +20,7 @@ pub(super) fn constraints(group: &str, resource: &str) -> Value {
 }
 
 /// Creates and binds a policy, which matches ConfigMaps unless its spec says otherwise.
-pub(super) async fn enforce(
-    cluster: &Cluster,
-    kind: &str,
-    name: &str,
-    mut spec: Value,
-    mut binding: Value,
-) {
+pub(super) async fn enforce(cluster: &Cluster, kind: &str, name: &str, mut spec: Value, mut binding: Value) {
     if spec["matchConstraints"].is_null() {
         spec["matchConstraints"] = constraints("", "configmaps");
     }
@@ -71,11 +65,7 @@ async fn validating_policy_rejects_objects_that_fail_its_expressions() {
         422,
         "configmaps \"a\" is forbidden: ValidatingAdmissionPolicy 'small' with binding 'small' denied request: 2 are too many",
     );
-    refused(
-        create(&cluster, MAPS, &map("no", json!({}))).await,
-        403,
-        "denied request: not this name",
-    );
+    refused(create(&cluster, MAPS, &map("no", json!({}))).await, 403, "denied request: not this name");
     cluster.post(MAPS, &map("a", json!({"a": "1"}))).await;
     cluster.post(MAPS, &map("kube-a", two.clone())).await;
     let patch = json!({"data": two.clone()});
@@ -90,9 +80,7 @@ async fn validating_policy_rejects_objects_that_fail_its_expressions() {
     let path = format!("{GROUP}/validatingadmissionpolicybindings/small");
     let deleted = cluster.ask(Verb::Delete, &path, JSON, &Value::Null).await;
     deleted.expect("deleted");
-    cluster
-        .get(&format!("{GROUP}/validatingadmissionpolicybindings"))
-        .await;
+    cluster.get(&format!("{GROUP}/validatingadmissionpolicybindings")).await;
     cluster.post(MAPS, &object).await;
 }
 
@@ -132,9 +120,7 @@ async fn policy_is_evaluated_with_the_parameters_that_its_binding_refers_to() {
     let pods = "/api/v1/namespaces/default/pods";
     let why = "failed to configure binding: no params found for policy binding with `Deny` parameterNotFoundAction";
     refused(create(&cluster, pods, &pod("a-pod")).await, 422, why);
-    cluster
-        .post(MAPS, &map("limits", json!({"prefix": "a-"})))
-        .await;
+    cluster.post(MAPS, &map("limits", json!({"prefix": "a-"}))).await;
     cluster.post(pods, &pod("a-pod")).await;
     refused(
         create(&cluster, pods, &pod("b-pod")).await,
@@ -179,11 +165,7 @@ async fn admission_policies_are_validated_on_creation() {
         "validations": [{"expression": "false"}],
     });
     enforce(&cluster, "validating", "nothing", spec, json!({})).await;
-    refused(
-        create(&cluster, MAPS, &map("a", json!({}))).await,
-        422,
-        "failed expression",
-    );
+    refused(create(&cluster, MAPS, &map("a", json!({}))).await, 422, "failed expression");
     let path = format!("{path}/nothing");
     let deleted = cluster.ask(Verb::Delete, &path, JSON, &Value::Null).await;
     deleted.expect("deleted");
@@ -261,13 +243,8 @@ fn repeatable(value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(repeatable),
         Value::Object(members) => {
             for (name, value) in members {
-                let varies = matches!(&**name, "uid" | "resourceVersion")
-                    || name.to_lowercase().contains("time");
-                if varies {
-                    *value = Value::Null
-                } else {
-                    repeatable(value)
-                }
+                let varies = matches!(&**name, "uid" | "resourceVersion") || name.to_lowercase().contains("time");
+                if varies { *value = Value::Null } else { repeatable(value) }
             }
         }
         _ => {}
@@ -285,56 +262,16 @@ fn writes_of_a_pod() -> Vec<(Verb, &'static str, &'static str, Value)> {
     let other = json!([{"manager": "a", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {}}}]);
     vec![
         (Verb::Post, "?fieldManager=a", JSON, new),
-        (
-            Verb::Post,
-            "/p/binding",
-            JSON,
-            json!({"metadata": {"name": "p"}, "target": {"name": "n"}}),
-        ),
-        (
-            Verb::Patch,
-            "/p?fieldManager=b",
-            MERGE,
-            labels(json!({"x": "1", "y": "1"})),
-        ),
-        (
-            Verb::Patch,
-            "/p?fieldManager=c",
-            MERGE,
-            labels(json!({"x": "2", "y": null})),
-        ),
-        (
-            Verb::Patch,
-            "/p/status?fieldManager=d",
-            STRATEGIC,
-            status("False"),
-        ),
-        (
-            Verb::Patch,
-            "/p/status?fieldManager=d",
-            STRATEGIC,
-            status("True"),
-        ),
-        (
-            Verb::Patch,
-            "/p/status?fieldManager=e",
-            MERGE,
-            json!({"spec": {"hostname": "h"}}),
-        ),
+        (Verb::Post, "/p/binding", JSON, json!({"metadata": {"name": "p"}, "target": {"name": "n"}})),
+        (Verb::Patch, "/p?fieldManager=b", MERGE, labels(json!({"x": "1", "y": "1"}))),
+        (Verb::Patch, "/p?fieldManager=c", MERGE, labels(json!({"x": "2", "y": null}))),
+        (Verb::Patch, "/p/status?fieldManager=d", STRATEGIC, status("False")),
+        (Verb::Patch, "/p/status?fieldManager=d", STRATEGIC, status("True")),
+        (Verb::Patch, "/p/status?fieldManager=e", MERGE, json!({"spec": {"hostname": "h"}})),
         (Verb::Put, "/p/status?fieldManager=e", JSON, status("False")),
-        (
-            Verb::Put,
-            "/p?fieldManager=f",
-            JSON,
-            labels(json!({"z": "1"})),
-        ),
+        (Verb::Put, "/p?fieldManager=f", JSON, labels(json!({"z": "1"}))),
         (Verb::Put, "/p?fieldManager=g", JSON, json!({})),
-        (
-            Verb::Put,
-            "/p?fieldManager=g",
-            JSON,
-            json!({"metadata": {"managedFields": other}}),
-        ),
+        (Verb::Put, "/p?fieldManager=g", JSON, json!({"metadata": {"managedFields": other}})),
         (Verb::Delete, "/p", JSON, json!({})),
         (Verb::Delete, "/p", JSON, json!({"gracePeriodSeconds": 0})),
     ]

@@ -14,10 +14,8 @@ use super::server::{Server, start};
 use super::{MAPS, map, pod};
 
 const ALONE: &str = "application/vnd.kubernetes.protobuf";
-const METADATA: &str =
-    "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
-const METADATA_LIST: &str =
-    "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+const METADATA: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
+const METADATA_LIST: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 /// A whole response: code, content type, content.
@@ -97,10 +95,7 @@ async fn protobuf_objects_lists_and_errors_match_their_json() {
     assert_eq!(status["details"], json!({"name": "c", "kind": "pods"}));
     // What is found out before anybody knows what the request is about.
     let rejection = get(&server, &format!("{PODS}?limit=x"), ALONE).await;
-    assert_eq!(
-        (rejection.0.as_u16(), &rejection.object()["code"]),
-        (400, &json!(400))
-    );
+    assert_eq!((rejection.0.as_u16(), &rejection.object()["code"]), (400, &json!(400)));
     let watch = format!("{PODS}?watch=1");
     let rejection = get(&server, &watch, "application/yaml").await;
     assert_eq!(rejection.0, StatusCode::NOT_ACCEPTABLE);
@@ -142,13 +137,7 @@ async fn custom_resources_are_served_as_json_and_only_their_metadata_also_as_pro
     let red = gadget("a", json!({"color": "red"}));
     let created = server.post(GADGETS, &red).await.expect("create");
     let path = format!("{GADGETS}/a");
-    for path in [
-        GADGETS,
-        &path,
-        &format!("{path}/status"),
-        &format!("{path}/scale"),
-        &format!("{GADGETS}?watch=1"),
-    ] {
+    for path in [GADGETS, &path, &format!("{path}/status"), &format!("{path}/scale"), &format!("{GADGETS}?watch=1")] {
         let rejection = get(&server, path, ALONE).await;
         assert_eq!(rejection.0, StatusCode::NOT_ACCEPTABLE, "{path}");
         assert_eq!(rejection.object()["reason"], "NotAcceptable", "{path}");
@@ -195,10 +184,7 @@ async fn a_protobuf_list_is_converted_from_the_stored_to_the_requested_api_versi
     assert_eq!(note, &expected["items"][99]["note"]);
     assert_eq!(list["metadata"], expected["metadata"]);
     let one = get(&server, &format!("{path}/e07"), ALONE).await.object();
-    assert_eq!(
-        (&one["apiVersion"], &one["reason"]),
-        (&json!("events.k8s.io/v1"), &json!("R"))
-    );
+    assert_eq!((&one["apiVersion"], &one["reason"]), (&json!("events.k8s.io/v1"), &json!("R")));
 }
 
 #[tokio::test]
@@ -234,23 +220,13 @@ async fn protobuf_request_bodies_are_accepted_wherever_clients_send_them() {
     assert_eq!(post(&format!("{PODS}/a/binding"), binding).await.0, 201);
     let uid = json!({"uid": "other"});
     let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": uid});
-    let refused = ask(
-        &server,
-        Method::DELETE,
-        &format!("{PODS}/a"),
-        ALONE,
-        &options,
-    )
-    .await;
+    let refused = ask(&server, Method::DELETE, &format!("{PODS}/a"), ALONE, &options).await;
     assert_eq!(refused.0, StatusCode::CONFLICT);
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "b"},
         "deleteOptions": {"gracePeriodSeconds": 0}});
     let (code, status) = post(&format!("{PODS}/b/eviction"), eviction).await;
     assert_eq!((code, &status["status"]), (201, &json!("Success")));
-    assert_eq!(
-        get(&server, &format!("{PODS}/b"), ALONE).await.0,
-        StatusCode::NOT_FOUND
-    );
+    assert_eq!(get(&server, &format!("{PODS}/b"), ALONE).await.0, StatusCode::NOT_FOUND);
     let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0});
     let deleted = ask(&server, Method::DELETE, PODS, ALONE, &options).await;
     assert_eq!(deleted.object()["kind"], "PodList");
@@ -277,8 +253,7 @@ fn event_of(event: &[u8]) -> (String, Value) {
 async fn protobuf_watches_send_one_frame_per_event() {
     let server = start().await;
     server.post(MAPS, &map("a", "1")).await.expect("create");
-    let query =
-        "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
+    let query = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let open = async |accept: &str| {
         let head = format!("GET {MAPS}?{query} HTTP/1.0\r\naccept: {accept}\r\n");
         let mut reader = BufReader::new(send(&server, &head, &[]).await);
@@ -292,15 +267,9 @@ async fn protobuf_watches_send_one_frame_per_event() {
     };
     let (mut whole, mut metadata) = (open(ALONE).await, open(METADATA).await);
     let first = server.get(&format!("{MAPS}/a")).await.expect("get");
-    assert_eq!(
-        next_event(&mut whole).await,
-        ("ADDED".into(), first.clone())
-    );
+    assert_eq!(next_event(&mut whole).await, ("ADDED".into(), first.clone()));
     let (kind, mark) = next_event(&mut whole).await;
-    assert_eq!(
-        (kind.as_str(), &mark["kind"]),
-        ("BOOKMARK", &json!("ConfigMap"))
-    );
+    assert_eq!((kind.as_str(), &mark["kind"]), ("BOOKMARK", &json!("ConfigMap")));
     let annotations = &mark["metadata"]["annotations"];
     assert_eq!(annotations["k8s.io/initial-events-end"], "true");
     for expected in ["ADDED", "BOOKMARK"] {
@@ -315,14 +284,10 @@ async fn protobuf_watches_send_one_frame_per_event() {
     assert_eq!(event, ("MODIFIED".into(), only_metadata(&changed)));
     server.delete(&path, &Value::Null).await.expect("delete");
     let (kind, last) = next_event(&mut whole).await;
-    assert_eq!(
-        (kind.as_str(), &last["data"]),
-        ("DELETED", &changed["data"])
-    );
+    assert_eq!((kind.as_str(), &last["data"]), ("DELETED", &changed["data"]));
     let version = |object: &Value| {
         let text = object["metadata"]["resourceVersion"].as_str();
-        text.and_then(|text| text.parse::<u64>().ok())
-            .expect("a version")
+        text.and_then(|text| text.parse::<u64>().ok()).expect("a version")
     };
     assert!(version(&last) > version(&changed));
 }
@@ -367,10 +332,7 @@ async fn watches_are_served_over_websockets() {
         let event = match opcode {
             TEXT => {
                 let event: Value = serde_json::from_slice(&message).expect("JSON");
-                (
-                    event["type"].as_str().expect("type").to_owned(),
-                    event["object"].clone(),
-                )
+                (event["type"].as_str().expect("type").to_owned(), event["object"].clone())
             }
             _ => event_of(&message),
         };

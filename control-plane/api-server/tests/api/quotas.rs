@@ -41,9 +41,7 @@ fn pod(name: &str) -> Value {
 
 /// Returns the number of successful responses, and asserts that all others failed because a ResourceQuota was exceeded.
 fn made(responses: Vec<Result<Value, Status>>) -> usize {
-    let refused = responses
-        .iter()
-        .filter_map(|response| response.as_ref().err());
+    let refused = responses.iter().filter_map(|response| response.as_ref().err());
     for status in refused {
         assert_eq!(status.code, 403, "{status:?}");
         assert!(status.message.contains("exceeded quota: q, "), "{status:?}");
@@ -59,9 +57,7 @@ async fn fifty_at_once(masters: usize) {
         tokio::spawn(async move { server.post(&path, &pod(&format!("p{number}"))).await })
     });
     let responses = join_all(creations).await;
-    let responses = responses
-        .into_iter()
-        .map(|response| response.expect("no panic"));
+    let responses = responses.into_iter().map(|response| response.expect("no panic"));
     assert_eq!(made(responses.collect()), 10);
     let pods = servers[0].get(&path).await.expect("a list");
     assert_eq!(pods["items"].as_array().map(Vec::len), Some(10));
@@ -104,17 +100,11 @@ async fn updates_of_services_and_pvcs_count_against_the_resource_quota() {
     let servers = servers(1, hard).await;
     let server = &servers[0];
     let service = |kind: &str, ports: &[u16]| {
-        let ports: Vec<Value> = ports
-            .iter()
-            .map(|port| json!({"name": format!("p{port}"), "port": port}))
-            .collect();
+        let ports: Vec<Value> = ports.iter().map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"}, "spec": {"type": kind, "ports": ports}})
     };
     let path = format!("{NAMESPACE}/services");
-    server
-        .post(&path, &service("ClusterIP", &[1, 2]))
-        .await
-        .expect("made");
+    server.post(&path, &service("ClusterIP", &[1, 2])).await.expect("made");
     let path = format!("{path}/s");
     let to = |kind: &str| json!({"spec": {"type": kind}});
     assert_eq!(made(vec![server.merge(&path, &to("NodePort")).await]), 0);
@@ -143,10 +133,5 @@ async fn updates_of_services_and_pvcs_count_against_the_resource_quota() {
     assert_eq!(used(server).await["requests.storage"], "2Gi");
 
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}});
-    assert_eq!(
-        made(vec![
-            server.post(&format!("{NAMESPACE}/secrets"), &secret).await
-        ]),
-        0
-    );
+    assert_eq!(made(vec![server.post(&format!("{NAMESPACE}/secrets"), &secret).await]), 0);
 }

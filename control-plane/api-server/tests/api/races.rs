@@ -19,12 +19,9 @@ async fn services_that_are_created_concurrently_get_distinct_node_ports_and_clus
     let server = &start().await;
     let create = |index| async move {
         let ports = [80, 81, 82].map(|port| json!({"name": format!("p{port}"), "port": port}));
-        let spec =
-            json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": ports});
+        let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": ports});
         let service = json!({"metadata": {"name": format!("s{index}")}, "spec": spec});
-        let created = server
-            .post(&format!("{NAMESPACE}/services"), &service)
-            .await;
+        let created = server.post(&format!("{NAMESPACE}/services"), &service).await;
         let spec = &created.expect("created")["spec"];
         let ports = (0..3).map(|at| &spec["ports"][at]["nodePort"]);
         let allocated = ports.chain([&spec["healthCheckNodePort"], &spec["clusterIP"]]);

@@ -16,8 +16,7 @@ async fn check_warned(server: &Server, request: &str, media: &str, body: &str, w
     );
     let (head, _) = server.http(&text).await;
     assert!(head.starts_with("HTTP/1.1 422"), "{request}: {head}");
-    let is_warning =
-        |line: &str| line.to_lowercase().starts_with("warning:") && line.contains(warning);
+    let is_warning = |line: &str| line.to_lowercase().starts_with("warning:") && line.contains(warning);
     assert!(head.lines().any(is_warning), "{request} {media}: {head}");
 }
 
@@ -34,17 +33,13 @@ async fn an_invalid_write_still_warns_about_unknown_and_duplicate_fields() {
     let server = start().await;
     server.post(MAPS, &map("a", "1")).await.expect("a map");
     let object = r#"{"metadata": {"name": "a"}, "data": {"b c": ""}, "extra": 1}"#;
-    let operations = r#"[{"op": "add", "path": "/data/b c", "value": ""}, {"op": "add", "path": "/extra", "value": 1}]"#;
+    let operations =
+        r#"[{"op": "add", "path": "/data/b c", "value": ""}, {"op": "add", "path": "/extra", "value": 1}]"#;
     for (method, name, media, body) in [
         ("POST", "", JSON, object),
         ("PUT", "/a", JSON, object),
         ("PATCH", "/a", MERGE, object),
-        (
-            "PATCH",
-            "/a",
-            "application/strategic-merge-patch+json",
-            object,
-        ),
+        ("PATCH", "/a", "application/strategic-merge-patch+json", object),
         ("PATCH", "/a", "application/json-patch+json", operations),
     ] {
         let request = format!("{method} {MAPS}{name}");
@@ -52,16 +47,14 @@ async fn an_invalid_write_still_warns_about_unknown_and_duplicate_fields() {
     }
     for name in ["a", "new"] {
         let request = format!("PATCH {MAPS}/{name}?fieldManager=m");
-        let body = format!(
-            "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: {name}\ndata:\n  b c: one\n  b c: two\n"
-        );
+        let body =
+            format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: {name}\ndata:\n  b c: one\n  b c: two\n");
         check_warned(&server, &request, APPLY, &body, "already set in map").await;
     }
 }
 
 #[tokio::test]
-async fn rejected_custom_resource_update_warns_about_cel_rules_that_the_old_object_already_violated()
- {
+async fn rejected_custom_resource_update_warns_about_cel_rules_that_the_old_object_already_violated() {
     let server = server_with_a_red_gadget().await;
     let mut crd = gadgets();
     let fields = &mut crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"];
@@ -70,10 +63,7 @@ async fn rejected_custom_resource_update_warns_about_cel_rules_that_the_old_obje
     fields["status"]["properties"]["phase"]["x-kubernetes-validations"] = rules;
     let path = format!("{CRDS}/gadgets.example.com");
     server.merge(&path, &crd).await.expect("new rules");
-    for (subresource, patch) in [
-        ("", r#"{"spec": {"size": 0}}"#),
-        ("/status", r#"{"status": {"phase": "red"}}"#),
-    ] {
+    for (subresource, patch) in [("", r#"{"spec": {"size": 0}}"#), ("/status", r#"{"status": {"phase": "red"}}"#)] {
         let request = format!("PATCH {GADGETS}/g{subresource}");
         check_warned(&server, &request, MERGE, patch, "spec.color").await;
     }
@@ -87,28 +77,18 @@ async fn a_patch_cannot_remove_or_change_the_kind_or_api_version_of_a_custom_res
         for nothing in [Value::Null, json!("")] {
             let (code, message) = refused(server.merge(&path, &json!({"kind": nothing})).await);
             assert_eq!(code, 422, "{message}");
-            for part in [
-                "patch: Invalid value: ",
-                "Object 'Kind' is missing in '{",
-                r#""color":"red""#,
-            ] {
+            for part in ["patch: Invalid value: ", "Object 'Kind' is missing in '{", r#""color":"red""#] {
                 assert!(message.contains(part), "{message}");
             }
             let patch = json!({"apiVersion": nothing});
             let why = "Internal error occurred: Object 'apiVersion' is missing in 'object has no apiVersion field'";
-            assert_eq!(
-                refused(server.merge(&path, &patch).await),
-                (500, why.to_owned())
-            );
+            assert_eq!(refused(server.merge(&path, &patch).await), (500, why.to_owned()));
         }
     }
     let path = format!("{GADGETS}/g");
     let (code, message) = refused(server.merge(&path, &json!({"kind": "Other"})).await);
     assert_eq!(code, 422, "{message}");
-    assert!(
-        message.ends_with(r#"kind: Invalid value: "Other": must be Gadget"#),
-        "{message}"
-    );
+    assert!(message.ends_with(r#"kind: Invalid value: "Other": must be Gadget"#), "{message}");
 }
 
 #[tokio::test]
@@ -129,14 +109,8 @@ async fn a_created_or_replaced_custom_resource_must_state_its_kind_and_api_versi
     let path = format!("{GADGETS}/g");
     let stored = server.get(&path).await.expect("a gadget");
     for (field, why) in [
-        (
-            "kind",
-            "(must be of type Gadget): Object 'Kind' is missing in '{",
-        ),
-        (
-            "apiVersion",
-            "the API version in the data () does not match",
-        ),
+        ("kind", "(must be of type Gadget): Object 'Kind' is missing in '{"),
+        ("apiVersion", "the API version in the data () does not match"),
     ] {
         let mut object = stored.clone();
         object.as_object_mut().expect("an object").remove(field);
@@ -162,22 +136,13 @@ async fn writes_to_the_scale_subresource_honor_the_field_validation_parameter() 
     for (verb, media, body, expected, why) in [
         (Verb::Patch, MERGE, unknown, 422, "unknown field"),
         (Verb::Patch, MERGE, twice, 422, "duplicate field"),
-        (
-            Verb::Patch,
-            "application/json-patch+json",
-            operations,
-            422,
-            "unknown field",
-        ),
+        (Verb::Patch, "application/json-patch+json", operations, 422, "unknown field"),
         (Verb::Patch, APPLY, config, 400, "already set in map"),
         (Verb::Put, JSON, unknown, 400, "unknown field"),
     ] {
         let strict = format!("{path}=Strict");
         let (code, message) = refused(server.raw(verb, &strict, media, body.into()).await);
-        assert!(
-            code == expected && message.contains(why),
-            "{code} {message}"
-        );
+        assert!(code == expected && message.contains(why), "{code} {message}");
     }
     for (validation, warns) in [("Warn", true), ("Ignore", false)] {
         let length = unknown.len();

@@ -54,12 +54,9 @@ async fn a_large_list_has_the_same_items_as_many_small_pages() {
     }
     let table = "application/json;as=Table;g=meta.k8s.io;v=v1";
     let metadata = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
-    for (accept, query) in [
-        ("application/json", "pretty=true"),
-        ("application/yaml", ""),
-        (table, "includeObject=Object"),
-        (metadata, ""),
-    ] {
+    for (accept, query) in
+        [("application/json", "pretty=true"), ("application/yaml", ""), (table, "includeObject=Object"), (metadata, "")]
+    {
         let headers = format!("accept: {accept}\r\n");
         let (head, whole) = content(&server, &format!("{MAPS}?{query}"), &headers).await;
         assert!(!head.contains("content-length"), "it is not built: {head}");
@@ -78,9 +75,7 @@ async fn a_large_list_has_the_same_items_as_many_small_pages() {
         let (head, packed) = content(&server, &format!("{MAPS}?{query}"), &headers).await;
         assert!(head.contains("content-encoding: gzip"), "{head}");
         let mut unpacked = Vec::new();
-        GzDecoder::new(packed.as_slice())
-            .read_to_end(&mut unpacked)
-            .expect("gzip");
+        GzDecoder::new(packed.as_slice()).read_to_end(&mut unpacked).expect("gzip");
         assert!(items(&head, &unpacked).1 == all, "{accept}, compressed");
     }
 }
@@ -102,14 +97,8 @@ async fn an_oversized_request_gets_an_error_and_the_client_can_continue() {
         let next = "GET /readyz HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
         stream.write_all(next.as_bytes()).await.expect("next");
         let mut responses = String::new();
-        stream
-            .read_to_string(&mut responses)
-            .await
-            .expect("answers");
-        assert!(
-            responses.starts_with("HTTP/1.1 413 "),
-            "{length}: {responses}"
-        );
+        stream.read_to_string(&mut responses).await.expect("answers");
+        assert!(responses.starts_with("HTTP/1.1 413 "), "{length}: {responses}");
         let words = "Request entity too large: limit is 3145728";
         assert!(responses.contains(words), "{responses}");
         assert!(responses.ends_with("\r\n\r\nok"), "{responses}");
@@ -124,10 +113,7 @@ async fn a_panic_fails_only_its_own_request() {
     let next = "GET /readyz HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
     reader.write_all(next.as_bytes()).await.expect("it is open");
     let mut responses = String::new();
-    reader
-        .read_to_string(&mut responses)
-        .await
-        .expect("answers");
+    reader.read_to_string(&mut responses).await.expect("answers");
     let words = "This request caused apiserver to panic. Look in the logs for details.";
     assert!(responses.contains(words), "{responses}");
     assert!(responses.ends_with("\r\n\r\nok"), "{responses}");
@@ -138,9 +124,7 @@ async fn create_only_kinds_cannot_be_served_as_a_table() {
     let server = start().await;
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let accept = "application/json;as=Table;g=meta.k8s.io;v=v1";
-    let request = format!(
-        "POST {path} HTTP/1.1\r\nhost: a\r\naccept: {accept}\r\ncontent-length: 2\r\n\r\n{{}}"
-    );
+    let request = format!("POST {path} HTTP/1.1\r\nhost: a\r\naccept: {accept}\r\ncontent-length: 2\r\n\r\n{{}}");
     let (head, _) = server.http(&request).await;
     assert!(head.starts_with("HTTP/1.1 406 "), "{head}");
 }
@@ -151,9 +135,7 @@ async fn list_items_have_kind_and_api_version_only_for_custom_resources() {
 
     let server = start().await;
     define(&server, &gadgets()).await;
-    let created = server
-        .post(GADGETS, &gadget("a", serde_json::json!({})))
-        .await;
+    let created = server.post(GADGETS, &gadget("a", serde_json::json!({}))).await;
     created.expect("created");
     // The second is sent without a copy.
     for (name, bytes) in [("a", 1), ("b", 100_000), ("c", 1)] {
@@ -166,10 +148,7 @@ async fn list_items_have_kind_and_api_version_only_for_custom_resources() {
             let members = expected.as_object_mut().expect("an object");
             members.retain(|name, _| path == GADGETS || name != "kind" && name != "apiVersion");
             let (head, list) = content(&server, path, headers).await;
-            assert!(
-                items(&head, &list).1.contains(&expected),
-                "{path} {headers}"
-            );
+            assert!(items(&head, &list).1.contains(&expected), "{path} {headers}");
         }
     }
 }
@@ -177,12 +156,7 @@ async fn list_items_have_kind_and_api_version_only_for_custom_resources() {
 #[tokio::test]
 async fn json_is_indented_for_curl_wget_browsers_and_pretty_true_and_compact_otherwise() {
     let server = start().await;
-    for path in [
-        "/api/v1/namespaces/default",
-        "/api/v1/namespaces",
-        "/api/v1/namespaces/none",
-        "/apis",
-    ] {
+    for path in ["/api/v1/namespaces/default", "/api/v1/namespaces", "/api/v1/namespaces/none", "/apis"] {
         for (agent, query, is_indented) in [
             ("kubectl/v1.36", "", false),
             ("kubectl/v1.36", "pretty=true", true),
@@ -193,17 +167,9 @@ async fn json_is_indented_for_curl_wget_browsers_and_pretty_true_and_compact_oth
         ] {
             let request = format!("GET {path}?{query} HTTP/1.0\r\nuser-agent: {agent}\r\n\r\n");
             let mut text = String::new();
-            let read = server
-                .http(&request)
-                .await
-                .1
-                .read_to_string(&mut text)
-                .await;
+            let read = server.http(&request).await.1.read_to_string(&mut text).await;
             read.expect("a body");
-            let form = (
-                text.starts_with("{\n  \""),
-                text.find('\n') == Some(text.len() - 1),
-            );
+            let form = (text.starts_with("{\n  \""), text.find('\n') == Some(text.len() - 1));
             assert_eq!(form, (is_indented, !is_indented), "{path}?{query} {agent}");
         }
     }

@@ -19,11 +19,7 @@ fn root(kind: &Kind, version: &str) -> String {
 /// cluster-scoped kind. A permission in the namespace `mm`, or for an object named `mm`, must not make these paths usable.
 fn wrong_paths(kind: &Kind, root: &str) -> Vec<String> {
     let plural = &kind.plural;
-    let object = if kind.namespaced {
-        format!("{plural}/mm")
-    } else {
-        format!("namespaces/mm/{plural}/mm")
-    };
+    let object = if kind.namespaced { format!("{plural}/mm") } else { format!("namespaces/mm/{plural}/mm") };
     let mut paths = vec![format!("{root}/{object}"), format!("{root}/watch/{object}")];
     let parts = kind.subresources.iter();
     paths.extend(parts.map(|part| format!("{root}/{object}/{}", part.name)));
@@ -52,11 +48,7 @@ async fn each_kind_is_served_at_its_correct_url_paths_and_at_no_others() {
                     assert_eq!((code, message.as_str()), NO_ROUTE, "{verb:?} {path}");
                 }
             }
-            let place = if kind.namespaced {
-                "namespaces/mm/"
-            } else {
-                ""
-            };
+            let place = if kind.namespaced { "namespaces/mm/" } else { "" };
             let path = format!("{root}/{place}{}", kind.plural);
             let (_, message) = ask(Verb::Get, &path).await;
             assert_ne!(message, NO_ROUTE.1, "{path}");

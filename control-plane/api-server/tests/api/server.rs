@@ -7,9 +7,7 @@ use admission::Admission;
 use api_client::{Call, ObjectReader, User, Verb};
 use api_machinery::Status;
 use api_server::{ApiServer, Config, MemoryStore, Security, Settings};
-use auth::{
-    Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo,
-};
+use auth::{Authenticator, Authorizer, Decision, Impersonation, PeerCertificates, RequestInfo, UserInfo};
 use bytes::Bytes;
 use dyn_async::dyn_async;
 use http::HeaderMap;
@@ -27,10 +25,7 @@ impl Authenticator for Everyone {
         _: Option<&PeerCertificates>,
         _: &RequestInfo,
     ) -> Result<Option<UserInfo>, Status> {
-        Ok(Some(UserInfo {
-            name: "admin".into(),
-            ..UserInfo::default()
-        }))
+        Ok(Some(UserInfo { name: "admin".into(), ..UserInfo::default() }))
     }
 }
 
@@ -42,12 +37,7 @@ impl Authorizer for Everyone {
 
 #[dyn_async]
 impl Impersonation for Everyone {
-    async fn impersonate(
-        &self,
-        _: &UserInfo,
-        _: &HeaderMap,
-        _: &RequestInfo,
-    ) -> Result<Option<UserInfo>, Status> {
+    async fn impersonate(&self, _: &UserInfo, _: &HeaderMap, _: &RequestInfo) -> Result<Option<UserInfo>, Status> {
         Ok(None)
     }
 }
@@ -93,20 +83,12 @@ pub async fn start_over(store: MemoryStore, admission: Plugins) -> Server {
             front_proxy: None,
         }),
     };
-    let api = ApiServer::start(config, Arc::new(store.clone()))
-        .await
-        .expect("start");
+    let api = ApiServer::start(config, Arc::new(store.clone())).await.expect("start");
     Server { api, store }
 }
 
 impl Server {
-    pub async fn raw(
-        &self,
-        verb: Verb,
-        path: &str,
-        content_type: &'static str,
-        body: String,
-    ) -> Result<Value, Status> {
+    pub async fn raw(&self, verb: Verb, path: &str, content_type: &'static str, body: String) -> Result<Value, Status> {
         let call = Call {
             user: User::component("test"),
             verb,
@@ -120,52 +102,34 @@ impl Server {
     }
 
     pub async fn get(&self, path: &str) -> Result<Value, Status> {
-        self.raw(Verb::Get, path, "application/json", String::new())
-            .await
+        self.raw(Verb::Get, path, "application/json", String::new()).await
     }
 
     pub async fn post(&self, path: &str, object: &Value) -> Result<Value, Status> {
-        self.raw(Verb::Post, path, "application/json", object.to_string())
-            .await
+        self.raw(Verb::Post, path, "application/json", object.to_string()).await
     }
 
     pub async fn put(&self, path: &str, object: &Value) -> Result<Value, Status> {
-        self.raw(Verb::Put, path, "application/json", object.to_string())
-            .await
+        self.raw(Verb::Put, path, "application/json", object.to_string()).await
     }
 
     pub async fn merge(&self, path: &str, patch: &Value) -> Result<Value, Status> {
-        self.raw(
-            Verb::Patch,
-            path,
-            "application/merge-patch+json",
-            patch.to_string(),
-        )
-        .await
+        self.raw(Verb::Patch, path, "application/merge-patch+json", patch.to_string()).await
     }
 
     pub async fn delete(&self, path: &str, options: &Value) -> Result<Value, Status> {
-        let body = if options.is_null() {
-            String::new()
-        } else {
-            options.to_string()
-        };
+        let body = if options.is_null() { String::new() } else { options.to_string() };
         self.raw(Verb::Delete, path, "application/json", body).await
     }
 
     /// Sends one HTTP/1.1 request. Returns the response's head, and the stream positioned at the body.
     pub async fn http(&self, request: &str) -> (String, BufReader<TcpStream>) {
-        let mut stream = TcpStream::connect(self.api.address().expect("listens"))
-            .await
-            .expect("connect");
+        let mut stream = TcpStream::connect(self.api.address().expect("listens")).await.expect("connect");
         stream.write_all(request.as_bytes()).await.expect("write");
         let mut reader = BufReader::new(stream);
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
-            assert!(
-                reader.read_line(&mut head).await.expect("read") > 0,
-                "ended in its head: {head}"
-            );
+            assert!(reader.read_line(&mut head).await.expect("read") > 0, "ended in its head: {head}");
         }
         (head, reader)
     }

@@ -20,11 +20,7 @@ async fn an_update_with_a_uid_does_not_recreate_a_deleted_object() {
 
     let updated = server.put(&path, &copy).await.expect_err("stale");
     assert_eq!(updated.code, 409);
-    assert!(
-        updated
-            .message
-            .contains("Precondition failed: UID in precondition")
-    );
+    assert!(updated.message.contains("Precondition failed: UID in precondition"));
     binding["metadata"]["uid"] = copy["metadata"]["uid"].clone();
     let applied = server.raw(Verb::Patch, &path, APPLY, binding.to_string());
     let applied = applied.await.expect_err("stale");
@@ -33,10 +29,7 @@ async fn an_update_with_a_uid_does_not_recreate_a_deleted_object() {
     assert!(server.get(&path).await.expect_err("gone").is_not_found());
 
     binding["metadata"] = json!({"name": "guest"});
-    server
-        .put(&path, &binding)
-        .await
-        .expect("created without a uid");
+    server.put(&path, &binding).await.expect("created without a uid");
 }
 
 #[tokio::test]
@@ -49,10 +42,7 @@ async fn the_write_that_removes_the_last_finalizer_returns_the_written_object() 
     server.delete(&path, &Value::Null).await.expect("marked");
     let patch = json!({"metadata": {"finalizers": null}, "data": {"last": "word"}});
     for query in ["?dryRun=All", ""] {
-        let written = server
-            .merge(&format!("{path}{query}"), &patch)
-            .await
-            .expect("patched");
+        let written = server.merge(&format!("{path}{query}"), &patch).await.expect("patched");
         assert_eq!(written["metadata"]["finalizers"], Value::Null);
         assert_eq!(written["data"]["last"], "word");
         assert_eq!(server.get(&path).await.is_ok(), !query.is_empty());

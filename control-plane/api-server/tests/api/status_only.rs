@@ -14,22 +14,11 @@ use crate::cluster::Cluster;
 
 /// Creates an object and writes its status. Returns the stored object without the metadata that is unique to each object, such as its name,
 /// UID and timestamps, so that two results can be compared.
-async fn with_status<K: Kind>(
-    cluster: &Cluster,
-    name: &str,
-    spec: &Value,
-    status: &Value,
-) -> Value {
+async fn with_status<K: Kind>(cluster: &Cluster, name: &str, spec: &Value, status: &Value) -> Value {
     let root = if K::GROUP.is_empty() { "api" } else { "apis" };
-    let path = format!(
-        "/{root}/{}/namespaces/default/{}",
-        K::API_VERSION,
-        K::URL_PATH_SEGMENT
-    );
+    let path = format!("/{root}/{}/namespaces/default/{}", K::API_VERSION, K::URL_PATH_SEGMENT);
     let metadata = json!({"name": name, "annotations": {"a": "b"}});
-    let mut created = cluster
-        .post(&path, &json!({"metadata": metadata, "spec": spec}))
-        .await;
+    let mut created = cluster.post(&path, &json!({"metadata": metadata, "spec": spec})).await;
     created["status"] = status.clone();
     let changed: K = serde_json::from_value(created).expect("an object of the kind");
     let status = serde_json::to_value(&changed).expect("JSON")["status"].take();
@@ -37,10 +26,7 @@ async fn with_status<K: Kind>(
     if name == "whole" {
         client.replace(&changed, "status").await.expect("written");
     } else {
-        client
-            .send_status(&changed, &status)
-            .await
-            .expect("written");
+        client.send_status(&changed, &status).await.expect("written");
     }
     let stale = client.send_status(&changed, &status).await;
     assert!(stale.expect_err("it has changed").is_conflict());
@@ -50,9 +36,7 @@ async fn with_status<K: Kind>(
     }
     let managers = stored["metadata"]["managedFields"].as_array_mut();
     let managers = managers.expect("managers");
-    managers
-        .iter_mut()
-        .for_each(|entry| entry["time"] = Value::Null);
+    managers.iter_mut().for_each(|entry| entry["time"] = Value::Null);
     managers.sort_by_key(Value::to_string);
     stored
 }
@@ -64,20 +48,14 @@ async fn compare<K: Kind>(cluster: &Cluster, spec: Value, field: &str, value: im
     let status = json!({field: value});
     let whole = with_status::<K>(cluster, "whole", &spec, &status).await;
     assert_eq!(whole["status"][field], status[field]);
-    assert_eq!(
-        with_status::<K>(cluster, "part", &spec, &status).await,
-        whole
-    );
+    assert_eq!(with_status::<K>(cluster, "part", &spec, &status).await, whole);
     let plural = K::URL_PATH_SEGMENT;
     let policy = json!({
         "matchConstraints": constraints(K::GROUP, &format!("{plural}/status")),
         "validations": [{"expression": "has(object.spec) && object.spec == oldObject.spec"}],
     });
     enforce(cluster, "validating", plural, policy, json!({})).await;
-    assert_eq!(
-        with_status::<K>(cluster, "admitted", &spec, &status).await,
-        whole
-    );
+    assert_eq!(with_status::<K>(cluster, "admitted", &spec, &status).await, whole);
 }
 
 #[tokio::test]
@@ -109,8 +87,7 @@ async fn status_update_without_spec_is_stored_and_admitted_like_one_with_the_who
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "whole"});
     let spec = json!({"scaleTargetRef": target, "maxReplicas": 3});
     compare::<HorizontalPodAutoscaler>(&cluster, spec, "desiredReplicas", 2).await;
-    let spec =
-        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     compare::<PersistentVolumeClaim>(&cluster, spec, "phase", "Lost").await;
 }
 
@@ -123,11 +100,8 @@ async fn keeps<K: Kind>(cluster: &Cluster, spec: &Value, field: &str) {
         serde_json::from_value::<K>(object).expect("an object of the kind")
     };
     let created = client.create(Some("default"), &object(spec)).await;
-    let updated = client
-        .update_subresource(&object(&Value::Null), "status")
-        .await;
-    let [before, after] = [created, updated]
-        .map(|written| json!(written.expect("written"))["metadata"][field].take());
+    let updated = client.update_subresource(&object(&Value::Null), "status").await;
+    let [before, after] = [created, updated].map(|written| json!(written.expect("written"))["metadata"][field].take());
     assert!(before.is_object(), "{}", K::KIND);
     assert_eq!(before, after, "{}", K::KIND);
 }

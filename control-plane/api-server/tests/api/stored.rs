@@ -17,21 +17,14 @@ async fn a_binding_and_an_eviction_keep_managed_fields() {
     let owners = &created["metadata"]["managedFields"];
     assert!(owners.is_array());
     for (part, body, sign) in [
-        (
-            "binding",
-            json!({"metadata": {"name": "p"}, "target": {"name": "n"}}),
-            "PodScheduled",
-        ),
+        ("binding", json!({"metadata": {"name": "p"}, "target": {"name": "n"}}), "PodScheduled"),
         (
             "eviction",
             json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}}),
             "DisruptionTarget",
         ),
     ] {
-        server
-            .post(&format!("{PODS}/p/{part}"), &body)
-            .await
-            .expect(part);
+        server.post(&format!("{PODS}/p/{part}"), &body).await.expect(part);
         let now = server.get(&format!("{PODS}/p")).await.expect("get");
         assert!(now["status"].to_string().contains(sign), "{now}");
         assert_eq!(&now["metadata"]["managedFields"], owners);
@@ -42,20 +35,13 @@ async fn a_binding_and_an_eviction_keep_managed_fields() {
 async fn updating_an_informers_copy_without_managed_fields_keeps_the_stored_managed_fields() {
     let server = start().await;
     for name in ["wanted", "other"] {
-        server
-            .post(&format!("{MAPS}?fieldManager=first"), &map(name, "1"))
-            .await
-            .expect("create");
+        server.post(&format!("{MAPS}?fieldManager=first"), &map(name, "1")).await.expect("create");
     }
     let informers = Informers::new(server.api.backend());
     let informer = informers.named::<ConfigMap>("wanted");
     informer.wait_synced().await;
     assert_eq!(informer.count(), 1);
-    let mut known = ConfigMap::clone(
-        &informer
-            .get(&ObjectKey::new("default", "wanted"))
-            .expect("known"),
-    );
+    let mut known = ConfigMap::clone(&informer.get(&ObjectKey::new("default", "wanted")).expect("known"));
     assert_eq!(known.metadata.managed_fields, None);
     known.immutable = Some(true);
     let client = Client::new(server.api.backend(), User::component("test"));
@@ -75,27 +61,14 @@ async fn a_key_reserved_by_serde_json_is_stored_as_plain_data() {
     let object = json!({"metadata": {"name": "r"}, "revision": 1, "data": {KEY: "no JSON"}});
     for (verb, name, media_type, body) in [
         (Verb::Post, "", "application/json", object),
-        (
-            Verb::Patch,
-            "/r",
-            "application/merge-patch+json",
-            json!({"revision": 2}),
-        ),
+        (Verb::Patch, "/r", "application/merge-patch+json", json!({"revision": 2})),
     ] {
         let path = format!("{REVISIONS}{name}");
-        client
-            .raw(verb, path, media_type, body.to_string().into())
-            .await
-            .expect(media_type);
+        client.raw(verb, path, media_type, body.to_string().into()).await.expect(media_type);
     }
-    for accept in [
-        "application/yaml",
-        "application/json;as=Table;v=v1;g=meta.k8s.io",
-    ] {
+    for accept in ["application/yaml", "application/json;as=Table;v=v1;g=meta.k8s.io"] {
         for name in ["", "/r"] {
-            let request = format!(
-                "GET {REVISIONS}{name}?includeObject=Object HTTP/1.0\r\nAccept: {accept}\r\n\r\n"
-            );
+            let request = format!("GET {REVISIONS}{name}?includeObject=Object HTTP/1.0\r\nAccept: {accept}\r\n\r\n");
             let (mut response, mut stream) = server.http(&request).await;
             stream.read_to_string(&mut response).await.expect("read");
             assert!(response.contains(KEY), "{response}");

@@ -74,7 +74,8 @@ async fn define(cluster: &Cluster) {
         "x-kubernetes-validations": [{"rule": "!has(self.list) || !has(self.most) || size(self.list) <= self.most"}],
     });
     let helm = json!({"type": "object", "default": {}, "properties": {"values": list("string"), "version": {"type": "integer", "default": 3}}});
-    fields["source"] = json!({"type": "object", "required": ["paths"], "properties": {"paths": list("string"), "helm": helm}});
+    fields["source"] =
+        json!({"type": "object", "required": ["paths"], "properties": {"paths": list("string"), "helm": helm}});
     schema["properties"]["status"]["properties"]["history"] = json!({
         "type": "array", "items": {"type": "object", "required": ["id"], "properties": {"id": {"type": "integer"}}},
     });
@@ -93,9 +94,7 @@ fn repeatable(mut object: Value) -> String {
         object.set(&["metadata", field], "");
     }
     if let Some(managers) = object["metadata"]["managedFields"].as_array_mut() {
-        managers
-            .iter_mut()
-            .for_each(|entry| entry["time"] = "".into());
+        managers.iter_mut().for_each(|entry| entry["time"] = "".into());
         managers.sort_by_key(Value::to_string);
     }
     object.to_string()
@@ -131,9 +130,7 @@ async fn life(cluster: &Cluster, writes: &[Write]) -> Vec<String> {
 #[tokio::test]
 async fn custom_resource_writes_give_the_same_results_with_full_and_with_partial_parsing() {
     let mut runner = TestRunner::deterministic();
-    let lives: Vec<_> = (0..60)
-        .map(|_| writes().new_tree(&mut runner).expect("writes").current())
-        .collect();
+    let lives: Vec<_> = (0..60).map(|_| writes().new_tree(&mut runner).expect("writes").current()).collect();
     let cluster = Cluster::start().await;
     define(&cluster).await;
     let mut unparsed = Vec::new();

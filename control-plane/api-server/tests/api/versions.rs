@@ -16,11 +16,8 @@ use super::custom::{CRDS, define};
 use super::server::{Server, start, start_over};
 
 /// The names that the test resource's four fields have in each of its three API versions. `v3` swaps two names of `v1`.
-const NAMES: [[&str; 4]; 3] = [
-    ["host", "size", "port", "anchor"],
-    ["server", "amount", "port", "anchor"],
-    ["size", "host", "port", "anchor"],
-];
+const NAMES: [[&str; 4]; 3] =
+    [["host", "size", "port", "anchor"], ["server", "amount", "port", "anchor"], ["size", "host", "port", "anchor"]];
 /// The index in `NAMES` of the test resource's field `anchor`, which no step of the test changes.
 const ANCHOR: usize = 3;
 const SEEDS: u64 = 6;
@@ -48,8 +45,7 @@ fn spec(version: usize, fields: &Fields) -> Value {
 }
 
 fn link(version: usize, name: &str, fields: &Fields) -> Value {
-    let mut link =
-        json!({"apiVersion": api_version(version), "kind": "Link", "metadata": {"name": name}});
+    let mut link = json!({"apiVersion": api_version(version), "kind": "Link", "metadata": {"name": name}});
     if !fields.is_empty() {
         link["spec"] = spec(version, fields);
     }
@@ -63,9 +59,7 @@ async fn converter() -> HookServer {
             let mut converted = object.clone();
             converted["apiVersion"] = wanted.clone();
             if let Some(spec) = object.get("spec") {
-                let pairs = names_in(&object["apiVersion"])
-                    .into_iter()
-                    .zip(names_in(wanted));
+                let pairs = names_in(&object["apiVersion"]).into_iter().zip(names_in(wanted));
                 let renamed = pairs.filter_map(|(from, to)| Some((to, spec.get(from)?.clone())));
                 converted["spec"] = renamed.collect();
             }
@@ -92,8 +86,7 @@ fn versions(storage: usize) -> Vec<Value> {
 }
 
 async fn define_links(server: &Server, webhook: &HookServer) {
-    let webhook =
-        json!({"clientConfig": webhook.client_config(), "conversionReviewVersions": ["v1"]});
+    let webhook = json!({"clientConfig": webhook.client_config(), "conversionReviewVersions": ["v1"]});
     let crd = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": "links.example.com"},
@@ -113,9 +106,7 @@ async fn change_crd(server: &Server, subresource: &str, patch: Value) {
 
 async fn apply(server: &Server, path: &str, query: &str, config: &Value) -> Result<Value, Status> {
     let (path, yaml) = (format!("{path}?{query}"), "application/apply-patch+yaml");
-    server
-        .raw(Verb::Patch, &path, yaml, config.to_string())
-        .await
+    server.raw(Verb::Patch, &path, yaml, config.to_string()).await
 }
 
 /// Returns the object as the store holds it, and its modification revision.
@@ -147,12 +138,10 @@ impl Model {
         for owned in self.owners.values_mut() {
             owned.retain(|field| !changed.contains(field));
         }
-        self.owners
-            .insert(manager, config.keys().copied().collect());
+        self.owners.insert(manager, config.keys().copied().collect());
         self.values.extend(config);
         let is_owned = |field: &usize| self.owners.values().any(|owned| owned.contains(field));
-        self.values
-            .retain(|field, _| !last.contains(field) || is_owned(field));
+        self.values.retain(|field, _| !last.contains(field) || is_owned(field));
         true
     }
 
@@ -191,10 +180,7 @@ async fn write(server: &Server, name: &str, model: &mut Model, rng: &mut StdRng)
         }
         _ => {
             let manager = ["git", "operator"][rng.random_range(0..2)];
-            let some = |field| {
-                rng.random_bool(0.5)
-                    .then(|| (field, rng.random_range(1..3)))
-            };
+            let some = |field| rng.random_bool(0.5).then(|| (field, rng.random_range(1..3)));
             let config: Fields = (0..ANCHOR).filter_map(some).collect();
             let force = rng.random_bool(0.3);
             let query = format!("fieldManager={manager}&force={force}");
@@ -231,11 +217,7 @@ async fn custom_resource_writes_act_alike_in_every_version_and_are_stored_in_the
             let before = stored(&server.store, &name).await;
             let is_taken = write(&server, &name, &mut model, &mut rng).await;
             let after = stored(&server.store, &name).await;
-            assert_eq!(
-                after.0 == before.0,
-                after.1 == before.1,
-                "{name}, step {step}"
-            );
+            assert_eq!(after.0 == before.0, after.1 == before.1, "{name}, step {step}");
             let found = (after.0["apiVersion"].clone(), after.0["spec"].clone());
             let expected = (api_version(storage).into(), spec(storage, &model.values));
             if is_taken {
@@ -280,8 +262,7 @@ async fn update_in_the_storage_version_succeeds_while_the_conversion_webhook_is_
 #[tokio::test]
 async fn built_in_kinds_track_field_owners_across_versions() {
     let server = start().await;
-    let path =
-        |v: &str| format!("/apis/autoscaling/{v}/namespaces/default/horizontalpodautoscalers/a");
+    let path = |v: &str| format!("/apis/autoscaling/{v}/namespaces/default/horizontalpodautoscalers/a");
     let autoscaler = |version: &str, field: &str, value: Value| {
         json!({
             "apiVersion": format!("autoscaling/{version}"), "kind": "HorizontalPodAutoscaler",
@@ -300,8 +281,5 @@ async fn built_in_kinds_track_field_owners_across_versions() {
     let new = autoscaler("v2", "metrics", metrics);
     let refused = apply(&server, &path("v2"), "fieldManager=other", &new).await;
     let message = refused.expect_err("a conflict").message;
-    assert!(
-        message.ends_with(".spec.targetCPUUtilizationPercentage"),
-        "{message}"
-    );
+    assert!(message.ends_with(".spec.targetCPUUtilizationPercentage"), "{message}");
 }

@@ -9,10 +9,7 @@ use super::*;
 
 #[tokio::test]
 async fn admission_webhook_receives_the_object_in_the_api_version_that_its_rules_name() {
-    let (cluster, server) = (
-        Cluster::start().await,
-        HookServer::start(|_| allowed()).await,
-    );
+    let (cluster, server) = (Cluster::start().await, HookServer::start(|_| allowed()).await);
     let mut webhook = server.webhook("see.example.com", &["autoscaling/horizontalpodautoscalers"]);
     webhook["rules"][0]["apiVersions"] = json!(["v2"]);
     configure(&cluster, "validating", "c", vec![webhook.clone()]).await;
@@ -46,21 +43,12 @@ async fn admission_webhook_receives_the_object_in_the_api_version_that_its_rules
 
 #[tokio::test]
 async fn webhook_for_a_subresource_receives_the_kind_of_the_request_body() {
-    let (cluster, server) = (
-        Cluster::start().await,
-        HookServer::start(|_| allowed()).await,
-    );
+    let (cluster, server) = (Cluster::start().await, HookServer::start(|_| allowed()).await);
     cluster.post(PODS, &pod("p")).await;
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": pod("x")["spec"]});
-    let spec =
-        json!({"replicas": 1, "selector": {"matchLabels": {"a": "b"}}, "template": template});
+    let spec = json!({"replicas": 1, "selector": {"matchLabels": {"a": "b"}}, "template": template});
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
-    cluster
-        .post(
-            deployments,
-            &json!({"metadata": {"name": "d"}, "spec": spec}),
-        )
-        .await;
+    cluster.post(deployments, &json!({"metadata": {"name": "d"}, "spec": spec})).await;
     let resources = [
         "/pods/binding",
         "/pods/eviction",
@@ -80,12 +68,10 @@ async fn webhook_for_a_subresource_receives_the_kind_of_the_request_body() {
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
     let done = create(&cluster, path, &json!({"spec": {}})).await;
     done.expect("a token");
-    let question =
-        json!({"spec": {"user": "u", "nonResourceAttributes": {"path": "/", "verb": "get"}}});
+    let question = json!({"spec": {"user": "u", "nonResourceAttributes": {"path": "/", "verb": "get"}}});
     let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
     create(&cluster, path, &question).await.expect("answered");
-    let eviction =
-        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
     let done = create(&cluster, &format!("{PODS}/p/eviction"), &eviction).await;
     done.expect("evicted");
     let seen: Vec<String> = server
@@ -94,9 +80,7 @@ async fn webhook_for_a_subresource_receives_the_kind_of_the_request_body() {
         .map(|request| {
             let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
             let (object, old) = (&request["object"]["kind"], &request["oldObject"]["kind"]);
-            [&request["operation"], &request["kind"]["kind"], object, old]
-                .map(text)
-                .join(" ")
+            [&request["operation"], &request["kind"]["kind"], object, old].map(text).join(" ")
         })
         .collect();
     let expect = [
@@ -115,15 +99,9 @@ async fn a_mutating_webhook_can_change_the_replica_count_in_a_write_to_the_scale
     let most = json!([{"op": "replace", "path": "/spec/replicas", "value": 3}]);
     let server = HookServer::start(move |_| patched(&most)).await;
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": pod("x")["spec"]});
-    let spec =
-        json!({"replicas": 1, "selector": {"matchLabels": {"a": "b"}}, "template": template});
+    let spec = json!({"replicas": 1, "selector": {"matchLabels": {"a": "b"}}, "template": template});
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
-    cluster
-        .post(
-            deployments,
-            &json!({"metadata": {"name": "d"}, "spec": spec}),
-        )
-        .await;
+    cluster.post(deployments, &json!({"metadata": {"name": "d"}, "spec": spec})).await;
     let webhook = server.webhook("limit.example.com", &["apps/deployments/scale"]);
     configure(&cluster, "mutating", "c", vec![webhook]).await;
     let scale = json!({"spec": {"replicas": 100}});
@@ -134,10 +112,7 @@ async fn a_mutating_webhook_can_change_the_replica_count_in_a_write_to_the_scale
 
 #[tokio::test]
 async fn a_webhook_is_told_that_a_request_is_a_dry_run() {
-    let (cluster, server) = (
-        Cluster::start().await,
-        HookServer::start(|_| allowed()).await,
-    );
+    let (cluster, server) = (Cluster::start().await, HookServer::start(|_| allowed()).await);
     let webhook = server.webhook("w.example.com", &["/configmaps"]);
     configure(&cluster, "validating", "c", vec![webhook]).await;
     let path = format!("{MAPS}?dryRun=All&fieldManager=m");
@@ -158,9 +133,7 @@ async fn other_writes_proceed_while_a_webhook_hangs() {
     const HANGING: usize = 300;
     let cluster = Arc::new(Cluster::start().await);
     let user = "writer";
-    cluster
-        .grant(user, &["create"], "", &["configmaps", "pods"])
-        .await;
+    cluster.grant(user, &["create"], "", &["configmaps", "pods"]).await;
     let server = HookServer::start(|_| Value::Null).await;
     let mut webhook = server.webhook("hang.example.com", &["/configmaps"]);
     // Longer than a request waits for a seat.
@@ -175,10 +148,7 @@ async fn other_writes_proceed_while_a_webhook_hangs() {
             cluster.by(user, Verb::Post, MAPS, JSON, &object).await
         });
         while server.paths().len() <= number {
-            assert!(
-                !write.is_finished(),
-                "write {number} did not reach the webhook"
-            );
+            assert!(!write.is_finished(), "write {number} did not reach the webhook");
             tokio::task::yield_now().await;
         }
         hanging.push(write);
@@ -191,10 +161,7 @@ async fn other_writes_proceed_while_a_webhook_hangs() {
 
 #[tokio::test]
 async fn a_webhook_is_called_only_if_its_match_conditions_hold() {
-    let (cluster, server) = (
-        Cluster::start().await,
-        HookServer::start(|_| denied("asked")).await,
-    );
+    let (cluster, server) = (Cluster::start().await, HookServer::start(|_| denied("asked")).await);
     let mut webhook = server.webhook("when.example.com", &["/configmaps"]);
     webhook["matchConditions"] = json!([
         {"name": "not-system", "expression": "!object.metadata.name.startsWith('kube-')"},
@@ -209,11 +176,7 @@ async fn a_webhook_is_called_only_if_its_match_conditions_hold() {
 
     configure(&cluster, "validating", "c", vec![webhook.clone()]).await;
     let object = |name: &str, value: &str| map(name, json!({"k": value}));
-    refused(
-        create(&cluster, MAPS, &object("a", "v")).await,
-        403,
-        "asked",
-    );
+    refused(create(&cluster, MAPS, &object("a", "v")).await, 403, "asked");
     cluster.post(MAPS, &object("kube-a", "v")).await;
     cluster.post(MAPS, &object("a", "w")).await;
     let without = map("b", json!({"other": "x"}));
@@ -250,23 +213,17 @@ async fn webhooks_see_and_mutate_custom_resources_like_built_in_ones() {
     let crds = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     cluster.post(crds, &crd).await;
     let things = "/apis/example.com/v2/namespaces/default/things";
-    while cluster
-        .ask(Verb::Get, things, JSON, &Value::Null)
-        .await
-        .is_err()
-    {
+    while cluster.ask(Verb::Get, things, JSON, &Value::Null).await.is_err() {
         tokio::task::yield_now().await;
     }
     let mut webhook = server.webhook("things.example.com", &["example.com/things"]);
     webhook["rules"][0]["apiVersions"] = json!(["v1"]);
     configure(&cluster, "mutating", "c", vec![webhook]).await;
-    let thing = json!({"apiVersion": "example.com/v2", "kind": "Thing", "metadata": {"name": "t"}, "spec": {"given": "g"}});
+    let thing =
+        json!({"apiVersion": "example.com/v2", "kind": "Thing", "metadata": {"name": "t"}, "spec": {"given": "g"}});
     let made = cluster.post(things, &thing).await;
     assert_eq!(made["apiVersion"], "example.com/v2");
-    assert_eq!(
-        made["spec"],
-        json!({"given": "g", "kept": "k", "added": "yes"})
-    );
+    assert_eq!(made["spec"], json!({"given": "g", "kept": "k", "added": "yes"}));
     let asked = &server.take()[0];
     assert_eq!(asked["object"]["apiVersion"], "example.com/v1");
     assert_eq!(asked["requestKind"]["version"], "v2");
@@ -283,9 +240,7 @@ async fn webhook_warnings_reach_the_user_and_annotations_reach_the_audit_log() {
     let webhook = server.webhook("notes.example.com", &["/configmaps"]);
     configure(&cluster, "validating", "c", vec![webhook]).await;
     let nobody = "system:anonymous";
-    cluster
-        .grant(nobody, &["create"], "", &["configmaps"])
-        .await;
+    cluster.grant(nobody, &["create"], "", &["configmaps"]).await;
     for (name, status) in [("a", "201"), ("b", "400")] {
         let head = cluster.post_anonymously(MAPS, &map(name, json!({}))).await;
         assert!(head.starts_with(&format!("HTTP/1.1 {status}")), "{head}");

@@ -21,10 +21,8 @@ async fn adds(key: &'static str, where_there_is: &'static str) -> HookServer {
 async fn each_webhook_sees_the_changes_of_the_previous_one() {
     let cluster = Cluster::start().await;
     let (first, second) = (adds("one", "start").await, adds("two", "one").await);
-    let webhooks = vec![
-        first.webhook("one.example.com", &["/configmaps"]),
-        second.webhook("two.example.com", &["/configmaps"]),
-    ];
+    let webhooks =
+        vec![first.webhook("one.example.com", &["/configmaps"]), second.webhook("two.example.com", &["/configmaps"])];
     configure(&cluster, "mutating", "c", webhooks).await;
     let made = cluster.post(MAPS, &map("a", json!({"start": "yes"}))).await;
     let all = json!({"start": "yes", "one": "yes", "two": "yes"});
@@ -79,21 +77,9 @@ async fn webhook_patch_that_changes_the_namespace_or_gives_an_invalid_object_is_
             400,
             "does not match the namespace",
         ),
-        (
-            json!({"op": "add", "path": "/data/k", "value": {"a": 1}}),
-            500,
-            "Internal error occurred",
-        ),
-        (
-            json!({"op": "remove", "path": "/data/missing"}),
-            500,
-            "Internal error occurred",
-        ),
-        (
-            json!({"op": "replace", "path": "/kind", "value": "Secret"}),
-            500,
-            "Internal error occurred",
-        ),
+        (json!({"op": "add", "path": "/data/k", "value": {"a": 1}}), 500, "Internal error occurred"),
+        (json!({"op": "remove", "path": "/data/missing"}), 500, "Internal error occurred"),
+        (json!({"op": "replace", "path": "/kind", "value": "Secret"}), 500, "Internal error occurred"),
     ] {
         let cluster = Cluster::start().await;
         let operations = json!([operation]);
@@ -114,9 +100,7 @@ async fn an_object_renamed_by_a_webhook_is_rejected() {
     let webhook = server.webhook("bad.example.com", &["/configmaps"]);
     configure(&cluster, "mutating", "c", vec![webhook]).await;
     let patch = json!({"data": {"k": "w"}});
-    let outcome = cluster
-        .ask(Verb::Patch, &format!("{MAPS}/a"), MERGE, &patch)
-        .await;
+    let outcome = cluster.ask(Verb::Patch, &format!("{MAPS}/a"), MERGE, &patch).await;
     refused(outcome, 422, "metadata.name");
 }
 
@@ -149,14 +133,10 @@ async fn a_webhook_can_turn_an_eviction_into_a_dry_run() {
     let mut webhook = server.webhook("drain.example.com", &["/pods"]);
     webhook["rules"][0]["resources"] = json!(["pods/eviction"]);
     configure(&cluster, "mutating", "c", vec![webhook]).await;
-    let eviction =
-        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
     cluster.post(&format!("{PODS}/p/eviction"), &eviction).await;
     assert_eq!(server.take().len(), 1);
     let path = format!("{PODS}/p");
     let stays = cluster.ask(Verb::Get, &path, MERGE, &Value::Null).await;
-    assert_eq!(
-        stays.expect("the pod stays")["metadata"]["deletionTimestamp"],
-        Value::Null
-    );
+    assert_eq!(stays.expect("the pod stays")["metadata"]["deletionTimestamp"], Value::Null);
 }

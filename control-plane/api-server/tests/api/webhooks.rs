@@ -58,7 +58,8 @@ async fn a_validating_webhook_can_deny_a_write() {
     let exempted = json!({"key": "skip", "operator": "NotIn", "values": ["yes"]});
     webhook["namespaceSelector"] = json!({"matchExpressions": [exempted]});
     configure(&cluster, "validating", "c", vec![webhook]).await;
-    let why = "admission webhook \"deny.example.com\" denied the request: the configmap contains unwanted key and value";
+    let why =
+        "admission webhook \"deny.example.com\" denied the request: the configmap contains unwanted key and value";
     let unwanted = json!({"k": "disallow"});
     let outcome = create(&cluster, MAPS, &map("a", unwanted.clone())).await;
     refused(outcome, 403, why);
@@ -83,9 +84,7 @@ async fn a_validating_webhook_can_deny_a_write() {
 #[tokio::test]
 async fn a_webhook_can_deny_a_delete_based_on_the_old_object_and_allow_it_after_an_update() {
     let (cluster, server) = (Cluster::start().await, strict_about_maps().await);
-    cluster
-        .post(MAPS, &map("a", json!({"k": "disallow"})))
-        .await;
+    cluster.post(MAPS, &map("a", json!({"k": "disallow"}))).await;
     let webhook = server.webhook("deny.example.com", &["/configmaps"]);
     configure(&cluster, "validating", "c", vec![webhook]).await;
     let path = format!("{MAPS}/a");
@@ -116,21 +115,14 @@ async fn a_webhook_can_deny_attaching_to_a_pod() {
     let outcome = create(&cluster, &path, &Value::Null).await;
     refused(outcome, 403, "attaching to pod 'p' is not allowed");
     let asked = &server.take()[0];
-    let options =
-        json!({"kind": "PodAttachOptions", "apiVersion": "v1", "stdin": true, "container": "c"});
+    let options = json!({"kind": "PodAttachOptions", "apiVersion": "v1", "stdin": true, "container": "c"});
     assert_eq!(asked["object"], options);
-    assert_eq!(
-        (&asked["name"], &asked["subResource"]),
-        (&json!("p"), &json!("attach"))
-    );
+    assert_eq!((&asked["name"], &asked["subResource"]), (&json!("p"), &json!("attach")));
 }
 
 #[tokio::test]
 async fn an_unreachable_webhook_is_handled_by_its_failure_policy() {
-    let (cluster, server) = (
-        Cluster::start().await,
-        HookServer::start(|_| allowed()).await,
-    );
+    let (cluster, server) = (Cluster::start().await, HookServer::start(|_| allowed()).await);
     let mut webhook = server.webhook("down.example.com", &["/configmaps"]);
     // Without its bundle the server's certificate cannot be verified.
     webhook["clientConfig"]["caBundle"] = Value::Null;
@@ -156,10 +148,7 @@ async fn an_unreachable_webhook_is_handled_by_its_failure_policy() {
 
 #[tokio::test]
 async fn webhook_timeouts_are_enforced() {
-    let (cluster, server) = (
-        Cluster::start().await,
-        HookServer::start(|_| Value::Null).await,
-    );
+    let (cluster, server) = (Cluster::start().await, HookServer::start(|_| Value::Null).await);
     let mut webhook = server.webhook("slow.example.com", &["/configmaps"]);
     webhook["timeoutSeconds"] = json!(1);
     for (policy, name) in [("Fail", "a"), ("Ignore", "b")] {
@@ -179,10 +168,7 @@ async fn webhook_timeouts_are_enforced() {
 
 #[tokio::test]
 async fn webhook_configurations_are_never_sent_to_webhooks() {
-    let (cluster, server) = (
-        Cluster::start().await,
-        HookServer::start(|_| denied("no")).await,
-    );
+    let (cluster, server) = (Cluster::start().await, HookServer::start(|_| denied("no")).await);
     for kind in ["validating", "mutating"] {
         let webhook = server.webhook("deny.example.com", &["admissionregistration.k8s.io/*"]);
         configure(&cluster, kind, "blocking", vec![webhook]).await;
@@ -200,10 +186,8 @@ async fn webhook_configurations_are_never_sent_to_webhooks() {
 
 #[tokio::test]
 async fn a_webhook_can_deny_crds() {
-    let (cluster, server) = (
-        Cluster::start().await,
-        HookServer::start(|_| denied("the crd contains unwanted label")).await,
-    );
+    let (cluster, server) =
+        (Cluster::start().await, HookServer::start(|_| denied("the crd contains unwanted label")).await);
     let resource = "apiextensions.k8s.io/customresourcedefinitions";
     let mut webhook = server.webhook("deny.example.com", &[resource]);
     webhook["objectSelector"] = json!({"matchLabels": {"unwanted": "true"}});
@@ -232,11 +216,7 @@ async fn changed_webhook_configurations_take_effect_at_once() {
         let name = format!("c{number}");
         configure(&cluster, "validating", &name, vec![webhook]).await;
     }
-    refused(
-        create(&cluster, MAPS, &unwanted("a")).await,
-        403,
-        "unwanted",
-    );
+    refused(create(&cluster, MAPS, &unwanted("a")).await, 403, "unwanted");
     let path = format!("{CONFIGURATIONS}/validatingwebhookconfigurations");
     let operations = async |operation: &str| {
         let patch = json!([{"op": "replace", "path": "/webhooks/0/rules/0/operations", "value": [operation]}]);
@@ -251,11 +231,7 @@ async fn changed_webhook_configurations_take_effect_at_once() {
     operations("UPDATE").await;
     cluster.post(MAPS, &unwanted("a")).await;
     operations("CREATE").await;
-    refused(
-        create(&cluster, MAPS, &unwanted("b")).await,
-        403,
-        "unwanted",
-    );
+    refused(create(&cluster, MAPS, &unwanted("b")).await, 403, "unwanted");
     let deleted = cluster.ask(Verb::Delete, &path, JSON, &Value::Null).await;
     deleted.expect("the collection is deleted");
     cluster.get(&path).await;
@@ -273,19 +249,11 @@ async fn a_deny_all_webhook_blocks_neither_startup_nor_its_own_deletion() {
         webhook["rules"][0]["resources"] = json!(["*/*"]);
         configure(&cluster, kind, "all", vec![webhook]).await;
     }
-    refused(
-        create(&cluster, MAPS, &map("a", json!({}))).await,
-        403,
-        "no",
-    );
+    refused(create(&cluster, MAPS, &map("a", json!({}))).await, 403, "no");
     cluster.end().await;
     // The next one makes its own objects again, since its certificates are others.
     let cluster = Cluster::start_over(store).await;
-    refused(
-        create(&cluster, MAPS, &map("a", json!({}))).await,
-        403,
-        "no",
-    );
+    refused(create(&cluster, MAPS, &map("a", json!({}))).await, 403, "no");
     for kind in kinds {
         let path = format!("{CONFIGURATIONS}/{kind}webhookconfigurations");
         let deleted = cluster.ask(Verb::Delete, &path, JSON, &Value::Null).await;

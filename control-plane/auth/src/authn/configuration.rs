@@ -54,47 +54,22 @@ pub struct AuthenticationConfiguration {
 
 impl AuthenticationConfiguration {
     /// Parses the text of a configuration file. Issuers that are also in `previous` keep their fetched keys.
-    pub fn parse(
-        text: &str,
-        flags: &AuthenticationFlags,
-        previous: Option<&Self>,
-    ) -> Result<Self, ConfigError> {
-        let document: Document = decode_kind(
-            parse(text)?,
-            "AuthenticationConfiguration",
-            &APISERVER_CONFIG,
-        )?;
+    pub fn parse(text: &str, flags: &AuthenticationFlags, previous: Option<&Self>) -> Result<Self, ConfigError> {
+        let document: Document = decode_kind(parse(text)?, "AuthenticationConfiguration", &APISERVER_CONFIG)?;
         let mut configuration = Self::of_flags(flags, None, &[])?;
         if let Some(anonymous) = document.anonymous {
-            require(
-                flags.anonymous_auth.is_none(),
-                "anonymous",
-                "must not be set together with --anonymous-auth",
-            )?;
+            require(flags.anonymous_auth.is_none(), "anonymous", "must not be set together with --anonymous-auth")?;
             let has_effect = anonymous.enabled || anonymous.conditions.is_empty();
-            require(
-                has_effect,
-                "anonymous.conditions",
-                "need anonymous.enabled: true",
-            )?;
+            require(has_effect, "anonymous.conditions", "need anonymous.enabled: true")?;
             configuration.anonymous = Some(anonymous);
         }
-        require(
-            document.jwt.len() <= ISSUERS_LIMIT,
-            "jwt",
-            format!("must have at most {ISSUERS_LIMIT} items"),
-        )?;
+        require(document.jwt.len() <= ISSUERS_LIMIT, "jwt", format!("must have at most {ISSUERS_LIMIT} items"))?;
         let algorithms = signing_algorithms().map(str::to_owned);
         let previous = previous.map_or(&[][..], |previous| &previous.jwt);
         let mut urls = HashSet::new();
         configuration.jwt = each("jwt", document.jwt, |spec| {
-            let jwt =
-                JwtAuthenticator::new(spec, &algorithms, &flags.service_account_issuers, previous)?;
-            require(
-                urls.insert(jwt.keys.issuer().to_owned()),
-                "issuer.url",
-                "another item has the same",
-            )?;
+            let jwt = JwtAuthenticator::new(spec, &algorithms, &flags.service_account_issuers, previous)?;
+            require(urls.insert(jwt.keys.issuer().to_owned()), "issuer.url", "another item has the same")?;
             Ok(jwt)
         })?;
         Ok(configuration)
@@ -107,20 +82,10 @@ impl AuthenticationConfiguration {
         jwt: Option<Value>,
         algorithms: &[String],
     ) -> Result<Self, ConfigError> {
-        let jwt = jwt.map(|spec| {
-            JwtAuthenticator::new(
-                decode(spec)?,
-                algorithms,
-                &flags.service_account_issuers,
-                &[],
-            )
-        });
+        let jwt = jwt.map(|spec| JwtAuthenticator::new(decode(spec)?, algorithms, &flags.service_account_issuers, &[]));
         Ok(Self {
             jwt: Vec::from_iter(jwt.transpose()?),
-            anonymous: flags.anonymous_auth.map(|enabled| Anonymous {
-                enabled,
-                conditions: Vec::new(),
-            }),
+            anonymous: flags.anonymous_auth.map(|enabled| Anonymous { enabled, conditions: Vec::new() }),
         })
     }
 

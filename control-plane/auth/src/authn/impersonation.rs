@@ -32,17 +32,11 @@ pub(super) async fn impersonated(
         Ok(user) => return Ok(Some(user)),
         Err(rejection) => rejection,
     };
-    let names = Names {
-        verb: "impersonate",
-        group: "",
-    };
+    let names = Names { verb: "impersonate", group: "" };
     let questions = questions(&wanted, names);
     if let Err(plain) = authorization.require_all(user, &questions).await {
         // A caller that may impersonate this user with the plain verb learns which group or extra it lacks.
-        let uses_plain_verb = authorization
-            .require_all(user, &questions[..1])
-            .await
-            .is_ok();
+        let uses_plain_verb = authorization.require_all(user, &questions[..1]).await.is_ok();
         return Err(rejection.filter(|_| !uses_plain_verb).unwrap_or(plain));
     }
     drop(questions);
@@ -80,9 +74,7 @@ fn wanted_user(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
         return Ok(None);
     }
     if wanted.name.is_empty() {
-        return Err(Status::bad_request(
-            "requested groups, uid or extra without impersonating a user name",
-        ));
+        return Err(Status::bad_request("requested groups, uid or extra without impersonating a user name"));
     }
     Ok(Some(wanted))
 }
@@ -91,9 +83,9 @@ fn wanted_user(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
 /// any other user name.
 fn service_account(user: &str) -> Option<(&str, &str)> {
     let account = user.strip_prefix("system:serviceaccount:")?;
-    account.split_once(':').filter(|(namespace, name)| {
-        dns_label_errors(namespace).is_empty() && dns_subdomain_errors(name).is_empty()
-    })
+    account
+        .split_once(':')
+        .filter(|(namespace, name)| dns_label_errors(namespace).is_empty() && dns_subdomain_errors(name).is_empty())
 }
 
 /// The verb and API group that are used to check the permission to impersonate a user, group or service account.
@@ -106,36 +98,20 @@ struct Names<'a> {
 
 impl<'a> Names<'a> {
     fn ask(self, resource: &'a str, name: &'a str) -> AccessQuery<'a> {
-        AccessQuery {
-            verb: self.verb,
-            is_resource: true,
-            group: self.group,
-            resource,
-            name,
-            ..AccessQuery::default()
-        }
+        AccessQuery { verb: self.verb, is_resource: true, group: self.group, resource, name, ..AccessQuery::default() }
     }
 }
 
 /// Returns every access query that must be allowed to impersonate `wanted`.
 fn questions<'a>(wanted: &'a UserInfo, names: Names<'a>) -> Vec<AccessQuery<'a>> {
     let mut questions = vec![match service_account(&wanted.name) {
-        Some((namespace, name)) => AccessQuery {
-            namespace,
-            ..names.ask("serviceaccounts", name)
-        },
+        Some((namespace, name)) => AccessQuery { namespace, ..names.ask("serviceaccounts", name) },
         None => names.ask("users", &wanted.name),
     }];
     questions.extend(wanted.groups.iter().map(|group| names.ask("groups", group)));
-    let others = Names {
-        group: GROUP,
-        ..names
-    };
+    let others = Names { group: GROUP, ..names };
     for (key, values) in &wanted.extra {
-        let extra = |value| AccessQuery {
-            subresource: key,
-            ..others.ask("userextras", value)
-        };
+        let extra = |value| AccessQuery { subresource: key, ..others.ask("userextras", value) };
         questions.extend(values.iter().map(|value| extra(value)));
     }
     if !wanted.uid.is_empty() {

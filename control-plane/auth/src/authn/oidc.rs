@@ -36,10 +36,7 @@ pub enum OidcError {
     #[error("failed to verify signature")]
     Signature,
     #[error("expected audience in {expected:?} got {got:?}")]
-    Audience {
-        expected: Vec<String>,
-        got: Vec<String>,
-    },
+    Audience { expected: Vec<String>, got: Vec<String> },
     #[error("token is expired")]
     Expired,
     #[error("current time is before the nbf (not before) time")]
@@ -82,24 +79,11 @@ struct IssuerSpec {
 
 impl IssuerSpec {
     fn validate(&self, own_issuers: &[String]) -> Result<(), ConfigError> {
-        require(
-            !own_issuers.contains(&self.url),
-            "url",
-            "must differ from --service-account-issuer",
-        )?;
-        let has_audiences =
-            !self.audiences.is_empty() && !self.audiences.iter().any(String::is_empty);
-        require(
-            has_audiences,
-            "audiences",
-            "needs at least one, and none may be empty",
-        )?;
+        require(!own_issuers.contains(&self.url), "url", "must differ from --service-account-issuer")?;
+        let has_audiences = !self.audiences.is_empty() && !self.audiences.iter().any(String::is_empty);
+        require(has_audiences, "audiences", "needs at least one, and none may be empty")?;
         let policy = (self.audience_match_policy.as_str(), self.audiences.len());
-        require(
-            matches!(policy, ("MatchAny", _) | ("", 1)),
-            "audienceMatchPolicy",
-            "must be MatchAny",
-        )?;
+        require(matches!(policy, ("MatchAny", _) | ("", 1)), "audienceMatchPolicy", "must be MatchAny")?;
         let is_direct = matches!(self.egress_selector_type.as_str(), "" | "controlplane");
         require(
             is_direct,
@@ -125,9 +109,7 @@ impl JwtAuthenticator {
         previous: &[Self],
     ) -> Result<Self, ConfigError> {
         let issuer = spec.issuer;
-        issuer
-            .validate(own_issuers)
-            .map_err(|error| error.below("issuer"))?;
+        issuer.validate(own_issuers).map_err(|error| error.below("issuer"))?;
         let source = KeySource {
             issuer: issuer.url,
             discovery_url: issuer.discovery_url,
@@ -141,11 +123,7 @@ impl JwtAuthenticator {
             keys,
             algorithms: algorithms.to_vec(),
             audiences: issuer.audiences,
-            mapper: ClaimMapper::new(
-                spec.claim_mappings,
-                spec.claim_validation_rules,
-                spec.user_validation_rules,
-            )?,
+            mapper: ClaimMapper::new(spec.claim_mappings, spec.claim_validation_rules, spec.user_validation_rules)?,
             distributed: ResponseCache::default(),
         })
     }
@@ -156,21 +134,14 @@ impl JwtAuthenticator {
             return Err(OidcError::Algorithm(self.algorithms.clone()));
         }
         self.keys.verify(&token).await?;
-        let claims = token
-            .claims()
-            .ok_or_else(|| OidcError::Claim("the payload".into()))?;
+        let claims = token.claims().ok_or_else(|| OidcError::Claim("the payload".into()))?;
         let got = strings(&claims["aud"]).unwrap_or_default();
         if !got.iter().any(|audience| self.audiences.contains(audience)) {
-            return Err(OidcError::Audience {
-                expected: self.audiences.clone(),
-                got,
-            });
+            return Err(OidcError::Audience { expected: self.audiences.clone(), got });
         }
         let time = |name: &str| {
             // Some issuers write times as strings.
-            let quoted = claims[name]
-                .as_str()
-                .and_then(|text| text.parse::<u32>().ok());
+            let quoted = claims[name].as_str().and_then(|text| text.parse::<u32>().ok());
             let seconds = claims[name].as_f64().or(quoted.map(f64::from));
             seconds.ok_or_else(|| OidcError::Claim(name.into()))
         };
@@ -185,18 +156,9 @@ impl JwtAuthenticator {
     }
 
     /// Resolves a distributed groups claim, which only says where the groups can be fetched (OpenID Connect Core, 5.6.2).
-    async fn expand_groups(
-        &self,
-        claims: &mut Value,
-        all: &[Self],
-        now: Timestamp,
-    ) -> Result<(), OidcError> {
-        let claim = self
-            .mapper
-            .groups_claim()
-            .filter(|claim| claims.get(claim).is_none());
-        let Some((claim, source)) =
-            claim.and_then(|claim| Some((claim, claims["_claim_names"][claim].as_str()?)))
+    async fn expand_groups(&self, claims: &mut Value, all: &[Self], now: Timestamp) -> Result<(), OidcError> {
+        let claim = self.mapper.groups_claim().filter(|claim| claims.get(claim).is_none());
+        let Some((claim, source)) = claim.and_then(|claim| Some((claim, claims["_claim_names"][claim].as_str()?)))
         else {
             return Ok(());
         };
@@ -208,10 +170,7 @@ impl JwtAuthenticator {
         let (client, key) = (self.keys.client.clone(), source.to_string());
         let fetch = async move {
             let body = client.get(&url, source["access_token"].as_str()).await?;
-            Ok((
-                String::from_utf8_lossy(&body).trim().into(),
-                DISTRIBUTED_CLAIM_TTL,
-            ))
+            Ok((String::from_utf8_lossy(&body).trim().into(), DISTRIBUTED_CLAIM_TTL))
         };
         let text = self.distributed.get(&key, fetch).await?;
         let unknown = || CallError::Response("expected a JWT of a configured issuer".into());
@@ -222,10 +181,7 @@ impl JwtAuthenticator {
     }
 }
 
-fn issuer_of<'a>(
-    all: &'a [JwtAuthenticator],
-    token: &'a str,
-) -> Option<(&'a JwtAuthenticator, Jws<'a>)> {
+fn issuer_of<'a>(all: &'a [JwtAuthenticator], token: &'a str) -> Option<(&'a JwtAuthenticator, Jws<'a>)> {
     let token = Jws::parse(token)?;
     let url = match token.issuer.as_str() {
         // Google omits the scheme in some tokens.

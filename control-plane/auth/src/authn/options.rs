@@ -37,29 +37,19 @@ impl AuthenticationOptions {
         if !self.configuration.has_file() && self.configuration.get().jwt.is_empty() {
             return;
         }
-        let check = health.check(
-            "oidc",
-            "check the issuer, its URL and its CA; keys that were fetched before stay in use",
-        );
+        let check =
+            health.check("oidc", "check the issuer, its URL and its CA; keys that were fetched before stay in use");
         loop {
             let configuration = self.configuration.get();
             let issuers = configuration.jwt.iter().map(|jwt| jwt.keys.keep_current());
-            check.record(
-                &join_all(issuers)
-                    .await
-                    .into_iter()
-                    .collect::<Result<(), _>>(),
-            );
+            check.record(&join_all(issuers).await.into_iter().collect::<Result<(), _>>());
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
     async fn watch_webhook(&self, health: &Health) {
         let Some(webhook) = &self.webhook else { return };
-        let check = health.check(
-            "authentication-webhook",
-            "check the webhook and its kubeconfig",
-        );
+        let check = health.check("authentication-webhook", "check the webhook and its kubeconfig");
         loop {
             check.record(&webhook.problem().map_or(Ok(()), Err));
             tokio::time::sleep(CHECK_INTERVAL).await;

@@ -44,18 +44,13 @@ struct VerifiedChains {
 
 impl VerifiedPeers {
     pub(super) fn new(trust: ClientTrust) -> Self {
-        Self {
-            trust,
-            cache: RwLock::default(),
-        }
+        Self { trust, cache: RwLock::default() }
     }
 
     pub(super) fn verify(&self, peer: &PeerCertificates, now: Timestamp) -> PeerCertificate {
         let verified = self.verify_once(peer, now);
         if let PeerCertificate::Client(c) | PeerCertificate::FrontProxy(c) = &verified {
-            EXPIRATION
-                .with([])
-                .observe((c.not_after - now.as_second()) as f64);
+            EXPIRATION.with([]).observe((c.not_after - now.as_second()) as f64);
         }
         verified
     }
@@ -70,13 +65,9 @@ impl VerifiedPeers {
                 return known;
             }
         }
-        let now =
-            UnixTime::since_unix_epoch(Duration::from_secs(now.as_second().max(0).unsigned_abs()));
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(now.as_second().max(0).unsigned_abs()));
         let verified = self.trust.verify(&peer.0, now);
-        if matches!(
-            verified,
-            PeerCertificate::Client(_) | PeerCertificate::FrontProxy(_)
-        ) {
+        if matches!(verified, PeerCertificate::Client(_) | PeerCertificate::FrontProxy(_)) {
             let mut cache = self.cache.write();
             if cache.generation < generation || cache.chains.len() >= CACHE_LIMIT {
                 cache.chains.clear();
@@ -104,10 +95,7 @@ pub(super) fn certificate_user(certificate: &ClientCertificate) -> UserInfo {
         ..UserInfo::default()
     };
     let id = format!("X509SHA256={}", certificate.fingerprint);
-    user.extra.insert(
-        "authentication.kubernetes.io/credential-id".into(),
-        vec![id],
-    );
+    user.extra.insert("authentication.kubernetes.io/credential-id".into(), vec![id]);
     add_group(&mut user, AUTHENTICATED);
     user
 }
@@ -115,10 +103,7 @@ pub(super) fn certificate_user(certificate: &ClientCertificate) -> UserInfo {
 /// Returns the user that a front proxy names in the headers `X-Remote-User`, `-Uid`, `-Group` and `-Extra-KEY`.
 pub(super) fn forwarded_user(headers: &HeaderMap) -> Option<UserInfo> {
     let all = |name: &str| -> Vec<String> { headers.get_all(name).iter().map(text).collect() };
-    let name = all("x-remote-user")
-        .into_iter()
-        .next()
-        .filter(|n| !n.is_empty())?;
+    let name = all("x-remote-user").into_iter().next().filter(|n| !n.is_empty())?;
     let mut user = UserInfo {
         name,
         uid: all("x-remote-uid").into_iter().next().unwrap_or_default(),

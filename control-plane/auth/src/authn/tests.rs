@@ -30,11 +30,7 @@ fn cluster() -> Cluster {
     // The certificates live on in memory; node_identity is not asked for after the directory is gone.
     let pki = Pki::load_or_create(&dir.keep(), &config).expect("certificates");
     let objects = Arc::new(Objects::default());
-    objects.put(
-        "",
-        "serviceaccounts",
-        json!({"metadata": {"namespace": "a", "name": "sa", "uid": "u1"}}),
-    );
+    objects.put("", "serviceaccounts", json!({"metadata": {"namespace": "a", "name": "sa", "uid": "u1"}}));
     for object in bootstrap_objects() {
         objects.put("rbac.authorization.k8s.io", object.resource, object.object);
     }
@@ -42,23 +38,13 @@ fn cluster() -> Cluster {
     let token_config = TokenConfig::new("https://i", "", Default::default());
     let tokens = ServiceAccountTokens::new(token_config, key, objects.clone());
     let trust = pki.client_trust().expect("trust");
-    let authentication =
-        Authentication::new(trust, tokens.clone(), objects.clone(), Default::default());
-    Cluster {
-        pki,
-        tokens,
-        authentication,
-        objects,
-    }
+    let authentication = Authentication::new(trust, tokens.clone(), objects.clone(), Default::default());
+    Cluster { pki, tokens, authentication, objects }
 }
 
 fn headers(list: &[(&str, &str)]) -> HeaderMap {
-    let pair = |(k, v): &(&str, &str)| {
-        (
-            HeaderName::try_from(*k).expect("name"),
-            HeaderValue::from_str(v).expect("value"),
-        )
-    };
+    let pair =
+        |(k, v): &(&str, &str)| (HeaderName::try_from(*k).expect("name"), HeaderValue::from_str(v).expect("value"));
     list.iter().map(pair).collect()
 }
 
@@ -68,27 +54,12 @@ fn peer(pair: &KeyPairPem) -> PeerCertificates {
 }
 
 impl Cluster {
-    async fn check(
-        &self,
-        list: &[(&str, &str)],
-        pair: Option<&KeyPairPem>,
-        expect: Result<(&str, &str), u16>,
-    ) {
+    async fn check(&self, list: &[(&str, &str)], pair: Option<&KeyPairPem>, expect: Result<(&str, &str), u16>) {
         let peer = pair.map(peer);
-        let found = self
-            .authentication
-            .authenticate(&headers(list), peer.as_ref(), &RequestInfo::default())
-            .await;
+        let found = self.authentication.authenticate(&headers(list), peer.as_ref(), &RequestInfo::default()).await;
         let found = found.map(|user| user.expect("someone")).map_err(|s| s.code);
-        let found = found
-            .as_ref()
-            .map(|u| (u.name.clone(), u.groups.join(" ")))
-            .map_err(|c| *c);
-        assert_eq!(
-            found,
-            expect.map(|(n, g)| (n.to_owned(), g.to_owned())),
-            "{list:?}"
-        );
+        let found = found.as_ref().map(|u| (u.name.clone(), u.groups.join(" "))).map_err(|c| *c);
+        assert_eq!(found, expect.map(|(n, g)| (n.to_owned(), g.to_owned())), "{list:?}");
     }
 }
 
@@ -99,63 +70,26 @@ async fn users_are_identified_by_their_credentials() {
     let proxy = cluster.pki.front_proxy_client().expect("pair");
     let stranger = self::cluster().pki.admin().expect("pair");
     let now = Timestamp::now();
-    let response = cluster
-        .tokens
-        .create("a", "sa", json!({}), now)
-        .await
-        .expect("token");
-    let token = format!(
-        "Bearer {}",
-        response["status"]["token"].as_str().expect("token")
-    );
-    let account = (
-        "system:serviceaccount:a:sa",
-        "system:serviceaccounts system:serviceaccounts:a system:authenticated",
-    );
+    let response = cluster.tokens.create("a", "sa", json!({}), now).await.expect("token");
+    let token = format!("Bearer {}", response["status"]["token"].as_str().expect("token"));
+    let account =
+        ("system:serviceaccount:a:sa", "system:serviceaccounts system:serviceaccounts:a system:authenticated");
     let nobody = ("system:anonymous", "system:unauthenticated");
     let administrator = ("kubernetes-admin", "system:masters system:authenticated");
-    let remote = [
-        ("x-remote-user", "jane"),
-        ("x-remote-group", "g"),
-        ("x-remote-group", "h"),
-    ];
+    let remote = [("x-remote-user", "jane"), ("x-remote-group", "g"), ("x-remote-group", "h")];
 
     cluster.check(&[], None, Ok(nobody)).await;
     cluster.check(&[], Some(&admin), Ok(administrator)).await;
     cluster.check(&[], Some(&stranger), Err(401)).await;
-    cluster
-        .check(&[("authorization", &token)], None, Ok(account))
-        .await;
-    cluster
-        .check(&[("authorization", &token)], Some(&stranger), Ok(account))
-        .await;
-    cluster
-        .check(
-            &[("authorization", &token)],
-            Some(&admin),
-            Ok(administrator),
-        )
-        .await;
-    cluster
-        .check(&[("authorization", "Bearer nonsense")], None, Err(401))
-        .await;
-    cluster
-        .check(&[("authorization", "Basic abc")], None, Ok(nobody))
-        .await;
+    cluster.check(&[("authorization", &token)], None, Ok(account)).await;
+    cluster.check(&[("authorization", &token)], Some(&stranger), Ok(account)).await;
+    cluster.check(&[("authorization", &token)], Some(&admin), Ok(administrator)).await;
+    cluster.check(&[("authorization", "Bearer nonsense")], None, Err(401)).await;
+    cluster.check(&[("authorization", "Basic abc")], None, Ok(nobody)).await;
     cluster.check(&[], Some(&proxy), Err(401)).await;
-    cluster
-        .check(
-            &remote,
-            Some(&proxy),
-            Ok(("jane", "g h system:authenticated")),
-        )
-        .await;
-    cluster
-        .check(&remote, Some(&admin), Ok(administrator))
-        .await;
+    cluster.check(&remote, Some(&proxy), Ok(("jane", "g h system:authenticated"))).await;
+    cluster.check(&remote, Some(&admin), Ok(administrator)).await;
     cluster.check(&remote, None, Ok(nobody)).await;
     cluster.objects.remove("", "serviceaccounts", "a", "sa");
-    cluster
-        .check(&[("authorization", &token)], None, Err(401))
-        .await;
+    cluster.check(&[("authorization", &token)], None, Err(401)).await;
 }

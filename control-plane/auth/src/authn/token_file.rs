@@ -20,40 +20,26 @@ impl TokenFile {
         let lines = (1..).zip(text.lines().map(str::trim));
         for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
             let place = format!("line {number}");
-            let mut reader = csv::ReaderBuilder::new()
-                .has_headers(false)
-                .trim(csv::Trim::All)
-                .from_reader(line.as_bytes());
+            let mut reader =
+                csv::ReaderBuilder::new().has_headers(false).trim(csv::Trim::All).from_reader(line.as_bytes());
             let record = reader.records().flatten().next().unwrap_or_default();
-            let [token, name, uid, groups] =
-                [0, 1, 2, 3].map(|at| record.get(at).unwrap_or_default());
+            let [token, name, uid, groups] = [0, 1, 2, 3].map(|at| record.get(at).unwrap_or_default());
             let is_whole = record.len() >= 3 && !token.is_empty() && !name.is_empty();
-            require(
-                is_whole,
-                &place,
-                "expected token,user,uid or token,user,uid,\"group1,group2\"",
-            )?;
+            require(is_whole, &place, "expected token,user,uid or token,user,uid,\"group1,group2\"")?;
             if record.len() > 4 {
                 tracing::warn!(
                     line = number,
                     "--token-auth-file: further columns are ignored; put several groups in quotes"
                 );
             }
-            let groups = groups
-                .split(',')
-                .map(str::trim)
-                .filter(|group| !group.is_empty());
+            let groups = groups.split(',').map(str::trim).filter(|group| !group.is_empty());
             let user = UserInfo {
                 name: name.into(),
                 uid: uid.into(),
                 groups: groups.map(str::to_owned).collect(),
                 ..UserInfo::default()
             };
-            require(
-                users.insert(key(token), user).is_none(),
-                &place,
-                "an earlier line has the same token",
-            )?;
+            require(users.insert(key(token), user).is_none(), &place, "an earlier line has the same token")?;
         }
         Ok(Self(users))
     }

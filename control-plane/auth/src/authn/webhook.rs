@@ -60,30 +60,16 @@ impl TokenWebhook {
         });
         let (webhook, ttl, key) = (self.webhook.clone(), self.cache_ttl, review.to_string());
         let call = async move { Ok((webhook.review(&review, TIMEOUT).await?, ttl)) };
-        let status = self
-            .cache
-            .get(&key, call)
-            .await
-            .map_err(TokenError::Webhook)?;
-        let user = status
-            .user
-            .filter(|_| status.authenticated == Some(true))
-            .map(|user| UserInfo {
-                name: user.username.unwrap_or_default(),
-                uid: user.uid.unwrap_or_default(),
-                groups: user.groups.unwrap_or_default(),
-                extra: user
-                    .extra
-                    .into_iter()
-                    .flatten()
-                    .map(|(key, values)| (key, values.unwrap_or_default()))
-                    .collect(),
-            });
+        let status = self.cache.get(&key, call).await.map_err(TokenError::Webhook)?;
+        let user = status.user.filter(|_| status.authenticated == Some(true)).map(|user| UserInfo {
+            name: user.username.unwrap_or_default(),
+            uid: user.uid.unwrap_or_default(),
+            groups: user.groups.unwrap_or_default(),
+            extra: user.extra.into_iter().flatten().map(|(key, values)| (key, values.unwrap_or_default())).collect(),
+        });
         match user.filter(|user| !user.name.is_empty()) {
             Some(user) => Ok((user, status.audiences.unwrap_or_default())),
-            None => Err(status
-                .error
-                .map_or(TokenError::Invalid, TokenError::Rejected)),
+            None => Err(status.error.map_or(TokenError::Invalid, TokenError::Rejected)),
         }
     }
 

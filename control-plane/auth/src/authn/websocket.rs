@@ -25,19 +25,15 @@ pub(super) fn protocol_token(headers: &HeaderMap) -> Result<Option<String>, &'st
         return Ok(None);
     }
     let offered = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter();
-    let (tokens, others): (Vec<&str>, Vec<&str>) = offered
-        .flat_map(protocols)
-        .partition(|protocol| protocol.starts_with(TOKEN_PREFIX));
+    let (tokens, others): (Vec<&str>, Vec<&str>) =
+        offered.flat_map(protocols).partition(|protocol| protocol.starts_with(TOKEN_PREFIX));
     let token = match tokens.as_slice() {
         [] => return Ok(None),
         [one] => &one[TOKEN_PREFIX.len()..],
         _ => return Err("multiple base64.bearer.authorization tokens specified"),
     };
-    let token = URL_SAFE_NO_PAD
-        .decode(token)
-        .map_err(|_| "invalid base64.bearer.authorization token encoding")?;
-    let token =
-        String::from_utf8(token).map_err(|_| "invalid base64.bearer.authorization token")?;
+    let token = URL_SAFE_NO_PAD.decode(token).map_err(|_| "invalid base64.bearer.authorization token encoding")?;
+    let token = String::from_utf8(token).map_err(|_| "invalid base64.bearer.authorization token")?;
     if others.is_empty() && !token.is_empty() {
         Err("missing additional subprotocol")
     } else {
@@ -86,15 +82,9 @@ mod tests {
         check(&[&both], Ok(Some("abc")));
         check(&["v5.channel.k8s.io", token], Ok(Some("abc")));
         check(&[token], Err("missing additional subprotocol"));
-        check(
-            &[&both, token],
-            Err("multiple base64.bearer.authorization tokens specified"),
-        );
+        check(&[&both, token], Err("multiple base64.bearer.authorization tokens specified"));
         let bad = format!("{token}=, x");
-        check(
-            &[&bad],
-            Err("invalid base64.bearer.authorization token encoding"),
-        );
+        check(&[&bad], Err("invalid base64.bearer.authorization token encoding"));
         let mut plain = headers(&[&both]);
         plain.remove(UPGRADE);
         assert_eq!(protocol_token(&plain), Ok(None));
@@ -103,18 +93,12 @@ mod tests {
     #[test]
     fn the_token_is_stripped_from_the_websocket_protocols() {
         let token = "base64url.bearer.authorization.k8s.io.YWJj";
-        for (offered, expect) in [
-            ("a, b".to_owned(), Some("a, b")),
-            (format!("a, {token}, b"), Some("a,b")),
-            (token.to_owned(), None),
-        ] {
+        for (offered, expect) in
+            [("a, b".to_owned(), Some("a, b")), (format!("a, {token}, b"), Some("a,b")), (token.to_owned(), None)]
+        {
             let value = HeaderValue::from_str(&offered).expect("value");
             let seen = without_token(&value);
-            assert_eq!(
-                seen.as_ref().and_then(|v| v.to_str().ok()),
-                expect,
-                "{offered}"
-            );
+            assert_eq!(seen.as_ref().and_then(|v| v.to_str().ok()), expect, "{offered}");
         }
     }
 }

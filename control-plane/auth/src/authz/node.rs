@@ -41,14 +41,11 @@ const RESOURCE_CLAIM: Relation = Relation::Named(Referent::ResourceClaim);
 const POD: Relation = Relation::OnNode("", "pods");
 const ATTACHMENT: Relation = Relation::OnNode("storage.k8s.io", "volumeattachments");
 const RESOURCE_SLICE: Relation = Relation::OnNode("resource.k8s.io", "resourceslices");
-const CERTIFICATE_REQUEST: Relation =
-    Relation::OnNode("certificates.k8s.io", "podcertificaterequests");
+const CERTIFICATE_REQUEST: Relation = Relation::OnNode("certificates.k8s.io", "podcertificaterequests");
 
 /// Returns the node's name if the user is a node, and `None` otherwise.
 pub fn node_name(user: &UserInfo) -> Option<&str> {
-    user.name
-        .strip_prefix(USER_PREFIX)
-        .filter(|_| user.is_in_group(GROUP))
+    user.name.strip_prefix(USER_PREFIX).filter(|_| user.is_in_group(GROUP))
 }
 
 pub(super) struct NodeAuthorizer {
@@ -67,15 +64,9 @@ fn allow() -> Decision {
 
 impl NodeAuthorizer {
     pub(super) fn new(reader: Arc<dyn ObjectReader>) -> Self {
-        let role = bootstrap_objects()
-            .into_iter()
-            .find(|o| o.resource == "clusterroles" && o.name == "system:node");
-        let rules =
-            role.and_then(|mut role| serde_json::from_value(role.object["rules"].take()).ok());
-        Self {
-            reader,
-            rules: rules.expect("the bootstrap policy has the role of nodes"),
-        }
+        let role = bootstrap_objects().into_iter().find(|o| o.resource == "clusterroles" && o.name == "system:node");
+        let rules = role.and_then(|mut role| serde_json::from_value(role.object["rules"].take()).ok());
+        Self { reader, rules: rules.expect("the bootstrap policy has the role of nodes") }
     }
 
     pub(super) fn decide(&self, user: &UserInfo, query: &AccessQuery<'_>) -> Decision {
@@ -107,9 +98,7 @@ impl NodeAuthorizer {
                 ("coordination.k8s.io", "leases") => return lease(node, query),
                 ("storage.k8s.io", "csinodes") => return csi_node(node, query),
                 ("resource.k8s.io", "resourceslices") => return self.resource_slice(node, query),
-                ("certificates.k8s.io", "podcertificaterequests")
-                    if features::enabled(Gate::PodCertificateRequest) =>
-                {
+                ("certificates.k8s.io", "podcertificaterequests") if features::enabled(Gate::PodCertificateRequest) => {
                     return self.certificate_request(node, query);
                 }
                 ("", "nodes") => return own_node(node, query),
@@ -117,11 +106,7 @@ impl NodeAuthorizer {
                 _ => {}
             }
         }
-        if self.rules.iter().any(|rule| rule.allows(query)) {
-            allow()
-        } else {
-            refuse("")
-        }
+        if self.rules.iter().any(|rule| rule.allows(query)) { allow() } else { refuse("") }
     }
 
     fn read(&self, node: &str, query: &AccessQuery<'_>, relation: Relation) -> Decision {
@@ -177,14 +162,10 @@ impl NodeAuthorizer {
         match query.verb {
             "create" => allow(),
             "get" | "update" | "patch" | "delete" => self.related(node, query, RESOURCE_SLICE),
-            "watch" | "list" | "deletecollection"
-                if selects(query.field_selector, "spec.nodeName", node) =>
-            {
-                allow()
+            "watch" | "list" | "deletecollection" if selects(query.field_selector, "spec.nodeName", node) => allow(),
+            "watch" | "list" | "deletecollection" => {
+                refuse("can only list/watch/deletecollection resourceslices with nodeName field selector")
             }
-            "watch" | "list" | "deletecollection" => refuse(
-                "can only list/watch/deletecollection resourceslices with nodeName field selector",
-            ),
             _ => refuse(
                 "only the following verbs are allowed for a ResourceSlice: get, watch, list, create, update, patch, \
                  delete, deletecollection",
@@ -201,9 +182,7 @@ impl NodeAuthorizer {
             "create" => allow(),
             "get" => self.related(node, query, CERTIFICATE_REQUEST),
             "list" | "watch" if selects(query.field_selector, "spec.nodeName", node) => allow(),
-            "list" | "watch" => {
-                refuse("can only list/watch podcertificaterequests with nodeName field selector")
-            }
+            "list" | "watch" => refuse("can only list/watch podcertificaterequests with nodeName field selector"),
             verb => refuse(format!("nodes may not {verb} podcertificaterequests")),
         }
     }
@@ -211,17 +190,11 @@ impl NodeAuthorizer {
     fn pod(&self, node: &str, query: &AccessQuery<'_>) -> Decision {
         match (query.subresource, query.verb) {
             ("", "get") => self.get(node, query, POD),
-            ("", "list" | "watch") if selects(query.field_selector, "spec.nodeName", node) => {
-                allow()
-            }
+            ("", "list" | "watch") if selects(query.field_selector, "spec.nodeName", node) => allow(),
             ("", "list" | "watch") if !query.name.is_empty() => self.related(node, query, POD),
-            ("", "list" | "watch") => {
-                refuse("can only list/watch pods with spec.nodeName field selector")
-            }
+            ("", "list" | "watch") => refuse("can only list/watch pods with spec.nodeName field selector"),
             // Which pods is NodeRestriction's matter.
-            ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => {
-                allow()
-            }
+            ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => allow(),
             _ => refuse(""),
         }
     }
@@ -233,9 +206,7 @@ impl NodeAuthorizer {
         if self.is_related(node, relation, query.namespace, query.name) {
             allow()
         } else {
-            refuse(format!(
-                "no relationship found between node '{node}' and this object"
-            ))
+            refuse(format!("no relationship found between node '{node}' and this object"))
         }
     }
 
@@ -265,17 +236,15 @@ impl NodeAuthorizer {
     fn mounts(&self, node: &str, volume: &Value) -> bool {
         let claim = &volume["spec"]["claimRef"];
         let (namespace, name) = (claim["namespace"].as_str(), claim["name"].as_str());
-        namespace.zip(name).is_some_and(|(namespace, name)| {
-            self.some_pod(node, Referent::PersistentVolumeClaim, namespace, name)
-        })
+        namespace
+            .zip(name)
+            .is_some_and(|(namespace, name)| self.some_pod(node, Referent::PersistentVolumeClaim, namespace, name))
     }
 
     /// Returns whether a PersistentVolume that one of the pods on `node` uses refers to the Secret `namespace/name`.
     fn some_volume(&self, node: &str, namespace: &str, name: &str) -> bool {
         let volumes = self.reader.list_naming("", "persistentvolumes", None, name);
-        volumes
-            .iter()
-            .any(|v| volume_names_secret(v, namespace, name) && self.mounts(node, v))
+        volumes.iter().any(|v| volume_names_secret(v, namespace, name) && self.mounts(node, v))
     }
 }
 
@@ -284,9 +253,7 @@ fn lease(node: &str, query: &AccessQuery<'_>) -> Decision {
         return refuse("can only get, create, update, patch, or delete a node lease");
     }
     if query.namespace != LEASE_NAMESPACE {
-        return refuse(format!(
-            "can only access leases in the {LEASE_NAMESPACE:?} system namespace"
-        ));
+        return refuse(format!("can only access leases in the {LEASE_NAMESPACE:?} system namespace"));
     }
     if query.verb != "create" && query.name != node {
         return refuse("can only access node lease with the same name as the requesting node");
@@ -312,13 +279,12 @@ fn own_node(node: &str, query: &AccessQuery<'_>) -> Decision {
         // Which node is NodeRestriction's matter.
         ("", "create" | "update" | "patch") | ("status", "update" | "patch") => allow(),
         ("", "get" | "list" | "watch") if query.name == node => allow(),
-        ("", "get" | "list" | "watch") if query.name.is_empty() => refuse(format!(
-            "node '{node}' cannot read all nodes, only its own Node object"
-        )),
-        ("", "get" | "list" | "watch") => refuse(format!(
-            "node '{node}' cannot read '{}', only its own Node object",
-            query.name
-        )),
+        ("", "get" | "list" | "watch") if query.name.is_empty() => {
+            refuse(format!("node '{node}' cannot read all nodes, only its own Node object"))
+        }
+        ("", "get" | "list" | "watch") => {
+            refuse(format!("node '{node}' cannot read '{}', only its own Node object", query.name))
+        }
         _ => refuse(""),
     }
 }

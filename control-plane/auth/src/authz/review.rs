@@ -8,8 +8,7 @@ use crate::UserInfo;
 
 /// Builds the SubjectAccessReview spec as match conditions see it, with its empty fields included.
 pub(super) fn spec(user: &UserInfo, query: &AccessQuery<'_>) -> Value {
-    let mut spec =
-        json!({"user": user.name, "groups": user.groups, "extra": user.extra, "uid": user.uid});
+    let mut spec = json!({"user": user.name, "groups": user.groups, "extra": user.extra, "uid": user.uid});
     if !query.is_resource {
         spec["nonResourceAttributes"] = json!({"path": query.path, "verb": query.verb});
         return spec;
@@ -18,10 +17,7 @@ pub(super) fn spec(user: &UserInfo, query: &AccessQuery<'_>) -> Value {
         "namespace": query.namespace, "verb": query.verb, "group": query.group, "version": query.version,
         "resource": query.resource, "subresource": query.subresource, "name": query.name,
     });
-    let selectors = [
-        ("fieldSelector", fields(query.field_selector)),
-        ("labelSelector", labels(query.label_selector)),
-    ];
+    let selectors = [("fieldSelector", fields(query.field_selector)), ("labelSelector", labels(query.label_selector))];
     for (name, requirements) in selectors.into_iter().filter(|(_, all)| !all.is_empty()) {
         spec["resourceAttributes"][name] = json!({"requirements": requirements});
     }
@@ -43,8 +39,7 @@ pub(super) fn request(mut spec: Value, version: &str) -> Value {
 fn omit_empty(value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            fields
-                .retain(|_, field| ![Value::Null, json!(""), json!([]), json!({})].contains(field));
+            fields.retain(|_, field| ![Value::Null, json!(""), json!([]), json!({})].contains(field));
             fields.values_mut().for_each(omit_empty);
         }
         Value::Array(items) => items.iter_mut().for_each(omit_empty),
@@ -56,19 +51,16 @@ fn omit_empty(value: &mut Value) {
 /// express, are omitted. The review then asks for more access than the request needs.
 fn labels(text: &str) -> Vec<Value> {
     let selector = LabelSelector::parse(text);
-    let requirements = selector
-        .iter()
-        .flat_map(LabelSelector::requirements)
-        .filter_map(|one| {
-            let operator = match one.operator() {
-                Operator::In | Operator::Equals | Operator::DoubleEquals => "In",
-                Operator::NotIn | Operator::NotEquals => "NotIn",
-                Operator::Exists => "Exists",
-                Operator::DoesNotExist => "DoesNotExist",
-                Operator::GreaterThan | Operator::LessThan => return None,
-            };
-            Some(json!({"key": one.key(), "operator": operator, "values": one.values()}))
-        });
+    let requirements = selector.iter().flat_map(LabelSelector::requirements).filter_map(|one| {
+        let operator = match one.operator() {
+            Operator::In | Operator::Equals | Operator::DoubleEquals => "In",
+            Operator::NotIn | Operator::NotEquals => "NotIn",
+            Operator::Exists => "Exists",
+            Operator::DoesNotExist => "DoesNotExist",
+            Operator::GreaterThan | Operator::LessThan => return None,
+        };
+        Some(json!({"key": one.key(), "operator": operator, "values": one.values()}))
+    });
     requirements.collect()
 }
 

@@ -69,12 +69,7 @@ pub struct WebhookAuthorizer {
 
 impl WebhookAuthorizer {
     /// Creates an authorizer that has no match conditions, and no opinion when the webhook fails. `version` is `v1` or `v1beta1`.
-    pub fn new(
-        webhook: Webhook,
-        version: &str,
-        authorized_ttl: Duration,
-        unauthorized_ttl: Duration,
-    ) -> Self {
+    pub fn new(webhook: Webhook, version: &str, authorized_ttl: Duration, unauthorized_ttl: Duration) -> Self {
         Self {
             name: "default".into(),
             webhook,
@@ -90,41 +85,20 @@ impl WebhookAuthorizer {
 
     pub(super) fn of_spec(name: String, spec: WebhookSpec) -> Result<Self, ConfigError> {
         let timeout = duration("timeout", &spec.timeout)?;
-        require(
-            !timeout.is_zero() && timeout <= MAX_TIMEOUT,
-            "timeout",
-            "must be > 0s and <= 30s",
-        )?;
+        require(!timeout.is_zero() && timeout <= MAX_TIMEOUT, "timeout", "must be > 0s and <= 30s")?;
         let version = spec.subject_access_review_version.as_str();
-        require(
-            matches!(version, "v1" | "v1beta1"),
-            "subjectAccessReviewVersion",
-            "must be v1 or v1beta1",
-        )?;
-        let is_v1 = spec
-            .match_condition_subject_access_review_version
-            .is_none_or(|version| version == "v1");
-        require(
-            is_v1,
-            "matchConditionSubjectAccessReviewVersion",
-            "must be v1",
-        )?;
+        require(matches!(version, "v1" | "v1beta1"), "subjectAccessReviewVersion", "must be v1 or v1beta1")?;
+        let is_v1 = spec.match_condition_subject_access_review_version.is_none_or(|version| version == "v1");
+        require(is_v1, "matchConditionSubjectAccessReviewVersion", "must be v1")?;
         let on_failure = match spec.failure_policy.as_str() {
             "NoOpinion" => Verdict::NoOpinion,
             "Deny" => Verdict::Deny,
             _ => {
-                return Err(ConfigError::field(
-                    "failurePolicy",
-                    "must be NoOpinion or Deny",
-                ));
+                return Err(ConfigError::field("failurePolicy", "must be NoOpinion or Deny"));
             }
         };
         let is_short = spec.match_conditions.len() <= CONDITIONS_LIMIT;
-        require(
-            is_short,
-            "matchConditions",
-            format!("must have at most {CONDITIONS_LIMIT} items"),
-        )?;
+        require(is_short, "matchConditions", format!("must have at most {CONDITIONS_LIMIT} items"))?;
         let conditions = each("matchConditions", spec.match_conditions, |one| {
             Expression::condition(&one.expression, Variable::Request)
         })?;
@@ -132,29 +106,10 @@ impl WebhookAuthorizer {
             Some(false) => Ok(Duration::ZERO),
             _ => duration(field, text.as_deref().unwrap_or(default)),
         };
-        let authorized = ttl(
-            "authorizedTTL",
-            spec.authorized_ttl,
-            "5m",
-            spec.cache_authorized_requests,
-        )?;
-        let unauthorized = ttl(
-            "unauthorizedTTL",
-            spec.unauthorized_ttl,
-            "30s",
-            spec.cache_unauthorized_requests,
-        )?;
-        let webhook = spec
-            .connection_info
-            .load()
-            .map_err(|error| error.below("connectionInfo"))?;
-        Ok(Self {
-            name,
-            timeout,
-            on_failure,
-            conditions,
-            ..Self::new(webhook, version, authorized, unauthorized)
-        })
+        let authorized = ttl("authorizedTTL", spec.authorized_ttl, "5m", spec.cache_authorized_requests)?;
+        let unauthorized = ttl("unauthorizedTTL", spec.unauthorized_ttl, "30s", spec.cache_unauthorized_requests)?;
+        let webhook = spec.connection_info.load().map_err(|error| error.below("connectionInfo"))?;
+        Ok(Self { name, timeout, on_failure, conditions, ..Self::new(webhook, version, authorized, unauthorized) })
     }
 
     pub(super) async fn decide(&self, user: &UserInfo, query: &AccessQuery<'_>) -> Decision {
@@ -210,23 +165,13 @@ impl WebhookAuthorizer {
 
 impl ConnectionInfo {
     fn load(&self) -> Result<Webhook, ConfigError> {
-        require(
-            self.r#type == "KubeConfigFile",
-            "type",
-            "must be KubeConfigFile",
-        )?;
-        require(
-            self.kube_config_file.is_absolute(),
-            "kubeConfigFile",
-            "must be an absolute path",
-        )?;
+        require(self.r#type == "KubeConfigFile", "type", "must be KubeConfigFile")?;
+        require(self.kube_config_file.is_absolute(), "kubeConfigFile", "must be an absolute path")?;
         Webhook::load(&self.kube_config_file).map_err(|error| error.below("kubeConfigFile"))
     }
 }
 
 fn duration(field: &str, text: &str) -> Result<Duration, ConfigError> {
-    let duration = parse_duration(text)
-        .ok()
-        .and_then(|signed| signed.try_into().ok());
+    let duration = parse_duration(text).ok().and_then(|signed| signed.try_into().ok());
     duration.ok_or_else(|| ConfigError::field(field, "expected a duration such as 3s"))
 }

@@ -18,18 +18,10 @@ pub use controller::aggregate_cluster_roles;
 /// Returns the rules that the ClusterRole `role` should have, aggregated from the ClusterRoles in `all`. Returns `None` if the role has no
 /// aggregation rule, or already has these rules.
 pub fn aggregated_rules(role: &Value, all: &[Arc<Value>]) -> Option<Vec<PolicyRule>> {
-    let selectors = role["aggregationRule"]["clusterRoleSelectors"]
-        .as_array()
-        .filter(|s| !s.is_empty())?;
-    let mut others: Vec<&Arc<Value>> = all
-        .iter()
-        .filter(|other| other["metadata"]["name"] != role["metadata"]["name"])
-        .collect();
-    others.sort_by(|a, b| {
-        a["metadata"]["name"]
-            .as_str()
-            .cmp(&b["metadata"]["name"].as_str())
-    });
+    let selectors = role["aggregationRule"]["clusterRoleSelectors"].as_array().filter(|s| !s.is_empty())?;
+    let mut others: Vec<&Arc<Value>> =
+        all.iter().filter(|other| other["metadata"]["name"] != role["metadata"]["name"]).collect();
+    others.sort_by(|a, b| a["metadata"]["name"].as_str().cmp(&b["metadata"]["name"].as_str()));
     let sources = selectors.iter().flat_map(|selector| {
         let others = others.iter();
         others.filter(move |other| selects(selector, other["metadata"]["labels"].as_object()))
@@ -63,27 +55,15 @@ mod tests {
             .map(|o| Arc::new(o.object))
             .collect();
         for name in ["view", "edit", "admin"] {
-            let at = all
-                .iter()
-                .position(|o| o["metadata"]["name"] == name)
-                .expect(name);
+            let at = all.iter().position(|o| o["metadata"]["name"] == name).expect(name);
             let rules = aggregated_rules(&all[at], &all).expect("not aggregated yet");
             let mut role = (*all[at]).clone();
             role["rules"] = serde_json::to_value(rules).expect("JSON");
             assert_eq!(aggregated_rules(&role, &all), None, "a fixed point");
             all[at] = Arc::new(role);
         }
-        let rules = |name: &str| {
-            rules_in(
-                all.iter()
-                    .find(|o| o["metadata"]["name"] == name)
-                    .expect(name),
-            )
-            .len()
-        };
-        assert!(
-            rules("view") > 8 && rules("edit") > rules("view") && rules("admin") > rules("edit")
-        );
+        let rules = |name: &str| rules_in(all.iter().find(|o| o["metadata"]["name"] == name).expect(name)).len();
+        assert!(rules("view") > 8 && rules("edit") > rules("view") && rules("admin") > rules("edit"));
     }
 
     #[test]

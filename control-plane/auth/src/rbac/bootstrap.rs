@@ -49,9 +49,7 @@ pub fn bootstrap_objects() -> Vec<BootstrapObject> {
     for line in policy_lines(features::current()) {
         let words: Vec<&str> = line.split_whitespace().collect();
         if line.starts_with(' ') {
-            let last = objects
-                .last_mut()
-                .expect("the policy begins with an object");
+            let last = objects.last_mut().expect("the policy begins with an object");
             add_line(&mut last.object, &words);
         } else {
             objects.push(start(&words));
@@ -66,10 +64,7 @@ pub fn bootstrap_objects() -> Vec<BootstrapObject> {
     for controller in controllers {
         let role = format!("{CONTROLLER_ROLES}{controller}");
         let mut binding = start(&["clusterrolebinding", &role, &role]);
-        add_line(
-            &mut binding.object,
-            &["sa", &format!("kube-system/{controller}")],
-        );
+        add_line(&mut binding.object, &["sa", &format!("kube-system/{controller}")]);
         objects.push(binding);
     }
     objects.sort_by_key(|o| o.resource.ends_with("bindings"));
@@ -116,18 +111,11 @@ fn start(words: &[&str]) -> BootstrapObject {
         metadata.insert("labels".into(), labels.into());
     }
     object["metadata"] = metadata.into();
-    BootstrapObject {
-        resource,
-        namespace: namespace.into(),
-        name: name.into(),
-        object,
-    }
+    BootstrapObject { resource, namespace: namespace.into(), name: name.into(), object }
 }
 
 fn list(text: &str) -> Vec<&str> {
-    text.split(',')
-        .map(|v| if v == "core" { "" } else { v })
-        .collect()
+    text.split(',').map(|v| if v == "core" { "" } else { v }).collect()
 }
 
 fn add_line(object: &mut Value, words: &[&str]) {
@@ -136,35 +124,20 @@ fn add_line(object: &mut Value, words: &[&str]) {
         None => *list = json!([item]),
     };
     match words {
-        ["user", name] => push(
-            &mut object["subjects"],
-            json!({"apiGroup": GROUP, "kind": "User", "name": name}),
-        ),
-        ["group", name] => push(
-            &mut object["subjects"],
-            json!({"apiGroup": GROUP, "kind": "Group", "name": name}),
-        ),
+        ["user", name] => push(&mut object["subjects"], json!({"apiGroup": GROUP, "kind": "User", "name": name})),
+        ["group", name] => push(&mut object["subjects"], json!({"apiGroup": GROUP, "kind": "Group", "name": name})),
         ["sa", path] => {
             let (namespace, name) = path.split_once('/').expect("NAMESPACE/NAME");
-            push(
-                &mut object["subjects"],
-                json!({"kind": "ServiceAccount", "name": name, "namespace": namespace}),
-            );
+            push(&mut object["subjects"], json!({"kind": "ServiceAccount", "name": name, "namespace": namespace}));
         }
         ["aggregate", label] => {
             let (key, value) = label.split_once('=').expect("LABEL=VALUE");
-            push(
-                &mut object["aggregationRule"]["clusterRoleSelectors"],
-                json!({"matchLabels": {key: value}}),
-            );
+            push(&mut object["aggregationRule"]["clusterRoleSelectors"], json!({"matchLabels": {key: value}}));
             // Filled by aggregation.
             object["rules"] = Value::Null;
         }
         [verbs, "url", paths] => {
-            push(
-                &mut object["rules"],
-                json!({"verbs": list(verbs), "nonResourceURLs": list(paths)}),
-            );
+            push(&mut object["rules"], json!({"verbs": list(verbs), "nonResourceURLs": list(paths)}));
         }
         [verbs, groups, resources] => push(
             &mut object["rules"],
@@ -183,11 +156,7 @@ mod tests {
     use super::*;
 
     fn find(resource: &str, name: &str) -> Value {
-        bootstrap_objects()
-            .into_iter()
-            .find(|o| o.resource == resource && o.name == name)
-            .expect(name)
-            .object
+        bootstrap_objects().into_iter().find(|o| o.resource == resource && o.name == name).expect(name).object
     }
 
     #[test]
@@ -212,10 +181,7 @@ mod tests {
             edit["aggregationRule"],
             json!({"clusterRoleSelectors": [{"matchLabels": {"rbac.authorization.k8s.io/aggregate-to-edit": "true"}}]})
         );
-        assert_eq!(
-            edit["metadata"]["labels"]["rbac.authorization.k8s.io/aggregate-to-admin"],
-            "true"
-        );
+        assert_eq!(edit["metadata"]["labels"]["rbac.authorization.k8s.io/aggregate-to-admin"], "true");
         let binding = find("clusterrolebindings", "system:controller:job-controller");
         assert_eq!(
             binding["subjects"],
@@ -233,11 +199,9 @@ mod tests {
                 Some("Role") => ("roles", binding.namespace.as_str()),
                 _ => ("clusterroles", ""),
             };
-            let there = objects.iter().any(|o| {
-                o.resource == resource
-                    && o.namespace == namespace
-                    && role["name"] == o.name.as_str()
-            });
+            let there = objects
+                .iter()
+                .any(|o| o.resource == resource && o.namespace == namespace && role["name"] == o.name.as_str());
             assert!(there, "{}", binding.name);
         }
     }
@@ -246,8 +210,7 @@ mod tests {
     fn default_rbac_roles_and_rules_for_a_feature_exist_only_if_its_feature_gate_is_on() {
         for (is_on, expected) in [(false, 0), (true, 3)] {
             let features = features::current().with(Gate::PodCertificateRequest, is_on);
-            let lines =
-                policy_lines(features).filter(|line| line.contains("podcertificaterequest"));
+            let lines = policy_lines(features).filter(|line| line.contains("podcertificaterequest"));
             assert_eq!(lines.count(), expected);
         }
     }

@@ -57,11 +57,7 @@ pub struct Rbac {
 
 impl Rbac {
     pub fn new(reader: Arc<dyn ObjectReader>) -> Self {
-        Self {
-            changes: RESOURCES.map(|(plural, _)| reader.changes(GROUP, plural)),
-            reader,
-            state: Arc::default(),
-        }
+        Self { changes: RESOURCES.map(|(plural, _)| reader.changes(GROUP, plural)), reader, state: Arc::default() }
     }
 
     /// Updates the RBAC index from the watch caches, and returns it under a read lock. Callers evaluate a role's rules only after they
@@ -129,17 +125,11 @@ impl Rbac {
 }
 
 pub fn not_found(role: &RoleRef) -> String {
-    format!(
-        "{}.{GROUP} {} not found",
-        role.kind.to_ascii_lowercase(),
-        go_quote(&role.name)
-    )
+    format!("{}.{GROUP} {} not found", role.kind.to_ascii_lowercase(), go_quote(&role.name))
 }
 
 pub fn rules_in(role: &Value) -> Arc<[PolicyRule]> {
-    Vec::<PolicyRule>::deserialize(&role["rules"])
-        .unwrap_or_default()
-        .into()
+    Vec::<PolicyRule>::deserialize(&role["rules"]).unwrap_or_default().into()
 }
 
 #[cfg(test)]

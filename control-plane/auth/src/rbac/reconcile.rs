@@ -12,9 +12,7 @@ use super::{PolicyRule, policy};
 /// Reconciles the stored RBAC object `held` with its default definition `wanted`. Returns the object to write, or `None` if `held` needs no
 /// change.
 pub fn reconciled(wanted: &Value, held: &Value) -> Option<Value> {
-    let annotation = held["metadata"]["annotations"]
-        .get(AUTOUPDATE_ANNOTATION)
-        .and_then(Value::as_str);
+    let annotation = held["metadata"]["annotations"].get(AUTOUPDATE_ANNOTATION).and_then(Value::as_str);
     if annotation.is_some_and(|v| v != "true") {
         return None;
     }
@@ -45,17 +43,12 @@ pub fn reconciled(wanted: &Value, held: &Value) -> Option<Value> {
 
 fn add_missing(object: &mut Value, wanted: &Value, field: &str, same: fn(&Value, &Value) -> bool) {
     for item in wanted[field].as_array().into_iter().flatten() {
-        let there = object[field]
-            .as_array()
-            .is_some_and(|items| items.iter().any(|i| same(i, item)));
+        let there = object[field].as_array().is_some_and(|items| items.iter().any(|i| same(i, item)));
         if !there {
             if !object[field].is_array() {
                 object[field] = Value::Array(Vec::new());
             }
-            object[field]
-                .as_array_mut()
-                .expect("made above")
-                .push(item.clone());
+            object[field].as_array_mut().expect("made above").push(item.clone());
         }
     }
 }
@@ -71,10 +64,7 @@ fn add_missing_rules(object: &mut Value, wanted: &Value) {
         if !object["rules"].is_array() {
             object["rules"] = Value::Array(Vec::new());
         }
-        object["rules"]
-            .as_array_mut()
-            .expect("made above")
-            .extend(missing);
+        object["rules"].as_array_mut().expect("made above").extend(missing);
     }
 }
 
@@ -85,9 +75,7 @@ mod tests {
     use super::*;
 
     fn role(rules: Value, autoupdate: Option<&str>) -> Value {
-        let annotations = autoupdate
-            .map(|v| json!({AUTOUPDATE_ANNOTATION: v}))
-            .unwrap_or(json!({}));
+        let annotations = autoupdate.map(|v| json!({AUTOUPDATE_ANNOTATION: v})).unwrap_or(json!({}));
         json!({"kind": "ClusterRole", "metadata": {"name": "r", "annotations": annotations}, "rules": rules})
     }
 
@@ -99,14 +87,8 @@ mod tests {
         assert_eq!(reconciled(&wanted, &wanted), None);
         let both = role(json!([list, get]), Some("true"));
         assert_eq!(reconciled(&wanted, &both), None);
-        assert_eq!(
-            reconciled(&wanted, &role(json!([list]), Some("true"))),
-            Some(both)
-        );
+        assert_eq!(reconciled(&wanted, &role(json!([list]), Some("true"))), Some(both));
         assert_eq!(reconciled(&wanted, &role(json!([]), Some("false"))), None);
-        assert_eq!(
-            reconciled(&wanted, &role(json!([get]), None)),
-            Some(wanted.clone())
-        );
+        assert_eq!(reconciled(&wanted, &role(json!([get]), None)), Some(wanted.clone()));
     }
 }

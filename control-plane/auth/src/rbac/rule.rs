@@ -18,7 +18,8 @@ const BYTES_PER_ATOM: usize = 200;
 /// The maximum number of comparisons for checking that one set of RBAC rules grants everything that another does. It is computed as the
 /// requested combinations of verb, group, resource and name, multiplied by the number of strings in the granting rules.
 const COMPARISONS_LIMIT: usize = 500_000_000;
-const TOO_MANY: &str = "(too many combinations to compare: split the role, or ask for the verb \"escalate\" or \"bind\")";
+const TOO_MANY: &str =
+    "(too many combinations to compare: split the role, or ask for the verb \"escalate\" or \"bind\")";
 
 /// `PolicyRule` of `rbac.authorization.k8s.io/v1`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -53,17 +54,8 @@ impl PolicyRule {
     pub fn everything() -> [Self; 2] {
         let all = || vec!["*".to_owned()];
         [
-            Self {
-                verbs: all(),
-                api_groups: all(),
-                resources: all(),
-                ..Self::default()
-            },
-            Self {
-                verbs: all(),
-                non_resource_urls: all(),
-                ..Self::default()
-            },
+            Self { verbs: all(), api_groups: all(), resources: all(), ..Self::default() },
+            Self { verbs: all(), non_resource_urls: all(), ..Self::default() },
         ]
     }
 
@@ -72,94 +64,52 @@ impl PolicyRule {
             return false;
         }
         if !query.is_resource {
-            return self
-                .non_resource_urls
-                .iter()
-                .any(|pattern| path_matches(pattern, query.path));
+            return self.non_resource_urls.iter().any(|pattern| path_matches(pattern, query.path));
         }
         has_or_all(&self.api_groups, query.group)
-            && self
-                .resources
-                .iter()
-                .any(|r| resource_matches(r, query.resource, query.subresource))
+            && self.resources.iter().any(|r| resource_matches(r, query.resource, query.subresource))
             && (self.resource_names.is_empty() || has(&self.resource_names, query.name))
     }
 
     /// Returns whether this rule allows everything that `atom` allows. `atom` is a rule with one verb, one resource and at most one name.
     fn covers(&self, atom: &Self) -> bool {
-        let all = |mine: &[String], theirs: &[String]| {
-            has(mine, "*") || theirs.iter().all(|v| has(mine, v))
-        };
+        let all = |mine: &[String], theirs: &[String]| has(mine, "*") || theirs.iter().all(|v| has(mine, v));
         let resource = |wanted: &String| {
             has_or_all(&self.resources, wanted)
-                || wanted
-                    .split_once('/')
-                    .is_some_and(|(_, sub)| has(&self.resources, &format!("*/{sub}")))
+                || wanted.split_once('/').is_some_and(|(_, sub)| has(&self.resources, &format!("*/{sub}")))
         };
         all(&self.verbs, &atom.verbs)
             && all(&self.api_groups, &atom.api_groups)
             && atom.resources.iter().all(resource)
-            && atom
-                .non_resource_urls
-                .iter()
-                .all(|u| self.non_resource_urls.iter().any(|p| path_matches(p, u)))
+            && atom.non_resource_urls.iter().all(|u| self.non_resource_urls.iter().any(|p| path_matches(p, u)))
             && (self.resource_names.is_empty()
                 || (!atom.resource_names.is_empty()
-                    && atom
-                        .resource_names
-                        .iter()
-                        .all(|n| has(&self.resource_names, n))))
+                    && atom.resource_names.iter().all(|n| has(&self.resource_names, n))))
     }
 
     fn lists(&self) -> [&[String]; 5] {
-        [
-            &self.verbs,
-            &self.api_groups,
-            &self.resources,
-            &self.resource_names,
-            &self.non_resource_urls,
-        ]
+        [&self.verbs, &self.api_groups, &self.resources, &self.resource_names, &self.non_resource_urls]
     }
 
     /// Returns upper bounds on the number of rules that [`Self::atoms`] splits this rule into, and on their total size in bytes. Each of
     /// those rules grants a single permission.
     fn atoms_size(&self) -> (usize, usize) {
-        let count = self
-            .lists()
-            .iter()
-            .map(|list| list.len().max(1))
-            .fold(1, usize::saturating_mul);
-        let longest = self
-            .lists()
-            .map(|list| list.iter().map(String::len).max().unwrap_or(0));
-        (
-            count,
-            count.saturating_mul(BYTES_PER_ATOM + longest.iter().sum::<usize>()),
-        )
+        let count = self.lists().iter().map(|list| list.len().max(1)).fold(1, usize::saturating_mul);
+        let longest = self.lists().map(|list| list.iter().map(String::len).max().unwrap_or(0));
+        (count, count.saturating_mul(BYTES_PER_ATOM + longest.iter().sum::<usize>()))
     }
 
     fn atoms(&self) -> Vec<Self> {
         let one = |v: &String| vec![v.clone()];
         let mut atoms = Vec::new();
         for verb in &self.verbs {
-            for (group, resource) in self
-                .api_groups
-                .iter()
-                .flat_map(|g| self.resources.iter().map(move |r| (g, r)))
-            {
-                let atom = Self {
-                    verbs: one(verb),
-                    api_groups: one(group),
-                    resources: one(resource),
-                    ..Self::default()
-                };
+            for (group, resource) in self.api_groups.iter().flat_map(|g| self.resources.iter().map(move |r| (g, r))) {
+                let atom =
+                    Self { verbs: one(verb), api_groups: one(group), resources: one(resource), ..Self::default() };
                 if self.resource_names.is_empty() {
                     atoms.push(atom);
                 } else {
-                    atoms.extend(self.resource_names.iter().map(|n| Self {
-                        resource_names: one(n),
-                        ..atom.clone()
-                    }));
+                    atoms.extend(self.resource_names.iter().map(|n| Self { resource_names: one(n), ..atom.clone() }));
                 }
             }
             atoms.extend(self.non_resource_urls.iter().map(|url| Self {
@@ -181,9 +131,7 @@ impl PolicyRule {
             ("Verbs", &self.verbs),
         ];
         let parts = parts.iter().filter(|(_, values)| !values.is_empty());
-        let parts: Vec<_> = parts
-            .map(|(name, values)| format!("{name}:{}", quoted_list(values)))
-            .collect();
+        let parts: Vec<_> = parts.map(|(name, values)| format!("{name}:{}", quoted_list(values))).collect();
         format!("{{{}}}", parts.join(", "))
     }
 }
@@ -206,14 +154,7 @@ fn resource_matches(pattern: &str, resource: &str, subresource: &str) -> bool {
 
 /// A list of strings as Go's `%q` shows it.
 pub fn quoted_list(values: &[String]) -> String {
-    format!(
-        "[{}]",
-        values
-            .iter()
-            .map(|v| go_quote(v))
-            .collect::<Vec<_>>()
-            .join(" ")
-    )
+    format!("[{}]", values.iter().map(|v| go_quote(v)).collect::<Vec<_>>().join(" "))
 }
 
 /// Returns whether the RBAC rules are small enough for the server to check that `held` grants everything in `wanted`. The work of that
@@ -222,11 +163,7 @@ pub fn quoted_list(values: &[String]) -> String {
 fn is_comparable(held: &[PolicyRule], wanted: &[PolicyRule]) -> bool {
     let (counts, bytes): (Vec<_>, Vec<_>) = wanted.iter().map(PolicyRule::atoms_size).unzip();
     let [count, bytes] = [counts, bytes].map(|all| all.into_iter().fold(0, usize::saturating_add));
-    let words = held
-        .iter()
-        .flat_map(PolicyRule::lists)
-        .map(<[_]>::len)
-        .sum();
+    let words = held.iter().flat_map(PolicyRule::lists).map(<[_]>::len).sum();
     bytes <= ATOM_BYTES_LIMIT && count.saturating_mul(words) <= COMPARISONS_LIMIT
 }
 
@@ -235,10 +172,7 @@ pub fn missing_permissions(held: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<St
     if !is_comparable(held, wanted) {
         return vec![TOO_MANY.to_owned()];
     }
-    let uncovered = wanted
-        .iter()
-        .flat_map(PolicyRule::atoms)
-        .filter(|atom| !held.iter().any(|r| r.covers(atom)));
+    let uncovered = wanted.iter().flat_map(PolicyRule::atoms).filter(|atom| !held.iter().any(|r| r.covers(atom)));
     let mut lines = BTreeSet::new();
     // Atoms that differ only by their verb are said together.
     let mut together: BTreeMap<PolicyRule, Vec<String>> = BTreeMap::new();
@@ -270,14 +204,9 @@ mod tests {
         let rule = rules(json!([rule])).remove(0);
         let query = |text: &str| {
             let parts: Vec<String> = text.split(' ').map(String::from).collect();
-            let [verb, group, resource, name] =
-                [0, 1, 2, 3].map(|i| parts.get(i).cloned().unwrap_or_default());
+            let [verb, group, resource, name] = [0, 1, 2, 3].map(|i| parts.get(i).cloned().unwrap_or_default());
             if group.starts_with('/') {
-                return rule.allows(&AccessQuery {
-                    verb: &verb,
-                    path: &group,
-                    ..AccessQuery::default()
-                });
+                return rule.allows(&AccessQuery { verb: &verb, path: &group, ..AccessQuery::default() });
             }
             let (resource, subresource) = resource.split_once('/').unwrap_or((&resource, ""));
             let group = group.replace("core", "");
@@ -291,12 +220,8 @@ mod tests {
                 ..AccessQuery::default()
             })
         };
-        allowed
-            .iter()
-            .for_each(|text| assert!(query(text), "{text}"));
-        refused
-            .iter()
-            .for_each(|text| assert!(!query(text), "{text}"));
+        allowed.iter().for_each(|text| assert!(query(text), "{text}"));
+        refused.iter().for_each(|text| assert!(!query(text), "{text}"));
     }
 
     #[test]
@@ -304,21 +229,12 @@ mod tests {
         check(
             json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods", "*/scale"]}),
             &["get core pods", "get core pods x", "get core things/scale"],
-            &[
-                "list core pods",
-                "get apps pods",
-                "get core pods/log",
-                "get core scale",
-            ],
+            &["list core pods", "get apps pods", "get core pods/log", "get core scale"],
         );
         check(
             json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["configmaps"], "resourceNames": ["a"]}),
             &["delete core configmaps a"],
-            &[
-                "list core configmaps",
-                "get core configmaps b",
-                "get /healthz",
-            ],
+            &["list core configmaps", "get core configmaps b", "get /healthz"],
         );
         check(
             json!({"verbs": ["get"], "nonResourceURLs": ["/healthz", "/apis/*"]}),
@@ -329,15 +245,11 @@ mod tests {
 
     #[test]
     fn rbac_escalation_check_lists_the_permissions_that_the_user_does_not_hold() {
-        let held =
-            rules(json!([{"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"]}]));
+        let held = rules(json!([{"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods"]}]));
         let check = |wanted: serde_json::Value, expect: &[&str]| {
             assert_eq!(missing_permissions(&held, &rules(wanted)), expect);
         };
-        check(
-            json!([{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"], "resourceNames": ["a"]}]),
-            &[],
-        );
+        check(json!([{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"], "resourceNames": ["a"]}]), &[]);
         check(
             json!([{"verbs": ["get", "delete", "update"], "apiGroups": [""], "resources": ["pods"]}]),
             &[r#"{APIGroups:[""], Resources:["pods"], Verbs:["delete" "update"]}"#],
@@ -382,9 +294,7 @@ mod tests {
     /// other rule authorizes. Otherwise a user could grant more permissions than the user holds.
     #[test]
     fn if_one_rule_covers_another_it_allows_every_request_that_the_other_allows() {
-        let resources = [
-            "*", "a", "b", "a/", "a/s", "a/*", "*/s", "*/*", "a/s/t", "*/s/t",
-        ];
+        let resources = ["*", "a", "b", "a/", "a/s", "a/*", "*/s", "*/*", "a/s/t", "*/s/t"];
         let names: [&[&str]; 3] = [&[], &["x"], &["x", ""]];
         let all: Vec<PolicyRule> = (resources.iter())
             .flat_map(|resource| {
@@ -396,30 +306,21 @@ mod tests {
             .flat_map(rules)
             .collect();
         let parts = ["a", "b"].map(|resource| ["", "s", "*", "s/t"].map(|sub| (resource, sub)));
-        let queries = parts
-            .as_flattened()
-            .iter()
-            .flat_map(|&(resource, subresource)| {
-                ["", "x", "y"].map(|name| AccessQuery {
-                    verb: "get",
-                    resource,
-                    subresource,
-                    name,
-                    is_resource: true,
-                    ..AccessQuery::default()
-                })
-            });
+        let queries = parts.as_flattened().iter().flat_map(|&(resource, subresource)| {
+            ["", "x", "y"].map(|name| AccessQuery {
+                verb: "get",
+                resource,
+                subresource,
+                name,
+                is_resource: true,
+                ..AccessQuery::default()
+            })
+        });
         let queries: Vec<_> = queries.collect();
-        for (held, wanted) in all
-            .chunks(1)
-            .flat_map(|held| all.chunks(1).map(move |w| (held, w)))
-        {
+        for (held, wanted) in all.chunks(1).flat_map(|held| all.chunks(1).map(move |w| (held, w))) {
             let is_covered = missing_permissions(held, wanted).is_empty();
             assert!(is_covered || held != wanted, "{held:?}");
-            for query in queries
-                .iter()
-                .filter(|query| is_covered && wanted[0].allows(query))
-            {
+            for query in queries.iter().filter(|query| is_covered && wanted[0].allows(query)) {
                 assert!(held[0].allows(query), "{held:?} {wanted:?} {query:?}");
             }
         }

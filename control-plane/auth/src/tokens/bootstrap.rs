@@ -19,17 +19,10 @@ const ID_LENGTH: usize = 6;
 const SECRET_LENGTH: usize = 16;
 
 /// Returns the user that a bootstrap token authenticates, or `None` if `token` is not a valid bootstrap token.
-pub(crate) fn bootstrap_user(
-    reader: &dyn ObjectReader,
-    token: &str,
-    now: Timestamp,
-) -> Option<UserInfo> {
+pub(crate) fn bootstrap_user(reader: &dyn ObjectReader, token: &str, now: Timestamp) -> Option<UserInfo> {
     let (id, secret) = token.split_once('.')?;
     let is_word = |text: &str, length: usize| {
-        text.len() == length
-            && text
-                .bytes()
-                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
+        text.len() == length && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
     };
     if !is_word(id, ID_LENGTH) || !is_word(secret, SECRET_LENGTH) {
         return None;
@@ -38,10 +31,7 @@ pub(crate) fn bootstrap_user(
     if !object["metadata"]["deletionTimestamp"].is_null() || object["type"] != SECRET_TYPE {
         return None;
     }
-    let same = aws_lc_rs::constant_time::verify_slices_are_equal(
-        &data(&object, "token-secret")?,
-        secret.as_bytes(),
-    );
+    let same = aws_lc_rs::constant_time::verify_slices_are_equal(&data(&object, "token-secret")?, secret.as_bytes());
     if same.is_err() || data(&object, "token-id")? != id.as_bytes() {
         return None;
     }
@@ -63,11 +53,7 @@ pub(crate) fn bootstrap_user(
         }
         groups.push(group.to_owned());
     }
-    Some(UserInfo {
-        name: format!("system:bootstrap:{id}"),
-        groups,
-        ..UserInfo::default()
-    })
+    Some(UserInfo { name: format!("system:bootstrap:{id}"), groups, ..UserInfo::default() })
 }
 
 fn data(secret: &Value, key: &str) -> Option<Vec<u8>> {
@@ -75,16 +61,9 @@ fn data(secret: &Value, key: &str) -> Option<Vec<u8>> {
 }
 
 fn is_extra_group(group: &str) -> bool {
-    group
-        .strip_prefix("system:bootstrappers:")
-        .is_some_and(|rest| {
-            (1..=256).contains(&rest.len())
-                && rest
-                    .bytes()
-                    .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b':' || b == b'-')
-                && rest
-                    .bytes()
-                    .last()
-                    .is_some_and(|b| b.is_ascii_alphanumeric())
-        })
+    group.strip_prefix("system:bootstrappers:").is_some_and(|rest| {
+        (1..=256).contains(&rest.len())
+            && rest.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b':' || b == b'-')
+            && rest.bytes().last().is_some_and(|b| b.is_ascii_alphanumeric())
+    })
 }

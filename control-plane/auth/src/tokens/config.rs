@@ -45,18 +45,13 @@ impl TokenConfig {
             let own = Some(own_issuer.to_owned()).filter(|own| !list.contains(own));
             list.iter().cloned().chain(own).collect::<Vec<_>>()
         };
-        let audiences = [&options.audiences, &options.issuers]
-            .into_iter()
-            .find(|list| !list.is_empty());
+        let audiences = [&options.audiences, &options.issuers].into_iter().find(|list| !list.is_empty());
         let audiences = audiences.cloned().unwrap_or_else(|| with_own(&[]));
         Self {
             issuers: with_own(&options.issuers),
             accepted_audiences: with_own(&audiences),
             audiences,
-            jwks_uri: options
-                .jwks_uri
-                .clone()
-                .unwrap_or_else(|| format!("{server_url}/openid/v1/jwks")),
+            jwks_uri: options.jwks_uri.clone().unwrap_or_else(|| format!("{server_url}/openid/v1/jwks")),
             options,
         }
     }
@@ -64,19 +59,12 @@ impl TokenConfig {
     /// Returns all keys that can verify service account tokens. These are the keys that flags name, and `own`, the keys from the server's
     /// data directory.
     pub(super) fn keys<'a>(&'a self, own: &'a TokenKeys) -> impl Iterator<Item = &'a TokenKeys> {
-        self.options
-            .signing_key
-            .iter()
-            .chain([own])
-            .chain(&self.options.verifying_keys)
+        self.options.signing_key.iter().chain([own]).chain(&self.options.verifying_keys)
     }
 
     /// Builds the document `/.well-known/openid-configuration`.
     pub fn openid_configuration(&self, own: &TokenKeys) -> Value {
-        let algorithms: BTreeSet<_> = self
-            .keys(own)
-            .flat_map(TokenKeys::algorithm_names)
-            .collect();
+        let algorithms: BTreeSet<_> = self.keys(own).flat_map(TokenKeys::algorithm_names).collect();
         json!({
             "issuer": self.issuers[0],
             "jwks_uri": self.jwks_uri,
@@ -89,10 +77,7 @@ impl TokenConfig {
     /// Builds the JSON Web Key Set that `/openid/v1/jwks` serves.
     pub fn key_set(&self, own: &TokenKeys) -> Value {
         let mut ids = HashSet::new();
-        let keys = self
-            .keys(own)
-            .flat_map(TokenKeys::jwks)
-            .filter(|key| ids.insert(key["kid"].to_string()));
+        let keys = self.keys(own).flat_map(TokenKeys::jwks).filter(|key| ids.insert(key["kid"].to_string()));
         json!({"keys": keys.collect::<Vec<_>>()})
     }
 }

@@ -102,34 +102,22 @@ impl ServiceAccountTokens {
             let own = self.accepted_audiences();
             let good_for: Vec<_> = target.iter().filter(|a| own.contains(a)).cloned().collect();
             if good_for.is_empty() {
-                Err(TokenError::Audience {
-                    token: own.to_vec(),
-                    target: target.to_vec(),
-                })
+                Err(TokenError::Audience { token: own.to_vec(), target: target.to_vec() })
             } else {
                 Ok((user, good_for))
             }
         }))
     }
 
-    fn check_legacy(
-        &self,
-        token: &str,
-        claims: &LegacyClaims,
-        now: Timestamp,
-    ) -> Result<UserInfo, TokenError> {
+    fn check_legacy(&self, token: &str, claims: &LegacyClaims, now: Timestamp) -> Result<UserInfo, TokenError> {
         let name = service_account_user(&claims.namespace, &claims.account);
-        if claims.sub != name
-            || claims.secret.is_empty()
-            || !self.keys().any(|keys| keys.has_signed(token))
-        {
+        if claims.sub != name || claims.secret.is_empty() || !self.keys().any(|keys| keys.has_signed(token)) {
             return Err(TokenError::Invalid);
         }
         let is_deleting = |object: &Value| !object["metadata"]["deletionTimestamp"].is_null();
         let find = |plural, name| self.0.reader.get("", plural, &claims.namespace, name);
-        let secret = find("secrets", &claims.secret)
-            .filter(|secret| !is_deleting(secret))
-            .ok_or(TokenError::Invalidated)?;
+        let secret =
+            find("secrets", &claims.secret).filter(|secret| !is_deleting(secret)).ok_or(TokenError::Invalidated)?;
         let held = secret["data"]["token"].as_str().unwrap_or_default();
         let held = STANDARD.decode(held).unwrap_or_default();
         aws_lc_rs::constant_time::verify_slices_are_equal(&held, token.as_bytes())
@@ -137,10 +125,7 @@ impl ServiceAccountTokens {
         let account = find("serviceaccounts", &claims.account)
             .ok_or_else(|| TokenError::NoServiceAccount(claims.account.clone()))?;
         if is_deleting(&account) || account["metadata"]["uid"] != claims.uid {
-            return Err(TokenError::Deleted(format!(
-                "{}/{}",
-                claims.namespace, claims.account
-            )));
+            return Err(TokenError::Deleted(format!("{}/{}", claims.namespace, claims.account)));
         }
         self.0.usage.record_use(&secret, now);
         if !secret["metadata"]["labels"][INVALID_SINCE].is_null() {
@@ -167,10 +152,7 @@ impl UsageTracker {
         let today = today.to_string();
         let metadata = &secret["metadata"];
         // Another server's clock may be ahead.
-        if [&today, &tomorrow]
-            .iter()
-            .any(|day| metadata["labels"][LAST_USED] == **day)
-        {
+        if [&today, &tomorrow].iter().any(|day| metadata["labels"][LAST_USED] == **day) {
             return;
         }
         let Some(client) = self.client.get().cloned() else {
@@ -186,11 +168,7 @@ impl UsageTracker {
                 return;
             }
         }
-        let path = format!(
-            "/api/v1/namespaces/{}/secrets/{}",
-            text("namespace"),
-            text("name")
-        );
+        let path = format!("/api/v1/namespaces/{}/secrets/{}", text("namespace"), text("name"));
         let patch = json!({"metadata": {"uid": text("uid"), "labels": {LAST_USED: today}}});
         tokio::spawn(async move {
             let body = patch.to_string().into();
@@ -225,13 +203,7 @@ mod tests {
     fn tokens() -> (Arc<Objects>, ServiceAccountTokens, String) {
         let pem = rcgen::KeyPair::generate().expect("key").serialize_pem();
         let keys = TokenKeys::from_pems(&[pem]).expect("key");
-        let token = LegacyToken {
-            namespace: "a",
-            account: "ci",
-            uid: "u",
-            secret: "s",
-        }
-        .sign(&keys);
+        let token = LegacyToken { namespace: "a", account: "ci", uid: "u", secret: "s" }.sign(&keys);
         let token = token.expect("signed");
         let objects = Arc::new(Objects::default());
         objects.put("", "serviceaccounts", account("u"));
@@ -256,11 +228,7 @@ mod tests {
         assert_eq!(check(&foreign, &[]), Err(TokenError::Invalid));
         objects.put("", "secrets", secret("another", json!({})));
         assert_eq!(check(&token, &[]), Err(TokenError::Invalidated));
-        objects.put(
-            "",
-            "secrets",
-            secret(&token, json!({INVALID_SINCE: "2026-01-01"})),
-        );
+        objects.put("", "secrets", secret(&token, json!({INVALID_SINCE: "2026-01-01"})));
         assert_eq!(check(&token, &[]), Err(TokenError::Invalidated));
         let mut deleted = secret(&token, json!({}));
         deleted["metadata"]["deletionTimestamp"] = TODAY.into();
@@ -283,17 +251,11 @@ mod tests {
         let mut recorded = Vec::new();
         for day in [TODAY, TODAY, "2026-06-02T00:00:00Z"] {
             let now = day.parse().expect("a time");
-            tokens
-                .authenticate(&token, &[], now)
-                .expect("ours")
-                .expect("good");
+            tokens.authenticate(&token, &[], now).expect("ours").expect("good");
             tokio::task::yield_now().await;
             recorded.extend(calls.take());
         }
-        let days: Vec<_> = recorded
-            .iter()
-            .map(|(_, body)| body["metadata"]["labels"][LAST_USED].as_str())
-            .collect();
+        let days: Vec<_> = recorded.iter().map(|(_, body)| body["metadata"]["labels"][LAST_USED].as_str()).collect();
         assert_eq!(days, [Some("2026-06-01"), Some("2026-06-02")]);
     }
 }

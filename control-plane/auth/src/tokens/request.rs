@@ -35,28 +35,21 @@ impl ServiceAccountTokens {
         let uid = text(&account["metadata"]["uid"]);
         let asked = text(&request["metadata"]["uid"]);
         if !asked.is_empty() && asked != uid {
-            let reason = format!(
-                "the UID in the token request ({asked}) does not match the UID of the service account ({uid})"
-            );
+            let reason =
+                format!("the UID in the token request ({asked}) does not match the UID of the service account ({uid})");
             return Err(Status::conflict(GROUP, "TokenRequest", name, reason));
         }
         self.default(&mut request);
         let (audiences, seconds) = validate(&request)?;
         let options = &self.0.config.options;
-        let longest = options
-            .max_expiration
-            .and_then(|max| max.as_secs().try_into().ok());
+        let longest = options.max_expiration.and_then(|max| max.as_secs().try_into().ok());
         let seconds = seconds.min(longest.unwrap_or(MAX_SECONDS));
         request["spec"]["expirationSeconds"] = seconds.into();
-        let bound = self
-            .bind(namespace, name, uid, &request["spec"]["boundObjectRef"])
-            .await?;
+        let bound = self.bind(namespace, name, uid, &request["spec"]["boundObjectRef"]).await?;
         let extended = seconds == EXTENDED_FROM_SECONDS
             && !options.strict_expiration
             && bound.pod.is_some()
-            && audiences
-                .iter()
-                .all(|a| self.accepted_audiences().contains(a));
+            && audiences.iter().all(|a| self.accepted_audiences().contains(a));
         let issued = now.as_second();
         let claims = Claims {
             aud: audiences,
@@ -64,10 +57,7 @@ impl ServiceAccountTokens {
             iat: issued,
             iss: self.0.config.issuers[0].clone(),
             jti: api_machinery::new_uid(),
-            kubernetes: PrivateClaims {
-                warnafter: extended.then_some(issued + seconds),
-                ..bound
-            },
+            kubernetes: PrivateClaims { warnafter: extended.then_some(issued + seconds), ..bound },
             nbf: issued,
             sub: service_account_user(namespace, name),
         };
@@ -91,10 +81,7 @@ impl ServiceAccountTokens {
         if !request["spec"].is_object() {
             request["spec"] = json!({});
         }
-        if request["spec"]["audiences"]
-            .as_array()
-            .is_none_or(Vec::is_empty)
-        {
+        if request["spec"]["audiences"].as_array().is_none_or(Vec::is_empty) {
             request["spec"]["audiences"] = json!(self.0.config.audiences);
         }
         if request["spec"]["expirationSeconds"].is_null() {
@@ -111,40 +98,25 @@ impl ServiceAccountTokens {
     ) -> Result<PrivateClaims, Status> {
         let mut bound = PrivateClaims {
             namespace: namespace.into(),
-            serviceaccount: Reference {
-                name: account.into(),
-                uid: uid.into(),
-            },
+            serviceaccount: Reference { name: account.into(), uid: uid.into() },
             ..PrivateClaims::default()
         };
         if !reference.is_object() {
             return Ok(bound);
         }
-        let (kind, version, name) = (
-            text(&reference["kind"]),
-            text(&reference["apiVersion"]),
-            text(&reference["name"]),
-        );
+        let (kind, version, name) =
+            (text(&reference["kind"]), text(&reference["apiVersion"]), text(&reference["name"]));
         let object = match (version, kind) {
-            (version, "Pod") if !version.contains('/') => {
-                self.find("pods", namespace, name).await?
-            }
-            (version, "Secret") if !version.contains('/') => {
-                self.find("secrets", namespace, name).await?
-            }
+            (version, "Pod") if !version.contains('/') => self.find("pods", namespace, name).await?,
+            (version, "Secret") if !version.contains('/') => self.find("secrets", namespace, name).await?,
             (version, "Node") if !version.contains('/') => self.find("nodes", "", name).await?,
             _ => {
                 let (group, version) = version.split_once('/').unwrap_or(("", version));
                 let described = format!("{group}/{version}, Kind={kind}");
-                return Err(Status::bad_request(format!(
-                    "cannot bind token to object of type {described}"
-                )));
+                return Err(Status::bad_request(format!("cannot bind token to object of type {described}")));
             }
         };
-        let found = Reference {
-            name: name.into(),
-            uid: text(&object["metadata"]["uid"]).into(),
-        };
+        let found = Reference { name: name.into(), uid: text(&object["metadata"]["uid"]).into() };
         let asked = text(&reference["uid"]);
         if kind == "Pod" && object["spec"]["serviceAccountName"] != account {
             return Err(Status::bad_request(format!(
@@ -173,30 +145,18 @@ impl ServiceAccountTokens {
     fn node_of(&self, pod: &Value) -> Option<Reference> {
         let name = pod["spec"]["nodeName"].as_str().filter(|n| !n.is_empty())?;
         let node = self.0.reader.get("", "nodes", "", name);
-        let uid = node
-            .map(|n| text(&n["metadata"]["uid"]).to_owned())
-            .unwrap_or_default();
-        Some(Reference {
-            name: name.into(),
-            uid,
-        })
+        let uid = node.map(|n| text(&n["metadata"]["uid"]).to_owned()).unwrap_or_default();
+        Some(Reference { name: name.into(), uid })
     }
 
     async fn find(&self, plural: &str, namespace: &str, name: &str) -> Result<Arc<Value>, Status> {
-        let found = self
-            .0
-            .reader
-            .get_latest("", plural, namespace, name)
-            .await?;
+        let found = self.0.reader.get_latest("", plural, namespace, name).await?;
         found.ok_or_else(|| Status::not_found("", plural, name))
     }
 }
 
 fn check_name(request: &Value, namespace: &str, name: &str) -> Result<(), Status> {
-    for (field, wanted, what) in [
-        ("name", name, "name"),
-        ("namespace", namespace, "namespace"),
-    ] {
+    for (field, wanted, what) in [("name", name, "name"), ("namespace", namespace, "namespace")] {
         let given = text(&request["metadata"][field]);
         if !given.is_empty() && given != wanted {
             let metadata = FieldPath::root("metadata");
@@ -212,36 +172,17 @@ fn check_name(request: &Value, namespace: &str, name: &str) -> Result<(), Status
 fn validate(request: &Value) -> Result<(Vec<String>, i64), Status> {
     let spec = FieldPath::root("spec");
     let mut errors = Vec::new();
-    let seconds = request["spec"]["expirationSeconds"]
-        .as_i64()
-        .unwrap_or_default();
+    let seconds = request["spec"]["expirationSeconds"].as_i64().unwrap_or_default();
     let path = spec.child("expirationSeconds");
     if seconds < MIN_SECONDS {
-        errors.push(FieldError::invalid(
-            &path,
-            seconds,
-            "may not specify a duration less than 10 minutes",
-        ));
+        errors.push(FieldError::invalid(&path, seconds, "may not specify a duration less than 10 minutes"));
     }
     if seconds > MAX_SECONDS {
-        errors.push(FieldError::invalid(
-            &path,
-            seconds,
-            "may not specify a duration larger than 2^32 seconds",
-        ));
+        errors.push(FieldError::invalid(&path, seconds, "may not specify a duration larger than 2^32 seconds"));
     }
-    let audiences = request["spec"]["audiences"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    let audiences = audiences
-        .filter_map(|a| a.as_str().map(String::from))
-        .collect();
-    if errors.is_empty() {
-        Ok((audiences, seconds))
-    } else {
-        Err(Status::invalid(GROUP, "TokenRequest", "", &errors))
-    }
+    let audiences = request["spec"]["audiences"].as_array().into_iter().flatten();
+    let audiences = audiences.filter_map(|a| a.as_str().map(String::from)).collect();
+    if errors.is_empty() { Ok((audiences, seconds)) } else { Err(Status::invalid(GROUP, "TokenRequest", "", &errors)) }
 }
 
 /// Formats a time in RFC 3339 with second precision, as the API does.

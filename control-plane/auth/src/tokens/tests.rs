@@ -17,11 +17,7 @@ fn now() -> Timestamp {
 
 fn tokens() -> (Arc<Objects>, ServiceAccountTokens) {
     let objects = Arc::new(Objects::default());
-    objects.put(
-        "",
-        "serviceaccounts",
-        json!({"metadata": {"namespace": "a", "name": "sa", "uid": "u1"}}),
-    );
+    objects.put("", "serviceaccounts", json!({"metadata": {"namespace": "a", "name": "sa", "uid": "u1"}}));
     let pod = json!({
         "metadata": {"namespace": "a", "name": "p", "uid": "u2"},
         "spec": {"serviceAccountName": "sa", "nodeName": "n"},
@@ -32,21 +28,12 @@ fn tokens() -> (Arc<Objects>, ServiceAccountTokens) {
     let config = TokenConfig::new(issuer, "", Default::default());
     let pem = rcgen::KeyPair::generate().expect("key").serialize_pem();
     let key = TokenKeys::from_pems(&[pem]).expect("key");
-    (
-        objects.clone(),
-        ServiceAccountTokens::new(config, key, objects),
-    )
+    (objects.clone(), ServiceAccountTokens::new(config, key, objects))
 }
 
 async fn issue(tokens: &ServiceAccountTokens, spec: Value) -> Result<String, String> {
-    let response = tokens
-        .create("a", "sa", json!({"spec": spec}), now())
-        .await
-        .map_err(|s| s.message)?;
-    Ok(response["status"]["token"]
-        .as_str()
-        .expect("token")
-        .to_owned())
+    let response = tokens.create("a", "sa", json!({"spec": spec}), now()).await.map_err(|s| s.message)?;
+    Ok(response["status"]["token"].as_str().expect("token").to_owned())
 }
 
 #[tokio::test]
@@ -54,60 +41,32 @@ async fn bound_service_account_token_is_valid_while_the_objects_that_it_is_bound
     let (objects, tokens) = tokens();
     let spec = json!({"boundObjectRef": {"kind": "Pod", "apiVersion": "v1", "name": "p"}});
     let token = issue(&tokens, spec).await.expect("issued");
-    let check = |at: Timestamp| {
-        tokens
-            .authenticate(&token, &[], at)
-            .expect("ours")
-            .map(|(user, _)| user)
-    };
+    let check = |at: Timestamp| tokens.authenticate(&token, &[], at).expect("ours").map(|(user, _)| user);
     let user = check(now()).expect("good");
     assert_eq!(user.name, "system:serviceaccount:a:sa");
-    assert_eq!(
-        user.groups,
-        ["system:serviceaccounts", "system:serviceaccounts:a"]
-    );
+    assert_eq!(user.groups, ["system:serviceaccounts", "system:serviceaccounts:a"]);
     assert_eq!(user.extra["authentication.kubernetes.io/pod-name"], ["p"]);
     assert_eq!(user.extra["authentication.kubernetes.io/node-uid"], ["u3"]);
-    assert_eq!(
-        check(now() + SignedDuration::from_hours(2)),
-        Err(TokenError::Expired)
-    );
+    assert_eq!(check(now() + SignedDuration::from_hours(2)), Err(TokenError::Expired));
     assert!(check(now() - SignedDuration::from_hours(2)).is_ok());
-    assert_eq!(
-        check(now() - SignedDuration::from_hours(26)),
-        Err(TokenError::NotValidYet)
-    );
+    assert_eq!(check(now() - SignedDuration::from_hours(26)), Err(TokenError::NotValidYet));
     objects.remove("", "pods", "a", "p");
     assert_eq!(check(now()), Err(TokenError::Invalidated));
-    objects.put(
-        "",
-        "serviceaccounts",
-        json!({"metadata": {"namespace": "a", "name": "sa", "uid": "u9"}}),
-    );
+    objects.put("", "serviceaccounts", json!({"metadata": {"namespace": "a", "name": "sa", "uid": "u9"}}));
     assert!(matches!(check(now()), Err(TokenError::OtherUid { .. })));
 }
 
 #[tokio::test]
 async fn token_with_a_foreign_signature_or_the_wrong_audience_is_rejected() {
     let (_, tokens) = tokens();
-    let token = issue(&tokens, json!({"audiences": ["vault"]}))
-        .await
-        .expect("issued");
-    assert!(matches!(
-        tokens.authenticate(&token, &[], now()),
-        Some(Err(TokenError::Audience { .. }))
-    ));
-    let (_, audiences) = tokens
-        .authenticate(&token, &["vault".into(), "b".into()], now())
-        .expect("ours")
-        .expect("good");
+    let token = issue(&tokens, json!({"audiences": ["vault"]})).await.expect("issued");
+    assert!(matches!(tokens.authenticate(&token, &[], now()), Some(Err(TokenError::Audience { .. }))));
+    let (_, audiences) =
+        tokens.authenticate(&token, &["vault".into(), "b".into()], now()).expect("ours").expect("good");
     assert_eq!(audiences, ["vault"]);
     let (_, others) = self::tokens();
     let forged = issue(&others, json!({})).await.expect("issued");
-    assert_eq!(
-        tokens.authenticate(&forged, &[], now()),
-        Some(Err(TokenError::Invalid))
-    );
+    assert_eq!(tokens.authenticate(&forged, &[], now()), Some(Err(TokenError::Invalid)));
     assert_eq!(tokens.authenticate("abc", &[], now()), None);
 }
 
@@ -122,11 +81,7 @@ async fn token_requests_are_validated() {
         "TokenRequest.authentication.k8s.io \"\" is invalid: spec.expirationSeconds: Invalid value: 60: may not specify a duration less than 10 minutes",
     )
     .await;
-    check(
-        json!({"boundObjectRef": {"kind": "Pod", "apiVersion": "v1", "name": "q"}}),
-        "pods \"q\" not found",
-    )
-    .await;
+    check(json!({"boundObjectRef": {"kind": "Pod", "apiVersion": "v1", "name": "q"}}), "pods \"q\" not found").await;
     check(
         json!({"boundObjectRef": {"kind": "Deployment", "apiVersion": "apps/v1", "name": "q"}}),
         "cannot bind token to object of type apps/v1, Kind=Deployment",
@@ -161,11 +116,7 @@ fn token_verification_keys_are_published() {
     let shared = &tokens.0;
     let key = &shared.config.key_set(&shared.keys)["keys"][0];
     assert_eq!(
-        (
-            key["alg"].as_str(),
-            key["use"].as_str(),
-            key["kty"].as_str()
-        ),
+        (key["alg"].as_str(), key["use"].as_str(), key["kty"].as_str()),
         (Some("ES256"), Some("sig"), Some("EC"))
     );
     assert_eq!(
@@ -194,12 +145,8 @@ fn only_valid_bootstrap_tokens_authenticate() {
             }),
         );
     };
-    let check =
-        |token: &str| bootstrap_user(&objects, token, now()).map(|u| (u.name, u.groups.join(" ")));
-    put(
-        "2099-01-01T00:00:00Z",
-        "system:bootstrappers:kubeadm:default-node-token",
-    );
+    let check = |token: &str| bootstrap_user(&objects, token, now()).map(|u| (u.name, u.groups.join(" ")));
+    put("2099-01-01T00:00:00Z", "system:bootstrappers:kubeadm:default-node-token");
     let cache = (
         "system:bootstrap:abcdef".into(),
         "system:bootstrappers system:bootstrappers:kubeadm:default-node-token".into(),

@@ -31,19 +31,11 @@ pub enum TokenError {
     #[error("service account token is not valid yet")]
     NotValidYet,
     #[error("token audiences {token:?} is invalid for the target audiences {target:?}")]
-    Audience {
-        token: Vec<String>,
-        target: Vec<String>,
-    },
+    Audience { token: Vec<String>, target: Vec<String> },
     #[error("serviceaccounts {0:?} not found")]
     NoServiceAccount(String),
     #[error("{kind} UID ({now}) does not match {what} ({claimed})")]
-    OtherUid {
-        kind: &'static str,
-        what: &'static str,
-        now: String,
-        claimed: String,
-    },
+    OtherUid { kind: &'static str, what: &'static str, now: String, claimed: String },
     #[error("service account {0} has been deleted")]
     Deleted(String),
     #[error("service account token has been invalidated")]
@@ -66,11 +58,7 @@ impl ServiceAccountTokens {
         audiences: &[String],
         now: Timestamp,
     ) -> Option<Result<(UserInfo, Vec<String>), TokenError>> {
-        let target = if audiences.is_empty() {
-            self.accepted_audiences()
-        } else {
-            audiences
-        };
+        let target = if audiences.is_empty() { self.accepted_audiences() } else { audiences };
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, token.as_bytes());
         let digest: [u8; 32] = digest.as_ref().try_into().expect("SHA-256 has 32 bytes");
         if let Some(claims) = self.keys().find_map(|keys| keys.cached(&digest)) {
@@ -85,12 +73,7 @@ impl ServiceAccountTokens {
         Some(self.check(&claims, target, now))
     }
 
-    fn check(
-        &self,
-        claims: &Claims,
-        target: &[String],
-        now: Timestamp,
-    ) -> Result<(UserInfo, Vec<String>), TokenError> {
+    fn check(&self, claims: &Claims, target: &[String], now: Timestamp) -> Result<(UserInfo, Vec<String>), TokenError> {
         if claims.exp < (now - LEEWAY).as_second() {
             return Err(TokenError::Expired);
         }
@@ -109,14 +92,11 @@ impl ServiceAccountTokens {
             iss: String,
         }
         let mut parts = token.split('.');
-        let (Some(_), Some(payload), Some(_), None) =
-            (parts.next(), parts.next(), parts.next(), parts.next())
-        else {
+        let (Some(_), Some(payload), Some(_), None) = (parts.next(), parts.next(), parts.next(), parts.next()) else {
             return false;
         };
         let payload = URL_SAFE_NO_PAD.decode(payload).unwrap_or_default();
-        serde_json::from_slice::<Issuer>(&payload)
-            .is_ok_and(|claims| self.0.config.issuers.contains(&claims.iss))
+        serde_json::from_slice::<Issuer>(&payload).is_ok_and(|claims| self.0.config.issuers.contains(&claims.iss))
     }
 
     fn check_bound(&self, claims: &Claims, now: Timestamp) -> Result<(), TokenError> {
@@ -129,44 +109,19 @@ impl ServiceAccountTokens {
             .ok_or_else(|| TokenError::NoServiceAccount(account.name.clone()))?;
         check_uid(&object, account, "service account", "claim")?;
         if was_deleted(&object, now) {
-            return Err(TokenError::Deleted(format!(
-                "{}/{}",
-                bound.namespace, account.name
-            )));
+            return Err(TokenError::Deleted(format!("{}/{}", bound.namespace, account.name)));
         }
         let mut references = vec![
-            (
-                "secret",
-                "secrets",
-                "service account secret ref claim",
-                bound.namespace.as_str(),
-                &bound.secret,
-            ),
-            (
-                "pod",
-                "pods",
-                "service account pod ref claim",
-                bound.namespace.as_str(),
-                &bound.pod,
-            ),
+            ("secret", "secrets", "service account secret ref claim", bound.namespace.as_str(), &bound.secret),
+            ("pod", "pods", "service account pod ref claim", bound.namespace.as_str(), &bound.pod),
         ];
         // A pod's token names the node for information only.
         if bound.pod.is_none() {
-            references.push((
-                "node",
-                "nodes",
-                "service account node ref claim",
-                "",
-                &bound.node,
-            ));
+            references.push(("node", "nodes", "service account node ref claim", "", &bound.node));
         }
         for (kind, plural, what, namespace, reference) in references {
             let Some(reference) = reference else { continue };
-            let object = self
-                .0
-                .reader
-                .get("", plural, namespace, &reference.name)
-                .ok_or(TokenError::Invalidated)?;
+            let object = self.0.reader.get("", plural, namespace, &reference.name).ok_or(TokenError::Invalidated)?;
             check_uid(&object, reference, kind, what)?;
             if was_deleted(&object, now) {
                 return Err(TokenError::Invalidated);
@@ -177,49 +132,27 @@ impl ServiceAccountTokens {
 }
 
 /// Returns the audiences that are in both `token` and `target`. Fails if there are none.
-pub(crate) fn common_audiences(
-    token: &[String],
-    target: &[String],
-) -> Result<Vec<String>, TokenError> {
+pub(crate) fn common_audiences(token: &[String], target: &[String]) -> Result<Vec<String>, TokenError> {
     // A TokenRequest and a TokenReview may each name very many.
     let own = BTreeSet::from_iter(token);
-    let common: Vec<String> = target
-        .iter()
-        .filter(|one| own.contains(one))
-        .cloned()
-        .collect();
+    let common: Vec<String> = target.iter().filter(|one| own.contains(one)).cloned().collect();
     if common.is_empty() {
-        Err(TokenError::Audience {
-            token: token.to_vec(),
-            target: target.to_vec(),
-        })
+        Err(TokenError::Audience { token: token.to_vec(), target: target.to_vec() })
     } else {
         Ok(common)
     }
 }
 
-fn check_uid(
-    object: &Value,
-    claimed: &Reference,
-    kind: &'static str,
-    what: &'static str,
-) -> Result<(), TokenError> {
+fn check_uid(object: &Value, claimed: &Reference, kind: &'static str, what: &'static str) -> Result<(), TokenError> {
     let now = object["metadata"]["uid"].as_str().unwrap_or_default();
     if now == claimed.uid {
         return Ok(());
     }
-    Err(TokenError::OtherUid {
-        kind,
-        what,
-        now: now.into(),
-        claimed: claimed.uid.clone(),
-    })
+    Err(TokenError::OtherUid { kind, what, now: now.into(), claimed: claimed.uid.clone() })
 }
 
 fn was_deleted(object: &Value, now: Timestamp) -> bool {
-    let at = object["metadata"]["deletionTimestamp"]
-        .as_str()
-        .and_then(|t| t.parse::<Timestamp>().ok());
+    let at = object["metadata"]["deletionTimestamp"].as_str().and_then(|t| t.parse::<Timestamp>().ok());
     at.is_some_and(|at| at < now - LEEWAY)
 }
 
@@ -228,10 +161,7 @@ fn user(claims: &Claims) -> UserInfo {
     let mut extra = BTreeMap::new();
     let mut put = |key: &str, value: &str| {
         if !value.is_empty() {
-            extra.insert(
-                format!("authentication.kubernetes.io/{key}"),
-                vec![value.to_owned()],
-            );
+            extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value.to_owned()]);
         }
     };
     if !claims.jti.is_empty() {
@@ -260,8 +190,5 @@ pub(super) fn service_account_user(namespace: &str, name: &str) -> String {
 
 /// The groups of a service account, except for `system:authenticated`.
 pub(crate) fn service_account_groups(namespace: &str) -> [String; 2] {
-    [
-        "system:serviceaccounts".into(),
-        format!("system:serviceaccounts:{namespace}"),
-    ]
+    ["system:serviceaccounts".into(), format!("system:serviceaccounts:{namespace}")]
 }

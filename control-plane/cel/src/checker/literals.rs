@@ -28,11 +28,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
             Kind::Select { operand, .. } | Kind::Has { operand, .. } => {
                 self.check_literals(operand, mixed);
             }
-            Kind::Call {
-                function,
-                target,
-                arguments,
-            } => {
+            Kind::Call { function, target, arguments } => {
                 self.check_call(expression.id, function, target.as_deref(), arguments);
                 let mixed = mixed || function == "format";
                 for part in target.as_deref().into_iter().chain(arguments) {
@@ -55,10 +51,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
             }
             Kind::Map(entries) => {
                 if !mixed {
-                    self.check_same(
-                        entries.iter().map(|entry| (entry.key.id, false)).collect(),
-                        false,
-                    );
+                    self.check_same(entries.iter().map(|entry| (entry.key.id, false)).collect(), false);
                     let values = entries.iter().map(|entry| (entry.value.id, entry.optional));
                     self.check_same(values.collect(), false);
                 }
@@ -108,13 +101,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
         }
     }
 
-    fn check_call(
-        &mut self,
-        id: Id,
-        function: &str,
-        target: Option<&Expression>,
-        arguments: &[Expression],
-    ) {
+    fn check_call(&mut self, id: Id, function: &str, target: Option<&Expression>, arguments: &[Expression]) {
         let Some(first) = arguments.first() else {
             return;
         };
@@ -133,10 +120,7 @@ impl<'s> Checker<'_, 's, '_, '_> {
             && let Some(Kind::Literal(Value::String(template))) = target.map(|target| &target.kind)
             && let Kind::List(items) = &first.kind
         {
-            let types: Vec<_> = items
-                .iter()
-                .map(|item| &self.types[item.value.id as usize])
-                .collect();
+            let types: Vec<_> = items.iter().map(|item| &self.types[item.value.id as usize]).collect();
             if let Err((position, message)) = check_format(template, &types) {
                 let about = position.map_or(id, |index| items[index].value.id);
                 self.report(about, message);

@@ -48,10 +48,7 @@ impl<'s> Unifier<'s> {
         self.all_fit([(expected, given)])
     }
 
-    pub(super) fn all_fit<'t>(
-        &mut self,
-        pairs: impl IntoIterator<Item = (&'t Type<'s>, &'t Type<'s>)>,
-    ) -> bool
+    pub(super) fn all_fit<'t>(&mut self, pairs: impl IntoIterator<Item = (&'t Type<'s>, &'t Type<'s>)>) -> bool
     where
         's: 't,
     {
@@ -86,16 +83,9 @@ impl<'s> Unifier<'s> {
             (Type::Dyn | Type::Error, _) | (_, Type::Dyn | Type::Error) => true,
             (Type::Null, other) | (other, Type::Null) => matches!(
                 other,
-                Type::Null
-                    | Type::Optional(_)
-                    | Type::Library(_)
-                    | Type::Object(_)
-                    | Type::Duration
-                    | Type::Timestamp
+                Type::Null | Type::Optional(_) | Type::Library(_) | Type::Object(_) | Type::Duration | Type::Timestamp
             ),
-            (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => {
-                self.unify(a, b)
-            }
+            (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => self.unify(a, b),
             (Type::Map(a), Type::Map(b)) => self.unify(&a.0, &b.0) && self.unify(&a.1, &b.1),
             (Type::Type(_), Type::Type(_)) => true,
             _ => one.is(other),
@@ -115,11 +105,7 @@ impl<'s> Unifier<'s> {
             if !self.unify(to, &present) {
                 return (false, true);
             }
-            let general = if is_as_general(to, &present) {
-                to.clone()
-            } else {
-                present
-            };
+            let general = if is_as_general(to, &present) { to.clone() } else { present };
             if !self.occurs(parameter, &general) {
                 self.bind(parameter, general);
             }
@@ -145,23 +131,15 @@ impl<'s> Unifier<'s> {
                 Some(bound) => self.occurs(parameter, &bound),
                 None => false,
             },
-            Type::List(inner) | Type::Optional(inner) | Type::Type(inner) => {
-                self.occurs(parameter, inner)
-            }
-            Type::Map(parts) => {
-                self.occurs(parameter, &parts.0) || self.occurs(parameter, &parts.1)
-            }
+            Type::List(inner) | Type::Optional(inner) | Type::Type(inner) => self.occurs(parameter, inner),
+            Type::Map(parts) => self.occurs(parameter, &parts.0) || self.occurs(parameter, &parts.1),
             _ => false,
         }
     }
 
     /// Substitutes all bound type parameters in a type. With `at_end`, unbound parameters become `dyn`.
     pub(super) fn settled(&mut self, kind: &Type<'s>, at_end: bool) -> Type<'s> {
-        let settled = if self.enter() {
-            self.settled_parts(kind, at_end)
-        } else {
-            Type::Dyn
-        };
+        let settled = if self.enter() { self.settled_parts(kind, at_end) } else { Type::Dyn };
         self.nested -= 1;
         settled
     }
@@ -176,10 +154,7 @@ impl<'s> Unifier<'s> {
             Type::List(inner) => Type::list(self.settled(inner, at_end)),
             Type::Optional(inner) => Type::optional(self.settled(inner, at_end)),
             Type::Type(inner) => Type::Type(self.settled(inner, at_end).into()),
-            Type::Map(parts) => Type::map(
-                self.settled(&parts.0, at_end),
-                self.settled(&parts.1, at_end),
-            ),
+            Type::Map(parts) => Type::map(self.settled(&parts.0, at_end), self.settled(&parts.1, at_end)),
             _ => kind.clone(),
         }
     }
@@ -192,10 +167,7 @@ impl<'s> Unifier<'s> {
             Type::List(inner) => Type::list(self.instance(inner, letters)),
             Type::Optional(inner) => Type::optional(self.instance(inner, letters)),
             Type::Type(inner) => Type::Type(self.instance(inner, letters).into()),
-            Type::Map(parts) => Type::map(
-                self.instance(&parts.0, letters),
-                self.instance(&parts.1, letters),
-            ),
+            Type::Map(parts) => Type::map(self.instance(&parts.0, letters), self.instance(&parts.1, letters)),
             _ => kind.clone(),
         }
     }
@@ -206,9 +178,7 @@ pub(super) fn is_as_general(one: &Type<'_>, other: &Type<'_>) -> bool {
     match (one, other) {
         (Type::Dyn | Type::Parameter(_), _) => true,
         (_, Type::Dyn | Type::Parameter(_)) => false,
-        (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => {
-            is_as_general(a, b)
-        }
+        (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => is_as_general(a, b),
         (Type::Map(a), Type::Map(b)) => is_as_general(&a.0, &b.0) && is_as_general(&a.1, &b.1),
         (Type::Type(_), Type::Type(_)) => true,
         _ => one.is(other),

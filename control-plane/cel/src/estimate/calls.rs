@@ -26,9 +26,7 @@ impl Call<'_, '_, '_> {
     /// Returns the size range of an argument. For a method call, index 0 is the receiver.
     fn size(&self, index: usize) -> Range {
         let mut parts = self.target.into_iter().chain(self.arguments);
-        parts
-            .nth(index)
-            .map_or(UNKNOWN, NodeEstimate::size_or_unknown)
+        parts.nth(index).map_or(UNKNOWN, NodeEstimate::size_or_unknown)
     }
 
     fn first_type(&self) -> &Type<'static> {
@@ -42,9 +40,7 @@ impl Call<'_, '_, '_> {
             CostRule::Fixed(cost) => (Range::fixed(cost), self.part_of_url()),
             CostRule::Add => self.add(),
             CostRule::Compare => (self.compare(), None),
-            CostRule::In if matches!(self.overload.arguments[1], Type::List(_)) => {
-                (self.size(1), None)
-            }
+            CostRule::In if matches!(self.overload.arguments[1], Type::List(_)) => (self.size(1), None),
             CostRule::In => (ONE, None),
             CostRule::ToBytes | CostRule::ToString => self.convert(),
             CostRule::ReadArgument => (read(1), None),
@@ -54,10 +50,7 @@ impl Call<'_, '_, '_> {
             CostRule::Format => (read(0), None),
             CostRule::Quote => self.quote(),
             CostRule::ReadFirst => {
-                let keeps = matches!(
-                    self.overload.result,
-                    Type::String | Type::Library(LibraryType::Url)
-                );
+                let keeps = matches!(self.overload.result, Type::String | Type::Library(LibraryType::Url));
                 (read(0), keeps.then(|| self.size(0)))
             }
             CostRule::ReadTwice => (self.size(0).scaled(2.0 * READ), None),
@@ -69,20 +62,14 @@ impl Call<'_, '_, '_> {
             CostRule::Selector => {
                 let size = self.size(1);
                 let requirements = size.scaled(0.5).scaled(50.0);
-                (
-                    Range::fixed(NEW_LIST) + size.scaled(READ) + requirements,
-                    None,
-                )
+                (Range::fixed(NEW_LIST) + size.scaled(READ) + requirements, None)
             }
             CostRule::Address if self.overload.is_member => (ONE, None),
             CostRule::Address => (read(0), None),
             CostRule::HoldsAddress | CostRule::HoldsNetwork => (self.holds(), None),
             CostRule::Validate => (read(1).scaled(128.0 * PATTERN), None),
             CostRule::NewList | CostRule::Flatten | CostRule::Pairs => self.list(),
-            CostRule::Sets(factor) => (
-                (self.size(0) * self.size(1)).scaled(factor as f64) + ONE,
-                None,
-            ),
+            CostRule::Sets(factor) => ((self.size(0) * self.size(1)).scaled(factor as f64) + ONE, None),
         }
     }
 
@@ -92,10 +79,7 @@ impl Call<'_, '_, '_> {
         let is_part = self.overload.is_member
             && matches!(self.first_type(), Type::Library(LibraryType::Url))
             && features::current().version() >= features::KubernetesVersion::V1_37;
-        is_part.then(|| Range {
-            min: 0,
-            max: self.size(0).max,
-        })
+        is_part.then(|| Range { min: 0, max: self.size(0).max })
     }
 
     /// Estimates the cost of a CEL type conversion and the size of its result. The size is estimated only for conversions between strings
@@ -103,14 +87,8 @@ impl Call<'_, '_, '_> {
     fn convert(&self) -> Estimate {
         let size = self.size(0);
         let converted = match (self.function.cost_rule, self.first_type()) {
-            (CostRule::ToBytes, Type::String) => Range {
-                min: size.min,
-                max: size.max.saturating_mul(4),
-            },
-            (CostRule::ToString, Type::Bytes) => Range {
-                min: size.min / 4,
-                max: size.max,
-            },
+            (CostRule::ToBytes, Type::String) => Range { min: size.min, max: size.max.saturating_mul(4) },
+            (CostRule::ToString, Type::Bytes) => Range { min: size.min / 4, max: size.max },
             _ => return (ONE, None),
         };
         (size.scaled(READ), Some(converted))
@@ -119,19 +97,13 @@ impl Call<'_, '_, '_> {
     fn matched(&self) -> Estimate {
         let text = self.size(0);
         let cost = (text + ONE).scaled(READ) * self.size(1).scaled(PATTERN);
-        let found = Range {
-            min: 0,
-            max: text.max,
-        };
+        let found = Range { min: 0, max: text.max };
         (cost, (self.function.name != "matches").then_some(found))
     }
 
     fn quote(&self) -> Estimate {
         let size = self.size(0);
-        let quoted = Range {
-            min: size.min,
-            max: size.max.saturating_mul(2),
-        };
+        let quoted = Range { min: size.min, max: size.max.saturating_mul(2) };
         (size.scaled(READ), Some(quoted + Range::fixed(2)))
     }
 
@@ -147,9 +119,7 @@ impl Call<'_, '_, '_> {
     /// Estimates the cost of `==` between two values of the same type from Kubernetes' CEL libraries, such as two URLs. Returns `None` for
     /// any other call. That includes `!=`, for which upstream has no such cost rule.
     fn library_equality(&self) -> Option<Range> {
-        let ("_==_", [Type::Library(left), Type::Library(right)]) =
-            (self.function.name, self.types)
-        else {
+        let ("_==_", [Type::Library(left), Type::Library(right)]) = (self.function.name, self.types) else {
             return None;
         };
         let max = match left {
@@ -189,15 +159,8 @@ impl Call<'_, '_, '_> {
             longest if longest <= new.min => (0, text.min),
             longest => (parts(text.min, longest), 0),
         };
-        let kept = Range {
-            min: least_kept,
-            max: most_kept,
-        };
-        Range {
-            min: least,
-            max: most,
-        } * new
-            + kept
+        let kept = Range { min: least_kept, max: most_kept };
+        Range { min: least, max: most } * new + kept
     }
 
     /// Returns the estimated size of one element of the list on which the CEL function is called.
@@ -237,10 +200,7 @@ impl Call<'_, '_, '_> {
             _ => Range::default(),
         };
         if !self.arguments.is_empty() {
-            let between = Range {
-                min: count.min.saturating_sub(1),
-                max: count.max.saturating_sub(1),
-            };
+            let between = Range { min: count.min.saturating_sub(1), max: count.max.saturating_sub(1) };
             size = size + self.size(1) * between;
         }
         (size.scaled(READ), Some(size))
@@ -278,10 +238,7 @@ impl Call<'_, '_, '_> {
             "sort" | "distinct" => (2.0, size * size),
             _ => (1.0, size),
         };
-        (
-            owned.scaled(factor) + Range::fixed(1 + NEW_LIST),
-            Some(owned),
-        )
+        (owned.scaled(factor) + Range::fixed(1 + NEW_LIST), Some(owned))
     }
 }
 
@@ -300,12 +257,7 @@ pub(super) fn conditional(arguments: &[NodeEstimate]) -> NodeEstimate {
 
 /// Adds details about the result of the CEL call `name` to its cost estimate, `known`. For an index operation (`list[0]`, `map['a']`), it
 /// records the result's path in the schema. For a concatenation of lists, it records the sizes of the result's elements.
-pub(super) fn locate_result(
-    name: &str,
-    arguments: &[NodeEstimate],
-    matched: &[u8],
-    known: &mut NodeEstimate,
-) {
+pub(super) fn locate_result(name: &str, arguments: &[NodeEstimate], matched: &[u8], known: &mut NodeEstimate) {
     let [first, second, ..] = arguments else {
         return;
     };

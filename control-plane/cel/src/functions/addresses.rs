@@ -12,75 +12,20 @@ use crate::error::Error;
 use crate::value::{Library, Value};
 
 pub(super) const ROWS: &[Row] = &[
-    (
-        "ip",
-        CostRule::Address,
-        ip,
-        &["(string): ip", "cidr.(): ip"],
-    ),
+    ("ip", CostRule::Address, ip, &["(string): ip", "cidr.(): ip"]),
     ("isIP", CostRule::ReadFirst, is_ip, &["(string): bool"]),
-    (
-        "ip.isCanonical",
-        CostRule::ReadTwice,
-        is_canonical,
-        &["(string): bool"],
-    ),
-    (
-        "family",
-        CostRule::ONE,
-        |_, ip| about(ip, |ip| Value::Int(if ip.is_ipv4() { 4 } else { 6 })),
-        &["ip.(): int"],
-    ),
-    (
-        "isUnspecified",
-        CostRule::ONE,
-        |_, ip| is(ip, |ip| ip.is_unspecified()),
-        TEST,
-    ),
-    (
-        "isLoopback",
-        CostRule::ONE,
-        |_, ip| is(ip, |ip| ip.is_loopback()),
-        TEST,
-    ),
-    (
-        "isLinkLocalMulticast",
-        CostRule::ONE,
-        |_, ip| is(ip, is_local_multicast),
-        TEST,
-    ),
-    (
-        "isLinkLocalUnicast",
-        CostRule::ONE,
-        |_, ip| is(ip, is_local_unicast),
-        TEST,
-    ),
-    (
-        "isGlobalUnicast",
-        CostRule::ONE,
-        |_, ip| is(ip, is_global_unicast),
-        TEST,
-    ),
+    ("ip.isCanonical", CostRule::ReadTwice, is_canonical, &["(string): bool"]),
+    ("family", CostRule::ONE, |_, ip| about(ip, |ip| Value::Int(if ip.is_ipv4() { 4 } else { 6 })), &["ip.(): int"]),
+    ("isUnspecified", CostRule::ONE, |_, ip| is(ip, |ip| ip.is_unspecified()), TEST),
+    ("isLoopback", CostRule::ONE, |_, ip| is(ip, |ip| ip.is_loopback()), TEST),
+    ("isLinkLocalMulticast", CostRule::ONE, |_, ip| is(ip, is_local_multicast), TEST),
+    ("isLinkLocalUnicast", CostRule::ONE, |_, ip| is(ip, is_local_unicast), TEST),
+    ("isGlobalUnicast", CostRule::ONE, |_, ip| is(ip, is_global_unicast), TEST),
     ("cidr", CostRule::ReadFirst, cidr, &["(string): cidr"]),
     ("isCIDR", CostRule::ReadFirst, is_cidr, &["(string): bool"]),
-    (
-        "containsIP",
-        CostRule::HoldsAddress,
-        contains_ip,
-        &["cidr.(string): bool", "cidr.(ip): bool"],
-    ),
-    (
-        "containsCIDR",
-        CostRule::HoldsNetwork,
-        contains_cidr,
-        &["cidr.(string): bool", "cidr.(cidr): bool"],
-    ),
-    (
-        "prefixLength",
-        CostRule::ONE,
-        prefix_length,
-        &["cidr.(): int"],
-    ),
+    ("containsIP", CostRule::HoldsAddress, contains_ip, &["cidr.(string): bool", "cidr.(ip): bool"]),
+    ("containsCIDR", CostRule::HoldsNetwork, contains_cidr, &["cidr.(string): bool", "cidr.(cidr): bool"]),
+    ("prefixLength", CostRule::ONE, prefix_length, &["cidr.(): int"]),
     ("masked", CostRule::ONE, masked, &["cidr.(): cidr"]),
 ];
 
@@ -103,15 +48,11 @@ impl Cidr {
     fn masked(self) -> Cidr {
         let address = match self.address {
             IpAddr::V4(address) => {
-                let mask = u32::MAX
-                    .checked_shl(32 - u32::from(self.length))
-                    .unwrap_or(0);
+                let mask = u32::MAX.checked_shl(32 - u32::from(self.length)).unwrap_or(0);
                 Ipv4Addr::from(u32::from(address) & mask).into()
             }
             IpAddr::V6(address) => {
-                let mask = u128::MAX
-                    .checked_shl(128 - u32::from(self.length))
-                    .unwrap_or(0);
+                let mask = u128::MAX.checked_shl(128 - u32::from(self.length)).unwrap_or(0);
                 Ipv6Addr::from(u128::from(address) & mask).into()
             }
         };
@@ -119,10 +60,7 @@ impl Cidr {
     }
 
     fn holds(self, address: IpAddr) -> bool {
-        let within = Cidr {
-            address,
-            length: self.length,
-        };
+        let within = Cidr { address, length: self.length };
         address.is_ipv4() == self.address.is_ipv4() && within.masked() == self.masked()
     }
 }
@@ -171,24 +109,17 @@ fn parse_v6(text: &str) -> Result<Ipv6Addr, ParseError<'_>> {
     }
     if let Some(index) = text.find(|c: char| !c.is_ascii_hexdigit() && c != ':' && c != '.') {
         return Err(match &text[index..] {
-            rest if index == 0 || text.as_bytes()[index - 1] == b':' => (
-                "each colon-separated field must have at least one digit",
-                rest,
-            ),
+            rest if index == 0 || text.as_bytes()[index - 1] == b':' => {
+                ("each colon-separated field must have at least one digit", rest)
+            }
             rest => ("unexpected character, want colon", rest),
         });
     }
-    if text
-        .split(':')
-        .any(|field| field.len() > 4 && !field.contains('.'))
-    {
+    if text.split(':').any(|field| field.len() > 4 && !field.contains('.')) {
         return Err(("each group must have 4 or less digits", text));
     }
     if text.matches("::").count() > 1 {
-        return Err((
-            "multiple :: in address",
-            &text[text.rfind("::").unwrap_or(0) + 1..],
-        ));
+        return Err(("multiple :: in address", &text[text.rfind("::").unwrap_or(0) + 1..]));
     }
     if text.split(':').count() > 8 {
         Err(("trailing garbage after address", ""))
@@ -198,45 +129,31 @@ fn parse_v6(text: &str) -> Result<Ipv6Addr, ParseError<'_>> {
 }
 
 fn parse_address(text: &str) -> Result<IpAddr, String> {
-    let separator = text
-        .find(['.', ':', '%'])
-        .map(|index| text.as_bytes()[index]);
+    let separator = text.find(['.', ':', '%']).map(|index| text.as_bytes()[index]);
     let (bare, zone) = text.split_once('%').unwrap_or((text, ""));
     let parsed = match separator {
         Some(b'.') => parse_v4(text).map(IpAddr::V4),
-        Some(b':') if text.contains('%') && zone.is_empty() => {
-            Err(("zone must be a non-empty string", ""))
-        }
+        Some(b':') if text.contains('%') && zone.is_empty() => Err(("zone must be a non-empty string", "")),
         Some(b':') => parse_v6(bare).map(IpAddr::V6),
         Some(_) => Err(("missing IPv6 address", "")),
         None => Err(("unable to parse IP", "")),
     };
     let address = parsed.map_err(|(why, at)| {
         let quoted = go_quote(text);
-        let at = if at.is_empty() {
-String::new()
-} else {
-format!(" (at {})", go_quote(at))
-        };
-        format!(
-            "IP Address {quoted} parse error during conversion from string: ParseAddr({quoted}): {why}{at}"
-        )
+        let at = if at.is_empty() { String::new() } else { format!(" (at {})", go_quote(at)) };
+        format!("IP Address {quoted} parse error during conversion from string: ParseAddr({quoted}): {why}{at}")
     })?;
     if !zone.is_empty() {
-        return Err(format!(
-            "IP address {} with zone value is not allowed",
-            go_quote(text)
-        ));
+        return Err(format!("IP address {} with zone value is not allowed", go_quote(text)));
     }
     not_mapped(address, text)
 }
 
 fn not_mapped(address: IpAddr, text: &str) -> Result<IpAddr, String> {
     match address {
-        IpAddr::V6(inner) if inner.to_ipv4_mapped().is_some() => Err(format!(
-            "IPv4-mapped IPv6 address {} is not allowed",
-            go_quote(text)
-        )),
+        IpAddr::V6(inner) if inner.to_ipv4_mapped().is_some() => {
+            Err(format!("IPv4-mapped IPv6 address {} is not allowed", go_quote(text)))
+        }
         _ => Ok(address),
     }
 }
@@ -251,11 +168,8 @@ fn parse_network(text: &str) -> Result<Cidr, String> {
     let Some((address, length)) = text.rsplit_once('/') else {
         return reject("no '/'".to_owned());
     };
-    let parsed = if address.contains(':') {
-        parse_v6(address).map(IpAddr::V6)
-    } else {
-        parse_v4(address).map(IpAddr::V4)
-    };
+    let parsed =
+        if address.contains(':') { parse_v6(address).map(IpAddr::V6) } else { parse_v4(address).map(IpAddr::V4) };
     let address = match parsed {
         Ok(address) => address,
         Err((why, _)) => return reject(format!("ParseAddr({}): {why}", go_quote(address))),
@@ -268,9 +182,7 @@ fn parse_network(text: &str) -> Result<Cidr, String> {
     }
     let most = if address.is_ipv4() { 32 } else { 128 };
     match length.parse::<u8>() {
-        Ok(length) if length <= most => {
-            not_mapped(address, text).map(|address| Cidr { address, length })
-        }
+        Ok(length) if length <= most => not_mapped(address, text).map(|address| Cidr { address, length }),
         _ => reject("prefix length out of range".to_owned()),
     }
 }
@@ -317,9 +229,7 @@ fn is<'v>(arguments: &[Value<'v>], test: fn(IpAddr) -> bool) -> EvalResult<'v> {
 fn ip<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::String(text)] => Ok(Value::Library(Library::Ip(parse_address(text)?))),
-        [Value::Library(Library::Cidr(network))] => {
-            Ok(Value::Library(Library::Ip(network.address)))
-        }
+        [Value::Library(Library::Cidr(network))] => Ok(Value::Library(Library::Ip(network.address))),
         _ => Err(Error::no_such_overload()),
     }
 }
@@ -344,9 +254,7 @@ fn cidr<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     };
     match parse_network(text) {
         Ok(network) => Ok(Value::Library(Library::Cidr(network))),
-        Err(why) => {
-            Err(format!("network address parse error during conversion from string: {why}").into())
-        }
+        Err(why) => Err(format!("network address parse error during conversion from string: {why}").into()),
     }
 }
 
@@ -376,11 +284,8 @@ fn contains_cidr<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult
     };
     let other = match other {
         Value::Library(Library::Cidr(other)) => *other,
-        Value::String(text) => parse_network(text).map_err(|why| {
-            Error::from(format!(
-                "network address parse error during conversion from string: {why}"
-            ))
-        })?,
+        Value::String(text) => parse_network(text)
+            .map_err(|why| Error::from(format!("network address parse error during conversion from string: {why}")))?,
         _ => return Err(Error::no_such_overload()),
     };
     let within = network.length <= other.length && network.holds(other.address);
@@ -396,9 +301,7 @@ fn prefix_length<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult
 
 fn masked<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
-        [Value::Library(Library::Cidr(network))] => {
-            Ok(Value::Library(Library::Cidr(network.masked())))
-        }
+        [Value::Library(Library::Cidr(network))] => Ok(Value::Library(Library::Cidr(network.masked()))),
         _ => Err(Error::no_such_overload()),
     }
 }

@@ -12,48 +12,18 @@ use crate::error::Error;
 use crate::value::{Library, Value};
 
 pub(super) const ROWS: &[Row] = &[
-    (
-        "path",
-        CostRule::ONE,
-        path,
-        &["authorizer.(string): path_check"],
-    ),
-    (
-        "group",
-        CostRule::ONE,
-        group,
-        &["authorizer.(string): group_check"],
-    ),
-    (
-        "serviceAccount",
-        CostRule::ONE,
-        service_account,
-        &["authorizer.(string, string): authorizer"],
-    ),
-    (
-        "resource",
-        CostRule::ONE,
-        resource,
-        &["group_check.(string): resource_check"],
-    ),
+    ("path", CostRule::ONE, path, &["authorizer.(string): path_check"]),
+    ("group", CostRule::ONE, group, &["authorizer.(string): group_check"]),
+    ("serviceAccount", CostRule::ONE, service_account, &["authorizer.(string, string): authorizer"]),
+    ("resource", CostRule::ONE, resource, &["group_check.(string): resource_check"]),
     (
         "subresource",
         CostRule::ONE,
         |_, arguments| narrowed(arguments, |target, text| target.subresource = text),
         NARROWED,
     ),
-    (
-        "namespace",
-        CostRule::ONE,
-        |_, arguments| narrowed(arguments, |target, text| target.namespace = text),
-        NARROWED,
-    ),
-    (
-        "name",
-        CostRule::ONE,
-        |_, arguments| narrowed(arguments, |target, text| target.name = text),
-        NARROWED,
-    ),
+    ("namespace", CostRule::ONE, |_, arguments| narrowed(arguments, |target, text| target.namespace = text), NARROWED),
+    ("name", CostRule::ONE, |_, arguments| narrowed(arguments, |target, text| target.name = text), NARROWED),
     (
         "fieldSelector",
         CostRule::Selector,
@@ -66,41 +36,14 @@ pub(super) const ROWS: &[Row] = &[
         |_, arguments| narrowed(arguments, |target, text| target.label_selector = text),
         NARROWED,
     ),
-    (
-        "check",
-        CostRule::Fixed(350_000),
-        check,
-        &[
-            "path_check.(string): decision",
-            "resource_check.(string): decision",
-        ],
-    ),
-    (
-        "allowed",
-        CostRule::ONE,
-        |_, decision| about(decision, |it| Value::Bool(it.allowed)),
-        TEST,
-    ),
-    (
-        "errored",
-        CostRule::ONE,
-        |_, decision| about(decision, |it| Value::Bool(it.error.is_some())),
-        TEST,
-    ),
-    (
-        "reason",
-        CostRule::ONE,
-        |_, decision| about(decision, |it| Value::text(it.reason.clone())),
-        TEXT,
-    ),
+    ("check", CostRule::Fixed(350_000), check, &["path_check.(string): decision", "resource_check.(string): decision"]),
+    ("allowed", CostRule::ONE, |_, decision| about(decision, |it| Value::Bool(it.allowed)), TEST),
+    ("errored", CostRule::ONE, |_, decision| about(decision, |it| Value::Bool(it.error.is_some())), TEST),
+    ("reason", CostRule::ONE, |_, decision| about(decision, |it| Value::text(it.reason.clone())), TEXT),
     (
         "error",
         CostRule::ONE,
-        |_, decision| {
-            about(decision, |it| {
-                Value::text(it.error.clone().unwrap_or_default())
-            })
-        },
+        |_, decision| about(decision, |it| Value::text(it.error.clone().unwrap_or_default())),
         TEXT,
     ),
 ];
@@ -117,10 +60,9 @@ fn next<'v>(question: &Authorization<'v>, step: Step) -> Value<'v> {
 
 fn path<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
-        [
-            Value::Library(Library::Authorization(question)),
-            Value::String(path),
-        ] if matches!(question.step, Step::Authorizer) => {
+        [Value::Library(Library::Authorization(question)), Value::String(path)]
+            if matches!(question.step, Step::Authorizer) =>
+        {
             if path.trim().is_empty() {
                 Err("path must not be empty".into())
             } else {
@@ -133,10 +75,9 @@ fn path<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
 
 fn group<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
-        [
-            Value::Library(Library::Authorization(question)),
-            Value::String(group),
-        ] if matches!(question.step, Step::Authorizer) => {
+        [Value::Library(Library::Authorization(question)), Value::String(group)]
+            if matches!(question.step, Step::Authorizer) =>
+        {
             Ok(next(question, Step::Group(group.to_string())))
         }
         _ => Err(Error::no_such_overload()),
@@ -144,11 +85,7 @@ fn group<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
 }
 
 fn service_account<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
-    let [
-        Value::Library(Library::Authorization(question)),
-        Value::String(namespace),
-        Value::String(name),
-    ] = arguments
+    let [Value::Library(Library::Authorization(question)), Value::String(namespace), Value::String(name)] = arguments
     else {
         return Err(Error::no_such_overload());
     };
@@ -164,11 +101,7 @@ fn service_account<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResu
 }
 
 fn resource<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
-    let [
-        Value::Library(Library::Authorization(question)),
-        Value::String(resource),
-    ] = arguments
-    else {
+    let [Value::Library(Library::Authorization(question)), Value::String(resource)] = arguments else {
         return Err(Error::no_such_overload());
     };
     let Step::Group(group) = &question.step else {
@@ -177,20 +110,12 @@ fn resource<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> 
     if resource.trim().is_empty() {
         return Err("resource must not be empty".into());
     }
-    let target = ResourceTarget {
-        group: group.clone(),
-        resource: resource.to_string(),
-        ..ResourceTarget::default()
-    };
+    let target = ResourceTarget { group: group.clone(), resource: resource.to_string(), ..ResourceTarget::default() };
     Ok(next(question, Step::Resource(Box::new(target))))
 }
 
 fn narrowed<'v>(arguments: &[Value<'v>], set: fn(&mut ResourceTarget, String)) -> EvalResult<'v> {
-    let [
-        Value::Library(Library::Authorization(question)),
-        Value::String(text),
-    ] = arguments
-    else {
+    let [Value::Library(Library::Authorization(question)), Value::String(text)] = arguments else {
         return Err(Error::no_such_overload());
     };
     let Step::Resource(target) = &question.step else {
@@ -202,11 +127,7 @@ fn narrowed<'v>(arguments: &[Value<'v>], set: fn(&mut ResourceTarget, String)) -
 }
 
 fn check<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
-    let [
-        Value::Library(Library::Authorization(question)),
-        Value::String(verb),
-    ] = arguments
-    else {
+    let [Value::Library(Library::Authorization(question)), Value::String(verb)] = arguments else {
         return Err(Error::no_such_overload());
     };
     let decision = question.check(verb).ok_or_else(Error::no_such_overload)?;

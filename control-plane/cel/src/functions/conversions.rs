@@ -7,51 +7,15 @@ use crate::error::Error;
 use crate::value::{Value, convert, type_name};
 
 pub(super) const ROWS: &[Row] = &[
-    (
-        "bool",
-        CostRule::ONE,
-        to::<0>,
-        &["(bool): bool", "(string): bool"],
-    ),
-    (
-        "bytes",
-        CostRule::ToBytes,
-        to::<1>,
-        &["(bytes): bytes", "(string): bytes"],
-    ),
-    (
-        "double",
-        CostRule::ONE,
-        to::<2>,
-        &[
-            "(double): double",
-            "(int): double",
-            "(string): double",
-            "(uint): double",
-        ],
-    ),
-    (
-        "duration",
-        CostRule::ONE,
-        to::<3>,
-        &[
-            "(duration): duration",
-            "(int): duration",
-            "(string): duration",
-        ],
-    ),
+    ("bool", CostRule::ONE, to::<0>, &["(bool): bool", "(string): bool"]),
+    ("bytes", CostRule::ToBytes, to::<1>, &["(bytes): bytes", "(string): bytes"]),
+    ("double", CostRule::ONE, to::<2>, &["(double): double", "(int): double", "(string): double", "(uint): double"]),
+    ("duration", CostRule::ONE, to::<3>, &["(duration): duration", "(int): duration", "(string): duration"]),
     (
         "int",
         CostRule::ONE,
         to::<4>,
-        &[
-            "(int): int",
-            "(double): int",
-            "(duration): int",
-            "(string): int",
-            "(timestamp): int",
-            "(uint): int",
-        ],
+        &["(int): int", "(double): int", "(duration): int", "(string): int", "(timestamp): int", "(uint): int"],
     ),
     (
         "string",
@@ -70,27 +34,8 @@ pub(super) const ROWS: &[Row] = &[
             "(cidr): string",
         ],
     ),
-    (
-        "timestamp",
-        CostRule::ONE,
-        to::<6>,
-        &[
-            "(timestamp): timestamp",
-            "(int): timestamp",
-            "(string): timestamp",
-        ],
-    ),
-    (
-        "uint",
-        CostRule::ONE,
-        to::<7>,
-        &[
-            "(uint): uint",
-            "(double): uint",
-            "(int): uint",
-            "(string): uint",
-        ],
-    ),
+    ("timestamp", CostRule::ONE, to::<6>, &["(timestamp): timestamp", "(int): timestamp", "(string): timestamp"]),
+    ("uint", CostRule::ONE, to::<7>, &["(uint): uint", "(double): uint", "(int): uint", "(string): uint"]),
     (
         "type",
         CostRule::ONE,
@@ -111,21 +56,10 @@ pub(super) const ROWS: &[Row] = &[
     ),
 ];
 
-const TYPES: [&str; 8] = [
-    "bool",
-    "bytes",
-    "double",
-    "google.protobuf.Duration",
-    "int",
-    "string",
-    "google.protobuf.Timestamp",
-    "uint",
-];
+const TYPES: [&str; 8] =
+    ["bool", "bytes", "double", "google.protobuf.Duration", "int", "string", "google.protobuf.Timestamp", "uint"];
 
-fn to<'v, const TYPE: usize>(
-    tracker: &mut CostTracker,
-    arguments: &[Value<'v>],
-) -> Result<Value<'v>, Error> {
+fn to<'v, const TYPE: usize>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
     let [value] = arguments else {
         return Err(Error::no_such_overload());
     };

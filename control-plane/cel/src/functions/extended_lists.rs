@@ -7,36 +7,11 @@ use crate::error::Error;
 use crate::value::{List, Value, compare, equal, in_list, type_name};
 
 pub(super) const ROWS: &[Row] = &[
-    (
-        "slice",
-        CostRule::NewList,
-        slice,
-        &["list(T).(int, int): list(T)"],
-    ),
-    (
-        "reverse",
-        CostRule::NewList,
-        reverse,
-        &["list(T).(): list(T)"],
-    ),
-    (
-        "lists.range",
-        CostRule::NewList,
-        range,
-        &["(int): list(int)"],
-    ),
-    (
-        "flatten",
-        CostRule::Flatten,
-        flatten,
-        &["list(list(T)).(): list(T)", "list(dyn).(int): list(dyn)"],
-    ),
-    (
-        "distinct",
-        CostRule::Pairs,
-        distinct,
-        &["list(T).(): list(T)"],
-    ),
+    ("slice", CostRule::NewList, slice, &["list(T).(int, int): list(T)"]),
+    ("reverse", CostRule::NewList, reverse, &["list(T).(): list(T)"]),
+    ("lists.range", CostRule::NewList, range, &["(int): list(int)"]),
+    ("flatten", CostRule::Flatten, flatten, &["list(list(T)).(): list(T)", "list(dyn).(int): list(dyn)"]),
+    ("distinct", CostRule::Pairs, distinct, &["list(T).(): list(T)"]),
     (
         "sort",
         CostRule::Pairs,
@@ -68,24 +43,9 @@ pub(super) const ROWS: &[Row] = &[
             "list(T).(list(bytes)): list(T)",
         ],
     ),
-    (
-        "sets.contains",
-        CostRule::Sets(1),
-        sets_contains,
-        &["(list(T), list(T)): bool"],
-    ),
-    (
-        "sets.equivalent",
-        CostRule::Sets(2),
-        sets_equivalent,
-        &["(list(T), list(T)): bool"],
-    ),
-    (
-        "sets.intersects",
-        CostRule::Sets(1),
-        sets_intersect,
-        &["(list(T), list(T)): bool"],
-    ),
+    ("sets.contains", CostRule::Sets(1), sets_contains, &["(list(T), list(T)): bool"]),
+    ("sets.equivalent", CostRule::Sets(2), sets_equivalent, &["(list(T), list(T)): bool"]),
+    ("sets.intersects", CostRule::Sets(1), sets_intersect, &["(list(T), list(T)): bool"]),
 ];
 
 type EvalResult<'v> = Result<Value<'v>, Error>;
@@ -208,9 +168,7 @@ fn sort_by<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult
     tracker.step(keys.len() * 16)?;
     let mut pairs: Vec<_> = keys.into_iter().zip(values).collect();
     pairs.sort_by(|(a, _), (b, _)| compare(a, b).unwrap_or(std::cmp::Ordering::Equal));
-    Ok(Value::list(
-        pairs.into_iter().map(|(_, value)| value).collect(),
-    ))
+    Ok(Value::list(pairs.into_iter().map(|(_, value)| value).collect()))
 }
 
 fn holds_all(list: &List<'_>, part: &List<'_>, tracker: &mut CostTracker) -> Result<bool, Error> {

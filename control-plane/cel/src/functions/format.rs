@@ -11,12 +11,7 @@ use crate::error::Error;
 use crate::types::Type;
 use crate::value::{List, Map, Value, display, type_name};
 
-pub(super) const ROWS: &[Row] = &[(
-    "format",
-    CostRule::Format,
-    format,
-    &["string.(list(dyn)): string"],
-)];
+pub(super) const ROWS: &[Row] = &[("format", CostRule::Format, format, &["string.(list(dyn)): string"])];
 
 /// The maximum number of digits after the decimal point that a format clause may request.
 const MAX_PRECISION: usize = 1000;
@@ -24,10 +19,7 @@ const MAX_PRECISION: usize = 1000;
 /// A part of a format string.
 enum Piece<'f> {
     Text(&'f str),
-    Clause {
-        letter: char,
-        precision: Option<usize>,
-    },
+    Clause { letter: char, precision: Option<usize> },
 }
 
 /// Parses the next piece of a format string. `rest` must not be empty.
@@ -49,26 +41,20 @@ fn piece<'f>(rest: &mut &'f str) -> Result<Piece<'f>, String> {
         None => (None, clause),
         Some(after) => {
             let digits = after.bytes().take_while(u8::is_ascii_digit).count();
-            let wrong = |why: &str| {
-                format!("could not parse formatting clause: error while parsing precision: {why}")
-            };
+            let wrong = |why: &str| format!("could not parse formatting clause: error while parsing precision: {why}");
             if digits == after.len() {
                 return Err(wrong("could not find end of precision specifier"));
             }
             let number = after[..digits].parse::<usize>().ok();
             let number = number.filter(|number| *number <= MAX_PRECISION);
-            let number = number.ok_or_else(|| {
-                wrong("error while converting precision to integer: invalid syntax")
-            })?;
+            let number = number.ok_or_else(|| wrong("error while converting precision to integer: invalid syntax"))?;
             (Some(number), &after[digits..])
         }
     };
     let letter = clause.chars().next().unwrap_or('%');
     *rest = &clause[letter.len_utf8()..];
     if !"sdfebxXo".contains(letter) {
-        return Err(format!(
-            "could not parse formatting clause: unrecognized formatting clause \"{letter}\""
-        ));
+        return Err(format!("could not parse formatting clause: unrecognized formatting clause \"{letter}\""));
     }
     Ok(Piece::Clause { letter, precision })
 }
@@ -90,8 +76,7 @@ fn format<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> Result<Valu
             Piece::Text(text) => out.push_str(text),
             Piece::Clause { letter, precision } => {
                 next += 1;
-                clause(&mut out, &value, letter, precision, tracker)
-                    .map_err(|error| wrapped(&error))?;
+                clause(&mut out, &value, letter, precision, tracker).map_err(|error| wrapped(&error))?;
             }
         }
         tracker.text(out.len())?;
@@ -168,23 +153,12 @@ fn whole(out: &mut String, letter: char, number: u64) -> std::fmt::Result {
 }
 
 fn hex(out: &mut String, bytes: &[u8], upper: bool) -> std::fmt::Result {
-    bytes.iter().try_for_each(|byte| {
-        if upper {
-            write!(out, "{byte:02X}")
-        } else {
-            write!(out, "{byte:02x}")
-        }
-    })
+    bytes.iter().try_for_each(|byte| if upper { write!(out, "{byte:02X}") } else { write!(out, "{byte:02x}") })
 }
 
 /// Formats a number as upstream does in the English locale: with thousands separators, and in scientific notation with `×10` and a
 /// superscript exponent.
-fn number_in_english(
-    out: &mut String,
-    number: f64,
-    scientific: bool,
-    precision: usize,
-) -> std::fmt::Result {
+fn number_in_english(out: &mut String, number: f64, scientific: bool, precision: usize) -> std::fmt::Result {
     if number.is_nan() {
         return out.write_str("NaN");
     }
@@ -229,11 +203,9 @@ fn plain(out: &mut String, value: &Value<'_>, tracker: &mut CostTracker) -> Resu
     match value {
         Value::List(list) => listed(out, list, tracker),
         Value::Map(map) => mapped(out, map, tracker),
-        Value::Library(_)
-        | Value::Optional(_)
-        | Value::Message(_)
-        | Value::Variables
-        | Value::Unknown(_) => Err(unsupported_clause('s', &type_name(value)).into()),
+        Value::Library(_) | Value::Optional(_) | Value::Message(_) | Value::Variables | Value::Unknown(_) => {
+            Err(unsupported_clause('s', &type_name(value)).into())
+        }
         _ => {
             tracker.text(out.len())?;
             out.push_str(&display(value)?);
@@ -309,10 +281,7 @@ fn mapped(out: &mut String, map: &Map<'_>, tracker: &mut CostTracker) -> Result<
 }
 
 /// Validates a format string against the types of its arguments. The error includes the index of the offending argument, if there is one.
-pub(crate) fn check_format(
-    template: &str,
-    types: &[&Type<'_>],
-) -> Result<(), (Option<usize>, String)> {
+pub(crate) fn check_format(template: &str, types: &[&Type<'_>]) -> Result<(), (Option<usize>, String)> {
     let (mut rest, mut next) = (template, 0);
     while !rest.is_empty() {
         if rest.starts_with('%') && !rest.starts_with("%%") && next >= types.len() {
@@ -336,19 +305,13 @@ pub(crate) fn check_format(
                 Type::Optional(_) => "optional_type".to_owned(),
                 kind => kind.to_string(),
             };
-            let error = format!(
-                "error during formatting: {}",
-                unsupported_clause(letter, &name)
-            );
+            let error = format!("error during formatting: {}", unsupported_clause(letter, &name));
             return Err((Some(next), error));
         }
         next += 1;
     }
     if types.len() > next {
-        let error = format!(
-            "too many arguments supplied to string.format (expected {next}, got {})",
-            types.len()
-        );
+        let error = format!("too many arguments supplied to string.format (expected {next}, got {})", types.len());
         return Err((None, error));
     }
     Ok(())

@@ -28,40 +28,22 @@ pub(super) const ROWS: &[Row] = &[
         "sum",
         CostRule::Elements,
         sum,
-        &[
-            "list(int).(): int",
-            "list(uint).(): uint",
-            "list(double).(): double",
-            "list(duration).(): duration",
-        ],
+        &["list(int).(): int", "list(uint).(): uint", "list(double).(): double", "list(duration).(): duration"],
     ),
-    (
-        "includes",
-        CostRule::Elements,
-        includes,
-        &["dyn.(dyn): bool"],
-    ),
+    ("includes", CostRule::Elements, includes, &["dyn.(dyn): bool"]),
     ("max", CostRule::Elements, max, EXTREMES),
     ("min", CostRule::Elements, min, EXTREMES),
     (
         "indexOf",
         CostRule::Elements,
         index_of,
-        &[
-            "string.(string): int",
-            "string.(string, int): int",
-            "list(A).(A): int",
-        ],
+        &["string.(string): int", "string.(string, int): int", "list(A).(A): int"],
     ),
     (
         "lastIndexOf",
         CostRule::Elements,
         last_index_of,
-        &[
-            "string.(string): int",
-            "string.(string, int): int",
-            "list(A).(A): int",
-        ],
+        &["string.(string): int", "string.(string, int): int", "list(A).(A): int"],
     ),
 ];
 
@@ -111,12 +93,7 @@ fn sum<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v>
     Ok(total.unwrap_or(Value::Int(0)))
 }
 
-fn extreme<'v>(
-    tracker: &mut CostTracker,
-    arguments: &[Value<'v>],
-    name: &str,
-    expected: Ordering,
-) -> EvalResult<'v> {
+fn extreme<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>], name: &str, expected: Ordering) -> EvalResult<'v> {
     let [Value::List(list)] = arguments else {
         return Err(Error::no_such_overload());
     };
@@ -173,9 +150,7 @@ fn includes<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResul
 fn index_of<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::List(list), value] => position(list, value, 0..list.len(), tracker),
-        [Value::String(text), Value::String(part)] => {
-            Ok(Value::Int(strings::index_of(text, part, 0)?))
-        }
+        [Value::String(text), Value::String(part)] => Ok(Value::Int(strings::index_of(text, part, 0)?)),
         [Value::String(text), Value::String(part), Value::Int(from)] => {
             Ok(Value::Int(strings::index_of(text, part, *from)?))
         }
@@ -186,9 +161,7 @@ fn index_of<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResul
 fn last_index_of<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
         [Value::List(list), value] => position(list, value, (0..list.len()).rev(), tracker),
-        [Value::String(text), Value::String(part)] => {
-            Ok(Value::Int(strings::last_index_of(text, part, None)?))
-        }
+        [Value::String(text), Value::String(part)] => Ok(Value::Int(strings::last_index_of(text, part, None)?)),
         [Value::String(text), Value::String(part), Value::Int(from)] => {
             Ok(Value::Int(strings::last_index_of(text, part, Some(*from))?))
         }

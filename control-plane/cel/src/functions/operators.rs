@@ -10,12 +10,7 @@ use crate::value::{Key, List, Map, Value, compare, concatenate, equal, in_list, 
 
 pub(super) const ROWS: &[Row] = &[
     ("!_", CostRule::ONE, not, &["(bool): bool"]),
-    (
-        "-_",
-        CostRule::ONE,
-        negate,
-        &["(double): double", "(int): int"],
-    ),
+    ("-_", CostRule::ONE, negate, &["(double): double", "(int): int"]),
     (
         "_+_",
         CostRule::Add,
@@ -45,44 +40,16 @@ pub(super) const ROWS: &[Row] = &[
             "(uint, uint): uint",
         ],
     ),
-    (
-        "_*_",
-        CostRule::ONE,
-        multiply,
-        &[
-            "(double, double): double",
-            "(int, int): int",
-            "(uint, uint): uint",
-        ],
-    ),
-    (
-        "_/_",
-        CostRule::ONE,
-        divide,
-        &[
-            "(double, double): double",
-            "(int, int): int",
-            "(uint, uint): uint",
-        ],
-    ),
-    (
-        "_%_",
-        CostRule::ONE,
-        modulo,
-        &["(int, int): int", "(uint, uint): uint"],
-    ),
+    ("_*_", CostRule::ONE, multiply, &["(double, double): double", "(int, int): int", "(uint, uint): uint"]),
+    ("_/_", CostRule::ONE, divide, &["(double, double): double", "(int, int): int", "(uint, uint): uint"]),
+    ("_%_", CostRule::ONE, modulo, &["(int, int): int", "(uint, uint): uint"]),
     ("_==_", CostRule::Compare, equals, &["(A, A): bool"]),
     ("_!=_", CostRule::Compare, differs, &["(A, A): bool"]),
     ("_<_", CostRule::Compare, less, ORDERED),
     ("_<=_", CostRule::Compare, less_or_equal, ORDERED),
     ("_>_", CostRule::Compare, greater, ORDERED),
     ("_>=_", CostRule::Compare, greater_or_equal, ORDERED),
-    (
-        "@in",
-        CostRule::In,
-        contains,
-        &["(A, list(A)): bool", "(A, map(A, B)): bool"],
-    ),
+    ("@in", CostRule::In, contains, &["(A, list(A)): bool", "(A, map(A, B)): bool"]),
     (
         "_[_]",
         CostRule::ONE,
@@ -192,8 +159,7 @@ pub(super) fn add<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> Eva
             Ok(Value::Bytes([&**a, &**b].concat().into()))
         }
         (Value::Duration(a), Value::Duration(b)) => duration(a.checked_add(*b)),
-        (Value::Timestamp(time), Value::Duration(length))
-        | (Value::Duration(length), Value::Timestamp(time)) => {
+        (Value::Timestamp(time), Value::Duration(length)) | (Value::Duration(length), Value::Timestamp(time)) => {
             Ok(Value::Timestamp(time.plus(i128::from(*length))?))
         }
         (Value::List(a), Value::List(b)) => Ok(Value::List(concatenate(a, b, tracker)?)),
@@ -207,9 +173,7 @@ fn subtract<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> 
         [Value::Uint(a), Value::Uint(b)] => uint(a.checked_sub(*b)),
         [Value::Double(a), Value::Double(b)] => Ok(Value::Double(a - b)),
         [Value::Duration(a), Value::Duration(b)] => duration(a.checked_sub(*b)),
-        [Value::Timestamp(time), Value::Duration(length)] => {
-            Ok(Value::Timestamp(time.plus(-i128::from(*length))?))
-        }
+        [Value::Timestamp(time), Value::Duration(length)] => Ok(Value::Timestamp(time.plus(-i128::from(*length))?)),
         [Value::Timestamp(a), Value::Timestamp(b)] => Ok(Value::Duration(a.minus(b)?)),
         _ => Err(Error::no_such_overload()),
     }
@@ -226,9 +190,7 @@ fn multiply<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> 
 
 fn divide<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
-        [Value::Int(_), Value::Int(0)] | [Value::Uint(_), Value::Uint(0)] => {
-            Err("division by zero".into())
-        }
+        [Value::Int(_), Value::Int(0)] | [Value::Uint(_), Value::Uint(0)] => Err("division by zero".into()),
         [Value::Int(a), Value::Int(b)] => int(a.checked_div(*b)),
         [Value::Uint(a), Value::Uint(b)] => Ok(Value::Uint(a / b)),
         [Value::Double(a), Value::Double(b)] => Ok(Value::Double(a / b)),
@@ -238,9 +200,7 @@ fn divide<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
 
 fn modulo<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     match arguments {
-        [Value::Int(_), Value::Int(0)] | [Value::Uint(_), Value::Uint(0)] => {
-            Err("modulus by zero".into())
-        }
+        [Value::Int(_), Value::Int(0)] | [Value::Uint(_), Value::Uint(0)] => Err("modulus by zero".into()),
         [Value::Int(a), Value::Int(b)] => int(a.checked_rem(*b)),
         [Value::Uint(a), Value::Uint(b)] => Ok(Value::Uint(a % b)),
         _ => Err(Error::no_such_overload()),
@@ -307,11 +267,7 @@ fn size<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v
 fn position(key: &Value<'_>) -> Result<i64, Error> {
     match Key::of(key) {
         Some(Key::Int(index)) => Ok(index),
-        _ => Err(format!(
-            "unsupported index value of type {}",
-            &*crate::value::type_name(key)
-        )
-        .into()),
+        _ => Err(format!("unsupported index value of type {}", &*crate::value::type_name(key)).into()),
     }
 }
 
@@ -320,10 +276,7 @@ fn find<'v>(value: &Value<'v>, key: &Value<'_>) -> Result<Option<Value<'v>>, Err
         Value::Map(map) => map_entry(map, key),
         Value::List(list) => list_item(list, key),
         Value::Message(message) => {
-            let field = message
-                .fields
-                .iter()
-                .find(|(name, _)| Some(&**name) == key.as_str());
+            let field = message.fields.iter().find(|(name, _)| Some(&**name) == key.as_str());
             Ok(field.map(|(_, value)| value.clone()))
         }
         _ => Ok(None),
@@ -346,9 +299,7 @@ pub(crate) fn index<'v>(value: &Value<'v>, key: &Value<'_>) -> EvalResult<'v> {
         Value::Optional(Some(inner)) => Ok(Value::optional(find(inner, key)?)),
         _ => match (find(value, key)?, value) {
             (Some(found), _) => Ok(found),
-            (None, Value::List(_)) => {
-                Err(format!("index out of bounds: {}", position(key)?).into())
-            }
+            (None, Value::List(_)) => Err(format!("index out of bounds: {}", position(key)?).into()),
             (None, _) => Err(no_such_key(key)),
         },
     }

@@ -16,18 +16,8 @@ pub(super) const ROWS: &[Row] = &[
         },
         &["(V): optional(V)"],
     ),
-    (
-        "optional.ofNonZeroValue",
-        CostRule::ONE,
-        of_non_zero,
-        &["(V): optional(V)"],
-    ),
-    (
-        "optional.none",
-        CostRule::ONE,
-        |_, _| Ok(Value::Optional(None)),
-        &["(): optional(V)"],
-    ),
+    ("optional.ofNonZeroValue", CostRule::ONE, of_non_zero, &["(V): optional(V)"]),
+    ("optional.none", CostRule::ONE, |_, _| Ok(Value::Optional(None)), &["(): optional(V)"]),
     ("value", CostRule::ONE, value, &["optional(V).(): V"]),
     (
         "hasValue",
@@ -38,42 +28,12 @@ pub(super) const ROWS: &[Row] = &[
         },
         &["optional(V).(): bool"],
     ),
-    (
-        "or",
-        CostRule::ONE,
-        evaluated_apart,
-        &["optional(V).(optional(V)): optional(V)"],
-    ),
-    (
-        "orValue",
-        CostRule::ONE,
-        evaluated_apart,
-        &["optional(V).(V): V"],
-    ),
-    (
-        "first",
-        CostRule::ONE,
-        |_, arguments| end(arguments, true),
-        &["list(V).(): optional(V)"],
-    ),
-    (
-        "last",
-        CostRule::ONE,
-        |_, arguments| end(arguments, false),
-        &["list(V).(): optional(V)"],
-    ),
-    (
-        "optional.unwrap",
-        CostRule::ONE,
-        unwrap,
-        &["(list(optional(V))): list(V)"],
-    ),
-    (
-        "unwrapOpt",
-        CostRule::ONE,
-        unwrap,
-        &["list(optional(V)).(): list(V)"],
-    ),
+    ("or", CostRule::ONE, evaluated_apart, &["optional(V).(optional(V)): optional(V)"]),
+    ("orValue", CostRule::ONE, evaluated_apart, &["optional(V).(V): V"]),
+    ("first", CostRule::ONE, |_, arguments| end(arguments, true), &["list(V).(): optional(V)"]),
+    ("last", CostRule::ONE, |_, arguments| end(arguments, false), &["list(V).(): optional(V)"]),
+    ("optional.unwrap", CostRule::ONE, unwrap, &["(list(optional(V))): list(V)"]),
+    ("unwrapOpt", CostRule::ONE, unwrap, &["list(optional(V)).(): list(V)"]),
 ];
 
 type EvalResult<'v> = Result<Value<'v>, Error>;
@@ -115,11 +75,7 @@ fn end<'v>(arguments: &[Value<'v>], first: bool) -> EvalResult<'v> {
     let [Value::List(list)] = arguments else {
         return Err(Error::no_such_overload());
     };
-    let index = if first {
-        Some(0)
-    } else {
-        list.len().checked_sub(1)
-    };
+    let index = if first { Some(0) } else { list.len().checked_sub(1) };
     let found = index.and_then(|index| list.get(index)).transpose()?;
     Ok(Value::optional(found))
 }

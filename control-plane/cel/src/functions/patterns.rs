@@ -10,22 +10,9 @@ use crate::regexp::{Regexp, RegexpError};
 use crate::value::{Text, Value};
 
 pub(super) const ROWS: &[Row] = &[
-    (
-        "matches",
-        CostRule::Match,
-        matches,
-        &["(string, string): bool", "string.(string): bool"],
-    ),
+    ("matches", CostRule::Match, matches, &["(string, string): bool", "string.(string): bool"]),
     ("find", CostRule::Match, find, &["string.(string): string"]),
-    (
-        "findAll",
-        CostRule::Match,
-        find_all,
-        &[
-            "string.(string): list(string)",
-            "string.(string, int): list(string)",
-        ],
-    ),
+    ("findAll", CostRule::Match, find_all, &["string.(string): list(string)", "string.(string, int): list(string)"]),
 ];
 
 /// The maximum compiled size of one pattern. An expression may contain many patterns.
@@ -104,11 +91,7 @@ pub(crate) fn match_pattern<'v>(
 }
 
 /// Compiles and applies a regular expression that is not a constant, but is computed while the CEL expression runs.
-fn computed<'v>(
-    pattern: Pattern,
-    tracker: &mut CostTracker,
-    arguments: &[Value<'v>],
-) -> Result<Value<'v>, Error> {
+fn computed<'v>(pattern: Pattern, tracker: &mut CostTracker, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
     let [Value::String(searched), Value::String(text), ..] = arguments else {
         return Err(Error::no_such_overload());
     };

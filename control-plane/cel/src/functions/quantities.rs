@@ -10,24 +10,9 @@ use crate::error::Error;
 use crate::value::{Library, Value};
 
 pub(super) const ROWS: &[Row] = &[
-    (
-        "quantity",
-        CostRule::ReadFirst,
-        quantity,
-        &["(string): quantity"],
-    ),
-    (
-        "isQuantity",
-        CostRule::ReadFirst,
-        is_quantity,
-        &["(string): bool"],
-    ),
-    (
-        "sign",
-        CostRule::ONE,
-        |_, value| about(value, |value| Ok(Value::Int(value.sign().into()))),
-        &["(quantity): int"],
-    ),
+    ("quantity", CostRule::ReadFirst, quantity, &["(string): quantity"]),
+    ("isQuantity", CostRule::ReadFirst, is_quantity, &["(string): bool"]),
+    ("sign", CostRule::ONE, |_, value| about(value, |value| Ok(Value::Int(value.sign().into()))), &["(quantity): int"]),
     (
         "isInteger",
         CostRule::ONE,
@@ -51,30 +36,10 @@ pub(super) const ROWS: &[Row] = &[
         |_, value| about(value, |value| Ok(Value::Double(value.approximate()))),
         &["quantity.(): double"],
     ),
-    (
-        "add",
-        CostRule::ONE,
-        |_, both| calculate(both, |a, b| a + b),
-        CALCULATED,
-    ),
-    (
-        "sub",
-        CostRule::ONE,
-        |_, both| calculate(both, |a, b| a - b),
-        CALCULATED,
-    ),
-    (
-        "isGreaterThan",
-        CostRule::ONE,
-        |_, both| Ok(Value::Bool(order(both)?.is_gt())),
-        COMPARED,
-    ),
-    (
-        "isLessThan",
-        CostRule::ONE,
-        |_, both| Ok(Value::Bool(order(both)?.is_lt())),
-        COMPARED,
-    ),
+    ("add", CostRule::ONE, |_, both| calculate(both, |a, b| a + b), CALCULATED),
+    ("sub", CostRule::ONE, |_, both| calculate(both, |a, b| a - b), CALCULATED),
+    ("isGreaterThan", CostRule::ONE, |_, both| Ok(Value::Bool(order(both)?.is_gt())), COMPARED),
+    ("isLessThan", CostRule::ONE, |_, both| Ok(Value::Bool(order(both)?.is_lt())), COMPARED),
     (
         "compareTo",
         CostRule::ONE,
@@ -109,10 +74,7 @@ fn is_quantity<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'
     }
 }
 
-fn about<'v>(
-    arguments: &[Value<'v>],
-    what: fn(Quantity) -> Result<Value<'static>, Error>,
-) -> EvalResult<'v> {
+fn about<'v>(arguments: &[Value<'v>], what: fn(Quantity) -> Result<Value<'static>, Error>) -> EvalResult<'v> {
     match arguments {
         [Value::Library(Library::Quantity(quantity))] => what(**quantity),
         _ => Err(Error::no_such_overload()),
@@ -125,15 +87,9 @@ fn integer(quantity: Quantity) -> Option<i64> {
     (Quantity::from_integer(whole, quantity.format()) == quantity).then_some(whole)
 }
 
-fn calculate<'v>(
-    arguments: &[Value<'v>],
-    with: fn(Quantity, Quantity) -> Quantity,
-) -> EvalResult<'v> {
+fn calculate<'v>(arguments: &[Value<'v>], with: fn(Quantity, Quantity) -> Quantity) -> EvalResult<'v> {
     match arguments {
-        [
-            Value::Library(Library::Quantity(a)),
-            Value::Library(Library::Quantity(b)),
-        ] => Ok(owned(with(**a, **b))),
+        [Value::Library(Library::Quantity(a)), Value::Library(Library::Quantity(b))] => Ok(owned(with(**a, **b))),
         [Value::Library(Library::Quantity(a)), Value::Int(b)] => {
             let b = Quantity::from_integer(*b, QuantityFormat::DecimalExponent);
             Ok(owned(with(**a, b)))
@@ -144,14 +100,8 @@ fn calculate<'v>(
 
 fn order(arguments: &[Value<'_>]) -> Result<std::cmp::Ordering, Error> {
     match arguments {
-        [
-            Value::Library(Library::Quantity(a)),
-            Value::Library(Library::Quantity(b)),
-        ] => Ok(a.cmp(b)),
-        [
-            Value::Library(Library::Semver(a)),
-            Value::Library(Library::Semver(b)),
-        ] => Ok(a.cmp(b)),
+        [Value::Library(Library::Quantity(a)), Value::Library(Library::Quantity(b))] => Ok(a.cmp(b)),
+        [Value::Library(Library::Semver(a)), Value::Library(Library::Semver(b))] => Ok(a.cmp(b)),
         _ => Err(Error::no_such_overload()),
     }
 }

@@ -36,12 +36,7 @@ impl Overload {
             types.push(parse_type(part, &mut letters));
         }
         let result = parse_type(result, &mut letters);
-        Overload {
-            is_member: target.is_some(),
-            arguments: types,
-            result,
-            parameters: letters.len() as u32,
-        }
+        Overload { is_member: target.is_some(), arguments: types, result, parameters: letters.len() as u32 }
     }
 }
 
@@ -70,9 +65,7 @@ fn parts(text: &str) -> Vec<&str> {
 fn parse_type(text: &str, letters: &mut Vec<char>) -> Type<'static> {
     if let Some((name, inner)) = text.split_once('(') {
         let inner = inner.strip_suffix(')').expect("parentheses are closed");
-        let mut inner = parts(inner)
-            .into_iter()
-            .map(|part| parse_type(part, letters));
+        let mut inner = parts(inner).into_iter().map(|part| parse_type(part, letters));
         let mut next = || inner.next().expect("the type has its parts");
         return match name {
             "list" => Type::list(next()),
@@ -134,11 +127,6 @@ mod tests {
         check("(): uint", false, &[], "uint");
         check("(string, bool): ip", false, &["string", "bool"], "net.IP");
         check("string.(int): string", true, &["string", "int"], "string");
-        check(
-            "list(A).(map(B, A)): optional(A)",
-            true,
-            &["list(_var0)", "map(_var1, _var0)"],
-            "optional_type(_var0)",
-        );
+        check("list(A).(map(B, A)): optional(A)", true, &["list(_var0)", "map(_var1, _var0)"], "optional_type(_var0)");
     }
 }

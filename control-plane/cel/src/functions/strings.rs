@@ -7,80 +7,24 @@ use crate::error::Error;
 use crate::value::{List, Text, Value, characters};
 
 pub(super) const ROWS: &[Row] = &[
-    (
-        "contains",
-        CostRule::Contains,
-        contains,
-        &["string.(string): bool"],
-    ),
-    (
-        "startsWith",
-        CostRule::ReadArgument,
-        starts_with,
-        &["string.(string): bool"],
-    ),
-    (
-        "endsWith",
-        CostRule::ReadArgument,
-        ends_with,
-        &["string.(string): bool"],
-    ),
+    ("contains", CostRule::Contains, contains, &["string.(string): bool"]),
+    ("startsWith", CostRule::ReadArgument, starts_with, &["string.(string): bool"]),
+    ("endsWith", CostRule::ReadArgument, ends_with, &["string.(string): bool"]),
     ("charAt", CostRule::ONE, char_at, &["string.(int): string"]),
-    (
-        "lowerAscii",
-        CostRule::Rewrite,
-        lower,
-        &["string.(): string"],
-    ),
-    (
-        "upperAscii",
-        CostRule::Rewrite,
-        upper,
-        &["string.(): string"],
-    ),
+    ("lowerAscii", CostRule::Rewrite, lower, &["string.(): string"]),
+    ("upperAscii", CostRule::Rewrite, upper, &["string.(): string"]),
     ("trim", CostRule::Rewrite, trim, &["string.(): string"]),
-    (
-        "substring",
-        CostRule::Rewrite,
-        substring,
-        &["string.(int): string", "string.(int, int): string"],
-    ),
+    ("substring", CostRule::Rewrite, substring, &["string.(int): string", "string.(int, int): string"]),
     (
         "replace",
         CostRule::Replace,
         replace,
-        &[
-            "string.(string, string): string",
-            "string.(string, string, int): string",
-        ],
+        &["string.(string, string): string", "string.(string, string, int): string"],
     ),
-    (
-        "split",
-        CostRule::Split,
-        split,
-        &[
-            "string.(string): list(string)",
-            "string.(string, int): list(string)",
-        ],
-    ),
-    (
-        "join",
-        CostRule::Join,
-        join,
-        &["list(string).(): string", "list(string).(string): string"],
-    ),
-    (
-        "strings.quote",
-        CostRule::Quote,
-        quote,
-        &["(string): string"],
-    ),
-    (
-        "jsonpatch.escapeKey",
-        CostRule::ReadFirst,
-        escape_key,
-        &["(string): string"],
-    ),
+    ("split", CostRule::Split, split, &["string.(string): list(string)", "string.(string, int): list(string)"]),
+    ("join", CostRule::Join, join, &["list(string).(): string", "list(string).(string): string"]),
+    ("strings.quote", CostRule::Quote, quote, &["(string): string"]),
+    ("jsonpatch.escapeKey", CostRule::ReadFirst, escape_key, &["(string): string"]),
 ];
 
 type EvalResult<'v> = Result<Value<'v>, Error>;
@@ -230,12 +174,7 @@ pub(super) fn last_index_of(text: &str, part: &str, from: Option<i64>) -> Result
 fn replace<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let (text, old, new, count) = match arguments {
         [Value::String(text), Value::String(old), Value::String(new)] => (text, old, new, -1),
-        [
-            Value::String(text),
-            Value::String(old),
-            Value::String(new),
-            Value::Int(count),
-        ] => (text, old, new, *count),
+        [Value::String(text), Value::String(old), Value::String(new), Value::Int(count)] => (text, old, new, *count),
         _ => return Err(Error::no_such_overload()),
     };
     let most = usize::try_from(count).unwrap_or(usize::MAX);
@@ -247,11 +186,7 @@ fn replace<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult
 fn split<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v> {
     let (text, separator, count) = match arguments {
         [Value::String(text), Value::String(separator)] => (text, separator, -1),
-        [
-            Value::String(text),
-            Value::String(separator),
-            Value::Int(count),
-        ] => (text, separator, *count),
+        [Value::String(text), Value::String(separator), Value::Int(count)] => (text, separator, *count),
         _ => return Err(Error::no_such_overload()),
     };
     let most = usize::try_from(count).unwrap_or(usize::MAX);

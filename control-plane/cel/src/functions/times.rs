@@ -10,31 +10,17 @@ pub(super) const ROWS: &[Row] = &[
     ("getFullYear", CostRule::ONE, part::<YEAR>, OF_TIMES),
     ("getMonth", CostRule::ONE, part::<MONTH>, OF_TIMES),
     ("getDayOfYear", CostRule::ONE, part::<DAY_OF_YEAR>, OF_TIMES),
-    (
-        "getDayOfMonth",
-        CostRule::ONE,
-        part::<DAY_OF_MONTH>,
-        OF_TIMES,
-    ),
+    ("getDayOfMonth", CostRule::ONE, part::<DAY_OF_MONTH>, OF_TIMES),
     ("getDate", CostRule::ONE, part::<DATE>, OF_TIMES),
     ("getDayOfWeek", CostRule::ONE, part::<DAY_OF_WEEK>, OF_TIMES),
     ("getHours", CostRule::ONE, part::<HOURS>, OF_BOTH),
     ("getMinutes", CostRule::ONE, part::<MINUTES>, OF_BOTH),
     ("getSeconds", CostRule::ONE, part::<SECONDS>, OF_BOTH),
-    (
-        "getMilliseconds",
-        CostRule::ONE,
-        part::<MILLISECONDS>,
-        OF_BOTH,
-    ),
+    ("getMilliseconds", CostRule::ONE, part::<MILLISECONDS>, OF_BOTH),
 ];
 
 const OF_TIMES: &[&str] = &["timestamp.(): int", "timestamp.(string): int"];
-const OF_BOTH: &[&str] = &[
-    "timestamp.(): int",
-    "timestamp.(string): int",
-    "duration.(): int",
-];
+const OF_BOTH: &[&str] = &["timestamp.(): int", "timestamp.(string): int", "duration.(): int"];
 
 const YEAR: u8 = 0;
 const MONTH: u8 = 1;
@@ -47,10 +33,7 @@ const MINUTES: u8 = 7;
 const SECONDS: u8 = 8;
 const MILLISECONDS: u8 = 9;
 
-fn part<'v, const PART: u8>(
-    _: &mut CostTracker,
-    arguments: &[Value<'v>],
-) -> Result<Value<'v>, Error> {
+fn part<'v, const PART: u8>(_: &mut CostTracker, arguments: &[Value<'v>]) -> Result<Value<'v>, Error> {
     let (time, zone) = match arguments {
         [Value::Duration(length)] => {
             let unit = match PART {

@@ -14,42 +14,12 @@ use crate::value::{Key, Library, OwnedMap, Value};
 pub(super) const ROWS: &[Row] = &[
     ("url", CostRule::ReadFirst, url, &["(string): url"]),
     ("isURL", CostRule::ONE, is_url, &["(string): bool"]),
-    (
-        "getScheme",
-        CostRule::ONE,
-        |_, url| part(url, |url| url.scheme.clone()),
-        TEXT,
-    ),
-    (
-        "getHost",
-        CostRule::ONE,
-        |_, url| part(url, |url| url.host.clone()),
-        TEXT,
-    ),
-    (
-        "getHostname",
-        CostRule::ONE,
-        |_, url| part(url, |url| url.name_and_port().0.to_owned()),
-        TEXT,
-    ),
-    (
-        "getPort",
-        CostRule::ONE,
-        |_, url| part(url, |url| url.name_and_port().1.to_owned()),
-        TEXT,
-    ),
-    (
-        "getEscapedPath",
-        CostRule::ONE,
-        |_, url| part(url, Url::escaped_path),
-        TEXT,
-    ),
-    (
-        "getQuery",
-        CostRule::ONE,
-        get_query,
-        &["url.(): map(string, list(string))"],
-    ),
+    ("getScheme", CostRule::ONE, |_, url| part(url, |url| url.scheme.clone()), TEXT),
+    ("getHost", CostRule::ONE, |_, url| part(url, |url| url.host.clone()), TEXT),
+    ("getHostname", CostRule::ONE, |_, url| part(url, |url| url.name_and_port().0.to_owned()), TEXT),
+    ("getPort", CostRule::ONE, |_, url| part(url, |url| url.name_and_port().1.to_owned()), TEXT),
+    ("getEscapedPath", CostRule::ONE, |_, url| part(url, Url::escaped_path), TEXT),
+    ("getQuery", CostRule::ONE, get_query, &["url.(): map(string, list(string))"]),
 ];
 
 const TEXT: &[&str] = &["url.(): string"];
@@ -81,10 +51,7 @@ impl Url {
             return Err("empty url".to_owned());
         }
         if text == "*" {
-            return Ok(Url {
-                path: "*".to_owned(),
-                ..Url::default()
-            });
+            return Ok(Url { path: "*".to_owned(), ..Url::default() });
         }
         let (scheme, rest) = split_scheme(text)?;
         let (rest, query) = match rest.split_once('?') {
@@ -96,11 +63,7 @@ impl Url {
                 Err("invalid URI for request".to_owned())
             } else {
                 // `mailto:someone` has no parts.
-                Ok(Url {
-                    scheme,
-                    query,
-                    ..Url::default()
-                })
+                Ok(Url { scheme, query, ..Url::default() })
             };
         }
         let (authority, path) = match rest.strip_prefix("//") {
@@ -125,9 +88,7 @@ impl Url {
 
     fn name_and_port(&self) -> (&str, &str) {
         let colon = self.host.rfind(':').filter(|colon| {
-            self.host[colon + 1..]
-                .bytes()
-                .all(|byte| byte.is_ascii_digit())
+            self.host[colon + 1..].bytes().all(|byte| byte.is_ascii_digit())
                 && !self.host[*colon..].contains(']')
                 && (self.host.starts_with('[') || self.host.find(':') == Some(*colon))
         });
@@ -135,9 +96,7 @@ impl Url {
             Some(colon) => (&self.host[..colon], &self.host[colon + 1..]),
             None => (self.host.as_str(), ""),
         };
-        let bare = name
-            .strip_prefix('[')
-            .and_then(|name| name.strip_suffix(']'));
+        let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
         (bare.unwrap_or(name), port)
     }
 
@@ -149,11 +108,7 @@ impl Url {
         }
         let mut escaped = String::new();
         for byte in self.path.bytes() {
-            if is_plain(byte) {
-                escaped.push(char::from(byte))
-            } else {
-                escaped.push_str(&format!("%{byte:02X}"))
-            }
+            if is_plain(byte) { escaped.push(char::from(byte)) } else { escaped.push_str(&format!("%{byte:02X}")) }
         }
         escaped
     }
@@ -189,13 +144,9 @@ fn read_host(host: &str) -> Result<String, String> {
     if port.starts_with(':') == port.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return Err(format!("invalid port {} after host", go_quote(port)));
     }
-    let allowed =
-        |c: char| !c.is_ascii() || is_plain(c as u8) && c != '/' || "!'()*[]<>\"%".contains(c);
+    let allowed = |c: char| !c.is_ascii() || is_plain(c as u8) && c != '/' || "!'()*[]<>\"%".contains(c);
     if let Some(wrong) = host.chars().find(|c| !allowed(*c)) {
-        return Err(format!(
-            "invalid character {} in host name",
-            go_quote(&wrong.to_string())
-        ));
+        return Err(format!("invalid character {} in host name", go_quote(&wrong.to_string())));
     }
     unescape(host, false)
 }
@@ -210,8 +161,7 @@ fn unescape(text: &str, query: bool) -> Result<String, String> {
         match byte {
             b'%' => {
                 let digits = text.get(index..index + 2);
-                let digits =
-                    digits.filter(|pair| pair.bytes().all(|byte| byte.is_ascii_hexdigit()));
+                let digits = digits.filter(|pair| pair.bytes().all(|byte| byte.is_ascii_hexdigit()));
                 let value = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
                 let Some(value) = value else {
                     let wrong: String = text[index - 1..].chars().take(3).collect();
@@ -282,10 +232,7 @@ fn get_query<'v>(tracker: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResu
     let mut found: IndexMap<String, Vec<Value<'v>>> = IndexMap::new();
     let query = url.query.as_deref().unwrap_or_default();
     tracker.step(query.len())?;
-    for pair in query
-        .split('&')
-        .filter(|pair| !pair.is_empty() && !pair.contains(';'))
-    {
+    for pair in query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')) {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         if let (Ok(key), Ok(value)) = (unescape(key, true), unescape(value, true)) {
             found.entry(key).or_default().push(Value::text(value));
@@ -312,27 +259,12 @@ mod tests {
 
     #[test]
     fn cel_url_function_parses_a_url_into_scheme_host_port_and_path() {
-        check(
-            "https://example.com:80/a b",
-            Ok("https example.com 80 /a%20b"),
-        );
-        check(
-            "https://user:word@[::1]:443/x%2Fy?z#",
-            Ok("https ::1 443 /x%2Fy"),
-        );
+        check("https://example.com:80/a b", Ok("https example.com 80 /a%20b"));
+        check("https://user:word@[::1]:443/x%2Fy?z#", Ok("https ::1 443 /x%2Fy"));
         check("/path", Ok("   /path"));
-        check(
-            "example.com",
-            Err("parse \"example.com\": invalid URI for request"),
-        );
-        check(
-            "https://a:b:c/",
-            Err("parse \"https://a:b:c/\": invalid port \":c\" after host"),
-        );
-        check(
-            "https://a/%zz",
-            Err("parse \"https://a/%zz\": invalid URL escape \"%zz\""),
-        );
+        check("example.com", Err("parse \"example.com\": invalid URI for request"));
+        check("https://a:b:c/", Err("parse \"https://a:b:c/\": invalid port \":c\" after host"));
+        check("https://a/%zz", Err("parse \"https://a/%zz\": invalid URL escape \"%zz\""));
         check(":x", Err("parse \":x\": missing protocol scheme"));
         check("", Err("parse \"\": empty url"));
     }

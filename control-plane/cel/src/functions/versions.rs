@@ -12,36 +12,11 @@ use crate::error::Error;
 use crate::value::{Library, Value};
 
 pub(super) const ROWS: &[Row] = &[
-    (
-        "semver",
-        CostRule::ReadFirst,
-        semver,
-        &["(string): semver", "(string, bool): semver"],
-    ),
-    (
-        "isSemver",
-        CostRule::ReadFirst,
-        is_semver,
-        &["(string): bool", "(string, bool): bool"],
-    ),
-    (
-        "major",
-        CostRule::ONE,
-        |_, version| number(version, 0),
-        NUMBER,
-    ),
-    (
-        "minor",
-        CostRule::ONE,
-        |_, version| number(version, 1),
-        NUMBER,
-    ),
-    (
-        "patch",
-        CostRule::ONE,
-        |_, version| number(version, 2),
-        NUMBER,
-    ),
+    ("semver", CostRule::ReadFirst, semver, &["(string): semver", "(string, bool): semver"]),
+    ("isSemver", CostRule::ReadFirst, is_semver, &["(string): bool", "(string, bool): bool"]),
+    ("major", CostRule::ONE, |_, version| number(version, 0), NUMBER),
+    ("minor", CostRule::ONE, |_, version| number(version, 1), NUMBER),
+    ("patch", CostRule::ONE, |_, version| number(version, 2), NUMBER),
 ];
 
 const NUMBER: &[&str] = &["semver.(): int"];
@@ -71,29 +46,18 @@ impl Semver {
             Some((patch, prerelease)) => (patch, prerelease.split('.').collect()),
             None => (rest, Vec::new()),
         };
-        let numbers = [
-            read_number(major, "major")?,
-            read_number(minor, "minor")?,
-            read_number(patch, "patch")?,
-        ];
+        let numbers = [read_number(major, "major")?, read_number(minor, "minor")?, read_number(patch, "patch")?];
         for part in &prerelease {
             check_part(part, "Prerelease is empty", "prerelease")?;
             if part.len() > 1 && part.starts_with('0') && part.bytes().all(|b| b.is_ascii_digit()) {
-                return Err(format!(
-                    "Numeric PreRelease version must not contain leading zeroes {}",
-                    go_quote(part)
-                ));
+                return Err(format!("Numeric PreRelease version must not contain leading zeroes {}", go_quote(part)));
             }
         }
         for part in &build {
             check_part(part, "Build meta data is empty", "build meta data")?;
         }
         let owned = |parts: Vec<&str>| parts.into_iter().map(str::to_owned).collect();
-        Ok(Semver {
-            numbers,
-            prerelease: owned(prerelease),
-            build: owned(build),
-        })
+        Ok(Semver { numbers, prerelease: owned(prerelease), build: owned(build) })
     }
 
     /// Parses a version leniently, also accepting `v1.2` and `01.2.3`.
@@ -122,14 +86,10 @@ impl Semver {
     pub(crate) fn cmp(&self, other: &Semver) -> Ordering {
         let released = self.prerelease.is_empty().cmp(&other.prerelease.is_empty());
         let pairs = self.prerelease.iter().zip(&other.prerelease);
-        let mut different = pairs
-            .map(|(a, b)| compare_parts(a, b))
-            .filter(|order| order.is_ne());
+        let mut different = pairs.map(|(a, b)| compare_parts(a, b)).filter(|order| order.is_ne());
         let length = self.prerelease.len().cmp(&other.prerelease.len());
         let numbers = self.numbers.cmp(&other.numbers);
-        numbers
-            .then(released)
-            .then_with(|| different.next().unwrap_or(length))
+        numbers.then(released).then_with(|| different.next().unwrap_or(length))
     }
 }
 
@@ -147,39 +107,23 @@ fn check_part(part: &str, empty: &str, name: &str) -> Result<(), String> {
     if part.is_empty() {
         return Err(empty.to_owned());
     }
-    if part
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-    {
+    if part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
         Ok(())
     } else {
-        Err(format!(
-            "Invalid character(s) found in {name} {}",
-            go_quote(part)
-        ))
+        Err(format!("Invalid character(s) found in {name} {}", go_quote(part)))
     }
 }
 
 fn read_number(text: &str, name: &str) -> Result<u64, String> {
     if text.bytes().any(|byte| !byte.is_ascii_digit()) {
-        return Err(format!(
-            "Invalid character(s) found in {name} number {}",
-            go_quote(text)
-        ));
+        return Err(format!("Invalid character(s) found in {name} number {}", go_quote(text)));
     }
     if text.len() > 1 && text.starts_with('0') {
         let name = format!("{}{}", name[..1].to_uppercase(), &name[1..]);
-        return Err(format!(
-            "{name} number must not contain leading zeroes {}",
-            go_quote(text)
-        ));
+        return Err(format!("{name} number must not contain leading zeroes {}", go_quote(text)));
     }
     text.parse().map_err(|_| {
-        let why = if text.is_empty() {
-            "invalid syntax"
-        } else {
-            "value out of range"
-        };
+        let why = if text.is_empty() { "invalid syntax" } else { "value out of range" };
         format!("strconv.ParseUint: parsing {}: {why}", go_quote(text))
     })
 }
@@ -202,9 +146,7 @@ type EvalResult<'v> = Result<Value<'v>, Error>;
 
 fn read(arguments: &[Value<'_>]) -> Result<Result<Semver, String>, Error> {
     match arguments {
-        [Value::String(text)] | [Value::String(text), Value::Bool(false)] => {
-            Ok(Semver::parse(text))
-        }
+        [Value::String(text)] | [Value::String(text), Value::Bool(false)] => Ok(Semver::parse(text)),
         [Value::String(text), Value::Bool(true)] => Ok(Semver::parse_leniently(text)),
         _ => Err(Error::no_such_overload()),
     }
@@ -221,9 +163,7 @@ fn is_semver<'v>(_: &mut CostTracker, arguments: &[Value<'v>]) -> EvalResult<'v>
 
 fn number<'v>(arguments: &[Value<'v>], position: usize) -> EvalResult<'v> {
     match arguments {
-        [Value::Library(Library::Semver(version))] => {
-            Ok(Value::Int(version.numbers[position] as i64))
-        }
+        [Value::Library(Library::Semver(version))] => Ok(Value::Int(version.numbers[position] as i64)),
         _ => Err(Error::no_such_overload()),
     }
 }
@@ -249,11 +189,7 @@ mod tests {
         let read = |text| Semver::parse(text).expect("is a version");
         for (position, one) in ordered.iter().enumerate() {
             for (other_position, other) in ordered.iter().enumerate() {
-                assert_eq!(
-                    read(one).cmp(&read(other)),
-                    position.cmp(&other_position),
-                    "{one} {other}"
-                );
+                assert_eq!(read(one).cmp(&read(other)), position.cmp(&other_position), "{one} {other}");
             }
         }
     }

@@ -10,19 +10,11 @@ impl Parser<'_, '_> {
     pub(super) fn literal(&mut self) -> Option<Expression> {
         let first = self.token();
         let negative = first.is("-");
-        let token = if negative {
-            *self.tokens.get(self.at + 1)?
-        } else {
-            first
-        };
+        let token = if negative { *self.tokens.get(self.at + 1)? } else { first };
         let value = match (token.kind, token.text) {
-            (TokenKind::Int, text) => int(text, negative)
-                .map(Value::Int)
-                .ok_or("invalid int literal"),
+            (TokenKind::Int, text) => int(text, negative).map(Value::Int).ok_or("invalid int literal"),
             (TokenKind::Float, text) => match text.parse::<f64>() {
-                Ok(value) if value.is_finite() => {
-                    Ok(Value::Double(if negative { -value } else { value }))
-                }
+                Ok(value) if value.is_finite() => Ok(Value::Double(if negative { -value } else { value })),
                 _ => Err("invalid double literal"),
             },
             _ if negative => return None,
@@ -31,9 +23,7 @@ impl Parser<'_, '_> {
                 Ok(bytes) => Ok(Value::text(String::from_utf8_lossy(&bytes).into_owned())),
                 Err(why) => Err(why),
             },
-            (TokenKind::Bytes, text) => {
-                unescape(&text[1..], true).map(|bytes| Value::Bytes(bytes.into()))
-            }
+            (TokenKind::Bytes, text) => unescape(&text[1..], true).map(|bytes| Value::Bytes(bytes.into())),
             (TokenKind::Sign, "true") => Ok(Value::Bool(true)),
             (TokenKind::Sign, "false") => Ok(Value::Bool(false)),
             (TokenKind::Sign, "null") => Ok(Value::Null),
@@ -86,10 +76,7 @@ fn unescape(quoted: &str, bytes: bool) -> Result<Vec<u8>, &'static str> {
     while let Some(start) = rest.find('\\') {
         plain.extend_from_slice(&rest.as_bytes()[..start]);
         rest = &rest[start + 1..];
-        let letter = rest
-            .chars()
-            .next()
-            .ok_or("unable to unescape string, found '\\' as last character")?;
+        let letter = rest.chars().next().ok_or("unable to unescape string, found '\\' as last character")?;
         let simple = match letter {
             'a' => Some(7),
             'b' => Some(8),

@@ -43,9 +43,7 @@ impl Parser<'_, '_> {
             FoldKind::Map | FoldKind::Entries => true,
         };
         let step = arguments.pop().expect("a macro has a step");
-        let filter = (arguments.len() > 1 + usize::from(two))
-            .then(|| arguments.pop())
-            .flatten();
+        let filter = (arguments.len() > 1 + usize::from(two)).then(|| arguments.pop()).flatten();
         let names: Option<Vec<String>> = arguments.iter().map(|name| self.variable(name)).collect();
         let Some(mut names) = names else {
             return Kind::Missing;
@@ -59,14 +57,7 @@ impl Parser<'_, '_> {
             return Kind::Missing;
         }
         let second = if two { names.pop() } else { None };
-        Kind::Fold(Box::new(Fold {
-            range: target,
-            first: names.remove(0),
-            second,
-            kind: fold,
-            filter,
-            step,
-        }))
+        Kind::Fold(Box::new(Fold { range: target, first: names.remove(0), second, kind: fold, filter, step }))
     }
 
     fn variable(&mut self, name: &Expression) -> Option<String> {
@@ -80,8 +71,7 @@ impl Parser<'_, '_> {
             Kind::Name(name) => Some(name.clone()),
             Kind::Missing => None,
             _ => {
-                self.source
-                    .report(position, "argument is not an identifier");
+                self.source.report(position, "argument is not an identifier");
                 None
             }
         }
@@ -89,28 +79,17 @@ impl Parser<'_, '_> {
 
     fn has(&mut self, argument: Expression) -> Kind {
         match argument.kind {
-            Kind::Select {
-                operand,
-                field,
-                optional: false,
-            } => Kind::Has { operand, field },
+            Kind::Select { operand, field, optional: false } => Kind::Has { operand, field },
             Kind::Missing => Kind::Missing,
             _ => {
                 let position = self.positions[argument.id as usize];
-                self.source
-                    .report(Some(position), "invalid argument to has() macro");
+                self.source.report(Some(position), "invalid argument to has() macro");
                 Kind::Missing
             }
         }
     }
 
-    fn bind(
-        &mut self,
-        function: &str,
-        kind: BindKind,
-        target: Expression,
-        mut arguments: Vec<Expression>,
-    ) -> Kind {
+    fn bind(&mut self, function: &str, kind: BindKind, target: Expression, mut arguments: Vec<Expression>) -> Kind {
         let body = arguments.pop().expect("the macro has a body");
         let name = &arguments[0];
         let name = match &name.kind {
@@ -129,11 +108,6 @@ impl Parser<'_, '_> {
                 return Kind::Missing;
             }
         };
-        Kind::Bind(Box::new(Bind {
-            target,
-            name,
-            kind,
-            body,
-        }))
+        Kind::Bind(Box::new(Bind { target, name, kind, body }))
     }
 }

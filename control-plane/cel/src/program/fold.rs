@@ -38,8 +38,7 @@ impl<'v> Interpreter<'_, 'v> {
             Value::List(list) => {
                 let mut decided = None;
                 for (index, value) in list.iter().enumerate() {
-                    decided =
-                        self.element(node, Value::Int(index as i64), value?, true, &mut gathered)?;
+                    decided = self.element(node, Value::Int(index as i64), value?, true, &mut gathered)?;
                     if decided.is_some() {
                         break;
                     }
@@ -49,11 +48,7 @@ impl<'v> Interpreter<'_, 'v> {
             Value::Map(map) => {
                 let mut decided = None;
                 for key in map.keys() {
-                    let value = if node.two {
-                        map.get(&key)?.unwrap_or(Value::Null)
-                    } else {
-                        Value::Null
-                    };
+                    let value = if node.two { map.get(&key)?.unwrap_or(Value::Null) } else { Value::Null };
                     decided = self.element(node, key, value, false, &mut gathered)?;
                     if decided.is_some() {
                         break;

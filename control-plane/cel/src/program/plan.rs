@@ -5,9 +5,7 @@ use crate::activation::LIMIT_PER_EVALUATION;
 use crate::ast::{Expression, Fold, Kind};
 use crate::cost_tracker::CostTracker;
 use crate::error::Error;
-use crate::functions::{
-    Pattern, STEPS_PER_SIZE, compile_pattern, function, is_conversion, type_of_name,
-};
+use crate::functions::{Pattern, STEPS_PER_SIZE, compile_pattern, function, is_conversion, type_of_name};
 use crate::regexp::Regexp;
 use crate::value::{Key, OwnedMap, Value};
 
@@ -27,15 +25,8 @@ pub(super) enum Patterns {
 }
 
 pub(super) fn plan(expression: &Expression, patterns: Patterns) -> Result<Program, Error> {
-    let mut planner = Planner {
-        locals: Vec::new(),
-        patterns,
-        pattern_steps: 0,
-    };
-    Ok(Program {
-        node: planner.plan(expression)?,
-        pattern_steps: planner.pattern_steps,
-    })
+    let mut planner = Planner { locals: Vec::new(), patterns, pattern_steps: 0 };
+    Ok(Program { node: planner.plan(expression)?, pattern_steps: planner.pattern_steps })
 }
 
 struct Planner<'e> {
@@ -49,9 +40,7 @@ impl<'e> Planner<'e> {
     fn charge_pattern(&mut self, steps: usize) -> Result<(), Error> {
         self.pattern_steps += steps;
         if self.patterns == Patterns::Limited && self.pattern_steps > PATTERN_STEPS_LIMIT {
-            return Err(
-                "the regular expressions are too large: use fewer, or shorter repeats".into(),
-            );
+            return Err("the regular expressions are too large: use fewer, or shorter repeats".into());
         }
         Ok(())
     }
@@ -60,14 +49,8 @@ impl<'e> Planner<'e> {
         self.plan(expression).map(Box::new)
     }
 
-    fn all(
-        &mut self,
-        expressions: impl IntoIterator<Item = &'e Expression>,
-    ) -> Result<Box<[Node]>, Error> {
-        expressions
-            .into_iter()
-            .map(|part| self.plan(part))
-            .collect()
+    fn all(&mut self, expressions: impl IntoIterator<Item = &'e Expression>) -> Result<Box<[Node]>, Error> {
+        expressions.into_iter().map(|part| self.plan(part)).collect()
     }
 
     fn plan(&mut self, expression: &'e Expression) -> Result<Node, Error> {
@@ -75,11 +58,7 @@ impl<'e> Planner<'e> {
             Kind::Missing => return Err("the expression is not complete".into()),
             Kind::Literal(value) => Node::Constant(value.clone()),
             Kind::Name(name) => self.name(name),
-            Kind::Select {
-                operand,
-                field,
-                optional,
-            } => {
+            Kind::Select { operand, field, optional } => {
                 let operand = self.boxed(operand)?;
                 if *optional {
                     Node::OptionalSelect(operand, field.as_str().into())
@@ -88,39 +67,21 @@ impl<'e> Planner<'e> {
                 }
             }
             Kind::Has { operand, field } => Node::Has(self.boxed(operand)?, field.as_str().into()),
-            Kind::Call {
-                function,
-                target,
-                arguments,
-            } => self.call(function, target.as_deref(), arguments)?,
-            Kind::Logic { all, terms } => Node::Logic {
-                all: *all,
-                terms: self.all(terms)?,
-            },
+            Kind::Call { function, target, arguments } => self.call(function, target.as_deref(), arguments)?,
+            Kind::Logic { all, terms } => Node::Logic { all: *all, terms: self.all(terms)? },
             Kind::List(items) => {
-                let items = items
-                    .iter()
-                    .map(|item| Ok((self.plan(&item.value)?, item.optional)));
+                let items = items.iter().map(|item| Ok((self.plan(&item.value)?, item.optional)));
                 list(items.collect::<Result<_, Error>>()?)
             }
             Kind::Map(entries) => {
-                let entries = entries.iter().map(|entry| {
-                    Ok((
-                        self.plan(&entry.key)?,
-                        self.plan(&entry.value)?,
-                        entry.optional,
-                    ))
-                });
+                let entries =
+                    entries.iter().map(|entry| Ok((self.plan(&entry.key)?, self.plan(&entry.value)?, entry.optional)));
                 map(entries.collect::<Result<_, Error>>()?)
             }
             Kind::Message { name, fields } => {
-                let fields = fields.iter().map(|field| {
-                    Ok((
-                        field.name.as_str().into(),
-                        self.plan(&field.value)?,
-                        field.optional,
-                    ))
-                });
+                let fields = fields
+                    .iter()
+                    .map(|field| Ok((field.name.as_str().into(), self.plan(&field.value)?, field.optional)));
                 Node::Message(Box::new(MessageNode {
                     name: name.as_str().into(),
                     fields: fields.collect::<Result<_, Error>>()?,
@@ -133,11 +94,7 @@ impl<'e> Planner<'e> {
                 self.locals.push(&bind.name);
                 let body = self.plan(&bind.body);
                 self.locals.pop();
-                Node::Bind(Box::new(BindNode {
-                    kind: bind.kind,
-                    target,
-                    body: body?,
-                }))
+                Node::Bind(Box::new(BindNode { kind: bind.kind, target, body: body? }))
             }
         })
     }
@@ -158,11 +115,7 @@ impl<'e> Planner<'e> {
         let before = self.locals.len();
         self.locals.push(&fold.first);
         self.locals.extend(fold.second.as_deref());
-        let filter = fold
-            .filter
-            .as_ref()
-            .map(|filter| self.plan(filter))
-            .transpose();
+        let filter = fold.filter.as_ref().map(|filter| self.plan(filter)).transpose();
         let step = self.plan(&fold.step);
         self.locals.truncate(before);
         Ok(Node::Fold(Box::new(FoldNode {
@@ -174,12 +127,7 @@ impl<'e> Planner<'e> {
         })))
     }
 
-    fn call(
-        &mut self,
-        name: &str,
-        target: Option<&'e Expression>,
-        arguments: &'e [Expression],
-    ) -> Result<Node, Error> {
+    fn call(&mut self, name: &str, target: Option<&'e Expression>, arguments: &'e [Expression]) -> Result<Node, Error> {
         let arguments = self.all(target.into_iter().chain(arguments))?;
         match name {
             "_?_:_" => return Ok(Node::Conditional(fixed(arguments)?)),
@@ -201,27 +149,15 @@ impl<'e> Planner<'e> {
                 Patterns::Limited => compiled.size() / STATES_PER_STEP,
                 Patterns::Unlimited => 0,
             };
-            return Ok(Node::Match(Box::new(MatchNode {
-                pattern,
-                compiled,
-                steps_per_byte,
-                arguments,
-            })));
+            return Ok(Node::Match(Box::new(MatchNode { pattern, compiled, steps_per_byte, arguments })));
         }
         if is_conversion(name)
             && let [Node::Constant(value)] = &*arguments
         {
             let mut tracker = CostTracker::new(LIMIT_PER_EVALUATION);
-            return Ok(Node::Constant((function.call)(
-                &mut tracker,
-                std::slice::from_ref(value),
-            )?));
+            return Ok(Node::Constant((function.call)(&mut tracker, std::slice::from_ref(value))?));
         }
-        Ok(Node::Call(Box::new(CallNode {
-            call: function.call,
-            cost_rule: function.cost_rule,
-            arguments,
-        })))
+        Ok(Node::Call(Box::new(CallNode { call: function.call, cost_rule: function.cost_rule, arguments })))
     }
 }
 
@@ -246,11 +182,7 @@ fn map(entries: Vec<(Node, Node, bool)>) -> Node {
         (Node::Constant(key), Node::Constant(value), false) => Some((Key::of(key)?, value.clone())),
         _ => None,
     };
-    match entries
-        .iter()
-        .map(constant)
-        .collect::<Option<OwnedMap<'static>>>()
-    {
+    match entries.iter().map(constant).collect::<Option<OwnedMap<'static>>>() {
         Some(entries) => Node::Constant(Value::Map(entries.into())),
         None => Node::Map(entries.into()),
     }

@@ -119,9 +119,7 @@ impl<'v> Interpreter<'_, 'v> {
 
     fn select(&mut self, operand: &Value<'v>, field: &'v str) -> EvalResult<'v> {
         match operand {
-            Value::Map(map) => map
-                .field(field)?
-                .ok_or_else(|| no_such_key(&Value::text(field))),
+            Value::Map(map) => map.field(field)?.ok_or_else(|| no_such_key(&Value::text(field))),
             Value::Variables => self.activation.composed(field, self.base, self.budget),
             _ => index(operand, &Value::text(field)),
         }

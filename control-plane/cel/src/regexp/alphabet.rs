@@ -90,11 +90,7 @@ impl Alphabet {
             return Cow::Borrowed(text);
         }
         let stand_in = |c: char| {
-            if c.is_ascii() {
-                c
-            } else {
-                self.runs[self.run(c.into())].1
-            }
+            if c.is_ascii() { c } else { self.runs[self.run(c.into())].1 }
         };
         Cow::Owned(text.chars().map(stand_in).collect())
     }
@@ -102,32 +98,26 @@ impl Alphabet {
     /// Rewrites the regular expression `expression` for the reduced alphabet. Each character in it is replaced by the one character that
     /// represents its group of equivalent characters.
     pub(super) fn expression(&self, expression: &Hir) -> Hir {
-        let all = |parts: &[Hir]| -> Vec<Hir> {
-            parts.iter().map(|part| self.expression(part)).collect()
-        };
+        let all = |parts: &[Hir]| -> Vec<Hir> { parts.iter().map(|part| self.expression(part)).collect() };
         match expression.kind() {
             HirKind::Literal(literal) => {
                 let text = String::from_utf8_lossy(&literal.0);
                 Hir::literal(self.text(&text).as_bytes())
             }
             HirKind::Class(Class::Unicode(class)) => Hir::class(Class::Unicode(self.class(class))),
-            HirKind::Repetition(repetition) => Hir::repetition(Repetition {
-                sub: Box::new(self.expression(&repetition.sub)),
-                ..*repetition
-            }),
+            HirKind::Repetition(repetition) => {
+                Hir::repetition(Repetition { sub: Box::new(self.expression(&repetition.sub)), ..*repetition })
+            }
             HirKind::Capture(capture) => self.expression(&capture.sub),
             HirKind::Concat(parts) => Hir::concat(all(parts)),
             HirKind::Alternation(parts) => Hir::alternation(all(parts)),
-            HirKind::Empty | HirKind::Look(_) | HirKind::Class(Class::Bytes(_)) => {
-                expression.clone()
-            }
+            HirKind::Empty | HirKind::Look(_) | HirKind::Class(Class::Bytes(_)) => expression.clone(),
         }
     }
 
     fn class(&self, class: &ClassUnicode) -> ClassUnicode {
         let ascii = class.iter().filter(|range| range.start().is_ascii());
-        let ascii =
-            ascii.map(|range| ClassUnicodeRange::new(range.start(), range.end().min('\x7f')));
+        let ascii = ascii.map(|range| ClassUnicodeRange::new(range.start(), range.end().min('\x7f')));
         let runs = beyond_ascii(class).into_iter();
         let runs = runs.flat_map(|(from, to)| &self.runs[self.run(from)..=self.run(to - 1)]);
         let stand_ins: BTreeSet<char> = runs.map(|(_, stand_in)| *stand_in).collect();
@@ -152,9 +142,7 @@ fn half_open(first: char, last: char) -> (u32, u32) {
 
 fn beyond_ascii(class: &ClassUnicode) -> Set {
     let ranges = class.iter().filter(|range| !range.end().is_ascii());
-    ranges
-        .map(|range| half_open(range.start(), range.end()))
-        .collect()
+    ranges.map(|range| half_open(range.start(), range.end())).collect()
 }
 
 fn collect(expression: &Hir, sets: &mut BTreeSet<Set>) {

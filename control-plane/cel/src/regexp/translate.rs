@@ -139,8 +139,7 @@ impl<'p> Translator<'p> {
     /// Translates a counted repetition such as `{2,3}`. Anything else in braces is literal text.
     fn counted(&mut self, here: &'p str) -> TranslateResult {
         let inner = here[1..].split_once('}').map(|(inner, _)| inner);
-        let Some((inner, (least, most))) = inner.and_then(|inner| Some((inner, bounds(inner)?)))
-        else {
+        let Some((inner, (least, most))) = inner.and_then(|inner| Some((inner, bounds(inner)?))) else {
             self.literal('{');
             return Ok(());
         };
@@ -251,11 +250,7 @@ impl<'p> Translator<'p> {
             'p' | 'P' => self.unicode_class(here),
             'x' => self.hexadecimal(here),
             '0'..='7' => {
-                let digits: String = here[1..]
-                    .chars()
-                    .take(3)
-                    .take_while(|d| ('0'..='7').contains(d))
-                    .collect();
+                let digits: String = here[1..].chars().take(3).take_while(|d| ('0'..='7').contains(d)).collect();
                 if c != '0' && digits.len() < 2 {
                     return Err(invalid(2));
                 }
@@ -276,14 +271,9 @@ impl<'p> Translator<'p> {
             }
             None => (here.get(2..4).unwrap_or_default(), 4),
         };
-        let code = u32::from_str_radix(digits, 16)
-            .ok()
-            .and_then(char::from_u32);
+        let code = u32::from_str_radix(digits, 16).ok().and_then(char::from_u32);
         let Some(c) = code.filter(|_| !digits.starts_with('+')) else {
-            return Err(problem(
-                "invalid escape sequence",
-                here.get(..length).unwrap_or(here),
-            ));
+            return Err(problem("invalid escape sequence", here.get(..length).unwrap_or(here)));
         };
         self.rest = here[length..].chars();
         Ok(character(c as u32))
@@ -347,17 +337,10 @@ impl<'p> Translator<'p> {
                 self.rest = name.1.chars();
                 continue;
             }
-            if let Some((inner, negated)) = at
-                .strip_prefix('\\')
-                .and_then(|rest| perl_class(rest.chars().next()?))
-            {
+            if let Some((inner, negated)) = at.strip_prefix('\\').and_then(|rest| perl_class(rest.chars().next()?)) {
                 self.rest.next();
                 self.may_fold(usize::from(negated) * STEPS_TO_FOLD_ALL);
-                let text = if negated {
-                    format!("[^{inner}]")
-                } else {
-                    inner.to_owned()
-                };
+                let text = if negated { format!("[^{inner}]") } else { inner.to_owned() };
                 self.out.push_str(&text);
                 continue;
             }

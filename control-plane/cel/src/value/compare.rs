@@ -9,11 +9,7 @@ use crate::error::Error;
 use crate::schema::{ListKind, Shape, property};
 
 /// Evaluates `a == b`. Values of different types are unequal, and library values can be compared only with their own type.
-pub(crate) fn equal(
-    a: &Value<'_>,
-    b: &Value<'_>,
-    tracker: &mut CostTracker,
-) -> Result<bool, Error> {
+pub(crate) fn equal(a: &Value<'_>, b: &Value<'_>, tracker: &mut CostTracker) -> Result<bool, Error> {
     tracker.step(1)?;
     Ok(match (a, b) {
         (Value::Null, _) | (_, Value::Null) => matches!((a, b), (Value::Null, Value::Null)),
@@ -84,9 +80,7 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, tracker: &mut CostTracker) -> Result<
         let mut found = false;
         for (own, is_matched) in present.iter().zip(&mut is_matched) {
             found = match kind {
-                ListKind::Map(keys) => {
-                    same_keys(keys, own, &value, tracker)? && equal(own, &value, tracker)?
-                }
+                ListKind::Map(keys) => same_keys(keys, own, &value, tracker)? && equal(own, &value, tracker)?,
                 _ => equal(own, &value, tracker)?,
             };
             if found {
@@ -99,14 +93,8 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, tracker: &mut CostTracker) -> Result<
         }
     }
     // Items are left over if `b` has duplicates. Earlier versions overlook them.
-    for (own, _) in present
-        .iter()
-        .zip(is_matched)
-        .filter(|(_, is_matched)| !is_matched)
-    {
-        if features::current().version() >= features::KubernetesVersion::V1_37
-            && !in_list(own, b, tracker)?
-        {
+    for (own, _) in present.iter().zip(is_matched).filter(|(_, is_matched)| !is_matched) {
+        if features::current().version() >= features::KubernetesVersion::V1_37 && !in_list(own, b, tracker)? {
             return Ok(false);
         }
     }
@@ -148,11 +136,7 @@ fn maps_equal(a: &Map<'_>, b: &Map<'_>, tracker: &mut CostTracker) -> Result<boo
 }
 
 /// Returns whether a list contains the value. Items that cannot be compared with it count as unequal.
-pub(crate) fn in_list(
-    value: &Value<'_>,
-    list: &List<'_>,
-    tracker: &mut CostTracker,
-) -> Result<bool, Error> {
+pub(crate) fn in_list(value: &Value<'_>, list: &List<'_>, tracker: &mut CostTracker) -> Result<bool, Error> {
     // The common case: a text in a list of texts that was written out.
     if let (Value::String(text), List::Owned(owned)) = (value, list) {
         tracker.step(owned.values.len())?;
@@ -188,11 +172,7 @@ fn double_with_whole(a: f64, b: i128) -> Option<Ordering> {
     }
     // Whatever is beyond i128 is clamped by the cast, and stays beyond every 64-bit number.
     let whole = a.trunc() as i128;
-    Some(whole.cmp(&b).then_with(|| {
-        a.fract()
-            .partial_cmp(&0.0)
-            .expect("a fraction of a number is a number")
-    }))
+    Some(whole.cmp(&b).then_with(|| a.fract().partial_cmp(&0.0).expect("a fraction of a number is a number")))
 }
 
 /// Returns the ordering of two values.
@@ -203,10 +183,9 @@ pub(crate) fn compare(a: &Value<'_>, b: &Value<'_>) -> Result<Ordering, Error> {
         (Value::Bytes(a), Value::Bytes(b)) => a.cmp(b),
         (Value::Duration(a), Value::Duration(b)) => a.cmp(b),
         (Value::Timestamp(a), Value::Timestamp(b)) => a.instant().cmp(&b.instant()),
-        (
-            Value::Int(_) | Value::Uint(_) | Value::Double(_),
-            Value::Int(_) | Value::Uint(_) | Value::Double(_),
-        ) => numbers(a, b).ok_or("NaN values cannot be ordered")?,
+        (Value::Int(_) | Value::Uint(_) | Value::Double(_), Value::Int(_) | Value::Uint(_) | Value::Double(_)) => {
+            numbers(a, b).ok_or("NaN values cannot be ordered")?
+        }
         _ => return Err(Error::no_such_overload()),
     })
 }

@@ -6,18 +6,13 @@ use api_machinery::go_quote;
 use base64::Engine;
 use serde_json::{Map as JsonMap, Value as Json};
 
-use super::{
-    Key, Library, List, Map, Text, Timestamp, Unknown, Value, display, parse_worded_duration,
-};
+use super::{Key, Library, List, Map, Text, Timestamp, Unknown, Value, display, parse_worded_duration};
 use crate::cost_tracker::CostTracker;
 use crate::error::Error;
 use crate::schema::{Schema, Shape};
 
 /// Converts JSON to a CEL value, typed by `schema` if there is one.
-pub(crate) fn from_json<'v>(
-    json: &'v Json,
-    schema: Option<&'v dyn Schema>,
-) -> Result<Value<'v>, Error> {
+pub(crate) fn from_json<'v>(json: &'v Json, schema: Option<&'v dyn Schema>) -> Result<Value<'v>, Error> {
     match schema {
         Some(schema) => typed(json, schema),
         None => Ok(untyped(json)),
@@ -50,9 +45,7 @@ fn typed<'v>(json: &'v Json, schema: &'v dyn Schema) -> Result<Value<'v>, Error>
         (Shape::Object | Shape::Map(_) | Shape::Any, Json::Object(fields)) => {
             Value::Map(Map::Json(fields, Some(schema)))
         }
-        (Shape::List(..) | Shape::Any, Json::Array(items)) => {
-            Value::List(List::Json(items, Some(schema)))
-        }
+        (Shape::List(..) | Shape::Any, Json::Array(items)) => Value::List(List::Json(items, Some(schema))),
         (Shape::Any, scalar) => untyped(scalar),
         (Shape::String | Shape::IntOrString, Json::String(text)) => Value::text(text.as_str()),
         (shape, Json::String(text)) => return formatted(shape, text),
@@ -139,11 +132,7 @@ impl Value<'_> {
             Value::Message(message) => check_names(self, &message.name, &mut wrong, &mut tracker),
             _ => {}
         }
-        if wrong.is_empty() {
-            Ok(())
-        } else {
-            Err(wrong.join("\n"))
-        }
+        if wrong.is_empty() { Ok(()) } else { Err(wrong.join("\n")) }
     }
 }
 
@@ -166,14 +155,10 @@ fn check_names(value: &Value<'_>, path: &str, wrong: &mut Vec<String>, tracker: 
             }
         }
         Value::List(List::Owned(list)) => {
-            list.values
-                .iter()
-                .for_each(|value| check_names(value, path, wrong, tracker));
+            list.values.iter().for_each(|value| check_names(value, path, wrong, tracker));
         }
         Value::Map(Map::Owned(entries)) => {
-            entries
-                .values()
-                .for_each(|value| check_names(value, path, wrong, tracker));
+            entries.values().for_each(|value| check_names(value, path, wrong, tracker));
         }
         _ => {}
     }
@@ -202,9 +187,7 @@ fn json_of(value: &Value<'_>, tracker: &mut CostTracker) -> Result<Json, Error> 
         Value::Int(value) => (*value).into(),
         Value::Uint(value) => (*value).into(),
         // A whole number stays one, as in any JSON that a Go client reads.
-        Value::Double(value) if value.fract() == 0.0 && value.abs() < 1e15 => {
-            (*value as i64).into()
-        }
+        Value::Double(value) if value.fract() == 0.0 && value.abs() < 1e15 => (*value as i64).into(),
         Value::Double(value) => match serde_json::Number::from_f64(*value) {
             Some(number) => Json::Number(number),
             None => return Err(format!("JSON has no number {value}").into()),
@@ -223,9 +206,7 @@ fn json_of(value: &Value<'_>, tracker: &mut CostTracker) -> Result<Json, Error> 
             Json::Array((*items).clone())
         }
         Value::Map(Map::Json(fields, _)) => {
-            fields
-                .values()
-                .try_for_each(|value| count(value, tracker))?;
+            fields.values().try_for_each(|value| count(value, tracker))?;
             Json::Object((*fields).clone())
         }
         Value::List(list) => {
@@ -244,16 +225,15 @@ fn json_of(value: &Value<'_>, tracker: &mut CostTracker) -> Result<Json, Error> 
         }
         Value::Message(message) => {
             let fields = message.fields.iter();
-            let fields =
-                fields.map(|(name, value)| Ok((name.to_string(), json_of(value, tracker)?)));
+            let fields = fields.map(|(name, value)| Ok((name.to_string(), json_of(value, tracker)?)));
             Json::Object(fields.collect::<Result<_, Error>>()?)
         }
         Value::Optional(Some(value)) => json_of(value, tracker)?,
         Value::Unknown(Unknown(json)) => (*json).clone(),
         Value::Library(Library::Quantity(quantity)) => Json::String(quantity.to_string()),
-        Value::Library(
-            Library::Url(_) | Library::Ip(_) | Library::Cidr(_) | Library::Semver(_),
-        ) => Json::String(display(value)?),
+        Value::Library(Library::Url(_) | Library::Ip(_) | Library::Cidr(_) | Library::Semver(_)) => {
+            Json::String(display(value)?)
+        }
         Value::Type(_) | Value::Variables | Value::Library(_) => {
             return Err("the value has no form in JSON".into());
         }

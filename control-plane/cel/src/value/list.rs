@@ -44,11 +44,7 @@ impl<'v> From<Vec<Value<'v>>> for List<'v> {
 impl<'v> List<'v> {
     fn owned(values: Vec<Value<'v>>, schema: Option<&'v dyn Schema>) -> List<'v> {
         let depth = depth_around(&values);
-        List::Owned(Arc::new(OwnedList {
-            values,
-            schema,
-            depth,
-        }))
+        List::Owned(Arc::new(OwnedList { values, schema, depth }))
     }
 
     pub fn len(&self) -> usize {
@@ -125,11 +121,7 @@ pub(super) fn same_keys<'v>(
 }
 
 /// Evaluates `one + other`. It appends `other` to `one`, unless the list type of `one` is `set` or `map`, in which case it merges the two.
-pub(crate) fn concatenate<'v>(
-    one: &List<'v>,
-    other: &List<'v>,
-    tracker: &mut CostTracker,
-) -> Result<List<'v>, Error> {
+pub(crate) fn concatenate<'v>(one: &List<'v>, other: &List<'v>, tracker: &mut CostTracker) -> Result<List<'v>, Error> {
     let kind = one.kind();
     if matches!(kind, ListKind::Atomic) && (one.is_empty() || other.is_empty()) {
         return Ok(if one.is_empty() { other } else { one }.clone());

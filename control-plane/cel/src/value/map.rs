@@ -49,11 +49,7 @@ impl<'v> Deref for Entries<'v> {
 impl<'v> From<OwnedMap<'v>> for Map<'v> {
     fn from(entries: OwnedMap<'v>) -> Self {
         let depth = depth_around(entries.values());
-        Map::Owned(Arc::new(Entries {
-            entries,
-            depth,
-            default: None,
-        }))
+        Map::Owned(Arc::new(Entries { entries, depth, default: None }))
     }
 }
 
@@ -73,9 +69,7 @@ impl Key {
             Value::Bool(value) => Key::Bool(*value),
             Value::Int(value) => Key::Int(*value),
             Value::Uint(value) => i64::try_from(*value).map_or(Key::Uint(*value), Key::Int),
-            Value::Double(value) if value.fract() == 0.0 && value.abs() < 9.2e18 => {
-                Key::Int(*value as i64)
-            }
+            Value::Double(value) if value.fract() == 0.0 && value.abs() < 9.2e18 => Key::Int(*value as i64),
             Value::String(Text::Shared(text)) => Key::String(text.clone()),
             Value::String(text) => Key::String((**text).into()),
             _ => return None,
@@ -105,11 +99,7 @@ impl<'v> Map<'v> {
     /// Creates a map with these entries, in which the lookup of a missing key returns `default`.
     pub(crate) fn with_default(entries: OwnedMap<'v>, default: Value<'v>) -> Self {
         let depth = depth_around(entries.values().chain([&default]));
-        Map::Owned(Arc::new(Entries {
-            entries,
-            depth,
-            default: Some(default),
-        }))
+        Map::Owned(Arc::new(Entries { entries, depth, default: Some(default) }))
     }
 
     /// Returns whether the map has an entry for `key`, as CEL's operator `in` does. A map may have a default value that lookups of missing
@@ -143,12 +133,10 @@ impl<'v> Map<'v> {
 
     pub(crate) fn field(&self, name: &str) -> Result<Option<Value<'v>>, Error> {
         match self {
-            Map::Json(_, Some(schema)) if matches!(schema.shape(), Shape::Object) => {
-                match unescape(name) {
-                    Some(plain) => self.plain(&plain),
-                    None => Ok(None),
-                }
-            }
+            Map::Json(_, Some(schema)) if matches!(schema.shape(), Shape::Object) => match unescape(name) {
+                Some(plain) => self.plain(&plain),
+                None => Ok(None),
+            },
             Map::Json(_, Some(schema)) if matches!(schema.shape(), Shape::Any) => {
                 self.plain(unescape(name).as_deref().unwrap_or(name))
             }
@@ -171,9 +159,7 @@ impl<'v> Map<'v> {
                     (Shape::Map(values), _) => from_json(json, Some(values)).map(Some),
                     (Shape::Any, _) => from_json(json, Some(schema)).map(Some),
                     (_, Json::Null) => Ok(None),
-                    _ => property(schema, name)
-                        .map(|schema| from_json(json, Some(schema)))
-                        .transpose(),
+                    _ => property(schema, name).map(|schema| from_json(json, Some(schema))).transpose(),
                 }
             }
             Map::Owned(entries) => Ok(entries.find(&Key::String(name.into()))),

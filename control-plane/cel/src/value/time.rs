@@ -34,11 +34,9 @@ impl Timestamp {
     fn checked(nanoseconds: i128, offset: i32) -> Result<Timestamp, Error> {
         let seconds = nanoseconds.div_euclid(SECOND);
         match i64::try_from(seconds) {
-            Ok(seconds) if SECONDS.contains(&seconds) => Ok(Timestamp {
-                seconds,
-                nanoseconds: nanoseconds.rem_euclid(SECOND) as u32,
-                offset,
-            }),
+            Ok(seconds) if SECONDS.contains(&seconds) => {
+                Ok(Timestamp { seconds, nanoseconds: nanoseconds.rem_euclid(SECOND) as u32, offset })
+            }
             _ => Err("timestamp overflow".into()),
         }
     }
@@ -54,11 +52,7 @@ impl Timestamp {
             _ => {
                 let (hours, minutes) = zone[1..].split_once(':')?;
                 let seconds = number(hours, 2)? * 3600 + number(minutes, 2)? * 60;
-                if zone.starts_with('-') {
-                    -seconds
-                } else {
-                    seconds
-                }
+                if zone.starts_with('-') { -seconds } else { seconds }
             }
         };
         let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
@@ -121,18 +115,11 @@ impl Timestamp {
                 let number = text.parse::<i32>().ok();
                 let number = number.filter(|number| (-99..100).contains(number));
                 number.ok_or_else(|| {
-                    Error::from(format!(
-                        "strconv.Atoi: parsing {}: invalid syntax",
-                        api_machinery::go_quote(text)
-                    ))
+                    Error::from(format!("strconv.Atoi: parsing {}: invalid syntax", api_machinery::go_quote(text)))
                 })
             };
             let (hours, minutes) = (whole(hours)?, whole(minutes)?);
-            let minutes = if zone.starts_with('-') {
-                -minutes
-            } else {
-                minutes
-            };
+            let minutes = if zone.starts_with('-') { -minutes } else { minutes };
             return Ok(self.local(hours * 3600 + minutes * 60));
         }
         if zone.is_empty() || zone == "UTC" {
@@ -167,10 +154,7 @@ impl fmt::Display for Timestamp {
         if self.offset == 0 {
             return f.write_str("Z");
         }
-        let (sign, minutes) = (
-            if self.offset < 0 { '-' } else { '+' },
-            self.offset.abs() / 60,
-        );
+        let (sign, minutes) = (if self.offset < 0 { '-' } else { '+' }, self.offset.abs() / 60);
         write!(f, "{sign}{:02}:{:02}", minutes / 60, minutes % 60)
     }
 }
@@ -223,12 +207,7 @@ mod tests {
             let time = Timestamp::parse(text).expect("is a timestamp");
             assert_eq!(time.to_string(), text);
         }
-        for text in [
-            "2026-01-02",
-            "2026-13-01T00:00:00Z",
-            "2026-01-02T25:00:00Z",
-            "x",
-        ] {
+        for text in ["2026-01-02", "2026-13-01T00:00:00Z", "2026-01-02T25:00:00Z", "x"] {
             assert!(Timestamp::parse(text).is_none(), "{text}");
         }
     }

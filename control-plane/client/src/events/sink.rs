@@ -27,10 +27,7 @@ impl ClientSink {
 }
 
 fn failed(status: Status) -> WriteError {
-    WriteError {
-        code: Some(status.code),
-        message: status.to_string(),
-    }
+    WriteError { code: Some(status.code), message: status.to_string() }
 }
 
 #[dyn_async]
@@ -42,9 +39,7 @@ impl Sink for ClientSink {
 
     async fn patch(&self, namespace: &str, name: &str, patch: Value) -> Result<(), WriteError> {
         let patch = Patch::Merge(patch);
-        let patched = self
-            .0
-            .send_patch::<Event>(Some(namespace), name, "", &patch);
+        let patched = self.0.send_patch::<Event>(Some(namespace), name, "", &patch);
         patched.await.map(drop).map_err(failed)
     }
 

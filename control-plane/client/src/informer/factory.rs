@@ -72,15 +72,10 @@ impl Informers {
             let informer = Informer::<K>::new(self.panics.clone());
             let check = self.health.check(K::KIND, FIX);
             self.synced.lock().push(informer.0.synced.subscribe());
-            self.tasks
-                .lock()
-                .spawn(informer.clone().run(self.backend.clone(), only, check));
+            self.tasks.lock().spawn(informer.clone().run(self.backend.clone(), only, check));
             Arc::new(informer)
         });
-        informer
-            .downcast_ref::<Informer<K>>()
-            .expect("the map's key is the type")
-            .clone()
+        informer.downcast_ref::<Informer<K>>().expect("the map's key is the type").clone()
     }
 
     /// Waits until every informer that was requested so far has received its initial list.

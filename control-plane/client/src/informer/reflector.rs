@@ -59,9 +59,7 @@ impl<K: Kind> Informer<K> {
                 RawEvent::Deleted { json } => self.remove(&ObjectKey::of_json(&json)),
                 RawEvent::Restarted => unconfirmed = self.store().keys(),
                 RawEvent::Synced => {
-                    std::mem::take(&mut unconfirmed)
-                        .iter()
-                        .for_each(|key| self.remove(key));
+                    std::mem::take(&mut unconfirmed).iter().for_each(|key| self.remove(key));
                     self.0.synced.send_replace(true);
                     turn = TURN;
                 }
@@ -79,11 +77,7 @@ impl<K: Kind> Informer<K> {
         let failed = |error: &serde_json::Error| {
             let key = ObjectKey::of_json(&json);
             // The error's own text may quote a value of a Secret.
-            let message = format!(
-                "the informer cannot decode the {} {key}, at byte {}",
-                K::KIND,
-                error.column()
-            );
+            let message = format!("the informer cannot decode the {} {key}, at byte {}", K::KIND, error.column());
             self.0.panics.fail(K::KIND, &key, message);
         };
         let new = (self.0.parse)(&json).inspect_err(failed).ok()?;

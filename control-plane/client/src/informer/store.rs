@@ -130,13 +130,7 @@ impl Store {
     }
 
     /// Adds an object, or replaces its `old` version.
-    pub fn put(
-        &mut self,
-        old: Option<&Entry>,
-        meta: &ObjectMeta,
-        json: Bytes,
-        parsed: Option<AnyArc>,
-    ) -> Arc<Entry> {
+    pub fn put(&mut self, old: Option<&Entry>, meta: &ObjectMeta, json: Bytes, parsed: Option<AnyArc>) -> Arc<Entry> {
         let slot = old.map(|old| old.slot).or_else(|| self.free.pop());
         let slot = slot.unwrap_or_else(|| {
             self.slots.push(None);
@@ -151,14 +145,7 @@ impl Store {
             None => self.link(slot, meta),
         };
         self.serial += 1;
-        let entry = Arc::new(Entry {
-            serial: self.serial,
-            slot,
-            metadata,
-            json,
-            parsed,
-            summary: OnceLock::new(),
-        });
+        let entry = Arc::new(Entry { serial: self.serial, slot, metadata, json, parsed, summary: OnceLock::new() });
         self.slots[slot as usize] = Some(entry.clone());
         entry
     }
@@ -185,12 +172,7 @@ impl Store {
         self.labels.release();
     }
 
-    pub fn reindex(
-        &mut self,
-        entry: &Entry,
-        name: &'static str,
-        [before, after]: [Vec<String>; 2],
-    ) {
+    pub fn reindex(&mut self, entry: &Entry, name: &'static str, [before, after]: [Vec<String>; 2]) {
         if before == after {
             return;
         }

@@ -29,9 +29,7 @@ impl Summary for Name {
 }
 
 fn informer() -> Informer<Pod> {
-    Informer::new(Arc::new(Panics::new(
-        health::Health::default().check("test", ""),
-    )))
+    Informer::new(Arc::new(Panics::new(health::Health::default().check("test", ""))))
 }
 
 /// Returns the JSON of a pod, padded to a tenth of the size of the cache of parsed objects.
@@ -49,12 +47,7 @@ fn informer_keeps_few_pods_parsed_and_selects_pod_summaries_by_label_without_par
     let seen = Arc::new(Mutex::new(Vec::new()));
     let handler = seen.clone();
     pods.on_change(move |change| handler.lock().push(Arc::downgrade(change.object())));
-    let parsed = || {
-        seen.lock()
-            .iter()
-            .filter(|pod| pod.strong_count() > 0)
-            .count()
-    };
+    let parsed = || seen.lock().iter().filter(|pod| pod.strong_count() > 0).count();
     for name in 0..50 {
         pods.apply(pod(name, name / 2));
     }
@@ -63,16 +56,10 @@ fn informer_keeps_few_pods_parsed_and_selects_pod_summaries_by_label_without_par
     pods.expire();
     assert_eq!(parsed(), 0);
     let selected = names.select("ns", &[("app", "3")], |_| true);
-    assert_eq!(
-        Vec::from_iter(selected.iter().map(|name| &name.0)),
-        ["6", "7"]
-    );
+    assert_eq!(Vec::from_iter(selected.iter().map(|name| &name.0)), ["6", "7"]);
     assert!((0..=50).all(|serial| pods.0.parsed.lock().get(serial).is_none()));
     let (first, second) = (pods.list(), pods.list());
-    assert!(
-        first.iter().zip(&second).all(|(a, b)| Arc::ptr_eq(a, b)),
-        "a large read is parsed once"
-    );
+    assert!(first.iter().zip(&second).all(|(a, b)| Arc::ptr_eq(a, b)), "a large read is parsed once");
 }
 
 #[test]
@@ -83,16 +70,11 @@ fn indexes_and_handlers_get_the_old_pod_even_after_its_parsed_form_has_left_the_
     pods.apply(pod(0, 1));
     pods.on_change(move |change| {
         if let Change::Applied { old: Some(old), .. } | Change::Deleted(old) = change {
-            handler
-                .lock()
-                .push(old.metadata.labels.as_ref().unwrap()["app"].clone());
+            handler.lock().push(old.metadata.labels.as_ref().unwrap()["app"].clone());
         }
     });
     let found = |app| {
-        let counts = [
-            pods.by_owner(app).len(),
-            pods.select("ns", &[("app", app)], |_| true).len(),
-        ];
+        let counts = [pods.by_owner(app).len(), pods.select("ns", &[("app", app)], |_| true).len()];
         pods.expire();
         pods.expire();
         counts
@@ -115,11 +97,7 @@ fn an_undecodable_object_fails_the_health_check_until_it_is_fixed_or_deleted() {
     let pods = Informer::<Pod>::new(Arc::new(Panics::new(health.check("test", ""))));
     let broken = json!({"metadata": {"namespace": "ns", "name": "1"}, "spec": 1}).to_string();
     pods.apply(broken.clone().into());
-    assert!(
-        health.problems()[0]
-            .cause
-            .contains("cannot decode the Pod ns/1")
-    );
+    assert!(health.problems()[0].cause.contains("cannot decode the Pod ns/1"));
     pods.remove(&ObjectKey::new("ns", "1"));
     assert_eq!(health.problems(), []);
     pods.apply(broken.into());

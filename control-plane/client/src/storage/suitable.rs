@@ -51,10 +51,7 @@ impl<V> MatchingVolumes<V> {
 /// # Errors
 ///
 /// Returns the first mismatch.
-pub fn fit<'a>(
-    volume: &'a PersistentVolume,
-    claim: &PersistentVolumeClaim,
-) -> Result<(), VolumeMismatch<'a>> {
+pub fn fit<'a>(volume: &'a PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), VolumeMismatch<'a>> {
     let found = ClaimRequest::of(claim).mismatches(volume).next();
     found.map_or(Ok(()), Err)
 }
@@ -71,9 +68,7 @@ pub fn suitable<V: Borrow<PersistentVolume>>(
         let volume: &PersistentVolume = candidate.borrow();
         if is_reserved(volume, claim) {
             // Who keeps a volume for a claim means it, whatever class it is of.
-            let suits = request
-                .mismatches(volume)
-                .all(|m| m == VolumeMismatch::Class);
+            let suits = request.mismatches(volume).all(|m| m == VolumeMismatch::Class);
             // A binding that has begun goes before a mere `claimRef`.
             let is_begun = claim_ref(volume).is_some_and(|r| r.uid == claim.metadata.uid);
             if suits && (reserved.is_none() || is_begun) {
@@ -110,16 +105,11 @@ impl<'a> ClaimRequest<'a> {
         let labels = volume.metadata.labels.as_ref();
         claim_ref(volume).is_none()
             && volume_phase(volume) == "Available"
-            && selector.is_none_or(|selector| {
-                selector_matches(Some(selector), labels.unwrap_or(&Default::default()))
-            })
+            && selector.is_none_or(|selector| selector_matches(Some(selector), labels.unwrap_or(&Default::default())))
             && self.mismatches(volume).next().is_none()
     }
 
-    fn mismatches<'v>(
-        &self,
-        volume: &'v PersistentVolume,
-    ) -> impl Iterator<Item = VolumeMismatch<'v>> {
+    fn mismatches<'v>(&self, volume: &'v PersistentVolume) -> impl Iterator<Item = VolumeMismatch<'v>> {
         let asked = self.claim.spec.as_ref();
         let offered = volume.spec.as_ref();
         let attributes_class = (
@@ -129,24 +119,15 @@ impl<'a> ClaimRequest<'a> {
         let access = asked.and_then(|s| s.access_modes.as_deref());
         let name = volume.metadata.name.as_deref().unwrap_or_default();
         let reasons = [
-            (
-                volume.metadata.deletion_timestamp.is_some(),
-                VolumeMismatch::Deleted(name),
-            ),
+            (volume.metadata.deletion_timestamp.is_some(), VolumeMismatch::Deleted(name)),
             (capacity(volume) < self.storage, VolumeMismatch::Size),
-            (
-                claim_class(self.claim).unwrap_or_default() != volume_class(volume),
-                VolumeMismatch::Class,
-            ),
+            (claim_class(self.claim).unwrap_or_default() != volume_class(volume), VolumeMismatch::Class),
             (
                 attributes_class.0.unwrap_or_default() != attributes_class.1.unwrap_or_default(),
                 VolumeMismatch::AttributesClass,
             ),
             (!is_of_same_mode(volume, self.claim), VolumeMismatch::Mode),
-            (
-                !offers_all(offered, access.unwrap_or_default()),
-                VolumeMismatch::Access,
-            ),
+            (!offers_all(offered, access.unwrap_or_default()), VolumeMismatch::Access),
         ];
         let found = reasons.into_iter().filter(|(is_wrong, _)| *is_wrong);
         found.map(|(_, misfit)| misfit)
@@ -162,7 +143,5 @@ pub fn is_of_same_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim)
 
 fn offers_all(volume: Option<&PersistentVolumeSpec>, modes: &[String]) -> bool {
     let offered = volume.and_then(|s| s.access_modes.as_deref());
-    modes
-        .iter()
-        .all(|mode| offered.unwrap_or_default().contains(mode))
+    modes.iter().all(|mode| offered.unwrap_or_default().contains(mode))
 }

@@ -34,12 +34,7 @@ fn suits(claim: &PersistentVolumeClaim, volumes: &[PersistentVolume]) -> String 
 #[test]
 fn the_smallest_volume_that_matches_a_claim_is_preferred() {
     let sized = |name, size: &str| volume(name, json!({"spec": {"capacity": {"storage": size}}}));
-    let all = [
-        sized("large", "900E"),
-        sized("small", "1Gi"),
-        sized("exact", "5Gi"),
-        sized("decimal", "6G"),
-    ];
+    let all = [sized("large", "900E"), sized("small", "1Gi"), sized("exact", "5Gi"), sized("decimal", "6G")];
     let asks = |size: &str| claim(json!({"resources": {"requests": {"storage": size}}}));
     assert_eq!(suits(&asks("5Gi"), &all), "free exact decimal large");
     assert_eq!(suits(&asks("5.1Gi"), &all), "free decimal large");
@@ -75,16 +70,8 @@ fn a_volume_matches_a_claim_only_if_it_meets_every_requirement() {
     let attributes = Some("volumeAttributesClassName does not match");
     let of_gold = || json!({"spec": {"volumeAttributesClassName": "gold"}});
     check(json!({}), of_gold(), attributes);
-    check(
-        json!({"volumeAttributesClassName": "gold"}),
-        json!({}),
-        attributes,
-    );
-    check(
-        json!({"volumeAttributesClassName": "gold"}),
-        of_gold(),
-        None,
-    );
+    check(json!({"volumeAttributesClassName": "gold"}), json!({}), attributes);
+    check(json!({"volumeAttributesClassName": "gold"}), of_gold(), None);
     check(json!({"volumeAttributesClassName": ""}), json!({}), None);
 
     let mode = Some("incompatible volumeMode");
@@ -115,8 +102,7 @@ fn an_unbound_volume_matches_a_claim_only_if_it_is_available_and_matches_the_sel
     assert_eq!(suits(&claim(json!({})), &all), "free labelled plain");
     let ssd = json!({"selector": {"matchLabels": {"disk": "ssd"}}});
     assert_eq!(suits(&claim(ssd), &all), "free labelled");
-    let other =
-        json!({"selector": {"matchExpressions": [{"key": "disk", "operator": "DoesNotExist"}]}});
+    let other = json!({"selector": {"matchExpressions": [{"key": "disk", "operator": "DoesNotExist"}]}});
     assert_eq!(suits(&claim(other), &all), "free plain");
     let tape = json!({"selector": {"matchLabels": {"disk": "tape"}}});
     assert_eq!(suits(&claim(tape), &all), "free ");
@@ -132,10 +118,7 @@ fn a_volume_whose_claim_ref_names_the_claim_is_chosen_before_a_free_volume() {
     let ours = || json!({"name": "c", "namespace": "ns"});
     let begun = json!({"name": "c", "namespace": "ns", "uid": "u"});
     check(&[free(), kept("kept", ours())], "reserved kept");
-    check(
-        &[kept("kept", ours()), kept("begun", begun), free()],
-        "reserved begun",
-    );
+    check(&[kept("kept", ours()), kept("begun", begun), free()], "reserved begun");
     let former = json!({"name": "c", "namespace": "ns", "uid": "former"});
     check(&[free(), kept("former", former)], "free free");
     let foreign = json!({"name": "c", "namespace": "other"});

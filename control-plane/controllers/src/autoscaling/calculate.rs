@@ -102,24 +102,15 @@ pub(super) fn by_average(
     target: i64,
 ) -> Result<(i32, Average), String> {
     let measure = |samples: &PodMetricsInfo| {
-        let value = total(samples.values().map(|f| f.value))
-            / i64::try_from(samples.len()).unwrap_or(1).max(1);
-        Ok(Average {
-            ratio: value as f64 / target as f64,
-            utilization: 0,
-            value,
-        })
+        let value = total(samples.values().map(|f| f.value)) / i64::try_from(samples.len()).unwrap_or(1).max(1);
+        Ok(Average { ratio: value as f64 / target as f64, utilization: 0, value })
     };
     propose(calculator, samples, is_cpu, &measure, &|_| target)
 }
 
 /// Returns the number of replicas that is needed to bring a metric from `value` to `target`. The metric is a single value for all pods
 /// together.
-pub(super) fn by_value(
-    calculator: &ReplicaCalculator,
-    value: i64,
-    target: i64,
-) -> Result<i32, String> {
+pub(super) fn by_value(calculator: &ReplicaCalculator, value: i64, target: i64) -> Result<i32, String> {
     let ratio = value as f64 / target as f64;
     if calculator.replicas == 0 {
         return Ok(rounded_up(ratio));
@@ -137,18 +128,9 @@ pub(super) fn by_value(
 
 /// Computes the replicas for an autoscaler metric whose `target` is an average per replica. `value` is the metric's total, and `running` is
 /// the current number of replicas. Returns the desired number of replicas and the current value per replica.
-pub(super) fn by_share(
-    calculator: &ReplicaCalculator,
-    running: i32,
-    value: i64,
-    target: i64,
-) -> (i32, i64) {
+pub(super) fn by_share(calculator: &ReplicaCalculator, running: i32, value: i64, target: i64) -> (i32, i64) {
     let ratio = value as f64 / (target as f64 * f64::from(running));
-    let replicas = if calculator.tolerances.allow(ratio) {
-        running
-    } else {
-        rounded_up(value as f64 / target as f64)
-    };
+    let replicas = if calculator.tolerances.allow(ratio) { running } else { rounded_up(value as f64 / target as f64) };
     let share = (value as f64 / f64::from(running.max(1))).ceil();
     (replicas, share as i64)
 }
@@ -169,9 +151,7 @@ fn propose(
         return Err(NO_PODS.to_owned());
     }
     let groups = group(calculator, &samples, is_cpu);
-    samples.retain(|pod, _| {
-        !groups.ignored.contains(pod.as_str()) && !groups.unready.contains(pod.as_str())
-    });
+    samples.retain(|pod, _| !groups.ignored.contains(pod.as_str()) && !groups.unready.contains(pod.as_str()));
     if samples.is_empty() {
         return Err("did not receive metrics for targeted pods (pods might be unready)".into());
     }
@@ -187,11 +167,7 @@ fn propose(
         });
     }
     let mut assume = |pod: &str, value: i64| {
-        let sample = PodMetric {
-            value,
-            at: calculator.now,
-            window: SignedDuration::ZERO,
-        };
+        let sample = PodMetric { value, at: calculator.now, window: SignedDuration::ZERO };
         samples.insert(pod.to_owned(), sample);
     };
     for pod in groups.missing.iter().filter(|_| ratio != 1.0) {
@@ -211,11 +187,7 @@ fn propose(
     Ok((if turned { replicas } else { wanted }, average))
 }
 
-fn group<'a>(
-    calculator: &ReplicaCalculator<'a>,
-    samples: &PodMetricsInfo,
-    is_cpu: bool,
-) -> Groups<'a> {
+fn group<'a>(calculator: &ReplicaCalculator<'a>, samples: &PodMetricsInfo, is_cpu: bool) -> Groups<'a> {
     let mut groups = Groups::default();
     for pod in calculator.pods {
         let name = pod.name();
@@ -255,11 +227,7 @@ pub(super) fn total(values: impl IntoIterator<Item = i64>) -> i64 {
     values.into_iter().fold(0, i64::saturating_add)
 }
 
-fn utilization(
-    samples: &PodMetricsInfo,
-    requests: &BTreeMap<&str, i64>,
-    target: i32,
-) -> Result<Average, String> {
+fn utilization(samples: &PodMetricsInfo, requests: &BTreeMap<&str, i64>, target: i32) -> Result<Average, String> {
     let known = samples.iter().filter_map(|(pod, sample)| {
         let request = requests.get(pod.as_str())?;
         Some((sample.value, *request))
@@ -282,14 +250,9 @@ fn utilization(
 
 /// Returns how much of `resource` each pod requests, keyed by pod name. If `container` is not empty, only the request of the container with
 /// that name counts.
-fn requests<'a>(
-    pods: &'a [Arc<Pod>],
-    container: &str,
-    resource: &str,
-) -> Result<BTreeMap<&'a str, i64>, String> {
+fn requests<'a>(pods: &'a [Arc<Pod>], container: &str, resource: &str) -> Result<BTreeMap<&'a str, i64>, String> {
     let all = pods.iter();
-    all.map(|pod| request(pod, container, resource).map(|request| (pod.name(), request)))
-        .collect()
+    all.map(|pod| request(pod, container, resource).map(|request| (pod.name(), request))).collect()
 }
 
 fn request(pod: &Pod, container: &str, resource: &str) -> Result<i64, String> {
@@ -300,33 +263,16 @@ fn request(pod: &Pod, container: &str, resource: &str) -> Result<i64, String> {
     if container.is_empty() && of_pod.flatten().any(|(name, _)| is_pod_level(name)) {
         // Its containers need no requests then.
         // The usage that is compared with them has no overhead either.
-        let options = Options {
-            exclude_overhead: true,
-            ..Options::default()
-        };
+        let options = Options { exclude_overhead: true, ..Options::default() };
         let requests = pod_requests(&TypedPod::new(pod), options);
         let request = requests.get(resource).map(|amount| amount.milli_value());
-        return request.ok_or_else(|| {
-            format!(
-                "missing pod-level request for {resource} in Pod {}",
-                pod.name()
-            )
-        });
+        return request.ok_or_else(|| format!("missing pod-level request for {resource} in Pod {}", pod.name()));
     }
-    let sidecars = spec
-        .init_containers
-        .iter()
-        .flatten()
-        .filter(|c| is_sidecar(c));
+    let sidecars = spec.init_containers.iter().flatten().filter(|c| is_sidecar(c));
     let all = spec.containers.iter().chain(sidecars);
-    let meant: Vec<&Container> = all
-        .filter(|c| container.is_empty() || c.name == container)
-        .collect();
+    let meant: Vec<&Container> = all.filter(|c| container.is_empty() || c.name == container).collect();
     if meant.is_empty() && !container.is_empty() {
-        return Err(format!(
-            "container {container} not found in Pod {}",
-            pod.name()
-        ));
+        return Err(format!("container {container} not found in Pod {}", pod.name()));
     }
     let requests = meant.into_iter().map(|c| {
         let requests = c.resources.as_ref().and_then(|r| r.requests.as_ref());

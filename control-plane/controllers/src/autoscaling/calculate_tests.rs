@@ -25,15 +25,9 @@ fn pod(name: usize, state: &str) -> Arc<Pod> {
 }
 
 fn samples(values: &[i64]) -> PodMetricsInfo {
-    let sample = |value: &i64| PodMetric {
-        value: *value,
-        at: now(),
-        window: SignedDuration::from_secs(60),
-    };
+    let sample = |value: &i64| PodMetric { value: *value, at: now(), window: SignedDuration::from_secs(60) };
     let named = values.iter().enumerate();
-    named
-        .map(|(name, value)| (name.to_string(), sample(value)))
-        .collect()
+    named.map(|(name, value)| (name.to_string(), sample(value))).collect()
 }
 
 fn calculator(pods: &[Arc<Pod>], replicas: i32) -> ReplicaCalculator<'_> {
@@ -55,18 +49,8 @@ fn desired_replicas_are_computed_from_resource_usage_as_a_percentage_of_requests
         (&["ready"; 5], &[100, 300, 500, 250, 250], 50, (3, 28)),
         (&["ready"; 3], &[540, 500, 520], 50, (3, 52)),
         // One that never was ready counts as idle on the way up, and not at all on the way down.
-        (
-            &["unready", "ready", "ready"],
-            &[300, 500, 700],
-            30,
-            (4, 60),
-        ),
-        (
-            &["ready", "unready", "unready"],
-            &[400, 500, 700],
-            30,
-            (3, 40),
-        ),
+        (&["unready", "ready", "ready"], &[300, 500, 700], 30, (4, 60)),
+        (&["ready", "unready", "unready"], &[400, 500, 700], 30, (3, 40)),
         (&["ready", "ready", "Pending"], &[100, 100, 0], 50, (1, 10)),
         // Nothing is known of the others: idle on the way up, busy on the way down.
         (&["ready"; 2], &[1000], 100, (2, 100)),
@@ -76,19 +60,9 @@ fn desired_replicas_are_computed_from_resource_usage_as_a_percentage_of_requests
         // What has failed is no part of it.
         (&["ready", "ready", "Failed"], &[600, 600], 30, (4, 60)),
     ] {
-        let all: Vec<_> = pods
-            .iter()
-            .enumerate()
-            .map(|(i, state)| pod(i, state))
-            .collect();
+        let all: Vec<_> = pods.iter().enumerate().map(|(i, state)| pod(i, state)).collect();
         let replicas = i32::try_from(pods.len()).expect("few");
-        let found = by_utilization(
-            &calculator(&all, replicas),
-            samples(values),
-            "cpu",
-            "",
-            target,
-        );
+        let found = by_utilization(&calculator(&all, replicas), samples(values), "cpu", "", target);
         let found = found.map(|(replicas, average)| (replicas, average.utilization));
         assert_eq!(found, Ok(expect), "{pods:?} {values:?}");
     }
@@ -97,21 +71,12 @@ fn desired_replicas_are_computed_from_resource_usage_as_a_percentage_of_requests
 #[test]
 fn desired_replicas_scale_with_the_ratio_of_the_average_pod_metric_to_its_target() {
     for (pods, values, target, expect) in [
-        (
-            &["ready"; 3][..],
-            &[20_000, 10_000, 30_000][..],
-            15_000,
-            (4, 20_000),
-        ),
+        (&["ready"; 3][..], &[20_000, 10_000, 30_000][..], 15_000, (4, 20_000)),
         (&["ready"; 5], &[12_000; 5], 20_000, (3, 12_000)),
         // Readiness says nothing of what is no processor time.
         (&["unready"; 3], &[20_000; 3], 15_000, (4, 20_000)),
     ] {
-        let all: Vec<_> = pods
-            .iter()
-            .enumerate()
-            .map(|(i, state)| pod(i, state))
-            .collect();
+        let all: Vec<_> = pods.iter().enumerate().map(|(i, state)| pod(i, state)).collect();
         let replicas = i32::try_from(pods.len()).expect("few");
         let found = by_average(&calculator(&all, replicas), samples(values), false, target);
         let found = found.map(|(replicas, average)| (replicas, average.value));
@@ -121,33 +86,14 @@ fn desired_replicas_scale_with_the_ratio_of_the_average_pod_metric_to_its_target
 
 #[test]
 fn desired_replicas_scale_with_the_metric_for_both_value_and_average_value_targets() {
-    let pods: Vec<_> = ["ready", "ready", "unready"]
-        .iter()
-        .enumerate()
-        .map(|(i, s)| pod(i, s))
-        .collect();
-    for (replicas, value, expect) in [
-        (3, 20_000, 4),
-        (3, 10_500, 3),
-        (3, 4_000, 1),
-        (0, 25_000, 3),
-    ] {
-        assert_eq!(
-            by_value(&calculator(&pods, replicas), value, 10_000),
-            Ok(expect),
-            "{value}"
-        );
+    let pods: Vec<_> = ["ready", "ready", "unready"].iter().enumerate().map(|(i, s)| pod(i, s)).collect();
+    for (replicas, value, expect) in [(3, 20_000, 4), (3, 10_500, 3), (3, 4_000, 1), (0, 25_000, 3)] {
+        assert_eq!(by_value(&calculator(&pods, replicas), value, 10_000), Ok(expect), "{value}");
     }
-    for (running, value, expect) in [
-        (4, 8_600, (3, 2_150)),
-        (4, 12_500, (4, 3_125)),
-        (2, i64::MAX, (i32::MAX, i64::MAX / 2 + 1)),
-    ] {
-        assert_eq!(
-            by_share(&calculator(&pods, 3), running, value, 3_000),
-            expect,
-            "{value}"
-        );
+    for (running, value, expect) in
+        [(4, 8_600, (3, 2_150)), (4, 12_500, (4, 3_125)), (2, i64::MAX, (i32::MAX, i64::MAX / 2 + 1))]
+    {
+        assert_eq!(by_share(&calculator(&pods, 3), running, value, 3_000), expect, "{value}");
     }
 }
 
@@ -161,36 +107,12 @@ fn replica_calculation_errors_say_whether_pods_or_metrics_or_resource_requests_a
     let lost = [Arc::new(asks_for_nothing)];
     for (pods, resource, container, values, expect) in [
         (&[][..], "cpu", "", &[1][..], NO_PODS),
-        (
-            &ready[..],
-            "cpu",
-            "",
-            &[],
-            "did not receive metrics for targeted pods (pods might be unready)",
-        ),
-        (
-            &ready,
-            "memory",
-            "",
-            &[1],
-            "missing request for memory in container c of Pod 0",
-        ),
-        (
-            &lost,
-            "cpu",
-            "",
-            &[1],
-            "missing request for cpu in container c of Pod 0",
-        ),
+        (&ready[..], "cpu", "", &[], "did not receive metrics for targeted pods (pods might be unready)"),
+        (&ready, "memory", "", &[1], "missing request for memory in container c of Pod 0"),
+        (&lost, "cpu", "", &[1], "missing request for cpu in container c of Pod 0"),
         (&ready, "cpu", "d", &[1], "container d not found in Pod 0"),
     ] {
-        let found = by_utilization(
-            &calculator(pods, 1),
-            samples(values),
-            resource,
-            container,
-            50,
-        );
+        let found = by_utilization(&calculator(pods, 1), samples(values), resource, container, 50);
         assert_eq!(found.expect_err(expect), expect);
     }
 }
@@ -208,39 +130,15 @@ fn cpu_samples_from_a_pods_startup_are_ignored() {
     for (start, ready, since, expect) in [
         // Ready for longer than the window of its samples, or not.
         ("2026-01-01T11:58:00Z", "True", "2026-01-01T11:58:30Z", true),
-        (
-            "2026-01-01T11:58:00Z",
-            "True",
-            "2026-01-01T11:59:30Z",
-            false,
-        ),
-        (
-            "2026-01-01T11:58:00Z",
-            "False",
-            "2026-01-01T11:58:30Z",
-            false,
-        ),
+        ("2026-01-01T11:58:00Z", "True", "2026-01-01T11:59:30Z", false),
+        ("2026-01-01T11:58:00Z", "False", "2026-01-01T11:58:30Z", false),
         // Long after the start an unready pod counts, if it was ready once.
-        (
-            "2026-01-01T11:00:00Z",
-            "False",
-            "2026-01-01T11:00:10Z",
-            false,
-        ),
-        (
-            "2026-01-01T11:00:00Z",
-            "False",
-            "2026-01-01T11:30:00Z",
-            true,
-        ),
+        ("2026-01-01T11:00:00Z", "False", "2026-01-01T11:00:10Z", false),
+        ("2026-01-01T11:00:00Z", "False", "2026-01-01T11:30:00Z", true),
         ("2026-01-01T11:00:00Z", "True", "2026-01-01T11:59:59Z", true),
     ] {
         let pod = started(start, ready, since);
-        assert_eq!(
-            is_sample_valid(&calculator, &pod, sample),
-            expect,
-            "{start} {ready} {since}"
-        );
+        assert_eq!(is_sample_valid(&calculator, &pod, sample), expect, "{start} {ready} {since}");
     }
 }
 

@@ -2,9 +2,9 @@
 
 use api_machinery::{LabelSelector as Selector, Quantity, QuantityFormat};
 use k8s_openapi::api::autoscaling::v2::{
-    ContainerResourceMetricStatus, ExternalMetricSource, ExternalMetricStatus, MetricIdentifier,
-    MetricSpec, MetricStatus, MetricTarget, MetricValueStatus, ObjectMetricSource,
-    ObjectMetricStatus, PodsMetricSource, PodsMetricStatus, ResourceMetricStatus,
+    ContainerResourceMetricStatus, ExternalMetricSource, ExternalMetricStatus, MetricIdentifier, MetricSpec,
+    MetricStatus, MetricTarget, MetricValueStatus, ObjectMetricSource, ObjectMetricStatus, PodsMetricSource,
+    PodsMetricStatus, ResourceMetricStatus,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -53,11 +53,7 @@ impl Evaluation<'_> {
                     Some(source) => self.object(source).await,
                     None => Err(missing("object")),
                 };
-                (
-                    evaluated,
-                    "FailedGetObjectMetric",
-                    "object metric".to_owned(),
-                )
+                (evaluated, "FailedGetObjectMetric", "object metric".to_owned())
             }
             "Pods" => {
                 let evaluated = match &spec.pods {
@@ -86,35 +82,18 @@ impl Evaluation<'_> {
                 (evaluated, "FailedGetExternalMetric", metric)
             }
             other => {
-                let why = format!(
-                    "unknown metric source type {}",
-                    api_machinery::go_quote(other)
-                );
-                return Err(Failure {
-                    reason: "InvalidMetricSourceType",
-                    summary: why.clone(),
-                    why,
-                });
+                let why = format!("unknown metric source type {}", api_machinery::go_quote(other));
+                return Err(Failure { reason: "InvalidMetricSourceType", summary: why.clone(), why });
             }
         };
-        evaluated.map_err(|why| Failure {
-            reason,
-            summary: format!("failed to get {metric} value: {why}"),
-            why,
-        })
+        evaluated.map_err(|why| Failure { reason, summary: format!("failed to get {metric} value: {why}"), why })
     }
 
     /// Evaluates a resource metric for whole pods, or for one container in each pod.
-    async fn resource(
-        &self,
-        resource: &str,
-        container: Option<&str>,
-        target: &MetricTarget,
-    ) -> Evaluated {
+    async fn resource(&self, resource: &str, container: Option<&str>, target: &MetricTarget) -> Evaluated {
         let name = container.unwrap_or_default();
         let samples = self.sources.resource(resource, self.selector, name).await;
-        let samples =
-            samples.map_err(|why| format!("unable to get metrics for resource {resource}: {why}"));
+        let samples = samples.map_err(|why| format!("unable to get metrics for resource {resource}: {why}"));
         let (replicas, current, metric) = if let Some(wanted) = &target.average_value {
             let context = |why| format!("failed to get {resource} usage: {why}");
             let wanted = milli(wanted);
@@ -128,19 +107,14 @@ impl Evaluation<'_> {
             (replicas, current, format!("{resource} resource"))
         } else if let Some(wanted) = target.average_utilization {
             let context = |why| format!("failed to get {resource} utilization: {why}");
-            let found =
-                samples.and_then(|f| by_utilization(&self.calculator, f, resource, name, wanted));
+            let found = samples.and_then(|f| by_utilization(&self.calculator, f, resource, name, wanted));
             let (replicas, average) = found.map_err(context)?;
             let current = MetricValueStatus {
                 average_utilization: Some(average.utilization),
                 average_value: Some(amount(resource, average.value)),
                 ..MetricValueStatus::default()
             };
-            let of = if container.is_some() {
-                "container "
-            } else {
-                ""
-            };
+            let of = if container.is_some() { "container " } else { "" };
             let metric = format!("{resource} {of}resource utilization (percentage of request)");
             (replicas, current, metric)
         } else {
@@ -150,25 +124,15 @@ impl Evaluation<'_> {
         match container {
             None => {
                 status.type_ = "Resource".into();
-                status.resource = Some(ResourceMetricStatus {
-                    current,
-                    name: resource.into(),
-                });
+                status.resource = Some(ResourceMetricStatus { current, name: resource.into() });
             }
             Some(container) => {
                 status.type_ = "ContainerResource".into();
-                status.container_resource = Some(ContainerResourceMetricStatus {
-                    container: container.into(),
-                    current,
-                    name: resource.into(),
-                });
+                status.container_resource =
+                    Some(ContainerResourceMetricStatus { container: container.into(), current, name: resource.into() });
             }
         }
-        Ok(Proposal {
-            replicas,
-            metric,
-            status,
-        })
+        Ok(Proposal { replicas, metric, status })
     }
 
     async fn pods(&self, source: &PodsMetricSource) -> Evaluated {
@@ -178,28 +142,18 @@ impl Evaluation<'_> {
         let samples = samples.map_err(|why| format!("unable to get metric {name}: {why}"))?;
         let target = source.target.average_value.as_ref().map_or(0, milli);
         let (replicas, average) = by_average(&self.calculator, samples, false, target)?;
-        let status = PodsMetricStatus {
-            current: average_value(average.value),
-            metric: source.metric.clone(),
-        };
+        let status = PodsMetricStatus { current: average_value(average.value), metric: source.metric.clone() };
         Ok(Proposal {
             replicas,
             metric: format!("pods metric {name}"),
-            status: MetricStatus {
-                type_: "Pods".into(),
-                pods: Some(status),
-                ..MetricStatus::default()
-            },
+            status: MetricStatus { type_: "Pods".into(), pods: Some(status), ..MetricStatus::default() },
         })
     }
 
     async fn object(&self, source: &ObjectMetricSource) -> Evaluated {
         let (name, object) = (&source.metric.name, &source.described_object);
         let selector = selector(source.metric.selector.as_ref())?;
-        let found = self
-            .sources
-            .object(self.kinds, object, name, &selector)
-            .await;
+        let found = self.sources.object(self.kinds, object, name, &selector).await;
         let namespace = self.sources.namespace;
         let context = |why| {
             let (kind, object) = (&object.kind, &object.name);
@@ -218,21 +172,17 @@ impl Evaluation<'_> {
                 let (replicas, share) = by_share(&self.calculator, self.running, found, milli(wanted));
                 (replicas, average_value(share), external_name(&source.metric))
             }
-            _ => return Err("invalid object metric source: neither a value target nor an average value target was set".into()),
+            _ => {
+                return Err(
+                    "invalid object metric source: neither a value target nor an average value target was set".into()
+                );
+            }
         };
-        let status = ObjectMetricStatus {
-            current,
-            described_object: object.clone(),
-            metric: source.metric.clone(),
-        };
+        let status = ObjectMetricStatus { current, described_object: object.clone(), metric: source.metric.clone() };
         Ok(Proposal {
             replicas,
             metric,
-            status: MetricStatus {
-                type_: "Object".into(),
-                object: Some(status),
-                ..MetricStatus::default()
-            },
+            status: MetricStatus { type_: "Object".into(), object: Some(status), ..MetricStatus::default() },
         })
     }
 
@@ -242,14 +192,12 @@ impl Evaluation<'_> {
         let found = self.sources.external(name, &selector).await;
         let namespace = self.sources.namespace;
         let shown = go_selector(source.metric.selector.as_ref());
-        let context =
-            |why| format!("unable to get external metric {namespace}/{name}/{shown}: {why}");
+        let context = |why| format!("unable to get external metric {namespace}/{name}/{shown}: {why}");
         let sum = |values: Vec<i64>| values.into_iter().fold(0i64, i64::saturating_add);
         let found = found.map(sum).map_err(context);
         let target = &source.target;
         let (replicas, current) = if let Some(wanted) = &target.average_value {
-            let found =
-                found.map_err(|why| format!("failed to get {name} external metric: {why}"))?;
+            let found = found.map_err(|why| format!("failed to get {name} external metric: {why}"))?;
             let (replicas, share) = by_share(&self.calculator, self.running, found, milli(wanted));
             (replicas, average_value(share))
         } else if let Some(wanted) = &target.value {
@@ -258,20 +206,15 @@ impl Evaluation<'_> {
             let replicas = by_value(&self.calculator, found, milli(wanted)).map_err(context)?;
             (replicas, value(found))
         } else {
-            return Err("invalid external metric source: neither a value target nor an average value target was set".into());
+            return Err(
+                "invalid external metric source: neither a value target nor an average value target was set".into()
+            );
         };
-        let status = ExternalMetricStatus {
-            current,
-            metric: source.metric.clone(),
-        };
+        let status = ExternalMetricStatus { current, metric: source.metric.clone() };
         Ok(Proposal {
             replicas,
             metric: external_name(&source.metric),
-            status: MetricStatus {
-                type_: "External".into(),
-                external: Some(status),
-                ..MetricStatus::default()
-            },
+            status: MetricStatus { type_: "External".into(), external: Some(status), ..MetricStatus::default() },
         })
     }
 }
@@ -294,17 +237,11 @@ fn amount(resource: &str, milli: i64) -> Amount {
 }
 
 fn value(milli: i64) -> MetricValueStatus {
-    MetricValueStatus {
-        value: Some(amount("", milli)),
-        ..MetricValueStatus::default()
-    }
+    MetricValueStatus { value: Some(amount("", milli)), ..MetricValueStatus::default() }
 }
 
 fn average_value(milli: i64) -> MetricValueStatus {
-    MetricValueStatus {
-        average_value: Some(amount("", milli)),
-        ..MetricValueStatus::default()
-    }
+    MetricValueStatus { average_value: Some(amount("", milli)), ..MetricValueStatus::default() }
 }
 
 fn selector(selector: Option<&LabelSelector>) -> Result<Selector, String> {
@@ -323,9 +260,7 @@ fn go_selector(selector: Option<&LabelSelector>) -> String {
         return "nil".into();
     };
     let labels = selector.match_labels.iter().flatten();
-    let labels: String = labels
-        .map(|(key, value)| format!("{key}: {value},"))
-        .collect();
+    let labels: String = labels.map(|(key, value)| format!("{key}: {value},")).collect();
     let expressions = selector.match_expressions.iter().flatten();
     let expressions: String = expressions
         .map(|e| {

@@ -55,11 +55,7 @@ impl NormalizedReplicas {
         (replicas, why): (i32, ConditionReason),
     ) -> Self {
         let is_ready = stable == recommended;
-        Self {
-            replicas,
-            stabilized: if is_ready { READY } else { held_back },
-            limited: (replicas != stable, why),
-        }
+        Self { replicas, stabilized: if is_ready { READY } else { held_back }, limited: (replicas != stable, why) }
     }
 }
 
@@ -72,26 +68,14 @@ const DOWN_STABILIZED: ConditionReason = (
     "recent recommendations were higher than current one, applying the highest recent recommendation",
 );
 const READY: ConditionReason = ("ReadyForNewScale", "recommended size matches current size");
-const WITHIN_RANGE: ConditionReason = (
-    "DesiredWithinRange",
-    "the desired count is within the acceptable range",
-);
-const TOO_FAST_UP: ConditionReason = (
-    "ScaleUpLimit",
-    "the desired replica count is increasing faster than the maximum scale rate",
-);
-const TOO_FAST_DOWN: ConditionReason = (
-    "ScaleDownLimit",
-    "the desired replica count is decreasing faster than the maximum scale rate",
-);
-const TOO_MANY: ConditionReason = (
-    "TooManyReplicas",
-    "the desired replica count is more than the maximum replica count",
-);
-const TOO_FEW: ConditionReason = (
-    "TooFewReplicas",
-    "the desired replica count is less than the minimum replica count",
-);
+const WITHIN_RANGE: ConditionReason = ("DesiredWithinRange", "the desired count is within the acceptable range");
+const TOO_FAST_UP: ConditionReason =
+    ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate");
+const TOO_FAST_DOWN: ConditionReason =
+    ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate");
+const TOO_MANY: ConditionReason =
+    ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
+const TOO_FEW: ConditionReason = ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
 
 impl History {
     /// Records the current replica count as the first recommendation, if the history is empty.
@@ -115,24 +99,14 @@ impl History {
         }
     }
 
-    fn hold_plainly(
-        &mut self,
-        current: i32,
-        recommended: i32,
-        bounds: Bounds,
-        now: Timestamp,
-    ) -> NormalizedReplicas {
+    fn hold_plainly(&mut self, current: i32, recommended: i32, bounds: Bounds, now: Timestamp) -> NormalizedReplicas {
         let since = now - bounds.down_window;
         self.recommended.retain(|(_, at)| *at >= since);
         let highest = self.recommended.iter().map(|(replicas, _)| *replicas).max();
         let stable = highest.unwrap_or(recommended).max(recommended);
         self.recommended.push((recommended, now));
         let fastest = current.saturating_mul(2).max(SCALE_UP_LIMIT_MINIMUM);
-        let (most, why) = if bounds.max > fastest {
-            (fastest, TOO_FAST_UP)
-        } else {
-            (bounds.max, TOO_MANY)
-        };
+        let (most, why) = if bounds.max > fastest { (fastest, TOO_FAST_UP) } else { (bounds.max, TOO_MANY) };
         let limited = match stable {
             stable if stable < bounds.min => (bounds.min, TOO_FEW),
             stable if stable > most => (most, why),
@@ -168,11 +142,7 @@ impl History {
         self.recommended.retain(|(_, at)| *at >= oldest);
         self.recommended.push((recommended, now));
         let stable = current.max(lowest).min(highest);
-        let held_back = if recommended >= current {
-            UP_STABILIZED
-        } else {
-            DOWN_STABILIZED
-        };
+        let held_back = if recommended >= current { UP_STABILIZED } else { DOWN_STABILIZED };
         let limited = self.at_most_so_fast(behavior, current, stable, bounds, now);
         NormalizedReplicas::new(recommended, (stable, held_back), limited)
     }
@@ -188,22 +158,14 @@ impl History {
         if wanted > current {
             let fastest = self.limit(behavior.scale_up.as_ref(), current, 1, now);
             let fastest = fastest.max(current);
-            let (most, why) = if bounds.max > fastest {
-                (fastest, TOO_FAST_UP)
-            } else {
-                (bounds.max, TOO_MANY)
-            };
+            let (most, why) = if bounds.max > fastest { (fastest, TOO_FAST_UP) } else { (bounds.max, TOO_MANY) };
             if wanted > most {
                 return (most, why);
             }
         } else if wanted < current {
             let fastest = self.limit(behavior.scale_down.as_ref(), current, -1, now);
             let fastest = fastest.min(current);
-            let (least, why) = if bounds.min < fastest {
-                (fastest, TOO_FAST_DOWN)
-            } else {
-                (bounds.min, TOO_FEW)
-            };
+            let (least, why) = if bounds.min < fastest { (fastest, TOO_FAST_DOWN) } else { (bounds.min, TOO_FEW) };
             if wanted < least {
                 return (least, why);
             }
@@ -212,20 +174,12 @@ impl History {
     }
 
     /// Returns the replica count that the scaling policies allow now, in the `direction` up (1) or down (-1).
-    fn limit(
-        &self,
-        rules: Option<&HPAScalingRules>,
-        current: i32,
-        direction: i32,
-        now: Timestamp,
-    ) -> i32 {
+    fn limit(&self, rules: Option<&HPAScalingRules>, current: i32, direction: i32, now: Timestamp) -> i32 {
         let select = rules.and_then(|r| r.select_policy.as_deref());
         if select == Some("Disabled") {
             return current;
         }
-        let policies = rules
-            .and_then(|r| r.policies.as_deref())
-            .unwrap_or_default();
+        let policies = rules.and_then(|r| r.policies.as_deref()).unwrap_or_default();
         let changed_since = |events: &[Event], since: Timestamp| -> i32 {
             let recent = events.iter().filter(|(_, at)| *at > since);
             recent.fold(0, |sum, (change, _)| sum.saturating_add(*change))
@@ -241,18 +195,10 @@ impl History {
             let share = 1.0 + f64::from(direction) * f64::from(policy.value) / 100.0;
             let limit = f64::from(before) * share;
             // Rounded to where there is something to do: one pod and 10 % more are two.
-            (if direction > 0 {
-                limit.ceil()
-            } else {
-                limit.floor()
-            }) as i32
+            (if direction > 0 { limit.ceil() } else { limit.floor() }) as i32
         });
         // The largest change is the default.
-        let limit = if (select == Some("Min")) == (direction > 0) {
-            limits.min()
-        } else {
-            limits.max()
-        };
+        let limit = if (select == Some("Min")) == (direction > 0) { limits.min() } else { limits.max() };
         limit.unwrap_or(current)
     }
 
@@ -267,11 +213,8 @@ impl History {
         let Some(behavior) = behavior else {
             return;
         };
-        let (events, rules) = if to > from {
-            (&mut self.added, &behavior.scale_up)
-        } else {
-            (&mut self.removed, &behavior.scale_down)
-        };
+        let (events, rules) =
+            if to > from { (&mut self.added, &behavior.scale_up) } else { (&mut self.removed, &behavior.scale_down) };
         let policies = rules.iter().filter_map(|r| r.policies.as_ref()).flatten();
         let longest = policies.map(|p| p.period_seconds).max().unwrap_or(0);
         let since = now - SignedDuration::from_secs(longest.into());

@@ -9,19 +9,13 @@ fn at(seconds: i64) -> Timestamp {
 }
 
 fn bounds(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> Bounds<'_> {
-    Bounds {
-        min: 1,
-        max: 100,
-        behavior,
-        down_window: SignedDuration::from_secs(300),
-    }
+    Bounds { min: 1, max: 100, behavior, down_window: SignedDuration::from_secs(300) }
 }
 
 /// Feeds replica recommendations, given as pairs of a time in seconds and a count, to an autoscaler with this `behavior` that starts at
 /// `start` replicas. Asserts the replica count after each, and the reason why it was limited.
 fn check(behavior: Value, start: i32, recommended: &[(i64, i32)], expect: &[(i32, &str)]) {
-    let behavior: Option<HorizontalPodAutoscalerBehavior> =
-        serde_json::from_value(behavior).expect("a behavior");
+    let behavior: Option<HorizontalPodAutoscalerBehavior> = serde_json::from_value(behavior).expect("a behavior");
     let mut history = History::default();
     let mut current = start;
     history.begin(current, at(0));
@@ -46,22 +40,13 @@ fn hpa_without_a_behavior_field_at_most_doubles_the_replicas_and_delays_scaling_
         Value::Null,
         1,
         &[(15, 50), (30, 50), (45, 50)],
-        &[
-            (4, "ScaleUpLimit"),
-            (8, "ScaleUpLimit"),
-            (16, "ScaleUpLimit"),
-        ],
+        &[(4, "ScaleUpLimit"), (8, "ScaleUpLimit"), (16, "ScaleUpLimit")],
     );
     check(
         Value::Null,
         5,
         &[(15, 2), (299, 3), (301, 2), (600, 2)],
-        &[
-            (5, "ScaleDownStabilized"),
-            (5, "ScaleDownStabilized"),
-            (3, "ScaleDownStabilized"),
-            (2, "ReadyForNewScale"),
-        ],
+        &[(5, "ScaleDownStabilized"), (5, "ScaleDownStabilized"), (3, "ScaleDownStabilized"), (2, "ReadyForNewScale")],
     );
     check(Value::Null, 60, &[(15, 200)], &[(100, "TooManyReplicas")]);
     check(Value::Null, 1, &[(15, 0)], &[(1, "ScaleDownStabilized")]);
@@ -69,7 +54,8 @@ fn hpa_without_a_behavior_field_at_most_doubles_the_replicas_and_delays_scaling_
 }
 
 fn rules(window: i64, select: &str, policies: &[(&str, i32, i32)]) -> Value {
-    let policy = |(kind, value, period): &(&str, i32, i32)| json!({"type": kind, "value": value, "periodSeconds": period});
+    let policy =
+        |(kind, value, period): &(&str, i32, i32)| json!({"type": kind, "value": value, "periodSeconds": period});
     json!({"stabilizationWindowSeconds": window, "selectPolicy": select,
         "policies": policies.iter().map(policy).collect::<Vec<_>>()})
 }
@@ -82,21 +68,13 @@ fn hpa_scaling_policies_count_the_replica_changes_within_their_period() {
         behavior.clone(),
         10,
         &[(15, 50), (30, 50), (76, 50)],
-        &[
-            (14, "ScaleUpLimit"),
-            (14, "ScaleUpLimit"),
-            (18, "ScaleUpLimit"),
-        ],
+        &[(14, "ScaleUpLimit"), (14, "ScaleUpLimit"), (18, "ScaleUpLimit")],
     );
     check(
         behavior,
         10,
         &[(15, 1), (30, 1), (76, 1)],
-        &[
-            (6, "ScaleDownLimit"),
-            (6, "ScaleDownLimit"),
-            (2, "ScaleDownLimit"),
-        ],
+        &[(6, "ScaleDownLimit"), (6, "ScaleDownLimit"), (2, "ScaleDownLimit")],
     );
     // The smallest change of all, and none at all.
     let least = rules(0, "Min", &[("Pods", 4, 60), ("Percent", 10, 60)]);
@@ -105,12 +83,7 @@ fn hpa_scaling_policies_count_the_replica_changes_within_their_period() {
     check(behavior, 10, &[(15, 1)], &[(9, "ScaleDownLimit")]);
     let none = rules(0, "Disabled", &[("Pods", 4, 60)]);
     let behavior = json!({"scaleUp": none, "scaleDown": none});
-    check(
-        behavior,
-        10,
-        &[(15, 50), (30, 1)],
-        &[(10, "ScaleUpLimit"), (10, "ScaleDownLimit")],
-    );
+    check(behavior, 10, &[(15, 50), (30, 1)], &[(10, "ScaleUpLimit"), (10, "ScaleDownLimit")]);
 }
 
 #[test]
@@ -138,11 +111,7 @@ fn hpa_history_of_replica_recommendations_stays_bounded() {
     for seconds in 0..10_000 {
         history.hold(5, 5, bounds(None), at(seconds));
     }
-    assert!(
-        history.recommended.len() <= 302,
-        "{}",
-        history.recommended.len()
-    );
+    assert!(history.recommended.len() <= 302, "{}", history.recommended.len());
 }
 
 #[test]

@@ -46,15 +46,11 @@ fn labels(change: Option<Ordering>) -> [&'static str; 2] {
 
 pub(super) fn reconciled(change: Option<Ordering>, started: Instant) {
     RECONCILIATIONS.with(labels(change)).inc();
-    RECONCILIATION_DURATIONS
-        .with(labels(change))
-        .observe_since(started);
+    RECONCILIATION_DURATIONS.with(labels(change)).observe_since(started);
 }
 
 pub(super) fn computed(metric_type: &str, change: Option<Ordering>, started: Instant) {
     let [action, error] = labels(change);
     COMPUTATIONS.with([action, error, metric_type]).inc();
-    COMPUTATION_DURATIONS
-        .with([action, error, metric_type])
-        .observe_since(started);
+    COMPUTATION_DURATIONS.with([action, error, metric_type]).observe_since(started);
 }

@@ -32,13 +32,8 @@ impl Selectors {
     pub(super) fn selecting(&self, pods: &[Arc<Pod>]) -> Vec<String> {
         let mut found = BTreeSet::new();
         for pod in pods {
-            let candidates = self
-                .index
-                .candidates(pod.namespace(), pod.labels())
-                .into_iter();
-            found.extend(
-                candidates.filter(|scaler| self.by_scaler[&**scaler].matches(pod.labels())),
-            );
+            let candidates = self.index.candidates(pod.namespace(), pod.labels()).into_iter();
+            found.extend(candidates.filter(|scaler| self.by_scaler[&**scaler].matches(pod.labels())));
         }
         found.iter().map(ToString::to_string).collect()
     }

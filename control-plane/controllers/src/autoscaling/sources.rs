@@ -101,9 +101,7 @@ impl Sources<'_> {
         selector: &str,
         metric_selector: &LabelSelector,
     ) -> Result<PodMetricsInfo, String> {
-        let items = self
-            .custom("pods/*", metric, selector, metric_selector)
-            .await?;
+        let items = self.custom("pods/*", metric, selector, metric_selector).await?;
         if items.is_empty() {
             return Err("no metrics returned from custom metrics API".into());
         }
@@ -142,9 +140,7 @@ impl Sources<'_> {
                 format!("{}/{}", found.map_err(unknown)?.name(), object.name)
             }
         };
-        let items = self
-            .custom(&object_path, metric, "", metric_selector)
-            .await?;
+        let items = self.custom(&object_path, metric, "", metric_selector).await?;
         match &items[..] {
             [item] => Ok(milli(&item.value)),
             items => Err(format!(
@@ -155,11 +151,7 @@ impl Sources<'_> {
     }
 
     /// Fetches the values of an external metric, which belongs to no object, in thousandths.
-    pub(super) async fn external(
-        &self,
-        metric: &str,
-        selector: &LabelSelector,
-    ) -> Result<Vec<i64>, String> {
+    pub(super) async fn external(&self, metric: &str, selector: &LabelSelector) -> Result<Vec<i64>, String> {
         let query = query(&[("labelSelector", &selector.to_string())]);
         let path = format!("{EXTERNAL}/namespaces/{}/{metric}{query}", self.namespace);
         let found = list::<MetricValue>(self.client, path).await;
@@ -180,14 +172,9 @@ impl Sources<'_> {
     ) -> Result<Vec<MetricValue>, String> {
         let error = |why| format!("unable to fetch metrics from custom metrics API: {why}");
         let version = self.custom_version().await.map_err(error)?;
-        let query = query(&[
-            ("labelSelector", selector),
-            ("metricLabelSelector", &metric_selector.to_string()),
-        ]);
+        let query = query(&[("labelSelector", selector), ("metricLabelSelector", &metric_selector.to_string())]);
         let namespace = self.namespace;
-        let path = format!(
-            "/apis/{CUSTOM}/{version}/namespaces/{namespace}/{object_path}/{metric}{query}"
-        );
+        let path = format!("/apis/{CUSTOM}/{version}/namespaces/{namespace}/{object_path}/{metric}{query}");
         let found = list::<MetricValue>(self.client, path).await;
         found.map_err(error)
     }
@@ -211,8 +198,7 @@ impl Sources<'_> {
         };
         // The first is the preferred one.
         let mut versions = group.versions.iter();
-        let known =
-            versions.find_map(|v| CUSTOM_VERSIONS.iter().find(|known| **known == v.version));
+        let known = versions.find_map(|v| CUSTOM_VERSIONS.iter().find(|known| **known == v.version));
         let none = || "no known available metric versions found".to_owned();
         known.copied().ok_or_else(none)
     }
@@ -221,9 +207,7 @@ impl Sources<'_> {
 /// Returns the total usage of `resource` in thousandths of its unit, for the container named `container`, or for all containers if that
 /// name is empty. Returns `None` if no container matches, or if one of them was not measured.
 fn used(containers: &[Container], resource: &str, container: &str) -> Option<i64> {
-    let mut meant = containers
-        .iter()
-        .filter(|c| container.is_empty() || c.name == container);
+    let mut meant = containers.iter().filter(|c| container.is_empty() || c.name == container);
     let first = meant.next()?;
     let value = |c: &Container| c.usage.get(resource).map(milli);
     meant.try_fold(value(first)?, |sum, c| Some(sum.saturating_add(value(c)?)))
@@ -239,9 +223,7 @@ fn milli(quantity: &Value) -> i64 {
 }
 
 async fn ask(client: &Client, path: String) -> Result<Bytes, Status> {
-    client
-        .raw(Verb::Get, path, "application/json", Bytes::new())
-        .await
+    client.raw(Verb::Get, path, "application/json", Bytes::new()).await
 }
 
 async fn list<T: DeserializeOwned>(client: &Client, path: String) -> Result<Vec<T>, String> {
@@ -282,18 +264,9 @@ mod tests {
 
     #[test]
     fn null_for_unset_fields_is_accepted_in_metrics_api_responses() {
-        let pods =
-            br#"{"items": [{"metadata": {"name": "p"}, "timestamp": null, "containers": null}]}"#;
-        assert!(
-            items::<PodMetrics>(pods).expect("a list")[0]
-                .containers
-                .is_empty()
-        );
-        assert!(
-            items::<PodMetrics>(br#"{"items": null}"#)
-                .expect("a list")
-                .is_empty()
-        );
+        let pods = br#"{"items": [{"metadata": {"name": "p"}, "timestamp": null, "containers": null}]}"#;
+        assert!(items::<PodMetrics>(pods).expect("a list")[0].containers.is_empty());
+        assert!(items::<PodMetrics>(br#"{"items": null}"#).expect("a list").is_empty());
         let values = br#"{"items": [{"timestamp": null, "value": "1500m"}, {"window": null, "value": 2.5}]}"#;
         let values = items::<MetricValue>(values).expect("a list");
         assert_eq!([0, 1].map(|i| milli(&values[i].value)), [1500, 2500]);
@@ -318,23 +291,13 @@ mod tests {
     fn hpa_uses_a_pods_resource_usage_only_if_all_its_containers_were_measured() {
         let container = |name: &str, cpu: Option<&str>| Container {
             name: name.into(),
-            usage: cpu
-                .map(|cpu| ("cpu".to_owned(), cpu.into()))
-                .into_iter()
-                .collect(),
+            usage: cpu.map(|cpu| ("cpu".to_owned(), cpu.into())).into_iter().collect(),
         };
         let whole = [container("a", Some("1500u")), container("b", Some("1"))];
         assert_eq!(used(&whole, "cpu", ""), Some(1002));
         assert_eq!(used(&whole, "cpu", "b"), Some(1000));
         assert_eq!(used(&whole, "cpu", "c"), None);
-        assert_eq!(
-            used(
-                &[container("a", Some("1")), container("b", None)],
-                "cpu",
-                ""
-            ),
-            None
-        );
+        assert_eq!(used(&[container("a", Some("1")), container("b", None)], "cpu", ""), None);
         assert_eq!(used(&[], "cpu", ""), None);
     }
 

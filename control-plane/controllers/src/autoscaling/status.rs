@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use features::Gate;
 use k8s_openapi::api::autoscaling::v2::{
-    HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus,
-    MetricStatus,
+    HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus, MetricStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -35,13 +34,7 @@ impl Report {
     }
 
     /// Sets a condition with its status, reason and message.
-    pub(super) fn set(
-        &mut self,
-        condition: &str,
-        holds: bool,
-        reason: &str,
-        message: impl Into<String>,
-    ) {
+    pub(super) fn set(&mut self, condition: &str, holds: bool, reason: &str, message: impl Into<String>) {
         let conditions = self.status.conditions.get_or_insert_default();
         let at = conditions.iter().position(|c| c.type_ == condition);
         let at = at.unwrap_or_else(|| {
@@ -62,27 +55,18 @@ impl Report {
     }
 
     /// Sets the current and desired replicas and the current metrics.
-    pub(super) fn replicas(
-        &mut self,
-        current: i32,
-        desired: Option<i32>,
-        metrics: Option<Vec<MetricStatus>>,
-    ) {
+    pub(super) fn replicas(&mut self, current: i32, desired: Option<i32>, metrics: Option<Vec<MetricStatus>>) {
         self.status.current_replicas = nonzero(current);
         self.status.desired_replicas = desired.unwrap_or(self.status.desired_replicas);
         self.status.current_metrics = metrics;
-        self.status.observed_generation = self
-            .scaler
-            .metadata
-            .generation
-            .filter(|_| features::enabled(Gate::HPAGeneration));
+        self.status.observed_generation =
+            self.scaler.metadata.generation.filter(|_| features::enabled(Gate::HPAGeneration));
     }
 
     /// Returns whether the autoscaler itself has scaled its target to zero.
     pub(super) fn is_scaled_to_zero(&self) -> bool {
         let mut conditions = self.status.conditions.iter().flatten();
-        features::enabled(Gate::HPAScaleToZero)
-            && conditions.any(|c| c.type_ == SCALED_TO_ZERO && c.status == "True")
+        features::enabled(Gate::HPAScaleToZero) && conditions.any(|c| c.type_ == SCALED_TO_ZERO && c.status == "True")
     }
 
     pub(super) fn set_scaled_to_zero(&mut self, holds: bool) {
@@ -91,28 +75,15 @@ impl Report {
                 conditions.retain(|c| c.type_ != SCALED_TO_ZERO);
             }
         } else if holds {
-            self.set(
-                SCALED_TO_ZERO,
-                true,
-                "ScaledToZero",
-                "the HPA controller scaled the workload to zero",
-            );
+            self.set(SCALED_TO_ZERO, true, "ScaledToZero", "the HPA controller scaled the workload to zero");
         } else {
-            self.set(
-                SCALED_TO_ZERO,
-                false,
-                "NotScaledToZero",
-                "the HPA controller did not scale the workload to zero",
-            );
+            self.set(SCALED_TO_ZERO, false, "NotScaledToZero", "the HPA controller did not scale the workload to zero");
         }
     }
 
     /// Returns a copy of the autoscaler with the status that this reconciliation has built so far.
     pub(super) fn object(&self) -> HorizontalPodAutoscaler {
-        HorizontalPodAutoscaler {
-            status: Some(self.status.clone()),
-            ..(*self.scaler).clone()
-        }
+        HorizontalPodAutoscaler { status: Some(self.status.clone()), ..(*self.scaler).clone() }
     }
 
     /// Continues with `written`, the autoscaler that the API returned when [`Self::object`] was written in the middle of a reconciliation.

@@ -25,12 +25,7 @@ pub(super) struct Kinds(Mutex<HashMap<String, (Instant, Arc<Discovered>)>>);
 
 impl Kinds {
     /// Returns the API resource that serves `kind` in `group`, from cached or fresh discovery.
-    pub(super) async fn find(
-        &self,
-        client: &Client,
-        group: &str,
-        kind: &str,
-    ) -> Result<ApiResource, String> {
+    pub(super) async fn find(&self, client: &Client, group: &str, kind: &str) -> Result<ApiResource, String> {
         let named = |known: &Discovered| {
             let mut all = known.resources.iter();
             all.find(|resource| resource.kind == kind).cloned()
@@ -83,11 +78,7 @@ impl Target {
 
     /// Returns the target's desired number of replicas.
     pub(super) fn wanted(&self) -> i32 {
-        self.scale
-            .spec
-            .as_ref()
-            .and_then(|s| s.replicas)
-            .unwrap_or(0)
+        self.scale.spec.as_ref().and_then(|s| s.replicas).unwrap_or(0)
     }
 
     /// Returns the target's current number of replicas.
@@ -98,9 +89,7 @@ impl Target {
     /// Returns the label selector of the target's pods, or an empty string if it has none.
     pub(super) fn selector(&self) -> &str {
         let status = self.scale.status.as_ref();
-        status
-            .and_then(|s| s.selector.as_deref())
-            .unwrap_or_default()
+        status.and_then(|s| s.selector.as_deref()).unwrap_or_default()
     }
 
     /// Updates the target's desired number of replicas.
@@ -108,16 +97,9 @@ impl Target {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            self.scale.spec = Some(ScaleSpec {
-                replicas: Some(replicas),
-            });
+            self.scale.spec = Some(ScaleSpec { replicas: Some(replicas) });
             let body = serde_json::to_vec(&self.scale).map_err(Status::internal_error)?;
-            let put = client.raw(
-                Verb::Put,
-                self.path.clone(),
-                "application/json",
-                body.into(),
-            );
+            let put = client.raw(Verb::Put, self.path.clone(), "application/json", body.into());
             match put.await {
                 // Others write the object, too: the number counts all the same.
                 Err(status) if is_conflict(&status) && attempts < ATTEMPTS => {

@@ -8,10 +8,7 @@ fn proposal(replicas: i32, metric: &str) -> Result<Proposal, Failure> {
     Ok(Proposal {
         replicas,
         metric: metric.into(),
-        status: MetricStatus {
-            type_: metric.into(),
-            ..MetricStatus::default()
-        },
+        status: MetricStatus { type_: metric.into(), ..MetricStatus::default() },
     })
 }
 
@@ -33,22 +30,13 @@ fn the_metric_that_proposes_the_most_replicas_wins() {
         assert_eq!(found, expect.map_err(str::to_owned));
         assert_eq!(metrics.len(), all, "each metric keeps its place");
     };
-    check(
-        vec![proposal(2, "a"), proposal(5, "b"), proposal(4, "c")],
-        Ok((5, "b")),
-    );
+    check(vec![proposal(2, "a"), proposal(5, "b"), proposal(4, "c")], Ok((5, "b")));
     check(vec![proposal(1, "a")], Ok((1, "a")));
     // What is not known might ask for more: there may be more replicas, but not fewer.
     check(vec![failure(), proposal(5, "b")], Ok((5, "b")));
     let why = "first error is: failed to get pods metric value: none";
-    check(
-        vec![failure(), proposal(2, "b")],
-        Err(&format!("invalid metrics (1 invalid out of 2), {why}")),
-    );
-    check(
-        vec![failure()],
-        Err(&format!("invalid metrics (1 invalid out of 1), {why}")),
-    );
+    check(vec![failure(), proposal(2, "b")], Err(&format!("invalid metrics (1 invalid out of 2), {why}")));
+    check(vec![failure()], Err(&format!("invalid metrics (1 invalid out of 1), {why}")));
 }
 
 #[test]
@@ -64,13 +52,7 @@ fn hpa_has_separate_tolerances_for_scaling_up_and_scaling_down() {
     let spec = json!({"maxReplicas": 1, "scaleTargetRef": {"kind": "", "name": ""},
         "behavior": {"scaleUp": {"tolerance": "50m"}, "scaleDown": {}}});
     let spec: HorizontalPodAutoscalerSpec = serde_json::from_value(spec).expect("a spec");
-    assert_eq!(
-        tolerances(0.1, &spec),
-        Tolerances {
-            down: 0.1,
-            up: 0.05
-        }
-    );
+    assert_eq!(tolerances(0.1, &spec), Tolerances { down: 0.1, up: 0.05 });
 }
 
 #[test]

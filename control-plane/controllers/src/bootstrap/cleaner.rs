@@ -19,11 +19,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             keys.add(ObjectKey::of(change.object().as_ref()));
         }
     });
-    Arc::new(Cleaner {
-        context: context.clone(),
-        queue: queue.clone(),
-        secrets,
-    })
+    Arc::new(Cleaner { context: context.clone(), queue: queue.clone(), secrets })
 }
 
 struct Cleaner {
@@ -53,12 +49,7 @@ impl Controller for Cleaner {
             resource_version: secret.metadata.resource_version.clone(),
             ..DeleteOptions::default()
         };
-        match self
-            .context
-            .client
-            .delete::<Secret>(key.namespace(), &key.name, &options)
-            .await
-        {
+        match self.context.client.delete::<Secret>(key.namespace(), &key.name, &options).await {
             Err(status) if !is_not_found(&status) && !is_conflict(&status) => Err(status.into()),
             _ => Ok(()),
         }

@@ -39,11 +39,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             keys.add(ObjectKey::new(NAMESPACE, NAME));
         }
     });
-    Arc::new(Signer {
-        context: context.clone(),
-        secrets,
-        config_maps,
-    })
+    Arc::new(Signer { context: context.clone(), secrets, config_maps })
 }
 
 struct Signer {
@@ -69,11 +65,7 @@ impl Controller for Signer {
 
 /// Returns a copy of the `cluster-info` ConfigMap `map` with one signature for each valid bootstrap token in `secrets`. Returns `None` if
 /// its signatures are already up to date, or if it has no kubeconfig to sign.
-fn signed<'a>(
-    map: &ConfigMap,
-    secrets: impl Iterator<Item = &'a Secret>,
-    now: Timestamp,
-) -> Option<ConfigMap> {
+fn signed<'a>(map: &ConfigMap, secrets: impl Iterator<Item = &'a Secret>, now: Timestamp) -> Option<ConfigMap> {
     let held = map.data.as_ref()?;
     let content = held.get(KUBECONFIG)?;
     let mut wanted: BTreeMap<String, String> = held
@@ -85,10 +77,7 @@ fn signed<'a>(
         let signature = detached_signature(content, id, secret);
         wanted.insert(format!("{SIGNATURE_PREFIX}{id}"), signature);
     }
-    (wanted != *held).then(|| ConfigMap {
-        data: Some(wanted),
-        ..map.clone()
-    })
+    (wanted != *held).then(|| ConfigMap { data: Some(wanted), ..map.clone() })
 }
 
 /// Returns the ID and the secret of the bootstrap token in `secret`, or `None` if the token is invalid, has expired or may not be used for
@@ -97,9 +86,7 @@ fn signing_token(secret: &Secret, now: Timestamp) -> Option<(&str, &str)> {
     let (id, key) = (data(secret, "token-id"), data(secret, "token-secret"));
     let good = is_token(secret)
         && id.len() == 6
-        && id
-            .bytes()
-            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
+        && id.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
         && secret.name().strip_prefix(TOKEN_NAME_PREFIX) == Some(id)
         && !key.is_empty()
         && !has_expired(secret, now)
@@ -131,9 +118,7 @@ mod tests {
         });
         change(&mut secret);
         let encode = |text: &serde_json::Value| {
-            json!(
-                base64::engine::general_purpose::STANDARD.encode(text.as_str().unwrap_or_default())
-            )
+            json!(base64::engine::general_purpose::STANDARD.encode(text.as_str().unwrap_or_default()))
         };
         let data: serde_json::Map<_, _> = secret["stringData"]
             .as_object()
@@ -154,10 +139,7 @@ mod tests {
     fn cluster_info_signatures_match_those_that_kubeadm_expects() {
         let check = |content: &str, expect: &str| {
             let signature = detached_signature(content, "joshua", "my voice is my passcode");
-            assert_eq!(
-                signature,
-                format!("eyJhbGciOiJIUzI1NiIsImtpZCI6Impvc2h1YSJ9..{expect}")
-            );
+            assert_eq!(signature, format!("eyJhbGciOiJIUzI1NiIsImtpZCI6Impvc2h1YSJ9..{expect}"));
         };
         check(
             "Hello from the other side. I must have called a thousand times.",
@@ -192,10 +174,7 @@ mod tests {
         let first = map(json!({"kubeconfig": "x", "other": "kept", "jws-kubeconfig-gone00": "y"}));
         let made = signed(&first, secrets.iter(), now).expect("changed");
         let data = made.data.clone().expect("data");
-        assert_eq!(
-            data.keys().collect::<Vec<_>>(),
-            ["jws-kubeconfig-abcdef", "kubeconfig", "other"]
-        );
+        assert_eq!(data.keys().collect::<Vec<_>>(), ["jws-kubeconfig-abcdef", "kubeconfig", "other"]);
         assert_eq!(signed(&made, secrets.iter(), now), None);
         assert!(signed(&made, [].iter(), now).is_some());
         assert_eq!(signed(&map(json!({})), secrets.iter(), now), None);

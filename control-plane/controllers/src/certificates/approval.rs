@@ -15,12 +15,8 @@ use std::time::{Duration, Instant};
 use api_client::{Change, Client, EventType, Informer, ObjectKey, User};
 use dyn_async::dyn_async;
 use futures::try_join;
-use k8s_openapi::api::authorization::v1::{
-    ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
-};
-use k8s_openapi::api::certificates::v1::{
-    CertificateSigningRequest, CertificateSigningRequestCondition,
-};
+use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
+use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Node};
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -34,14 +30,9 @@ use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::support::Meta;
 
-const SELF_NODE: (&str, &str) = (
-    "selfnodeclient",
-    "Auto approving self kubelet client certificate after SubjectAccessReview.",
-);
-const NODE: (&str, &str) = (
-    "nodeclient",
-    "Auto approving kubelet client certificate after SubjectAccessReview.",
-);
+const SELF_NODE: (&str, &str) =
+    ("selfnodeclient", "Auto approving self kubelet client certificate after SubjectAccessReview.");
+const NODE: (&str, &str) = ("nodeclient", "Auto approving kubelet client certificate after SubjectAccessReview.");
 const SERVING: &str = "Auto approving kubelet serving certificate for the node's own addresses.";
 /// The group of all bootstrap tokens.
 const BOOTSTRAPPERS: &str = "system:bootstrappers";
@@ -68,10 +59,7 @@ fn start(context: &Context, queue: &Queue, signer: &'static str) -> Arc<dyn Cont
     let (reserved, waiting, keys) = (names.clone(), requests.clone(), queue.clone());
     nodes.on_change(move |change| {
         if signer == KUBELET_SERVING && may_free_names(change) {
-            let pending = waiting
-                .list()
-                .into_iter()
-                .filter(|request| !is_issued(request));
+            let pending = waiting.list().into_iter().filter(|request| !is_issued(request));
             pending.for_each(|request| keys.add(ObjectKey::of(request.as_ref())));
         }
         if let Change::Deleted(node) = change {
@@ -93,9 +81,9 @@ fn start(context: &Context, queue: &Queue, signer: &'static str) -> Arc<dyn Cont
 /// deleted, or if its labels or the names and addresses that it claims have changed.
 fn may_free_names(change: &Change<Node>) -> bool {
     match change {
-        Change::Applied { old, new } => old.as_ref().is_some_and(|old| {
-            old.labels() != new.labels() || claimed_names(old) != claimed_names(new)
-        }),
+        Change::Applied { old, new } => {
+            old.as_ref().is_some_and(|old| old.labels() != new.labels() || claimed_names(old) != claimed_names(new))
+        }
         Change::Deleted(_) => true,
     }
 }
@@ -117,10 +105,7 @@ impl Controller for Approval {
         let Some(request) = self.requests.get(key) else {
             return Ok(());
         };
-        if is_issued(&request)
-            || has_condition(&request, "Approved")
-            || has_condition(&request, "Denied")
-        {
+        if is_issued(&request) || has_condition(&request, "Approved") || has_condition(&request, "Denied") {
             return Ok(());
         }
         let signer = request.spec.signer_name.as_str();
@@ -128,48 +113,27 @@ impl Controller for Approval {
             return Ok(());
         }
         let parsed = read(&request)?;
-        if check(
-            signer,
-            &parsed,
-            request.spec.usages.as_deref().unwrap_or_default(),
-        )
-        .is_err()
-        {
+        if check(signer, &parsed, request.spec.usages.as_deref().unwrap_or_default()).is_err() {
             return Ok(());
         }
         if signer == KUBELET_SERVING {
             return self.serving(&request, &parsed).await;
         }
-        let candidates = if is_self(&request, &parsed) {
-            vec![SELF_NODE, NODE]
-        } else {
-            vec![NODE]
-        };
+        let candidates = if is_self(&request, &parsed) { vec![SELF_NODE, NODE] } else { vec![NODE] };
         for (subresource, message) in candidates {
             if may(&self.context.client, &request, subresource).await? {
                 return self.client(&request, &parsed, message).await;
             }
         }
-        Err(Error::NotReady(format!(
-            "recognized csr \"{}\" but subject access review was not approved",
-            key.name
-        )))
+        Err(Error::NotReady(format!("recognized csr \"{}\" but subject access review was not approved", key.name)))
     }
 }
 
 impl Approval {
     /// Approves a request for a node's client certificate, unless the requester uses a join token or an old certificate to ask for a node
     /// name that belongs to another machine.
-    async fn client(
-        &self,
-        request: &CertificateSigningRequest,
-        parsed: &ParsedCsr,
-        message: &str,
-    ) -> Outcome {
-        let requester = Requester {
-            key: proven_key(request),
-            renews: is_self(request, parsed),
-        };
+    async fn client(&self, request: &CertificateSigningRequest, parsed: &ParsedCsr, message: &str) -> Outcome {
+        let requester = Requester { key: proven_key(request), renews: is_self(request, parsed) };
         let mut groups = request.spec.groups.iter().flatten();
         if !requester.renews && !groups.any(|group| group == BOOTSTRAPPERS) {
             return self.approve(request, message).await;
@@ -177,10 +141,7 @@ impl Approval {
         let name = node_name(parsed).unwrap_or_default();
         let node = self.reader.list_one::<Node>(None, name).await?;
         let now = Instant::now();
-        let decision = self
-            .names
-            .lock()
-            .decide(name, node.as_ref(), requester, now);
+        let decision = self.names.lock().decide(name, node.as_ref(), requester, now);
         match decision {
             Decision::Approve => self.approve(request, message).await,
             Decision::Wait => {
@@ -194,8 +155,7 @@ impl Approval {
                 );
                 let (csr, user) = (request.name(), request.spec.username.as_deref());
                 tracing::warn!(csr, user, "denied a node's certificate request: {message}");
-                self.decide(request, "Denied", "NodeNameInUse", &message)
-                    .await
+                self.decide(request, "Denied", "NodeNameInUse", &message).await
             }
         }
     }
@@ -212,12 +172,7 @@ impl Approval {
         let mut request = request.clone();
         if !omitted.is_empty() {
             let names: Vec<_> = omitted.iter().map(|taken| taken.name.as_str()).collect();
-            self.add_condition(
-                &mut request,
-                NAMES_OMITTED,
-                "NamesOfOthers",
-                &names.join(" "),
-            );
+            self.add_condition(&mut request, NAMES_OMITTED, "NamesOfOthers", &names.join(" "));
         }
         for taken in omitted {
             let message = format!("{taken}, and is left out");
@@ -238,13 +193,10 @@ impl Approval {
         let name = node_name(parsed);
         let node = nodes.iter().find(|node| Some(node.name()) == name);
         // The node may register, and post its addresses, after it has asked.
-        let node =
-            node.ok_or_else(|| Error::NotReady(format!("{} has no Node yet", parsed.common_name)))?;
+        let node = node.ok_or_else(|| Error::NotReady(format!("{} has no Node yet", parsed.common_name)))?;
         let (masters, api, service_cidrs) = try_join!(
-            self.reader
-                .list_one::<ConfigMap>(Some("kube-system"), MASTER_NAMES),
-            self.reader
-                .list_one::<Endpoints>(Some("default"), "kubernetes"),
+            self.reader.list_one::<ConfigMap>(Some("kube-system"), MASTER_NAMES),
+            self.reader.list_one::<Endpoints>(Some("default"), "kubernetes"),
             self.reader.list::<ServiceCIDR>(None),
         )?;
         let subsets = api.iter().flat_map(|api| &api.subsets).flatten();
@@ -284,8 +236,7 @@ impl Approval {
     }
 
     async fn approve(&self, request: &CertificateSigningRequest, message: &str) -> Outcome {
-        self.decide(request, "Approved", "AutoApproved", message)
-            .await
+        self.decide(request, "Approved", "AutoApproved", message).await
     }
 
     async fn decide(
@@ -297,44 +248,28 @@ impl Approval {
     ) -> Outcome {
         let mut request = request.clone();
         self.add_condition(&mut request, decision, reason, message);
-        self.context
-            .client
-            .update_subresource(&request, "approval")
-            .await?;
+        self.context.client.update_subresource(&request, "approval").await?;
         Ok(())
     }
 
-    fn add_condition(
-        &self,
-        request: &mut CertificateSigningRequest,
-        kind: &str,
-        reason: &str,
-        message: &str,
-    ) {
+    fn add_condition(&self, request: &mut CertificateSigningRequest, kind: &str, reason: &str, message: &str) {
         let now = Some(Time(self.context.now()));
-        request
-            .status
-            .get_or_insert_default()
-            .conditions
-            .get_or_insert_default()
-            .push(CertificateSigningRequestCondition {
+        request.status.get_or_insert_default().conditions.get_or_insert_default().push(
+            CertificateSigningRequestCondition {
                 type_: kind.into(),
                 status: "True".into(),
                 reason: Some(reason.into()),
                 message: Some(message.into()),
                 last_update_time: now.clone(),
                 last_transition_time: now,
-            });
+            },
+        );
     }
 }
 
 /// Returns whether the requester may get its certificate without manual approval. It uses a SubjectAccessReview to check the permission to
 /// create `subresource` of `certificatesigningrequests`.
-async fn may(
-    client: &Client,
-    request: &CertificateSigningRequest,
-    subresource: &str,
-) -> Outcome<bool> {
+async fn may(client: &Client, request: &CertificateSigningRequest, subresource: &str) -> Outcome<bool> {
     let spec = &request.spec;
     let extra: Option<BTreeMap<String, Vec<String>>> = spec.extra.clone();
     let review = SubjectAccessReview {

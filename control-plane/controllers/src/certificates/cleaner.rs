@@ -20,11 +20,7 @@ const PENDING: SignedDuration = SignedDuration::from_secs(24 * 3600);
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let requests = context.informer::<CertificateSigningRequest>();
     enqueue_on_change(&requests, queue);
-    Arc::new(CsrCleaner {
-        context: context.clone(),
-        queue: queue.clone(),
-        requests,
-    })
+    Arc::new(CsrCleaner { context: context.clone(), queue: queue.clone(), requests })
 }
 
 struct CsrCleaner {
@@ -47,16 +43,8 @@ impl Controller for CsrCleaner {
             self.queue.add_after(key.clone(), until(now, at));
             return Ok(());
         }
-        let options = DeleteOptions {
-            uid: request.metadata.uid.clone(),
-            ..DeleteOptions::default()
-        };
-        match self
-            .context
-            .client
-            .delete::<CertificateSigningRequest>(None, &key.name, &options)
-            .await
-        {
+        let options = DeleteOptions { uid: request.metadata.uid.clone(), ..DeleteOptions::default() };
+        match self.context.client.delete::<CertificateSigningRequest>(None, &key.name, &options).await {
             Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }
@@ -67,10 +55,7 @@ impl Controller for CsrCleaner {
 /// after it has waited a day for an approver or a signer. Returns `None` if all its conditions have types other than `Approved`, `Denied`
 /// and `Failed`.
 fn expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
-    let conditions = request
-        .status
-        .as_ref()
-        .and_then(|s| s.conditions.as_deref());
+    let conditions = request.status.as_ref().and_then(|s| s.conditions.as_deref());
     let conditions = conditions.unwrap_or_default();
     if conditions.is_empty() {
         return Some(after(request.created(), PENDING));

@@ -124,10 +124,7 @@ mod tests {
     #[test]
     fn second_machine_that_requests_a_certificate_for_the_same_node_name_has_to_wait() {
         let (mut names, now) = (Reservations::default(), Instant::now());
-        let by = |key| Requester {
-            key: Some(key),
-            renews: false,
-        };
+        let by = |key| Requester { key: Some(key), renews: false };
         assert_eq!(names.decide("n", None, by("a"), now), Approve);
         assert_eq!(names.decide("n", None, by("b"), now), Wait);
         assert_eq!(names.decide("n", None, by("a"), now), Approve);

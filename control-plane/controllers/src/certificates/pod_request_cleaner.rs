@@ -18,11 +18,7 @@ const LIFETIME: SignedDuration = SignedDuration::from_mins(15);
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let requests = context.informer();
     enqueue_on_change(&requests, queue);
-    Arc::new(Cleaner {
-        context: context.clone(),
-        queue: queue.clone(),
-        requests,
-    })
+    Arc::new(Cleaner { context: context.clone(), queue: queue.clone(), requests })
 }
 
 struct Cleaner {
@@ -34,11 +30,7 @@ struct Cleaner {
 #[dyn_async]
 impl Controller for Cleaner {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
-        let Some(request) = self
-            .requests
-            .get(key)
-            .filter(|request| !request.is_deleting())
-        else {
+        let Some(request) = self.requests.get(key).filter(|request| !request.is_deleting()) else {
             return Ok(());
         };
         let left = until(self.context.now(), after(request.created(), LIFETIME));
@@ -46,13 +38,8 @@ impl Controller for Cleaner {
             self.queue.add_after(key.clone(), left);
             return Ok(());
         }
-        let options = DeleteOptions {
-            uid: request.metadata.uid.clone(),
-            ..DeleteOptions::default()
-        };
+        let options = DeleteOptions { uid: request.metadata.uid.clone(), ..DeleteOptions::default() };
         let client = &self.context.client;
-        Ok(client
-            .delete::<PodCertificateRequest>(key.namespace(), &key.name, &options)
-            .await?)
+        Ok(client.delete::<PodCertificateRequest>(key.namespace(), &key.name, &options).await?)
     }
 }

@@ -31,26 +31,20 @@ fn invalid(request: &CertificateSigningRequest, reason: impl std::fmt::Display) 
 
 /// Decodes the request's PEM to DER. The approver and the signer must read the same bytes.
 pub(super) fn der(request: &CertificateSigningRequest) -> Outcome<Vec<u8>> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(&request.spec.request.0)
-        .map_err(|error| invalid(request, error))?;
+    let (_, pem) =
+        x509_parser::pem::parse_x509_pem(&request.spec.request.0).map_err(|error| invalid(request, error))?;
     match pem.label.as_str() {
         "CERTIFICATE REQUEST" => Ok(pem.contents),
-        _ => Err(invalid(
-            request,
-            "PEM block type must be CERTIFICATE REQUEST",
-        )),
+        _ => Err(invalid(request, "PEM block type must be CERTIFICATE REQUEST")),
     }
 }
 
 /// Reads the request's subject and names.
 pub(super) fn read(request: &CertificateSigningRequest) -> Outcome<ParsedCsr> {
     let der = der(request)?;
-    let (_, csr) =
-        X509CertificationRequest::from_der(&der).map_err(|error| invalid(request, error))?;
+    let (_, csr) = X509CertificationRequest::from_der(&der).map_err(|error| invalid(request, error))?;
     let subject = &csr.certification_request_info.subject;
-    let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| {
-        value.as_str().unwrap_or_default().to_owned()
-    };
+    let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| value.as_str().unwrap_or_default().to_owned();
     let mut parsed = ParsedCsr {
         common_name: subject
             .iter_common_name()
@@ -81,8 +75,7 @@ pub(super) fn read(request: &CertificateSigningRequest) -> Outcome<ParsedCsr> {
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-        .ok()
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 /// Checks whether `signer` may sign this request at all. The error gives the reason.
@@ -97,10 +90,7 @@ pub(super) fn check(signer: &str, parsed: &ParsedCsr, usages: &[String]) -> Resu
 
 fn check_client_usages(usages: &[String]) -> Result<(), String> {
     for usage in usages {
-        if !matches!(
-            usage.as_str(),
-            "digital signature" | "key encipherment" | "client auth"
-        ) {
+        if !matches!(usage.as_str(), "digital signature" | "key encipherment" | "client auth") {
             return Err(format!("invalid usage for client certificate: {usage}"));
         }
     }
@@ -166,10 +156,7 @@ fn check_kubelet_serving(parsed: &ParsedCsr, usages: &[String]) -> Result<(), St
 
 /// The node that the request is for.
 pub(super) fn node_name(parsed: &ParsedCsr) -> Option<&str> {
-    parsed
-        .common_name
-        .strip_prefix(NODE_PREFIX)
-        .filter(|name| !name.is_empty())
+    parsed.common_name.strip_prefix(NODE_PREFIX).filter(|name| !name.is_empty())
 }
 
 /// Returns whether the requester is the subject of the requested certificate.
@@ -181,80 +168,34 @@ pub(super) fn is_self(request: &CertificateSigningRequest, parsed: &ParsedCsr) -
 mod tests {
     use super::*;
 
-    fn check_case(
-        signer: &str,
-        change: impl FnOnce(&mut ParsedCsr, &mut Vec<String>),
-        expect: Result<(), &str>,
-    ) {
+    fn check_case(signer: &str, change: impl FnOnce(&mut ParsedCsr, &mut Vec<String>), expect: Result<(), &str>) {
         let mut parsed = ParsedCsr {
             common_name: "system:node:n1".into(),
             organizations: vec![NODES_GROUP.into()],
             ..ParsedCsr::default()
         };
-        let purpose = if signer == KUBELET_SERVING {
-            "server auth"
-        } else {
-            "client auth"
-        };
+        let purpose = if signer == KUBELET_SERVING { "server auth" } else { "client auth" };
         let mut usages = vec!["digital signature".to_owned(), purpose.to_owned()];
         change(&mut parsed, &mut usages);
-        assert_eq!(
-            check(signer, &parsed, &usages),
-            expect.map_err(str::to_owned)
-        );
+        assert_eq!(check(signer, &parsed, &usages), expect.map_err(str::to_owned));
     }
 
     #[test]
     fn kubelet_csr_is_rejected_if_it_asks_for_more_names_or_usages_than_a_kubelet_needs() {
         check_case(KUBELET_CLIENT, |_, _| {}, Ok(()));
-        check_case(
-            KUBELET_CLIENT,
-            |_, usages| usages.push("key encipherment".into()),
-            Ok(()),
-        );
+        check_case(KUBELET_CLIENT, |_, usages| usages.push("key encipherment".into()), Ok(()));
         let why = "usages did not match [client auth digital signature key encipherment]";
-        check_case(
-            KUBELET_CLIENT,
-            |_, usages| usages.push("server auth".into()),
-            Err(why),
-        );
-        let other = |parsed: &mut ParsedCsr, _: &mut Vec<String>| {
-            parsed.organizations.push("system:masters".into())
-        };
-        check_case(
-            KUBELET_CLIENT,
-            other,
-            Err("subject organization is not system:nodes"),
-        );
+        check_case(KUBELET_CLIENT, |_, usages| usages.push("server auth".into()), Err(why));
+        let other = |parsed: &mut ParsedCsr, _: &mut Vec<String>| parsed.organizations.push("system:masters".into());
+        check_case(KUBELET_CLIENT, other, Err("subject organization is not system:nodes"));
         let why = "subject common name does not begin with system:node: ";
-        check_case(
-            KUBELET_CLIENT,
-            |parsed, _| parsed.common_name = "admin".into(),
-            Err(why),
-        );
-        let named =
-            |parsed: &mut ParsedCsr, _: &mut Vec<String>| parsed.dns_names.push("n1".into());
-        check_case(
-            KUBELET_CLIENT,
-            named,
-            Err("DNS subjectAltNames are not allowed"),
-        );
+        check_case(KUBELET_CLIENT, |parsed, _| parsed.common_name = "admin".into(), Err(why));
+        let named = |parsed: &mut ParsedCsr, _: &mut Vec<String>| parsed.dns_names.push("n1".into());
+        check_case(KUBELET_CLIENT, named, Err("DNS subjectAltNames are not allowed"));
         check_case(KUBELET_SERVING, named, Ok(()));
-        check_case(
-            KUBELET_SERVING,
-            |_, _| {},
-            Err("DNS or IP subjectAltName is required"),
-        );
+        check_case(KUBELET_SERVING, |_, _| {}, Err("DNS or IP subjectAltName is required"));
         let why = "invalid usage for client certificate: server auth";
-        check_case(
-            API_CLIENT,
-            |_, usages| usages.push("server auth".into()),
-            Err(why),
-        );
-        check_case(
-            "example.com/mine",
-            |_, _| {},
-            Err("unrecognized signerName: \"example.com/mine\""),
-        );
+        check_case(API_CLIENT, |_, usages| usages.push("server auth".into()), Err(why));
+        check_case("example.com/mine", |_, _| {}, Err("unrecognized signerName: \"example.com/mine\""));
     }
 }

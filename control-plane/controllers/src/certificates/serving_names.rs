@@ -20,13 +20,7 @@ pub const MASTER_NAMES: &str = "xebec-master-names";
 /// The label with which an administrator marks a Node as running on a master's machine. A node cannot set this label on itself.
 const ON_MASTER: &str = "node-restriction.kubernetes.io/xebec-master";
 /// The host names and addresses that refer to the API server in every cluster, other than those that end in `.svc`.
-const API_NAMES: [&str; 5] = [
-    "kubernetes",
-    "kubernetes.default",
-    "localhost",
-    "127.0.0.1",
-    "::1",
-];
+const API_NAMES: [&str; 5] = ["kubernetes", "kubernetes.default", "localhost", "127.0.0.1", "::1"];
 
 /// The party that already owns a DNS name or IP address that a node has requested for its serving certificate.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -114,11 +108,8 @@ impl KnownNames<'_> {
     /// Returns who else owns `name`, a DNS name or IP address that `node` wants in its serving certificate. Returns `None` if it belongs to
     /// nobody but `node`. `name` must be in canonical form.
     fn other_owner(&self, node: &Node, name: &str) -> Option<Owner> {
-        let is_on_master = self.all_nodes_are_on_masters
-            || node
-                .labels()
-                .get(ON_MASTER)
-                .is_some_and(|value| value == "true");
+        let is_on_master =
+            self.all_nodes_are_on_masters || node.labels().get(ON_MASTER).is_some_and(|value| value == "true");
         let is_shared = is_on_master && self.is_of_a_masters_machine(name);
         if let Some(owner) = self.owner_in_api(name).filter(|_| !is_shared) {
             return Some(owner);
@@ -132,41 +123,27 @@ impl KnownNames<'_> {
 
     fn owner_in_api(&self, name: &str) -> Option<Owner> {
         let mut masters = self.masters.iter();
-        if let Some((master, _)) =
-            masters.find(|(_, all)| all.split(' ').any(|own| covers(own, name)))
-        {
+        if let Some((master, _)) = masters.find(|(_, all)| all.split(' ').any(|own| covers(own, name))) {
             return Some(Owner::Master(master.clone()));
         }
-        let mut of_api = API_NAMES
-            .into_iter()
-            .chain(self.api_addresses.iter().map(String::as_str));
+        let mut of_api = API_NAMES.into_iter().chain(self.api_addresses.iter().map(String::as_str));
         of_api.any(|own| covers(own, name)).then_some(Owner::Api)
     }
 
     /// Returns whether `name` is the name of a master, or an IP address in a master's certificate, such as that of a proxy in `--tls-san`.
     fn is_of_a_masters_machine(&self, name: &str) -> bool {
         let mut masters = self.masters.iter();
-        let is_address = name.parse::<IpAddr>().is_ok()
-            && !API_NAMES.contains(&name)
-            && !self.is_of_services(name);
+        let is_address = name.parse::<IpAddr>().is_ok() && !API_NAMES.contains(&name) && !self.is_of_services(name);
         masters.any(|(master, all)| {
             let mut names = all.split(' ');
-            master == name
-                || names.next() == Some(name)
-                || is_address && names.any(|own| own == name)
+            master == name || names.next() == Some(name) || is_address && names.any(|own| own == name)
         })
     }
 
     fn is_of_services(&self, name: &str) -> bool {
         if let Ok(address) = name.parse::<IpAddr>() {
-            return self
-                .service_ranges
-                .iter()
-                .any(|range| range.contains(address))
-                || self
-                    .load_balancer_pool
-                    .iter()
-                    .any(|range| range.contains(&address));
+            return self.service_ranges.iter().any(|range| range.contains(address))
+                || self.load_balancer_pool.iter().any(|range| range.contains(&address));
         }
         let domain = format!(".{}", canonical(self.cluster_domain));
         name.strip_suffix(&domain).unwrap_or(name).ends_with(".svc")
@@ -176,18 +153,13 @@ impl KnownNames<'_> {
     /// their external address, for example, and must still get a certificate for their internal addresses, which the API server connects
     /// to.
     pub(super) fn review(&self, node: &Node, request: &ParsedCsr) -> Result<Vec<Taken>, Objection> {
-        let is_host = |name: &&String| {
-            name.bytes()
-                .all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
-        };
+        let is_host = |name: &&String| name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
         if let Some(name) = request.dns_names.iter().find(|name| !is_host(name)) {
             return Err(Objection::NotAHost(name.clone()));
         }
         let claimed = claimed_names(node);
         let internal = addresses(node).filter(|address| address.type_ == "InternalIP");
-        let internal: Vec<_> = internal
-            .map(|address| canonical(&address.address))
-            .collect();
+        let internal: Vec<_> = internal.map(|address| canonical(&address.address)).collect();
         let addresses = request.addresses.iter().map(IpAddr::to_string);
         let requested: Vec<_> = request.dns_names.iter().cloned().chain(addresses).collect();
         let mut omitted = Vec::new();
@@ -233,15 +205,9 @@ mod tests {
         let known = KnownNames {
             cluster_domain: "cluster.local",
             all_nodes_are_on_masters: false,
-            masters: [(
-                "m1".into(),
-                "192.0.2.1 m1 API.example.org *.lb.example.org 192.0.2.100".into(),
-            )]
-            .into(),
+            masters: [("m1".into(), "192.0.2.1 m1 API.example.org *.lb.example.org 192.0.2.100".into())].into(),
             api_addresses: vec!["192.0.2.2".into()],
-            service_ranges: ["10.43.0.0/16", "fd43::/112"]
-                .map(|range| range.parse().expect("a range"))
-                .into(),
+            service_ranges: ["10.43.0.0/16", "fd43::/112"].map(|range| range.parse().expect("a range")).into(),
             load_balancer_pool: &[address("192.0.2.200")..=address("192.0.2.210")],
             nodes_with: &|name| match name {
                 "n2" | "192.0.2.22" | "203.0.113.1" => vec!["n1".into(), "n2".into()],
@@ -250,10 +216,7 @@ mod tests {
             },
         };
         match known.review(node, request) {
-            Ok(omitted) => omitted
-                .iter()
-                .map(|taken| format!("omits {}", taken.owner))
-                .collect(),
+            Ok(omitted) => omitted.iter().map(|taken| format!("omits {}", taken.owner)).collect(),
             Err(objection) => objection.to_string(),
         }
     }
@@ -271,11 +234,7 @@ mod tests {
             ("ExternalIP", "127.0.0.1", "omits the API"),
             ("ExternalIP", "192.0.2.2", "omits the API"),
             ("InternalDNS", "kubernetes.default.svc", "omits Services"),
-            (
-                "InternalDNS",
-                "hook.team.SVC.cluster.local.",
-                "omits Services",
-            ),
+            ("InternalDNS", "hook.team.SVC.cluster.local.", "omits Services"),
             ("ExternalIP", "10.43.0.1", "omits Services"),
             ("ExternalIP", "::ffff:10.43.0.1", "omits Services"),
             ("Hostname", "10.43.0.1", "omits Services"),
@@ -287,21 +246,9 @@ mod tests {
             ("ExternalIP", "192.0.2.100", "omits the master m1"),
             ("Hostname", "n2", "omits the Node n2"),
             ("ExternalIP", "203.0.113.1", "omits the Node n2"),
-            (
-                "InternalIP",
-                "192.0.2.22",
-                "192.0.2.22 belongs to the Node n2",
-            ),
-            (
-                "InternalIP",
-                "192.0.2.1",
-                "192.0.2.1 belongs to the master m1",
-            ),
-            (
-                "InternalDNS",
-                "*.default.svc",
-                "\"*.default.svc\" is not the name of one host",
-            ),
+            ("InternalIP", "192.0.2.22", "192.0.2.22 belongs to the Node n2"),
+            ("InternalIP", "192.0.2.1", "192.0.2.1 belongs to the master m1"),
+            ("InternalDNS", "*.default.svc", "\"*.default.svc\" is not the name of one host"),
             ("InternalDNS", "a b", "\"a b\" is not the name of one host"),
         ];
         for (kind, name, expected) in table {
@@ -311,20 +258,10 @@ mod tests {
 
     #[test]
     fn serving_csr_is_not_approved_if_none_of_its_names_belongs_only_to_the_node() {
-        let node =
-            serde_json::from_value(json!({"metadata": {"name": "kubernetes"}})).expect("a node");
-        let asks = |name: &str| ParsedCsr {
-            dns_names: vec![name.into()],
-            ..ParsedCsr::default()
-        };
-        assert_eq!(
-            outcome(&node, &asks("kubernetes")),
-            "kubernetes belongs to the API"
-        );
-        assert_eq!(
-            outcome(&node, &asks("n3")),
-            "n3 is not among the addresses of the Node"
-        );
+        let node = serde_json::from_value(json!({"metadata": {"name": "kubernetes"}})).expect("a node");
+        let asks = |name: &str| ParsedCsr { dns_names: vec![name.into()], ..ParsedCsr::default() };
+        assert_eq!(outcome(&node, &asks("kubernetes")), "kubernetes belongs to the API");
+        assert_eq!(outcome(&node, &asks("n3")), "n3 is not among the addresses of the Node");
     }
 
     #[test]
@@ -335,15 +272,10 @@ mod tests {
             addresses: vec![[192, 0, 2, 1].into(), [192, 0, 2, 100].into()],
             ..ParsedCsr::default()
         };
-        for (label, expected) in [
-            ("true", "omits the master m1"),
-            ("false", "192.0.2.1 belongs to the master m1"),
-        ] {
-            let node = json!({"metadata": {"name": "m1", "labels": {ON_MASTER: label}}, "status": {"addresses": addresses}});
-            assert_eq!(
-                outcome(&serde_json::from_value(node).expect("a node"), &request),
-                expected
-            );
+        for (label, expected) in [("true", "omits the master m1"), ("false", "192.0.2.1 belongs to the master m1")] {
+            let node =
+                json!({"metadata": {"name": "m1", "labels": {ON_MASTER: label}}, "status": {"addresses": addresses}});
+            assert_eq!(outcome(&serde_json::from_value(node).expect("a node"), &request), expected);
         }
     }
 }

@@ -10,23 +10,18 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dyn_async::dyn_async;
 use k8s_openapi::ByteString;
-use k8s_openapi::api::certificates::v1::{
-    CertificateSigningRequest, CertificateSigningRequestCondition,
-};
+use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use rcgen::{
-    CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
-    SubjectPublicKeyInfo,
+    CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SubjectPublicKeyInfo,
 };
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::FromDer;
 
 use super::request::{ParsedCsr, check, der, read};
-use super::{
-    API_CLIENT, KUBELET_CLIENT, KUBELET_SERVING, NAMES_OMITTED, has_condition, is_issued, subject,
-};
+use super::{API_CLIENT, KUBELET_CLIENT, KUBELET_SERVING, NAMES_OMITTED, has_condition, is_issued, subject};
 use crate::context::{Context, Controller, Queue, enqueue_on_change};
 use crate::error::{Error, Outcome};
 use crate::options::SigningAuthority;
@@ -42,10 +37,7 @@ const SHORT: Duration = Duration::from_secs(8 * 3600);
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let requests = context.informer::<CertificateSigningRequest>();
     enqueue_on_change(&requests, queue);
-    Arc::new(Signing {
-        context: context.clone(),
-        requests,
-    })
+    Arc::new(Signing { context: context.clone(), requests })
 }
 
 struct Signing {
@@ -59,15 +51,8 @@ impl Controller for Signing {
         let Some(request) = self.requests.get(key) else {
             return Ok(());
         };
-        let ours = [API_CLIENT, KUBELET_CLIENT, KUBELET_SERVING]
-            .contains(&request.spec.signer_name.as_str());
-        let Some(authority) = self
-            .context
-            .options
-            .signing_authority
-            .as_ref()
-            .filter(|_| ours)
-        else {
+        let ours = [API_CLIENT, KUBELET_CLIENT, KUBELET_SERVING].contains(&request.spec.signer_name.as_str());
+        let Some(authority) = self.context.options.signing_authority.as_ref().filter(|_| ours) else {
             return Ok(());
         };
         if !has_condition(&request, "Approved")
@@ -83,28 +68,18 @@ impl Controller for Signing {
         let status = changed.status.get_or_insert_default();
         let now = self.context.now();
         match check(&request.spec.signer_name, &parsed, usages) {
-            Err(message) => status
-                .conditions
-                .get_or_insert_default()
-                .push(failure(message, now)),
+            Err(message) => status.conditions.get_or_insert_default().push(failure(message, now)),
             Ok(()) => {
-                let lifetime = lifetime(
-                    request.spec.expiration_seconds,
-                    self.context.options.signing_duration,
-                );
+                let lifetime = lifetime(request.spec.expiration_seconds, self.context.options.signing_duration);
                 let period = validity(lifetime, now, end_of(authority)?)?;
                 omit_names(&request, &mut parsed);
                 let signed = sign(authority, &der(&request)?, &parsed, usages, period);
-                let certificate = signed.map_err(|error| {
-                    Error::Certificate(format!("error auto signing csr: {error}"))
-                })?;
+                let certificate =
+                    signed.map_err(|error| Error::Certificate(format!("error auto signing csr: {error}")))?;
                 status.certificate = Some(ByteString(certificate.into_bytes()));
             }
         }
-        self.context
-            .client
-            .send_status(&changed, &changed.status)
-            .await?;
+        self.context.client.send_status(&changed, &changed.status).await?;
         Ok(())
     }
 }
@@ -133,8 +108,7 @@ fn failure(message: String, now: Timestamp) -> CertificateSigningRequestConditio
 }
 
 fn lifetime(asked_seconds: Option<i32>, longest: Duration) -> Duration {
-    let parsed =
-        asked_seconds.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
+    let parsed = asked_seconds.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
     parsed.map_or(longest, |parsed| parsed.max(SHORTEST).min(longest))
 }
 
@@ -148,11 +122,9 @@ fn sign(
 ) -> Result<String, rcgen::Error> {
     let key = KeyPair::from_pem(&authority.key_pem)?;
     let issuer = Issuer::from_ca_cert_pem(&authority.certificate_pem, &key)?;
-    let (_, request) = X509CertificationRequest::from_der(request_der)
-        .map_err(|_| rcgen::Error::CouldNotParseCertificationRequest)?;
-    request
-        .verify_signature()
-        .map_err(|_| rcgen::Error::InvalidCertificationRequestSignature)?;
+    let (_, request) =
+        X509CertificationRequest::from_der(request_der).map_err(|_| rcgen::Error::CouldNotParseCertificationRequest)?;
+    request.verify_signature().map_err(|_| rcgen::Error::InvalidCertificationRequestSignature)?;
     let requested = &request.certification_request_info;
     let public_key = SubjectPublicKeyInfo::from_der(requested.subject_pki.raw)?;
     let mut params = CertificateParams::default();
@@ -162,9 +134,7 @@ fn sign(
     params.use_authority_key_identifier_extension = true;
     for usage in usages {
         match usage.as_str() {
-            "digital signature" | "signing" => {
-                params.key_usages.push(KeyUsagePurpose::DigitalSignature)
-            }
+            "digital signature" | "signing" => params.key_usages.push(KeyUsagePurpose::DigitalSignature),
             "key encipherment" => params.key_usages.push(KeyUsagePurpose::KeyEncipherment),
             "key agreement" => params.key_usages.push(KeyUsagePurpose::KeyAgreement),
             "client auth" => params.insert_extended_key_usage(ExtendedKeyUsagePurpose::ClientAuth),
@@ -207,11 +177,7 @@ fn end_of(authority: &SigningAuthority) -> Outcome<Timestamp> {
 }
 
 /// Returns the start and the end of a certificate, which does not outlive its CA. Fails if the CA has expired.
-fn validity(
-    lifetime: Duration,
-    now: Timestamp,
-    ca_end: Timestamp,
-) -> Outcome<(Timestamp, Timestamp)> {
+fn validity(lifetime: Duration, now: Timestamp, ca_end: Timestamp) -> Outcome<(Timestamp, Timestamp)> {
     if ca_end <= now {
         let message = format!("the signer has expired: NotAfter={ca_end}");
         return Err(Error::Certificate(message));
@@ -221,11 +187,7 @@ fn validity(
     let granted = lifetime.min(ca_end.duration_since(now).unsigned_abs());
     let share = SignedDuration::try_from(granted / 50).unwrap_or(BACKDATE);
     let end = now + SignedDuration::try_from(lifetime).unwrap_or_default();
-    let end = if lifetime < SHORT {
-        end
-    } else {
-        end - BACKDATE
-    };
+    let end = if lifetime < SHORT { end } else { end - BACKDATE };
     Ok((now - share.max(BACKDATE), end.min(ca_end)))
 }
 
@@ -248,11 +210,7 @@ mod tests {
         params.distinguished_name.push(DnType::CommonName, "ca");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let certificate = params.self_signed(&key).expect("a certificate");
-        SigningAuthority {
-            certificate_pem: certificate.pem(),
-            key_pem: key.serialize_pem(),
-            chain_pem: String::new(),
-        }
+        SigningAuthority { certificate_pem: certificate.pem(), key_pem: key.serialize_pem(), chain_pem: String::new() }
     }
 
     /// Returns a DER-encoded certificate signing request. Its subject has two groups, and it has an X.509 extension that the signer does
@@ -272,20 +230,13 @@ mod tests {
     #[test]
     fn a_signed_certificate_contains_only_the_requested_subject_names_and_usages() {
         let usages = ["digital signature".to_owned(), "server auth".to_owned()];
-        let names = ParsedCsr {
-            dns_names: vec!["n1".into()],
-            ..ParsedCsr::default()
-        };
+        let names = ParsedCsr { dns_names: vec!["n1".into()], ..ParsedCsr::default() };
         let authority = authority();
         let (_, ca) = parse_x509_pem(authority.certificate_pem.as_bytes()).expect("PEM");
         let ca = ca.parse_x509().expect("a certificate");
         let mut serials = BTreeSet::new();
-        let keys = [
-            &rcgen::PKCS_ECDSA_P256_SHA256,
-            &rcgen::PKCS_ECDSA_P384_SHA384,
-            &rcgen::PKCS_ED25519,
-        ]
-        .map(|algorithm| KeyPair::generate_for(algorithm).expect("a key"));
+        let keys = [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519]
+            .map(|algorithm| KeyPair::generate_for(algorithm).expect("a key"));
         for key in keys.iter().chain(&keys) {
             let period = (Timestamp::UNIX_EPOCH, Timestamp::UNIX_EPOCH + BACKDATE);
             let pem = sign(&authority, &request(key), &names, &usages, period).expect("signed");
@@ -307,14 +258,9 @@ mod tests {
 
     #[test]
     fn a_short_lived_certificate_gets_its_full_requested_lifetime() {
-        for (seconds, expected) in [
-            (600, (-300, 600)),
-            (28_799, (-575, 28_799)),
-            (28_800, (-576, 28_500)),
-        ] {
+        for (seconds, expected) in [(600, (-300, 600)), (28_799, (-575, 28_799)), (28_800, (-576, 28_500))] {
             let lifetime = Duration::from_secs(seconds);
-            let (from, to) =
-                validity(lifetime, Timestamp::UNIX_EPOCH, Timestamp::MAX).expect("a valid CA");
+            let (from, to) = validity(lifetime, Timestamp::UNIX_EPOCH, Timestamp::MAX).expect("a valid CA");
             assert_eq!((from.as_second(), to.as_second()), expected);
         }
     }
@@ -325,20 +271,11 @@ mod tests {
         // The default of rcgen.
         assert_eq!(ca_end.to_string(), "4096-01-01T00:00:00Z");
         let year = Duration::from_secs(365 * 24 * 3600);
-        for (left, expected) in [
-            (100_000, Some((-2000, 100_000))),
-            (1, Some((-300, 1))),
-            (0, None),
-            (-1, None),
-        ] {
+        for (left, expected) in [(100_000, Some((-2000, 100_000))), (1, Some((-300, 1))), (0, None), (-1, None)] {
             let now = ca_end - SignedDuration::from_secs(left);
             let offset = |time: Timestamp| time.as_second() - now.as_second();
             let period = validity(year, now, ca_end).ok();
-            assert_eq!(
-                period.map(|(from, to)| (offset(from), offset(to))),
-                expected,
-                "{left}"
-            );
+            assert_eq!(period.map(|(from, to)| (offset(from), offset(to))), expected, "{left}");
         }
     }
 

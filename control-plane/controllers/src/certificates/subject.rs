@@ -49,11 +49,7 @@ pub(super) fn encode(requested: &X509Name<'_>) -> Vec<u8> {
 
 /// Returns `certificate` with its subject replaced by `subject`, signed again with the issuer's `key`. The certificates and the subject are
 /// DER-encoded.
-pub(super) fn replace(
-    certificate: &[u8],
-    subject: &[u8],
-    key: &impl SigningKey,
-) -> Result<Vec<u8>, Error> {
+pub(super) fn replace(certificate: &[u8], subject: &[u8], key: &impl SigningKey) -> Result<Vec<u8>, Error> {
     let [content, algorithm, _] = elements(certificate)?[..] else {
         return Err(Error::CouldNotParseCertificate);
     };
@@ -63,10 +59,7 @@ pub(super) fn replace(
     let content = der(SEQUENCE, &fields.concat());
     // The first byte counts the unused bits.
     let signature = der(BIT_STRING, &[vec![0], key.sign(&content)?].concat());
-    Ok(der(
-        SEQUENCE,
-        &[&content[..], algorithm, &signature].concat(),
-    ))
+    Ok(der(SEQUENCE, &[&content[..], algorithm, &signature].concat()))
 }
 
 /// Splits a DER-encoded `SEQUENCE` into its elements. Each returned element includes its tag and length.
@@ -109,19 +102,10 @@ mod tests {
             let (_, subject) = X509Name::from_der(&encoded).expect("a name");
             assert_eq!(subject.to_string(), expected);
         };
-        let (name, group) = (
-            |text| (3, UTF8_STRING, text),
-            |text| (10, UTF8_STRING, text),
-        );
-        check(
-            &[name("jane"), group("a"), group("b"), group("c")],
-            "O=a, O=b, O=c, CN=jane",
-        );
+        let (name, group) = (|text| (3, UTF8_STRING, text), |text| (10, UTF8_STRING, text));
+        check(&[name("jane"), group("a"), group("b"), group("c")], "O=a, O=b, O=c, CN=jane");
         check(&[name("first"), name("last")], "CN=last");
-        check(
-            &[name("jane"), (6, PRINTABLE_STRING, "DE")],
-            "C=DE, CN=jane",
-        );
+        check(&[name("jane"), (6, PRINTABLE_STRING, "DE")], "C=DE, CN=jane");
         check(&[name("jane"), (12, UTF8_STRING, "a title")], "CN=jane");
         check(&[name("jane"), (10, BMP_STRING, "\0a")], "CN=jane");
         for length in [127, 128, 255, 256, 70_000] {

@@ -28,10 +28,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             keys.add(ObjectKey::default());
         }
     });
-    Arc::new(Publisher {
-        context: context.clone(),
-        bundles,
-    })
+    Arc::new(Publisher { context: context.clone(), bundles })
 }
 
 fn is_of_signer(bundle: &ClusterTrustBundle) -> bool {
@@ -39,11 +36,7 @@ fn is_of_signer(bundle: &ClusterTrustBundle) -> bool {
 }
 
 fn bundle_name(pem: &str) -> String {
-    format!(
-        "{}:{}",
-        SIGNER.replace('/', ":"),
-        hex::encode(&Sha256::digest(pem)[..12])
-    )
+    format!("{}:{}", SIGNER.replace('/', ":"), hex::encode(&Sha256::digest(pem)[..12]))
 }
 
 struct Publisher {
@@ -68,9 +61,7 @@ impl Controller for Publisher {
         }
         for bundle in self.bundles.list() {
             if is_of_signer(&bundle) && bundle.name() != name {
-                client
-                    .delete::<ClusterTrustBundle>(None, bundle.name(), &DeleteOptions::default())
-                    .await?;
+                client.delete::<ClusterTrustBundle>(None, bundle.name(), &DeleteOptions::default()).await?;
             }
         }
         Ok(())
@@ -81,9 +72,6 @@ impl Controller for Publisher {
 mod tests {
     #[test]
     fn cluster_trust_bundle_name_ends_with_a_prefix_of_the_hash_of_its_content() {
-        assert_eq!(
-            super::bundle_name("abc"),
-            "kubernetes.io:kube-apiserver-serving:ba7816bf8f01cfea414140de"
-        );
+        assert_eq!(super::bundle_name("abc"), "kubernetes.io:kube-apiserver-serving:ba7816bf8f01cfea414140de");
     }
 }

@@ -41,32 +41,23 @@ pub(super) struct Decision {
 pub(super) fn decide(cron_job: &CronJob, schedule: &Schedule, now: Timestamp) -> Decision {
     let next = next_time(cron_job, schedule, now);
     let deadline = cron_job.spec.starting_deadline_seconds;
-    let oldest =
-        deadline.and_then(|seconds| now.checked_sub(SignedDuration::from_secs(seconds)).ok());
+    let oldest = deadline.and_then(|seconds| now.checked_sub(SignedDuration::from_secs(seconds)).ok());
     let earliest = last_served(cron_job).max(oldest.unwrap_or(Timestamp::MIN));
     let (latest, missed) = latest_missed(earliest, schedule, now);
     let due = latest.map_or(Due::Nothing, |at| check_start(cron_job, at, now));
-    Decision {
-        due,
-        next,
-        too_many_missed: missed > TOO_MANY_MISSED,
-    }
+    Decision { due, next, too_many_missed: missed > TOO_MANY_MISSED }
 }
 
 fn check_start(cron_job: &CronJob, at: Timestamp, now: Timestamp) -> Due {
     let spec = cron_job.spec.clone();
     let status = cron_job.status.clone().unwrap_or_default();
-    let deadline = spec
-        .starting_deadline_seconds
-        .map(SignedDuration::from_secs);
+    let deadline = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
     if deadline.is_some_and(|deadline| now.duration_since(at) > deadline) {
         return Due::Skipped(SkipReason::TooLate(at));
     }
     let active = status.active.unwrap_or_default();
     let name = job_name(cron_job, at);
-    if active.iter().any(|r| r.name.as_ref() == Some(&name))
-        || status.last_schedule_time.is_some_and(|t| t.0 == at)
-    {
+    if active.iter().any(|r| r.name.as_ref() == Some(&name)) || status.last_schedule_time.is_some_and(|t| t.0 == at) {
         return Due::Nothing;
     }
     match spec.concurrency_policy.as_deref() {
@@ -80,11 +71,7 @@ fn check_start(cron_job: &CronJob, at: Timestamp, now: Timestamp) -> Due {
 /// and not from `now`.
 ///
 /// Upstream: `nextScheduleTimeDuration`.
-pub(super) fn next_time(
-    cron_job: &CronJob,
-    schedule: &Schedule,
-    now: Timestamp,
-) -> Option<Timestamp> {
+pub(super) fn next_time(cron_job: &CronJob, schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
     let served = last_served(cron_job);
     let (latest, _) = latest_missed(served, schedule, now);
     schedule.after(latest.unwrap_or(served))
@@ -97,11 +84,7 @@ fn last_served(cron_job: &CronJob) -> Timestamp {
 }
 
 /// Returns the latest scheduled time that has passed since `earliest`, and the number of such times.
-fn latest_missed(
-    earliest: Timestamp,
-    schedule: &Schedule,
-    now: Timestamp,
-) -> (Option<Timestamp>, i64) {
+fn latest_missed(earliest: Timestamp, schedule: &Schedule, now: Timestamp) -> (Option<Timestamp>, i64) {
     let Some(first) = schedule.after(earliest).filter(|at| *at <= now) else {
         return (None, 0);
     };
@@ -165,13 +148,7 @@ pub(super) fn reference(job: &Job) -> ObjectReference {
 /// it has not finished.
 pub(super) fn end_of(job: &Job) -> Option<(&'static str, Option<Timestamp>)> {
     let status = job.status.as_ref()?;
-    let holds = |kind: &str| {
-        status
-            .conditions
-            .iter()
-            .flatten()
-            .any(|c| c.type_ == kind && c.status == "True")
-    };
+    let holds = |kind: &str| status.conditions.iter().flatten().any(|c| c.type_ == kind && c.status == "True");
     if holds("Complete") {
         Some(("Complete", status.completion_time.as_ref().map(|t| t.0)))
     } else {
@@ -188,32 +165,20 @@ pub(super) fn last_success(jobs: &[Arc<Job>]) -> Option<Timestamp> {
 /// Finished jobs beyond the history limits, oldest first.
 pub(super) fn surplus_history(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     let spec = cron_job.spec.clone();
-    let limits = [
-        ("Complete", spec.successful_jobs_history_limit),
-        ("Failed", spec.failed_jobs_history_limit),
-    ];
+    let limits = [("Complete", spec.successful_jobs_history_limit), ("Failed", spec.failed_jobs_history_limit)];
     let mut surplus = Vec::new();
     for (kind, limit) in limits {
         let Some(limit) = limit else { continue };
-        let mut ended: Vec<_> = jobs
-            .iter()
-            .filter(|job| !job.is_deleting() && end_of(job).is_some_and(|(end, _)| end == kind))
-            .collect();
-        let started = |job: &Job| {
-            job.status
-                .as_ref()
-                .and_then(|s| s.start_time.as_ref())
-                .map(|t| t.0)
-        };
+        let mut ended: Vec<_> =
+            jobs.iter().filter(|job| !job.is_deleting() && end_of(job).is_some_and(|(end, _)| end == kind)).collect();
+        let started = |job: &Job| job.status.as_ref().and_then(|s| s.start_time.as_ref()).map(|t| t.0);
         ended.sort_by(|a, b| {
             // Jobs without a start time are deleted last.
             (started(a).unwrap_or(Timestamp::MAX))
                 .cmp(&started(b).unwrap_or(Timestamp::MAX))
                 .then_with(|| a.name().cmp(b.name()))
         });
-        let over = ended
-            .len()
-            .saturating_sub(usize::try_from(limit).unwrap_or(0));
+        let over = ended.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         surplus.extend(ended.into_iter().take(over).cloned());
     }
     surplus
@@ -261,59 +226,26 @@ mod tests {
     #[test]
     fn cron_job_that_missed_several_scheduled_times_starts_a_job_only_for_the_latest() {
         let plain = cron_job(json!({}), None, false);
-        check(
-            &plain,
-            "2026-01-01T00:09:59Z",
-            "nothing, next 2026-01-01T00:10:00Z",
-        );
-        check(
-            &plain,
-            "2026-01-01T00:10:00Z",
-            "start 2026-01-01T00:10:00Z, next 2026-01-01T00:20:00Z",
-        );
-        check(
-            &plain,
-            "2026-01-02T00:03:00Z",
-            "start 2026-01-02T00:00:00Z, next 2026-01-02T00:10:00Z",
-        );
+        check(&plain, "2026-01-01T00:09:59Z", "nothing, next 2026-01-01T00:10:00Z");
+        check(&plain, "2026-01-01T00:10:00Z", "start 2026-01-01T00:10:00Z, next 2026-01-01T00:20:00Z");
+        check(&plain, "2026-01-02T00:03:00Z", "start 2026-01-02T00:00:00Z, next 2026-01-02T00:10:00Z");
         let served = cron_job(json!({}), Some("2026-01-01T00:10:00Z"), false);
-        check(
-            &served,
-            "2026-01-01T00:12:00Z",
-            "nothing, next 2026-01-01T00:20:00Z",
-        );
+        check(&served, "2026-01-01T00:12:00Z", "nothing, next 2026-01-01T00:20:00Z");
     }
 
     #[test]
     fn the_starting_deadline_and_the_concurrency_policy_decide_whether_a_job_starts() {
         let deadline = cron_job(json!({"startingDeadlineSeconds": 60}), None, false);
-        check(
-            &deadline,
-            "2026-01-01T00:12:00Z",
-            "nothing, next 2026-01-01T00:20:00Z",
-        );
-        check(
-            &deadline,
-            "2026-01-01T00:10:30Z",
-            "start 2026-01-01T00:10:00Z, next 2026-01-01T00:20:00Z",
-        );
+        check(&deadline, "2026-01-01T00:12:00Z", "nothing, next 2026-01-01T00:20:00Z");
+        check(&deadline, "2026-01-01T00:10:30Z", "start 2026-01-01T00:10:00Z, next 2026-01-01T00:20:00Z");
         let forbid = cron_job(json!({"concurrencyPolicy": "Forbid"}), None, true);
-        check(
-            &forbid,
-            "2026-01-01T00:10:00Z",
-            "still active, next 2026-01-01T00:20:00Z",
-        );
+        check(&forbid, "2026-01-01T00:10:00Z", "still active, next 2026-01-01T00:20:00Z");
         let replace = cron_job(json!({"concurrencyPolicy": "Replace"}), None, true);
-        check(
-            &replace,
-            "2026-01-01T00:10:00Z",
-            "start 2026-01-01T00:10:00Z replacing, next 2026-01-01T00:20:00Z",
-        );
+        check(&replace, "2026-01-01T00:10:00Z", "start 2026-01-01T00:10:00Z replacing, next 2026-01-01T00:20:00Z");
     }
 
     #[test]
-    fn cron_job_with_an_irregular_schedule_and_a_huge_starting_deadline_starts_its_last_missed_run()
-    {
+    fn cron_job_with_an_irregular_schedule_and_a_huge_starting_deadline_starts_its_last_missed_run() {
         let cron_job = cron_job(json!({"startingDeadlineSeconds": i64::MAX}), None, false);
         let schedule = Schedule::parse("1,2 0 * * *", TimeZone::UTC).expect("a schedule");
         let due = decide(&cron_job, &schedule, at("2026-01-09T12:00:00Z")).due;
@@ -324,16 +256,9 @@ mod tests {
     #[test]
     fn job_of_a_cron_job_is_named_after_its_scheduled_time() {
         let zone = TimeZone::fixed(k8s_openapi::jiff::tz::offset(2));
-        let job = job(
-            &cron_job(json!({}), None, false),
-            at("2026-01-01T00:10:00Z"),
-            &zone,
-        );
+        let job = job(&cron_job(json!({}), None, false), at("2026-01-01T00:10:00Z"), &zone);
         assert_eq!(job.name(), "c-29453770");
-        assert_eq!(
-            job.annotation(SCHEDULED_AT),
-            Some("2026-01-01T02:10:00+02:00")
-        );
+        assert_eq!(job.annotation(SCHEDULED_AT), Some("2026-01-01T02:10:00+02:00"));
     }
 
     fn ended(name: &str, kind: &str, day: Option<u8>) -> Arc<Job> {
@@ -354,15 +279,11 @@ mod tests {
         assert_eq!(last_success(&jobs), Some(at("2026-01-02T00:00:00Z")));
         let limits = json!({"successfulJobsHistoryLimit": 1, "failedJobsHistoryLimit": 1});
         let surplus = surplus_history(&cron_job(limits, None, false), &jobs);
-        assert_eq!(
-            Vec::from_iter(surplus.iter().map(|job| job.name())),
-            ["oldest", "by-hand"]
-        );
+        assert_eq!(Vec::from_iter(surplus.iter().map(|job| job.name())), ["oldest", "by-hand"]);
     }
 
     #[test]
-    fn cron_job_warning_about_too_many_missed_runs_counts_only_those_within_the_starting_deadline()
-    {
+    fn cron_job_warning_about_too_many_missed_runs_counts_only_those_within_the_starting_deadline() {
         let schedule = Schedule::parse("*/10 * * * *", TimeZone::UTC).expect("a schedule");
         for (deadline, expected) in [(None, true), (Some(86_400), true), (Some(3600), false)] {
             let cron_job = cron_job(json!({"startingDeadlineSeconds": deadline}), None, false);
@@ -376,52 +297,19 @@ mod tests {
         // The schedule; then the last run, now, what is due and what comes next, as day and time. The 1st is a Thursday.
         let table = [
             ("0 * * * *", "01T10:00", "01T10:01", None, "01T11:00"),
-            (
-                "0 * * * *",
-                "01T10:00",
-                "01T15:01",
-                Some("01T15:00"),
-                "01T16:00",
-            ),
-            (
-                "30 6-16/4 * * 1-5",
-                "01T10:30",
-                "02T10:31",
-                Some("02T10:30"),
-                "02T14:30",
-            ),
-            (
-                "30 6-16/4 * * 1-5",
-                "02T14:30",
-                "03T10:31",
-                None,
-                "05T06:30",
-            ),
-            (
-                "30 6-16/4 * * 1-5",
-                "01T10:30",
-                "05T10:31",
-                Some("05T10:30"),
-                "05T14:30",
-            ),
+            ("0 * * * *", "01T10:00", "01T15:01", Some("01T15:00"), "01T16:00"),
+            ("30 6-16/4 * * 1-5", "01T10:30", "02T10:31", Some("02T10:30"), "02T14:30"),
+            ("30 6-16/4 * * 1-5", "02T14:30", "03T10:31", None, "05T06:30"),
+            ("30 6-16/4 * * 1-5", "01T10:30", "05T10:31", Some("05T10:30"), "05T14:30"),
             ("@every 24h", "01T10:00", "02T09:00", None, "02T10:00"),
-            (
-                "@every 1h",
-                "01T10:01",
-                "08T10:00",
-                Some("08T09:01"),
-                "08T10:01",
-            ),
+            ("@every 1h", "01T10:01", "08T10:00", Some("08T09:01"), "08T10:01"),
         ];
         let time = |text: &str| format!("2026-01-{text}:00Z");
         for (text, last, now, due, next) in table {
             let schedule = Schedule::parse(text, TimeZone::UTC).expect("a schedule");
             let cron_job = cron_job(json!({}), Some(&time(last)), false);
             let decision = decide(&cron_job, &schedule, at(&time(now)));
-            let due = due.map_or(Due::Nothing, |due| Due::Start {
-                at: at(&time(due)),
-                replace: false,
-            });
+            let due = due.map_or(Due::Nothing, |due| Due::Start { at: at(&time(due)), replace: false });
             let expected = (due, Some(at(&time(next))));
             assert_eq!((decision.due, decision.next), expected, "{text} at {now}");
         }

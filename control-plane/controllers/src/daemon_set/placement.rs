@@ -3,8 +3,7 @@
 use corev1_helpers::pod_matches_node;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{
-    Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
-    Toleration,
+    Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration,
 };
 
 use crate::support::{Meta, node_name, taints, tolerates_all};
@@ -25,10 +24,7 @@ pub(super) enum Placement {
 pub(super) fn placement(set: &DaemonSet, node: &Node) -> Placement {
     let mut spec = set.spec.template.spec.clone().unwrap_or_default();
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    let elsewhere = spec
-        .node_name
-        .as_deref()
-        .is_some_and(|wanted| !wanted.is_empty() && wanted != name);
+    let elsewhere = spec.node_name.as_deref().is_some_and(|wanted| !wanted.is_empty() && wanted != name);
     if elsewhere || !pod_matches_node(&spec, node) {
         return Placement::Avoid;
     }
@@ -96,14 +92,9 @@ pub(super) fn pin_to_node(spec: &mut PodSpec, node: &str) {
             values: Some(vec![node.into()]),
         }]),
     };
-    let affinity: &mut NodeAffinity = spec
-        .affinity
-        .get_or_insert_default()
-        .node_affinity
-        .get_or_insert_default();
-    affinity.required_during_scheduling_ignored_during_execution = Some(NodeSelector {
-        node_selector_terms: vec![term],
-    });
+    let affinity: &mut NodeAffinity = spec.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
+    affinity.required_during_scheduling_ignored_during_execution =
+        Some(NodeSelector { node_selector_terms: vec![term] });
 }
 
 /// Returns the name of the node that a pod is scheduled to or, if it is not scheduled yet, the node that it is pinned to.
@@ -111,20 +102,9 @@ pub(super) fn target_node(pod: &Pod) -> Option<&str> {
     if !node_name(pod).is_empty() {
         return Some(node_name(pod));
     }
-    let affinity = pod
-        .spec
-        .as_ref()?
-        .affinity
-        .as_ref()?
-        .node_affinity
-        .as_ref()?;
-    let terms = &affinity
-        .required_during_scheduling_ignored_during_execution
-        .as_ref()?
-        .node_selector_terms;
-    let mut fields = terms
-        .iter()
-        .flat_map(|term| term.match_fields.iter().flatten());
+    let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
+    let terms = &affinity.required_during_scheduling_ignored_during_execution.as_ref()?.node_selector_terms;
+    let mut fields = terms.iter().flat_map(|term| term.match_fields.iter().flatten());
     let field = fields.find(|field| field.key == NAME_FIELD && field.operator == "In")?;
     field.values.as_ref()?.first().map(String::as_str)
 }
@@ -135,8 +115,7 @@ mod tests {
     use serde_json::json;
 
     fn set(spec: serde_json::Value) -> DaemonSet {
-        serde_json::from_value(json!({"spec": {"selector": {}, "template": {"spec": spec}}}))
-            .expect("a daemon set")
+        serde_json::from_value(json!({"spec": {"selector": {}, "template": {"spec": spec}}})).expect("a daemon set")
     }
 
     #[test]
@@ -153,31 +132,11 @@ mod tests {
             json!([{"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}]),
             Placement::Run,
         );
-        check(
-            plain.clone(),
-            json!([{"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}]),
-            Placement::Run,
-        );
-        check(
-            plain.clone(),
-            json!([{"key": "gpu", "effect": "NoSchedule"}]),
-            Placement::Keep,
-        );
-        check(
-            plain,
-            json!([{"key": "gpu", "effect": "NoExecute"}]),
-            Placement::Avoid,
-        );
-        check(
-            json!({"containers": [], "nodeSelector": {"disk": "hdd"}}),
-            json!([]),
-            Placement::Avoid,
-        );
-        check(
-            json!({"containers": [], "nodeName": "other"}),
-            json!([]),
-            Placement::Avoid,
-        );
+        check(plain.clone(), json!([{"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}]), Placement::Run);
+        check(plain.clone(), json!([{"key": "gpu", "effect": "NoSchedule"}]), Placement::Keep);
+        check(plain, json!([{"key": "gpu", "effect": "NoExecute"}]), Placement::Avoid);
+        check(json!({"containers": [], "nodeSelector": {"disk": "hdd"}}), json!([]), Placement::Avoid);
+        check(json!({"containers": [], "nodeName": "other"}), json!([]), Placement::Avoid);
     }
 
     #[test]
@@ -185,10 +144,7 @@ mod tests {
         for (node, expected) in [
             (json!({"status": {"phase": "Running"}}), true),
             (json!({"metadata": {"labels": {"a": "b"}}}), false),
-            (
-                json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"}]}}),
-                false,
-            ),
+            (json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"}]}}), false),
         ] {
             let node: Node = serde_json::from_value(node).expect("a node");
             assert_eq!(places_alike(&Node::default(), &node), expected, "{node:?}");
@@ -199,10 +155,7 @@ mod tests {
     fn target_node_of_a_daemon_pod_is_read_from_its_node_affinity() {
         let mut spec = PodSpec::default();
         pin_to_node(&mut spec, "n7");
-        let pod = Pod {
-            spec: Some(spec),
-            ..Pod::default()
-        };
+        let pod = Pod { spec: Some(spec), ..Pod::default() };
         assert_eq!(target_node(&pod), Some("n7"));
     }
 

@@ -9,9 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::placement::Placement;
 use crate::support::history::REVISION_HASH;
-use crate::support::{
-    BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, node_name, nonzero,
-};
+use crate::support::{BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, node_name, nonzero};
 
 /// The annotation on a DaemonSet that counts how often its pod template has changed.
 pub(super) const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
@@ -53,9 +51,7 @@ pub(super) fn counts(pod: &Pod) -> bool {
 }
 
 fn has_hash(pod: &Pod, hash: &str) -> bool {
-    pod.labels()
-        .get(REVISION_HASH)
-        .is_some_and(|label| label == hash)
+    pod.labels().get(REVISION_HASH).is_some_and(|label| label == hash)
 }
 
 /// Returns whether the pod has the current template's hash or generation.
@@ -63,9 +59,7 @@ fn has_hash(pod: &Pod, hash: &str) -> bool {
 /// Upstream: `IsPodUpdated`.
 pub(super) fn is_updated(set: &DaemonSet, pod: &Pod, hash: &str) -> bool {
     let generation = pod.labels().get(POD_TEMPLATE_GENERATION);
-    has_hash(pod, hash)
-        || generation
-            .is_some_and(|label| set.annotation(TEMPLATE_GENERATION) == Some(label.as_str()))
+    has_hash(pod, hash) || generation.is_some_and(|label| set.annotation(TEMPLATE_GENERATION) == Some(label.as_str()))
 }
 
 pub(super) fn min_ready_seconds(set: &DaemonSet) -> i32 {
@@ -75,12 +69,7 @@ pub(super) fn min_ready_seconds(set: &DaemonSet) -> i32 {
 /// Plans which pods to create and to delete on each node.
 ///
 /// Upstream: `podsShouldBeOnNode`.
-pub(super) fn plan(
-    set: &DaemonSet,
-    by_node: &BTreeMap<String, NodePods>,
-    hash: &str,
-    now: Timestamp,
-) -> Plan {
+pub(super) fn plan(set: &DaemonSet, by_node: &BTreeMap<String, NodePods>, hash: &str, now: Timestamp) -> Plan {
     let surge = super::update::allows_surge(set);
     let available = |pod: &Pod| is_available(pod, min_ready_seconds(set), now);
     let mut plan = Plan::default();
@@ -91,10 +80,8 @@ pub(super) fn plan(
             Some(Placement::Run) if is_free => plan.create.push(node.clone()),
             Some(Placement::Run | Placement::Keep) => {
                 let present = pods.iter().filter(|pod| !pod.is_deleting());
-                let (ended, mut running): (Vec<_>, Vec<_>) =
-                    present.partition(|pod| is_terminal(pod));
-                plan.failed
-                    .extend(ended.into_iter().map(|pod| (node.clone(), pod.clone())));
+                let (ended, mut running): (Vec<_>, Vec<_>) = present.partition(|pod| is_terminal(pod));
+                plan.failed.extend(ended.into_iter().map(|pod| (node.clone(), pod.clone())));
                 running.sort_by(|a, b| preference(a, b));
                 let surplus = if surge {
                     surplus_while_surging(running, hash, available)
@@ -104,14 +91,8 @@ pub(super) fn plan(
                 plan.delete.extend(surplus.into_iter().cloned());
             }
             // Those already placed on a node that is gone are the pod garbage collector's.
-            None => plan.delete.extend(
-                pods.iter()
-                    .filter(|p| !p.is_deleting() && node_name(p).is_empty())
-                    .cloned(),
-            ),
-            Some(Placement::Avoid) => plan
-                .delete
-                .extend(pods.iter().filter(|p| !p.is_deleting()).cloned()),
+            None => plan.delete.extend(pods.iter().filter(|p| !p.is_deleting() && node_name(p).is_empty()).cloned()),
+            Some(Placement::Avoid) => plan.delete.extend(pods.iter().filter(|p| !p.is_deleting()).cloned()),
         }
     }
     plan.limited()
@@ -137,10 +118,7 @@ fn surplus_while_surging<'a>(
 /// Orders pods by which to keep: scheduled pods before unscheduled ones, then older before newer.
 fn preference(a: &Pod, b: &Pod) -> std::cmp::Ordering {
     let placed = |pod: &Pod| !node_name(pod).is_empty();
-    placed(b)
-        .cmp(&placed(a))
-        .then_with(|| a.created().cmp(&b.created()))
-        .then_with(|| a.name().cmp(b.name()))
+    placed(b).cmp(&placed(a)).then_with(|| a.created().cmp(&b.created())).then_with(|| a.name().cmp(b.name()))
 }
 
 pub(super) fn status(
@@ -201,36 +179,18 @@ pub(super) mod tests {
         Arc::new(serde_json::from_value(value).expect("a pod"))
     }
 
-    pub(in super::super) fn nodes(
-        all: &[(&str, Placement, &[&str])],
-    ) -> BTreeMap<String, NodePods> {
+    pub(in super::super) fn nodes(all: &[(&str, Placement, &[&str])]) -> BTreeMap<String, NodePods> {
         let entry = |(name, placement, pods): &(&str, Placement, &[&str])| {
             let pods = pods.iter().map(|text| pod(text)).collect();
-            (
-                (*name).to_owned(),
-                NodePods {
-                    placement: Some(*placement),
-                    pods,
-                },
-            )
+            ((*name).to_owned(), NodePods { placement: Some(*placement), pods })
         };
         all.iter().map(entry).collect()
     }
 
     pub(in super::super) fn text(plan: &Plan) -> String {
-        let names = |pods: &[Arc<Pod>]| {
-            pods.iter()
-                .map(|p| p.name().to_owned())
-                .collect::<Vec<_>>()
-                .join(",")
-        };
+        let names = |pods: &[Arc<Pod>]| pods.iter().map(|p| p.name().to_owned()).collect::<Vec<_>>().join(",");
         let failed: Vec<Arc<Pod>> = plan.failed.iter().map(|(_, pod)| pod.clone()).collect();
-        format!(
-            "create {} delete {} failed {}",
-            plan.create.join(","),
-            names(&plan.delete),
-            names(&failed)
-        )
+        format!("create {} delete {} failed {}", plan.create.join(","), names(&plan.delete), names(&failed))
     }
 
     #[test]
@@ -244,10 +204,7 @@ pub(super) mod tests {
             ("unfit", Placement::Keep, &[]),
             ("broken", Placement::Run, &["f:1:failed"]),
         ]);
-        assert_eq!(
-            text(&plan(&set(0), &by_node, "1", Timestamp::UNIX_EPOCH)),
-            "create empty delete x,bb failed f"
-        );
+        assert_eq!(text(&plan(&set(0), &by_node, "1", Timestamp::UNIX_EPOCH)), "create empty delete x,bb failed f");
     }
 
     fn set(surge: i32) -> DaemonSet {
@@ -271,17 +228,8 @@ pub(super) mod tests {
             (&["a:1:ready", "bb:2:unready", "ccc:2:ready"], "", "ccc"),
         ];
         for (pods, create, delete) in table {
-            let plan = plan(
-                &set(1),
-                &nodes(&[("n", Placement::Run, pods)]),
-                "2",
-                Timestamp::UNIX_EPOCH,
-            );
-            assert_eq!(
-                text(&plan),
-                format!("create {create} delete {delete} failed "),
-                "{pods:?}"
-            );
+            let plan = plan(&set(1), &nodes(&[("n", Placement::Run, pods)]), "2", Timestamp::UNIX_EPOCH);
+            assert_eq!(text(&plan), format!("create {create} delete {delete} failed "), "{pods:?}");
         }
     }
 
@@ -296,17 +244,8 @@ pub(super) mod tests {
             (&["a:2:failed"], (1, 0, Some(1))),
         ];
         for (pods, expected) in table {
-            let s = status(
-                &set(1),
-                &nodes(&[("n", Placement::Run, pods)]),
-                "2",
-                Timestamp::UNIX_EPOCH,
-            );
-            let found = (
-                s.current_number_scheduled,
-                s.number_ready,
-                s.updated_number_scheduled,
-            );
+            let s = status(&set(1), &nodes(&[("n", Placement::Run, pods)]), "2", Timestamp::UNIX_EPOCH);
+            let found = (s.current_number_scheduled, s.number_ready, s.updated_number_scheduled);
             assert_eq!(found, expected, "{pods:?}");
         }
     }
@@ -331,8 +270,7 @@ pub(super) mod tests {
 
     #[test]
     fn daemon_set_status_counts_the_desired_scheduled_ready_updated_and_misscheduled_nodes() {
-        let set: DaemonSet =
-            serde_json::from_value(json!({"metadata": {"generation": 2}})).expect("a daemon set");
+        let set: DaemonSet = serde_json::from_value(json!({"metadata": {"generation": 2}})).expect("a daemon set");
         let by_node = nodes(&[
             ("a", Placement::Run, &["a:2:ready"]),
             ("b", Placement::Run, &["b:1:unready"]),
@@ -340,19 +278,9 @@ pub(super) mod tests {
             ("d", Placement::Avoid, &["d:1:ready"]),
         ]);
         let status = status(&set, &by_node, "2", Timestamp::UNIX_EPOCH);
-        let numbers = (
-            status.desired_number_scheduled,
-            status.current_number_scheduled,
-            status.number_ready,
-        );
+        let numbers = (status.desired_number_scheduled, status.current_number_scheduled, status.number_ready);
         assert_eq!(numbers, (3, 2, 1));
-        assert_eq!(
-            (status.number_misscheduled, status.updated_number_scheduled),
-            (1, Some(1))
-        );
-        assert_eq!(
-            (status.number_available, status.number_unavailable),
-            (Some(1), Some(2))
-        );
+        assert_eq!((status.number_misscheduled, status.updated_number_scheduled), (1, Some(1)));
+        assert_eq!((status.number_available, status.number_unavailable), (Some(1), Some(2)));
     }
 }

@@ -15,32 +15,20 @@ use crate::support::{Meta, count, is_available, scaled_value};
 
 pub(super) fn is_rolling(set: &DaemonSet) -> bool {
     let strategy = set.spec.update_strategy.as_ref();
-    strategy
-        .and_then(|s| s.type_.as_deref())
-        .unwrap_or("RollingUpdate")
-        == "RollingUpdate"
+    strategy.and_then(|s| s.type_.as_deref()).unwrap_or("RollingUpdate") == "RollingUpdate"
 }
 
 fn rolling(set: &DaemonSet) -> RollingUpdateDaemonSet {
     let strategy = set.spec.update_strategy.as_ref();
-    strategy
-        .and_then(|s| s.rolling_update.clone())
-        .unwrap_or_default()
+    strategy.and_then(|s| s.rolling_update.clone()).unwrap_or_default()
 }
 
 /// Returns `maxSurge` and `maxUnavailable` as absolute numbers, given the number of eligible nodes.
 fn limits(set: &DaemonSet, nodes: i32) -> Outcome<(i32, i32)> {
-    let RollingUpdateDaemonSet {
-        max_surge,
-        max_unavailable,
-    } = rolling(set);
+    let RollingUpdateDaemonSet { max_surge, max_unavailable } = rolling(set);
     let surge = max_surge.map_or(Ok(0), |value| scaled_value(&value, nodes, true))?;
     let unavailable = max_unavailable.map_or(Ok(1), |value| scaled_value(&value, nodes, true))?;
-    if surge == 0 && unavailable == 0 {
-        Ok((0, 1))
-    } else {
-        Ok((surge, unavailable))
-    }
+    if surge == 0 && unavailable == 0 { Ok((0, 1)) } else { Ok((surge, unavailable)) }
 }
 
 pub(super) fn allows_surge(set: &DaemonSet) -> bool {
@@ -55,35 +43,18 @@ struct Pair<'a> {
 }
 
 fn pair<'a>(node: &'a NodePods, updated: impl Fn(&Pod) -> bool) -> Option<Pair<'a>> {
-    let (new, old): (Vec<_>, Vec<_>) = node
-        .pods
-        .iter()
-        .filter(|p| !p.is_deleting())
-        .partition(|pod| updated(pod));
-    (new.len() <= 1 && old.len() <= 1).then(|| Pair {
-        new: new.first().copied(),
-        old: old.first().copied(),
-    })
+    let (new, old): (Vec<_>, Vec<_>) = node.pods.iter().filter(|p| !p.is_deleting()).partition(|pod| updated(pod));
+    (new.len() <= 1 && old.len() <= 1).then(|| Pair { new: new.first().copied(), old: old.first().copied() })
 }
 
 /// Plans the next step of a DaemonSet's rolling update.
-pub(super) fn plan(
-    set: &DaemonSet,
-    by_node: &BTreeMap<String, NodePods>,
-    hash: &str,
-    now: Timestamp,
-) -> Outcome<Plan> {
-    let wanted = by_node
-        .values()
-        .filter(|node| node.placement == Some(Placement::Run))
-        .count();
+pub(super) fn plan(set: &DaemonSet, by_node: &BTreeMap<String, NodePods>, hash: &str, now: Timestamp) -> Outcome<Plan> {
+    let wanted = by_node.values().filter(|node| node.placement == Some(Placement::Run)).count();
     let (surge, unavailable) = limits(set, count(wanted))?;
     let available = |pod: &Pod| is_available(pod, min_ready_seconds(set), now);
     // Nodes without any pod of the set matter only if they should have one.
-    let nodes: Vec<(&String, &NodePods)> = by_node
-        .iter()
-        .filter(|(_, n)| n.placement == Some(Placement::Run) || !n.pods.is_empty())
-        .collect();
+    let nodes: Vec<(&String, &NodePods)> =
+        by_node.iter().filter(|(_, n)| n.placement == Some(Placement::Run) || !n.pods.is_empty()).collect();
     let updated = |pod: &Pod| is_updated(set, pod, hash);
     let plan = match surge {
         0 => replace(&nodes, updated, unavailable, available),
@@ -103,18 +74,9 @@ fn replace(
     let (mut unavailable, mut broken, mut candidates) = (0, Vec::new(), Vec::new());
     for (_, node) in nodes {
         match pair(node, &updated) {
-            Some(Pair {
-                new: Some(new),
-                old: None,
-            }) => unavailable += i32::from(!available(new)),
-            Some(Pair {
-                new: None,
-                old: Some(old),
-            }) if available(old) => candidates.push(old.clone()),
-            Some(Pair {
-                new: None,
-                old: Some(old),
-            }) => {
+            Some(Pair { new: Some(new), old: None }) => unavailable += i32::from(!available(new)),
+            Some(Pair { new: None, old: Some(old) }) if available(old) => candidates.push(old.clone()),
+            Some(Pair { new: None, old: Some(old) }) => {
                 // It serves nobody: replacing it costs nothing.
                 broken.push(old.clone());
                 unavailable += 1;
@@ -124,10 +86,7 @@ fn replace(
     }
     candidates.truncate(usize::try_from(max_unavailable - unavailable).unwrap_or(0));
     broken.extend(candidates);
-    Plan {
-        delete: broken,
-        ..Plan::default()
-    }
+    Plan { delete: broken, ..Plan::default() }
 }
 
 /// Plans a DaemonSet's rolling update with `maxSurge`: new pods are created beside the old ones, and an old pod is deleted once its
@@ -187,37 +146,14 @@ mod tests {
     fn replacing_daemon_pods_stays_within_max_unavailable() {
         let one = set(json!(0), json!(1));
         let run = Placement::Run;
-        check(
-            &one,
-            &[("a", run, &["a:1:ready"]), ("b", run, &["b:1:ready"])],
-            "create  delete a failed ",
-        );
-        check(
-            &one,
-            &[("a", run, &["a:2:unready"]), ("b", run, &["b:1:ready"])],
-            "create  delete  failed ",
-        );
-        check(
-            &one,
-            &[("a", run, &["a:2:ready"]), ("b", run, &["b:1:ready"])],
-            "create  delete b failed ",
-        );
-        check(
-            &one,
-            &[("a", run, &["a:1:unready"]), ("b", run, &["b:1:ready"])],
-            "create  delete a failed ",
-        );
-        check(
-            &one,
-            &[("a", run, &[]), ("b", run, &["b:1:ready"])],
-            "create  delete  failed ",
-        );
+        check(&one, &[("a", run, &["a:1:ready"]), ("b", run, &["b:1:ready"])], "create  delete a failed ");
+        check(&one, &[("a", run, &["a:2:unready"]), ("b", run, &["b:1:ready"])], "create  delete  failed ");
+        check(&one, &[("a", run, &["a:2:ready"]), ("b", run, &["b:1:ready"])], "create  delete b failed ");
+        check(&one, &[("a", run, &["a:1:unready"]), ("b", run, &["b:1:ready"])], "create  delete a failed ");
+        check(&one, &[("a", run, &[]), ("b", run, &["b:1:ready"])], "create  delete  failed ");
         let half = set(json!(0), json!("50%"));
-        let all: &[(&str, Placement, &[&str])] = &[
-            ("a", run, &["a:1:ready"]),
-            ("b", run, &["b:1:ready"]),
-            ("c", run, &["c:1:ready"]),
-        ];
+        let all: &[(&str, Placement, &[&str])] =
+            &[("a", run, &["a:1:ready"]), ("b", run, &["b:1:ready"]), ("c", run, &["c:1:ready"])];
         check(&half, all, "create  delete a,b failed ");
     }
 
@@ -225,25 +161,15 @@ mod tests {
     fn daemon_set_update_with_max_surge_creates_the_new_pod_before_deleting_the_old_one() {
         let one = set(json!(1), json!(0));
         let run = Placement::Run;
+        check(&one, &[("a", run, &["a:1:ready"]), ("b", run, &["b:1:ready"])], "create a delete  failed ");
         check(
             &one,
-            &[("a", run, &["a:1:ready"]), ("b", run, &["b:1:ready"])],
-            "create a delete  failed ",
-        );
-        check(
-            &one,
-            &[
-                ("a", run, &["a:1:ready", "n:2:unready"]),
-                ("b", run, &["b:1:ready"]),
-            ],
+            &[("a", run, &["a:1:ready", "n:2:unready"]), ("b", run, &["b:1:ready"])],
             "create  delete  failed ",
         );
         check(
             &one,
-            &[
-                ("a", run, &["a:1:ready", "n:2:ready"]),
-                ("b", run, &["b:1:ready"]),
-            ],
+            &[("a", run, &["a:1:ready", "n:2:ready"]), ("b", run, &["b:1:ready"])],
             "create b delete a failed ",
         );
     }
@@ -254,30 +180,12 @@ mod tests {
         // maxSurge; the placement and the pods of the nodes a and b; the nodes that get a pod, and the pods that are deleted.
         type Node = (Placement, &'static [&'static str]);
         let table: [(i32, Node, Node, &str, &str); 9] = [
-            (
-                0,
-                (Run, &["a:1:unready"]),
-                (Run, &["b:1:unready"]),
-                "",
-                "a,b",
-            ),
+            (0, (Run, &["a:1:unready"]), (Run, &["b:1:unready"]), "", "a,b"),
             (0, (Run, &["a:2:unready"]), (Run, &["b:1:unready"]), "", "b"),
             (0, (Run, &["a:1:deleting"]), (Run, &["b:1:ready"]), "", ""),
             (0, (Run, &["a:2:ready"]), (Run, &["b:2:ready"]), "", ""),
-            (
-                1,
-                (Run, &["a:1:unready"]),
-                (Run, &["b:1:unready"]),
-                "a,b",
-                "",
-            ),
-            (
-                1,
-                (Run, &["a:1:ready", "n:2:ready"]),
-                (Run, &["b:1:ready", "m:2:unready"]),
-                "",
-                "a",
-            ),
+            (1, (Run, &["a:1:unready"]), (Run, &["b:1:unready"]), "a,b", ""),
+            (1, (Run, &["a:1:ready", "n:2:ready"]), (Run, &["b:1:ready", "m:2:unready"]), "", "a"),
             (1, (Keep, &["a:1:unready"]), (Run, &["b:2:ready"]), "", "a"),
             (1, (Keep, &["a:1:ready"]), (Run, &["b:2:ready"]), "", "a"),
             (1, (Keep, &["a:1:ready"]), (Run, &["b:2:unready"]), "", ""),

@@ -50,34 +50,19 @@ pub(super) fn actual(set: &ReplicaSet) -> i32 {
 }
 
 pub(super) fn available(set: &ReplicaSet) -> i32 {
-    set.status
-        .as_ref()
-        .and_then(|s| s.available_replicas)
-        .unwrap_or(0)
+    set.status.as_ref().and_then(|s| s.available_replicas).unwrap_or(0)
 }
 
 /// Returns `maxSurge` and `maxUnavailable` as absolute numbers. They are never both zero, or the rollout could not progress.
 fn fence_posts(deployment: &Deployment) -> (i32, i32) {
-    let rolling = deployment
-        .spec
-        .strategy
-        .as_ref()
-        .and_then(|s| s.rolling_update.clone());
-    let RollingUpdateDeployment {
-        max_surge,
-        max_unavailable,
-    } = rolling.unwrap_or_default();
+    let rolling = deployment.spec.strategy.as_ref().and_then(|s| s.rolling_update.clone());
+    let RollingUpdateDeployment { max_surge, max_unavailable } = rolling.unwrap_or_default();
     let zero = IntOrString::Int(0);
     let wanted = wanted(deployment);
     // Validation has refused what is no number or percentage.
     let surge = scaled_value(max_surge.as_ref().unwrap_or(&zero), wanted, true).unwrap_or(0);
-    let unavailable =
-        scaled_value(max_unavailable.as_ref().unwrap_or(&zero), wanted, false).unwrap_or(0);
-    if surge == 0 && unavailable == 0 {
-        (0, 1)
-    } else {
-        (surge, unavailable)
-    }
+    let unavailable = scaled_value(max_unavailable.as_ref().unwrap_or(&zero), wanted, false).unwrap_or(0);
+    if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
 }
 
 /// Returns the maximum number of pods during a rollout.
@@ -94,9 +79,7 @@ fn max_surge(deployment: &Deployment) -> i32 {
 
 pub(super) fn max_unavailable(deployment: &Deployment) -> i32 {
     match Strategy::of(deployment) {
-        Strategy::RollingUpdate if wanted(deployment) > 0 => {
-            fence_posts(deployment).1.min(wanted(deployment))
-        }
+        Strategy::RollingUpdate if wanted(deployment) > 0 => fence_posts(deployment).1.min(wanted(deployment)),
         _ => 0,
     }
 }
@@ -116,14 +99,7 @@ pub(super) fn new_replicas(deployment: &Deployment, total: i32, own: i32) -> Out
 }
 
 pub(super) fn scale_to(set: &ReplicaSet, to: i32) -> Vec<Scale> {
-    if size(set) == to {
-        Vec::new()
-    } else {
-        vec![Scale {
-            name: set.name().into(),
-            to,
-        }]
-    }
+    if size(set) == to { Vec::new() } else { vec![Scale { name: set.name().into(), to }] }
 }
 
 pub(super) fn scale_all_down(sets: &[ReplicaSet]) -> Vec<Scale> {
@@ -131,11 +107,7 @@ pub(super) fn scale_all_down(sets: &[ReplicaSet]) -> Vec<Scale> {
 }
 
 /// Plans the next step of a rolling update: scales up if possible, and otherwise scales down.
-pub(super) fn rolling(
-    deployment: &Deployment,
-    new: &ReplicaSet,
-    old: &[ReplicaSet],
-) -> Outcome<Vec<Scale>> {
+pub(super) fn rolling(deployment: &Deployment, new: &ReplicaSet, old: &[ReplicaSet]) -> Outcome<Vec<Scale>> {
     let wanted = wanted(deployment);
     let old_total = total(old.iter().map(size));
     let to = if size(new) > wanted {
@@ -159,22 +131,10 @@ pub(super) fn rolling(
 }
 
 /// Scales old ReplicaSets down, oldest first: their unhealthy replicas, then as many healthy ones as availability allows.
-fn shrink_old(
-    new: &ReplicaSet,
-    old: &[ReplicaSet],
-    removable: i32,
-    least_available: i32,
-) -> Vec<Scale> {
-    let mut sizes: Vec<(&ReplicaSet, i32)> = old
-        .iter()
-        .filter(|set| size(set) > 0)
-        .map(|set| (set, size(set)))
-        .collect();
-    sizes.sort_by(|(a, _), (b, _)| {
-        a.created()
-            .cmp(&b.created())
-            .then_with(|| a.name().cmp(b.name()))
-    });
+fn shrink_old(new: &ReplicaSet, old: &[ReplicaSet], removable: i32, least_available: i32) -> Vec<Scale> {
+    let mut sizes: Vec<(&ReplicaSet, i32)> =
+        old.iter().filter(|set| size(set) > 0).map(|set| (set, size(set))).collect();
+    sizes.sort_by(|(a, _), (b, _)| a.created().cmp(&b.created()).then_with(|| a.name().cmp(b.name())));
     let mut steps = Vec::new();
     let mut unhealthy_left = removable;
     for (set, size) in &mut sizes {
@@ -182,10 +142,7 @@ fn shrink_old(
         if taken > 0 {
             unhealthy_left -= taken;
             *size -= taken;
-            steps.push(Scale {
-                name: set.name().into(),
-                to: *size,
-            });
+            steps.push(Scale { name: set.name().into(), to: *size });
         }
     }
     // The status of a set that was just scaled down still counts the pods that are going.
@@ -197,10 +154,7 @@ fn shrink_old(
         if taken > 0 {
             healthy_left -= taken;
             *size -= taken;
-            steps.push(Scale {
-                name: set.name().into(),
-                to: *size,
-            });
+            steps.push(Scale { name: set.name().into(), to: *size });
         }
     }
     steps
@@ -209,34 +163,22 @@ fn shrink_old(
 /// Returns whether the Deployment's desired replicas have changed since its ReplicaSets were last scaled.
 pub(super) fn is_scaling_event(deployment: &Deployment, sets: &[&ReplicaSet]) -> bool {
     let active = sets.iter().filter(|set| size(set) > 0);
-    active
-        .filter_map(|set| number(set, DESIRED_REPLICAS))
-        .any(|desired| desired != wanted(deployment))
+    active.filter_map(|set| number(set, DESIRED_REPLICAS)).any(|desired| desired != wanted(deployment))
 }
 
 fn number(set: &ReplicaSet, annotation: &str) -> Option<i32> {
-    set.annotation(annotation)?
-        .parse()
-        .ok()
-        .filter(|number| *number >= 0)
+    set.annotation(annotation)?.parse().ok().filter(|number| *number >= 0)
 }
 
 /// Returns the scaling steps for a change of the replica count, without advancing a rollout. A single active ReplicaSet gets all replicas.
 /// Several active ReplicaSets share the added or removed replicas in proportion to their sizes, so that a running rollout is neither sped
 /// up nor undone.
-pub(super) fn proportional(
-    deployment: &Deployment,
-    new: Option<&ReplicaSet>,
-    old: &[ReplicaSet],
-) -> Vec<Scale> {
+pub(super) fn proportional(deployment: &Deployment, new: Option<&ReplicaSet>, old: &[ReplicaSet]) -> Vec<Scale> {
     let wanted = wanted(deployment);
     let active: Vec<&ReplicaSet> = old.iter().chain(new).filter(|set| size(set) > 0).collect();
     match active.as_slice() {
         [] => {
-            let newest = new.or_else(|| {
-                old.iter()
-                    .max_by_key(|set| (set.created(), set.name().to_owned()))
-            });
+            let newest = new.or_else(|| old.iter().max_by_key(|set| (set.created(), set.name().to_owned())));
             newest.map(|set| scale_to(set, wanted)).unwrap_or_default()
         }
         [only] => scale_to(only, wanted),
@@ -253,29 +195,19 @@ fn is_saturated(deployment: &Deployment, set: &ReplicaSet) -> bool {
 
 fn share(deployment: &Deployment, mut active: Vec<&ReplicaSet>) -> Vec<Scale> {
     let wanted = wanted(deployment);
-    let allowed = if wanted > 0 {
-        max_replicas(deployment)
-    } else {
-        0
-    };
+    let allowed = if wanted > 0 { max_replicas(deployment) } else { 0 };
     let to_add = allowed - total(active.iter().map(|set| size(set)));
     active.sort_by(|a, b| {
         let age = a.created().cmp(&b.created());
         let tie = if to_add > 0 { age.reverse() } else { age };
-        size(b)
-            .cmp(&size(a))
-            .then(tie)
-            .then_with(|| a.name().cmp(b.name()))
+        size(b).cmp(&size(a)).then(tie).then_with(|| a.name().cmp(b.name()))
     });
     let mut left = to_add;
     let mut steps: Vec<Scale> = Vec::with_capacity(active.len());
     for set in active {
         let proportion = proportion(deployment, set, to_add, left);
         left = left.saturating_sub(proportion);
-        steps.push(Scale {
-            name: set.name().into(),
-            to: size(set).saturating_add(proportion),
-        });
+        steps.push(Scale { name: set.name().into(), to: size(set).saturating_add(proportion) });
     }
     if let Some(largest) = steps.first_mut() {
         largest.to = largest.to.saturating_add(left).max(0);
@@ -288,11 +220,7 @@ fn proportion(deployment: &Deployment, set: &ReplicaSet, to_add: i32, left: i32)
         return 0;
     }
     let fraction = fraction(deployment, set);
-    if to_add > 0 {
-        fraction.min(left)
-    } else {
-        fraction.max(left)
-    }
+    if to_add > 0 { fraction.min(left) } else { fraction.max(left) }
 }
 
 /// Returns the number of replicas to add to the ReplicaSet, or to remove if negative, so that it keeps its proportion of the Deployment's
@@ -302,9 +230,7 @@ fn fraction(deployment: &Deployment, set: &ReplicaSet) -> i32 {
         return -size(set);
     }
     let before = number(set, MAX_REPLICAS).filter(|max| *max > 0);
-    let before = before
-        .or_else(|| deployment.status.as_ref()?.replicas)
-        .unwrap_or(0);
+    let before = before.or_else(|| deployment.status.as_ref()?.replicas).unwrap_or(0);
     if before == 0 {
         return 0;
     }
@@ -315,31 +241,16 @@ fn fraction(deployment: &Deployment, set: &ReplicaSet) -> i32 {
 }
 
 /// Returns the old ReplicaSets beyond the history limit that are idle and can be deleted, oldest revision first.
-pub(super) fn surplus_history<'a>(
-    deployment: &Deployment,
-    old: &'a [ReplicaSet],
-) -> Vec<&'a ReplicaSet> {
+pub(super) fn surplus_history<'a>(deployment: &Deployment, old: &'a [ReplicaSet]) -> Vec<&'a ReplicaSet> {
     let limit = deployment.spec.revision_history_limit;
     let Some(limit) = limit.filter(|limit| *limit != i32::MAX) else {
         return Vec::new();
     };
     let mut sets: Vec<&ReplicaSet> = old.iter().filter(|set| !set.is_deleting()).collect();
-    let surplus = sets
-        .len()
-        .saturating_sub(usize::try_from(limit).unwrap_or(0));
-    sets.sort_by(|a, b| {
-        revision(a)
-            .cmp(&revision(b))
-            .then_with(|| a.created().cmp(&b.created()))
-    });
-    let observed = |set: &ReplicaSet| {
-        set.status
-            .as_ref()
-            .and_then(|s| s.observed_generation)
-            .unwrap_or(0)
-    };
-    let idle =
-        |set: &&ReplicaSet| actual(set) == 0 && size(set) == 0 && set.generation() <= observed(set);
+    let surplus = sets.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
+    sets.sort_by(|a, b| revision(a).cmp(&revision(b)).then_with(|| a.created().cmp(&b.created())));
+    let observed = |set: &ReplicaSet| set.status.as_ref().and_then(|s| s.observed_generation).unwrap_or(0);
+    let idle = |set: &&ReplicaSet| actual(set) == 0 && size(set) == 0 && set.generation() <= observed(set);
     sets.into_iter().take(surplus).filter(idle).collect()
 }
 
@@ -349,10 +260,7 @@ mod tests {
     use serde_json::json;
 
     fn deployment(replicas: i32, surge: &str, unavailable: &str) -> Deployment {
-        let value = |text: &str| {
-            text.parse::<i32>()
-                .map_or(json!(text), |number| json!(number))
-        };
+        let value = |text: &str| text.parse::<i32>().map_or(json!(text), |number| json!(number));
         serde_json::from_value(json!({
             "metadata": {"name": "d"},
             "spec": {"replicas": replicas, "selector": {}, "template": {}, "revisionHistoryLimit": 1,
@@ -373,21 +281,14 @@ mod tests {
     }
 
     fn text(steps: &[Scale]) -> String {
-        steps
-            .iter()
-            .map(|s| format!("{}={}", s.name, s.to))
-            .collect::<Vec<_>>()
-            .join(" ")
+        steps.iter().map(|s| format!("{}={}", s.name, s.to)).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
     fn a_rolling_update_scales_replica_sets_within_max_surge_and_max_unavailable() {
         let check = |deployment: &Deployment, new, old, expect: &str| {
             let (new, old) = (set("new", new, new, 0), [old]);
-            assert_eq!(
-                text(&rolling(deployment, &new, &old).expect("valid")),
-                expect
-            );
+            assert_eq!(text(&rolling(deployment, &new, &old).expect("valid")), expect);
         };
         let quarter = deployment(10, "25%", "25%");
         check(&quarter, 0, set("o", 10, 10, 0), "new=3");
@@ -410,26 +311,16 @@ mod tests {
     fn an_unavailable_new_replica_set_blocks_scaling_down_the_old_one() {
         let deployment = deployment(4, "1", "0");
         let new = set("new", 1, 0, 0);
-        assert_eq!(
-            text(&rolling(&deployment, &new, &[set("o", 4, 4, 0)]).expect("valid")),
-            ""
-        );
+        assert_eq!(text(&rolling(&deployment, &new, &[set("o", 4, 4, 0)]).expect("valid")), "");
     }
 
     #[test]
     fn scaling_during_a_rollout_scales_the_old_and_new_replica_sets_proportionally() {
         // Documented example: 10 replicas (8 old, 5 new with maxSurge 3) scaled to 15 become 11 and 7.
         let deployment = deployment(15, "3", "2");
-        let steps = proportional(
-            &deployment,
-            Some(&set("new", 5, 0, 13)),
-            &[set("o", 8, 8, 13)],
-        );
+        let steps = proportional(&deployment, Some(&set("new", 5, 0, 13)), &[set("o", 8, 8, 13)]);
         assert_eq!(text(&steps), "o=11 new=7");
-        assert_eq!(
-            text(&proportional(&deployment, None, &[set("o", 8, 8, 13)])),
-            "o=15"
-        );
+        assert_eq!(text(&proportional(&deployment, None, &[set("o", 8, 8, 13)])), "o=15");
         assert!(is_scaling_event(&deployment, &[&set("o", 8, 8, 13)]));
     }
 
@@ -444,10 +335,7 @@ mod tests {
                 .get_or_insert_default()
                 .insert(super::super::revision::REVISION.into(), revision.into());
         }
-        let names: Vec<_> = surplus_history(&deployment, &old)
-            .iter()
-            .map(|s| s.name())
-            .collect();
+        let names: Vec<_> = surplus_history(&deployment, &old).iter().map(|s| s.name()).collect();
         assert_eq!(names, ["a", "bb"]);
     }
 
@@ -471,13 +359,8 @@ mod tests {
             (50, "6", 13, [5, 8, 0], [22, 34, 0]),
         ];
         for (replicas, surge, max, before, expected) in table {
-            let sets =
-                [("new", 0), ("ol", 1), ("o", 2)].map(|(name, at)| set(name, before[at], 0, max));
-            let steps = proportional(
-                &deployment(replicas, surge, "1"),
-                Some(&sets[0]),
-                &sets[1..],
-            );
+            let sets = [("new", 0), ("ol", 1), ("o", 2)].map(|(name, at)| set(name, before[at], 0, max));
+            let steps = proportional(&deployment(replicas, surge, "1"), Some(&sets[0]), &sets[1..]);
             let after = sets.each_ref().map(|set| {
                 let step = steps.iter().find(|step| step.name == set.name());
                 step.map_or(size(set), |step| step.to)

@@ -12,15 +12,11 @@ use super::status::is_complete_as;
 /// The Deployment statuses whose writes have been postponed, keyed by Deployment. Each value holds the status that is stored in the API,
 /// and the newer status that has not been written yet.
 #[derive(Default)]
-pub(super) struct Postponed(
-    Mutex<HashMap<ObjectKey, (Option<DeploymentStatus>, DeploymentStatus)>>,
-);
+pub(super) struct Postponed(Mutex<HashMap<ObjectKey, (Option<DeploymentStatus>, DeploymentStatus)>>);
 
 impl Postponed {
     pub(super) fn remember(&self, stored: &Deployment, status: DeploymentStatus) {
-        self.0
-            .lock()
-            .insert(ObjectKey::of(stored), (stored.status.clone(), status));
+        self.0.lock().insert(ObjectKey::of(stored), (stored.status.clone(), status));
     }
 
     /// Returns the Deployment with the status whose write was postponed. Returns `None` if no status is postponed, or if another status has
@@ -28,10 +24,7 @@ impl Postponed {
     pub(super) fn as_if_written(&self, stored: &Deployment) -> Option<Deployment> {
         let all = self.0.lock();
         let (before, status) = all.get(&ObjectKey::of(stored))?;
-        (*before == stored.status).then(|| Deployment {
-            status: Some(status.clone()),
-            ..stored.clone()
-        })
+        (*before == stored.status).then(|| Deployment { status: Some(status.clone()), ..stored.clone() })
     }
 
     pub(super) fn forget(&self, key: &ObjectKey) {
@@ -75,18 +68,15 @@ mod tests {
 
     fn set(replicas: i32, ready: i32) -> ReplicaSet {
         let ready = ready.min(replicas);
-        let status =
-            json!({"replicas": replicas, "readyReplicas": ready, "availableReplicas": ready});
+        let status = json!({"replicas": replicas, "readyReplicas": ready, "availableReplicas": ready});
         from_value(json!({"metadata": {}, "status": status})).expect("a ReplicaSet")
     }
 
     /// Runs the test's `steps` on a Deployment. For each step, returns the status that the controller computed, and a text with the
     /// generation and the condition reasons that clients see in the stored status.
     fn history(steps: &[Step], batches: bool) -> Vec<(DeploymentStatus, String)> {
-        let spec =
-            json!({"replicas": 2, "selector": {}, "template": {}, "progressDeadlineSeconds": 10});
-        let mut stored: Deployment =
-            from_value(json!({"metadata": {}, "spec": spec})).expect("a Deployment");
+        let spec = json!({"replicas": 2, "selector": {}, "template": {}, "progressDeadlineSeconds": 10});
+        let mut stored: Deployment = from_value(json!({"metadata": {}, "spec": spec})).expect("a Deployment");
         let (postponed, mut second, mut generation) = (Postponed::default(), 0, 1);
         let step = |&(seconds, rolls_back, [a, b, c, d], is_busy): &Step| {
             second += seconds;
@@ -95,22 +85,14 @@ mod tests {
             let sets = [&set(a, b), &set(c, d)];
             let known = postponed.as_if_written(&stored).unwrap_or(stored.clone());
             let reporter = Reporter::new(Timestamp::from_second(second).expect("a time"));
-            let status = reporter.status(
-                &known,
-                Some(sets[generation % 2]),
-                &sets,
-                Progress::Estimate,
-            );
+            let status = reporter.status(&known, Some(sets[generation % 2]), &sets, Progress::Estimate);
             if batches && is_busy && may_wait(&stored, &status) {
                 postponed.remember(&stored, status.clone());
             } else {
                 stored.status = Some(status.clone());
                 postponed.forget(&ObjectKey::of(&stored));
             }
-            let seen = stored
-                .status
-                .as_ref()
-                .map(|seen| (seen.observed_generation, reasons(seen)));
+            let seen = stored.status.as_ref().map(|seen| (seen.observed_generation, reasons(seen)));
             (status, format!("{seen:?}"))
         };
         steps.iter().map(step).collect()
@@ -118,15 +100,7 @@ mod tests {
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         let counts = prop::array::uniform4(0..3);
-        prop::collection::vec(
-            (
-                0..8i64,
-                prop::bool::weighted(0.2),
-                counts,
-                prop::bool::weighted(0.8),
-            ),
-            1..30,
-        )
+        prop::collection::vec((0..8i64, prop::bool::weighted(0.2), counts, prop::bool::weighted(0.8)), 1..30)
     }
 
     proptest! {

@@ -17,14 +17,8 @@ pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-repl
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 pub(super) const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
-pub(super) const NOT_COPIED: [&str; 6] = [
-    LAST_APPLIED,
-    REVISION,
-    REVISION_HISTORY,
-    DESIRED_REPLICAS,
-    MAX_REPLICAS,
-    ROLLBACK_TO,
-];
+pub(super) const NOT_COPIED: [&str; 6] =
+    [LAST_APPLIED, REVISION, REVISION_HISTORY, DESIRED_REPLICAS, MAX_REPLICAS, ROLLBACK_TO];
 /// The label that distinguishes the ReplicaSets of one Deployment. Its value is a hash of the pod template.
 pub(super) const TEMPLATE_HASH: &str = "pod-template-hash";
 /// The maximum length of a ReplicaSet's annotation that lists its former revisions, in characters.
@@ -33,20 +27,10 @@ const HISTORY_LIMIT: usize = 2000;
 const NAME_LIMIT: usize = 253;
 
 /// Splits the ReplicaSets into the one with the current template (the oldest, if there are several) and all others.
-pub(super) fn split(
-    deployment: &Deployment,
-    sets: &[Arc<ReplicaSet>],
-) -> (Option<ReplicaSet>, Vec<ReplicaSet>) {
+pub(super) fn split(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> (Option<ReplicaSet>, Vec<ReplicaSet>) {
     let mut sets: Vec<ReplicaSet> = sets.iter().map(|s| (**s).clone()).collect();
-    sets.sort_by(|a, b| {
-        a.created()
-            .cmp(&b.created())
-            .then_with(|| a.name().cmp(b.name()))
-    });
-    let new = sets
-        .iter()
-        .position(|set| is_of(set, deployment))
-        .map(|at| sets.remove(at));
+    sets.sort_by(|a, b| a.created().cmp(&b.created()).then_with(|| a.name().cmp(b.name())));
+    let new = sets.iter().position(|set| is_of(set, deployment)).map(|at| sets.remove(at));
     (new, sets)
 }
 
@@ -55,24 +39,18 @@ pub(super) fn is_of(set: &ReplicaSet, deployment: &Deployment) -> bool {
     let (Some(set), deployment) = (&set.spec.template, &deployment.spec) else {
         return false;
     };
-    set.spec == deployment.template.spec
-        && plain_metadata(set) == plain_metadata(&deployment.template)
+    set.spec == deployment.template.spec && plain_metadata(set) == plain_metadata(&deployment.template)
 }
 
 fn plain_metadata(template: &PodTemplateSpec) -> ObjectMeta {
     let mut metadata = template.metadata.clone().unwrap_or_default();
-    metadata
-        .labels
-        .get_or_insert_default()
-        .remove(TEMPLATE_HASH);
+    metadata.labels.get_or_insert_default().remove(TEMPLATE_HASH);
     metadata.annotations.get_or_insert_default();
     metadata
 }
 
 pub(super) fn revision(set: &ReplicaSet) -> i64 {
-    set.annotation(REVISION)
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(0)
+    set.annotation(REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 pub(super) fn highest(sets: &[ReplicaSet]) -> i64 {
@@ -85,18 +63,11 @@ pub(super) fn new_replica_set(deployment: &Deployment, old: &[ReplicaSet]) -> Ou
     let collision_count = deployment.status.as_ref().and_then(|s| s.collision_count);
     let hash = computed_hash(&spec.template, collision_count);
     let mut template = spec.template;
-    let labels = template
-        .metadata
-        .get_or_insert_default()
-        .labels
-        .get_or_insert_default();
+    let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
     labels.insert(TEMPLATE_HASH.into(), hash.clone());
     let labels = labels.clone();
     let mut selector = spec.selector;
-    selector
-        .match_labels
-        .get_or_insert_default()
-        .insert(TEMPLATE_HASH.into(), hash.clone());
+    selector.match_labels.get_or_insert_default().insert(TEMPLATE_HASH.into(), hash.clone());
     let longest = NAME_LIMIT - 1 - hash.len();
     let name: String = deployment.name().chars().take(longest).collect();
     let existing = total(old.iter().map(size));
@@ -126,22 +97,12 @@ pub(super) fn new_replica_set(deployment: &Deployment, old: &[ReplicaSet]) -> Ou
 /// Returns `None` if they are already up to date.
 pub(super) fn synced(deployment: &Deployment, set: &ReplicaSet, next: i64) -> Option<ReplicaSet> {
     let mut changed = set.clone();
-    annotate(
-        deployment,
-        changed.metadata.annotations.get_or_insert_default(),
-        next,
-    );
+    annotate(deployment, changed.metadata.annotations.get_or_insert_default(), next);
     let min_ready_seconds = deployment.spec.min_ready_seconds;
     if changed.spec.min_ready_seconds.unwrap_or(0) != min_ready_seconds.unwrap_or(0) {
         changed.spec.min_ready_seconds = min_ready_seconds;
     }
-    if set.metadata.annotations.is_none()
-        && changed
-            .metadata
-            .annotations
-            .as_ref()
-            .is_some_and(BTreeMap::is_empty)
-    {
+    if set.metadata.annotations.is_none() && changed.metadata.annotations.as_ref().is_some_and(BTreeMap::is_empty) {
         changed.metadata.annotations = None;
     }
     (changed != *set).then_some(changed)
@@ -150,10 +111,7 @@ pub(super) fn synced(deployment: &Deployment, set: &ReplicaSet, next: i64) -> Op
 /// Returns the ReplicaSet scaled to `to`, or `None` if neither its size nor its annotations change.
 pub(super) fn scaled(deployment: &Deployment, set: &ReplicaSet, to: i32) -> Option<ReplicaSet> {
     let mut changed = set.clone();
-    annotate_replicas(
-        deployment,
-        changed.metadata.annotations.get_or_insert_default(),
-    );
+    annotate_replicas(deployment, changed.metadata.annotations.get_or_insert_default());
     changed.spec.replicas = Some(to);
     (changed != *set).then_some(changed)
 }
@@ -188,10 +146,7 @@ fn annotate(deployment: &Deployment, annotations: &mut BTreeMap<String, String>,
 
 /// Appends `revision` to the list of former revisions, and drops the oldest entries if the list grows too long.
 fn appended(history: &str, revision: &str) -> String {
-    let mut entries: Vec<&str> = history
-        .split(',')
-        .filter(|entry| !entry.is_empty())
-        .collect();
+    let mut entries: Vec<&str> = history.split(',').filter(|entry| !entry.is_empty()).collect();
     entries.push(revision);
     let mut from = 0;
     while from + 1 < entries.len() && entries[from..].join(",").len() > HISTORY_LIMIT {
@@ -223,15 +178,9 @@ mod tests {
         let hash = set.labels()[TEMPLATE_HASH].clone();
         assert_eq!(set.name(), format!("web-{hash}"));
         let spec = &set.spec;
-        assert_eq!(
-            spec.selector.match_labels.as_ref().expect("labels")[TEMPLATE_HASH],
-            hash
-        );
+        assert_eq!(spec.selector.match_labels.as_ref().expect("labels")[TEMPLATE_HASH], hash);
         let annotations = set.metadata.annotations.clone().expect("annotations");
-        let text: Vec<_> = annotations
-            .iter()
-            .map(|(k, v)| format!("{k}={v}"))
-            .collect();
+        let text: Vec<_> = annotations.iter().map(|(k, v)| format!("{k}={v}")).collect();
         assert_eq!(
             text,
             [
@@ -243,19 +192,9 @@ mod tests {
         );
         assert_eq!(spec.replicas, Some(3));
         let mut other = deployment.clone();
-        other
-            .spec
-            .template
-            .spec
-            .as_mut()
-            .expect("a spec")
-            .containers[0]
-            .image = Some("j".into());
+        other.spec.template.spec.as_mut().expect("a spec").containers[0].image = Some("j".into());
         assert!(!is_of(&set, &other));
-        assert_ne!(
-            new_replica_set(&other, &[]).expect("valid").name(),
-            set.name()
-        );
+        assert_ne!(new_replica_set(&other, &[]).expect("valid").name(), set.name());
     }
 
     #[test]

@@ -38,14 +38,8 @@ pub(super) fn roll_back(deployment: &mut Deployment, sets: &[&ReplicaSet], to: i
     };
     let name = deployment.name().to_owned();
     if is_of(set, deployment) {
-        let message = format!(
-            "The rollback revision contains the same template as current deployment \"{name}\""
-        );
-        return (
-            EventType::Warning,
-            "DeploymentRollbackTemplateUnchanged",
-            message,
-        );
+        let message = format!("The rollback revision contains the same template as current deployment \"{name}\"");
+        return (EventType::Warning, "DeploymentRollbackTemplateUnchanged", message);
     }
     restore(deployment, set);
     let message = format!("Rolled back deployment \"{name}\" to revision {to}");
@@ -76,8 +70,7 @@ mod tests {
     #[test]
     fn deployment_rollback_restores_the_pod_template_and_annotations_of_the_earlier_revision() {
         let set = |number: &str| -> ReplicaSet {
-            let template =
-                json!({"metadata": {"labels": {"version": number, TEMPLATE_HASH: "hash"}}});
+            let template = json!({"metadata": {"labels": {"version": number, TEMPLATE_HASH: "hash"}}});
             let set = json!({"metadata": {"annotations": {REVISION: number, "cause": number}},
                 "spec": {"selector": {}, "template": template}});
             from_value(set).expect("a replica set")

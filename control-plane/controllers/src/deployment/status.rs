@@ -26,36 +26,22 @@ pub(super) enum Progress {
 
 /// Returns whether the rollout is complete: all replicas are updated and available, and no old ones remain.
 pub(super) fn is_complete(deployment: &Deployment) -> bool {
-    deployment
-        .status
-        .as_ref()
-        .is_some_and(|status| is_complete_as(deployment, status))
+    deployment.status.as_ref().is_some_and(|status| is_complete_as(deployment, status))
 }
 
 pub(super) fn is_complete_as(deployment: &Deployment, status: &DeploymentStatus) -> bool {
     let wanted = wanted(deployment);
-    let counts = [
-        status.updated_replicas,
-        status.replicas,
-        status.available_replicas,
-    ];
+    let counts = [status.updated_replicas, status.replicas, status.available_replicas];
     counts.iter().all(|count| count.unwrap_or(0) == wanted)
         && status.observed_generation.unwrap_or(0) >= deployment.generation()
 }
 
 fn deadline_seconds(deployment: &Deployment) -> Option<i32> {
-    deployment
-        .spec
-        .progress_deadline_seconds
-        .filter(|seconds| *seconds != i32::MAX)
+    deployment.spec.progress_deadline_seconds.filter(|seconds| *seconds != i32::MAX)
 }
 
 fn find<'a>(status: Option<&'a DeploymentStatus>, kind: &str) -> Option<&'a DeploymentCondition> {
-    status?
-        .conditions
-        .as_ref()?
-        .iter()
-        .find(|c| c.type_.as_deref() == Some(kind))
+    status?.conditions.as_ref()?.iter().find(|c| c.type_.as_deref() == Some(kind))
 }
 
 fn has_reason(condition: Option<&DeploymentCondition>, reason: &str) -> bool {
@@ -64,23 +50,14 @@ fn has_reason(condition: Option<&DeploymentCondition>, reason: &str) -> bool {
 
 fn deadline(deployment: &Deployment, condition: &DeploymentCondition) -> Option<Timestamp> {
     let seconds = deadline_seconds(deployment)?;
-    Some(after(
-        condition.last_update_time.as_ref()?.0,
-        SignedDuration::from_secs(seconds.into()),
-    ))
+    Some(after(condition.last_update_time.as_ref()?.0, SignedDuration::from_secs(seconds.into())))
 }
 
 /// Returns the time until a rollout that makes no progress must be checked against its progress deadline.
-pub(super) fn until_deadline(
-    deployment: &Deployment,
-    status: &DeploymentStatus,
-    now: Timestamp,
-) -> Option<Duration> {
+pub(super) fn until_deadline(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp) -> Option<Duration> {
     let condition = find(Some(status), PROGRESSING)?;
     // A rollout that was complete once has no deadline, even if a pod is no longer ready. Nor has a paused one.
-    let has_ended = [COMPLETE, TIMED_OUT, PAUSED]
-        .iter()
-        .any(|end| has_reason(Some(condition), end));
+    let has_ended = [COMPLETE, TIMED_OUT, PAUSED].iter().any(|end| has_reason(Some(condition), end));
     if has_ended || is_complete_as(deployment, status) {
         return None;
     }
@@ -98,13 +75,7 @@ impl Reporter {
         Self { now }
     }
 
-    fn condition(
-        &self,
-        kind: &str,
-        status: &str,
-        reason: &str,
-        message: String,
-    ) -> DeploymentCondition {
+    fn condition(&self, kind: &str, status: &str, reason: &str, message: String) -> DeploymentCondition {
         DeploymentCondition {
             type_: Some(kind.into()),
             status: Some(status.into()),
@@ -124,53 +95,26 @@ impl Reporter {
             return None;
         }
         match (is_paused(deployment), has_reason(current, PAUSED)) {
-            (true, false) => {
-                self.with_progress(deployment, "Unknown", PAUSED, "Deployment is paused".into())
+            (true, false) => self.with_progress(deployment, "Unknown", PAUSED, "Deployment is paused".into()),
+            (false, true) => {
+                self.with_progress(deployment, "Unknown", "DeploymentResumed", "Deployment is resumed".into())
             }
-            (false, true) => self.with_progress(
-                deployment,
-                "Unknown",
-                "DeploymentResumed",
-                "Deployment is resumed".into(),
-            ),
             _ => None,
         }
     }
 
-    pub(super) fn found_new_set(
-        &self,
-        deployment: &Deployment,
-        name: &str,
-    ) -> Option<DeploymentStatus> {
+    pub(super) fn found_new_set(&self, deployment: &Deployment, name: &str) -> Option<DeploymentStatus> {
         if find(deployment.status.as_ref(), PROGRESSING).is_some() {
             return None;
         }
-        self.with_progress(
-            deployment,
-            "True",
-            "FoundNewReplicaSet",
-            format!("Found new replica set \"{name}\""),
-        )
+        self.with_progress(deployment, "True", "FoundNewReplicaSet", format!("Found new replica set \"{name}\""))
     }
 
-    pub(super) fn created_new_set(
-        &self,
-        deployment: &Deployment,
-        name: &str,
-    ) -> Option<DeploymentStatus> {
-        self.with_progress(
-            deployment,
-            "True",
-            "NewReplicaSetCreated",
-            format!("Created new replica set \"{name}\""),
-        )
+    pub(super) fn created_new_set(&self, deployment: &Deployment, name: &str) -> Option<DeploymentStatus> {
+        self.with_progress(deployment, "True", "NewReplicaSetCreated", format!("Created new replica set \"{name}\""))
     }
 
-    pub(super) fn failed_create(
-        &self,
-        deployment: &Deployment,
-        message: &str,
-    ) -> Option<DeploymentStatus> {
+    pub(super) fn failed_create(&self, deployment: &Deployment, message: &str) -> Option<DeploymentStatus> {
         self.with_progress(deployment, "False", "ReplicaSetCreateError", message.into())
     }
 
@@ -183,10 +127,7 @@ impl Reporter {
     ) -> Option<DeploymentStatus> {
         deadline_seconds(deployment)?;
         let mut status = deployment.status.clone().unwrap_or_default();
-        set_condition(
-            &mut status,
-            self.condition(PROGRESSING, value, reason, message),
-        );
+        set_condition(&mut status, self.condition(PROGRESSING, value, reason, message));
         (deployment.status.as_ref() != Some(&status)).then_some(status)
     }
 
@@ -199,25 +140,13 @@ impl Reporter {
         progress: Progress,
     ) -> DeploymentStatus {
         let mut status = self.counts(deployment, new, all);
-        let (value, reason, message) = if status.available_replicas.unwrap_or(0)
-            >= wanted(deployment) - max_unavailable(deployment)
-        {
-            (
-                "True",
-                "MinimumReplicasAvailable",
-                "Deployment has minimum availability.",
-            )
-        } else {
-            (
-                "False",
-                "MinimumReplicasUnavailable",
-                "Deployment does not have minimum availability.",
-            )
-        };
-        set_condition(
-            &mut status,
-            self.condition(AVAILABLE, value, reason, message.into()),
-        );
+        let (value, reason, message) =
+            if status.available_replicas.unwrap_or(0) >= wanted(deployment) - max_unavailable(deployment) {
+                ("True", "MinimumReplicasAvailable", "Deployment has minimum availability.")
+            } else {
+                ("False", "MinimumReplicasUnavailable", "Deployment does not have minimum availability.")
+            };
+        set_condition(&mut status, self.condition(AVAILABLE, value, reason, message.into()));
         if progress == Progress::Estimate {
             self.estimate_progress(deployment, new, &mut status);
             match replica_failure(new, all) {
@@ -229,26 +158,14 @@ impl Reporter {
         status
     }
 
-    fn counts(
-        &self,
-        deployment: &Deployment,
-        new: Option<&ReplicaSet>,
-        all: &[&ReplicaSet],
-    ) -> DeploymentStatus {
+    fn counts(&self, deployment: &Deployment, new: Option<&ReplicaSet>, all: &[&ReplicaSet]) -> DeploymentStatus {
         let sum = |count: &dyn Fn(&ReplicaSet) -> i32| total(all.iter().map(|set| count(set)));
-        let ready = |set: &ReplicaSet| {
-            set.status
-                .as_ref()
-                .and_then(|s| s.ready_replicas)
-                .unwrap_or(0)
-        };
+        let ready = |set: &ReplicaSet| set.status.as_ref().and_then(|s| s.ready_replicas).unwrap_or(0);
         // A set that its controller has not seen yet has no pods.
         let terminating = |set: &ReplicaSet| {
             let status = set.status.as_ref();
             let is_new = status.and_then(|s| s.observed_generation).unwrap_or(0) == 0;
-            status
-                .and_then(|s| s.terminating_replicas)
-                .or(is_new.then_some(0))
+            status.and_then(|s| s.terminating_replicas).or(is_new.then_some(0))
         };
         let available = sum(&available);
         let current = deployment.status.as_ref();
@@ -259,20 +176,13 @@ impl Reporter {
             ready_replicas: nonzero(sum(&ready)),
             available_replicas: nonzero(available),
             unavailable_replicas: nonzero((sum(&size) - available).max(0)),
-            terminating_replicas: all
-                .iter()
-                .try_fold(0, |sum, set| Some(terminating(set)?.saturating_add(sum))),
+            terminating_replicas: all.iter().try_fold(0, |sum, set| Some(terminating(set)?.saturating_add(sum))),
             collision_count: current.and_then(|s| s.collision_count),
             conditions: current.and_then(|s| s.conditions.clone()),
         }
     }
 
-    fn estimate_progress(
-        &self,
-        deployment: &Deployment,
-        new: Option<&ReplicaSet>,
-        status: &mut DeploymentStatus,
-    ) {
+    fn estimate_progress(&self, deployment: &Deployment, new: Option<&ReplicaSet>, status: &mut DeploymentStatus) {
         if deadline_seconds(deployment).is_none() {
             return remove_condition(status, PROGRESSING);
         }
@@ -287,10 +197,7 @@ impl Reporter {
         );
         if is_complete_as(deployment, status) {
             let message = format!("{subject} has successfully progressed.");
-            set_condition(
-                status,
-                self.condition(PROGRESSING, "True", COMPLETE, message),
-            );
+            set_condition(status, self.condition(PROGRESSING, "True", COMPLETE, message));
         } else if has_progressed(deployment.status.as_ref(), status) {
             let message = format!("{subject} is progressing.");
             let mut condition = self.condition(PROGRESSING, "True", "ReplicaSetUpdated", message);
@@ -301,25 +208,16 @@ impl Reporter {
             set_condition(status, condition);
         } else if self.has_timed_out(deployment, find(Some(status), PROGRESSING)) {
             let message = format!("{subject} has timed out progressing.");
-            set_condition(
-                status,
-                self.condition(PROGRESSING, "False", TIMED_OUT, message),
-            );
+            set_condition(status, self.condition(PROGRESSING, "False", TIMED_OUT, message));
         }
     }
 
-    fn has_timed_out(
-        &self,
-        deployment: &Deployment,
-        condition: Option<&DeploymentCondition>,
-    ) -> bool {
+    fn has_timed_out(&self, deployment: &Deployment, condition: Option<&DeploymentCondition>) -> bool {
         if has_reason(condition, COMPLETE) {
             return false;
         }
         has_reason(condition, TIMED_OUT)
-            || condition
-                .and_then(|c| deadline(deployment, c))
-                .is_some_and(|at| at < self.now)
+            || condition.and_then(|c| deadline(deployment, c)).is_some_and(|at| at < self.now)
     }
 }
 
@@ -327,8 +225,7 @@ fn has_progressed(old: Option<&DeploymentStatus>, new: &DeploymentStatus) -> boo
     let default = DeploymentStatus::default();
     let old = old.unwrap_or(&default);
     let count = |count: Option<i32>| count.unwrap_or(0);
-    let outdated =
-        |status: &DeploymentStatus| count(status.replicas) - count(status.updated_replicas);
+    let outdated = |status: &DeploymentStatus| count(status.replicas) - count(status.updated_replicas);
     count(new.updated_replicas) > count(old.updated_replicas)
         || outdated(new) < outdated(old)
         || count(new.ready_replicas) > count(old.ready_replicas)
@@ -355,8 +252,7 @@ fn replica_failure(new: Option<&ReplicaSet>, all: &[&ReplicaSet]) -> Option<Depl
             last_transition_time: condition.last_transition_time,
         })
     };
-    new.and_then(failure)
-        .or_else(|| all.iter().find_map(|set| failure(set)))
+    new.and_then(failure).or_else(|| all.iter().find_map(|set| failure(set)))
 }
 
 /// Sets a condition in the Deployment's status. An existing condition with the same type, status and reason is left unchanged.
@@ -428,54 +324,31 @@ mod tests {
             Reporter::new(at(seconds)).status(deployment, Some(set), &[set], Progress::Estimate)
         };
         let begun = report(&deployment, &set(2, 0), 10);
-        assert_eq!(
-            text(&begun),
-            "Available=False MinimumReplicasUnavailable; Progressing=True ReplicaSetUpdated"
-        );
+        assert_eq!(text(&begun), "Available=False MinimumReplicasUnavailable; Progressing=True ReplicaSetUpdated");
         deployment.status = Some(begun.clone());
-        assert_eq!(
-            report(&deployment, &set(2, 0), 500),
-            begun,
-            "nothing new to say before the deadline"
-        );
-        assert_eq!(
-            until_deadline(&deployment, &begun, at(500)),
-            Some(Duration::from_secs(111))
-        );
+        assert_eq!(report(&deployment, &set(2, 0), 500), begun, "nothing new to say before the deadline");
+        assert_eq!(until_deadline(&deployment, &begun, at(500)), Some(Duration::from_secs(111)));
         let late = report(&deployment, &set(2, 0), 611);
         assert_eq!(
             text(&late),
             "Available=False MinimumReplicasUnavailable; Progressing=False ProgressDeadlineExceeded"
         );
         let done = report(&deployment, &set(2, 2), 20);
-        assert_eq!(
-            text(&done),
-            "Available=True MinimumReplicasAvailable; Progressing=True NewReplicaSetAvailable"
-        );
+        assert_eq!(text(&done), "Available=True MinimumReplicasAvailable; Progressing=True NewReplicaSetAvailable");
         let progressing = find(Some(&done), PROGRESSING).expect("a condition");
-        assert_eq!(
-            progressing.message.as_deref(),
-            Some("ReplicaSet \"web-1\" has successfully progressed.")
-        );
+        assert_eq!(progressing.message.as_deref(), Some("ReplicaSet \"web-1\" has successfully progressed."));
         assert_eq!(progressing.last_transition_time, Some(Time(at(10))));
     }
 
     #[test]
     fn deployment_status_changes_only_once_when_it_is_paused_and_once_when_it_is_resumed() {
         let mut paused = deployment(true);
-        let status = Reporter::new(at(1))
-            .pause_or_resume(&paused)
-            .expect("a change");
+        let status = Reporter::new(at(1)).pause_or_resume(&paused).expect("a change");
         assert_eq!(text(&status), "Progressing=Unknown DeploymentPaused");
         paused.status = Some(status);
         assert_eq!(Reporter::new(at(2)).pause_or_resume(&paused), None);
-        let resumed = Deployment {
-            status: paused.status,
-            ..deployment(false)
-        };
-        let status = Reporter::new(at(3))
-            .pause_or_resume(&resumed)
-            .expect("a change");
+        let resumed = Deployment { status: paused.status, ..deployment(false) };
+        let status = Reporter::new(at(3)).pause_or_resume(&resumed).expect("a change");
         assert_eq!(text(&status), "Progressing=Unknown DeploymentResumed");
     }
 

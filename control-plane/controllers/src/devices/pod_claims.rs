@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use api_client::devices::{
-    ClaimName, allocation, can_be_reserved, is_made_for, is_reserved_for, owner_reference,
-    owning_pod, pod_claims, reserve_for,
+    ClaimName, allocation, can_be_reserved, is_made_for, is_reserved_for, owner_reference, owning_pod, pod_claims,
+    reserve_for,
 };
 use api_client::{Change, EventType, Informer, ObjectKey, Patch};
 use dyn_async::dyn_async;
@@ -55,16 +55,8 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         }
     });
     let (keys, users) = (queue.clone(), pods.clone());
-    templates.on_change(move |change| {
-        enqueue_users(&users, &ObjectKey::of(change.object().as_ref()), &keys)
-    });
-    Arc::new(PodClaims {
-        context: context.clone(),
-        pods,
-        claims,
-        templates,
-        created,
-    })
+    templates.on_change(move |change| enqueue_users(&users, &ObjectKey::of(change.object().as_ref()), &keys));
+    Arc::new(PodClaims { context: context.clone(), pods, claims, templates, created })
 }
 
 fn sources(pod: &Pod) -> Vec<String> {
@@ -72,9 +64,7 @@ fn sources(pod: &Pod) -> Vec<String> {
         let template = entry.resource_claim_template_name.as_ref();
         entry.resource_claim_name.as_ref().or(template)
     });
-    names
-        .map(|name| format!("{}/{name}", pod.namespace()))
-        .collect()
+    names.map(|name| format!("{}/{name}", pod.namespace())).collect()
 }
 
 fn enqueue_users(pods: &Informer<Pod>, source: &ObjectKey, queue: &Queue) {
@@ -107,12 +97,7 @@ impl Controller for PodClaims {
                 Err(error) => {
                     let message = format!("PodResourceClaim {}: {error}", entry.name);
                     let recorder = &self.context.recorder;
-                    recorder.record(
-                        &pod,
-                        EventType::Warning,
-                        "FailedResourceClaimCreation",
-                        message,
-                    );
+                    recorder.record(&pod, EventType::Warning, "FailedResourceClaimCreation", message);
                     return Err(error);
                 }
             }
@@ -120,9 +105,7 @@ impl Controller for PodClaims {
         if !statuses.is_empty() {
             let patch = json!({"metadata": {"uid": pod.uid()}, "status": {"resourceClaimStatuses": statuses}});
             let (client, patch) = (&self.context.client, Patch::Strategic(patch));
-            client
-                .send_patch::<Pod>(key.namespace(), &key.name, "status", &patch)
-                .await?;
+            client.send_patch::<Pod>(key.namespace(), &key.name, "status", &patch).await?;
         }
         match node_name(&pod) {
             "" => Ok(()),
@@ -140,11 +123,7 @@ impl PodClaims {
         let Some(template) = template.filter(|_| named != ClaimName::Unneeded) else {
             return Ok(None);
         };
-        let created = self
-            .created
-            .lock()
-            .get(pod.uid())
-            .and_then(|names| names.get(&entry.name).cloned());
+        let created = self.created.lock().get(pod.uid()).and_then(|names| names.get(&entry.name).cloned());
         for name in named.known().into_iter().chain(created.as_deref()) {
             if self.exists(pod, name).await? {
                 return Ok(Some(name.to_owned()));
@@ -160,32 +139,20 @@ impl PodClaims {
         if let Some(claim) = owned.find(is_it) {
             return Ok(Some(claim.name().to_owned()));
         }
-        let Some(found) = self
-            .templates
-            .get(&ObjectKey::new(pod.namespace(), template))
-        else {
+        let Some(found) = self.templates.get(&ObjectKey::new(pod.namespace(), template)) else {
             return Err(Error::NotReady(format!(
                 "resource claim template \"{template}\": resourceclaimtemplate.resource.k8s.io \"{template}\" not found"
             )));
         };
         let claim = from_template(pod, &entry.name, &found);
-        let claim = match self
-            .context
-            .client
-            .create(Some(pod.namespace()), &claim)
-            .await
-        {
+        let claim = match self.context.client.create(Some(pod.namespace()), &claim).await {
             Ok(claim) => claim,
             Err(status) if is_namespace_terminating(&status) => return Ok(None),
             Err(status) => return Err(Error::Invalid(format!("create ResourceClaim: {status}"))),
         };
         // Under the lock, so that the pod's deletion is either seen here or removes the entry afterwards.
         let mut created = self.created.lock();
-        if self
-            .pods
-            .get(&ObjectKey::of(pod))
-            .is_some_and(|now| now.uid() == pod.uid())
-        {
+        if self.pods.get(&ObjectKey::of(pod)).is_some_and(|now| now.uid() == pod.uid()) {
             let names = created.entry(pod.uid().to_owned()).or_default();
             names.insert(entry.name.clone(), claim.name().to_owned());
         }
@@ -208,9 +175,7 @@ impl PodClaims {
     async fn reserve(&self, pod: &Pod) -> Outcome {
         for entry in pod_claims(pod) {
             let name = ClaimName::of(pod, entry);
-            let claim = name
-                .known()
-                .and_then(|name| self.claims.get(&ObjectKey::new(pod.namespace(), name)));
+            let claim = name.known().and_then(|name| self.claims.get(&ObjectKey::new(pod.namespace(), name)));
             if let Some(claim) = claim
                 && (matches!(name, ClaimName::Given(_)) || is_made_for(&claim, pod))
                 && allocation(&claim).is_some()
@@ -220,10 +185,7 @@ impl PodClaims {
             {
                 let mut claim = ResourceClaim::clone(&claim);
                 reserve_for(&mut claim, pod);
-                self.context
-                    .client
-                    .send_status(&claim, &claim.status)
-                    .await?;
+                self.context.client.send_status(&claim, &claim.status).await?;
             }
         }
         Ok(())
@@ -255,8 +217,7 @@ fn name_prefix(pod: &str, entry: &str) -> String {
     if whole.len() <= PREFIX_LIMIT {
         return whole;
     }
-    let [pod, entry] =
-        [pod, entry].map(|name| &name[..(name.len() * PREFIX_LIMIT / whole.len()).max(1)]);
+    let [pod, entry] = [pod, entry].map(|name| &name[..(name.len() * PREFIX_LIMIT / whole.len()).max(1)]);
     // A dot before a hyphen would make the name invalid.
     format!("{}-{entry}", pod.trim_end_matches('.'))
 }

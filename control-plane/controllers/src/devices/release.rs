@@ -23,31 +23,20 @@ const BY_CONSUMER: &str = "consumer";
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pods = context.informer::<Pod>();
     let claims = context.informer::<ResourceClaim>();
-    claims.add_index(BY_CONSUMER, |claim| {
-        consumers(claim).iter().map(|c| c.uid.clone()).collect()
-    });
+    claims.add_index(BY_CONSUMER, |claim| consumers(claim).iter().map(|c| c.uid.clone()).collect());
     enqueue_on_change(&claims, queue);
     let (keys, known) = (queue.clone(), claims.clone());
     pods.on_change(move |change| {
         let ended = match change {
-            Change::Applied {
-                old: Some(old),
-                new,
-            } if old.uid() != new.uid() => old,
+            Change::Applied { old: Some(old), new } if old.uid() != new.uid() => old,
             Change::Applied { new, .. } if !is_done(new) => return,
             _ => change.object(),
         };
         let mut claims = known.by_index(BY_CONSUMER, ended.uid());
         claims.extend(known.by_owner(ended.uid()));
-        claims
-            .iter()
-            .for_each(|claim| keys.add(ObjectKey::of(claim.as_ref())));
+        claims.iter().for_each(|claim| keys.add(ObjectKey::of(claim.as_ref())));
     });
-    Arc::new(Release {
-        context: context.clone(),
-        pods,
-        claims,
-    })
+    Arc::new(Release { context: context.clone(), pods, claims })
 }
 
 struct Release {
@@ -84,13 +73,8 @@ impl Controller for Release {
             set_finalizer(client, &claim, FINALIZER, false).await?;
         }
         if is_unused && !claim.is_deleting() && self.owner_is_done(&claim) {
-            let options = DeleteOptions {
-                uid: claim.metadata.uid.clone(),
-                ..DeleteOptions::default()
-            };
-            client
-                .delete::<ResourceClaim>(key.namespace(), &key.name, &options)
-                .await?;
+            let options = DeleteOptions { uid: claim.metadata.uid.clone(), ..DeleteOptions::default() };
+            client.delete::<ResourceClaim>(key.namespace(), &key.name, &options).await?;
         }
         Ok(())
     }
@@ -99,17 +83,8 @@ impl Controller for Release {
 impl Release {
     /// Returns whether a consumer still needs its reservation. Consumers other than pods always do, because their own controllers release
     /// them.
-    async fn still_needs(
-        &self,
-        namespace: &str,
-        consumer: &ResourceClaimConsumerReference,
-    ) -> Outcome<bool> {
-        if consumer.resource != "pods"
-            || consumer
-                .api_group
-                .as_ref()
-                .is_some_and(|group| !group.is_empty())
-        {
+    async fn still_needs(&self, namespace: &str, consumer: &ResourceClaimConsumerReference) -> Outcome<bool> {
+        if consumer.resource != "pods" || consumer.api_group.as_ref().is_some_and(|group| !group.is_empty()) {
             return Ok(true);
         }
         let cached = self.pods.get(&ObjectKey::new(namespace, &consumer.name));
@@ -117,12 +92,7 @@ impl Release {
             return Ok(!is_done(&pod));
         }
         // The informer may not have seen the pod yet.
-        match self
-            .context
-            .client
-            .get::<Pod>(Some(namespace), &consumer.name)
-            .await
-        {
+        match self.context.client.get::<Pod>(Some(namespace), &consumer.name).await {
             Ok(pod) => Ok(pod.uid() == consumer.uid && !is_done(&pod)),
             Err(status) if status.is_not_found() => Ok(false),
             Err(status) => Err(status.into()),
@@ -133,9 +103,7 @@ impl Release {
     /// the claim is left to the garbage collector.
     fn owner_is_done(&self, claim: &ResourceClaim) -> bool {
         owning_pod(claim).is_some_and(|owner| {
-            let pod = self
-                .pods
-                .get(&ObjectKey::new(claim.namespace(), &owner.name));
+            let pod = self.pods.get(&ObjectKey::new(claim.namespace(), &owner.name));
             pod.is_some_and(|pod| pod.uid() == owner.uid && is_done(&pod))
         })
     }
@@ -174,11 +142,7 @@ mod tests {
             let claim = json!({"metadata": {"finalizers": [finalizer], "deletionTimestamp": deleted},
                 "spec": {}, "status": {"reservedFor": reserved}});
             let parsed: ResourceClaim = serde_json::from_value(claim.clone()).expect("a claim");
-            assert_eq!(
-                ends_allocation(&parsed, remaining),
-                expect,
-                "{claim} {remaining}"
-            );
+            assert_eq!(ends_allocation(&parsed, remaining), expect, "{claim} {remaining}");
         }
     }
 

@@ -10,15 +10,12 @@ mod rules;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api_client::devices::{
-    allocated_devices, allocation, claim_names, consumers, is_reserved_for, tolerates,
-};
+use api_client::devices::{allocated_devices, allocation, claim_names, consumers, is_reserved_for, tolerates};
 use api_client::{Change, EventType, Informer, ObjectKey};
 use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{
-    Device, DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim,
-    ResourceSlice,
+    Device, DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim, ResourceSlice,
 };
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
@@ -40,13 +37,9 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pods = context.informer::<Pod>();
     let claims = context.informer::<ResourceClaim>();
     let slices = context.informer::<ResourceSlice>();
-    claims.add_index(BY_POOL, |claim| {
-        results(claim).map(pool_of_result).collect()
-    });
+    claims.add_index(BY_POOL, |claim| results(claim).map(pool_of_result).collect());
     slices.add_index(BY_POOL, |slice| vec![pool_of(slice)]);
-    slices.add_index(BY_TAINTED_POOL, |slice| {
-        Vec::from_iter(is_tainted(slice).then(|| pool_of(slice)))
-    });
+    slices.add_index(BY_TAINTED_POOL, |slice| Vec::from_iter(is_tainted(slice).then(|| pool_of(slice))));
     let keys = queue.clone();
     pods.on_change(move |change| {
         let pod = change.object().as_ref();
@@ -65,9 +58,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         };
         if was_tainted || offered.count_by_index(BY_TAINTED_POOL, &pool) > 0 {
             let claims = allocated.by_index(BY_POOL, &pool);
-            claims
-                .iter()
-                .for_each(|claim| enqueue_consumers(claim, &keys));
+            claims.iter().for_each(|claim| enqueue_consumers(claim, &keys));
         }
     });
     Arc::new(DeviceTaintEviction {
@@ -134,16 +125,10 @@ impl Controller for DeviceTaintEviction {
             return self.report_rule(key).await;
         }
         let known = self.evictions.lock().remove(key);
-        let Some(pod) = self
-            .pods
-            .get(key)
-            .filter(|pod| is_active(pod) && !node_name(pod).is_empty())
-        else {
+        let Some(pod) = self.pods.get(key).filter(|pod| is_active(pod) && !node_name(pod).is_empty()) else {
             return Ok(());
         };
-        let known = known
-            .filter(|(uid, _)| uid == pod.uid())
-            .map(|(_, state)| state);
+        let known = known.filter(|(uid, _)| uid == pod.uid()).map(|(_, state)| state);
         let record = |message: &str| {
             let (recorder, reason) = (&self.context.recorder, "DeviceTaintManagerEviction");
             recorder.record(&pod, EventType::Normal, reason, message);
@@ -151,13 +136,10 @@ impl Controller for DeviceTaintEviction {
         let now = self.context.now();
         let results = self.devices_of(&pod);
         let by_rules = self.rules.evictions(&results, now);
-        let by_slices = results
-            .iter()
-            .filter_map(|result| self.eviction_time(result, now));
+        let by_slices = results.iter().filter_map(|result| self.eviction_time(result, now));
         let earliest = by_rules.iter().map(|(_, at)| *at).chain(by_slices).min();
         for (rule, _) in &by_rules {
-            self.queue
-                .add_after(ObjectKey::of(rule.as_ref()), rules::STATUS_PERIOD);
+            self.queue.add_after(ObjectKey::of(rule.as_ref()), rules::STATUS_PERIOD);
         }
         let state = match earliest {
             _ if known == Some(Eviction::Done) => Eviction::Done,
@@ -173,10 +155,7 @@ impl Controller for DeviceTaintEviction {
             }
             Some(_) => {
                 record("Marking for deletion");
-                let why = (
-                    "DeletionByDeviceTaintManager",
-                    "Device Taint manager: deleting due to NoExecute taint",
-                );
+                let why = ("DeletionByDeviceTaintManager", "Device Taint manager: deleting due to NoExecute taint");
                 delete_disrupted(&self.context.client, &pod, why, now).await?;
                 self.rules.count_eviction(&by_rules);
                 Eviction::Done
@@ -191,35 +170,22 @@ impl Controller for DeviceTaintEviction {
 impl DeviceTaintEviction {
     /// Returns the allocated devices of the claims that are reserved for the pod.
     fn devices_of(&self, pod: &Pod) -> Vec<DeviceRequestAllocationResult> {
-        let claims = claim_names(pod)
-            .filter_map(|name| self.claims.get(&ObjectKey::new(pod.namespace(), name)));
+        let claims = claim_names(pod).filter_map(|name| self.claims.get(&ObjectKey::new(pod.namespace(), name)));
         let claims: Vec<_> = claims.filter(|claim| is_reserved_for(claim, pod)).collect();
-        claims
-            .iter()
-            .flat_map(|claim| results(claim))
-            .cloned()
-            .collect()
+        claims.iter().flat_map(|claim| results(claim)).cloned().collect()
     }
 
     /// Returns when the taints in the device's ResourceSlice evict its pods, if ever.
-    fn eviction_time(
-        &self,
-        result: &DeviceRequestAllocationResult,
-        now: Timestamp,
-    ) -> Option<Timestamp> {
+    fn eviction_time(&self, result: &DeviceRequestAllocationResult, now: Timestamp) -> Option<Timestamp> {
         let pool = pool_of_result(result);
         if self.slices.count_by_index(BY_TAINTED_POOL, &pool) == 0 {
             return None;
         }
         let slices = newest(self.slices.by_index(BY_POOL, &pool));
-        let mut devices = slices
-            .iter()
-            .flat_map(|slice| slice.spec.devices.iter().flatten());
+        let mut devices = slices.iter().flat_map(|slice| slice.spec.devices.iter().flatten());
         let taints = no_execute(devices.find(|device| device.name == result.device)?);
         let tolerations = result.tolerations.as_deref().unwrap_or_default();
-        taints
-            .filter_map(|taint| tolerated_until(taint, tolerations, now))
-            .min()
+        taints.filter_map(|taint| tolerated_until(taint, tolerations, now)).min()
     }
 }
 
@@ -235,17 +201,9 @@ fn newest(mut slices: Vec<Arc<ResourceSlice>>) -> Vec<Arc<ResourceSlice>> {
 }
 
 /// Returns the time until which the tolerations tolerate the taint, or `None` if they do so forever.
-fn tolerated_until(
-    taint: &DeviceTaint,
-    tolerations: &[DeviceToleration],
-    now: Timestamp,
-) -> Option<Timestamp> {
-    let matching = tolerations
-        .iter()
-        .filter(|toleration| tolerates(toleration, taint));
-    let seconds: Vec<i64> = matching
-        .map(|t| t.toleration_seconds)
-        .collect::<Option<_>>()?;
+fn tolerated_until(taint: &DeviceTaint, tolerations: &[DeviceToleration], now: Timestamp) -> Option<Timestamp> {
+    let matching = tolerations.iter().filter(|toleration| tolerates(toleration, taint));
+    let seconds: Vec<i64> = matching.map(|t| t.toleration_seconds).collect::<Option<_>>()?;
     let seconds = seconds.into_iter().min().unwrap_or(0).max(0);
     let since = taint.time_added.as_ref().map_or(now, |time| time.0);
     since.checked_add(SignedDuration::from_secs(seconds)).ok()
@@ -259,8 +217,7 @@ mod tests {
 
     #[test]
     fn pods_stay_as_long_as_their_claims_tolerate_a_device_taint() {
-        let taint =
-            json!({"key": "hot", "effect": "NoExecute", "timeAdded": "1970-01-01T00:01:40Z"});
+        let taint = json!({"key": "hot", "effect": "NoExecute", "timeAdded": "1970-01-01T00:01:40Z"});
         let taint: DeviceTaint = serde_json::from_value(taint).unwrap();
         let check = |tolerations: Value, expect: Option<i64>| {
             let tolerations: Vec<DeviceToleration> = serde_json::from_value(tolerations).unwrap();
@@ -269,10 +226,7 @@ mod tests {
         };
         let hot = |seconds: Value| json!({"key": "hot", "operator": "Exists", "tolerationSeconds": seconds});
         check(json!([]), Some(100));
-        check(
-            json!([{"key": "hot", "operator": "Exists", "effect": "NoSchedule"}]),
-            Some(100),
-        );
+        check(json!([{"key": "hot", "operator": "Exists", "effect": "NoSchedule"}]), Some(100));
         check(json!([hot(json!(60)), hot(json!(30))]), Some(130));
         check(json!([hot(json!(-5))]), Some(100));
         check(json!([hot(json!(60)), hot(Value::Null)]), None);

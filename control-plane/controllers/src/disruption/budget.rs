@@ -35,11 +35,7 @@ pub(super) fn needs_scale(budget: &PodDisruptionBudget) -> bool {
 
 /// Computes how many pods the PodDisruptionBudget expects, and how many of them must be healthy. `total` is the sum of the desired replica
 /// counts of the pods' controllers if the budget depends on those, and otherwise the number of pods.
-pub(super) fn expected(
-    budget: &PodDisruptionBudget,
-    total: i32,
-    unmanaged: Vec<String>,
-) -> Outcome<Expected> {
+pub(super) fn expected(budget: &PodDisruptionBudget, total: i32, unmanaged: Vec<String>) -> Outcome<Expected> {
     let spec = budget.spec.clone().unwrap_or_default();
     let healthy = match (spec.max_unavailable, spec.min_available) {
         (Some(max), _) => (total - scaled_value(&max, total, true)?).max(0),
@@ -47,11 +43,7 @@ pub(super) fn expected(
         // Such a budget expects no pods, and therefore allows no disruption.
         (None, None) => return Ok(Expected::default()),
     };
-    Ok(Expected {
-        pods: total,
-        healthy,
-        unmanaged,
-    })
+    Ok(Expected { pods: total, healthy, unmanaged })
 }
 
 /// Returns the entries of the budget's `disruptedPods` that still count, because the pod is not being deleted yet and its eviction has not
@@ -62,15 +54,9 @@ pub(super) fn disrupted_pods(
     now: Timestamp,
 ) -> (BTreeMap<String, Time>, Option<Timestamp>) {
     let mut recheck: Option<Timestamp> = None;
-    let granted = budget
-        .status
-        .as_ref()
-        .and_then(|s| s.disrupted_pods.clone())
-        .unwrap_or_default();
+    let granted = budget.status.as_ref().and_then(|s| s.disrupted_pods.clone()).unwrap_or_default();
     let counting = granted.into_iter().filter(|(name, since)| {
-        let there = pods
-            .iter()
-            .any(|pod| pod.name() == name && !pod.is_deleting());
+        let there = pods.iter().any(|pod| pod.name() == name && !pod.is_deleting());
         let ends = after(since.0, DELETION_TIMEOUT);
         let counts = there && ends > now;
         if counts {
@@ -89,13 +75,8 @@ pub(super) fn not_deleted<'a>(
     pods: &'a [Arc<Pod>],
     counting: &BTreeMap<String, Time>,
 ) -> Vec<&'a Arc<Pod>> {
-    let granted = budget
-        .status
-        .as_ref()
-        .and_then(|s| s.disrupted_pods.as_ref());
-    let is_overdue = |name: &str| {
-        granted.is_some_and(|all| all.contains_key(name)) && !counting.contains_key(name)
-    };
+    let granted = budget.status.as_ref().and_then(|s| s.disrupted_pods.as_ref());
+    let is_overdue = |name: &str| granted.is_some_and(|all| all.contains_key(name)) && !counting.contains_key(name);
     let staying = pods.iter().filter(|pod| !pod.is_deleting());
     staying.filter(|pod| is_overdue(pod.name())).collect()
 }
@@ -107,20 +88,10 @@ pub(super) fn status(
     disrupted: BTreeMap<String, Time>,
     now: Timestamp,
 ) -> PodDisruptionBudgetStatus {
-    let healthy = |pod: &&Arc<Pod>| {
-        is_ready(pod) && !pod.is_deleting() && !disrupted.contains_key(pod.name())
-    };
+    let healthy = |pod: &&Arc<Pod>| is_ready(pod) && !pod.is_deleting() && !disrupted.contains_key(pod.name());
     let current = count(pods.iter().filter(healthy).count());
-    let allowed = if expected.pods <= 0 {
-        0
-    } else {
-        (current - expected.healthy).max(0)
-    };
-    let (value, reason) = if allowed > 0 {
-        ("True", "SufficientPods")
-    } else {
-        ("False", "InsufficientPods")
-    };
+    let allowed = if expected.pods <= 0 { 0 } else { (current - expected.healthy).max(0) };
+    let (value, reason) = if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
     PodDisruptionBudgetStatus {
         current_healthy: Some(current),
         desired_healthy: Some(expected.healthy),
@@ -128,34 +99,20 @@ pub(super) fn status(
         disruptions_allowed: Some(allowed),
         disrupted_pods: Some(disrupted).filter(|all| !all.is_empty()),
         observed_generation: Some(budget.generation()),
-        conditions: Some(conditions(
-            budget,
-            (value, reason, ""),
-            Some(budget.generation()),
-            now,
-        )),
+        conditions: Some(conditions(budget, (value, reason, ""), Some(budget.generation()), now)),
     }
 }
 
 /// Returns the status for a PodDisruptionBudget whose status could not be computed. The returned status allows no disruptions. Its pod
 /// counts and `observedGeneration` keep their previous values.
-pub(super) fn failed(
-    budget: &PodDisruptionBudget,
-    message: &str,
-    now: Timestamp,
-) -> PodDisruptionBudgetStatus {
+pub(super) fn failed(budget: &PodDisruptionBudget, message: &str, now: Timestamp) -> PodDisruptionBudgetStatus {
     let current = budget.status.clone().unwrap_or_default();
     PodDisruptionBudgetStatus {
         disruptions_allowed: Some(0),
         current_healthy: Some(current.current_healthy.unwrap_or(0)),
         desired_healthy: Some(current.desired_healthy.unwrap_or(0)),
         expected_pods: Some(current.expected_pods.unwrap_or(0)),
-        conditions: Some(conditions(
-            budget,
-            ("False", "SyncFailed", message),
-            current.observed_generation,
-            now,
-        )),
+        conditions: Some(conditions(budget, ("False", "SyncFailed", message), current.observed_generation, now)),
         ..current
     }
 }
@@ -166,11 +123,7 @@ fn conditions(
     observed_generation: Option<i64>,
     now: Timestamp,
 ) -> Vec<Condition> {
-    let mut conditions = budget
-        .status
-        .as_ref()
-        .and_then(|s| s.conditions.clone())
-        .unwrap_or_default();
+    let mut conditions = budget.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
     let mut condition = Condition {
         type_: DISRUPTION_ALLOWED.into(),
         status: status.into(),
@@ -179,10 +132,7 @@ fn conditions(
         observed_generation: observed_generation.filter(|generation| *generation != 0),
         last_transition_time: Time(now),
     };
-    match conditions
-        .iter_mut()
-        .find(|c| c.type_ == DISRUPTION_ALLOWED)
-    {
+    match conditions.iter_mut().find(|c| c.type_ == DISRUPTION_ALLOWED) {
         None => conditions.push(condition),
         Some(old) => {
             if old.status == condition.status {
@@ -200,8 +150,10 @@ mod tests {
     use serde_json::json;
 
     fn budget(spec: serde_json::Value, granted: serde_json::Value) -> PodDisruptionBudget {
-        serde_json::from_value(json!({"metadata": {"generation": 1}, "spec": spec, "status": {"disruptedPods": granted}}))
-            .expect("a budget")
+        serde_json::from_value(
+            json!({"metadata": {"generation": 1}, "spec": spec, "status": {"disruptedPods": granted}}),
+        )
+        .expect("a budget")
     }
 
     fn pods(ready: usize, unready: usize) -> Vec<Arc<Pod>> {
@@ -213,32 +165,13 @@ mod tests {
         (0..ready + unready).map(pod).collect()
     }
 
-    fn check(
-        spec: serde_json::Value,
-        scale: i32,
-        ready: usize,
-        unready: usize,
-        expect: (i32, i32),
-    ) {
+    fn check(spec: serde_json::Value, scale: i32, ready: usize, unready: usize, expect: (i32, i32)) {
         let budget = budget(spec, json!({}));
         let pods = pods(ready, unready);
-        let total = if needs_scale(&budget) {
-            scale
-        } else {
-            count(pods.len())
-        };
+        let total = if needs_scale(&budget) { scale } else { count(pods.len()) };
         let expected = expected(&budget, total, Vec::new()).expect("valid");
-        let status = status(
-            &budget,
-            &pods,
-            &expected,
-            BTreeMap::new(),
-            Timestamp::UNIX_EPOCH,
-        );
-        let numbers = (
-            status.desired_healthy.expect("set"),
-            status.disruptions_allowed.expect("set"),
-        );
+        let status = status(&budget, &pods, &expected, BTreeMap::new(), Timestamp::UNIX_EPOCH);
+        let numbers = (status.desired_healthy.expect("set"), status.disruptions_allowed.expect("set"));
         assert_eq!(numbers, expect, "{:?}", budget.spec);
     }
 
@@ -256,10 +189,8 @@ mod tests {
 
     #[test]
     fn granted_eviction_counts_against_the_budget_until_the_pod_is_gone_or_two_minutes_pass() {
-        let budget = budget(
-            json!({"minAvailable": 1}),
-            json!({"p0": "1970-01-01T00:00:00Z", "gone": "1970-01-01T00:00:00Z"}),
-        );
+        let budget =
+            budget(json!({"minAvailable": 1}), json!({"p0": "1970-01-01T00:00:00Z", "gone": "1970-01-01T00:00:00Z"}));
         let pods = pods(2, 0);
         let (counting, recheck) = disrupted_pods(&budget, &pods, Timestamp::UNIX_EPOCH);
         assert_eq!(counting.keys().collect::<Vec<_>>(), ["p0"]);
@@ -268,10 +199,7 @@ mod tests {
         let ends = recheck.expect("a time");
         assert_eq!(ends.as_second(), 120);
         let expected = expected(&budget, 2, Vec::new()).expect("valid");
-        assert_eq!(
-            status(&budget, &pods, &expected, counting, ends).disruptions_allowed,
-            Some(0)
-        );
+        assert_eq!(status(&budget, &pods, &expected, counting, ends).disruptions_allowed, Some(0));
         assert!(disrupted_pods(&budget, &pods, ends).0.is_empty());
     }
 
@@ -283,7 +211,8 @@ mod tests {
 
     #[test]
     fn failed_disruption_budget_sync_allows_no_disruptions_and_keeps_the_observed_generation() {
-        let budget = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 1, "disruptionsAllowed": 3}});
+        let budget =
+            json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 1, "disruptionsAllowed": 3}});
         let budget = serde_json::from_value(budget).expect("a budget");
         let status = failed(&budget, "why", Timestamp::UNIX_EPOCH);
         let found = (status.disruptions_allowed, status.observed_generation);

@@ -27,11 +27,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             keys.add_after(ObjectKey::of(new.as_ref()), until(of.now(), at));
         }
     });
-    Arc::new(StaleDisruptions {
-        context: context.clone(),
-        queue: queue.clone(),
-        pods,
-    })
+    Arc::new(StaleDisruptions { context: context.clone(), queue: queue.clone(), pods })
 }
 
 struct StaleDisruptions {
@@ -50,10 +46,7 @@ fn stale_at(pod: &Pod) -> Option<Timestamp> {
         return None;
     }
     let since = target.last_transition_time.as_ref();
-    Some(after(
-        since.map_or(Timestamp::UNIX_EPOCH, |time| time.0),
-        TIMEOUT,
-    ))
+    Some(after(since.map_or(Timestamp::UNIX_EPOCH, |time| time.0), TIMEOUT))
 }
 
 #[dyn_async]
@@ -69,10 +62,7 @@ impl Controller for StaleDisruptions {
             return Ok(());
         }
         let mut changed = (*pod).clone();
-        let conditions = changed
-            .status
-            .iter_mut()
-            .flat_map(|s| s.conditions.iter_mut().flatten());
+        let conditions = changed.status.iter_mut().flat_map(|s| s.conditions.iter_mut().flatten());
         for condition in conditions.filter(|c| c.type_ == "DisruptionTarget") {
             *condition = PodCondition {
                 type_: condition.type_.clone(),
@@ -82,12 +72,7 @@ impl Controller for StaleDisruptions {
                 ..PodCondition::default()
             };
         }
-        match self
-            .context
-            .client
-            .send_status(&changed, &changed.status)
-            .await
-        {
+        match self.context.client.send_status(&changed, &changed.status).await {
             Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }

@@ -53,11 +53,7 @@ fn group(reference: &OwnerReference) -> &str {
 
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}/{} {}/{} ({})",
-            self.group, self.kind, self.namespace, self.name, self.uid
-        )
+        write!(f, "{}/{} {}/{} ({})", self.group, self.kind, self.namespace, self.name, self.uid)
     }
 }
 
@@ -183,11 +179,7 @@ impl Graph {
     pub(super) fn is_absent(&self, reference: &OwnerReference, namespace: &str) -> bool {
         let referrers = self.referrers.get(&reference.uid);
         referrers.is_some_and(|referrers| {
-            let has = |namespace| {
-                referrers
-                    .absent
-                    .contains(&Identity::of_owner(reference, namespace))
-            };
+            let has = |namespace| referrers.absent.contains(&Identity::of_owner(reference, namespace));
             has(namespace) || has("")
         })
     }
@@ -203,11 +195,7 @@ impl Graph {
     /// result.
     pub(super) fn apply(&mut self, identity: Identity, metadata: Metadata) -> BTreeSet<String> {
         let uid = identity.uid.clone();
-        let node = Node {
-            identity,
-            phase: Phase::of(&metadata),
-            owners: metadata.owner_references,
-        };
+        let node = Node { identity, phase: Phase::of(&metadata), owners: metadata.owner_references };
         let mut affected = BTreeSet::new();
         if self.get(&uid) == Some(&node) {
             return affected;
@@ -238,9 +226,7 @@ impl Graph {
     pub(super) fn remove(&mut self, identity: &Identity) -> BTreeSet<String> {
         let mut affected = BTreeSet::new();
         // An aggregated API may show another resource's objects, uids included.
-        if self
-            .get(&identity.uid)
-            .is_some_and(|node| node.identity == *identity)
+        if self.get(&identity.uid).is_some_and(|node| node.identity == *identity)
             && let Some(node) = self.nodes.remove(&identity.uid)
         {
             self.unlink(&node, &[], &mut affected);
@@ -257,10 +243,7 @@ impl Graph {
     fn unlink(&mut self, old: &Node, keeps: &[OwnerReference], affected: &mut BTreeSet<String>) {
         let keeps: HashSet<&str> = keeps.iter().map(|r| r.uid.as_str()).collect();
         for OwnerReference { uid, .. } in &old.owners {
-            if self
-                .get(uid)
-                .is_some_and(|owner| owner.phase.waits_for_dependents())
-            {
+            if self.get(uid).is_some_and(|owner| owner.phase.waits_for_dependents()) {
                 affected.insert(uid.clone());
             }
             if !keeps.contains(uid.as_str())
@@ -331,19 +314,10 @@ mod tests {
     }
 
     #[test]
-    fn garbage_collector_remembers_a_missing_owner_per_reference_until_its_last_dependent_is_gone()
-    {
+    fn garbage_collector_remembers_a_missing_owner_per_reference_until_its_last_dependent_is_gone() {
         let (graph, right) = (&mut Graph::default(), reference("owner", false));
-        let typo = OwnerReference {
-            name: "typo".into(),
-            ..right.clone()
-        };
-        apply(
-            graph,
-            "child",
-            "ns",
-            json!({"ownerReferences": [right, typo]}),
-        );
+        let typo = OwnerReference { name: "typo".into(), ..right.clone() };
+        apply(graph, "child", "ns", json!({"ownerReferences": [right, typo]}));
         graph.mark_absent(Identity::of_owner(&typo, "ns"));
         assert!(graph.is_absent(&typo, "ns"));
         assert!(!graph.is_absent(&right, "ns") && !graph.is_absent(&typo, "other"));

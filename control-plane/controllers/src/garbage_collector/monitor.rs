@@ -91,11 +91,7 @@ pub(super) fn serves(resource: &ApiResource, object: &Identity) -> bool {
 pub(super) struct WatchEnded(Arc<str>);
 
 /// Builds the garbage collector's ownership graph from scratch, and keeps it up to date by watching the discovered resources.
-pub(super) async fn run(
-    client: Client,
-    observed: Arc<Observed>,
-    queue: Queue,
-) -> Result<(), WatchEnded> {
+pub(super) async fn run(client: Client, observed: Arc<Observed>, queue: Queue) -> Result<(), WatchEnded> {
     observed.syncing_until.send_replace(None);
     *observed.graph.lock() = Graph::default();
     let changed = Arc::new(Notify::new());
@@ -237,8 +233,7 @@ impl Monitors {
             syncing_until: Some(Instant::now() + SYNC_TIMEOUT),
         };
         self.running.insert(name.clone(), monitor);
-        self.events
-            .push(events.map(move |event| (name.clone(), event)).boxed());
+        self.events.push(events.map(move |event| (name.clone(), event)).boxed());
     }
 
     /// Stops watching a resource and forgets its objects. Whether they still exist is checked when their dependents are reconciled.
@@ -289,8 +284,7 @@ impl Monitors {
 
     fn apply(&mut self, name: &str, json: &[u8]) {
         let from_metadata = scan::from(json, &["metadata"]).unwrap_or_default();
-        let metadata =
-            Metadata::deserialize(&mut serde_json::Deserializer::from_slice(from_metadata));
+        let metadata = Metadata::deserialize(&mut serde_json::Deserializer::from_slice(from_metadata));
         let metadata = match metadata {
             Ok(metadata) if metadata.uid.is_empty() => return,
             Ok(metadata) => metadata,
@@ -305,16 +299,8 @@ impl Monitors {
             self.remove(name, &key);
         }
         if name == CRDS {
-            let text = |path: &[&str]| {
-                scan::find(json, path)
-                    .and_then(scan::text)
-                    .unwrap_or_default()
-                    .into_owned()
-            };
-            let kind = (
-                text(&["spec", "group"]),
-                text(&["status", "acceptedNames", "kind"]),
-            );
+            let text = |path: &[&str]| scan::find(json, path).and_then(scan::text).unwrap_or_default().into_owned();
+            let kind = (text(&["spec", "group"]), text(&["status", "acceptedNames", "kind"]));
             self.observed.deleted_crds.lock().remove(&kind);
             self.crds.insert(key.name.clone(), kind);
         }
@@ -374,10 +360,6 @@ fn changes_discovery(name: &str) -> bool {
 /// Returns whether the garbage collector watches this resource. Events are skipped: they own nothing and have no owners, but there are many
 /// of them.
 fn is_watched(resource: &ApiResource) -> bool {
-    let ignored =
-        resource.plural == "events" && matches!(resource.group.as_str(), "" | "events.k8s.io");
-    !ignored
-        && ["delete", "list", "watch"]
-            .iter()
-            .all(|verb| resource.can(verb))
+    let ignored = resource.plural == "events" && matches!(resource.group.as_str(), "" | "events.k8s.io");
+    !ignored && ["delete", "list", "watch"].iter().all(|verb| resource.can(verb))
 }

@@ -49,11 +49,7 @@ impl Objects {
             return Ok(Owner::Exists(Box::new(found)));
         }
         let Some(resource) = self.discover(owner).await? else {
-            return if self.is_crd_deleted(owner).await? {
-                Ok(Owner::Absent)
-            } else {
-                Err(no_matches(owner))
-            };
+            return if self.is_crd_deleted(owner).await? { Ok(Owner::Absent) } else { Err(no_matches(owner)) };
         };
         if resource.namespaced && owner.namespace.is_empty() {
             return Ok(Owner::WithoutNamespace);
@@ -67,12 +63,7 @@ impl Objects {
     }
 
     /// Deletes the object, unless its owners have changed since `latest` was read.
-    pub(super) async fn delete(
-        &self,
-        object: &Identity,
-        latest: &Metadata,
-        policy: Propagation,
-    ) -> Outcome {
+    pub(super) async fn delete(&self, object: &Identity, latest: &Metadata, policy: Propagation) -> Outcome {
         let delete = |version: Option<&str>| {
             let preconditions = json!({"uid": latest.uid, "resourceVersion": version});
             let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": policy,
@@ -93,30 +84,15 @@ impl Objects {
     }
 
     /// Replaces one field of the object's metadata, unless the object has changed since `latest` was read.
-    pub(super) async fn set(
-        &self,
-        object: &Identity,
-        latest: &Metadata,
-        field: &str,
-        items: Vec<Value>,
-    ) -> Outcome {
+    pub(super) async fn set(&self, object: &Identity, latest: &Metadata, field: &str, items: Vec<Value>) -> Outcome {
         let mut metadata = json!({"uid": latest.uid, "resourceVersion": latest.resource_version});
         metadata[field] = json!(Some(items).filter(|items| !items.is_empty()));
         let patch = json!({"metadata": metadata});
-        self.write(Verb::Patch, object, "application/merge-patch+json", patch)
-            .await
+        self.write(Verb::Patch, object, "application/merge-patch+json", patch).await
     }
 
-    async fn write(
-        &self,
-        verb: Verb,
-        object: &Identity,
-        content_type: &'static str,
-        body: Value,
-    ) -> Outcome {
-        let path = self
-            .resource(object)?
-            .path(Some(&object.namespace), &object.name);
+    async fn write(&self, verb: Verb, object: &Identity, content_type: &'static str, body: Value) -> Outcome {
+        let path = self.resource(object)?.path(Some(&object.namespace), &object.name);
         let body = body.to_string().into();
         match self.client.raw(verb, path, content_type, body).await {
             Err(status) if !is_missing(&status, &object.name) => Err(status.into()),
@@ -129,11 +105,7 @@ impl Objects {
         resource.ok_or_else(|| no_matches(object))
     }
 
-    async fn get_as(
-        &self,
-        resource: &ApiResource,
-        object: &Identity,
-    ) -> Result<Option<Metadata>, Status> {
+    async fn get_as(&self, resource: &ApiResource, object: &Identity) -> Result<Option<Metadata>, Status> {
         let path = resource.path(Some(&object.namespace), &object.name);
         match self.client.raw(Verb::Get, path, JSON, Bytes::new()).await {
             Ok(body) => Ok(Some(Metadata::of(&body)?).filter(|found| found.uid == object.uid)),
@@ -142,16 +114,9 @@ impl Objects {
         }
     }
 
-    async fn find_in_list(
-        &self,
-        resource: &ApiResource,
-        object: &Identity,
-    ) -> Result<Option<Metadata>, Status> {
+    async fn find_in_list(&self, resource: &ApiResource, object: &Identity) -> Result<Option<Metadata>, Status> {
         let path = resource.path(Some(&object.namespace), "");
-        let path = format!(
-            "{path}?fieldSelector=metadata.name%3D{}",
-            escape(&object.name)
-        );
+        let path = format!("{path}?fieldSelector=metadata.name%3D{}", escape(&object.name));
         let items = resources::list(&self.client, path).await?;
         Ok(items.into_iter().find(|found| found.uid == object.uid))
     }
@@ -164,10 +129,7 @@ impl Objects {
         };
         match found.resources.into_iter().find(|r| serves(r, object)) {
             Some(resource) => Ok(Some(resource)),
-            None => found
-                .failed_groups
-                .pop()
-                .map_or(Ok(None), |(_, status)| Err(status)),
+            None => found.failed_groups.pop().map_or(Ok(None), |(_, status)| Err(status)),
         }
     }
 
@@ -191,7 +153,5 @@ fn is_missing(status: &Status, name: &str) -> bool {
 
 fn no_matches(object: &Identity) -> Error {
     let Identity { kind, group, .. } = object;
-    Error::NotReady(format!(
-        "no matches for kind \"{kind}\" in group \"{group}\""
-    ))
+    Error::NotReady(format!("no matches for kind \"{kind}\" in group \"{group}\""))
 }

@@ -8,8 +8,7 @@ use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::decision::{
-    COMPLETE, FAILED, FAILURE_TARGET, SUCCESS_CRITERIA_MET, completions, condition, find,
-    is_indexed, set_condition,
+    COMPLETE, FAILED, FAILURE_TARGET, SUCCESS_CRITERIA_MET, completions, condition, find, is_indexed, set_condition,
 };
 use super::indexes::{self, completion_index};
 use super::manage::awaits_successor;
@@ -28,12 +27,8 @@ impl JobController {
     pub(super) async fn account(&self, key: &ObjectKey, mut sync: Sync, changed: bool) -> Outcome {
         let now = self.context.now();
         let before = self.jobs.get(key).and_then(|job| job.status.clone());
-        let mut tracked: BTreeSet<String> = sync
-            .pods
-            .iter()
-            .filter(|p| sync.is_tracked(p))
-            .map(|p| p.uid().to_owned())
-            .collect();
+        let mut tracked: BTreeSet<String> =
+            sync.pods.iter().filter(|p| sync.is_tracked(p)).map(|p| p.uid().to_owned()).collect();
         clean_uncounted(&mut sync.job, &tracked);
         let (finished, all) = list_uncounted(&mut sync);
         write_counts(&mut sync);
@@ -64,16 +59,13 @@ impl JobController {
         pods: &[Arc<Pod>],
         tracked: &mut BTreeSet<String>,
     ) -> Option<Error> {
-        let results =
-            join_all_fairly(pods.iter().map(|pod| self.remove_finalizer(pod)).collect()).await;
+        let results = join_all_fairly(pods.iter().map(|pod| self.remove_finalizer(pod)).collect()).await;
         let mut failure = None;
         for (result, pod) in results.into_iter().zip(pods) {
             match result {
                 Ok(()) => {
                     tracked.remove(pod.uid());
-                    self.recall(key, job, |memory| {
-                        memory.released.insert(pod.uid().to_owned())
-                    });
+                    self.recall(key, job, |memory| memory.released.insert(pod.uid().to_owned()));
                 }
                 Err(error) => failure = Some(error),
             }
@@ -84,19 +76,12 @@ impl JobController {
     /// Sets the Job's final condition, `Complete` or `Failed`, once all its pods are counted in its status and none is still terminating.
     /// Returns whether it set the condition.
     fn finish(&self, sync: &mut Sync) -> bool {
-        let Some(verdict) = sync
-            .verdict
-            .clone()
-            .filter(|c| c.type_ == COMPLETE || c.type_ == FAILED)
-        else {
+        let Some(verdict) = sync.verdict.clone().filter(|c| c.type_ == COMPLETE || c.type_ == FAILED) else {
             return false;
         };
         let status = sync.job.status.get_or_insert_default();
         let uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
-        let left = [uncounted.succeeded, uncounted.failed]
-            .into_iter()
-            .flatten()
-            .any(|all| !all.is_empty());
+        let left = [uncounted.succeeded, uncounted.failed].into_iter().flatten().any(|all| !all.is_empty());
         if left || sync.terminating > 0 {
             return false;
         }
@@ -114,40 +99,18 @@ impl JobController {
             let succeeded = job.status.as_ref().and_then(|s| s.succeeded).unwrap_or(0);
             if completions(job).is_some_and(|wanted| succeeded > wanted) {
                 let message = "Too many succeeded pods running after completion count reached";
-                self.context.recorder.record_for(
-                    job,
-                    EventType::Warning,
-                    "TooManySucceededPods",
-                    message,
-                );
+                self.context.recorder.record_for(job, EventType::Warning, "TooManySucceededPods", message);
             }
-            self.context
-                .recorder
-                .record_for(job, EventType::Normal, "Completed", "Job completed");
+            self.context.recorder.record_for(job, EventType::Normal, "Completed", "Job completed");
         } else {
-            let (reason, message) = (
-                verdict.reason.clone().unwrap_or_default(),
-                verdict.message.clone(),
-            );
-            self.context.recorder.record_for(
-                job,
-                EventType::Warning,
-                &reason,
-                message.unwrap_or_default(),
-            );
+            let (reason, message) = (verdict.reason.clone().unwrap_or_default(), verdict.message.clone());
+            self.context.recorder.record_for(job, EventType::Warning, &reason, message.unwrap_or_default());
         }
     }
 
     async fn flush(&self, key: &ObjectKey, job: &mut Job) -> Outcome {
-        *job = self
-            .context
-            .client
-            .update_status(&*job, &job.status)
-            .await?;
-        job.status
-            .get_or_insert_default()
-            .uncounted_terminated_pods
-            .get_or_insert_default();
+        *job = self.context.client.update_status(&*job, &job.status).await?;
+        job.status.get_or_insert_default().uncounted_terminated_pods.get_or_insert_default();
         let written = resource_version(job);
         self.recall(key, job, |memory| memory.written = written);
         Ok(())
@@ -164,9 +127,7 @@ pub(super) fn list_uncounted(sync: &mut Sync) -> (Vec<Arc<Pod>>, bool) {
     let spec = sync.job.spec.as_ref();
     let policy = spec.and_then(|s| s.pod_failure_policy.as_ref());
     let status = sync.job.status.as_ref();
-    let mut uncounted = status
-        .and_then(|s| s.uncounted_terminated_pods.clone())
-        .unwrap_or_default();
+    let mut uncounted = status.and_then(|s| s.uncounted_terminated_pods.clone()).unwrap_or_default();
     let succeeded = uncounted.succeeded.get_or_insert_default();
     let failed = uncounted.failed.get_or_insert_default();
     let (mut released, mut all) = (Vec::new(), true);
@@ -218,11 +179,7 @@ fn clean_uncounted(job: &mut Job, tracked: &BTreeSet<String>) -> bool {
         let before = uids.len();
         uids.retain(|uid| tracked.contains(uid));
         if uids.len() != before {
-            *number = Some(
-                number
-                    .unwrap_or(0)
-                    .saturating_add(count(before - uids.len())),
-            );
+            *number = Some(number.unwrap_or(0).saturating_add(count(before - uids.len())));
             counted = true;
         }
         if uids.is_empty() {
@@ -245,8 +202,7 @@ fn write_counts(sync: &mut Sync) {
     status.terminating = Some(sync.terminating);
     if indexed {
         status.succeeded = nonzero(count(numbers.succeeded_indexes.len()));
-        status.completed_indexes =
-            Some(indexes::format(&numbers.succeeded_indexes)).filter(|text| !text.is_empty());
+        status.completed_indexes = Some(indexes::format(&numbers.succeeded_indexes)).filter(|text| !text.is_empty());
         status.failed_indexes = numbers.failed_indexes.as_ref().map(indexes::format);
     }
     if let Some(uncounted) = &mut status.uncounted_terminated_pods {
@@ -258,24 +214,14 @@ fn write_counts(sync: &mut Sync) {
 /// If `verdict` is an interim Job condition (`FailureTarget` or `SuccessCriteriaMet`), adds it to the Job and returns the matching final
 /// condition (`Failed` or `Complete`). An interim condition announces the Job's end before its pods' finalizers are removed. Any other
 /// `verdict` is returned unchanged.
-fn interim(
-    job: &mut Job,
-    verdict: JobCondition,
-    now: k8s_openapi::jiff::Timestamp,
-) -> JobCondition {
+fn interim(job: &mut Job, verdict: JobCondition, now: k8s_openapi::jiff::Timestamp) -> JobCondition {
     let last = match verdict.type_.as_str() {
         FAILURE_TARGET => FAILED,
         SUCCESS_CRITERIA_MET => COMPLETE,
         _ => return verdict,
     };
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
-    let end = condition(
-        last,
-        "True",
-        &text(&verdict.reason),
-        &text(&verdict.message),
-        now,
-    );
+    let end = condition(last, "True", &text(&verdict.reason), &text(&verdict.message), now);
     if find(job, &verdict.type_).is_none() {
         set_condition(job.status.get_or_insert_default(), verdict);
     }

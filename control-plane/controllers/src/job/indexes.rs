@@ -14,14 +14,10 @@ use crate::support::{Meta, is_terminating};
 
 pub(super) const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 pub(super) const FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
-pub(super) const IGNORED_FAILURE_COUNT: &str =
-    "batch.kubernetes.io/job-index-ignored-failure-count";
+pub(super) const IGNORED_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 
 pub(super) fn completion_index(pod: &Pod) -> Option<i32> {
-    pod.annotation(COMPLETION_INDEX)?
-        .parse()
-        .ok()
-        .filter(|index| *index >= 0)
+    pod.annotation(COMPLETION_INDEX)?.parse().ok().filter(|index| *index >= 0)
 }
 
 /// Parses a set of indexes such as `1,3-5`, skipping entries that are not numbers or are at or above `completions`.
@@ -55,10 +51,7 @@ pub(super) fn format(indexes: &BTreeSet<i32>) -> String {
 }
 
 fn annotated(pod: &Pod, key: &str) -> i32 {
-    pod.annotation(key)
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(0)
-        .max(0)
+    pod.annotation(key).and_then(|text| text.parse().ok()).unwrap_or(0).max(0)
 }
 
 /// Returns how often the pod's completion index had failed before this pod, including ignored failures.
@@ -70,15 +63,8 @@ pub(super) fn earlier_failures(pod: &Pod) -> i32 {
 /// limit, then the ignored ones. The replacement pod starts with these counts. Both are 0 if `pod` is `None`.
 pub(super) fn failure_counts_after(sync: &Sync, pod: Option<&Pod>) -> (i32, i32) {
     let Some(pod) = pod else { return (0, 0) };
-    let policy = sync
-        .job
-        .spec
-        .as_ref()
-        .and_then(|s| s.pod_failure_policy.as_ref());
-    let (counted, ignored) = (
-        annotated(pod, FAILURE_COUNT),
-        annotated(pod, IGNORED_FAILURE_COUNT),
-    );
+    let policy = sync.job.spec.as_ref().and_then(|s| s.pod_failure_policy.as_ref());
+    let (counted, ignored) = (annotated(pod, FAILURE_COUNT), annotated(pod, IGNORED_FAILURE_COUNT));
     if policy::match_policy(policy, pod).counts {
         (counted.saturating_add(1), ignored)
     } else {
@@ -94,14 +80,9 @@ pub(super) fn failed(sync: &Sync, known: &str) -> Option<BTreeSet<i32>> {
     let completions = completions(&sync.job).unwrap_or(0);
     let has_failed = |pod: &Pod| {
         let matched = policy::match_policy(spec.pod_failure_policy.as_ref(), pod);
-        is_failed(pod, &sync.job)
-            && (matched.fails_index || (matched.counts && annotated(pod, FAILURE_COUNT) >= limit))
+        is_failed(pod, &sync.job) && (matched.fails_index || (matched.counts && annotated(pod, FAILURE_COUNT) >= limit))
     };
-    let new = sync
-        .pods
-        .iter()
-        .filter(|p| sync.is_tracked(p) && has_failed(p))
-        .filter_map(|p| completion_index(p));
+    let new = sync.pods.iter().filter(|p| sync.is_tracked(p) && has_failed(p)).filter_map(|p| completion_index(p));
     let mut all = parse(known, completions);
     all.extend(new.filter(|index| *index < completions));
     Some(all)
@@ -114,17 +95,9 @@ pub(super) fn pending(sync: &Sync, count: usize) -> Vec<i32> {
     taken.extend(sync.active.iter().filter_map(|p| completion_index(p)));
     taken.extend(sync.numbers.failed_indexes.iter().flatten());
     if only_replace_failed(&sync.job) {
-        taken.extend(
-            sync.pods
-                .iter()
-                .filter(|p| is_terminating(p))
-                .filter_map(|p| completion_index(p)),
-        );
+        taken.extend(sync.pods.iter().filter(|p| is_terminating(p)).filter_map(|p| completion_index(p)));
     }
-    (0..completions(&sync.job).unwrap_or(0))
-        .filter(|index| !taken.contains(index))
-        .take(count)
-        .collect()
+    (0..completions(&sync.job).unwrap_or(0)).filter(|index| !taken.contains(index)).take(count).collect()
 }
 
 #[cfg(test)]
@@ -133,9 +106,7 @@ mod tests {
 
     #[test]
     fn job_completion_indexes_are_formatted_as_intervals() {
-        let check = |text: &str, completions, expect: &str| {
-            assert_eq!(format(&parse(text, completions)), expect)
-        };
+        let check = |text: &str, completions, expect: &str| assert_eq!(format(&parse(text, completions)), expect);
         check("", 10, "");
         check("0", 10, "0");
         check("1,2", 10, "1,2");

@@ -13,11 +13,7 @@ use super::decision::{COMPLETE, is_indexed};
 
 const SYNC_LABELS: [&str; 3] = ["action", "completion_mode", "result"];
 
-static SYNCS: CounterVec<3> = ControllerManager.counter(
-    "job_controller_job_syncs_total",
-    "Syncs of Jobs",
-    SYNC_LABELS,
-);
+static SYNCS: CounterVec<3> = ControllerManager.counter("job_controller_job_syncs_total", "Syncs of Jobs", SYNC_LABELS);
 static SYNC_DURATIONS: HistogramVec<3> = ControllerManager.histogram(
     "job_controller_job_sync_duration_seconds",
     "Time to sync a Job",
@@ -36,11 +32,7 @@ static PODS: CounterVec<2> = ControllerManager.counter(
 );
 
 fn mode(job: &Job) -> &'static str {
-    if is_indexed(job) {
-        "Indexed"
-    } else {
-        "NonIndexed"
-    }
+    if is_indexed(job) { "Indexed" } else { "NonIndexed" }
 }
 
 /// Times one sync of a job until it is dropped. The sync counts as an error unless it is marked as successful.
@@ -53,21 +45,13 @@ pub(super) struct SyncTimer {
 
 impl SyncTimer {
     pub(super) fn start(job: &Job) -> Self {
-        Self {
-            started: Instant::now(),
-            mode: mode(job),
-            action: "reconciling",
-            result: "error",
-        }
+        Self { started: Instant::now(), mode: mode(job), action: "reconciling", result: "error" }
     }
 
     /// Records, for the metrics, what the Job's sync did, such as creating or deleting pods. `satisfied` says whether the informer had
     /// already shown all earlier creations and deletions of the Job's pods.
     pub(super) fn acted(&mut self, sync: &super::Sync, satisfied: bool) {
-        self.action = match sync
-            .active_count
-            .cmp(&crate::support::count(sync.active.len()))
-        {
+        self.action = match sync.active_count.cmp(&crate::support::count(sync.active.len())) {
             Ordering::Greater => "pods_created",
             Ordering::Less => "pods_deleted",
             Ordering::Equal if satisfied => "tracking",
@@ -89,11 +73,7 @@ impl Drop for SyncTimer {
 }
 
 pub(super) fn finished(job: &Job, verdict: &JobCondition) {
-    let result = if verdict.type_ == COMPLETE {
-        "succeeded"
-    } else {
-        "failed"
-    };
+    let result = if verdict.type_ == COMPLETE { "succeeded" } else { "failed" };
     let reason = verdict.reason.as_deref().unwrap_or_default();
     JOBS.with([mode(job), reason, result]).inc();
 }
@@ -104,11 +84,7 @@ pub(super) fn status_changed(old: &Job, new: &Job) {
         let counts = job.status.as_ref().map(|s| [s.succeeded, s.failed]);
         counts.unwrap_or_default().map(Option::unwrap_or_default)
     };
-    for ((result, before), now) in ["succeeded", "failed"]
-        .into_iter()
-        .zip(counts(old))
-        .zip(counts(new))
-    {
+    for ((result, before), now) in ["succeeded", "failed"].into_iter().zip(counts(old)).zip(counts(new)) {
         let more = now.saturating_sub(before).try_into().unwrap_or(0);
         PODS.with([mode(new), result]).add(more);
     }

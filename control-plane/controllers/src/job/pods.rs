@@ -23,8 +23,7 @@ const LONGEST_FAILURE_PAUSE: Duration = Duration::from_secs(600);
 
 /// Returns whether the pod counts as failed. A terminating pod does, unless the job replaces pods only once they have really failed.
 pub(super) fn is_failed(pod: &Pod, job: &Job) -> bool {
-    phase(pod) == "Failed"
-        || (!only_replace_failed(job) && pod.is_deleting() && phase(pod) != "Succeeded")
+    phase(pod) == "Failed" || (!only_replace_failed(job) && pod.is_deleting() && phase(pod) != "Succeeded")
 }
 
 /// A Job's finished pods that its status does not account for yet, either in `succeeded` and `failed` or in `uncountedTerminatedPods`.
@@ -35,25 +34,13 @@ pub(super) struct Finished {
 }
 
 pub(super) fn newly_finished(sync: &Sync) -> Finished {
-    let uncounted = sync
-        .job
-        .status
-        .as_ref()
-        .and_then(|s| s.uncounted_terminated_pods.clone())
-        .unwrap_or_default();
-    let known =
-        |list: &Option<Vec<String>>, pod: &Pod| list.iter().flatten().any(|uid| uid == pod.uid());
+    let uncounted = sync.job.status.as_ref().and_then(|s| s.uncounted_terminated_pods.clone()).unwrap_or_default();
+    let known = |list: &Option<Vec<String>>, pod: &Pod| list.iter().flatten().any(|uid| uid == pod.uid());
     let in_range = |pod: &Pod| {
-        !is_indexed(&sync.job)
-            || completion_index(pod)
-                .is_some_and(|index| index < completions(&sync.job).unwrap_or(0))
+        !is_indexed(&sync.job) || completion_index(pod).is_some_and(|index| index < completions(&sync.job).unwrap_or(0))
     };
     let mut finished = Finished::default();
-    for pod in sync
-        .pods
-        .iter()
-        .filter(|p| sync.is_tracked(p) && in_range(p))
-    {
+    for pod in sync.pods.iter().filter(|p| sync.is_tracked(p) && in_range(p)) {
         if phase(pod) == "Succeeded" && !known(&uncounted.succeeded, pod) {
             finished.succeeded.push(pod.clone());
         } else if is_failed(pod, &sync.job) && !known(&uncounted.failed, pod) {
@@ -101,13 +88,7 @@ impl FailureRecord {
 pub(super) fn pause_left(failures: u32, last: Timestamp, now: Timestamp) -> Duration {
     let pause = health::Backoff::new(FAILURE_PAUSE, LONGEST_FAILURE_PAUSE).after(failures);
     // The pause is at most ten minutes.
-    until(
-        now,
-        after(
-            last,
-            SignedDuration::from_secs(i64::try_from(pause.as_secs()).unwrap_or(0)),
-        ),
-    )
+    until(now, after(last, SignedDuration::from_secs(i64::try_from(pause.as_secs()).unwrap_or(0))))
 }
 
 /// Returns the best known time at which the pod finished. The result does not change while the pod is unchanged.
@@ -134,17 +115,7 @@ fn containers_finished_at(pod: &Pod) -> Option<Timestamp> {
     let init = status.init_container_statuses.iter().flatten();
     let containers = status.container_statuses.iter().flatten();
     let mut all = containers.chain(init.filter(is_of_sidecar));
-    let end = |c: &ContainerStatus| {
-        Some(
-            c.state
-                .as_ref()?
-                .terminated
-                .as_ref()?
-                .finished_at
-                .as_ref()?
-                .0,
-        )
-    };
+    let end = |c: &ContainerStatus| Some(c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref()?.0);
     let first = end(all.next()?)?;
     all.try_fold(first, |last, c| Some(last.max(end(c)?)))
 }
@@ -164,10 +135,7 @@ pub(super) fn to_remove(sync: &Sync, at_least: usize) -> Vec<Arc<Pod>> {
         }
         for pods in by_index.into_values() {
             let surplus = least_useful(&pods, pods.len() - 1);
-            left.extend(
-                pods.into_iter()
-                    .filter(|p| surplus.iter().all(|s| s.uid() != p.uid())),
-            );
+            left.extend(pods.into_iter().filter(|p| surplus.iter().all(|s| s.uid() != p.uid())));
             chosen.extend(surplus);
         }
     } else {
@@ -209,9 +177,7 @@ mod tests {
     use serde_json::json;
 
     fn pod(phase: &str, second: i64) -> Arc<Pod> {
-        let at = Timestamp::from_second(second)
-            .expect("in range")
-            .to_string();
+        let at = Timestamp::from_second(second).expect("in range").to_string();
         let value = json!({"status": {"phase": phase, "containerStatuses": [{"name": "c", "ready": false,
             "restartCount": 0, "image": "", "imageID": "", "state": {"terminated": {"exitCode": 1, "finishedAt": at}}}]}});
         Arc::new(serde_json::from_value(value).expect("a pod"))
@@ -228,10 +194,7 @@ mod tests {
         assert_eq!(record.remaining(at(104)), Duration::from_secs(6));
         let record = record.with(&failed(&[110, 120]));
         assert_eq!(record.remaining(at(120)), Duration::from_secs(40));
-        let success = Finished {
-            succeeded: vec![pod("Succeeded", 130)],
-            failed: vec![pod("Failed", 125)],
-        };
+        let success = Finished { succeeded: vec![pod("Succeeded", 130)], failed: vec![pod("Failed", 125)] };
         assert_eq!(record.with(&success).remaining(at(130)), Duration::ZERO);
     }
 }

@@ -28,12 +28,9 @@ fn pod(name: &str, phase: &str, more: Value) -> Arc<Pod> {
 }
 
 fn indexed(name: &str, phase: &str, index: i32, failures: i32) -> Arc<Pod> {
-    let annotations = json!({indexes::COMPLETION_INDEX: index.to_string(), indexes::FAILURE_COUNT: failures.to_string()});
-    pod(
-        name,
-        phase,
-        json!({"metadata": {"annotations": annotations}}),
-    )
+    let annotations =
+        json!({indexes::COMPLETION_INDEX: index.to_string(), indexes::FAILURE_COUNT: failures.to_string()});
+    pod(name, phase, json!({"metadata": {"annotations": annotations}}))
 }
 
 fn sync(job: Job, pods: Vec<Arc<Pod>>) -> Sync {
@@ -94,10 +91,7 @@ fn per_index() -> Job {
 fn job_index_whose_pod_failed_without_running_is_started_again_after_the_backoff() {
     let sync = sync(per_index(), vec![indexed("rejected", "Failed", 0, 1)]);
     let wait = Some(Duration::from_secs(5));
-    assert_eq!(
-        manage::startable(&sync, vec![0, 1], at(115)),
-        (vec![1], wait)
-    );
+    assert_eq!(manage::startable(&sync, vec![0, 1], at(115)), (vec![1], wait));
     assert_eq!(manage::startable(&sync, vec![0], at(120)), (vec![0], None));
 }
 
@@ -107,14 +101,8 @@ fn indexed_job_keeps_its_finalizer_only_on_the_last_failed_pod_of_an_index_await
     let table = [
         (vec![failed("a", 0, 0)], ""),
         (vec![failed("a", 0, 0), indexed("b", "Running", 0, 1)], "a"),
-        (
-            vec![failed("a", 0, 0), indexed("b", "Succeeded", 0, 1)],
-            "a b",
-        ),
-        (
-            vec![failed("later", 0, 1), failed("earlier", 0, 0)],
-            "earlier",
-        ),
+        (vec![failed("a", 0, 0), indexed("b", "Succeeded", 0, 1)], "a b"),
+        (vec![failed("later", 0, 1), failed("earlier", 0, 0)], "earlier"),
         (vec![failed("last", 0, 3)], "last"),
         (vec![failed("beyond", 2, 0)], "beyond"),
     ];
@@ -130,10 +118,7 @@ fn job_status_lists_at_most_500_uncounted_terminated_pods_at_a_time() {
     let pods: Vec<_> = pods.collect();
     for listed in [&pods[..0], &pods[2..]] {
         let uids = Vec::from_iter(listed.iter().map(|pod| pod.uid()));
-        let job = job(
-            json!({}),
-            json!({"uncountedTerminatedPods": {"succeeded": uids}}),
-        );
+        let job = job(json!({}), json!({"uncountedTerminatedPods": {"succeeded": uids}}));
         let mut sync = sync(job, pods.clone());
         let (released, all) = accounting::list_uncounted(&mut sync);
         assert!(!all && released.len() == 500);
@@ -158,8 +143,7 @@ fn job_controller_deletes_the_pods_with_the_least_progress_first() {
     let ready = |name, since: i64, cost: &str| {
         let annotations = json!({"controller.kubernetes.io/pod-deletion-cost": cost});
         let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": time(since)});
-        let more =
-            json!({"metadata": {"annotations": annotations}, "status": {"conditions": [ready]}});
+        let more = json!({"metadata": {"annotations": annotations}, "status": {"conditions": [ready]}});
         pod(name, "Running", more)
     };
     let pods = vec![
@@ -186,15 +170,7 @@ fn job_controller_does_not_remove_the_tracking_finalizer_from_pods_of_other_cont
         let status = json!({"conditions": [{"type": "Complete", "status": finished}]});
         let job = job(json!({"managedBy": managed_by}), status);
         let owner = json!({"apiVersion": version, "kind": "Job", "name": "j", "uid": uid, "controller": true});
-        let pod = pod(
-            "p",
-            "Running",
-            json!({"metadata": {"ownerReferences": [owner]}}),
-        );
-        assert_eq!(
-            is_abandoned(&pod, Some(&job)),
-            expected,
-            "{version} {uid} {managed_by:?}"
-        );
+        let pod = pod("p", "Running", json!({"metadata": {"ownerReferences": [owner]}}));
+        assert_eq!(is_abandoned(&pod, Some(&job)), expected, "{version} {uid} {managed_by:?}");
     }
 }

@@ -105,11 +105,7 @@ impl Place {
     }
 
     fn overlaps(self, other: Self) -> bool {
-        self == other
-            || matches!(
-                (self, other),
-                (Self::AllNodes, Self::Node(_)) | (Self::Node(_), Self::AllNodes)
-            )
+        self == other || matches!((self, other), (Self::AllNodes, Self::Node(_)) | (Self::Node(_), Self::AllNodes))
     }
 }
 
@@ -174,9 +170,7 @@ pub(super) fn assign(requests: &[Request], supply: &Supply) -> Vec<Result<Assign
         unseen: [false, true].map(|ipv6| RefCell::new(pool_of_family(supply, ipv6))),
     };
     let incumbents = order.iter().filter(|(_, request)| request.is_incumbent());
-    let mut results: BTreeMap<_, _> = incumbents
-        .map(|(index, request)| (*index, taken.keep(request)))
-        .collect();
+    let mut results: BTreeMap<_, _> = incumbents.map(|(index, request)| (*index, taken.keep(request))).collect();
     for (index, request) in order {
         let result = match results.remove(&index) {
             Some(kept) => kept.and_then(|kept| taken.extend(request, kept)),
@@ -189,16 +183,11 @@ pub(super) fn assign(requests: &[Request], supply: &Supply) -> Vec<Result<Assign
 
 impl Request {
     fn asks_for(&self, address: IpAddr) -> bool {
-        self.requested
-            .iter()
-            .any(|text| text.parse() == Ok(address))
+        self.requested.iter().any(|text| text.parse() == Ok(address))
     }
 
     fn is_incumbent(&self) -> bool {
-        let has = |text: &String| {
-            text.parse()
-                .is_ok_and(|address| self.current.contains(&address))
-        };
+        let has = |text: &String| text.parse().is_ok_and(|address| self.current.contains(&address));
         !self.current.is_empty() && self.requested.iter().all(has)
     }
 }
@@ -239,18 +228,12 @@ impl<'a> Taken<'a> {
     fn extend(&mut self, request: &'a Request, kept: Assignment) -> Result<Assignment, Unassigned> {
         let assignment = self.take(request, request.ports.difference(&request.granted), kept);
         let errors: Option<Vec<_>> = assignment.ports.values().cloned().collect();
-        errors
-            .and_then(|mut all| all.pop())
-            .map_or(Ok(assignment), Err)
+        errors.and_then(|mut all| all.pop()).map_or(Ok(assignment), Err)
     }
 
     fn admit(&mut self, request: &'a Request) -> Result<Assignment, Unassigned> {
         let assignment = self.addresses(request)?;
-        match request
-            .ports
-            .iter()
-            .find_map(|port| self.conflict(request, port, &assignment))
-        {
+        match request.ports.iter().find_map(|port| self.conflict(request, port, &assignment)) {
             Some(error) => Err(error),
             None => Ok(self.take(request, request.ports.iter(), assignment)),
         }
@@ -258,12 +241,7 @@ impl<'a> Taken<'a> {
 
     /// Reserves the load balancer addresses in `to` for the Service in `request`. On those addresses, it also reserves each of `ports` that
     /// no other Service uses. Returns `to` with the outcome for each port filled in.
-    fn take(
-        &mut self,
-        request: &'a Request,
-        ports: impl Iterator<Item = &'a Port>,
-        mut to: Assignment,
-    ) -> Assignment {
+    fn take(&mut self, request: &'a Request, ports: impl Iterator<Item = &'a Port>, mut to: Assignment) -> Assignment {
         for address in to.addresses.iter().filter(|_| to.place.is_pool()) {
             let sharers = self.pool.entry(*address).or_insert(Sharers {
                 first: request,
@@ -287,20 +265,14 @@ impl<'a> Taken<'a> {
     }
 
     fn conflict(&self, request: &Request, port: &Port, to: &Assignment) -> Option<Unassigned> {
-        to.places()
-            .into_iter()
-            .find_map(|place| self.conflict_at(request, port, place))
+        to.places().into_iter().find_map(|place| self.conflict_at(request, port, place))
     }
 
     fn conflict_at(&self, request: &Request, port: &Port, place: Place) -> Option<Unassigned> {
         let ports = self.ports.get(&place.pool_address());
-        let mut users = ports
-            .and_then(|ports| ports.get(port))
-            .into_iter()
-            .flatten();
-        let user = users.find(|(other, at)| {
-            at.overlaps(place) && other.families.iter().any(|f| request.families.contains(f))
-        });
+        let mut users = ports.and_then(|ports| ports.get(port)).into_iter().flatten();
+        let user =
+            users.find(|(other, at)| at.overlaps(place) && other.families.iter().any(|f| request.families.contains(f)));
         if let Place::Pool(address) = place {
             return user.map(|_| Unassigned::AddressInUse(address));
         }
@@ -309,31 +281,20 @@ impl<'a> Taken<'a> {
         }
         let user = user.map(|(other, _)| format!("Service {}/{}", other.namespace, other.name));
         let by = user.or_else(|| request.occupied.get(port).cloned())?;
-        Some(Unassigned::PortInUse {
-            port: port.clone(),
-            by,
-        })
+        Some(Unassigned::PortInUse { port: port.clone(), by })
     }
 
     /// Chooses the load balancer addresses for the Service that `request` describes. The ports of the returned assignment are not filled in
     /// yet.
     fn addresses(&self, request: &Request) -> Result<Assignment, Unassigned> {
-        let is_of_node =
-            |address: &IpAddr| self.supply.nodes.values().any(|node| node.has(address));
+        let is_of_node = |address: &IpAddr| self.supply.nodes.values().any(|node| node.has(address));
         let parse = |text: &String| {
-            let address = text
-                .parse::<IpAddr>()
-                .ok()
-                .filter(|a| request.families.contains(&a.is_ipv6()));
+            let address = text.parse::<IpAddr>().ok().filter(|a| request.families.contains(&a.is_ipv6()));
             address
                 .filter(|a| is_of_node(a) || self.is_in_pool(*a))
                 .ok_or_else(|| Unassigned::UnknownAddress(text.clone()))
         };
-        let requested = request
-            .requested
-            .iter()
-            .map(parse)
-            .collect::<Result<Vec<_>, _>>()?;
+        let requested = request.requested.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
         let (addresses, place) = match requested[..] {
             [address] if is_of_node(&address) => (requested, Place::Node(address)),
             [] if self.supply.pool.is_empty() => {
@@ -347,18 +308,11 @@ impl<'a> Taken<'a> {
             }
             _ => {
                 let addresses = self.pool_addresses(request, &requested)?;
-                let first = *requested
-                    .first()
-                    .or(addresses.first())
-                    .ok_or(Unassigned::PoolExhausted)?;
+                let first = *requested.first().or(addresses.first()).ok_or(Unassigned::PoolExhausted)?;
                 (addresses, Place::Pool(first))
             }
         };
-        Ok(Assignment {
-            addresses,
-            place,
-            ports: BTreeMap::new(),
-        })
+        Ok(Assignment { addresses, place, ports: BTreeMap::new() })
     }
 
     /// Returns the node addresses for a Service. With a local traffic policy, these are the addresses of nodes with endpoints, if there are
@@ -371,42 +325,24 @@ impl<'a> Taken<'a> {
         let chosen: Vec<_> = chosen.take(MAX_NODES).map(|(_, node)| node).collect();
         let of_family = |ipv6: &bool| {
             let is_wanted = |address: &&IpAddr| address.is_ipv6() == *ipv6;
-            let mut all: BTreeSet<IpAddr> = chosen
-                .iter()
-                .flat_map(|node| &node.external)
-                .filter(is_wanted)
-                .copied()
-                .collect();
+            let mut all: BTreeSet<IpAddr> =
+                chosen.iter().flat_map(|node| &node.external).filter(is_wanted).copied().collect();
             let has_external = !all.is_empty();
-            let private = chosen
-                .iter()
-                .filter(|node| !(has_external && node.serves_unlisted));
+            let private = chosen.iter().filter(|node| !(has_external && node.serves_unlisted));
             all.extend(private.flat_map(|node| &node.internal).filter(is_wanted));
             all
         };
         request.families.iter().flat_map(of_family).collect()
     }
 
-    fn pool_addresses(
-        &self,
-        request: &Request,
-        requested: &[IpAddr],
-    ) -> Result<Vec<IpAddr>, Unassigned> {
-        if let Some(address) = requested
-            .iter()
-            .find(|address| !self.may_have(request, **address))
-        {
+    fn pool_addresses(&self, request: &Request, requested: &[IpAddr]) -> Result<Vec<IpAddr>, Unassigned> {
+        if let Some(address) = requested.iter().find(|address| !self.may_have(request, **address)) {
             return Err(Unassigned::AddressInUse(*address));
         }
         let of_family = |ipv6: &bool| {
-            let kept = request
-                .current
-                .iter()
-                .filter(|a| self.is_in_pool(**a) && self.is_free(**a));
+            let kept = request.current.iter().filter(|a| self.is_in_pool(**a) && self.is_free(**a));
             let mut known = requested.iter().chain(kept).copied();
-            known
-                .find(|address| address.is_ipv6() == *ipv6)
-                .or_else(|| self.first_free(*ipv6))
+            known.find(|address| address.is_ipv6() == *ipv6).or_else(|| self.first_free(*ipv6))
         };
         Ok(request.families.iter().filter_map(of_family).collect())
     }
@@ -417,22 +353,16 @@ impl<'a> Taken<'a> {
         let shares = |sharers: &Sharers<'_>| {
             let first = sharers.first;
             let is_anywhere = !sharers.has_local_policy && request.local_nodes.is_none();
-            let has_same_pods = sharers.has_one_selector
-                && !request.selector.is_empty()
-                && first.selector == request.selector;
+            let has_same_pods =
+                sharers.has_one_selector && !request.selector.is_empty() && first.selector == request.selector;
             // The others have joined the first, so they are in its namespace and ask for the address.
-            first.namespace == request.namespace
-                && first.asks_for(address)
-                && (is_anywhere || has_same_pods)
+            first.namespace == request.namespace && first.asks_for(address) && (is_anywhere || has_same_pods)
         };
         !self.supply.in_use.contains(&address) && self.pool.get(&address).is_none_or(shares)
     }
 
     fn is_in_pool(&self, address: IpAddr) -> bool {
-        self.supply
-            .pool
-            .iter()
-            .any(|range| range.contains(&address))
+        self.supply.pool.iter().any(|range| range.contains(&address))
     }
 
     fn is_free(&self, address: IpAddr) -> bool {
@@ -448,10 +378,7 @@ impl<'a> Taken<'a> {
 }
 
 fn pool_of_family(supply: &Supply, ipv6: bool) -> Addresses<'_> {
-    let ranges = supply
-        .pool
-        .iter()
-        .filter(move |range| range.start().is_ipv6() == ipv6);
+    let ranges = supply.pool.iter().filter(move |range| range.start().is_ipv6() == ipv6);
     let all: Box<dyn Iterator<Item = IpAddr> + '_> = Box::new(ranges.flat_map(|range| {
         std::iter::successors(Some(*range.start()), |address| next(*address))
             .take_while(move |address| address <= range.end())

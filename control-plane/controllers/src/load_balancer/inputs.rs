@@ -27,11 +27,7 @@ pub(super) fn port(protocol: Option<&str>, number: i32) -> Port {
 }
 
 pub(super) fn is_local(service: &Service) -> bool {
-    service
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.external_traffic_policy.as_deref())
-        == Some("Local")
+    service.spec.as_ref().and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local")
 }
 
 /// Builds the description of the addresses and ports that a LoadBalancer Service requests. `slices` returns the Service's EndpointSlices,
@@ -43,26 +39,16 @@ pub(super) fn request(
 ) -> Request {
     let spec = service.spec.clone().unwrap_or_default();
     let ports = spec.ports.iter().flatten();
-    let ports: BTreeSet<Port> = ports
-        .map(|one| port(one.protocol.as_deref(), one.port))
-        .collect();
+    let ports: BTreeSet<Port> = ports.map(|one| port(one.protocol.as_deref(), one.port)).collect();
     let requested = spec.load_balancer_ip.filter(|address| !address.is_empty());
     Request {
         namespace: service.namespace().to_owned(),
         name: service.name().to_owned(),
-        families: spec
-            .ip_families
-            .iter()
-            .flatten()
-            .map(|family| family == "IPv6")
-            .collect(),
+        families: spec.ip_families.iter().flatten().map(|family| family == "IPv6").collect(),
         granted: status::granted_ports(service, &ports),
         ports,
         occupied: BTreeMap::new(),
-        requested: requested.map_or_else(
-            || migration::requested_addresses(service, pool),
-            |one| vec![one],
-        ),
+        requested: requested.map_or_else(|| migration::requested_addresses(service, pool), |one| vec![one]),
         selector: spec.selector.unwrap_or_default(),
         local_nodes: is_local(service).then(|| nodes_with_endpoints(&slices())),
         current: status::addresses(service),
@@ -70,25 +56,14 @@ pub(super) fn request(
 }
 
 fn nodes_with_endpoints(slices: &[Arc<EndpointSlice>]) -> BTreeSet<String> {
-    let endpoints = slices
-        .iter()
-        .flat_map(|slice| slice.endpoints.iter().flatten());
-    let ready = endpoints
-        .filter(|endpoint| endpoint.conditions.as_ref().and_then(|c| c.ready) != Some(false));
-    ready
-        .filter_map(|endpoint| endpoint.node_name.clone())
-        .collect()
+    let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+    let ready = endpoints.filter(|endpoint| endpoint.conditions.as_ref().and_then(|c| c.ready) != Some(false));
+    ready.filter_map(|endpoint| endpoint.node_name.clone()).collect()
 }
 
 pub(super) fn node_addresses(node: &Node, kind: &str) -> Vec<IpAddr> {
-    let addresses = node
-        .status
-        .iter()
-        .flat_map(|status| status.addresses.iter().flatten());
-    addresses
-        .filter(|address| address.type_ == kind)
-        .filter_map(|address| address.address.parse().ok())
-        .collect()
+    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    addresses.filter(|address| address.type_ == kind).filter_map(|address| address.address.parse().ok()).collect()
 }
 
 /// Returns a node's addresses, or `None` if the node is being deleted or is excluded from load balancers.
@@ -105,11 +80,7 @@ pub(super) fn serving_addresses(node: &Node) -> Option<NodeAddresses> {
 /// that it has lost them.
 pub(super) fn announced(node: &Node) -> Vec<IpAddr> {
     let listed = node.annotation(ANNOUNCED).filter(|_| is_ready_node(node));
-    listed
-        .into_iter()
-        .flat_map(|all| all.split(','))
-        .filter_map(|one| one.parse().ok())
-        .collect()
+    listed.into_iter().flat_map(|all| all.split(',')).filter_map(|one| one.parse().ok()).collect()
 }
 
 /// Returns the ports on which nodes and masters must stay reachable. `api_slices` are the EndpointSlices of the Service `kubernetes`.
@@ -122,19 +93,11 @@ pub(super) fn reserved_ports(
         let endpoints = node.status.as_ref()?.daemon_endpoints.as_ref()?;
         Some(endpoints.kubelet_endpoint.as_ref()?.port)
     });
-    let of_api = api_slices
-        .iter()
-        .flat_map(|slice| slice.ports.iter().flatten())
-        .filter_map(|port| port.port);
+    let of_api = api_slices.iter().flat_map(|slice| slice.ports.iter().flatten()).filter_map(|port| port.port);
     let all = of_agents
         .chain(of_api)
         .chain(RESERVED_TCP_PORTS)
         .map(|port| ("TCP", port))
-        .chain(
-            configured
-                .iter()
-                .map(|(protocol, port)| (*protocol, i32::from(*port))),
-        );
-    all.map(|(protocol, port)| (protocol.to_owned(), port))
-        .collect()
+        .chain(configured.iter().map(|(protocol, port)| (*protocol, i32::from(*port))));
+    all.map(|(protocol, port)| (protocol.to_owned(), port)).collect()
 }

@@ -13,25 +13,15 @@ const K3S_POOL: &str = "svccontroller.k3s.cattle.io/lbpool";
 const K3S_ENABLED: &str = "svccontroller.k3s.cattle.io/enablelb";
 
 fn metallb<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
-    METALLB
-        .iter()
-        .find_map(|domain| service.annotation(&format!("{domain}/{name}")))
+    METALLB.iter().find_map(|domain| service.annotation(&format!("{domain}/{name}")))
 }
 
 /// Returns the addresses in MetalLB's annotation `loadBalancerIPs`, if the pool contains them all.
-pub(super) fn requested_addresses(
-    service: &Service,
-    pool: &[RangeInclusive<IpAddr>],
-) -> Vec<String> {
-    let listed = metallb(service, "loadBalancerIPs")
-        .into_iter()
-        .flat_map(|all| all.split(','))
-        .take(2);
+pub(super) fn requested_addresses(service: &Service, pool: &[RangeInclusive<IpAddr>]) -> Vec<String> {
+    let listed = metallb(service, "loadBalancerIPs").into_iter().flat_map(|all| all.split(',')).take(2);
     let in_pool = listed.map(|text| {
         let address: IpAddr = text.trim().parse().ok()?;
-        pool.iter()
-            .any(|range| range.contains(&address))
-            .then(|| address.to_string())
+        pool.iter().any(|range| range.contains(&address)).then(|| address.to_string())
     });
     in_pool.collect::<Option<_>>().unwrap_or_default()
 }
@@ -47,42 +37,18 @@ pub(super) fn is_selected_for_k3s(node: &Node) -> bool {
 }
 
 /// Returns a warning message for each MetalLB or k3s setting of the Service that has no effect in Xebec.
-pub(super) fn ignored(
-    service: &Service,
-    requests_address: bool,
-    has_selected_nodes: bool,
-) -> Vec<String> {
+pub(super) fn ignored(service: &Service, requests_address: bool, has_selected_nodes: bool) -> Vec<String> {
     let annotations = [
-        (
-            "loadBalancerIPs",
-            "its addresses are not in --load-balancer-pool",
-        ),
-        (
-            "address-pool",
-            "there is one pool, of which spec.loadBalancerIP picks an address",
-        ),
-        (
-            "allow-shared-ip",
-            "Services share an address if they all request it in spec.loadBalancerIP",
-        ),
+        ("loadBalancerIPs", "its addresses are not in --load-balancer-pool"),
+        ("address-pool", "there is one pool, of which spec.loadBalancerIP picks an address"),
+        ("allow-shared-ip", "Services share an address if they all request it in spec.loadBalancerIP"),
     ];
-    let unused = annotations
-        .iter()
-        .filter(|(name, _)| !requests_address && metallb(service, name).is_some());
+    let unused = annotations.iter().filter(|(name, _)| !requests_address && metallb(service, name).is_some());
     let unused = unused.map(|(name, why)| format!("MetalLB's annotation {name} is ignored: {why}"));
-    let labels = [
-        (K3S_POOL, service.labels().contains_key(K3S_POOL)),
-        (K3S_ENABLED, has_selected_nodes),
-    ];
-    let labels = labels
-        .iter()
-        .filter(|(_, is_set)| *is_set)
-        .map(|(label, _)| {
-            format!(
-                "The label {label} is ignored: all nodes serve, except those labelled {}",
-                super::inputs::EXCLUDED
-            )
-        });
+    let labels = [(K3S_POOL, service.labels().contains_key(K3S_POOL)), (K3S_ENABLED, has_selected_nodes)];
+    let labels = labels.iter().filter(|(_, is_set)| *is_set).map(|(label, _)| {
+        format!("The label {label} is ignored: all nodes serve, except those labelled {}", super::inputs::EXCLUDED)
+    });
     unused.chain(labels).collect()
 }
 
@@ -93,12 +59,8 @@ pub(super) fn unmet(service: &Service, addresses: &[IpAddr]) -> Vec<String> {
         return Vec::new();
     };
     let mut messages = Vec::new();
-    if spec.load_balancer_ip.iter().any(|ip| !ip.is_empty())
-        && metallb(service, "loadBalancerIPs").is_some()
-    {
-        messages.push(
-            "MetalLB's annotation loadBalancerIPs is ignored: spec.loadBalancerIP is set too",
-        );
+    if spec.load_balancer_ip.iter().any(|ip| !ip.is_empty()) && metallb(service, "loadBalancerIPs").is_some() {
+        messages.push("MetalLB's annotation loadBalancerIPs is ignored: spec.loadBalancerIP is set too");
     }
     let has_both = addresses.iter().any(IpAddr::is_ipv4) && addresses.iter().any(IpAddr::is_ipv6);
     if spec.ip_family_policy.as_deref() == Some("RequireDualStack") && !has_both {
@@ -123,13 +85,8 @@ mod tests {
             (json!({"ipFamilyPolicy": "PreferDualStack"}), 1, 0),
             (json!({"loadBalancerIP": "10.0.1.2"}), 1, 1),
         ] {
-            let service =
-                serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
-            assert_eq!(
-                unmet(&service, &addresses[..families]).len(),
-                expected,
-                "{spec}"
-            );
+            let service = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
+            assert_eq!(unmet(&service, &addresses[..families]).len(), expected, "{spec}");
         }
     }
 }

@@ -43,16 +43,9 @@ impl NodePorts {
     /// Returns the pods that use `port` as a host port, except those that the requesting Service selects. Those are no conflict, because
     /// ingress controllers often have both a host port and a Service for the same port.
     pub fn pods(&self, request: &Request, port: &Port) -> Vec<Arc<Pod>> {
-        let is_selected = |pod: &Pod| {
-            request
-                .selector
-                .iter()
-                .all(|(key, value)| pod.labels().get(key) == Some(value))
-        };
+        let is_selected = |pod: &Pod| request.selector.iter().all(|(key, value)| pod.labels().get(key) == Some(value));
         let mut pods = self.pods.by_index(INDEX, &key(port));
-        pods.retain(|pod| {
-            pod.namespace() != request.namespace || request.selector.is_empty() || !is_selected(pod)
-        });
+        pods.retain(|pod| pod.namespace() != request.namespace || request.selector.is_empty() || !is_selected(pod));
         pods
     }
 
@@ -66,52 +59,33 @@ impl NodePorts {
         external: &mut ExternalUsers,
     ) -> Option<String> {
         if let Some(pod) = self.pods(request, port).first() {
-            return Some(format!(
-                "pod {}/{} as a hostPort",
-                pod.namespace(),
-                pod.name()
-            ));
+            return Some(format!("pod {}/{} as a hostPort", pod.namespace(), pod.name()));
         }
-        let users = external.0.entry(port.clone()).or_insert_with(|| {
-            by_address(&self.services.by_index(INDEX, &external_key(port)), supply)
-        });
+        let users = external
+            .0
+            .entry(port.clone())
+            .or_insert_with(|| by_address(&self.services.by_index(INDEX, &external_key(port)), supply));
         let any_node = request.requested.is_empty().then_some(None::<String>);
         let wanted = request.requested.iter().cloned().map(Some).chain(any_node);
         let mut others = wanted.filter_map(|address| users.get(&address)).flatten();
         if let Some(other) = others.find(|other| other.namespace() != request.namespace) {
-            return Some(format!(
-                "Service {}/{} at its externalIPs",
-                other.namespace(),
-                other.name()
-            ));
+            return Some(format!("Service {}/{} at its externalIPs", other.namespace(), other.name()));
         }
         let mut services = self.services.by_index(INDEX, &key(port)).into_iter();
-        let other = services
-            .find(|other| other.namespace() != request.namespace || other.name() != request.name)?;
-        Some(format!(
-            "Service {}/{} as a nodePort",
-            other.namespace(),
-            other.name()
-        ))
+        let other = services.find(|other| other.namespace() != request.namespace || other.name() != request.name)?;
+        Some(format!("Service {}/{} as a nodePort", other.namespace(), other.name()))
     }
 }
 
 fn by_address(services: &[Arc<Service>], supply: &Supply) -> ByAddress {
-    let is_of_node = |text: &String| {
-        text.parse()
-            .is_ok_and(|ip| supply.nodes.values().any(|node| node.has(&ip)))
-    };
+    let is_of_node = |text: &String| text.parse().is_ok_and(|ip| supply.nodes.values().any(|node| node.has(&ip)));
     let mut all = ByAddress::new();
     for service in services {
         let addresses = external_ips(service);
         let any_node = addresses.iter().any(is_of_node).then_some(None::<String>);
         for address in addresses.iter().cloned().map(Some).chain(any_node) {
             let users = all.entry(address).or_default();
-            if users.len() < 2
-                && users
-                    .iter()
-                    .all(|user| user.namespace() != service.namespace())
-            {
+            if users.len() < 2 && users.iter().all(|user| user.namespace() != service.namespace()) {
                 users.push(service.clone());
             }
         }
@@ -142,48 +116,30 @@ fn external_key(port: &Port) -> String {
 
 fn external_ips(service: &Service) -> &[String] {
     let spec = service.spec.as_ref();
-    spec.and_then(|spec| spec.external_ips.as_deref())
-        .unwrap_or_default()
+    spec.and_then(|spec| spec.external_ips.as_deref()).unwrap_or_default()
 }
 
 /// Returns the host ports that a pod uses. The result is empty before the pod is scheduled and after it has finished.
 fn host_ports(pod: &Pod) -> Vec<String> {
-    let spec = pod
-        .spec
-        .iter()
-        .filter(|spec| spec.node_name.is_some() && !is_terminal(pod));
+    let spec = pod.spec.iter().filter(|spec| spec.node_name.is_some() && !is_terminal(pod));
     let containers = spec.flat_map(|spec| {
         let init = spec.init_containers.iter().flatten();
-        spec.containers
-            .iter()
-            .chain(init.filter(|container| corev1_helpers::is_sidecar(container)))
+        spec.containers.iter().chain(init.filter(|container| corev1_helpers::is_sidecar(container)))
     });
     let ports = containers.flat_map(|container| container.ports.iter().flatten());
-    ports
-        .filter_map(|one| Some(key(&port(one.protocol.as_deref(), one.host_port?))))
-        .collect()
+    ports.filter_map(|one| Some(key(&port(one.protocol.as_deref(), one.host_port?)))).collect()
 }
 
 fn node_ports(service: &Service) -> Vec<String> {
-    let ports = service
-        .spec
-        .iter()
-        .flat_map(|spec| spec.ports.iter().flatten());
+    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let addresses = external_ips(service);
     let external = ports.clone().filter(|_| !addresses.is_empty());
     let external = external.map(|one| external_key(&port(one.protocol.as_deref(), one.port)));
     // Nobody looks the addresses up, but a change of them may free a port.
     let external = external.chain(addresses.iter().cloned());
     let ports = ports.filter_map(|one| Some(port(one.protocol.as_deref(), one.node_port?)));
-    let health_check = service
-        .spec
-        .iter()
-        .filter_map(|spec| Some(port(None, spec.health_check_node_port?)));
-    ports
-        .chain(health_check)
-        .map(|port| key(&port))
-        .chain(external)
-        .collect()
+    let health_check = service.spec.iter().filter_map(|spec| Some(port(None, spec.health_check_node_port?)));
+    ports.chain(health_check).map(|port| key(&port)).chain(external).collect()
 }
 
 #[cfg(test)]
@@ -200,10 +156,7 @@ mod tests {
         };
         let all = by_address(&["a", "a", "b", "c"].map(service), &Supply::default());
         let users = all[&Some("192.0.2.1".to_owned())].iter();
-        assert_eq!(
-            Vec::from_iter(users.map(|user| user.namespace())),
-            ["a", "b"]
-        );
+        assert_eq!(Vec::from_iter(users.map(|user| user.namespace())), ["a", "b"]);
         assert_eq!(all.len(), 1, "no node has the address");
     }
 
@@ -212,9 +165,6 @@ mod tests {
         let ports = |port: i32| json!([{"containerPort": port, "hostPort": port}]);
         let init = json!([{"ports": ports(80)}, {"ports": ports(81), "restartPolicy": "Always"}]);
         let pod = json!({"spec": {"nodeName": "a", "initContainers": init}});
-        assert_eq!(
-            host_ports(&serde_json::from_value(pod).unwrap()),
-            ["81/TCP"]
-        );
+        assert_eq!(host_ports(&serde_json::from_value(pod).unwrap()), ["81/TCP"]);
     }
 }

@@ -49,11 +49,7 @@ pub(super) fn owner(service: &Service) -> Owner {
     } else if class(service).is_some_and(|class| class != CLASS) {
         Owner::Other
     } else if has_ingress(service) {
-        if has_our_ingress(service) {
-            Owner::Us
-        } else {
-            Owner::Other
-        }
+        if has_our_ingress(service) { Owner::Us } else { Owner::Other }
     } else if condition.is_some_and(|c| c.reason == CONTESTED) {
         Owner::Contested
     } else if condition.is_some_and(|c| c.status == "True") {
@@ -81,14 +77,8 @@ fn condition_of<'a>(service: &'a Service, kind: &str) -> Option<&'a Condition> {
 }
 
 fn ingress(service: &Service) -> impl Iterator<Item = Option<&String>> {
-    let balancer = service
-        .status
-        .as_ref()
-        .and_then(|status| status.load_balancer.as_ref());
-    balancer
-        .into_iter()
-        .flat_map(|balancer| balancer.ingress.iter().flatten())
-        .map(|ingress| ingress.ip.as_ref())
+    let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
+    balancer.into_iter().flat_map(|balancer| balancer.ingress.iter().flatten()).map(|ingress| ingress.ip.as_ref())
 }
 
 pub(super) fn has_ingress(service: &Service) -> bool {
@@ -100,16 +90,7 @@ pub(super) fn addresses(service: &Service) -> Vec<IpAddr> {
 }
 
 fn ports(service: &Service) -> Option<&[PortStatus]> {
-    service
-        .status
-        .as_ref()?
-        .load_balancer
-        .as_ref()?
-        .ingress
-        .as_ref()?
-        .first()?
-        .ports
-        .as_deref()
+    service.status.as_ref()?.load_balancer.as_ref()?.ingress.as_ref()?.first()?.ports.as_deref()
 }
 
 /// Returns the ports in `wanted` that the Service's status shows as served by the load balancer. A status that Xebec 0.3 wrote lists no
@@ -118,10 +99,7 @@ pub(super) fn granted_ports(service: &Service, wanted: &BTreeSet<Port>) -> BTree
     match ports(service) {
         Some(listed) => {
             let served = listed.iter().filter(|one| one.error.is_none());
-            served
-                .map(|one| (one.protocol.clone(), one.port))
-                .filter(|port| wanted.contains(port))
-                .collect()
+            served.map(|one| (one.protocol.clone(), one.port)).filter(|port| wanted.contains(port)).collect()
         }
         None if has_ingress(service) => wanted.clone(),
         None => BTreeSet::new(),
@@ -150,39 +128,23 @@ pub(super) struct Desired {
 
 impl Desired {
     /// Builds the desired status from an assignment's result. `holders` lists the nodes that announce each pool address.
-    pub fn of(
-        result: Result<Assignment, Unassigned>,
-        holders: &BTreeMap<IpAddr, Vec<String>>,
-    ) -> Self {
-        let Assignment {
-            addresses,
-            place,
-            ports,
-        } = match result {
+    pub fn of(result: Result<Assignment, Unassigned>, holders: &BTreeMap<IpAddr, Vec<String>>) -> Self {
+        let Assignment { addresses, place, ports } = match result {
             Ok(assignment) => assignment,
             Err(error) => return Self::pending(error.reason(), error.to_string()),
         };
-        let ports = ports
-            .into_iter()
-            .map(|((protocol, port), error)| PortStatus {
-                protocol,
-                port,
-                error: error.map(|_| PORT_UNAVAILABLE.to_owned()),
-            });
+        let ports = ports.into_iter().map(|((protocol, port), error)| PortStatus {
+            protocol,
+            port,
+            error: error.map(|_| PORT_UNAVAILABLE.to_owned()),
+        });
         let held = addresses.iter().filter_map(|address| {
-            Some(format!(
-                "{address} is announced by node {}",
-                holders.get(address)?.join(" or ")
-            ))
+            Some(format!("{address} is announced by node {}", holders.get(address)?.join(" or ")))
         });
         Self {
             ports: ports.collect(),
             holders: held.reduce(|a, b| format!("{a}; {b}")),
-            reason: if place.is_pool() {
-                "PoolAddress"
-            } else {
-                "NodeAddresses"
-            },
+            reason: if place.is_pool() { "PoolAddress" } else { "NodeAddresses" },
             message: served_at(&addresses),
             addresses,
         }
@@ -221,11 +183,7 @@ impl Desired {
     }
 
     fn pending(reason: &'static str, message: String) -> Self {
-        Self {
-            reason,
-            message,
-            ..Self::default()
-        }
+        Self { reason, message, ..Self::default() }
     }
 
     /// Returns the strategic merge patch for the status, or `None` if the Service's status is up to date.
@@ -237,19 +195,9 @@ impl Desired {
         {
             return None;
         }
-        let status = if self.addresses.is_empty() {
-            "False"
-        } else {
-            "True"
-        };
-        let since = old
-            .filter(|c| c.status == status)
-            .map_or(now, |c| c.last_transition_time.0);
-        let mut ingress: Vec<Value> = self
-            .addresses
-            .iter()
-            .map(|ip| json!({"ip": ip, "ipMode": "VIP"}))
-            .collect();
+        let status = if self.addresses.is_empty() { "False" } else { "True" };
+        let since = old.filter(|c| c.status == status).map_or(now, |c| c.last_transition_time.0);
+        let mut ingress: Vec<Value> = self.addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
         if let Some(first) = ingress.first_mut() {
             first["ports"] = json!(self.ports);
         }
@@ -286,9 +234,5 @@ pub(super) fn release(service: &Service) -> Value {
 /// Returns the kubectl command that removes the addresses that another load balancer controller left in the Service's status.
 pub(super) fn clear_command(service: &Service) -> String {
     let patch = json!({"status": {"loadBalancer": {"ingress": null}}});
-    format!(
-        "kubectl -n {} patch service {} --subresource=status -p '{patch}'",
-        service.namespace(),
-        service.name()
-    )
+    format!("kubectl -n {} patch service {} --subresource=status -p '{patch}'", service.namespace(), service.name())
 }

@@ -10,31 +10,15 @@ use super::RemainingContent;
 
 /// The type, reason and message of each condition of a terminating Namespace, for the case that the condition reports no problem.
 const OK_CONDITIONS: [(&str, &str, &str); 5] = [
-    (
-        "NamespaceDeletionDiscoveryFailure",
-        "ResourcesDiscovered",
-        "All resources successfully discovered",
-    ),
-    (
-        "NamespaceDeletionGroupVersionParsingFailure",
-        "ParsedGroupVersions",
-        "All legacy kube types successfully parsed",
-    ),
+    ("NamespaceDeletionDiscoveryFailure", "ResourcesDiscovered", "All resources successfully discovered"),
+    ("NamespaceDeletionGroupVersionParsingFailure", "ParsedGroupVersions", "All legacy kube types successfully parsed"),
     (
         "NamespaceDeletionContentFailure",
         "ContentDeleted",
         "All content successfully deleted, may be waiting on finalization",
     ),
-    (
-        "NamespaceContentRemaining",
-        "ContentRemoved",
-        "All content successfully removed",
-    ),
-    (
-        "NamespaceFinalizersRemaining",
-        "ContentHasNoFinalizers",
-        "All content-preserving finalizers finished",
-    ),
+    ("NamespaceContentRemaining", "ContentRemoved", "All content successfully removed"),
+    ("NamespaceFinalizersRemaining", "ContentHasNoFinalizers", "All content-preserving finalizers finished"),
 ];
 
 /// Returns the namespace's conditions, updated from `findings`. A condition whose status is unchanged keeps its transition time.
@@ -82,19 +66,13 @@ fn complaint(kind: &str, findings: &RemainingContent) -> Option<(&'static str, S
         }
         "NamespaceDeletionContentFailure" if !findings.deletion_failures.is_empty() => {
             let failures = &findings.deletion_failures;
-            let message = format!(
-                "Failed to delete all resource types, {} remaining: {}",
-                failures.len(),
-                failures.join(", ")
-            );
+            let message =
+                format!("Failed to delete all resource types, {} remaining: {}", failures.len(), failures.join(", "));
             Some(("ContentDeletionFailed", message))
         }
         "NamespaceContentRemaining" if !findings.remaining.is_empty() => {
             let list = listed(&findings.remaining, "has");
-            Some((
-                "SomeResourcesRemain",
-                format!("Some resources are remaining: {list}"),
-            ))
+            Some(("SomeResourcesRemain", format!("Some resources are remaining: {list}")))
         }
         "NamespaceFinalizersRemaining" if !findings.finalizers.is_empty() => {
             let list = listed(&findings.finalizers, "in");
@@ -110,10 +88,7 @@ fn listed(counts: &BTreeMap<String, usize>, word: &str) -> String {
     counts
         .iter()
         .map(|(name, count)| {
-            format!(
-                "{name}{} {word} {count} resource instances",
-                if name.contains('.') { "" } else { dot }
-            )
+            format!("{name}{} {word} {count} resource instances", if name.contains('.') { "" } else { dot })
         })
         .collect::<Vec<_>>()
         .join(", ")
@@ -132,11 +107,8 @@ mod tests {
         };
         let at = |seconds| Timestamp::from_second(seconds).expect("in range");
         let conditions = updated_conditions(&[], &findings, at(1));
-        let text: Vec<_> = conditions
-            .iter()
-            .filter(|c| c.status == "True")
-            .filter_map(|c| c.message.as_deref())
-            .collect();
+        let text: Vec<_> =
+            conditions.iter().filter(|c| c.status == "True").filter_map(|c| c.message.as_deref()).collect();
         assert_eq!(
             text,
             [
@@ -144,21 +116,11 @@ mod tests {
                 "Some content in the namespace has finalizers remaining: example.com/hold in 1 resource instances"
             ]
         );
-        assert_eq!(
-            updated_conditions(&conditions, &findings, at(9)),
-            conditions,
-            "nothing new, no new times"
-        );
-        let fewer = RemainingContent {
-            remaining: BTreeMap::from([("pods".into(), 1)]),
-            ..RemainingContent::default()
-        };
+        assert_eq!(updated_conditions(&conditions, &findings, at(9)), conditions, "nothing new, no new times");
+        let fewer = RemainingContent { remaining: BTreeMap::from([("pods".into(), 1)]), ..RemainingContent::default() };
         let later = updated_conditions(&conditions, &fewer, at(9));
         let times = later.iter().flat_map(|c| &c.last_transition_time);
-        assert_eq!(
-            Vec::from_iter(times.map(|time| time.0.as_second())),
-            [1, 1, 1, 1, 9]
-        );
+        assert_eq!(Vec::from_iter(times.map(|time| time.0.as_second())), [1, 1, 1, 1, 9]);
         let clean = updated_conditions(&conditions, &RemainingContent::default(), at(9));
         assert!(clean.iter().all(|c| c.status == "False") && clean.len() == 5);
     }

@@ -29,11 +29,7 @@ pub(super) struct Heartbeats {
 
 impl Heartbeats {
     pub(super) fn new(now: Timestamp) -> Self {
-        Self {
-            started: now,
-            last: Mutex::default(),
-            leases: Mutex::default(),
-        }
+        Self { started: now, last: Mutex::default(), leases: Mutex::default() }
     }
 
     /// Records a heartbeat of `node` at `now` if `change` has updated the node's heartbeat timestamp. `beat` extracts that timestamp from
@@ -73,8 +69,7 @@ impl Heartbeats {
 
     fn is_news(&self, lease: &Lease) -> bool {
         let mut leases = self.leases.lock();
-        lease_beat(lease)
-            .is_some_and(|said| leases.insert(lease.name().to_owned(), said) != Some(said))
+        lease_beat(lease).is_some_and(|said| leases.insert(lease.name().to_owned(), said) != Some(said))
     }
 
     pub(super) fn forget(&self, node: &str) {
@@ -115,12 +110,7 @@ pub(super) struct NodeHealth {
 }
 
 pub(super) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
-    node.status
-        .as_ref()?
-        .conditions
-        .as_ref()?
-        .iter()
-        .find(|c| c.type_ == kind)
+    node.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == kind)
 }
 
 /// Returns the status of the node's Ready condition (`True`, `False` or `Unknown`), or `None` if the node never reported.
@@ -178,10 +168,7 @@ mod tests {
     }
 
     fn change<K: Clone>(old: Option<&K>, new: &K) -> Change<K> {
-        Change::Applied {
-            old: old.cloned().map(Arc::new),
-            new: Arc::new(new.clone()),
-        }
+        Change::Applied { old: old.cloned().map(Arc::new), new: Arc::new(new.clone()) }
     }
 
     /// Runs `hear` to record a test node's heartbeats, and returns the time, in seconds on the test clock, at which the node then counts as
@@ -216,9 +203,7 @@ mod tests {
         };
         assert_eq!(noticed(reported), 160, "without a Lease");
         assert_eq!(noticed(|_| {}), 50, "never heard of: from its creation");
-        let found = |heartbeats: &Heartbeats| {
-            heartbeats.hear("n", &change(None, &lease(110)), lease_beat, at(500))
-        };
+        let found = |heartbeats: &Heartbeats| heartbeats.hear("n", &change(None, &lease(110)), lease_beat, at(500));
         assert_eq!(noticed(found), 550, "a new leader grants the whole period");
     }
 
@@ -226,21 +211,8 @@ mod tests {
     fn conditions_become_unknown_when_a_node_stops_sending_heartbeats() {
         let mut node = node(1);
         let status = silence(&node, at(200)).expect("a change");
-        let text: Vec<_> = status
-            .conditions
-            .iter()
-            .flatten()
-            .map(|c| format!("{} {}", c.type_, c.status))
-            .collect();
-        assert_eq!(
-            text,
-            [
-                "Ready Unknown",
-                "MemoryPressure Unknown",
-                "DiskPressure Unknown",
-                "PIDPressure Unknown"
-            ]
-        );
+        let text: Vec<_> = status.conditions.iter().flatten().map(|c| format!("{} {}", c.type_, c.status)).collect();
+        assert_eq!(text, ["Ready Unknown", "MemoryPressure Unknown", "DiskPressure Unknown", "PIDPressure Unknown"]);
         let reason = &status.conditions.as_ref().expect("conditions")[0].reason;
         assert_eq!(reason.as_deref(), Some("NodeStatusUnknown"));
         node.status = Some(status);

@@ -39,22 +39,16 @@ pub(super) enum Eviction {
 /// Upstream: `GetZoneKey`.
 pub(super) fn zone(node: &Node) -> String {
     let label = |name: &str| {
-        let prefixes = [
-            "failure-domain.beta.kubernetes.io",
-            "topology.kubernetes.io",
-        ];
+        let prefixes = ["failure-domain.beta.kubernetes.io", "topology.kubernetes.io"];
         let mut keys = prefixes.iter().map(|prefix| format!("{prefix}/{name}"));
-        keys.find_map(|key| node.labels().get(&key).cloned())
-            .unwrap_or_default()
+        keys.find_map(|key| node.labels().get(&key).cloned()).unwrap_or_default()
     };
     format!("{}:{}", label("region"), label("zone"))
 }
 
 /// Returns whether the node already has the taint that evicts its pods because it is down.
 pub(super) fn is_evicting(node: &Node) -> bool {
-    taints(node)
-        .iter()
-        .any(|t| t.effect == "NoExecute" && (t.key == NOT_READY || t.key == UNREACHABLE))
+    taints(node).iter().any(|t| t.effect == "NoExecute" && (t.key == NOT_READY || t.key == UNREACHABLE))
 }
 
 fn down_key(node: &Node) -> Option<&'static str> {
@@ -68,19 +62,8 @@ fn down_key(node: &Node) -> Option<&'static str> {
 fn wanted_no_schedule(node: &Node) -> Vec<&'static str> {
     let holds = |kind: &str| condition(node, kind).is_some_and(|c| c.status == "True");
     let mut wanted: Vec<&'static str> = down_key(node).into_iter().collect();
-    let pressures = [
-        "MemoryPressure",
-        "DiskPressure",
-        "PIDPressure",
-        "NetworkUnavailable",
-    ];
-    wanted.extend(
-        pressures
-            .iter()
-            .zip(&NO_SCHEDULE[2..6])
-            .filter(|(kind, _)| holds(kind))
-            .map(|(_, key)| *key),
-    );
+    let pressures = ["MemoryPressure", "DiskPressure", "PIDPressure", "NetworkUnavailable"];
+    wanted.extend(pressures.iter().zip(&NO_SCHEDULE[2..6]).filter(|(kind, _)| holds(kind)).map(|(_, key)| *key));
     if node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true) {
         wanted.push("node.kubernetes.io/unschedulable");
     }
@@ -100,27 +83,15 @@ pub(super) fn with_taints(node: &Node, eviction: Eviction, now: Timestamp) -> Op
     let reported = ready_status(node).is_some();
     let keep = |taint: &Taint| match taint.effect.as_str() {
         "NoSchedule" if taint.key == NOT_READY && !reported => true,
-        "NoSchedule" => {
-            !NO_SCHEDULE.contains(&taint.key.as_str()) || no_schedule.contains(&taint.key.as_str())
-        }
-        "NoExecute" if taint.key == NOT_READY || taint.key == UNREACHABLE => {
-            no_execute == Some(taint.key.as_str())
-        }
+        "NoSchedule" => !NO_SCHEDULE.contains(&taint.key.as_str()) || no_schedule.contains(&taint.key.as_str()),
+        "NoExecute" if taint.key == NOT_READY || taint.key == UNREACHABLE => no_execute == Some(taint.key.as_str()),
         _ => true,
     };
     let mut wanted: Vec<Taint> = taints(node).iter().filter(|t| keep(t)).cloned().collect();
-    let additions = no_schedule
-        .iter()
-        .map(|key| (*key, "NoSchedule"))
-        .chain(no_execute.map(|key| (key, "NoExecute")));
+    let additions = no_schedule.iter().map(|key| (*key, "NoSchedule")).chain(no_execute.map(|key| (key, "NoExecute")));
     for (key, effect) in additions {
         if !wanted.iter().any(|t| t.key == key && t.effect == effect) {
-            wanted.push(Taint {
-                key: key.into(),
-                effect: effect.into(),
-                value: None,
-                time_added: Some(Time(now)),
-            });
+            wanted.push(Taint { key: key.into(), effect: effect.into(), value: None, time_added: Some(Time(now)) });
         }
     }
     if wanted == taints(node) {
@@ -137,74 +108,34 @@ mod tests {
     use serde_json::json;
 
     fn node(ready: &str, taints: &[(&str, &str)], more: serde_json::Value) -> Node {
-        let taints: Vec<_> = taints
-            .iter()
-            .map(|(key, effect)| json!({"key": key, "effect": effect}))
-            .collect();
+        let taints: Vec<_> = taints.iter().map(|(key, effect)| json!({"key": key, "effect": effect})).collect();
         let mut conditions = vec![json!({"type": "Ready", "status": ready})];
         conditions.extend(more.as_array().into_iter().flatten().cloned());
-        let value = json!({"metadata": {"name": "n"}, "spec": {"taints": taints}, "status": {"conditions": conditions}});
+        let value =
+            json!({"metadata": {"name": "n"}, "spec": {"taints": taints}, "status": {"conditions": conditions}});
         serde_json::from_value(value).expect("a node")
     }
 
     fn check(node: &Node, eviction: Eviction, expect: &str) {
-        let changed =
-            with_taints(node, eviction, Timestamp::UNIX_EPOCH).unwrap_or_else(|| node.clone());
-        let short = |t: &Taint| {
-            format!(
-                "{}:{}",
-                t.key.rsplit('/').next().unwrap_or_default(),
-                t.effect
-            )
-        };
-        assert_eq!(
-            taints(&changed)
-                .iter()
-                .map(short)
-                .collect::<Vec<_>>()
-                .join(" "),
-            expect
-        );
+        let changed = with_taints(node, eviction, Timestamp::UNIX_EPOCH).unwrap_or_else(|| node.clone());
+        let short = |t: &Taint| format!("{}:{}", t.key.rsplit('/').next().unwrap_or_default(), t.effect);
+        assert_eq!(taints(&changed).iter().map(short).collect::<Vec<_>>().join(" "), expect);
     }
 
     #[test]
     fn node_taints_follow_the_nodes_conditions() {
         check(&node("True", &[], json!([])), Eviction::Now, "");
-        check(
-            &node("False", &[], json!([])),
-            Eviction::Now,
-            "not-ready:NoSchedule not-ready:NoExecute",
-        );
-        check(
-            &node("Unknown", &[], json!([])),
-            Eviction::Held,
-            "unreachable:NoSchedule",
-        );
-        let was_down = [
-            (NOT_READY, "NoSchedule"),
-            (NOT_READY, "NoExecute"),
-            ("mine", "NoSchedule"),
-        ];
-        check(
-            &node("True", &was_down, json!([])),
-            Eviction::Now,
-            "mine:NoSchedule",
-        );
+        check(&node("False", &[], json!([])), Eviction::Now, "not-ready:NoSchedule not-ready:NoExecute");
+        check(&node("Unknown", &[], json!([])), Eviction::Held, "unreachable:NoSchedule");
+        let was_down = [(NOT_READY, "NoSchedule"), (NOT_READY, "NoExecute"), ("mine", "NoSchedule")];
+        check(&node("True", &was_down, json!([])), Eviction::Now, "mine:NoSchedule");
         check(
             &node("Unknown", &was_down, json!([])),
             Eviction::Now,
             "mine:NoSchedule unreachable:NoSchedule unreachable:NoExecute",
         );
-        check(
-            &node("False", &was_down, json!([])),
-            Eviction::Stopped,
-            "not-ready:NoSchedule mine:NoSchedule",
-        );
+        check(&node("False", &was_down, json!([])), Eviction::Stopped, "not-ready:NoSchedule mine:NoSchedule");
         let pressure = json!([{"type": "DiskPressure", "status": "True"}]);
-        check(
-            &node("True", &[], pressure),
-            Eviction::Now,
-            "disk-pressure:NoSchedule",
-        );
+        check(&node("True", &[], pressure), Eviction::Now, "disk-pressure:NoSchedule");
     }
 }

@@ -126,11 +126,7 @@ mod tests {
         let mut options = NodeLifecycleOptions::default();
         for (members, down, expected) in table {
             let pause = Zone { members, down }.eviction_pause(&options);
-            assert_eq!(
-                pause,
-                expected.map(Duration::from_secs),
-                "{down} of {members}"
-            );
+            assert_eq!(pause, expected.map(Duration::from_secs), "{down} of {members}");
         }
         options.eviction_rate = 0.0;
         assert_eq!(Zone::default().eviction_pause(&options), None);
@@ -149,8 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_with_the_exclude_disruption_label_are_ignored_in_deciding_whether_all_nodes_are_down()
-    {
+    fn nodes_with_the_exclude_disruption_label_are_ignored_in_deciding_whether_all_nodes_are_down() {
         let (plain, excluded) = (&json!({}), &json!({EXCLUDED: ""}));
         assert!(states(&[("Unknown", plain), ("False", plain)]).all_are_down());
         assert!(states(&[("Unknown", plain), ("True", excluded)]).all_are_down());

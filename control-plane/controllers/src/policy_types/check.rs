@@ -55,18 +55,11 @@ fn issues(
     params: Option<&Schema>,
     text: &str,
 ) -> Option<String> {
-    let (object, params) = (
-        checked.schema.as_resource(),
-        params.map(Schema::as_resource),
-    );
-    let mut environment: Environment<'_> = Environment::admission(AdmissionVariables {
-        params: spec.param_kind.is_some(),
-        authorizer: true,
-    });
+    let (object, params) = (checked.schema.as_resource(), params.map(Schema::as_resource));
+    let mut environment: Environment<'_> =
+        Environment::admission(AdmissionVariables { params: spec.param_kind.is_some(), authorizer: true });
     if let Some(kind) = Type::of(&object) {
-        environment = environment
-            .variable("object", kind.clone())
-            .variable("oldObject", kind);
+        environment = environment.variable("object", kind.clone()).variable("oldObject", kind);
     }
     if let Some(kind) = params.as_ref().and_then(|params| Type::of(params)) {
         environment = environment.variable("params", kind);
@@ -111,31 +104,16 @@ mod tests {
                 "validations": [{"expression": text}],
             });
             let spec = serde_json::from_value(spec).expect("a spec");
-            let types = [CheckedType {
-                name: name.clone(),
-                schema: schema.clone(),
-            }];
+            let types = [CheckedType { name: name.clone(), schema: schema.clone() }];
             let found = warnings(&spec, &types, None);
             found.first().map(|first| first["warning"].to_string())
         };
-        assert_eq!(
-            check("object.spec.replicas > 1 && variables.replicas > 1"),
-            None
-        );
-        assert_eq!(
-            check("object.spec.port == 'http' || object.spec.port == 80"),
-            None
-        );
+        assert_eq!(check("object.spec.replicas > 1 && variables.replicas > 1"), None);
+        assert_eq!(check("object.spec.port == 'http' || object.spec.port == 80"), None);
         for (text, part) in [
-            (
-                "object.spec.replicas > '1'",
-                "found no matching overload for '_>_' applied to '(int, string)'",
-            ),
+            ("object.spec.replicas > '1'", "found no matching overload for '_>_' applied to '(int, string)'"),
             ("variables.replicas > '1'", "applied to '(int, string)'"),
-            (
-                "object.spec.missing == 1",
-                "g/v1, Kind=Thing: ERROR: <input>:1:12: undefined field 'missing'",
-            ),
+            ("object.spec.missing == 1", "g/v1, Kind=Thing: ERROR: <input>:1:12: undefined field 'missing'"),
         ] {
             let found = check(text).expect(text);
             assert!(found.contains(part), "{found}");

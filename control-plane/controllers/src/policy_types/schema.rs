@@ -30,11 +30,7 @@ pub(super) fn of_kind(document: &Value, (group, version, kind): &TypeName) -> Op
     Some(Schema::of_document(&expanded(all, schema, &mut Vec::new())))
 }
 
-fn expanded<'d>(
-    all: &'d Map<String, Value>,
-    schema: &'d Value,
-    within: &mut Vec<&'d str>,
-) -> Value {
+fn expanded<'d>(all: &'d Map<String, Value>, schema: &'d Value, within: &mut Vec<&'d str>) -> Value {
     let reference = schema["$ref"].as_str();
     if let Some(reference) = reference.or_else(|| schema["allOf"][0]["$ref"].as_str()) {
         let name = reference.rsplit('/').next().unwrap_or_default();
@@ -59,9 +55,8 @@ fn expanded<'d>(
     }
     if let Some(properties) = schema["properties"].as_object() {
         let properties = properties.iter();
-        let properties: Map<String, Value> = properties
-            .map(|(name, schema)| (name.clone(), expanded(all, schema, within)))
-            .collect();
+        let properties: Map<String, Value> =
+            properties.map(|(name, schema)| (name.clone(), expanded(all, schema, within))).collect();
         out.insert("properties".to_owned(), properties.into());
     }
     for field in ["items", "additionalProperties"] {

@@ -3,8 +3,7 @@
 use api_client::Kind;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{
-    PodTemplateSpec, ReplicationController, ReplicationControllerCondition,
-    ReplicationControllerStatus,
+    PodTemplateSpec, ReplicationController, ReplicationControllerCondition, ReplicationControllerStatus,
 };
 use serde::Serialize;
 
@@ -54,10 +53,7 @@ impl Replicated for ReplicationController {
         self.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
     }
     fn min_ready_seconds(&self) -> i32 {
-        self.spec
-            .as_ref()
-            .and_then(|s| s.min_ready_seconds)
-            .unwrap_or(0)
+        self.spec.as_ref().and_then(|s| s.min_ready_seconds).unwrap_or(0)
     }
     fn selector(&self) -> Outcome<Selector> {
         match self.spec.as_ref().and_then(|s| s.selector.as_ref()) {
@@ -79,9 +75,7 @@ impl Replicated for ReplicationController {
         };
         ReplicaSetStatus {
             available_replicas: status.available_replicas,
-            conditions: status
-                .conditions
-                .map(|all| all.into_iter().map(condition).collect()),
+            conditions: status.conditions.map(|all| all.into_iter().map(condition).collect()),
             fully_labeled_replicas: status.fully_labeled_replicas,
             observed_generation: status.observed_generation,
             ready_replicas: status.ready_replicas,
@@ -99,9 +93,7 @@ impl Replicated for ReplicationController {
         };
         ReplicationControllerStatus {
             available_replicas: status.available_replicas,
-            conditions: status
-                .conditions
-                .map(|all| all.into_iter().map(condition).collect()),
+            conditions: status.conditions.map(|all| all.into_iter().map(condition).collect()),
             fully_labeled_replicas: status.fully_labeled_replicas,
             observed_generation: status.observed_generation,
             ready_replicas: status.ready_replicas,

@@ -8,9 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::kinds::Replicated;
 use crate::error::Error;
-use crate::support::{
-    BURST_REPLICAS, Meta, PodSummary, count, has_labels, nonzero, pods_to_delete,
-};
+use crate::support::{BURST_REPLICAS, Meta, PodSummary, count, has_labels, nonzero, pods_to_delete};
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
@@ -31,12 +29,9 @@ pub(super) fn plan(
     let wanted = usize::try_from(replicas).unwrap_or(0);
     match active.len() {
         running if running < wanted => Plan::Create((wanted - running).min(BURST_REPLICAS)),
-        running if running > wanted => Plan::Delete(pods_to_delete(
-            active,
-            &related(),
-            (running - wanted).min(BURST_REPLICAS),
-            now,
-        )),
+        running if running > wanted => {
+            Plan::Delete(pods_to_delete(active, &related(), (running - wanted).min(BURST_REPLICAS), now))
+        }
         _ => Plan::Nothing,
     }
 }
@@ -48,29 +43,18 @@ pub(super) fn calculate_status<K: Replicated>(
     failure: Option<&Error>,
     now: Timestamp,
 ) -> ReplicaSetStatus {
-    let template_labels = owner
-        .template()
-        .and_then(|t| t.metadata.as_ref()?.labels.clone())
-        .unwrap_or_default();
-    let number =
-        |holds: &dyn Fn(&PodSummary) -> bool| count(active.iter().filter(|pod| holds(pod)).count());
+    let template_labels = owner.template().and_then(|t| t.metadata.as_ref()?.labels.clone()).unwrap_or_default();
+    let number = |holds: &dyn Fn(&PodSummary) -> bool| count(active.iter().filter(|pod| holds(pod)).count());
     let min_ready_seconds = owner.min_ready_seconds();
     let current = owner.status();
     ReplicaSetStatus {
         replicas: count(active.len()),
         fully_labeled_replicas: nonzero(number(&|pod| has_labels(&template_labels, pod.labels()))),
         ready_replicas: nonzero(number(&|pod| pod.readiness.is_ready)),
-        available_replicas: nonzero(number(&|pod| {
-            pod.readiness.is_available(min_ready_seconds, now)
-        })),
+        available_replicas: nonzero(number(&|pod| pod.readiness.is_available(min_ready_seconds, now))),
         terminating_replicas: K::COUNTS_TERMINATING.then(|| count(terminating)),
         observed_generation: Some(Meta::generation(owner)),
-        conditions: conditions(
-            current.conditions,
-            count(active.len()) - owner.replicas(),
-            failure,
-            now,
-        ),
+        conditions: conditions(current.conditions, count(active.len()) - owner.replicas(), failure, now),
     }
 }
 
@@ -78,14 +62,9 @@ pub(super) fn calculate_status<K: Replicated>(
 ///
 /// A status that reports a loss of available pods never counts as intermediate, because a rollout that did not know of the loss would take
 /// too many other pods down.
-pub(super) fn is_transient(
-    current: &ReplicaSetStatus,
-    new: &ReplicaSetStatus,
-    wanted: i32,
-) -> bool {
+pub(super) fn is_transient(current: &ReplicaSetStatus, new: &ReplicaSetStatus, wanted: i32) -> bool {
     let available = |status: &ReplicaSetStatus| status.available_replicas.unwrap_or(0);
-    let is_final =
-        [new.replicas, available(new)] == [wanted; 2] && new.terminating_replicas.unwrap_or(0) == 0;
+    let is_final = [new.replicas, available(new)] == [wanted; 2] && new.terminating_replicas.unwrap_or(0) == 0;
     let is_loss = available(new) < available(current).min(wanted);
     new != current && new.conditions == current.conditions && !is_final && !is_loss
 }
@@ -99,27 +78,14 @@ fn conditions(
     now: Timestamp,
 ) -> Option<Vec<ReplicaSetCondition>> {
     let mut conditions = current.unwrap_or_default();
-    let reported = conditions
-        .iter()
-        .any(|c| c.type_.as_deref() == Some(REPLICA_FAILURE));
+    let reported = conditions.iter().any(|c| c.type_.as_deref() == Some(REPLICA_FAILURE));
     match failure {
         None => conditions.retain(|c| c.type_.as_deref() != Some(REPLICA_FAILURE)),
         Some(failure) if !reported => conditions.push(ReplicaSetCondition {
             type_: Some(REPLICA_FAILURE.into()),
             status: Some("True".into()),
-            reason: Some(
-                if surplus < 0 {
-                    "FailedCreate"
-                } else {
-                    "FailedDelete"
-                }
-                .into(),
-            ),
-            message: Some(if surplus < 0 {
-                failure.to_string()
-            } else {
-                format!("unable to delete pods: {failure}")
-            }),
+            reason: Some(if surplus < 0 { "FailedCreate" } else { "FailedDelete" }.into()),
+            message: Some(if surplus < 0 { failure.to_string() } else { format!("unable to delete pods: {failure}") }),
             last_transition_time: Some(Time(now)),
         }),
         Some(_) => {}
@@ -140,9 +106,7 @@ mod tests {
                 "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": if i < ready { "True" } else { "False" }}]},
             })
         };
-        (0..number)
-            .map(|i| PodSummary::of(&serde_json::from_value(pod(i)).expect("a pod")))
-            .collect()
+        (0..number).map(|i| PodSummary::of(&serde_json::from_value(pod(i)).expect("a pod"))).collect()
     }
 
     #[test]
@@ -185,33 +149,12 @@ mod tests {
         .expect("a replica set");
         let failure = Error::Invalid("quota".into());
         let status = calculate_status(&set, &pods(2, 1), 1, Some(&failure), Timestamp::UNIX_EPOCH);
-        assert_eq!(
-            (
-                status.replicas,
-                status.ready_replicas,
-                status.fully_labeled_replicas
-            ),
-            (2, Some(1), Some(2))
-        );
-        assert_eq!(
-            (status.terminating_replicas, status.observed_generation),
-            (Some(1), Some(4))
-        );
+        assert_eq!((status.replicas, status.ready_replicas, status.fully_labeled_replicas), (2, Some(1), Some(2)));
+        assert_eq!((status.terminating_replicas, status.observed_generation), (Some(1), Some(4)));
         let condition = &status.conditions.as_ref().expect("a condition")[0];
-        assert_eq!(
-            (condition.reason.as_deref(), condition.message.as_deref()),
-            (Some("FailedCreate"), Some("quota"))
-        );
-        let healed = calculate_status(
-            &ReplicaSet {
-                status: Some(status),
-                ..set
-            },
-            &pods(3, 3),
-            0,
-            None,
-            Timestamp::UNIX_EPOCH,
-        );
+        assert_eq!((condition.reason.as_deref(), condition.message.as_deref()), (Some("FailedCreate"), Some("quota")));
+        let healed =
+            calculate_status(&ReplicaSet { status: Some(status), ..set }, &pods(3, 3), 0, None, Timestamp::UNIX_EPOCH);
         assert_eq!(healed.conditions, None);
     }
 }

@@ -74,27 +74,15 @@ fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     Arc::new(Breakable)
 }
 
-const BREAKABLE: &[Row] = &[Row {
-    name: "ttl-controller",
-    identity: "ttl-controller",
-    gate: None,
-    workers: 2,
-    start,
-}];
+const BREAKABLE: &[Row] = &[Row { name: "ttl-controller", identity: "ttl-controller", gate: None, workers: 2, start }];
 
 #[tokio::test(start_paused = true)]
 async fn a_broken_controller_fails_the_health_check_until_it_recovers() {
     for (stage, expect) in [
         ("start", "ttl-controller: the task panicked: a bug in start"),
         ("task", "timer: the task panicked: a bug in task"),
-        (
-            "reconcile",
-            "reconcile: ttl-controller panicked on n: a bug in reconcile",
-        ),
-        (
-            "handler",
-            "event handler: Node panicked on n: a bug in handler",
-        ),
+        ("reconcile", "reconcile: ttl-controller panicked on n: a bug in reconcile"),
+        ("handler", "event handler: Node panicked on n: a bug in handler"),
         ("watch", "Node: the informer's watch ended"),
     ] {
         *BROKEN.lock() = stage;
@@ -102,14 +90,7 @@ async fn a_broken_controller_fails_the_health_check_until_it_recovers() {
         let (options, stop) = (Options::default(), CancellationToken::new());
         let (health, backend) = (options.health.clone(), Arc::new(OneNode));
         let informers = Informers::new(backend.clone());
-        let running = run(
-            BREAKABLE,
-            backend,
-            informers.clone(),
-            options,
-            None,
-            stop.clone(),
-        );
+        let running = run(BREAKABLE, backend, informers.clone(), options, None, stop.clone());
         let running = tokio::spawn(running);
         sleep(Duration::from_secs(3)).await;
         let causes: Vec<_> = health.problems().into_iter().map(|p| p.cause).collect();

@@ -28,9 +28,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let secrets = context.informers.secrets(TOKEN_TYPE);
     let accounts = context.informer::<ServiceAccount>();
     secrets.add_index(BY_ACCOUNT, |secret| {
-        let account = secret
-            .annotation(ACCOUNT_NAME)
-            .filter(|_| is_account_token(secret));
+        let account = secret.annotation(ACCOUNT_NAME).filter(|_| is_account_token(secret));
         let key = account.map(|account| format!("{}/{account}", secret.namespace()));
         key.into_iter().collect()
     });
@@ -48,8 +46,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     });
     let (keys, tokens) = (queue.clone(), secrets.clone());
     accounts.on_change(move |change| {
-        let replaced =
-            matches!(change, Change::Applied { old: Some(old), new } if old.uid() != new.uid());
+        let replaced = matches!(change, Change::Applied { old: Some(old), new } if old.uid() != new.uid());
         if matches!(change, Change::Deleted(_)) || replaced {
             let account = change.object();
             let key = format!("{}/{}", account.namespace(), account.name());
@@ -58,12 +55,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             }
         }
     });
-    Arc::new(Tokens {
-        context: context.clone(),
-        secrets,
-        accounts,
-        deleted,
-    })
+    Arc::new(Tokens { context: context.clone(), secrets, accounts, deleted })
 }
 
 struct Tokens {
@@ -104,18 +96,12 @@ impl Tokens {
     /// have the account, it is read from the API, because it may have just been created.
     async fn account(&self, secret: &Secret, name: &str) -> Outcome<Option<Arc<ServiceAccount>>> {
         let is_same = |account: &Arc<ServiceAccount>| is_token_of(secret, account);
-        let known = self
-            .accounts
-            .get(&ObjectKey::new(secret.namespace(), name))
-            .filter(is_same);
+        let known = self.accounts.get(&ObjectKey::new(secret.namespace(), name)).filter(is_same);
         if known.is_some() {
             return Ok(known);
         }
         let client = &self.context.client;
-        match client
-            .get::<ServiceAccount>(Some(secret.namespace()), name)
-            .await
-        {
+        match client.get::<ServiceAccount>(Some(secret.namespace()), name).await {
             Ok(account) => Ok(Some(Arc::new(account)).filter(is_same)),
             Err(status) if is_not_found(&status) => Ok(None),
             Err(status) => Err(status.into()),
@@ -146,15 +132,9 @@ impl Tokens {
     }
 
     async fn delete(&self, secret: &Secret) -> Outcome {
-        let options = DeleteOptions {
-            uid: secret.metadata.uid.clone(),
-            ..DeleteOptions::default()
-        };
+        let options = DeleteOptions { uid: secret.metadata.uid.clone(), ..DeleteOptions::default() };
         let client = &self.context.client;
-        match client
-            .delete::<Secret>(Some(secret.namespace()), secret.name(), &options)
-            .await
-        {
+        match client.delete::<Secret>(Some(secret.namespace()), secret.name(), &options).await {
             Err(status) if !is_conflict(&status) && !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }
@@ -241,10 +221,7 @@ mod tests {
         secret.metadata.namespace = Some("ns".into());
         let mut filled = with_surroundings(&secret, "CA").expect("empty");
         let data = filled.data.get_or_insert_default();
-        assert_eq!(
-            (&data[CA].0[..], &data[NAMESPACE].0[..]),
-            (&b"CA"[..], &b"ns"[..])
-        );
+        assert_eq!((&data[CA].0[..], &data[NAMESPACE].0[..]), (&b"CA"[..], &b"ns"[..]));
         data.insert(TOKEN.into(), ByteString(b"t".to_vec()));
         assert_eq!(with_surroundings(&filled, "CA"), None);
         let renewed = with_surroundings(&filled, "NEW").and_then(|s| s.data);
@@ -269,9 +246,7 @@ mod tests {
                 data.insert(key.into(), ByteString(value.as_bytes().to_vec()));
             }
             let data = with_surroundings(&secret, "CA").and_then(|filled| filled.data);
-            let found = data
-                .as_ref()
-                .map(|data| [data[CA].0.as_slice(), data[NAMESPACE].0.as_slice()]);
+            let found = data.as_ref().map(|data| [data[CA].0.as_slice(), data[NAMESPACE].0.as_slice()]);
             let expect = expect.map(|namespace| ["CA".as_bytes(), namespace.as_bytes()]);
             assert_eq!(found, expect, "{held:?}");
         }
@@ -279,7 +254,8 @@ mod tests {
 
     #[test]
     fn a_deleted_token_secret_is_unlisted_only_from_the_service_account_that_owns_it() {
-        let account = json!({"metadata": {"name": "ci", "uid": "u"}, "secrets": [{"name": "token"}, {"name": "other"}]});
+        let account =
+            json!({"metadata": {"name": "ci", "uid": "u"}, "secrets": [{"name": "token"}, {"name": "other"}]});
         let account: ServiceAccount = serde_json::from_value(account).expect("an account");
         for (name, owner, uid, is_removed) in [
             ("token", "ci", "u", true),

@@ -21,10 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The time without use after which a legacy token counts as unneeded.
 const UNUSED: SignedDuration = SignedDuration::from_hours(365 * 24);
 /// The namespace and name of the ConfigMap that records since when the API server tracks the use of tokens.
-const TRACKING: (&str, &str) = (
-    "kube-system",
-    "kube-apiserver-legacy-service-account-token-tracking",
-);
+const TRACKING: (&str, &str) = ("kube-system", "kube-apiserver-legacy-service-account-token-tracking");
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 
@@ -88,9 +85,7 @@ impl UnusedTokens {
         };
         let account = self.accounts.get(&ObjectKey::new(secret.namespace(), name));
         is_account_token(secret)
-            && account.is_some_and(|account| {
-                is_token_of(secret, &account) && lists_secret(&account, secret)
-            })
+            && account.is_some_and(|account| is_token_of(secret, &account) && lists_secret(&account, secret))
     }
 
     /// Returns whether the Secret's name appears anywhere in a pod. Keeping one token too many is better than deleting one that is needed.
@@ -107,9 +102,7 @@ impl UnusedTokens {
             Verdict::Mark => {
                 let labels = json!({INVALID_SINCE: date(now).to_string()});
                 let patch = json!({"metadata": {"uid": secret.uid(), "labels": labels}});
-                let result = client
-                    .patch::<Secret>(namespace, name, "", &Patch::Merge(patch))
-                    .await;
+                let result = client.patch::<Secret>(namespace, name, "", &Patch::Merge(patch)).await;
                 result.map(drop)
             }
             Verdict::Delete => {

@@ -45,17 +45,10 @@ pub(super) fn allocate(
 ) -> Actions {
     let mut actions = Actions::default();
     for address_type in address_types {
-        let template = EndpointSlice {
-            address_type: address_type.clone(),
-            ..template.clone()
-        };
-        let (own, rest) = existing
-            .into_iter()
-            .partition(|slice| slice.address_type == *address_type);
+        let template = EndpointSlice { address_type: address_type.clone(), ..template.clone() };
+        let (own, rest) = existing.into_iter().partition(|slice| slice.address_type == *address_type);
         existing = rest;
-        let wanted = desired
-            .extract_if(.., |d| d.address_type == *address_type)
-            .collect();
+        let wanted = desired.extract_if(.., |d| d.address_type == *address_type).collect();
         allocate_family(&template, wanted, own, limit, &mut actions);
     }
     // Slices of a family that the service no longer has.
@@ -96,11 +89,7 @@ fn allocate_family(
         let ports = sorted(wanted.ports);
         match groups.iter_mut().find(|group| group.ports == ports) {
             Some(group) => group.endpoints.push(wanted.endpoint),
-            None => groups.push(Group {
-                ports,
-                endpoints: vec![wanted.endpoint],
-                slices: Vec::new(),
-            }),
+            None => groups.push(Group { ports, endpoints: vec![wanted.endpoint], slices: Vec::new() }),
         }
     }
     let mut unused = Vec::new();
@@ -123,8 +112,7 @@ fn allocate_family(
 /// Keeps one empty placeholder slice for a Service without endpoints, to show that it has none.
 fn keep_placeholder(template: &EndpointSlice, slices: Vec<EndpointSlice>, actions: &mut Actions) {
     let is_empty = |slice: &EndpointSlice| {
-        slice.endpoints.as_ref().is_none_or(Vec::is_empty)
-            && slice.ports.as_ref().is_none_or(Vec::is_empty)
+        slice.endpoints.as_ref().is_none_or(Vec::is_empty) && slice.ports.as_ref().is_none_or(Vec::is_empty)
     };
     let mut kept = false;
     for slice in slices {
@@ -147,27 +135,17 @@ fn allocate_group(template: &EndpointSlice, group: Group, limit: usize, actions:
     }
     let present = group.slices.iter().map(|slice| {
         let endpoints = slice.endpoints.iter().flatten();
-        endpoints
-            .filter_map(|e| positions.get_mut(&identity(e))?.pop())
-            .collect()
+        endpoints.filter_map(|e| positions.get_mut(&identity(e))?.pop()).collect()
     });
     let present: Vec<Vec<usize>> = present.collect();
     let mut left: Vec<_> = group.endpoints.into_iter().map(Some).collect();
     let mut untouched = Vec::new();
     let mut changed = Vec::new();
     for (slice, present) in group.slices.into_iter().zip(present) {
-        let endpoints = Some(
-            present
-                .into_iter()
-                .filter_map(|at| left[at].take())
-                .collect(),
-        );
+        let endpoints = Some(present.into_iter().filter_map(|at| left[at].take()).collect());
         match corrected(template, &slice) {
             None if slice.endpoints == endpoints => untouched.push(slice),
-            other => changed.push(EndpointSlice {
-                endpoints,
-                ..other.unwrap_or(slice)
-            }),
+            other => changed.push(EndpointSlice { endpoints, ..other.unwrap_or(slice) }),
         }
     }
     let mut left: Vec<_> = left.into_iter().flatten().collect();
@@ -180,11 +158,7 @@ fn allocate_group(template: &EndpointSlice, group: Group, limit: usize, actions:
     if !left.is_empty() {
         let rest = left.len() % limit;
         let fitting = |slice: &EndpointSlice| rest > 0 && length(slice) + rest <= limit;
-        let fullest = untouched
-            .iter()
-            .enumerate()
-            .filter(|(_, slice)| fitting(slice))
-            .max_by_key(|(_, s)| length(s));
+        let fullest = untouched.iter().enumerate().filter(|(_, slice)| fitting(slice)).max_by_key(|(_, s)| length(s));
         if let Some(at) = fullest.map(|(at, _)| at) {
             let mut slice = untouched.swap_remove(at);
             let endpoints: Vec<Endpoint> = left.split_off(left.len() - rest);
@@ -193,15 +167,11 @@ fn allocate_group(template: &EndpointSlice, group: Group, limit: usize, actions:
         }
     }
     while !left.is_empty() {
-        let mut slice = EndpointSlice {
-            ports: Some(group.ports.clone()),
-            ..template.clone()
-        };
+        let mut slice = EndpointSlice { ports: Some(group.ports.clone()), ..template.clone() };
         fill(&mut slice, &mut left, limit);
         actions.create.push(slice);
     }
-    let (empty, filled): (Vec<_>, Vec<_>) =
-        changed.into_iter().partition(|slice| length(slice) == 0);
+    let (empty, filled): (Vec<_>, Vec<_>) = changed.into_iter().partition(|slice| length(slice) == 0);
     actions.update.extend(filled);
     actions.delete.extend(empty);
 }
@@ -212,18 +182,12 @@ fn length(slice: &EndpointSlice) -> usize {
 
 fn fill(slice: &mut EndpointSlice, left: &mut Vec<Endpoint>, limit: usize) {
     let free = limit.saturating_sub(length(slice)).min(left.len());
-    slice
-        .endpoints
-        .get_or_insert_default()
-        .extend(left.drain(..free));
+    slice.endpoints.get_or_insert_default().extend(left.drain(..free));
 }
 
 /// Returns the identity of an endpoint: its pod's UID and its addresses, regardless of its conditions.
 fn identity(endpoint: &Endpoint) -> (Option<&str>, &[String]) {
-    (
-        endpoint.target_ref.as_ref().and_then(|r| r.uid.as_deref()),
-        &endpoint.addresses,
-    )
+    (endpoint.target_ref.as_ref().and_then(|r| r.uid.as_deref()), &endpoint.addresses)
 }
 
 /// Returns a copy of `slice` with the labels, annotations and owner references of `template`, or `None` if the slice already has them.
@@ -234,10 +198,7 @@ fn corrected(template: &EndpointSlice, slice: &EndpointSlice) -> Option<Endpoint
     if let Some(annotations) = &wanted.annotations {
         metadata.annotations = Some(annotations.clone()).filter(|all| !all.is_empty());
     }
-    (metadata != slice.metadata).then(|| EndpointSlice {
-        metadata,
-        ..slice.clone()
-    })
+    (metadata != slice.metadata).then(|| EndpointSlice { metadata, ..slice.clone() })
 }
 
 fn sorted(mut ports: Vec<EndpointPort>) -> Vec<EndpointPort> {
@@ -262,18 +223,11 @@ mod tests {
     }
 
     fn port(number: i32) -> Vec<EndpointPort> {
-        vec![EndpointPort {
-            port: Some(number),
-            ..EndpointPort::default()
-        }]
+        vec![EndpointPort { port: Some(number), ..EndpointPort::default() }]
     }
 
     fn desired(numbers: std::ops::Range<usize>, ports: i32) -> Vec<Desired> {
-        let one = |n| Desired {
-            address_type: "IPv4".into(),
-            ports: port(ports),
-            endpoint: endpoint(n, true),
-        };
+        let one = |n| Desired { address_type: "IPv4".into(), ports: port(ports), endpoint: endpoint(n, true) };
         numbers.map(one).collect()
     }
 
@@ -287,25 +241,12 @@ mod tests {
     }
 
     fn text(desired: Vec<Desired>, existing: Vec<EndpointSlice>) -> String {
-        let actions = allocate(
-            &template(),
-            &["IPv4".to_owned()],
-            desired,
-            existing,
-            MAX_ENDPOINTS,
-        );
+        let actions = allocate(&template(), &["IPv4".to_owned()], desired, existing, MAX_ENDPOINTS);
         let line = |verb: &str, slices: &[EndpointSlice]| -> Vec<String> {
             let name = |s: &EndpointSlice| s.metadata.name.clone().unwrap_or_else(|| "new".into());
-            slices
-                .iter()
-                .map(|s| format!("{verb} {} {}", name(s), length(s)))
-                .collect()
+            slices.iter().map(|s| format!("{verb} {} {}", name(s), length(s))).collect()
         };
-        let all = [
-            line("create", &actions.create),
-            line("update", &actions.update),
-            line("delete", &actions.delete),
-        ];
+        let all = [line("create", &actions.create), line("update", &actions.update), line("delete", &actions.delete)];
         all.concat().join(", ")
     }
 
@@ -313,35 +254,14 @@ mod tests {
     fn endpoints_are_packed_into_endpoint_slices_and_only_changed_slices_are_written() {
         assert_eq!(text(vec![], vec![]), "create new 0");
         assert_eq!(text(desired(0..3, 80), vec![]), "create new 3");
-        assert_eq!(
-            text(desired(0..250, 80), vec![]),
-            "create new 100, create new 100, create new 50"
-        );
+        assert_eq!(text(desired(0..250, 80), vec![]), "create new 100, create new 100, create new 50");
         assert_eq!(text(desired(0..3, 80), vec![slice("a", 0..3)]), "");
-        assert_eq!(
-            text(desired(0..5, 80), vec![slice("a", 0..3)]),
-            "update a 5"
-        );
-        assert_eq!(
-            text(desired(0..2, 80), vec![slice("a", 0..3)]),
-            "update a 2"
-        );
-        assert_eq!(
-            text(desired(0..3, 81), vec![slice("a", 0..3)]),
-            "update a 3"
-        );
+        assert_eq!(text(desired(0..5, 80), vec![slice("a", 0..3)]), "update a 5");
+        assert_eq!(text(desired(0..2, 80), vec![slice("a", 0..3)]), "update a 2");
+        assert_eq!(text(desired(0..3, 81), vec![slice("a", 0..3)]), "update a 3");
         assert_eq!(text(vec![], vec![slice("a", 0..3)]), "update a 0");
-        assert_eq!(
-            text(desired(0..101, 80), vec![slice("a", 0..100)]),
-            "create new 1"
-        );
-        assert_eq!(
-            text(
-                desired(0..160, 80),
-                vec![slice("a", 0..100), slice("b", 100..150)]
-            ),
-            "update b 60"
-        );
+        assert_eq!(text(desired(0..101, 80), vec![slice("a", 0..100)]), "create new 1");
+        assert_eq!(text(desired(0..160, 80), vec![slice("a", 0..100), slice("b", 100..150)]), "update b 60");
     }
 
     #[test]

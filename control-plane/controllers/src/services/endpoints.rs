@@ -7,21 +7,16 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api_client::{
-    Change, Client, EventRecorder, EventType, Informer, ObjectKey, Summaries, is_not_found,
-};
+use api_client::{Change, Client, EventRecorder, EventType, Informer, ObjectKey, Summaries, is_not_found};
 use api_machinery::scan;
 use dyn_async::dyn_async;
-use k8s_openapi::api::core::v1::{
-    EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service,
-};
+use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::Mutex;
 
 use super::trigger_time::{TriggerTimes, annotate};
 use super::{
-    HEADLESS, belongs, hostname, is_headless, ports, publishes_not_ready, route, selected_pods,
-    selector, target_port,
+    HEADLESS, belongs, hostname, is_headless, ports, publishes_not_ready, route, selected_pods, selector, target_port,
 };
 use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
@@ -44,9 +39,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         }
     });
     let (all, keys) = (endpoints.clone(), queue.clone());
-    context.keep_running("endpoints-leftovers", move || {
-        enqueue_leftovers(all.clone(), keys.clone())
-    });
+    context.keep_running("endpoints-leftovers", move || enqueue_leftovers(all.clone(), keys.clone()));
     Arc::new(EndpointsController {
         client: context.client.clone(),
         recorder: context.recorder.clone(),
@@ -63,11 +56,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
 async fn enqueue_leftovers(endpoints: Informer<Endpoints>, queue: Queue) -> Result<(), Infallible> {
     endpoints.wait_synced().await;
     for one in endpoints.list() {
-        if one
-            .labels()
-            .get(MANAGED_BY)
-            .is_some_and(|by| by == CONTROLLER)
-        {
+        if one.labels().get(MANAGED_BY).is_some_and(|by| by == CONTROLLER) {
             queue.add(ObjectKey::of(one.as_ref()));
         }
     }
@@ -99,27 +88,18 @@ impl Controller for EndpointsController {
         let current = self.endpoints.get(key);
         self.check_not_replaced(key, current.as_deref())?;
         let trigger_time = self.trigger_times.observe(&service, &pods);
-        let Some(mut wanted) = corrected(&service, current.as_deref(), subsets(&service, &pods))
-        else {
+        let Some(mut wanted) = corrected(&service, current.as_deref(), subsets(&service, &pods)) else {
             return Ok(());
         };
         annotate(&mut wanted.metadata, trigger_time);
         let (result, event) = match current {
             None => (
-                self.client
-                    .post::<Endpoints>(key.namespace(), "", "", &wanted)
-                    .await,
-                (
-                    "FailedToCreateEndpoint",
-                    format!("Failed to create endpoint for service {key}"),
-                ),
+                self.client.post::<Endpoints>(key.namespace(), "", "", &wanted).await,
+                ("FailedToCreateEndpoint", format!("Failed to create endpoint for service {key}")),
             ),
             Some(_) => (
                 self.client.replace(&wanted, "").await,
-                (
-                    "FailedToUpdateEndpoint",
-                    format!("Failed to update endpoint {key}"),
-                ),
+                ("FailedToUpdateEndpoint", format!("Failed to update endpoint {key}")),
             ),
         };
         match result {
@@ -129,8 +109,7 @@ impl Controller for EndpointsController {
                 if !error.is_routine() {
                     let (reason, message) = event;
                     let message = format!("{message}: {error}");
-                    self.recorder
-                        .record_for(&wanted, EventType::Warning, reason, message);
+                    self.recorder.record_for(&wanted, EventType::Warning, reason, message);
                 }
                 Err(error)
             }
@@ -166,11 +145,7 @@ impl EndpointsController {
     async fn remove(&self, key: &ObjectKey) -> Outcome {
         // The informer may not show yet what was created for the Service.
         if self.trigger_times.has_observed(key) || self.endpoints.get(key).is_some() {
-            match self
-                .client
-                .delete::<Endpoints>(key.namespace(), &key.name, &Default::default())
-                .await
-            {
+            match self.client.delete::<Endpoints>(key.namespace(), &key.name, &Default::default()).await {
                 Err(status) if !is_not_found(&status) => return Err(status.into()),
                 _ => {}
             }
@@ -182,11 +157,7 @@ impl EndpointsController {
 }
 
 /// Returns the desired Endpoints object, or `None` if `current` is up to date.
-fn corrected(
-    service: &Service,
-    current: Option<&Endpoints>,
-    subsets: Vec<EndpointSubset>,
-) -> Option<Endpoints> {
+fn corrected(service: &Service, current: Option<&Endpoints>, subsets: Vec<EndpointSubset>) -> Option<Endpoints> {
     let mut wanted = current.cloned().unwrap_or_else(|| Endpoints {
         metadata: ObjectMeta {
             name: service.metadata.name.clone(),
@@ -205,11 +176,7 @@ fn corrected(
     let (subsets, truncated) = truncated(subsets);
     wanted.subsets = Some(subsets).filter(|all| !all.is_empty());
     if truncated {
-        wanted
-            .metadata
-            .annotations
-            .get_or_insert_default()
-            .insert(OVER_CAPACITY.into(), "truncated".into());
+        wanted.metadata.annotations.get_or_insert_default().insert(OVER_CAPACITY.into(), "truncated".into());
     } else if let Some(annotations) = &mut wanted.metadata.annotations {
         annotations.remove(OVER_CAPACITY);
     }
@@ -229,11 +196,7 @@ fn truncated(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
 
 /// Truncates the lists to `limit` addresses in total. Returns how many there were before.
 fn shorten(lists: Vec<&mut Option<Vec<EndpointAddress>>>, limit: usize) -> usize {
-    let total: usize = lists
-        .iter()
-        .flat_map(|list| list.iter())
-        .map(Vec::len)
-        .sum();
+    let total: usize = lists.iter().flat_map(|list| list.iter()).map(Vec::len).sum();
     let mut free = limit;
     for list in lists {
         if let Some(all) = list {
@@ -262,13 +225,10 @@ fn subsets(service: &Service, pods: &[Arc<PodSummary>]) -> Vec<EndpointSubset> {
         let key = (address.ip.clone(), pod.uid().to_owned());
         by_key.insert(key.clone(), address);
         for port in endpoint_ports(service, pod) {
-            let at = by_port
-                .iter()
-                .position(|(known, _)| *known == port)
-                .unwrap_or_else(|| {
-                    by_port.push((port, SubsetAddresses::default()));
-                    by_port.len() - 1
-                });
+            let at = by_port.iter().position(|(known, _)| *known == port).unwrap_or_else(|| {
+                by_port.push((port, SubsetAddresses::default()));
+                by_port.len() - 1
+            });
             let (ready, other) = &mut by_port[at].1;
             if publish || pod.readiness.is_ready {
                 ready.insert(key.clone())
@@ -282,31 +242,20 @@ fn subsets(service: &Service, pods: &[Arc<PodSummary>]) -> Vec<EndpointSubset> {
         by_addresses.entry(ends).or_default().extend(port);
     }
     let list = |keys: BTreeSet<AddressKey>| {
-        let all: Vec<EndpointAddress> = keys
-            .iter()
-            .filter_map(|key| by_key.get(key).cloned())
-            .collect();
+        let all: Vec<EndpointAddress> = keys.iter().filter_map(|key| by_key.get(key).cloned()).collect();
         Some(all).filter(|all| !all.is_empty())
     };
     let subset = |((ready, other), mut ports): (SubsetAddresses, Vec<EndpointPort>)| {
         ports.sort_by(|a, b| (&a.name, a.port, &a.protocol).cmp(&(&b.name, b.port, &b.protocol)));
         let ports = Some(ports).filter(|ports| !ports.is_empty());
-        EndpointSubset {
-            addresses: list(ready),
-            not_ready_addresses: list(other),
-            ports,
-        }
+        EndpointSubset { addresses: list(ready), not_ready_addresses: list(other), ports }
     };
     by_addresses.into_iter().map(subset).collect()
 }
 
 fn endpoint_ports(service: &Service, pod: &PodSummary) -> Vec<Option<EndpointPort>> {
     if ports(service).is_empty() {
-        return if is_headless(service) {
-            vec![None]
-        } else {
-            Vec::new()
-        };
+        return if is_headless(service) { vec![None] } else { Vec::new() };
     }
     let all = ports(service).iter();
     all.filter_map(|port| {
@@ -324,16 +273,9 @@ fn endpoint_ports(service: &Service, pod: &PodSummary) -> Vec<Option<EndpointPor
 /// IP.
 fn address(service: &Service, pod: &PodSummary) -> Option<EndpointAddress> {
     let spec = service.spec.as_ref()?;
-    let family = spec
-        .ip_families
-        .as_ref()
-        .and_then(|f| f.first())
-        .map(|family| family == "IPv6");
+    let family = spec.ip_families.as_ref().and_then(|f| f.first()).map(|family| family == "IPv6");
     let ipv6 = family.unwrap_or_else(|| {
-        spec.cluster_ip
-            .as_ref()
-            .and_then(|ip| ip.parse::<IpAddr>().ok())
-            .is_some_and(|ip| ip.is_ipv6())
+        spec.cluster_ip.as_ref().and_then(|ip| ip.parse::<IpAddr>().ok()).is_some_and(|ip| ip.is_ipv6())
     });
     let ip = pod.addresses.iter().find(|ip| ip.is_ipv6() == ipv6)?;
     Some(EndpointAddress {
@@ -350,11 +292,7 @@ mod tests {
     use serde_json::json;
 
     fn pod(name: &str, ip: &str, ready: bool, named: bool) -> Arc<PodSummary> {
-        let ports = if named {
-            json!([{"name": "admin", "containerPort": 9000}])
-        } else {
-            json!([])
-        };
+        let ports = if named { json!([{"name": "admin", "containerPort": 9000}]) } else { json!([]) };
         let value = json!({
             "metadata": {"name": name, "namespace": "ns", "uid": name},
             "spec": {"nodeName": "n", "containers": [{"name": "c", "ports": ports}]},
@@ -376,59 +314,28 @@ mod tests {
 
     fn text(subsets: &[EndpointSubset]) -> Vec<String> {
         let list = |all: &Option<Vec<EndpointAddress>>| -> String {
-            all.iter()
-                .flatten()
-                .map(|a| a.ip.as_str())
-                .collect::<Vec<_>>()
-                .join(",")
+            all.iter().flatten().map(|a| a.ip.as_str()).collect::<Vec<_>>().join(",")
         };
         let ports = |s: &EndpointSubset| -> String {
-            s.ports
-                .iter()
-                .flatten()
-                .map(|p| p.port.to_string())
-                .collect::<Vec<_>>()
-                .join(",")
+            s.ports.iter().flatten().map(|p| p.port.to_string()).collect::<Vec<_>>().join(",")
         };
         subsets
             .iter()
-            .map(|s| {
-                format!(
-                    "[{}] [{}] :{}",
-                    list(&s.addresses),
-                    list(&s.not_ready_addresses),
-                    ports(s)
-                )
-            })
+            .map(|s| format!("[{}] [{}] :{}", list(&s.addresses), list(&s.not_ready_addresses), ports(s)))
             .collect()
     }
 
     #[test]
     fn service_ports_with_the_same_addresses_share_one_endpoints_subset() {
-        let pods = [
-            pod("a", "10.0.0.1", true, true),
-            pod("b", "10.0.0.2", false, true),
-        ];
-        assert_eq!(
-            text(&subsets(&service(), &pods)),
-            ["[10.0.0.1] [10.0.0.2] :9000,8080"]
-        );
-        let pods = [
-            pod("a", "10.0.0.1", true, true),
-            pod("b", "10.0.0.2", true, false),
-        ];
-        assert_eq!(
-            text(&subsets(&service(), &pods)),
-            ["[10.0.0.1] [] :9000", "[10.0.0.1,10.0.0.2] [] :8080"]
-        );
+        let pods = [pod("a", "10.0.0.1", true, true), pod("b", "10.0.0.2", false, true)];
+        assert_eq!(text(&subsets(&service(), &pods)), ["[10.0.0.1] [10.0.0.2] :9000,8080"]);
+        let pods = [pod("a", "10.0.0.1", true, true), pod("b", "10.0.0.2", true, false)];
+        assert_eq!(text(&subsets(&service(), &pods)), ["[10.0.0.1] [] :9000", "[10.0.0.1,10.0.0.2] [] :8080"]);
     }
 
     #[test]
     fn addresses_beyond_the_limit_are_dropped_and_the_endpoints_are_annotated_as_truncated() {
-        let ready = |n: usize| EndpointAddress {
-            ip: n.to_string(),
-            ..EndpointAddress::default()
-        };
+        let ready = |n: usize| EndpointAddress { ip: n.to_string(), ..EndpointAddress::default() };
         let subset = EndpointSubset {
             addresses: Some((0..900).map(ready).collect()),
             not_ready_addresses: Some((0..200).map(ready).collect()),
@@ -436,32 +343,18 @@ mod tests {
         };
         let endpoints = corrected(&service(), None, vec![subset]).expect("new");
         let subset = &endpoints.subsets.as_ref().expect("subsets")[0];
-        let counts = [&subset.addresses, &subset.not_ready_addresses]
-            .map(|a| a.as_ref().map_or(0, Vec::len));
+        let counts = [&subset.addresses, &subset.not_ready_addresses].map(|a| a.as_ref().map_or(0, Vec::len));
         assert_eq!(counts, [900, 100]);
         assert_eq!(endpoints.annotation(OVER_CAPACITY), Some("truncated"));
-        assert_eq!(
-            corrected(
-                &service(),
-                Some(&endpoints),
-                endpoints.subsets.clone().expect("subsets")
-            ),
-            {
-                let mut within = endpoints.clone();
-                within
-                    .metadata
-                    .annotations
-                    .as_mut()
-                    .expect("annotations")
-                    .clear();
-                Some(within)
-            }
-        );
+        assert_eq!(corrected(&service(), Some(&endpoints), endpoints.subsets.clone().expect("subsets")), {
+            let mut within = endpoints.clone();
+            within.metadata.annotations.as_mut().expect("annotations").clear();
+            Some(within)
+        });
     }
 
     #[test]
-    fn truncating_an_endpoints_object_removes_addresses_from_each_subset_in_proportion_to_its_size()
-    {
+    fn truncating_an_endpoints_object_removes_addresses_from_each_subset_in_proportion_to_its_size() {
         // The numbers of ready and of other addresses in each subset.
         let check = |sizes: &[(usize, usize)], expected: &[(usize, usize)]| {
             let list = |length| Some(vec![EndpointAddress::default(); length]);
@@ -472,9 +365,7 @@ mod tests {
             });
             let (kept, is_over) = truncated(subsets.collect());
             let length = |list: &Option<Vec<_>>| list.as_ref().map_or(0, Vec::len);
-            let found = kept
-                .iter()
-                .map(|s| (length(&s.addresses), length(&s.not_ready_addresses)));
+            let found = kept.iter().map(|s| (length(&s.addresses), length(&s.not_ready_addresses)));
             assert_eq!(Vec::from_iter(found), expected);
             assert_eq!(is_over, sizes != expected);
         };

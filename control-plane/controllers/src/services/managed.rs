@@ -9,9 +9,7 @@ use super::allocation::Actions;
 use super::slices::{MANAGED_BY, SERVICE_NAME};
 use crate::context::Context;
 use crate::error::Outcome;
-use crate::support::{
-    Batcher, Expectations, Meta, Selector, is_namespace_terminating, route_dependents,
-};
+use crate::support::{Batcher, Expectations, Meta, Selector, is_namespace_terminating, route_dependents};
 
 /// The name of the index of EndpointSlices by manager, namespace and Service.
 const BY_SERVICE: &str = "by manager and service";
@@ -38,9 +36,7 @@ impl ManagedSlices {
     pub(super) fn new<O: Kind>(context: &Context, queue: &Batcher, manager: &'static str) -> Self {
         let expectations = Arc::new(Expectations::default());
         // Slices are never adopted.
-        route_dependents::<O, EndpointSlice>(context, queue, expectations.clone(), |_| {
-            Selector::new(None)
-        });
+        route_dependents::<O, EndpointSlice>(context, queue, expectations.clone(), |_| Selector::new(None));
         let slices = context.informer::<EndpointSlice>();
         slices.add_index(BY_SERVICE, |slice| {
             Vec::from_iter(labelled(slice).map(|(by, service)| format!("{by}/{service}")))
@@ -55,12 +51,7 @@ impl ManagedSlices {
                 queue.add(service);
             }
         });
-        Self {
-            manager,
-            client: context.client.clone(),
-            slices,
-            expectations,
-        }
+        Self { manager, client: context.client.clone(), slices, expectations }
     }
 
     /// Returns the EndpointSlices that this controller manages for a Service. Returns `None` while the informer does not yet show a slice
@@ -83,11 +74,7 @@ impl ManagedSlices {
             self.expectations.expect_creations(service, 1);
             if let Err(status) = client.post::<EndpointSlice>(namespace, "", "", slice).await {
                 self.expectations.creation_observed(service);
-                return if is_namespace_terminating(&status) {
-                    Ok(())
-                } else {
-                    Err(status.into())
-                };
+                return if is_namespace_terminating(&status) { Ok(()) } else { Err(status.into()) };
             }
         }
         for slice in &actions.update {

@@ -32,16 +32,8 @@ static CHANGES: CounterVec<1> = ControllerManager.counter(
     ["operation"],
 );
 static TOTALS: [GaugeVec<0>; 3] = [
-    ControllerManager.gauge(
-        "endpoint_slice_controller_endpoints_desired",
-        "Endpoints of all Services",
-        [],
-    ),
-    ControllerManager.gauge(
-        "endpoint_slice_controller_num_endpoint_slices",
-        "EndpointSlices",
-        [],
-    ),
+    ControllerManager.gauge("endpoint_slice_controller_endpoints_desired", "Endpoints of all Services", []),
+    ControllerManager.gauge("endpoint_slice_controller_num_endpoint_slices", "EndpointSlices", []),
     ControllerManager.gauge(
         "endpoint_slice_controller_desired_endpoint_slices",
         "EndpointSlices that there would be if they were full",
@@ -57,29 +49,13 @@ pub(super) struct SliceMetrics(Mutex<HashMap<ObjectKey, [usize; 3]>>);
 impl SliceMetrics {
     /// Updates the EndpointSlice metrics for one sync of a Service, from its `desired` endpoints and its `existing` slices. A slice that
     /// this sync writes is counted in the next sync, which the write triggers.
-    pub(super) fn sync(
-        &self,
-        service: &ObjectKey,
-        desired: &[Desired],
-        existing: &[EndpointSlice],
-    ) {
-        let held = existing
-            .iter()
-            .flat_map(|slice| slice.endpoints.iter().flatten());
+    pub(super) fn sync(&self, service: &ObjectKey, desired: &[Desired], existing: &[EndpointSlice]) {
+        let held = existing.iter().flat_map(|slice| slice.endpoints.iter().flatten());
         let held: HashSet<_> = held.map(|endpoint| &endpoint.addresses).collect();
-        let kept = desired
-            .iter()
-            .filter(|one| held.contains(&one.endpoint.addresses))
-            .count();
+        let kept = desired.iter().filter(|one| held.contains(&one.endpoint.addresses)).count();
         ADDED.with([]).observe((desired.len() - kept) as f64);
-        REMOVED
-            .with([])
-            .observe(held.len().saturating_sub(kept) as f64);
-        let share = [
-            desired.len(),
-            existing.len(),
-            desired.len().div_ceil(MAX_ENDPOINTS).max(1),
-        ];
+        REMOVED.with([]).observe(held.len().saturating_sub(kept) as f64);
+        let share = [desired.len(), existing.len(), desired.len().div_ceil(MAX_ENDPOINTS).max(1)];
         let before = self.0.lock().insert(service.clone(), share);
         replace(before.unwrap_or_default(), share);
     }
@@ -104,11 +80,7 @@ fn replace(old: [usize; 3], new: [usize; 3]) {
 }
 
 pub(super) fn count(actions: &Actions) {
-    for (operation, slices) in [
-        ("create", &actions.create),
-        ("update", &actions.update),
-        ("delete", &actions.delete),
-    ] {
+    for (operation, slices) in [("create", &actions.create), ("update", &actions.update), ("delete", &actions.delete)] {
         CHANGES.with([operation]).add(slices.len() as u64);
     }
 }

@@ -24,19 +24,13 @@ const CONTROLLER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 const LEADER_ELECTION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// The annotations that describe the Endpoints object itself, and are therefore not copied to its slices.
-const NOT_COPIED: [&str; 2] = [
-    "kubectl.kubernetes.io/last-applied-configuration",
-    super::trigger_time::TRIGGER_TIME,
-];
+const NOT_COPIED: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", super::trigger_time::TRIGGER_TIME];
 /// The maximum number of addresses of one subset that are mirrored, which is also the capacity of one slice.
 const MAX_ADDRESSES: usize = 1000;
 
 /// Starts the mirroring controller. Its queue holds the keys of Services, which equal the keys of their Endpoints.
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
-    let (services, endpoints) = (
-        context.informer::<Service>(),
-        context.informer::<Endpoints>(),
-    );
+    let (services, endpoints) = (context.informer::<Service>(), context.informer::<Endpoints>());
     enqueue_on_change(&services, queue);
     enqueue_on_change(&endpoints, queue);
     let batcher = Batcher::new(context, queue, SHORT_BATCH);
@@ -70,15 +64,11 @@ impl Controller for Mirroring {
                          {skipped} addresses were skipped"
                     );
                     let reason = "TooManyAddressesToMirror";
-                    self.recorder
-                        .record(&endpoints, EventType::Warning, reason, message);
+                    self.recorder.record(&endpoints, EventType::Warning, reason, message);
                 }
                 actions
             }
-            _ => Actions {
-                delete: existing,
-                ..Actions::default()
-            },
+            _ => Actions { delete: existing, ..Actions::default() },
         };
         self.slices.write(key, actions).await
     }
@@ -86,10 +76,7 @@ impl Controller for Mirroring {
 
 fn is_mirrored(service: &Service, endpoints: &Endpoints) -> bool {
     let selects = service.spec.as_ref().is_some_and(|s| s.selector.is_some());
-    let skipped = endpoints
-        .labels()
-        .get(SKIP)
-        .is_some_and(|value| value == "true");
+    let skipped = endpoints.labels().get(SKIP).is_some_and(|value| value == "true");
     // The API server keeps its own service's slice itself.
     let own = service.namespace() == "default" && service.name() == "kubernetes";
     !selects && !skipped && !own && endpoints.annotation(LEADER_ELECTION).is_none()
@@ -142,37 +129,20 @@ fn mirrored(subsets: &[EndpointSubset]) -> (Vec<Desired>, usize) {
     let mut readiness: BTreeMap<_, BTreeMap<usize, bool>> = BTreeMap::new();
     for subset in subsets {
         let ports = subset.ports.iter().flatten();
-        let mut ports: Vec<_> = ports
-            .map(|p| Some((&p.name, p.port, &p.protocol, &p.app_protocol)))
-            .collect();
+        let mut ports: Vec<_> = ports.map(|p| Some((&p.name, p.port, &p.protocol, &p.app_protocol))).collect();
         if ports.is_empty() {
             ports.push(None);
         }
-        let ready = subset
-            .addresses
-            .iter()
-            .flatten()
-            .map(|address| (address, true));
-        let other = subset
-            .not_ready_addresses
-            .iter()
-            .flatten()
-            .map(|address| (address, false));
+        let ready = subset.addresses.iter().flatten().map(|address| (address, true));
+        let other = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
         for (address, is_ready) in ready.chain(other) {
-            let uid = address
-                .target_ref
-                .as_ref()
-                .and_then(|target| target.uid.as_ref());
+            let uid = address.target_ref.as_ref().and_then(|target| target.uid.as_ref());
             let number = *numbers.entry((&address.ip, uid)).or_insert_with(|| {
                 addresses.push(address);
                 addresses.len() - 1
             });
             for port in &ports {
-                *readiness
-                    .entry(*port)
-                    .or_default()
-                    .entry(number)
-                    .or_insert(true) &= is_ready;
+                *readiness.entry(*port).or_default().entry(number).or_insert(true) &= is_ready;
             }
         }
     }
@@ -205,10 +175,7 @@ fn desired(address: &EndpointAddress, ready: bool, ports: &[EndpointPort]) -> Op
         ports: ports.to_vec(),
         endpoint: Endpoint {
             addresses: vec![ip.to_string()],
-            conditions: Some(EndpointConditions {
-                ready: Some(ready),
-                ..EndpointConditions::default()
-            }),
+            conditions: Some(EndpointConditions { ready: Some(ready), ..EndpointConditions::default() }),
             hostname: address.hostname.clone(),
             node_name: address.node_name.clone(),
             target_ref: address.target_ref.clone(),
@@ -240,64 +207,41 @@ mod tests {
             .iter()
             .map(|slice| {
                 let all = slice.endpoints.iter().flatten();
-                let ready = all.map(|e| {
-                    (
-                        e.addresses[0].clone(),
-                        e.conditions.as_ref().and_then(|c| c.ready),
-                    )
-                });
+                let ready = all.map(|e| (e.addresses[0].clone(), e.conditions.as_ref().and_then(|c| c.ready)));
                 format!("{} {:?}", slice.address_type, ready.collect::<Vec<_>>())
             })
             .collect();
         assert_eq!(
             text,
-            [
-                r#"IPv4 [("10.0.0.1", Some(true)), ("10.0.0.2", Some(false))]"#,
-                r#"IPv6 [("fd00::1", Some(true))]"#
-            ]
+            [r#"IPv4 [("10.0.0.1", Some(true)), ("10.0.0.2", Some(false))]"#, r#"IPv6 [("fd00::1", Some(true))]"#]
         );
-        let none = Endpoints {
-            subsets: None,
-            ..endpoints
-        };
+        let none = Endpoints { subsets: None, ..endpoints };
         assert_eq!(plan(&none, actions.create.clone()).0.delete.len(), 2);
     }
 
     #[test]
     fn address_in_two_subsets_of_an_endpoints_object_is_mirrored_to_endpoint_slices_only_once() {
-        let (a, b) = (
-            serde_json::json!({"ip": "192.0.2.1"}),
-            serde_json::json!({"ip": "192.0.2.2"}),
-        );
+        let (a, b) = (serde_json::json!({"ip": "192.0.2.1"}), serde_json::json!({"ip": "192.0.2.2"}));
         let subsets = serde_json::json!([
             {"addresses": [a, b], "ports": [{"name": "x", "port": 1}]},
             {"addresses": [a], "notReadyAddresses": [b], "ports": [{"name": "x", "port": 1}, {"name": "y", "port": 2}]},
         ]);
         let subsets: Vec<EndpointSubset> = serde_json::from_value(subsets).expect("subsets");
-        let show = |d: &Desired| {
-            (
-                d.endpoint.conditions.as_ref().and_then(|c| c.ready),
-                d.ports.len(),
-            )
-        };
+        let show = |d: &Desired| (d.endpoint.conditions.as_ref().and_then(|c| c.ready), d.ports.len());
         let found: Vec<_> = mirrored(&subsets).0.iter().map(show).collect();
         assert_eq!(found, [(Some(true), 2), (Some(false), 2)]);
     }
 
     fn endpoints(metadata: serde_json::Value, ready: usize, unready: usize) -> Endpoints {
-        let all =
-            (0..ready + unready).map(|n| json!({"ip": format!("10.0.{}.{}", n / 250, n % 250)}));
+        let all = (0..ready + unready).map(|n| json!({"ip": format!("10.0.{}.{}", n / 250, n % 250)}));
         let all = Vec::from_iter(all);
         let subset = json!({"notReadyAddresses": all[..unready], "addresses": all[unready..]});
-        serde_json::from_value(json!({"metadata": metadata, "subsets": [subset]}))
-            .expect("endpoints")
+        serde_json::from_value(json!({"metadata": metadata, "subsets": [subset]})).expect("endpoints")
     }
 
     #[test]
     fn endpoints_subset_is_mirrored_to_one_slice_with_at_most_a_thousand_addresses() {
-        for (ready, unready, expected) in
-            [(250, 0, (250, 0)), (1001, 0, (1000, 1)), (999, 5, (999, 4))]
-        {
+        for (ready, unready, expected) in [(250, 0, (250, 0)), (1001, 0, (1000, 1)), (999, 5, (999, 4))] {
             let (actions, skipped) = plan(&endpoints(json!({}), ready, unready), Vec::new());
             assert_eq!(actions.create.len(), 1);
             let all = actions.create[0].endpoints.iter().flatten();
@@ -309,24 +253,16 @@ mod tests {
     #[test]
     fn mirrored_slices_are_updated_when_the_annotations_of_their_endpoints_change() {
         let annotated = |value: &str| json!({"annotations": {"a": value}});
-        let existing = plan(&endpoints(annotated("old"), 1, 0), Vec::new())
-            .0
-            .create;
+        let existing = plan(&endpoints(annotated("old"), 1, 0), Vec::new()).0.create;
         // The annotations of the slices that are updated.
         for (metadata, expected) in [
             (annotated("old"), json!([])),
             (annotated("new"), json!([{"a": "new"}])),
             (json!({}), json!([null])),
-            (
-                json!({"annotations": {"a": "old", NOT_COPIED[0]: "{}"}}),
-                json!([]),
-            ),
+            (json!({"annotations": {"a": "old", NOT_COPIED[0]: "{}"}}), json!([])),
         ] {
             let (actions, _) = plan(&endpoints(metadata, 1, 0), existing.clone());
-            let found = actions
-                .update
-                .iter()
-                .map(|slice| &slice.metadata.annotations);
+            let found = actions.update.iter().map(|slice| &slice.metadata.annotations);
             assert_eq!(json!(Vec::from_iter(found)), expected);
         }
         let deleted = endpoints(json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}), 1, 0);

@@ -21,8 +21,8 @@ use super::metrics::{self, SliceMetrics};
 use super::topology;
 use super::trigger_time::{TriggerTimes, annotate};
 use super::{
-    HEADLESS, belongs, hostname, is_headless, pods_limit, ports, publishes_not_ready, route,
-    selected_pods, selector, target_port,
+    HEADLESS, belongs, hostname, is_headless, pods_limit, ports, publishes_not_ready, route, selected_pods, selector,
+    target_port,
 };
 use crate::context::{Context, Controller, Queue};
 use crate::error::{Error, Outcome};
@@ -80,12 +80,8 @@ impl Controller for EndpointSlices {
         };
         let pods = selected_pods(&self.pods, &service, selector);
         if pods.len() == pods_limit(&service) {
-            let message = format!(
-                "With this many ports, only {} pods are endpoints: split the Service",
-                pods.len()
-            );
-            self.recorder
-                .record(&service, EventType::Warning, "TooManyEndpoints", message);
+            let message = format!("With this many ports, only {} pods are endpoints: split the Service", pods.len());
+            self.recorder.record(&service, EventType::Warning, "TooManyEndpoints", message);
         }
         let mut skipped = None;
         let mut desired = Vec::new();
@@ -109,16 +105,13 @@ impl Controller for EndpointSlices {
             (Ok(()), None) => return Ok(()),
             (Err(error), _) if error.is_routine() => return Err(error),
             (Err(error), _) => error,
-            (Ok(()), Some(pod)) => Error::NotReady(format!(
-                "skipping Pod {} for Service {key}: Node {} Not Found",
-                pod.name(),
-                pod.node
-            )),
+            (Ok(()), Some(pod)) => {
+                Error::NotReady(format!("skipping Pod {} for Service {key}: Node {} Not Found", pod.name(), pod.node))
+            }
         };
         let message = format!("Error updating Endpoint Slices for Service {key}: {error}");
         let reason = "FailedToUpdateEndpointSlices";
-        self.recorder
-            .record(&service, EventType::Warning, reason, message);
+        self.recorder.record(&service, EventType::Warning, reason, message);
         Err(error)
     }
 }
@@ -139,9 +132,7 @@ impl EndpointSlices {
                 }
                 return;
             }
-            let family = desired
-                .iter_mut()
-                .filter(|d| d.address_type == address_type);
+            let family = desired.iter_mut().filter(|d| d.address_type == address_type);
             let endpoints = family.map(|d| &mut d.endpoint).collect();
             if let Err(why) = topology::add_hints(&self.nodes.list(), endpoints) {
                 self.hinted.lock().remove(key);
@@ -158,8 +149,7 @@ impl EndpointSlices {
 /// name is replaced. A Service that is being deleted keeps its slices up to date, and gets no new ones.
 fn plan(service: &Service, desired: Vec<Desired>, existing: Vec<EndpointSlice>) -> Actions {
     let living = existing.into_iter().filter(|slice| !slice.is_deleting());
-    let (own, foreign): (Vec<_>, Vec<_>) =
-        living.partition(|slice| is_controlled_by(slice, service));
+    let (own, foreign): (Vec<_>, Vec<_>) = living.partition(|slice| is_controlled_by(slice, service));
     let families = address_types(service);
     let mut actions = allocate(&template(service), &families, desired, own, MAX_ENDPOINTS);
     actions.delete.extend(foreign);
@@ -199,10 +189,7 @@ fn address_types(service: &Service) -> Vec<String> {
     if !families.is_empty() {
         return families;
     }
-    match spec
-        .and_then(|s| s.cluster_ip.as_deref())
-        .and_then(|ip| ip.parse::<IpAddr>().ok())
-    {
+    match spec.and_then(|s| s.cluster_ip.as_deref()).and_then(|ip| ip.parse::<IpAddr>().ok()) {
         Some(address) => vec![family(address).to_owned()],
         None => vec!["IPv4".to_owned(), "IPv6".to_owned()],
     }
@@ -227,10 +214,7 @@ fn endpoints_of(service: &Service, pod: &PodSummary, node: Option<&Node>) -> Vec
         .collect();
     let mut by_family: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for &address in &pod.addresses {
-        by_family
-            .entry(family(address))
-            .or_default()
-            .push(address.to_string());
+        by_family.entry(family(address)).or_default().push(address.to_string());
     }
     let families = by_family.into_iter();
     families
@@ -242,18 +226,10 @@ fn endpoints_of(service: &Service, pod: &PodSummary, node: Option<&Node>) -> Vec
         .collect()
 }
 
-fn endpoint(
-    service: &Service,
-    pod: &PodSummary,
-    node: Option<&Node>,
-    addresses: Vec<String>,
-) -> Endpoint {
+fn endpoint(service: &Service, pod: &PodSummary, node: Option<&Node>, addresses: Vec<String>) -> Endpoint {
     let (serving, terminating) = (pod.readiness.is_ready, pod.is_deleting);
     let ready = publishes_not_ready(service) || (serving && !terminating);
-    let zone = node
-        .and_then(|node| node.labels().get(ZONE))
-        .filter(|zone| !zone.is_empty())
-        .cloned();
+    let zone = node.and_then(|node| node.labels().get(ZONE)).filter(|zone| !zone.is_empty()).cloned();
     let node_name = Some(pod.node.to_string()).filter(|name| !name.is_empty());
     Endpoint {
         addresses,
@@ -278,16 +254,12 @@ fn hints(service: &Service, zone: Option<&str>, node: Option<&str>) -> Option<En
     let distribution = service.spec.as_ref()?.traffic_distribution.as_deref()?;
     let zones = || zone.map(|name| vec![ForZone { name: name.into() }]);
     match distribution {
-        "PreferClose" | "PreferSameZone" => zones().map(|zones| EndpointHints {
-            for_zones: Some(zones),
-            for_nodes: None,
-        }),
+        "PreferClose" | "PreferSameZone" => {
+            zones().map(|zones| EndpointHints { for_zones: Some(zones), for_nodes: None })
+        }
         "PreferSameNode" => {
             let nodes = node.map(|name| vec![ForNode { name: name.into() }]);
-            (nodes.is_some() || zone.is_some()).then(|| EndpointHints {
-                for_nodes: nodes,
-                for_zones: zones(),
-            })
+            (nodes.is_some() || zone.is_some()).then(|| EndpointHints { for_nodes: nodes, for_zones: zones() })
         }
         _ => None,
     }
@@ -315,13 +287,11 @@ mod tests {
         }))
         .expect("a pod");
         if terminating {
-            pod.metadata.deletion_timestamp =
-                Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time::from(
-                    k8s_openapi::jiff::Timestamp::UNIX_EPOCH,
-                ));
+            pod.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time::from(
+                k8s_openapi::jiff::Timestamp::UNIX_EPOCH,
+            ));
         }
-        let node: Node =
-            serde_json::from_value(json!({"metadata": {"labels": {ZONE: "z1"}}})).expect("a node");
+        let node: Node = serde_json::from_value(json!({"metadata": {"labels": {ZONE: "z1"}}})).expect("a node");
         let all = endpoints_of(&service, &PodSummary::of(&pod), Some(&node));
         let line = |d: &Desired| {
             let conditions = d.endpoint.conditions.as_ref().expect("conditions");
@@ -368,32 +338,17 @@ mod tests {
         let deleted = Some("2026-01-01T00:00:00Z");
         let own = plan(&service("s", None), desired("10.0.0.1"), Vec::new()).create;
         let mut terminating = own.clone();
-        terminating[0].metadata.deletion_timestamp =
-            service("s", deleted).metadata.deletion_timestamp;
+        terminating[0].metadata.deletion_timestamp = service("s", deleted).metadata.deletion_timestamp;
         // The numbers of creations, updates and deletions after the pod has changed.
         for (what, service, existing, expected) in [
             ("its own", service("s", None), &own[..], (0, 1, 0)),
             ("terminating", service("s", None), &terminating, (1, 0, 0)),
             ("a former Service's", service("new", None), &own, (1, 0, 1)),
-            (
-                "a deleted Service's",
-                service("s", deleted),
-                &own,
-                (0, 1, 0),
-            ),
-            (
-                "none of a deleted Service",
-                service("s", deleted),
-                &[],
-                (0, 0, 0),
-            ),
+            ("a deleted Service's", service("s", deleted), &own, (0, 1, 0)),
+            ("none of a deleted Service", service("s", deleted), &[], (0, 0, 0)),
         ] {
             let actions = plan(&service, desired("10.0.0.2"), existing.to_vec());
-            let found = (
-                actions.create.len(),
-                actions.update.len(),
-                actions.delete.len(),
-            );
+            let found = (actions.create.len(), actions.update.len(), actions.delete.len());
             assert_eq!(found, expected, "{what}");
         }
     }

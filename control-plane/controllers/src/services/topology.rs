@@ -18,19 +18,14 @@ const MODE: &str = "service.kubernetes.io/topology-mode";
 /// The deprecated name of the topology mode annotation, which takes precedence if both are set.
 const DEPRECATED_MODE: &str = "service.kubernetes.io/topology-aware-hints";
 /// The labels that mark control plane nodes. The CPUs of such nodes do not count towards a zone's capacity for topology hints.
-const CONTROL_PLANE: [&str; 2] = [
-    "node-role.kubernetes.io/control-plane",
-    "node-role.kubernetes.io/master",
-];
+const CONTROL_PLANE: [&str; 2] = ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"];
 /// The maximum load of an endpoint, as a percentage of its fair share of the traffic.
 const MAX_LOAD_PERCENT: i128 = 120;
 
 /// The reason why a Service's endpoints get no topology hints. The messages are the same as upstream's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoHints {
-    #[error(
-        "Insufficient Node information: allocatable CPU or zone not specified on one or more nodes"
-    )]
+    #[error("Insufficient Node information: allocatable CPU or zone not specified on one or more nodes")]
     NodeInformation,
     #[error("Insufficient number of endpoints ({0} endpoints, {1} zones)")]
     TooFewEndpoints(i128, usize),
@@ -53,14 +48,9 @@ pub(super) fn is_auto(service: &Service) -> bool {
 pub(super) fn route_nodes(context: &Context, queue: &Queue) {
     let (services, queue) = (context.informer::<Service>(), queue.clone());
     const AUTO: &str = "with topology hints";
-    services.add_index(AUTO, |service| {
-        Vec::from_iter(is_auto(service).then(String::new))
-    });
+    services.add_index(AUTO, |service| Vec::from_iter(is_auto(service).then(String::new)));
     context.informer::<Node>().on_change(move |change| {
-        if let Change::Applied {
-            old: Some(old),
-            new,
-        } = change
+        if let Change::Applied { old: Some(old), new } = change
             && capacity(old) == capacity(new)
         {
             return;
@@ -75,20 +65,11 @@ pub(super) fn route_nodes(context: &Context, queue: &Queue) {
 /// plane, since topology hints ignore such nodes.
 fn capacity(node: &Node) -> Option<(&str, i128)> {
     let labels = node.labels();
-    if !is_ready_node(node)
-        || CONTROL_PLANE
-            .iter()
-            .any(|label| labels.contains_key(*label))
-    {
+    if !is_ready_node(node) || CONTROL_PLANE.iter().any(|label| labels.contains_key(*label)) {
         return None;
     }
-    let cpu = node
-        .status
-        .as_ref()
-        .and_then(|status| status.allocatable.as_ref()?.get("cpu"));
-    let cpu = cpu.map_or(0, |cpu| {
-        Quantity::parse(&cpu.0).map_or(0, Quantity::milli_value)
-    });
+    let cpu = node.status.as_ref().and_then(|status| status.allocatable.as_ref()?.get("cpu"));
+    let cpu = cpu.map_or(0, |cpu| Quantity::parse(&cpu.0).map_or(0, Quantity::milli_value));
     Some((labels.get(ZONE).map_or("", String::as_str), cpu.into()))
 }
 
@@ -107,10 +88,7 @@ pub(super) fn add_hints(nodes: &[Arc<Node>], endpoints: Vec<&mut Endpoint>) -> R
     let homes: Option<Vec<String>> = ready.iter().map(|e| e.zone.clone()).collect();
     let zones = distribute(&cpus, &homes.ok_or(NoHints::EndpointWithoutZone)?)?;
     for (endpoint, name) in ready.into_iter().zip(zones) {
-        endpoint.hints = Some(EndpointHints {
-            for_zones: Some(vec![ForZone { name }]),
-            for_nodes: None,
-        });
+        endpoint.hints = Some(EndpointHints { for_zones: Some(vec![ForZone { name }]), for_nodes: None });
     }
     Ok(())
 }
@@ -139,8 +117,7 @@ fn distribute(cpus: &BTreeMap<&str, i128>, homes: &[String]) -> Result<Vec<Strin
             let share = (cpu * count).max(minimum(*cpu) * total);
             (places[zone] * total - share, *zone)
         });
-        let (Some((most, giver)), Some((least, receiver))) = (excess.clone().max(), excess.min())
-        else {
+        let (Some((most, giver)), Some((least, receiver))) = (excess.clone().max(), excess.min()) else {
             break;
         };
         if most.max(-least) < total || 2 * most.min(-least) < total {
@@ -155,13 +132,8 @@ fn distribute(cpus: &BTreeMap<&str, i128>, homes: &[String]) -> Result<Vec<Strin
         Some(home.clone())
     };
     let staying: Vec<Option<String>> = homes.iter().map(stays).collect();
-    let mut free = places
-        .iter()
-        .flat_map(|(zone, left)| (0..*left).map(|_| (*zone).to_owned()));
-    Ok(staying
-        .into_iter()
-        .filter_map(|zone| zone.or_else(|| free.next()))
-        .collect())
+    let mut free = places.iter().flat_map(|(zone, left)| (0..*left).map(|_| (*zone).to_owned()));
+    Ok(staying.into_iter().filter_map(|zone| zone.or_else(|| free.next())).collect())
 }
 
 #[cfg(test)]
@@ -171,10 +143,7 @@ mod tests {
     #[test]
     fn topology_hints_assign_endpoints_to_zones_in_proportion_to_the_cpus_of_each_zone() {
         let check = |cpus: &[i128], homes: &str, expect: Result<&str, NoHints>| {
-            let cpus = ["a", "b", "c"]
-                .into_iter()
-                .zip(cpus.iter().copied())
-                .collect();
+            let cpus = ["a", "b", "c"].into_iter().zip(cpus.iter().copied()).collect();
             let zones: Vec<String> = homes.chars().map(String::from).collect();
             let served = distribute(&cpus, &zones).map(|zones| zones.concat());
             assert_eq!(served, expect.map(str::to_owned), "{cpus:?} {homes}");

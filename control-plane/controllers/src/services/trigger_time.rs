@@ -27,18 +27,14 @@ impl TriggerTimes {
     /// Returns the time of the earliest change to the Service or to the readiness of its `pods` since the last call for this Service.
     /// Returns `None` if no timestamp records such a change, as when a pod was deleted.
     pub(super) fn observe(&self, service: &Service, pods: &[Arc<PodSummary>]) -> Option<Timestamp> {
-        let times = pods
-            .iter()
-            .filter_map(|pod| Some((pod.metadata.key.clone(), pod.readiness.changed?)));
+        let times = pods.iter().filter_map(|pod| Some((pod.metadata.key.clone(), pod.readiness.changed?)));
         let times: HashMap<_, _> = times.collect();
         let (key, created) = (ObjectKey::of(service), service.created());
         let mut all = self.0.lock();
         let earliest = match all.get(&key).filter(|(known, _)| *known == created) {
             None => Some(created),
             Some((_, before)) => {
-                let changed = times
-                    .iter()
-                    .filter(|(name, at)| before.get(*name) < Some(*at));
+                let changed = times.iter().filter(|(name, at)| before.get(*name) < Some(*at));
                 changed.map(|(_, at)| *at).min()
             }
         };
@@ -71,8 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_change_trigger_time_annotation_is_the_time_of_the_earliest_change_since_the_last_sync()
-    {
+    fn last_change_trigger_time_annotation_is_the_time_of_the_earliest_change_since_the_last_sync() {
         let at = |second| format_time(Timestamp::from_second(second).expect("a time"));
         let service = json!({"metadata": {"name": "s", "creationTimestamp": at(1)}});
         let service: Service = from_value(service).expect("a Service");
@@ -85,17 +80,13 @@ mod tests {
             (vec![("b", 7)], None),
         ] {
             let pod = |(name, second)| {
-                let ready =
-                    json!({"type": "Ready", "status": "True", "lastTransitionTime": at(second)});
+                let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": at(second)});
                 let pod = json!({"metadata": {"name": name}, "status": {"conditions": [ready]}});
                 PodSummary::of(&from_value(pod).expect("a pod"))
             };
             let pods: Vec<Arc<PodSummary>> = pods.into_iter().map(pod).collect();
             annotate(&mut metadata, times.observe(&service, &pods));
-            let written = metadata
-                .annotations
-                .as_ref()
-                .map(|all| all[TRIGGER_TIME].clone());
+            let written = metadata.annotations.as_ref().map(|all| all[TRIGGER_TIME].clone());
             assert_eq!(written, expect.map(at));
         }
     }

@@ -9,10 +9,7 @@ use super::identity::ordinal;
 use crate::support::{Meta, controller_of, owner_reference};
 
 pub(super) fn templates(set: &StatefulSet) -> &[PersistentVolumeClaim] {
-    set.spec
-        .volume_claim_templates
-        .as_deref()
-        .unwrap_or_default()
+    set.spec.volume_claim_templates.as_deref().unwrap_or_default()
 }
 
 pub(super) fn name(set: &StatefulSet, template: &str, ordinal: i32) -> String {
@@ -35,11 +32,7 @@ pub(super) fn of_pod(set: &StatefulSet, pod: &Pod) -> Vec<PersistentVolumeClaim>
             let mut claim = template.clone();
             claim.metadata.name = Some(name(set, template.name(), ordinal));
             claim.metadata.namespace = set.metadata.namespace.clone();
-            claim
-                .metadata
-                .labels
-                .get_or_insert_default()
-                .extend(selected.clone());
+            claim.metadata.labels.get_or_insert_default().extend(selected.clone());
             claim.status = None;
             if deletes(set).0 {
                 claim.metadata.owner_references = Some(vec![owner_reference(set)]);
@@ -53,31 +46,20 @@ pub(super) fn of_pod(set: &StatefulSet, pod: &Pod) -> Vec<PersistentVolumeClaim>
 fn deletes(set: &StatefulSet) -> (bool, bool) {
     let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
     let delete = |value: Option<&String>| value.is_some_and(|v| v == "Delete");
-    policy.map_or((false, false), |p| {
-        (
-            delete(p.when_deleted.as_ref()),
-            delete(p.when_scaled.as_ref()),
-        )
-    })
+    policy.map_or((false, false), |p| (delete(p.when_deleted.as_ref()), delete(p.when_scaled.as_ref())))
 }
 
 /// Returns whether the claim's name matches one of the set's claim templates.
 pub(super) fn is_of(set: &StatefulSet, claim: &PersistentVolumeClaim) -> bool {
     templates(set).iter().any(|template| {
-        let rest = claim
-            .name()
-            .strip_prefix(&name_prefix(set, template.name()));
+        let rest = claim.name().strip_prefix(&name_prefix(set, template.name()));
         rest.is_some_and(|ordinal| ordinal.parse::<i32>().is_ok())
     })
 }
 
 /// Returns whether the PersistentVolumeClaim is owned by an earlier pod that had the same name as `pod`, and is about to be deleted with
 /// that pod. The new pod would then lose the claim.
-pub(super) fn goes_with_former_pod(
-    set: &StatefulSet,
-    pod: &Pod,
-    claim: &PersistentVolumeClaim,
-) -> bool {
+pub(super) fn goes_with_former_pod(set: &StatefulSet, pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     let owners = claim.metadata.owner_references.iter().flatten();
     let mut former = owners.filter(|owner| is_former(owner, pod));
     deletes(set).1 && former.next().is_some()
@@ -93,14 +75,9 @@ fn is_former<K: Kind>(owner: &OwnerReference, object: &K) -> bool {
 }
 
 /// Returns whether another controller manages the claim, in which case the set's retention policy does not apply.
-pub(super) fn has_other_controller(
-    set: &StatefulSet,
-    pod: &Pod,
-    claim: &PersistentVolumeClaim,
-) -> bool {
+pub(super) fn has_other_controller(set: &StatefulSet, pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     let controller = controller_of(claim);
-    deletes(set) != (false, false)
-        && controller.is_some_and(|owner| owner.uid != set.uid() && owner.uid != pod.uid())
+    deletes(set) != (false, false) && controller.is_some_and(|owner| owner.uid != set.uid() && owner.uid != pod.uid())
 }
 
 /// Returns the PersistentVolumeClaim with the owner references that the StatefulSet's retention policy requires, or `None` if it needs no
@@ -112,10 +89,7 @@ pub(super) fn with_owner(
     condemned: bool,
 ) -> Option<PersistentVolumeClaim> {
     let current = claim.metadata.owner_references.clone().unwrap_or_default();
-    if current
-        .iter()
-        .any(|r| is_former(r, set) || is_former(r, pod))
-    {
+    if current.iter().any(|r| is_former(r, set) || is_former(r, pod)) {
         // The garbage collector is about to take it.
         return None;
     }
@@ -132,10 +106,7 @@ pub(super) fn with_owner(
         wanted.push(owner_reference(pod));
     }
     let owners = |all: &[OwnerReference]| {
-        let mut owners: Vec<_> = all
-            .iter()
-            .map(|r| (r.uid.clone(), ours(r) && r.controller == Some(true)))
-            .collect();
+        let mut owners: Vec<_> = all.iter().map(|r| (r.uid.clone(), ours(r) && r.controller == Some(true))).collect();
         owners.sort();
         owners
     };
@@ -180,36 +151,23 @@ mod tests {
 
     #[test]
     fn claim_retention_policy_decides_whether_the_stateful_set_or_the_pod_owns_a_claim() {
-        let check =
-            |deleted: &str, scaled: &str, condemned, before: &str, expect: Option<&[&str]>| {
-                let changed = with_owner(&set(deleted, scaled), &pod(), &claim(before), condemned);
-                let owners = changed.map(|c| c.metadata.owner_references.unwrap_or_default());
-                let uids = owners.map(|all| all.into_iter().map(|r| r.uid).collect::<Vec<_>>());
-                let expect = expect.map(|all| all.iter().map(|uid| (*uid).to_owned()).collect());
-                assert_eq!(uids, expect, "{deleted} {scaled} {condemned} {before}");
-            };
+        let check = |deleted: &str, scaled: &str, condemned, before: &str, expect: Option<&[&str]>| {
+            let changed = with_owner(&set(deleted, scaled), &pod(), &claim(before), condemned);
+            let owners = changed.map(|c| c.metadata.owner_references.unwrap_or_default());
+            let uids = owners.map(|all| all.into_iter().map(|r| r.uid).collect::<Vec<_>>());
+            let expect = expect.map(|all| all.iter().map(|uid| (*uid).to_owned()).collect());
+            assert_eq!(uids, expect, "{deleted} {scaled} {condemned} {before}");
+        };
         check("Retain", "Retain", true, "", None);
         check("Delete", "Retain", false, "", Some(&["set"]));
         check("Delete", "Delete", false, "", Some(&["set"]));
         check("Delete", "Delete", true, "", Some(&["pod"]));
         check("Retain", "Delete", false, "", None);
         check("Retain", "Delete", true, "", Some(&["pod"]));
-        check(
-            "Delete",
-            "Delete",
-            true,
-            "StatefulSet db set",
-            Some(&["pod"]),
-        );
+        check("Delete", "Delete", true, "StatefulSet db set", Some(&["pod"]));
         check("Retain", "Retain", false, "StatefulSet db set", Some(&[]));
         check("Delete", "Retain", false, "StatefulSet db set", None);
-        check(
-            "Delete",
-            "Retain",
-            false,
-            "StatefulSet db set plain",
-            Some(&["set"]),
-        );
+        check("Delete", "Retain", false, "StatefulSet db set plain", Some(&["set"]));
         // Others manage it, or soon nobody.
         check("Delete", "Delete", true, "Operator db other", None);
         check("Delete", "Retain", false, "StatefulSet db former", None);

@@ -12,11 +12,7 @@ const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 /// Returns the ordinal in the pod's name, or `None` if the name does not have the form `SET-ORDINAL` for this StatefulSet.
 pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
     let digits = pod.name().strip_prefix(set.name())?.strip_prefix('-')?;
-    digits
-        .bytes()
-        .all(|b| b.is_ascii_digit())
-        .then(|| digits.parse().ok())
-        .flatten()
+    digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
 }
 
 pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, ordinal: i32) -> Pod {
@@ -24,11 +20,7 @@ pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, ordinal: i3
     let name = format!("{}-{ordinal}", set.name());
     let spec = pod.spec.get_or_insert_default();
     spec.hostname = Some(name.clone());
-    spec.subdomain = set
-        .spec
-        .service_name
-        .clone()
-        .filter(|name| !name.is_empty());
+    spec.subdomain = set.spec.service_name.clone().filter(|name| !name.is_empty());
     pod.metadata.name = Some(name);
     // Service meshes and monitoring agents derive the name of the workload from it.
     pod.metadata.generate_name = Some(format!("{}-", set.name()));
@@ -47,10 +39,7 @@ pub(super) fn label(pod: &mut Pod, ordinal: i32) {
 }
 
 fn mount_claims(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
-    let templates: Vec<String> = claims::templates(set)
-        .iter()
-        .map(|t| t.name().to_owned())
-        .collect();
+    let templates: Vec<String> = claims::templates(set).iter().map(|t| t.name().to_owned()).collect();
     let spec = pod.spec.get_or_insert_default();
     let mut volumes: Vec<Volume> = templates
         .iter()
@@ -64,11 +53,7 @@ fn mount_claims(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
         })
         .collect();
     let others = spec.volumes.take().unwrap_or_default();
-    volumes.extend(
-        others
-            .into_iter()
-            .filter(|volume| !templates.contains(&volume.name)),
-    );
+    volumes.extend(others.into_iter().filter(|volume| !templates.contains(&volume.name)));
     spec.volumes = Some(volumes).filter(|all| !all.is_empty());
 }
 
@@ -96,10 +81,7 @@ mod tests {
         let volumes = &mut pod.spec.get_or_insert_default().volumes;
         volumes.get_or_insert_default().reverse();
         let whole = pod.clone();
-        pod.metadata
-            .labels
-            .get_or_insert_default()
-            .remove(POD_INDEX);
+        pod.metadata.labels.get_or_insert_default().remove(POD_INDEX);
         assert!(matches(&pod));
         pod.metadata.labels = None;
         assert!(!matches(&pod));

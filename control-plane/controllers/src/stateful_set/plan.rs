@@ -17,9 +17,7 @@ use super::claims;
 use super::identity::{self, ordinal};
 use crate::error::Outcome;
 use crate::support::history::REVISION_HASH;
-use crate::support::{
-    BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, nonzero, phase, scaled_value, since,
-};
+use crate::support::{BURST_REPLICAS, Meta, is_available, is_ready, is_terminal, nonzero, phase, scaled_value, since};
 
 /// A StatefulSet's two ControllerRevisions: the current one, which its pods had before the update, and the update revision, which they are
 /// being updated to.
@@ -47,11 +45,7 @@ fn replicas(set: &StatefulSet) -> i32 {
 }
 
 fn first_ordinal(set: &StatefulSet) -> i32 {
-    set.spec
-        .ordinals
-        .as_ref()
-        .and_then(|s| s.start)
-        .unwrap_or(0)
+    set.spec.ordinals.as_ref().and_then(|s| s.start).unwrap_or(0)
 }
 
 fn is_parallel(set: &StatefulSet) -> bool {
@@ -68,10 +62,7 @@ fn rolling(set: &StatefulSet) -> Option<RollingUpdateStatefulSetStrategy> {
 }
 
 fn revision(pod: &Pod) -> &str {
-    pod.labels()
-        .get(REVISION_HASH)
-        .map(String::as_str)
-        .unwrap_or_default()
+    pod.labels().get(REVISION_HASH).map(String::as_str).unwrap_or_default()
 }
 
 /// Whether a new pod of this ordinal is made from the update revision.
@@ -82,14 +73,7 @@ fn starts_updated(set: &StatefulSet, ordinal: i32) -> bool {
     }
     let first = first_ordinal(set);
     match strategy.and_then(|s| s.rolling_update.as_ref()) {
-        None => {
-            ordinal - first
-                >= set
-                    .status
-                    .as_ref()
-                    .and_then(|s| s.current_replicas)
-                    .unwrap_or(0)
-        }
+        None => ordinal - first >= set.status.as_ref().and_then(|s| s.current_replicas).unwrap_or(0),
         Some(rolling) => ordinal - first >= rolling.partition.unwrap_or(0),
     }
 }
@@ -126,12 +110,7 @@ pub(super) fn plan(
         }
     }
     condemned.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
-    let mut planner = Planner {
-        set,
-        ordered: !is_parallel(set),
-        now,
-        actions: Vec::new(),
-    };
+    let mut planner = Planner { set, ordered: !is_parallel(set), now, actions: Vec::new() };
     if planner.members(&members, range.clone()) || planner.condemned(&members, &condemned) {
         return Ok(planner.actions);
     }
@@ -144,12 +123,7 @@ pub(super) fn plan(
                 None => 1,
                 Some(value) => scaled_value(value, wanted, false)?.max(1),
             };
-            planner.update_within(
-                &members,
-                partition,
-                update,
-                usize::try_from(allowed).unwrap_or(1),
-            );
+            planner.update_within(&members, partition, update, usize::try_from(allowed).unwrap_or(1));
         } else {
             planner.update_one(&members, partition, update);
         }
@@ -159,9 +133,7 @@ pub(super) fn plan(
 
 impl Planner<'_> {
     fn available(&self, pod: &Pod) -> bool {
-        phase(pod) == "Running"
-            && is_available(pod, min_ready_seconds(self.set), self.now)
-            && !pod.is_deleting()
+        phase(pod) == "Running" && is_available(pod, min_ready_seconds(self.set), self.now) && !pod.is_deleting()
     }
 
     /// Plans the creation and repair of the StatefulSet's pods with the ordinals in `range`. Returns whether the rest of the plan must wait
@@ -170,10 +142,7 @@ impl Planner<'_> {
         let has_claims = !claims::templates(self.set).is_empty();
         for (member, ordinal) in members.iter().zip(range) {
             let Some(pod) = member else {
-                self.actions.push(Action::Create {
-                    ordinal,
-                    updated: starts_updated(self.set, ordinal),
-                });
+                self.actions.push(Action::Create { ordinal, updated: starts_updated(self.set, ordinal) });
                 if self.ordered {
                     return true;
                 }
@@ -194,10 +163,7 @@ impl Planner<'_> {
                 self.actions.push(Action::EnsureClaims(pod.clone()));
             }
             if has_claims && (is_pending || !is_awaited) {
-                self.actions.push(Action::FixClaims {
-                    pod: pod.clone(),
-                    condemned: false,
-                });
+                self.actions.push(Action::FixClaims { pod: pod.clone(), condemned: false });
             }
             if is_awaited {
                 return true;
@@ -212,20 +178,11 @@ impl Planner<'_> {
     /// Deletes the pods beyond the desired replicas, highest ordinal first. Returns whether later steps must wait for that.
     fn condemned(&mut self, members: &[Option<Arc<Pod>>], condemned: &[(i32, Arc<Pod>)]) -> bool {
         let has_claims = !claims::templates(self.set).is_empty();
-        let lowest_first = members
-            .iter()
-            .flatten()
-            .chain(condemned.iter().rev().map(|(_, pod)| pod));
-        let first_unhealthy = lowest_first
-            .into_iter()
-            .find(|pod| !self.available(pod))
-            .map(|pod| pod.uid().to_owned());
+        let lowest_first = members.iter().flatten().chain(condemned.iter().rev().map(|(_, pod)| pod));
+        let first_unhealthy = lowest_first.into_iter().find(|pod| !self.available(pod)).map(|pod| pod.uid().to_owned());
         // All of them at once: any of these pods may be deleted by others before its turn.
         for (_, pod) in condemned.iter().filter(|_| has_claims) {
-            self.actions.push(Action::FixClaims {
-                pod: pod.clone(),
-                condemned: true,
-            });
+            self.actions.push(Action::FixClaims { pod: pod.clone(), condemned: true });
         }
         for (_, pod) in condemned {
             if pod.is_deleting() {
@@ -263,24 +220,12 @@ impl Planner<'_> {
     /// Deletes the StatefulSet's pods that are not at the revision `update`, from the highest ordinal down to `partition`, as long as at
     /// most `max_unavailable` of its pods are unavailable. Outdated pods that are already unavailable are deleted first and regardless of
     /// that limit, so that the StatefulSet can move off a broken revision.
-    fn update_within(
-        &mut self,
-        members: &[Option<Arc<Pod>>],
-        partition: usize,
-        update: &str,
-        max_unavailable: usize,
-    ) {
-        let available = members
-            .iter()
-            .flatten()
-            .filter(|pod| self.available(pod))
-            .count();
+    fn update_within(&mut self, members: &[Option<Arc<Pod>>], partition: usize, update: &str, max_unavailable: usize) {
+        let available = members.iter().flatten().filter(|pod| self.available(pod)).count();
         let allowed = max_unavailable.saturating_sub(members.len() - available);
         let outdated = members.iter().skip(partition).rev().flatten();
-        let outdated = outdated
-            .filter(|pod| revision(pod) != update && !pod.is_deleting() && !is_terminal(pod));
-        let (working, broken): (Vec<_>, Vec<_>) =
-            outdated.cloned().partition(|pod| self.available(pod));
+        let outdated = outdated.filter(|pod| revision(pod) != update && !pod.is_deleting() && !is_terminal(pod));
+        let (working, broken): (Vec<_>, Vec<_>) = outdated.cloned().partition(|pod| self.available(pod));
         let deleted = broken.into_iter().chain(working.into_iter().take(allowed));
         self.actions.extend(deleted.map(Action::Delete));
     }
@@ -358,16 +303,15 @@ mod tests {
             let value = json!({"metadata": {"name": name}, "revision": 1});
             Arc::new(serde_json::from_value::<ControllerRevision>(value).expect("a revision"))
         };
-        Revisions {
-            current: one("old"),
-            update: one("new"),
-        }
+        Revisions { current: one("old"), update: one("new") }
     }
 
     fn set(replicas: i32, policy: &str, rolling: serde_json::Value) -> StatefulSet {
-        serde_json::from_value(json!({"metadata": {"name": "db", "uid": "s"}, "spec": {"replicas": replicas, "selector": {},
+        serde_json::from_value(
+            json!({"metadata": {"name": "db", "uid": "s"}, "spec": {"replicas": replicas, "selector": {},
             "template": {}, "podManagementPolicy": policy,
-            "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": rolling}}}))
+            "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": rolling}}}),
+        )
         .expect("a stateful set")
     }
 
@@ -399,11 +343,7 @@ mod tests {
             Action::FixIdentity(_) => "identity".into(),
             Action::FixClaims { .. } => "owners".into(),
         };
-        assert_eq!(
-            actions.iter().map(line).collect::<Vec<_>>().join(" "),
-            expect,
-            "{pods:?}"
-        );
+        assert_eq!(actions.iter().map(line).collect::<Vec<_>>().join(" "), expect, "{pods:?}");
     }
 
     #[test]
@@ -413,21 +353,9 @@ mod tests {
         check(&set(3), &["0:new:unready"], "");
         check(&set(3), &["0:new:ready"], "+1new");
         check(&set(3), &["0:new:ready", "1:new:failed"], "-1");
-        check(
-            &set(1),
-            &["0:new:ready", "1:new:ready", "2:new:ready"],
-            "-2",
-        );
-        check(
-            &set(1),
-            &["0:new:ready", "1:new:ready", "2:new:deleting"],
-            "",
-        );
-        check(
-            &set(1),
-            &["0:new:ready", "1:new:unready", "2:new:ready"],
-            "-2",
-        );
+        check(&set(1), &["0:new:ready", "1:new:ready", "2:new:ready"], "-2");
+        check(&set(1), &["0:new:ready", "1:new:ready", "2:new:deleting"], "");
+        check(&set(1), &["0:new:ready", "1:new:unready", "2:new:ready"], "-2");
         check(&set(1), &["0:new:unready", "1:new:ready"], "");
     }
 
@@ -435,11 +363,7 @@ mod tests {
     fn parallel_stateful_set_creates_and_deletes_pods_without_waiting_for_readiness() {
         let set = |replicas| set(replicas, "Parallel", json!({"partition": 0}));
         check(&set(3), &["1:new:unready"], "+0new +2new");
-        check(
-            &set(1),
-            &["0:new:unready", "1:new:ready", "2:new:unready"],
-            "-2 -1",
-        );
+        check(&set(1), &["0:new:unready", "1:new:ready", "2:new:unready"], "-2 -1");
     }
 
     #[test]
@@ -447,26 +371,10 @@ mod tests {
         let all = ["0:old:ready", "1:old:ready", "2:old:ready"];
         check(&set(3, "OrderedReady", json!({"partition": 0})), &all, "-2");
         check(&set(3, "OrderedReady", json!({"partition": 3})), &all, "");
-        check(
-            &set(3, "OrderedReady", json!({"partition": 2})),
-            &["0:old:ready", "1:old:ready", "2:new:ready"],
-            "",
-        );
-        check(
-            &set(3, "Parallel", json!({"partition": 0, "maxUnavailable": 2})),
-            &all,
-            "-2",
-        );
-        check(
-            &set(3, "Parallel", json!({"partition": 0})),
-            &["0:old:ready", "1:old:ready", "2:new:unready"],
-            "",
-        );
-        check(
-            &set(3, "OrderedReady", json!({"partition": 2})),
-            &["0:old:ready"],
-            "+1old",
-        );
+        check(&set(3, "OrderedReady", json!({"partition": 2})), &["0:old:ready", "1:old:ready", "2:new:ready"], "");
+        check(&set(3, "Parallel", json!({"partition": 0, "maxUnavailable": 2})), &all, "-2");
+        check(&set(3, "Parallel", json!({"partition": 0})), &["0:old:ready", "1:old:ready", "2:new:unready"], "");
+        check(&set(3, "OrderedReady", json!({"partition": 2})), &["0:old:ready"], "+1old");
     }
 
     #[test]
@@ -498,13 +406,7 @@ mod tests {
         let set = set(2, "OrderedReady", json!({"partition": 0}));
         let report = |pods: &[&str]| {
             let pods: Vec<_> = pods.iter().map(|text| pod(text)).collect();
-            let s = status(
-                &set,
-                &pods,
-                &HashSet::new(),
-                &revisions(),
-                Timestamp::UNIX_EPOCH,
-            );
+            let s = status(&set, &pods, &HashSet::new(), &revisions(), Timestamp::UNIX_EPOCH);
             format!(
                 "{} ready={:?} current={:?} updated={:?} {}",
                 s.replicas,
@@ -515,14 +417,8 @@ mod tests {
             )
         };
         let halfway = report(&["0:old:ready", "1:new:ready"]);
-        assert_eq!(
-            halfway,
-            "2 ready=Some(2) current=Some(1) updated=Some(1) old"
-        );
-        assert_eq!(
-            report(&["0:new:ready", "1:new:ready"]),
-            "2 ready=Some(2) current=Some(2) updated=Some(2) new"
-        );
+        assert_eq!(halfway, "2 ready=Some(2) current=Some(1) updated=Some(1) old");
+        assert_eq!(report(&["0:new:ready", "1:new:ready"]), "2 ready=Some(2) current=Some(2) updated=Some(2) new");
     }
 
     #[test]
@@ -547,46 +443,25 @@ mod tests {
     fn stateful_set_max_unavailable_counts_all_unavailable_pods_but_never_delays_replacing_them() {
         features::set(features::Features::of(KubernetesVersion::V1_37));
         let all = ["0:old:ready", "1:old:ready", "2:old:ready"];
-        check(
-            &set(3, "OrderedReady", json!({"maxUnavailable": 2})),
-            &all,
-            "-2 -1",
-        );
-        check(
-            &set(3, "Parallel", json!({"maxUnavailable": "10%"})),
-            &all,
-            "-2",
-        );
-        check(
-            &set(3, "Parallel", json!({"maxUnavailable": 3, "partition": 1})),
-            &all,
-            "-2 -1",
-        );
+        check(&set(3, "OrderedReady", json!({"maxUnavailable": 2})), &all, "-2 -1");
+        check(&set(3, "Parallel", json!({"maxUnavailable": "10%"})), &all, "-2");
+        check(&set(3, "Parallel", json!({"maxUnavailable": 3, "partition": 1})), &all, "-2 -1");
         let table: [(&[&str], &str); 5] = [
             (&["0:old:ready", "1:old:ready", "2:new:unready"], "-1"),
             (&["0:old:unready", "1:old:ready", "2:old:ready"], "-0 -2"),
-            (
-                &["0:old:unready", "1:old:unready", "2:old:unready"],
-                "-2 -1 -0",
-            ),
+            (&["0:old:unready", "1:old:unready", "2:old:unready"], "-2 -1 -0"),
             (&["0:old:deleting", "1:old:ready", "2:new:unready"], ""),
             (&["1:old:ready", "2:old:ready"], "+0new -2"),
         ];
         for (pods, expected) in table {
-            check(
-                &set(3, "Parallel", json!({"maxUnavailable": 2})),
-                pods,
-                expected,
-            );
+            check(&set(3, "Parallel", json!({"maxUnavailable": 2})), pods, expected);
         }
     }
 
     #[test]
     fn after_a_failed_pod_creation_a_stateful_set_continues_only_with_a_parallel_scale_down() {
         features::set(features::Features::of(KubernetesVersion::V1_37));
-        let follows = |policy, text| {
-            follows_failed_creation(&set(2, policy, json!({})), &Action::Delete(pod(text)))
-        };
+        let follows = |policy, text| follows_failed_creation(&set(2, policy, json!({})), &Action::Delete(pod(text)));
         assert!(follows("Parallel", "2:old:ready"));
         assert!(!follows("Parallel", "1:old:ready"));
         assert!(!follows("OrderedReady", "2:old:ready"));

@@ -20,10 +20,7 @@ pub(super) fn resource_of(migration: &Migration) -> ObjectKey {
 }
 
 fn holds(migration: &Migration, kind: &str) -> bool {
-    let all = migration
-        .status
-        .as_ref()
-        .and_then(|status| status.conditions.as_deref());
+    let all = migration.status.as_ref().and_then(|status| status.conditions.as_deref());
     conditions::is_true(all.unwrap_or_default(), kind)
 }
 
@@ -40,57 +37,33 @@ pub(super) fn has_begun(migration: &Migration) -> bool {
 
 /// Returns the resource's running migration, or else its oldest unfinished one.
 pub(super) fn next(all: Vec<Migration>, resource: &ObjectKey) -> Option<Migration> {
-    let open = all.into_iter().filter(|one| {
-        resource_of(one) == *resource && !holds(one, SUCCEEDED) && !holds(one, FAILED)
-    });
+    let open =
+        all.into_iter().filter(|one| resource_of(one) == *resource && !holds(one, SUCCEEDED) && !holds(one, FAILED));
     open.min_by_key(|one| (!is_running(one), one.created(), one.name().to_owned()))
 }
 
 pub(super) fn progress(pending: usize, total: usize, transient: Option<&Status>) -> String {
     let error = transient.map(|status| format!("; transient error: {}", status.message));
-    format!(
-        "{RUNNING_MESSAGE}, {pending}/{total} objects not yet migrated{}",
-        error.unwrap_or_default()
-    )
+    format!("{RUNNING_MESSAGE}, {pending}/{total} objects not yet migrated{}", error.unwrap_or_default())
 }
 
 fn set(migration: &mut Migration, condition: Condition) {
-    conditions::set(
-        migration
-            .status
-            .get_or_insert_default()
-            .conditions
-            .get_or_insert_default(),
-        condition,
-    );
+    conditions::set(migration.status.get_or_insert_default().conditions.get_or_insert_default(), condition);
 }
 
 pub(super) fn set_running(migration: &mut Migration, message: &str, now: Timestamp) {
-    set(
-        migration,
-        conditions::new(RUNNING, true, ("MigrationRunning", message), None, now),
-    );
+    set(migration, conditions::new(RUNNING, true, ("MigrationRunning", message), None, now));
 }
 
-pub(super) fn set_finished(
-    migration: &mut Migration,
-    result: &Result<(), Failure>,
-    now: Timestamp,
-) {
+pub(super) fn set_finished(migration: &mut Migration, result: &Result<(), Failure>, now: Timestamp) {
     let completed = ("MigrationCompleted", "Migration completed");
     let generation = migration.metadata.generation;
-    set(
-        migration,
-        conditions::new(RUNNING, false, completed, generation, now),
-    );
+    set(migration, conditions::new(RUNNING, false, completed, generation, now));
     let (kind, reason, message) = match result {
         Ok(()) => (SUCCEEDED, "StorageVersionMigrationSucceeded", String::new()),
         Err(why) => (FAILED, "StorageVersionMigrationFailed", why.to_string()),
     };
-    set(
-        migration,
-        conditions::new(kind, true, (reason, &message), None, now),
-    );
+    set(migration, conditions::new(kind, true, (reason, &message), None, now));
 }
 
 #[cfg(test)]
@@ -102,18 +75,15 @@ mod tests {
     #[test]
     fn storage_version_migrations_of_a_resource_run_one_at_a_time_and_the_oldest_first() {
         let migration = |name: &str, second: u8, resource: &str| -> Migration {
-            let metadata =
-                json!({"name": name, "creationTimestamp": format!("2026-01-01T00:00:0{second}Z")});
-            serde_json::from_value(json!({"metadata": metadata, "spec": {"resource": {"group": "", "resource": resource}}})).unwrap()
+            let metadata = json!({"name": name, "creationTimestamp": format!("2026-01-01T00:00:0{second}Z")});
+            serde_json::from_value(
+                json!({"metadata": metadata, "spec": {"resource": {"group": "", "resource": resource}}}),
+            )
+            .unwrap()
         };
-        let mut all = [
-            migration("a", 3, "secrets"),
-            migration("b", 2, "secrets"),
-            migration("c", 1, "pods"),
-        ];
-        let chosen = |all: &[Migration]| {
-            next(all.to_vec(), &ObjectKey::new("", "secrets")).and_then(|one| one.metadata.name)
-        };
+        let mut all = [migration("a", 3, "secrets"), migration("b", 2, "secrets"), migration("c", 1, "pods")];
+        let chosen =
+            |all: &[Migration]| next(all.to_vec(), &ObjectKey::new("", "secrets")).and_then(|one| one.metadata.name);
         let now = Timestamp::UNIX_EPOCH;
         assert_eq!(chosen(&all).as_deref(), Some("b"));
         set_running(&mut all[0], RUNNING_MESSAGE, now);

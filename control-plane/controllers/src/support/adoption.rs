@@ -73,11 +73,7 @@ pub(crate) async fn claim_matching<O: Kind, K: Kind>(
                     ensure_alive(client, owner).await?;
                     checked = true;
                 }
-                claimed.extend(
-                    adopt(client, owner, object.as_ref(), adopted_finalizer)
-                        .await?
-                        .map(Arc::new),
-                );
+                claimed.extend(adopt(client, owner, object.as_ref(), adopted_finalizer).await?.map(Arc::new));
             }
         }
     }
@@ -85,9 +81,7 @@ pub(crate) async fn claim_matching<O: Kind, K: Kind>(
 }
 
 async fn ensure_alive<O: Kind>(client: &Client, owner: &O) -> Outcome {
-    let fresh: O = client
-        .get(owner.metadata().namespace.as_deref(), Meta::name(owner))
-        .await?;
+    let fresh: O = client.get(owner.metadata().namespace.as_deref(), Meta::name(owner)).await?;
     if Meta::uid(&fresh) != Meta::uid(owner) {
         let (namespace, name) = (Meta::namespace(owner), Meta::name(owner));
         return Err(Error::NotReady(format!(
@@ -98,11 +92,7 @@ async fn ensure_alive<O: Kind>(client: &Client, owner: &O) -> Outcome {
         )));
     }
     if Meta::is_deleting(&fresh) {
-        return Err(Error::NotReady(format!(
-            "{}/{} has just been deleted",
-            Meta::namespace(owner),
-            Meta::name(owner)
-        )));
+        return Err(Error::NotReady(format!("{}/{} has just been deleted", Meta::namespace(owner), Meta::name(owner))));
     }
     Ok(())
 }
@@ -113,8 +103,7 @@ async fn adopt<O: Kind, K: Kind>(
     object: &K,
     finalizer: Option<&str>,
 ) -> Outcome<Option<K>> {
-    let mut metadata =
-        json!({"ownerReferences": [owner_reference(owner)], "uid": Meta::uid(object)});
+    let mut metadata = json!({"ownerReferences": [owner_reference(owner)], "uid": Meta::uid(object)});
     if let Some(finalizer) = finalizer {
         metadata["finalizers"] = json!([finalizer]);
     }
@@ -131,16 +120,9 @@ async fn release<O: Kind, K: Kind>(client: &Client, owner: &O, object: &K) -> Ou
     }
 }
 
-async fn patch<K: Kind>(
-    client: &Client,
-    object: &K,
-    body: serde_json::Value,
-) -> Outcome<Option<K>> {
+async fn patch<K: Kind>(client: &Client, object: &K, body: serde_json::Value) -> Outcome<Option<K>> {
     let namespace = object.metadata().namespace.as_deref();
-    match client
-        .patch::<K>(namespace, Meta::name(object), "", &Patch::Strategic(body))
-        .await
-    {
+    match client.patch::<K>(namespace, Meta::name(object), "", &Patch::Strategic(body)).await {
         Ok(patched) => Ok(Some(patched)),
         Err(status) if is_not_found(&status) => Ok(None),
         Err(status) => Err(status.into()),
@@ -155,31 +137,21 @@ mod tests {
     use k8s_openapi::jiff::Timestamp;
 
     fn pod(uid: &str, controller: Option<&str>, deleting: bool) -> Pod {
-        let owner = |uid: &str| OwnerReference {
-            uid: uid.into(),
-            controller: Some(true),
-            ..OwnerReference::default()
-        };
+        let owner = |uid: &str| OwnerReference { uid: uid.into(), controller: Some(true), ..OwnerReference::default() };
         let metadata = ObjectMeta {
             uid: Some(uid.into()),
             owner_references: controller.map(|uid| vec![owner(uid)]),
             deletion_timestamp: deleting.then_some(Time(Timestamp::UNIX_EPOCH)),
             ..ObjectMeta::default()
         };
-        Pod {
-            metadata,
-            ..Pod::default()
-        }
+        Pod { metadata, ..Pod::default() }
     }
 
     #[test]
     fn controller_keeps_adopts_releases_or_ignores_an_object_depending_on_its_owner_and_labels() {
         let check = |owner_deleting, controller, matches, deleting, expect| {
             let owner = pod("me", None, owner_deleting);
-            assert_eq!(
-                Claim::decide(&owner, &pod("pod", controller, deleting), matches),
-                expect
-            );
+            assert_eq!(Claim::decide(&owner, &pod("pod", controller, deleting), matches), expect);
         };
         check(false, Some("me"), true, false, Claim::Owned);
         check(false, Some("me"), false, false, Claim::Release);

@@ -20,11 +20,7 @@ pub(crate) struct Backoff<K> {
 
 impl<K: Eq + Hash> Backoff<K> {
     pub(crate) fn new(shortest: Duration, longest: Duration) -> Self {
-        Self {
-            shortest,
-            longest,
-            keys: Mutex::default(),
-        }
+        Self { shortest, longest, keys: Mutex::default() }
     }
 
     /// Returns the remaining backoff delay of `key`, or `None` if the key may be processed now. A call that returns `None` also starts the

@@ -114,12 +114,7 @@ mod tests {
     /// Returns the numbers of reconciliations and status writes that `changes` changes of one owner's pods cause in ten seconds.
     async fn work(changes: u32) -> (u32, u32) {
         let (queue, churn) = (Queue::new(), Churn::new());
-        let batcher = Batcher {
-            queue,
-            churn,
-            period: SHORT_BATCH,
-            postponed: Arc::default(),
-        };
+        let batcher = Batcher { queue, churn, period: SHORT_BATCH, postponed: Arc::default() };
         let (mut reconciled, mut written) = (0, 0);
         batcher.churn.add(f64::from(changes / 10));
         for _ in 0..changes {
@@ -139,28 +134,19 @@ mod tests {
     async fn reconciliations_are_batched_only_at_a_high_pod_change_rate_and_still_write_statuses() {
         assert_eq!(work(500).await, (500, 500));
         let (reconciled, written) = work(5000).await;
-        assert!(
-            reconciled < 150 && (4..=5).contains(&written),
-            "{reconciled}, {written}"
-        );
+        assert!(reconciled < 150 && (4..=5).contains(&written), "{reconciled}, {written}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_key_dequeued_before_its_postponed_status_write_is_due_is_queued_again() {
-        let batcher = Batcher {
-            queue: Queue::new(),
-            churn: Churn::new(),
-            period: SHORT_BATCH,
-            postponed: Arc::default(),
-        };
+        let batcher =
+            Batcher { queue: Queue::new(), churn: Churn::new(), period: SHORT_BATCH, postponed: Arc::default() };
         let key = ObjectKey::default();
         batcher.churn.add(2.0 * QUIET_BURST);
         assert!(batcher.postpones(&key, true));
         batcher.add(key.clone());
         for postpones in [true, false] {
-            tokio::time::timeout(STATUS_DELAY, batcher.queue.next())
-                .await
-                .expect("the key comes again");
+            tokio::time::timeout(STATUS_DELAY, batcher.queue.next()).await.expect("the key comes again");
             assert_eq!(batcher.postpones(&key, true), postpones);
             batcher.queue.done(&key);
         }

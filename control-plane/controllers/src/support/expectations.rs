@@ -53,8 +53,7 @@ impl Expectations {
     /// them has expired.
     pub(crate) fn satisfied(&self, key: &ObjectKey) -> bool {
         self.0.lock().get(key).is_none_or(|expected| {
-            (expected.creations == 0 && expected.deletions.is_empty())
-                || expected.since.elapsed() > EXPIRY
+            (expected.creations == 0 && expected.deletions.is_empty()) || expected.since.elapsed() > EXPIRY
         })
     }
 
@@ -65,11 +64,7 @@ impl Expectations {
 
     fn change(&self, key: &ObjectKey, change: impl FnOnce(&mut Expected)) {
         let mut all = self.0.lock();
-        let fresh = || Expected {
-            creations: 0,
-            deletions: HashSet::new(),
-            since: Instant::now(),
-        };
+        let fresh = || Expected { creations: 0, deletions: HashSet::new(), since: Instant::now() };
         let expected = all.entry(key.clone()).or_insert_with(fresh);
         if expected.since.elapsed() > EXPIRY {
             *expected = fresh();

@@ -28,8 +28,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn fair_join_runs_its_futures_concurrently_and_yields_to_other_tasks_before_starting_each()
-     {
+    async fn fair_join_runs_its_futures_concurrently_and_yields_to_other_tasks_before_starting_each() {
         static STEPS: AtomicUsize = AtomicUsize::new(0);
         tokio::spawn(async {
             loop {

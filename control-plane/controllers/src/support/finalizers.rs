@@ -7,19 +7,11 @@ use crate::error::Outcome;
 
 /// Adds the finalizer if `wanted` is true, and removes it otherwise. Does nothing if the object is already in that state or no longer
 /// exists.
-pub(crate) async fn set_finalizer<K: Kind>(
-    client: &Client,
-    object: &K,
-    finalizer: &str,
-    wanted: bool,
-) -> Outcome {
+pub(crate) async fn set_finalizer<K: Kind>(client: &Client, object: &K, finalizer: &str, wanted: bool) -> Outcome {
     if object.has_finalizer(finalizer) == wanted {
         return Ok(());
     }
-    match client
-        .replace(&changed(object, finalizer, wanted), "")
-        .await
-    {
+    match client.replace(&changed(object, finalizer, wanted), "").await {
         Err(status) if !is_not_found(&status) => Err(status.into()),
         _ => Ok(()),
     }

@@ -19,17 +19,13 @@ pub(crate) fn computed_hash<T: Serialize>(value: &T, collision_count: Option<i32
 /// Returns a hash of `bytes` (FNV-1, 32 bit) that is valid as a label value. Upstream uses the same hash in the names of StatefulSet
 /// revisions.
 pub(crate) fn hash_of_bytes(bytes: &[u8]) -> String {
-    let hash = bytes.iter().fold(OFFSET, |hash, byte| {
-        hash.wrapping_mul(PRIME) ^ u32::from(*byte)
-    });
+    let hash = bytes.iter().fold(OFFSET, |hash, byte| hash.wrapping_mul(PRIME) ^ u32::from(*byte));
     safe_encode(&hash.to_string())
 }
 
 /// Maps each byte of `text` to a character of `SAFE_ALPHABET`.
 fn safe_encode(text: &str) -> String {
-    text.bytes()
-        .map(|byte| SAFE_ALPHABET[usize::from(byte) % SAFE_ALPHABET.len()] as char)
-        .collect()
+    text.bytes().map(|byte| SAFE_ALPHABET[usize::from(byte) % SAFE_ALPHABET.len()] as char).collect()
 }
 
 const OFFSET: u32 = 0x811c_9dc5;
@@ -59,10 +55,7 @@ mod tests {
         let hash = computed_hash(&"template", None);
         assert_eq!(hash, computed_hash(&"template", None));
         assert_ne!(hash, computed_hash(&"template", Some(1)));
-        assert!(
-            hash.bytes().all(|byte| SAFE_ALPHABET.contains(&byte)),
-            "{hash}"
-        );
+        assert!(hash.bytes().all(|byte| SAFE_ALPHABET.contains(&byte)), "{hash}");
         let mut fnv = Fnv::new();
         fnv.write(b"foobar");
         assert_eq!(fnv.0, 0xbf9c_f968, "the published FNV-1a test vector");

@@ -42,10 +42,8 @@ pub(crate) const STATEFUL_SET: Naming = Naming {
 
 /// The label and hash function that name a DaemonSet's ControllerRevisions. These hashes differ from upstream's, because upstream hashes
 /// Go's printout of the template's in-memory form, which cannot be reproduced.
-pub(crate) const DAEMON_SET: Naming = Naming {
-    label: REVISION_HASH,
-    hash: |template, _, collisions| computed_hash(template, collisions),
-};
+pub(crate) const DAEMON_SET: Naming =
+    Naming { label: REVISION_HASH, hash: |template, _, collisions| computed_hash(template, collisions) };
 
 /// Returns the `data` of the ControllerRevision for a pod template: a patch that restores the template in the owning workload. Its keys are
 /// sorted.
@@ -68,10 +66,7 @@ pub(crate) async fn revisions_of<O: Kind>(
     let candidates = owned_and_orphans(revisions, owner, selector);
     let mut all = claim_objects(client, owner, selector, candidates, None).await?;
     all.sort_by(|a, b| {
-        a.revision
-            .cmp(&b.revision)
-            .then_with(|| a.created().cmp(&b.created()))
-            .then_with(|| a.name().cmp(b.name()))
+        a.revision.cmp(&b.revision).then_with(|| a.created().cmp(&b.created())).then_with(|| a.name().cmp(b.name()))
     });
     Ok(all)
 }
@@ -95,18 +90,13 @@ pub(crate) async fn ensure_current<O: Kind>(
 ) -> Outcome<Current> {
     let data = revision_data(template);
     // Kubernetes before 1.34 wrote `creationTimestamp: null`, which is no reason to replace the pods of an imported cluster.
-    let same = |r: &&Arc<ControllerRevision>| {
-        r.data.0 == data || template_of(r).as_ref() == Some(template)
-    };
+    let same = |r: &&Arc<ControllerRevision>| r.data.0 == data || template_of(r).as_ref() == Some(template);
     let highest = all.last().and_then(|r| r.revision).unwrap_or(0);
     if let Some(found) = all.iter().rev().find(same) {
         if found.revision.unwrap_or(0) == highest {
             return Ok(Current::Revision(found.clone()));
         }
-        let raised = ControllerRevision {
-            revision: Some(highest.saturating_add(1)),
-            ..(**found).clone()
-        };
+        let raised = ControllerRevision { revision: Some(highest.saturating_add(1)), ..(**found).clone() };
         return Ok(Current::Revision(Arc::new(client.update(&raised).await?)));
     }
     let mut revision = new_revision(owner, naming, template, data, collision_count);
@@ -114,9 +104,7 @@ pub(crate) async fn ensure_current<O: Kind>(
     match client.create(Some(Meta::namespace(owner)), &revision).await {
         Ok(created) => Ok(Current::Revision(Arc::new(created))),
         Err(status) if is_already_exists(&status) => {
-            let existing: ControllerRevision = client
-                .get(Some(Meta::namespace(owner)), revision.name())
-                .await?;
+            let existing: ControllerRevision = client.get(Some(Meta::namespace(owner)), revision.name()).await?;
             if existing.data == revision.data {
                 Ok(Current::Revision(Arc::new(existing)))
             } else {
@@ -136,11 +124,8 @@ fn new_revision<O: Kind>(
 ) -> ControllerRevision {
     let hash = (naming.hash)(template, &data, collision_count);
     let prefix: String = Meta::name(owner).chars().take(NAME_PREFIX_LIMIT).collect();
-    let mut labels: BTreeMap<String, String> = template
-        .metadata
-        .as_ref()
-        .and_then(|m| m.labels.clone())
-        .unwrap_or_default();
+    let mut labels: BTreeMap<String, String> =
+        template.metadata.as_ref().and_then(|m| m.labels.clone()).unwrap_or_default();
     labels.insert(naming.label.into(), hash.clone());
     ControllerRevision {
         metadata: ObjectMeta {
@@ -158,10 +143,7 @@ fn new_revision<O: Kind>(
 
 /// Returns the hash by which the labels of pods refer to this ControllerRevision: the value of its hash label, or else its name.
 pub(crate) fn revision_hash(revision: &ControllerRevision) -> &str {
-    revision
-        .labels()
-        .get(REVISION_HASH)
-        .map_or_else(|| revision.name(), String::as_str)
+    revision.labels().get(REVISION_HASH).map_or_else(|| revision.name(), String::as_str)
 }
 
 /// Deletes the oldest unused revisions beyond `limit`. A negative limit keeps all.
@@ -172,18 +154,10 @@ pub(crate) async fn truncate_history(
     in_use: impl Fn(&ControllerRevision) -> bool,
 ) -> Outcome {
     let unused: Vec<_> = all.iter().filter(|r| !in_use(r)).collect();
-    let surplus = unused
-        .len()
-        .saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
+    let surplus = unused.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
     for revision in unused.into_iter().take(surplus) {
-        let options = DeleteOptions {
-            uid: revision.metadata.uid.clone(),
-            ..DeleteOptions::default()
-        };
-        match client
-            .delete::<ControllerRevision>(Some(revision.namespace()), revision.name(), &options)
-            .await
-        {
+        let options = DeleteOptions { uid: revision.metadata.uid.clone(), ..DeleteOptions::default() };
+        match client.delete::<ControllerRevision>(Some(revision.namespace()), revision.name(), &options).await {
             Err(status) if !is_not_found(&status) => return Err(Error::Api(status)),
             _ => {}
         }
@@ -219,10 +193,7 @@ mod tests {
         };
         let revision = make(None);
         assert_eq!(template_of(&revision), Some(template.clone()));
-        assert_eq!(
-            revision.name(),
-            format!("logs-{}", revision_hash(&revision))
-        );
+        assert_eq!(revision.name(), format!("logs-{}", revision_hash(&revision)));
         assert_eq!(revision.data.0["spec"]["template"]["$patch"], "replace");
         assert_ne!(make(Some(1)).name(), revision.name());
     }

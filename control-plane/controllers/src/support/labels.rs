@@ -16,21 +16,14 @@ pub(crate) struct Selector(Option<LabelSelector>);
 impl Selector {
     /// Validates a label selector. An absent selector matches nothing, and an empty one matches everything.
     pub(crate) fn new(selector: Option<&LabelSelector>) -> Outcome<Self> {
-        for requirement in selector
-            .iter()
-            .filter_map(|s| s.match_expressions.as_ref())
-            .flatten()
-        {
+        for requirement in selector.iter().filter_map(|s| s.match_expressions.as_ref()).flatten() {
             check(requirement)?;
         }
         Ok(Self(selector.cloned()))
     }
 
     pub(crate) fn of_labels(labels: &BTreeMap<String, String>) -> Self {
-        Self(Some(LabelSelector {
-            match_labels: Some(labels.clone()),
-            match_expressions: None,
-        }))
+        Self(Some(LabelSelector { match_labels: Some(labels.clone()), match_expressions: None }))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -48,14 +41,7 @@ impl Selector {
             Some([value]) if r.operator == "In" => Some((r.key.as_str(), value.as_str())),
             _ => None,
         });
-        Some(
-            selector
-                .match_labels
-                .iter()
-                .flat_map(label_pairs)
-                .chain(equalities)
-                .collect(),
-        )
+        Some(selector.match_labels.iter().flat_map(label_pairs).chain(equalities).collect())
     }
 
     pub(crate) fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
@@ -67,9 +53,7 @@ fn check(requirement: &LabelSelectorRequirement) -> Outcome {
     let name = &requirement.operator;
     match Operator::of_label_selector(name) {
         Some(_) => Ok(()),
-        None => Err(Error::Invalid(format!(
-            "\"{name}\" is not a valid label selector operator"
-        ))),
+        None => Err(Error::Invalid(format!("\"{name}\" is not a valid label selector operator"))),
     }
 }
 
@@ -81,23 +65,13 @@ mod tests {
     fn check(selector: serde_json::Value, labels: serde_json::Value, expect: bool) {
         let selector: LabelSelector = serde_json::from_value(selector).expect("a selector");
         let labels = serde_json::from_value(labels).expect("labels");
-        assert_eq!(
-            Selector::new(Some(&selector))
-                .expect("valid")
-                .matches(&labels),
-            expect,
-            "{selector:?} {labels:?}"
-        );
+        assert_eq!(Selector::new(Some(&selector)).expect("valid").matches(&labels), expect, "{selector:?} {labels:?}");
     }
 
     #[test]
     fn selectors_match_as_in_kubernetes() {
         check(json!({}), json!({"a": "b"}), true);
-        check(
-            json!({"matchLabels": {"a": "b"}}),
-            json!({"a": "b", "c": "d"}),
-            true,
-        );
+        check(json!({"matchLabels": {"a": "b"}}), json!({"a": "b", "c": "d"}), true);
         check(json!({"matchLabels": {"a": "b"}}), json!({"a": "x"}), false);
         let expression = |op: &str, values: serde_json::Value| json!({"matchExpressions": [{"key": "a", "operator": op, "values": values}]});
         check(expression("In", json!(["b", "c"])), json!({"a": "c"}), true);
@@ -105,16 +79,7 @@ mod tests {
         check(expression("NotIn", json!(["b"])), json!({}), true);
         check(expression("NotIn", json!(["b"])), json!({"a": "b"}), false);
         check(expression("Exists", json!(null)), json!({"a": ""}), true);
-        check(
-            expression("DoesNotExist", json!(null)),
-            json!({"a": ""}),
-            false,
-        );
-        assert!(
-            !Selector::new(None)
-                .expect("valid")
-                .matches(&BTreeMap::new()),
-            "no selector selects nothing"
-        );
+        check(expression("DoesNotExist", json!(null)), json!({"a": ""}), false);
+        assert!(!Selector::new(None).expect("valid").matches(&BTreeMap::new()), "no selector selects nothing");
     }
 }

@@ -26,11 +26,7 @@ pub(crate) trait Meta {
         self.object_meta().labels.as_ref().unwrap_or(&NONE)
     }
     fn annotation(&self, key: &str) -> Option<&str> {
-        self.object_meta()
-            .annotations
-            .as_ref()?
-            .get(key)
-            .map(String::as_str)
+        self.object_meta().annotations.as_ref()?.get(key).map(String::as_str)
     }
     fn is_deleting(&self) -> bool {
         self.object_meta().deletion_timestamp.is_some()
@@ -39,17 +35,10 @@ pub(crate) trait Meta {
         self.object_meta().generation.unwrap_or(0)
     }
     fn created(&self) -> Timestamp {
-        self.object_meta()
-            .creation_timestamp
-            .as_ref()
-            .map_or(Timestamp::UNIX_EPOCH, |t| t.0)
+        self.object_meta().creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |t| t.0)
     }
     fn has_finalizer(&self, name: &str) -> bool {
-        self.object_meta()
-            .finalizers
-            .iter()
-            .flatten()
-            .any(|f| f == name)
+        self.object_meta().finalizers.iter().flatten().any(|f| f == name)
     }
 }
 
@@ -61,12 +50,7 @@ impl<K: Kind> Meta for K {
 
 /// The one owner that manages the object.
 pub(crate) fn controller_of(object: &impl Meta) -> Option<&OwnerReference> {
-    object
-        .object_meta()
-        .owner_references
-        .iter()
-        .flatten()
-        .find(|owner| owner.controller == Some(true))
+    object.object_meta().owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
 }
 
 pub(crate) fn is_controlled_by(object: &impl Meta, owner: &impl Meta) -> bool {

@@ -24,10 +24,7 @@ pub(crate) struct PodControl {
 
 impl PodControl {
     pub(crate) fn new(context: &Context) -> Self {
-        Self {
-            client: context.client.clone(),
-            recorder: context.recorder.clone(),
-        }
+        Self { client: context.client.clone(), recorder: context.recorder.clone() }
     }
 
     pub(crate) async fn create<O: Kind>(&self, owner: &O, pod: &Pod) -> Result<(), Status> {
@@ -36,15 +33,13 @@ impl PodControl {
             Ok(created) => {
                 let name = scan::metadata_text(&created, "name").unwrap_or_default();
                 let message = format!("Created pod: {name}");
-                self.recorder
-                    .record_for(owner, EventType::Normal, "SuccessfulCreate", message);
+                self.recorder.record_for(owner, EventType::Normal, "SuccessfulCreate", message);
                 Ok(())
             }
             Err(status) => {
                 if !is_namespace_terminating(&status) {
                     let message = format!("Error creating: {status}");
-                    self.recorder
-                        .record_for(owner, EventType::Warning, "FailedCreate", message);
+                    self.recorder.record_for(owner, EventType::Warning, "FailedCreate", message);
                 }
                 Err(status)
             }
@@ -53,31 +48,18 @@ impl PodControl {
 
     /// Deletes the pod `name` only if it still has the UID `uid`, so that a newer pod with the same name is not deleted. Returns a NotFound
     /// error if the pod no longer exists.
-    pub(crate) async fn delete<O: Kind>(
-        &self,
-        owner: &O,
-        name: &str,
-        uid: &str,
-    ) -> Result<(), Status> {
-        let options = DeleteOptions {
-            uid: Some(uid.into()),
-            ..DeleteOptions::default()
-        };
-        let result = self
-            .client
-            .delete::<Pod>(Some(Meta::namespace(owner)), name, &options)
-            .await;
+    pub(crate) async fn delete<O: Kind>(&self, owner: &O, name: &str, uid: &str) -> Result<(), Status> {
+        let options = DeleteOptions { uid: Some(uid.into()), ..DeleteOptions::default() };
+        let result = self.client.delete::<Pod>(Some(Meta::namespace(owner)), name, &options).await;
         match &result {
             Ok(()) => {
                 let message = format!("Deleted pod: {name}");
-                self.recorder
-                    .record_for(owner, EventType::Normal, "SuccessfulDelete", message);
+                self.recorder.record_for(owner, EventType::Normal, "SuccessfulDelete", message);
             }
             Err(status) if is_not_found(status) => {}
             Err(status) => {
                 let message = format!("Error deleting: {status}");
-                self.recorder
-                    .record_for(owner, EventType::Warning, "FailedDelete", message);
+                self.recorder.record_for(owner, EventType::Warning, "FailedDelete", message);
             }
         }
         result
@@ -86,11 +68,7 @@ impl PodControl {
 
 /// Returns whether the error says that the namespace is being deleted, so that nothing can or need be created in it any more.
 pub(crate) fn is_namespace_terminating(status: &Status) -> bool {
-    status.details.iter().any(|d| {
-        d.causes
-            .iter()
-            .any(|c| c.cause_type == "NamespaceTerminating")
-    })
+    status.details.iter().any(|d| d.causes.iter().any(|c| c.cause_type == "NamespaceTerminating"))
 }
 
 /// The maximum number of pods that a controller creates concurrently for one owner.

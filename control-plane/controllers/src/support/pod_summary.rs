@@ -68,8 +68,7 @@ impl Summary for PodSummary {
             deletion_cost: cost.and_then(|cost| cost.parse().ok()).unwrap_or(0),
             restarts: restarts(pod),
             addresses: status.map(addresses).unwrap_or_default(),
-            dns_name: spec
-                .and_then(|s| Some(Box::new((s.hostname.clone()?, s.subdomain.clone()?)))),
+            dns_name: spec.and_then(|s| Some(Box::new((s.hostname.clone()?, s.subdomain.clone()?)))),
             named_ports: spec.map(named_ports).unwrap_or_default(),
         }
     }
@@ -113,15 +112,7 @@ impl PodSummary {
 fn addresses(status: &PodStatus) -> Box<[IpAddr]> {
     let all = status.pod_ips.iter().flatten();
     let all: Box<[IpAddr]> = all.filter_map(|ip| ip.ip.parse().ok()).collect();
-    if all.is_empty() {
-        status
-            .pod_ip
-            .iter()
-            .filter_map(|ip| ip.parse().ok())
-            .collect()
-    } else {
-        all
-    }
+    if all.is_empty() { status.pod_ip.iter().filter_map(|ip| ip.parse().ok()).collect() } else { all }
 }
 
 fn named_ports(spec: &PodSpec) -> Box<[NamedPort]> {
@@ -144,29 +135,11 @@ fn restarts(pod: &Pod) -> (i32, i32) {
     let Some(status) = &pod.status else {
         return (0, 0);
     };
-    let containers = status
-        .container_statuses
-        .iter()
-        .flatten()
-        .map(|c| c.restart_count)
-        .max()
-        .unwrap_or(0);
+    let containers = status.container_statuses.iter().flatten().map(|c| c.restart_count).max().unwrap_or(0);
     let sidecar = |name: &str| {
-        let init = pod
-            .spec
-            .iter()
-            .filter_map(|s| s.init_containers.as_ref())
-            .flatten()
-            .find(|c| c.name == name);
+        let init = pod.spec.iter().filter_map(|s| s.init_containers.as_ref()).flatten().find(|c| c.name == name);
         init.is_some_and(|c| c.restart_policy.as_deref() == Some("Always"))
     };
-    let sidecars = status
-        .init_container_statuses
-        .iter()
-        .flatten()
-        .filter(|c| sidecar(&c.name));
-    (
-        containers,
-        sidecars.map(|c| c.restart_count).max().unwrap_or(0),
-    )
+    let sidecars = status.init_container_statuses.iter().flatten().filter(|c| sidecar(&c.name));
+    (containers, sidecars.map(|c| c.restart_count).max().unwrap_or(0))
 }

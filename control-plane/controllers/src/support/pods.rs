@@ -13,17 +13,11 @@ use super::{Meta, PodSummary};
 use crate::context::after;
 
 pub(crate) fn phase(pod: &Pod) -> &str {
-    pod.status
-        .as_ref()
-        .and_then(|s| s.phase.as_deref())
-        .unwrap_or_default()
+    pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or_default()
 }
 
 pub(crate) fn node_name(pod: &Pod) -> &str {
-    pod.spec
-        .as_ref()
-        .and_then(|s| s.node_name.as_deref())
-        .unwrap_or_default()
+    pod.spec.as_ref().and_then(|s| s.node_name.as_deref()).unwrap_or_default()
 }
 
 /// Returns whether the pod is scheduled to a node and has not finished.
@@ -47,12 +41,7 @@ pub(crate) fn is_terminating(pod: &Pod) -> bool {
 }
 
 pub(crate) fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
-    pod.status
-        .as_ref()?
-        .conditions
-        .as_ref()?
-        .iter()
-        .find(|c| c.type_ == kind)
+    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == kind)
 }
 
 pub(crate) fn is_ready(pod: &Pod) -> bool {
@@ -69,10 +58,7 @@ pub(crate) struct Readiness {
 impl Readiness {
     pub(crate) fn of(pod: &Pod) -> Self {
         let changed = condition(pod, "Ready").and_then(|c| c.last_transition_time.as_ref());
-        Self {
-            is_ready: is_ready(pod),
-            changed: changed.map(|time| time.0),
-        }
+        Self { is_ready: is_ready(pod), changed: changed.map(|time| time.0) }
     }
 
     pub(crate) fn ready_since(self) -> Option<Timestamp> {
@@ -81,17 +67,12 @@ impl Readiness {
 
     /// Returns whether the pod has been ready for at least `min_ready_seconds`.
     pub(crate) fn is_available(self, min_ready_seconds: i32, now: Timestamp) -> bool {
-        self.is_ready
-            && (min_ready_seconds == 0
-                || self.available_in(min_ready_seconds, now) == Some(Duration::ZERO))
+        self.is_ready && (min_ready_seconds == 0 || self.available_in(min_ready_seconds, now) == Some(Duration::ZERO))
     }
 
     /// Returns how much longer a ready pod must stay ready before it counts as available.
     fn available_in(self, min_ready_seconds: i32, now: Timestamp) -> Option<Duration> {
-        let at = after(
-            self.ready_since()?,
-            SignedDuration::from_secs(min_ready_seconds.into()),
-        );
+        let at = after(self.ready_since()?, SignedDuration::from_secs(min_ready_seconds.into()));
         Some(crate::context::until(now, at))
     }
 }
@@ -116,18 +97,11 @@ pub(crate) fn next_availability(
     if min_ready_seconds == 0 {
         return None;
     }
-    pods.into_iter()
-        .filter_map(|pod| pod.into().available_in(min_ready_seconds, now))
-        .filter(|d| !d.is_zero())
-        .min()
+    pods.into_iter().filter_map(|pod| pod.into().available_in(min_ready_seconds, now)).filter(|d| !d.is_zero()).min()
 }
 
 /// Builds a pod from a template, with `owner` as its owner reference. The caller must set the pod's name.
-pub(crate) fn pod_from_template(
-    template: &PodTemplateSpec,
-    namespace: &str,
-    owner: OwnerReference,
-) -> Pod {
+pub(crate) fn pod_from_template(template: &PodTemplateSpec, namespace: &str, owner: OwnerReference) -> Pod {
     let metadata = template.metadata.clone().unwrap_or_default();
     Pod {
         metadata: ObjectMeta {
@@ -223,25 +197,12 @@ mod tests {
             pod("pending", "n3", "Pending", false, 9),
             pod("unassigned", "", "Pending", false, 9),
         ];
-        let related = [
-            pods[0].clone(),
-            pod("other", "n1", "Running", true, 0),
-            pods[1].clone(),
-        ];
-        let (pods, related) = (
-            pods.map(|p| PodSummary::of(&p)),
-            related.map(|p| PodSummary::of(&p)),
-        );
+        let related = [pods[0].clone(), pod("other", "n1", "Running", true, 0), pods[1].clone()];
+        let (pods, related) = (pods.map(|p| PodSummary::of(&p)), related.map(|p| PodSummary::of(&p)));
         let names = |count| -> Vec<String> {
-            pods_to_delete(&pods, &related, count, now)
-                .iter()
-                .map(|p| p.name().to_owned())
-                .collect()
+            pods_to_delete(&pods, &related, count, now).iter().map(|p| p.name().to_owned()).collect()
         };
-        assert_eq!(
-            names(5),
-            ["unassigned", "pending", "unready", "cheap", "crowded"]
-        );
+        assert_eq!(names(5), ["unassigned", "pending", "unready", "cheap", "crowded"]);
     }
 
     #[test]

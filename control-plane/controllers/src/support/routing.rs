@@ -22,11 +22,7 @@ pub(crate) fn index_orphans<K: Kind>(dependents: &Informer<K>) {
 
 /// Returns the keys of an object in the index [`ORPHANS`]: its namespace if it has no controlling owner, and otherwise none.
 fn orphan_namespace<K: Kind>(object: &K) -> Vec<String> {
-    if controller_of(object).is_some() {
-        Vec::new()
-    } else {
-        vec![Meta::namespace(object).to_owned()]
-    }
+    if controller_of(object).is_some() { Vec::new() } else { vec![Meta::namespace(object).to_owned()] }
 }
 
 /// Returns the pods or other dependents that `owner` owns, and the orphans that it may adopt because they match `selector` and have no
@@ -42,17 +38,12 @@ pub(crate) fn owned_and_orphans<O: Kind, K: Kind>(
 }
 
 /// Returns the objects that match the selector and have no controller.
-pub(crate) fn orphans<K: Kind>(
-    dependents: &Informer<K>,
-    namespace: &str,
-    selector: &Selector,
-) -> Vec<Arc<K>> {
+pub(crate) fn orphans<K: Kind>(dependents: &Informer<K>, namespace: &str, selector: &Selector) -> Vec<Arc<K>> {
     if dependents.count_by_index(ORPHANS, namespace) > 0
         && let Some(required) = selector.required()
     {
-        return dependents.select(namespace, &required, |object| {
-            object.controller.is_none() && selector.matches(&object.labels)
-        });
+        return dependents
+            .select(namespace, &required, |object| object.controller.is_none() && selector.matches(&object.labels));
     }
     Vec::new()
 }
@@ -69,10 +60,7 @@ impl<O: Kind> Selectors<O> {
     /// handlers that queue the owners. Each owner is then indexed before its first reconciliation reads the objects that it selects, so no
     /// change to those objects is missed.
     pub(crate) fn new(context: &Context, selector: fn(&O) -> Outcome<Selector>) -> Self {
-        let (owners, index) = (
-            context.informer::<O>(),
-            Arc::<Mutex<SelectorIndex>>::default(),
-        );
+        let (owners, index) = (context.informer::<O>(), Arc::<Mutex<SelectorIndex>>::default());
         let updated = index.clone();
         owners.on_change(move |change| {
             let selector = match change {
@@ -80,10 +68,7 @@ impl<O: Kind> Selectors<O> {
                 Change::Deleted(_) => None,
             };
             let required = selector.as_ref().and_then(Selector::required);
-            updated.lock().set(
-                &ObjectKey::of(change.object().as_ref()),
-                required.as_deref(),
-            );
+            updated.lock().set(&ObjectKey::of(change.object().as_ref()), required.as_deref());
         });
         Self { owners, index }
     }
@@ -95,25 +80,15 @@ impl<O: Kind> Selectors<O> {
 }
 
 /// Returns the owner that an owner reference points to, if it is of kind `O` and its UID matches the reference.
-pub(crate) fn resolve<O: Kind>(
-    owners: &Informer<O>,
-    namespace: &str,
-    reference: &OwnerReference,
-) -> Option<Arc<O>> {
+pub(crate) fn resolve<O: Kind>(owners: &Informer<O>, namespace: &str, reference: &OwnerReference) -> Option<Arc<O>> {
     let owner = owners.get(&resolve_key(owners, namespace, reference)?);
     owner.filter(|o| Meta::uid(o.as_ref()) == reference.uid)
 }
 
 /// Returns the key of the owner that `reference` points to, if that owner is of kind `O` and still has the same UID. Unlike [`resolve`], it
 /// does not parse the owner.
-fn resolve_key<O: Kind>(
-    owners: &Informer<O>,
-    namespace: &str,
-    reference: &OwnerReference,
-) -> Option<ObjectKey> {
-    if reference.kind != O::KIND
-        || reference.api_version.split('/').next() != O::API_VERSION.split('/').next()
-    {
+fn resolve_key<O: Kind>(owners: &Informer<O>, namespace: &str, reference: &OwnerReference) -> Option<ObjectKey> {
+    if reference.kind != O::KIND || reference.api_version.split('/').next() != O::API_VERSION.split('/').next() {
         return None;
     }
     let key = ObjectKey::new(namespace, &reference.name);
@@ -136,9 +111,9 @@ pub(crate) fn route_dependents<O: Kind, K: Kind>(
     let outdated = expectations.clone();
     owners.on_change(move |change| {
         let is_gone = match change {
-            Change::Applied { old, new } => old
-                .as_ref()
-                .is_some_and(|old| Meta::uid(old.as_ref()) != Meta::uid(new.as_ref())),
+            Change::Applied { old, new } => {
+                old.as_ref().is_some_and(|old| Meta::uid(old.as_ref()) != Meta::uid(new.as_ref()))
+            }
             Change::Deleted(_) => true,
         };
         if is_gone {
@@ -166,11 +141,7 @@ pub(crate) fn route_dependents<O: Kind, K: Kind>(
                         expectations.creation_observed(key);
                     }
                 }
-                if let Some(former) = old
-                    .as_ref()
-                    .and_then(|old| owner_key(old))
-                    .filter(|k| Some(k) != key.as_ref())
-                {
+                if let Some(former) = old.as_ref().and_then(|old| owner_key(old)).filter(|k| Some(k) != key.as_ref()) {
                     queue.add(former);
                 }
                 let moved = old.as_ref().is_none_or(|old| {
@@ -179,9 +150,7 @@ pub(crate) fn route_dependents<O: Kind, K: Kind>(
                 });
                 if controller_of(object).is_none() && moved && !Meta::is_deleting(object) {
                     for owner in selectors.candidates(namespace, Meta::labels(object)) {
-                        if selector(&owner)
-                            .is_ok_and(|s| !s.is_empty() && s.matches(Meta::labels(object)))
-                        {
+                        if selector(&owner).is_ok_and(|s| !s.is_empty() && s.matches(Meta::labels(object))) {
                             queue.add(ObjectKey::of(owner.as_ref()));
                         }
                     }

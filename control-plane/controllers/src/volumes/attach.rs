@@ -20,9 +20,7 @@ use component_metrics::Component::ControllerManager;
 use component_metrics::CounterVec;
 use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::api::storage::v1::{
-    VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
-};
+use k8s_openapi::api::storage::v1::{VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -32,10 +30,7 @@ use crate::error::{Error, Outcome};
 use crate::support::Meta;
 use objects::Objects;
 use pending::PendingAttachments;
-use plan::{
-    DesiredVolume, NodeState, Plan, ReconcilerState, has_spoken, is_out_of_service, mounted, plan,
-    reported,
-};
+use plan::{DesiredVolume, NodeState, Plan, ReconcilerState, has_spoken, is_out_of_service, mounted, plan, reported};
 
 static FORCED_DETACHES: CounterVec<1> = ControllerManager.counter(
     "attach_detach_controller_attachdetach_controller_forced_detaches",
@@ -85,10 +80,7 @@ struct AttachDetach {
 impl Controller for AttachDetach {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let view = self.view(&key.name);
-        let plan = plan(
-            &view,
-            self.memories.lock().entry(key.name.clone()).or_default(),
-        );
+        let plan = plan(&view, self.memories.lock().entry(key.name.clone()).or_default());
         for notice in &plan.events {
             let recorder = &self.context.recorder;
             recorder.record(&notice.pod, notice.kind, notice.reason, &notice.message);
@@ -149,20 +141,9 @@ impl AttachDetach {
             if (is_silent || mounted.contains_key(attachment)) && !detach.by_force {
                 continue;
             }
-            tracing::info!(
-                node = name,
-                attachment,
-                by_force = detach.by_force,
-                "detaching a volume"
-            );
-            let options = DeleteOptions {
-                uid: detach.attachment.metadata.uid.clone(),
-                ..DeleteOptions::default()
-            };
-            match client
-                .delete::<VolumeAttachment>(None, attachment, &options)
-                .await
-            {
+            tracing::info!(node = name, attachment, by_force = detach.by_force, "detaching a volume");
+            let options = DeleteOptions { uid: detach.attachment.metadata.uid.clone(), ..DeleteOptions::default() };
+            match client.delete::<VolumeAttachment>(None, attachment, &options).await {
                 Err(status) if !is_not_found(&status) => outcome = Err(Error::Api(status)),
                 Ok(()) if detach.by_force => {
                     let is_off = known.is_some_and(is_out_of_service);
@@ -211,10 +192,7 @@ impl AttachDetach {
             }
         }
         let attachment = VolumeAttachment {
-            metadata: ObjectMeta {
-                name: Some(name.into()),
-                ..ObjectMeta::default()
-            },
+            metadata: ObjectMeta { name: Some(name.into()), ..ObjectMeta::default() },
             spec: VolumeAttachmentSpec {
                 attacher: volume.driver.clone(),
                 node_name: node.into(),

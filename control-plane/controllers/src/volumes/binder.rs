@@ -118,11 +118,7 @@ impl Binder {
                 if let Some(changed) = claim::with_provisioner(&claim, &provisioner) {
                     self.claims.update(&changed).await?;
                 }
-                self.record_once(
-                    key,
-                    &claim,
-                    Some(claim::provisioned_elsewhere(&provisioner)),
-                );
+                self.record_once(key, &claim, Some(claim::provisioned_elsewhere(&provisioner)));
                 Ok(())
             }
         }
@@ -144,17 +140,11 @@ impl Binder {
         }
         let class = storage::claim_class(claim);
         let mut volumes = self.volumes.by_index(BY_CLAIM, &key.to_string());
-        volumes.extend(
-            self.volumes
-                .by_index(triggers::FREE, class.unwrap_or_default()),
-        );
+        volumes.extend(self.volumes.by_index(triggers::FREE, class.unwrap_or_default()));
         volumes.retain(|volume| !self.locks.has(volume.name()));
         let mut pods = self.pods.by_index(BY_CLAIM, &key.to_string());
         pods.retain(|pod| uses_volumes(pod));
-        let placed = pods
-            .iter()
-            .map(|pod| node_name(pod))
-            .find(|n| !n.is_empty());
+        let placed = pods.iter().map(|pod| node_name(pod)).find(|n| !n.is_empty());
         Ok(View {
             named: None,
             volumes,
@@ -166,11 +156,7 @@ impl Binder {
     }
 
     /// Binds a volume and a claim to each other, writing the volume first.
-    async fn bind(
-        &self,
-        mut volume: Arc<PersistentVolume>,
-        claim: Arc<PersistentVolumeClaim>,
-    ) -> Outcome {
+    async fn bind(&self, mut volume: Arc<PersistentVolume>, claim: Arc<PersistentVolumeClaim>) -> Outcome {
         if let Some(changed) = storage::bind(&volume, &claim) {
             volume = self.volumes.update(&changed).await?;
         }
@@ -180,8 +166,7 @@ impl Binder {
             Some(changed) => self.claims.update(&changed).await?,
             None => claim,
         };
-        self.set_claim_phase(&claim, status::BOUND, Some(&volume))
-            .await
+        self.set_claim_phase(&claim, status::BOUND, Some(&volume)).await
     }
 
     async fn settle_volume(&self, volume: Arc<PersistentVolume>) -> Outcome {
@@ -213,10 +198,7 @@ impl Binder {
 
     /// Returns the claim to which the volume is bound, if it still exists. If the informer lacks the claim, the API is asked, because the
     /// claim may be newer than the informer's state and its absence may cause the volume's deletion.
-    async fn claim_of(
-        &self,
-        volume: &PersistentVolume,
-    ) -> Outcome<Option<Arc<PersistentVolumeClaim>>> {
+    async fn claim_of(&self, volume: &PersistentVolume) -> Outcome<Option<Arc<PersistentVolumeClaim>>> {
         let uid = storage::claim_ref(volume).and_then(|reference| reference.uid.as_ref());
         let (Some(key), Some(uid)) = (storage::claim_key(volume), uid) else {
             return Ok(None);
@@ -248,9 +230,7 @@ impl Binder {
     /// message and recorded as an Event.
     async fn fail(&self, volume: &Arc<PersistentVolume>, event: &VolumeEvent) -> Outcome {
         if volume::phase(volume) != FAILED {
-            let failed = self
-                .set_volume_phase(volume, FAILED, &event.message)
-                .await?;
+            let failed = self.set_volume_phase(volume, FAILED, &event.message).await?;
             self.record(&failed, event);
         }
         Ok(())
@@ -289,37 +269,21 @@ impl Binder {
         };
         let mut changed = claim.clone();
         changed.status = Some(status);
-        self.claims
-            .update_status(&changed, &changed.status)
-            .await
-            .map(drop)
+        self.claims.update_status(&changed, &changed.status).await.map(drop)
     }
 
     /// Records an Event that says why a claim is pending, unless it equals the last one.
-    fn record_once(
-        &self,
-        key: &ObjectKey,
-        claim: &Arc<PersistentVolumeClaim>,
-        event: Option<VolumeEvent>,
-    ) {
+    fn record_once(&self, key: &ObjectKey, claim: &Arc<PersistentVolumeClaim>, event: Option<VolumeEvent>) {
         let Some(event) = event else { return };
         let last_events = (claim.metadata.uid.clone(), event.clone());
-        let last = self
-            .last_events
-            .lock()
-            .insert(key.clone(), last_events.clone());
+        let last = self.last_events.lock().insert(key.clone(), last_events.clone());
         if last != Some(last_events) {
             self.record(claim, &event);
         }
     }
 
     fn record<K: api_client::Kind>(&self, object: &Arc<K>, event: &VolumeEvent) {
-        let kind = if event.is_warning {
-            EventType::Warning
-        } else {
-            EventType::Normal
-        };
-        self.recorder
-            .record(object, kind, event.reason, event.message.clone());
+        let kind = if event.is_warning { EventType::Warning } else { EventType::Normal };
+        self.recorder.record(object, kind, event.reason, event.message.clone());
     }
 }

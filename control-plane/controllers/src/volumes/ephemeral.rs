@@ -48,16 +48,10 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             let key = ObjectKey::of(claim.as_ref());
             let mut users = users.by_index(BY_CLAIM, &key.to_string());
             users.retain(|pod| templates(pod).next().is_some());
-            users
-                .iter()
-                .for_each(|pod| keys.add(ObjectKey::of(pod.as_ref())));
+            users.iter().for_each(|pod| keys.add(ObjectKey::of(pod.as_ref())));
         }
     });
-    Arc::new(EphemeralVolumes {
-        context: context.clone(),
-        pods,
-        claims,
-    })
+    Arc::new(EphemeralVolumes { context: context.clone(), pods, claims })
 }
 
 struct EphemeralVolumes {
@@ -75,9 +69,7 @@ impl Controller for EphemeralVolumes {
         for (volume, template) in templates(&pod) {
             if let Err(error) = self.ensure(&pod, volume, template).await {
                 let message = format!("ephemeral volume {volume}: {error}");
-                self.context
-                    .recorder
-                    .record(&pod, EventType::Warning, "FailedBinding", message);
+                self.context.recorder.record(&pod, EventType::Warning, "FailedBinding", message);
                 return Err(error);
             }
         }
@@ -86,12 +78,7 @@ impl Controller for EphemeralVolumes {
 }
 
 impl EphemeralVolumes {
-    async fn ensure(
-        &self,
-        pod: &Pod,
-        volume: &str,
-        template: &PersistentVolumeClaimTemplate,
-    ) -> Outcome {
+    async fn ensure(&self, pod: &Pod, volume: &str, template: &PersistentVolumeClaimTemplate) -> Outcome {
         let name = format!("{}-{volume}", pod.name());
         if let Some(claim) = self.claims.get(&ObjectKey::new(pod.namespace(), &name)) {
             return if is_made_for(&claim, pod) {
@@ -132,11 +119,7 @@ fn is_new_user(change: &Change<Pod>) -> bool {
     old.as_ref().is_none_or(|old| old.uid() != new.uid()) && templates(new).next().is_some()
 }
 
-fn new_claim(
-    pod: &Pod,
-    name: &str,
-    template: &PersistentVolumeClaimTemplate,
-) -> PersistentVolumeClaim {
+fn new_claim(pod: &Pod, name: &str, template: &PersistentVolumeClaimTemplate) -> PersistentVolumeClaim {
     let metadata = template.metadata.clone().unwrap_or_default();
     PersistentVolumeClaim {
         metadata: ObjectMeta {
@@ -172,23 +155,14 @@ mod tests {
 
     fn user(uid: &str) -> Arc<Pod> {
         let template = json!({"metadata": {"labels": {"a": "b"}, "annotations": {"c": "d"}}, "spec": {"storageClassName": "fast"}});
-        pod(
-            uid,
-            json!({"name": "v", "ephemeral": {"volumeClaimTemplate": template}}),
-        )
+        pod(uid, json!({"name": "v", "ephemeral": {"volumeClaimTemplate": template}}))
     }
 
     #[test]
     fn a_pod_with_an_ephemeral_volume_is_queued_when_it_is_created_or_replaced() {
         let other = pod("1", json!({"name": "v", "emptyDir": {}}));
-        assert!(is_new_user(&Change::Applied {
-            old: None,
-            new: user("1")
-        }));
-        assert!(!is_new_user(&Change::Applied {
-            old: None,
-            new: other
-        }));
+        assert!(is_new_user(&Change::Applied { old: None, new: user("1") }));
+        assert!(!is_new_user(&Change::Applied { old: None, new: other }));
         assert!(!is_new_user(&Change::Deleted(user("1"))));
         for (uid, expect) in [("1", false), ("2", true)] {
             let (old, new) = (Some(user("1")), user(uid));

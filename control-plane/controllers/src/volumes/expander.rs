@@ -47,32 +47,23 @@ struct Expander {
 #[dyn_async]
 impl Controller for Expander {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
-        let Some(claim) = self
-            .claims
-            .get(key)
-            .filter(|c| expansion::wanted(c).is_some())
-        else {
+        let Some(claim) = self.claims.get(key).filter(|c| expansion::wanted(c).is_some()) else {
             return Ok(());
         };
         let name = storage::volume_name(&claim).unwrap_or_default();
         let volume = self.volumes.get(&ObjectKey::new("", name));
         if needs_external_resizer(&claim, volume.as_deref())? {
             let message = "waiting for an external controller to expand this PVC";
-            self.recorder
-                .record(&claim, EventType::Normal, "ExternalExpanding", message);
+            self.recorder.record(&claim, EventType::Normal, "ExternalExpanding", message);
         }
         Ok(())
     }
 }
 
 /// Returns whether a resizer outside Xebec must expand the claim's volume. Fails if the volume is missing or is not bound to the claim.
-fn needs_external_resizer(
-    claim: &PersistentVolumeClaim,
-    volume: Option<&PersistentVolume>,
-) -> Outcome<bool> {
-    let is_bound = |volume: &&PersistentVolume| {
-        storage::claim_ref(volume).is_some_and(|holder| holder.uid == claim.metadata.uid)
-    };
+fn needs_external_resizer(claim: &PersistentVolumeClaim, volume: Option<&PersistentVolume>) -> Outcome<bool> {
+    let is_bound =
+        |volume: &&PersistentVolume| storage::claim_ref(volume).is_some_and(|holder| holder.uid == claim.metadata.uid);
     let Some(volume) = volume.filter(is_bound) else {
         let message = format!("no volume is bound to the claim {}", claim.name());
         return Err(Error::NotReady(message));

@@ -2,22 +2,14 @@
 
 use api_client::storage;
 use api_machinery::Quantity;
-use k8s_openapi::api::core::v1::{
-    PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimStatus,
-};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 const STORAGE: &str = "storage";
-const ON_NODE: &str =
-    "Waiting for user to (re-)start a pod to finish file system resize of volume on node.";
-const CONDITIONS: [&str; 4] = [
-    "Resizing",
-    "FileSystemResizePending",
-    "ControllerResizeError",
-    "NodeResizeError",
-];
+const ON_NODE: &str = "Waiting for user to (re-)start a pod to finish file system resize of volume on node.";
+const CONDITIONS: [&str; 4] = ["Resizing", "FileSystemResizePending", "ControllerResizeError", "NodeResizeError"];
 
 /// The stage of a volume's expansion.
 #[derive(Clone, Debug)]
@@ -50,16 +42,10 @@ pub(crate) fn status(
     let allocated = status.allocated_resources.get_or_insert_default();
     allocated.insert(STORAGE.into(), size.clone());
     let (state, condition, message) = match stage {
-        Stage::LeftToNode => (
-            "NodeResizePending",
-            "FileSystemResizePending",
-            Some(ON_NODE.to_owned()),
-        ),
-        Stage::Infeasible(why) => (
-            "ControllerResizeInfeasible",
-            "ControllerResizeError",
-            Some(format!("failed to expand pvc with {why}")),
-        ),
+        Stage::LeftToNode => ("NodeResizePending", "FileSystemResizePending", Some(ON_NODE.to_owned())),
+        Stage::Infeasible(why) => {
+            ("ControllerResizeInfeasible", "ControllerResizeError", Some(format!("failed to expand pvc with {why}")))
+        }
         Stage::Done => {
             let capacity = status.capacity.get_or_insert_default();
             capacity.insert(STORAGE.into(), size);
@@ -71,9 +57,7 @@ pub(crate) fn status(
     if !state.is_empty() {
         states.insert(STORAGE.into(), state.into());
     }
-    status
-        .allocated_resource_statuses
-        .take_if(|states| states.is_empty());
+    status.allocated_resource_statuses.take_if(|states| states.is_empty());
     let conditions = status.conditions.get_or_insert_default();
     let known = conditions.iter().find(|c| c.type_ == condition);
     let since = known.and_then(|c| c.last_transition_time.clone());
@@ -87,9 +71,7 @@ pub(crate) fn status(
             ..PersistentVolumeClaimCondition::default()
         });
     }
-    status
-        .conditions
-        .take_if(|conditions| conditions.is_empty());
+    status.conditions.take_if(|conditions| conditions.is_empty());
     status
 }
 
@@ -99,17 +81,15 @@ mod tests {
     use serde_json::{Value, json};
 
     fn claim(asked: &str, status: Value) -> PersistentVolumeClaim {
-        let claim = json!({"spec": {"volumeName": "v", "resources": {"requests": {"storage": asked}}}, "status": status});
+        let claim =
+            json!({"spec": {"volumeName": "v", "resources": {"requests": {"storage": asked}}}, "status": status});
         serde_json::from_value(claim).expect("a claim")
     }
 
     #[test]
     fn expansion_is_wanted_only_for_a_bound_claim_that_requests_more_than_its_capacity() {
         let size = |asked: &str, has: &str| {
-            let claim = claim(
-                asked,
-                json!({"phase": "Bound", "capacity": {"storage": has}}),
-            );
+            let claim = claim(asked, json!({"phase": "Bound", "capacity": {"storage": has}}));
             wanted(&claim).map(|size| size.to_string())
         };
         assert_eq!(size("2Gi", "1Gi").as_deref(), Some("2Gi"));
@@ -125,18 +105,8 @@ mod tests {
             json!({"phase": "Bound", "capacity": {"storage": "1Gi"}, "conditions": [{"type": "Other", "status": "True"}]}),
         );
         for (stage, state, condition, has) in [
-            (
-                Stage::Infeasible("no space".into()),
-                Some("ControllerResizeInfeasible"),
-                "ControllerResizeError",
-                "1Gi",
-            ),
-            (
-                Stage::LeftToNode,
-                Some("NodeResizePending"),
-                "FileSystemResizePending",
-                "1Gi",
-            ),
+            (Stage::Infeasible("no space".into()), Some("ControllerResizeInfeasible"), "ControllerResizeError", "1Gi"),
+            (Stage::LeftToNode, Some("NodeResizePending"), "FileSystemResizePending", "1Gi"),
             (Stage::Done, None, "", "2Gi"),
         ] {
             let size = wanted(&claim).expect("more");

@@ -22,11 +22,7 @@ pub(crate) struct AssumeCache<K> {
 
 impl<K: Kind> AssumeCache<K> {
     pub(crate) fn new(context: &Context) -> Self {
-        Self {
-            client: context.client.clone(),
-            informer: context.informer::<K>(),
-            written: Mutex::default(),
-        }
+        Self { client: context.client.clone(), informer: context.informer::<K>(), written: Mutex::default() }
     }
 
     pub(crate) fn get(&self, key: &ObjectKey) -> Option<Arc<K>> {
@@ -53,20 +49,14 @@ impl<K: Kind> AssumeCache<K> {
     /// written an object, that version may no longer match `value`.
     pub(crate) fn by_index(&self, index: &str, value: &str) -> Vec<Arc<K>> {
         let shown = self.informer.by_index(index, value).into_iter();
-        shown
-            .map(|object| self.newest(&ObjectKey::of(object.as_ref()), object))
-            .collect()
+        shown.map(|object| self.newest(&ObjectKey::of(object.as_ref()), object)).collect()
     }
 
     pub(crate) async fn update(&self, object: &K) -> Outcome<Arc<K>> {
         Ok(self.remember(self.client.update(object).await?))
     }
 
-    pub(crate) async fn update_status(
-        &self,
-        object: &K,
-        status: &impl serde::Serialize,
-    ) -> Outcome<Arc<K>> {
+    pub(crate) async fn update_status(&self, object: &K, status: &impl serde::Serialize) -> Outcome<Arc<K>> {
         Ok(self.remember(self.client.update_status(object, status).await?))
     }
 
@@ -85,9 +75,7 @@ impl<K: Kind> AssumeCache<K> {
     fn remember(&self, object: K) -> Arc<K> {
         let object = Arc::new(object);
         let mut written = self.written.lock();
-        let known = written
-            .entry(ObjectKey::of(object.as_ref()))
-            .or_insert_with(|| object.clone());
+        let known = written.entry(ObjectKey::of(object.as_ref())).or_insert_with(|| object.clone());
         if revision(known.as_ref()) < revision(object.as_ref()) {
             *known = object.clone();
         }

@@ -18,9 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::storage::local::{HOSTNAME, node_of};
-use api_client::{
-    Change, EventType, Informer, ObjectKey, Patch, is_already_exists, is_not_found, storage,
-};
+use api_client::{Change, EventType, Informer, ObjectKey, Patch, is_already_exists, is_not_found, storage};
 use dyn_async::dyn_async;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -55,9 +53,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
         nodes: context.informer::<Node>(),
         pods: context.informer::<Pod>(),
     };
-    controller
-        .pods
-        .add_index(storage::BY_CLAIM, storage::claim_keys);
+    controller.pods.add_index(storage::BY_CLAIM, storage::claim_keys);
     controller.claims.add_index(TO_PROVISION, |claim| {
         let node = claim.annotation(storage::SELECTED_NODE);
         let node = node.filter(|_| is_asked_for(claim));
@@ -111,9 +107,7 @@ impl Controller for Local {
         }
         let class = ObjectKey::new("", storage::claim_class(&claim).unwrap_or_default());
         match self.classes.get(&class) {
-            Some(class) if provision::wants_volume(&claim, &class, NAME) => {
-                self.provision(&claim, &class).await
-            }
+            Some(class) if provision::wants_volume(&claim, &class, NAME) => self.provision(&claim, &class).await,
             _ => Ok(()),
         }
     }
@@ -176,10 +170,7 @@ impl Local {
                     let old = old.as_deref();
                     let is_back = is_ready_node(new) && !old.is_some_and(is_ready_node);
                     // One whose agent was upgraded reports its capacity for the first time.
-                    (
-                        is_back,
-                        capacity::free_bytes(new) > old.and_then(capacity::free_bytes),
-                    )
+                    (is_back, capacity::free_bytes(new) > old.and_then(capacity::free_bytes))
                 }
                 Change::Deleted(_) => (true, false),
             };
@@ -199,12 +190,9 @@ impl Local {
     async fn provision(&self, claim: &Arc<PersistentVolumeClaim>, class: &StorageClass) -> Outcome {
         let (namespace, name) = (claim.namespace(), claim.name());
         let record = |event_type, reason: &str, message: String| {
-            self.context
-                .recorder
-                .record(claim, event_type, reason, message);
+            self.context.recorder.record(claim, event_type, reason, message);
         };
-        let begins =
-            format!("External provisioner is provisioning volume for claim \"{namespace}/{name}\"");
+        let begins = format!("External provisioner is provisioning volume for claim \"{namespace}/{name}\"");
         record(EventType::Normal, "Provisioning", begins);
         if let Err(failure) = choice::check_keep_seconds(class) {
             let message = format!("{failure}; the default applies");
@@ -223,18 +211,11 @@ impl Local {
             }
             Err(failure) => failure,
         };
-        let message = format!(
-            "failed to provision volume with StorageClass \"{}\": {failure}",
-            class.name()
-        );
+        let message = format!("failed to provision volume with StorageClass \"{}\": {failure}", class.name());
         record(EventType::Warning, "ProvisioningFailed", message);
         let key = ObjectKey::of(claim.as_ref());
         let chosen = claim.annotation(storage::SELECTED_NODE).is_some();
-        if failure.is_of_the_node()
-            && chosen
-            && storage::waits_for_consumer(class)
-            && !self.is_used_on_a_node(&key)
-        {
+        if failure.is_of_the_node() && chosen && storage::waits_for_consumer(class) && !self.is_used_on_a_node(&key) {
             // The scheduler looks for another one.
             return self.give_back(claim).await;
         }
@@ -258,16 +239,13 @@ impl Local {
         self.queue.add_after(key.clone(), pause);
     }
 
-    async fn make(
-        &self,
-        claim: &PersistentVolumeClaim,
-        class: &StorageClass,
-    ) -> Result<PersistentVolume, AgentError> {
+    async fn make(&self, claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<PersistentVolume, AgentError> {
         let wanted = choice::wanted(claim, class)?;
         let node = match claim.annotation(storage::SELECTED_NODE) {
-            Some(name) => self.nodes.get(&ObjectKey::new("", name)).ok_or_else(|| {
-                AgentError::of_the_node(format!("node \"{name}\" does not exist any more"))
-            })?,
+            Some(name) => self
+                .nodes
+                .get(&ObjectKey::new("", name))
+                .ok_or_else(|| AgentError::of_the_node(format!("node \"{name}\" does not exist any more")))?,
             None => choice::node(self.nodes.list(), class, wanted.bytes)?,
         };
         let made = agent::create(&self.context.client, &node, &wanted).await?;
@@ -278,9 +256,7 @@ impl Local {
         let metadata = json!({"uid": claim.uid(), "annotations": {storage::SELECTED_NODE: null}});
         let patch = Patch::Merge(json!({"metadata": metadata}));
         let client = &self.context.client;
-        let patched = client
-            .patch::<PersistentVolumeClaim>(Some(claim.namespace()), claim.name(), "", &patch)
-            .await;
+        let patched = client.patch::<PersistentVolumeClaim>(Some(claim.namespace()), claim.name(), "", &patch).await;
         match patched {
             Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
@@ -309,8 +285,7 @@ impl Local {
 
 /// Returns whether the claim is waiting for a volume from the local provisioner.
 fn is_asked_for(claim: &PersistentVolumeClaim) -> bool {
-    claim.annotation(storage::STORAGE_PROVISIONER) == Some(NAME)
-        && storage::volume_name(claim).is_none()
+    claim.annotation(storage::STORAGE_PROVISIONER) == Some(NAME) && storage::volume_name(claim).is_none()
 }
 
 fn handle_of(volume: &PersistentVolume) -> &str {
@@ -321,7 +296,5 @@ fn handle_of(volume: &PersistentVolume) -> &str {
 fn path_of(volume: &PersistentVolume) -> &str {
     let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
     let attributes = csi.and_then(|csi| csi.volume_attributes.as_ref());
-    attributes
-        .and_then(|all| all.get(choice::PATH))
-        .map_or("its storage folder", String::as_str)
+    attributes.and_then(|all| all.get(choice::PATH)).map_or("its storage folder", String::as_str)
 }

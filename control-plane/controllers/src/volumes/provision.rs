@@ -16,15 +16,9 @@ use crate::support::Meta;
 pub(crate) const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 
 /// Returns whether `provisioner` must provision a volume for the claim now.
-pub(crate) fn wants_volume(
-    claim: &PersistentVolumeClaim,
-    class: &StorageClass,
-    provisioner: &str,
-) -> bool {
+pub(crate) fn wants_volume(claim: &PersistentVolumeClaim, class: &StorageClass, provisioner: &str) -> bool {
     let may_begin = !storage::waits_for_consumer(class)
-        || claim
-            .annotation(storage::SELECTED_NODE)
-            .is_some_and(|node| !node.is_empty());
+        || claim.annotation(storage::SELECTED_NODE).is_some_and(|node| !node.is_empty());
     storage::volume_name(claim).is_none()
         && claim.annotation(storage::STORAGE_PROVISIONER) == Some(provisioner)
         && !claim.is_deleting()
@@ -134,15 +128,11 @@ mod tests {
 
     #[test]
     fn a_provisioned_volume_has_the_settings_of_its_claim_and_its_storage_class() {
-        let volume = volume(
-            &claim(json!({})),
-            &class("Immediate", "Delete"),
-            3 << 30,
-            PersistentVolumeSpec::default(),
-        );
+        let volume = volume(&claim(json!({})), &class("Immediate", "Delete"), 3 << 30, PersistentVolumeSpec::default());
         assert!(storage::is_reserved(&volume, &claim(json!({}))));
         let volume = serde_json::to_value(volume).expect("JSON");
-        let expect = json!({"name": "pvc-u", "annotations": {storage::PROVISIONED_BY: NAME}, "finalizers": [FINALIZER]});
+        let expect =
+            json!({"name": "pvc-u", "annotations": {storage::PROVISIONED_BY: NAME}, "finalizers": [FINALIZER]});
         assert_eq!(volume["metadata"], expect);
         let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "3Gi"}, "mountOptions": ["noatime"],
             "persistentVolumeReclaimPolicy": "Delete", "storageClassName": "fast", "claimRef": volume["spec"]["claimRef"]});
@@ -160,10 +150,7 @@ mod tests {
         };
         check(json!({}), true);
         check(json!({"status": {"phase": "Bound"}}), false);
-        check(
-            json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}),
-            false,
-        );
+        check(json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}), false);
         check(json!({"metadata": {"annotations": null}}), false);
         let going = |finalizers: Value| json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": finalizers}});
         check(going(json!([FINALIZER])), true);

@@ -45,11 +45,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             }
         }
     });
-    Arc::new(UnusedClaims {
-        context: context.clone(),
-        claims,
-        pods,
-    })
+    Arc::new(UnusedClaims { context: context.clone(), claims, pods })
 }
 
 struct UnusedClaims {
@@ -67,10 +63,7 @@ impl Controller for UnusedClaims {
         let pods = self.pods.by_index(BY_CLAIM, &key.to_string());
         let is_used = pods.iter().any(|pod| uses(pod, &claim));
         if let Some(changed) = with_condition(&claim, is_used, self.context.now()) {
-            self.context
-                .client
-                .send_status(&changed, &changed.status)
-                .await?;
+            self.context.client.send_status(&changed, &changed.status).await?;
         }
         Ok(())
     }
@@ -86,10 +79,7 @@ impl Controller for StaleConditions {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         let claim = self.claims.get(key);
         if let Some(changed) = claim.and_then(|claim| without_condition(&claim)) {
-            self.context
-                .client
-                .send_status(&changed, &changed.status)
-                .await?;
+            self.context.client.send_status(&changed, &changed.status).await?;
         }
         Ok(())
     }
@@ -117,30 +107,14 @@ fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Returns a copy of the claim whose condition `Unused` reflects `is_used`, or `None` if the claim needs no change.
-fn with_condition(
-    claim: &PersistentVolumeClaim,
-    is_used: bool,
-    now: Timestamp,
-) -> Option<PersistentVolumeClaim> {
+fn with_condition(claim: &PersistentVolumeClaim, is_used: bool, now: Timestamp) -> Option<PersistentVolumeClaim> {
     let (status, reason, message) = if is_used {
-        (
-            "False",
-            REASON_USED,
-            "A pod is currently referencing this PVC",
-        )
+        ("False", REASON_USED, "A pod is currently referencing this PVC")
     } else {
-        (
-            "True",
-            REASON_UNUSED,
-            "No pods are currently referencing this PVC",
-        )
+        ("True", REASON_UNUSED, "No pods are currently referencing this PVC")
     };
     let old = claim.status.as_ref()?;
-    let is_current = old
-        .conditions
-        .iter()
-        .flatten()
-        .any(|c| c.type_ == UNUSED && c.status == status);
+    let is_current = old.conditions.iter().flatten().any(|c| c.type_ == UNUSED && c.status == status);
     if is_current || claim.is_deleting() || old.phase.as_deref() != Some("Bound") {
         return None;
     }
@@ -167,7 +141,8 @@ mod tests {
     #[test]
     fn claim_condition_named_unused_is_removed_only_if_this_controller_set_it() {
         for (reason, expected) in [(REASON_UNUSED, Some(1)), ("OfAnOperator", None)] {
-            let conditions = json!([{"type": "Resizing", "status": "True"}, {"type": UNUSED, "status": "True", "reason": reason}]);
+            let conditions =
+                json!([{"type": "Resizing", "status": "True"}, {"type": UNUSED, "status": "True", "reason": reason}]);
             let claim = json!({"metadata": {}, "status": {"conditions": conditions}});
             let changed = without_condition(&serde_json::from_value(claim).unwrap());
             let left = changed.and_then(|claim| claim.status?.conditions);
@@ -188,20 +163,10 @@ mod tests {
         ];
         for (phase, old, is_used, expected) in table {
             let conditions = old.map(|status| json!([{"type": UNUSED, "status": status}]));
-            let claim =
-                json!({"metadata": {}, "status": {"phase": phase, "conditions": conditions}});
-            let changed = with_condition(
-                &serde_json::from_value(claim).unwrap(),
-                is_used,
-                Timestamp::UNIX_EPOCH,
-            );
-            let status =
-                changed.map(|claim| json!(claim)["status"]["conditions"][0]["status"].clone());
-            assert_eq!(
-                status,
-                expected.map(Into::into),
-                "{phase} {old:?} {is_used}"
-            );
+            let claim = json!({"metadata": {}, "status": {"phase": phase, "conditions": conditions}});
+            let changed = with_condition(&serde_json::from_value(claim).unwrap(), is_used, Timestamp::UNIX_EPOCH);
+            let status = changed.map(|claim| json!(claim)["status"]["conditions"][0]["status"].clone());
+            assert_eq!(status, expected.map(Into::into), "{phase} {old:?} {is_used}");
         }
     }
 }

@@ -10,9 +10,7 @@ use bytes::Bytes;
 use controllers::{AutoscalingOptions, Options, run_all};
 use dyn_async::dyn_async;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::autoscaling::v2::{
-    HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition,
-};
+use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition};
 use k8s_openapi::api::core::v1::Event;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -46,10 +44,8 @@ impl Backend for WithMetrics {
 }
 
 fn often(options: &mut Options) {
-    options.autoscaling = AutoscalingOptions {
-        sync_period: Duration::from_millis(50),
-        ..AutoscalingOptions::default()
-    };
+    options.autoscaling =
+        AutoscalingOptions { sync_period: Duration::from_millis(50), ..AutoscalingOptions::default() };
 }
 
 fn scaler(kind: &str, metric: Value) -> Value {
@@ -79,14 +75,10 @@ async fn autoscaler_status_reports_a_failure_if_no_metrics_adapter_serves_its_me
     let cluster = Cluster::start_with(often).await;
     workload(&cluster).await;
     let hits = json!({"type": "Pods", "pods": {"metric": {"name": "hits"}, "target": {"type": "AverageValue", "averageValue": "10"}}});
-    cluster
-        .create_in::<HorizontalPodAutoscaler>("default", scaler("Deployment", hits))
-        .await;
+    cluster.create_in::<HorizontalPodAutoscaler>("default", scaler("Deployment", hits)).await;
     // The bounds hold without any metric.
     let two = |d: &Deployment| d.spec.replicas == Some(2);
-    cluster
-        .eventually::<Deployment>("default", "web", two)
-        .await;
+    cluster.eventually::<Deployment>("default", "web", two).await;
     let failed = |s: &HorizontalPodAutoscaler| condition(s, "ScalingActive").status == "False";
     let found = cluster.eventually("default", "web", failed).await;
     let active = condition(&found, "ScalingActive");
@@ -100,13 +92,9 @@ async fn autoscaler_status_reports_a_failure_if_no_metrics_adapter_serves_its_me
     );
     cluster
         .eventually_list::<Event>("default", |events| {
-            [
-                "SuccessfulRescale",
-                "FailedGetPodsMetric",
-                "FailedComputeMetricsReplicas",
-            ]
-            .iter()
-            .all(|reason| events.iter().any(|e| e.reason.as_deref() == Some(*reason)))
+            ["SuccessfulRescale", "FailedGetPodsMetric", "FailedComputeMetricsReplicas"]
+                .iter()
+                .all(|reason| events.iter().any(|e| e.reason.as_deref() == Some(*reason)))
         })
         .await;
     cluster.stop().await;
@@ -121,26 +109,15 @@ async fn an_autoscaler_scales_on_metrics_from_an_adapter() {
     let cluster = Cluster::start_with(without).await;
     workload(&cluster).await;
     let backend: Arc<dyn Backend> = Arc::new(WithMetrics(cluster.client.backend().clone()));
-    let mut options = Options {
-        controllers: NAME.parse().expect("a list"),
-        ..Options::default()
-    };
+    let mut options = Options { controllers: NAME.parse().expect("a list"), ..Options::default() };
     often(&mut options);
     let stop = CancellationToken::new();
     let informers = Informers::new(backend.clone());
     let running = tokio::spawn(run_all(backend, informers, options, None, stop.clone()));
-    cluster
-        .create_in::<HorizontalPodAutoscaler>("default", scaler("Deployment", queue()))
-        .await;
+    cluster.create_in::<HorizontalPodAutoscaler>("default", scaler("Deployment", queue())).await;
     // 29.5 in the queue, 10 for each.
-    let three = |d: &Deployment| {
-        d.status
-            .as_ref()
-            .is_some_and(|s| s.ready_replicas == Some(3))
-    };
-    cluster
-        .eventually::<Deployment>("default", "web", three)
-        .await;
+    let three = |d: &Deployment| d.status.as_ref().is_some_and(|s| s.ready_replicas == Some(3));
+    cluster.eventually::<Deployment>("default", "web", three).await;
     let settled = |s: &HorizontalPodAutoscaler| {
         let status = s.status.clone().unwrap_or_default();
         let metrics = status.current_metrics.unwrap_or_default();
@@ -157,27 +134,18 @@ async fn an_autoscaler_scales_on_metrics_from_an_adapter() {
     let hits = json!([{"type": "Object", "object": {"describedObject": described, "metric": {"name": "hits"},
         "target": {"type": "Value", "value": "4"}}}]);
     let change = json!({"spec": {"metrics": hits}});
-    cluster
-        .merge::<HorizontalPodAutoscaler>("default", "web", change)
-        .await;
+    cluster.merge::<HorizontalPodAutoscaler>("default", "web", change).await;
     let shown = |s: &HorizontalPodAutoscaler| {
         let message = condition(s, "ScalingActive").message.unwrap_or_default();
         message.ends_with("calculate a replica count from Deployment metric hits")
     };
-    cluster
-        .eventually::<HorizontalPodAutoscaler>("default", "web", shown)
-        .await;
+    cluster.eventually::<HorizontalPodAutoscaler>("default", "web", shown).await;
     let change = json!({"spec": {"scaleTargetRef": {"kind": "StatefulSet"}}});
-    cluster
-        .merge::<HorizontalPodAutoscaler>("default", "web", change)
-        .await;
+    cluster.merge::<HorizontalPodAutoscaler>("default", "web", change).await;
     let lost = |s: &HorizontalPodAutoscaler| condition(s, "AbleToScale").status == "False";
     let found = cluster.eventually("default", "web", lost).await;
     let message = condition(&found, "AbleToScale").message.unwrap_or_default();
-    assert!(
-        message.ends_with("statefulsets.apps \"web\" not found"),
-        "{message}"
-    );
+    assert!(message.ends_with("statefulsets.apps \"web\" not found"), "{message}");
     assert!(cluster.list::<StatefulSet>("default").await.is_empty());
     stop.cancel();
     running.await.expect("the autoscaler stops");

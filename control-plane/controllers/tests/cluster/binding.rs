@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 const PROVISIONER: &str = "disk.example.com";
 
 fn volume(name: &str, spec: Value) -> Value {
-    let mut all = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/data"}});
+    let mut all =
+        json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/data"}});
     json_patch::merge(&mut all, &spec);
     json!({"metadata": {"name": name}, "spec": all})
 }
 
 fn claim(name: &str, spec: Value) -> Value {
-    let mut all =
-        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let mut all = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     json_patch::merge(&mut all, &spec);
     json!({"metadata": {"name": name}, "spec": all})
 }
@@ -34,9 +34,7 @@ fn volume_phase(phase: &'static str) -> impl Fn(&PersistentVolume) -> bool {
 /// Waits for an event with that reason.
 async fn wait_for_event(cluster: &Cluster, reason: &str) {
     let is_it = |event: &Event| event.reason.as_deref() == Some(reason);
-    cluster
-        .eventually_list::<Event>("default", |all| all.iter().any(is_it))
-        .await;
+    cluster.eventually_list::<Event>("default", |all| all.iter().any(is_it)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -44,37 +42,23 @@ async fn a_volume_is_never_bound_to_two_claims() {
     let cluster = Cluster::start().await;
     for n in 0..8 {
         let named = claim(&format!("data-{n}"), json!({"storageClassName": ""}));
-        cluster
-            .create_in::<PersistentVolumeClaim>("default", named)
-            .await;
+        cluster.create_in::<PersistentVolumeClaim>("default", named).await;
     }
     wait_for_event(&cluster, "FailedBinding").await;
     for n in 0..5 {
         let disk = volume(&format!("disk-{n}"), json!({}));
         cluster.create::<PersistentVolume>(disk).await;
     }
-    let bound =
-        |all: &[PersistentVolumeClaim]| all.iter().filter(|c| claim_phase("Bound")(c)).count() == 5;
-    cluster
-        .eventually_list::<PersistentVolumeClaim>("default", bound)
-        .await;
+    let bound = |all: &[PersistentVolumeClaim]| all.iter().filter(|c| claim_phase("Bound")(c)).count() == 5;
+    cluster.eventually_list::<PersistentVolumeClaim>("default", bound).await;
     let claims = cluster.list::<PersistentVolumeClaim>("default").await;
     let named = |c: &PersistentVolumeClaim| c.spec.as_ref()?.volume_name.clone();
     let volumes: BTreeSet<String> = claims.iter().filter_map(named).collect();
     assert_eq!(volumes.len(), 5);
-    let (claim, disk) = claims
-        .iter()
-        .find_map(|c| Some((c.metadata.name.clone()?, named(c)?)))
-        .expect("a bound claim");
-    cluster
-        .eventually::<PersistentVolume>("", &disk, volume_phase("Bound"))
-        .await;
-    cluster
-        .delete::<PersistentVolumeClaim>("default", &claim, None)
-        .await;
-    let released = cluster
-        .eventually::<PersistentVolume>("", &disk, volume_phase("Released"))
-        .await;
+    let (claim, disk) = claims.iter().find_map(|c| Some((c.metadata.name.clone()?, named(c)?))).expect("a bound claim");
+    cluster.eventually::<PersistentVolume>("", &disk, volume_phase("Bound")).await;
+    cluster.delete::<PersistentVolumeClaim>("default", &claim, None).await;
+    let released = cluster.eventually::<PersistentVolume>("", &disk, volume_phase("Released")).await;
     let reference = released.spec.and_then(|s| s.claim_ref).expect("the claim");
     assert_eq!(reference.name.as_deref(), Some(claim.as_str()));
     cluster.stop().await;
@@ -87,24 +71,16 @@ async fn two_concurrent_volume_binders_never_bind_a_volume_to_more_than_one_clai
     cluster.run_again("persistentvolume-binder-controller");
     for n in 0..VOLUMES + 4 {
         let named = claim(&format!("data-{n}"), json!({"storageClassName": ""}));
-        cluster
-            .create_in::<PersistentVolumeClaim>("default", named)
-            .await;
+        cluster.create_in::<PersistentVolumeClaim>("default", named).await;
         if n < VOLUMES {
             let disk = volume(&format!("disk-{n}"), json!({}));
             cluster.create::<PersistentVolume>(disk).await;
         }
     }
-    let bound = |all: &[PersistentVolume]| {
-        all.iter().filter(|v| volume_phase("Bound")(v)).count() == VOLUMES
-    };
+    let bound = |all: &[PersistentVolume]| all.iter().filter(|v| volume_phase("Bound")(v)).count() == VOLUMES;
     cluster.eventually_list::<PersistentVolume>("", bound).await;
-    let bound = |all: &[PersistentVolumeClaim]| {
-        all.iter().filter(|c| claim_phase("Bound")(c)).count() == VOLUMES
-    };
-    cluster
-        .eventually_list::<PersistentVolumeClaim>("default", bound)
-        .await;
+    let bound = |all: &[PersistentVolumeClaim]| all.iter().filter(|c| claim_phase("Bound")(c)).count() == VOLUMES;
+    cluster.eventually_list::<PersistentVolumeClaim>("default", bound).await;
     // Both sides of every binding name each other.
     let pair = |claim: &Option<String>, volume: &Option<String>| (claim.clone(), volume.clone());
     let claims = cluster.list::<PersistentVolumeClaim>("default").await;
@@ -131,9 +107,7 @@ async fn two_concurrent_volume_binders_never_bind_a_volume_to_more_than_one_clai
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_provisioner_is_told_which_volume_to_create_and_on_which_node() {
     let cluster = Cluster::start().await;
-    cluster
-        .create_in::<PersistentVolumeClaim>("default", claim("data", json!({})))
-        .await;
+    cluster.create_in::<PersistentVolumeClaim>("default", claim("data", json!({}))).await;
     wait_for_event(&cluster, "FailedBinding").await;
     // The default class comes late.
     let annotations = json!({"storageclass.kubernetes.io/is-default-class": "true"});
@@ -155,9 +129,7 @@ async fn a_provisioner_is_told_which_volume_to_create_and_on_which_node() {
             && has("volume.kubernetes.io/storage-provisioner", PROVISIONER)
             && has("volume.beta.kubernetes.io/storage-provisioner", PROVISIONER)
     };
-    let waiting = cluster
-        .eventually::<PersistentVolumeClaim>("default", "data", asked)
-        .await;
+    let waiting = cluster.eventually::<PersistentVolumeClaim>("default", "data", asked).await;
     wait_for_event(&cluster, "ExternalProvisioning").await;
     let reference = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": "default", "name": "data",
         "uid": waiting.metadata.uid});
@@ -166,26 +138,15 @@ async fn a_provisioner_is_told_which_volume_to_create_and_on_which_node() {
     let mut made = volume("pvc-1", spec);
     made["metadata"]["annotations"] = json!({"pv.kubernetes.io/provisioned-by": PROVISIONER});
     cluster.create::<PersistentVolume>(made).await;
-    let bound = cluster
-        .eventually::<PersistentVolumeClaim>("default", "data", claim_phase("Bound"))
-        .await;
+    let bound = cluster.eventually::<PersistentVolumeClaim>("default", "data", claim_phase("Bound")).await;
     let capacity = bound.status.and_then(|s| s.capacity).expect("a capacity");
     assert_eq!(capacity["storage"].0, "2Gi");
-    assert_eq!(
-        bound.spec.and_then(|s| s.volume_name).as_deref(),
-        Some("pvc-1")
-    );
-    cluster
-        .eventually::<PersistentVolume>("", "pvc-1", volume_phase("Bound"))
-        .await;
+    assert_eq!(bound.spec.and_then(|s| s.volume_name).as_deref(), Some("pvc-1"));
+    cluster.eventually::<PersistentVolume>("", "pvc-1", volume_phase("Bound")).await;
     cluster.delete::<Pod>("default", "user", None).await;
-    cluster
-        .delete::<PersistentVolumeClaim>("default", "data", None)
-        .await;
+    cluster.delete::<PersistentVolumeClaim>("default", "data", None).await;
     // From here on it is the provisioner's.
-    cluster
-        .eventually::<PersistentVolume>("", "pvc-1", volume_phase("Released"))
-        .await;
+    cluster.eventually::<PersistentVolume>("", "pvc-1", volume_phase("Released")).await;
     cluster.stop().await;
 }
 
@@ -200,9 +161,7 @@ async fn claim_keeps_the_selected_node_of_its_pod_when_provisioning_fails() {
         "volumeBindingMode": "WaitForFirstConsumer"});
     cluster.create::<StorageClass>(class).await;
     let data = claim("data", json!({"storageClassName": "here"}));
-    cluster
-        .create_in::<PersistentVolumeClaim>("default", data)
-        .await;
+    cluster.create_in::<PersistentVolumeClaim>("default", data).await;
     let pod = json!({"metadata": {"name": "user"}, "spec": {"nodeName": "lost", "containers": [{"name": "c", "image": "i"}],
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}});
     cluster.create_in::<Pod>("default", pod).await;
@@ -219,13 +178,9 @@ async fn claim_keeps_the_selected_node_of_its_pod_when_provisioning_fails() {
         let now = cluster.eventually::<PersistentVolumeClaim>("default", "data", |_| true);
         now.await.metadata.resource_version
     };
-    cluster
-        .eventually_list::<Event>("default", refused(1))
-        .await;
+    cluster.eventually_list::<Event>("default", refused(1)).await;
     let before = version().await;
-    cluster
-        .eventually_list::<Event>("default", refused(2))
-        .await;
+    cluster.eventually_list::<Event>("default", refused(2)).await;
     assert_eq!(version().await, before, "nobody writes it again and again");
     cluster.stop().await;
 }
@@ -234,46 +189,27 @@ async fn claim_keeps_the_selected_node_of_its_pod_when_provisioning_fails() {
 async fn users_may_pre_bind_a_volume_and_a_claim_by_setting_claim_ref_or_volume_name() {
     let cluster = Cluster::start().await;
     let kept = json!({"claimRef": {"namespace": "default", "name": "wished"}, "capacity": {"storage": "9Gi"}});
-    for disk in [
-        volume("kept", kept),
-        volume("small", json!({})),
-        volume("tiny", json!({"capacity": {"storage": "1Mi"}})),
-    ] {
+    for disk in
+        [volume("kept", kept), volume("small", json!({})), volume("tiny", json!({"capacity": {"storage": "1Mi"}}))]
+    {
         cluster.create::<PersistentVolume>(disk).await;
     }
     for (name, spec) in [
         ("wished", json!({"storageClassName": ""})),
-        (
-            "named",
-            json!({"storageClassName": "", "volumeName": "small"}),
-        ),
-        (
-            "greedy",
-            json!({"storageClassName": "", "volumeName": "tiny"}),
-        ),
+        ("named", json!({"storageClassName": "", "volumeName": "small"})),
+        ("greedy", json!({"storageClassName": "", "volumeName": "tiny"})),
     ] {
-        cluster
-            .create_in::<PersistentVolumeClaim>("default", claim(name, spec))
-            .await;
+        cluster.create_in::<PersistentVolumeClaim>("default", claim(name, spec)).await;
     }
     for (name, expect) in [("wished", "kept"), ("named", "small")] {
-        let bound = cluster
-            .eventually::<PersistentVolumeClaim>("default", name, claim_phase("Bound"))
-            .await;
-        assert_eq!(
-            bound.spec.and_then(|s| s.volume_name).as_deref(),
-            Some(expect)
-        );
+        let bound = cluster.eventually::<PersistentVolumeClaim>("default", name, claim_phase("Bound")).await;
+        assert_eq!(bound.spec.and_then(|s| s.volume_name).as_deref(), Some(expect));
     }
     wait_for_event(&cluster, "VolumeMismatch").await;
     // Data that goes under a claim is lost, and the claim says so.
     cluster.delete::<PersistentVolume>("", "small", None).await;
-    cluster
-        .merge::<PersistentVolume>("", "small", json!({"metadata": {"finalizers": null}}))
-        .await;
-    cluster
-        .eventually::<PersistentVolumeClaim>("default", "named", claim_phase("Lost"))
-        .await;
+    cluster.merge::<PersistentVolume>("", "small", json!({"metadata": {"finalizers": null}})).await;
+    cluster.eventually::<PersistentVolumeClaim>("default", "named", claim_phase("Lost")).await;
     wait_for_event(&cluster, "ClaimLost").await;
     cluster.stop().await;
 }
@@ -284,36 +220,16 @@ async fn a_recycled_volume_becomes_available_to_other_claims() {
     let disk = volume("disk", json!({"persistentVolumeReclaimPolicy": "Recycle"}));
     cluster.create::<PersistentVolume>(disk).await;
     let none = || json!({"storageClassName": ""});
-    cluster
-        .create_in::<PersistentVolumeClaim>("default", claim("first", none()))
-        .await;
-    cluster
-        .eventually::<PersistentVolumeClaim>("default", "first", claim_phase("Bound"))
-        .await;
-    cluster
-        .delete::<PersistentVolumeClaim>("default", "first", None)
-        .await;
+    cluster.create_in::<PersistentVolumeClaim>("default", claim("first", none())).await;
+    cluster.eventually::<PersistentVolumeClaim>("default", "first", claim_phase("Bound")).await;
+    cluster.delete::<PersistentVolumeClaim>("default", "first", None).await;
     let runs = |pod: &Pod| pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Running");
-    cluster
-        .eventually::<Pod>("default", "recycler-for-disk", runs)
-        .await;
+    cluster.eventually::<Pod>("default", "recycler-for-disk", runs).await;
     let done = api_client::Patch::Merge(json!({"status": {"phase": "Succeeded"}}));
-    cluster
-        .client
-        .patch::<Pod>(Some("default"), "recycler-for-disk", "status", &done)
-        .await
-        .expect("done");
-    cluster
-        .eventually_gone::<Pod>("default", "recycler-for-disk")
-        .await;
-    cluster
-        .eventually::<PersistentVolume>("", "disk", volume_phase("Available"))
-        .await;
-    cluster
-        .create_in::<PersistentVolumeClaim>("default", claim("second", none()))
-        .await;
-    cluster
-        .eventually::<PersistentVolumeClaim>("default", "second", claim_phase("Bound"))
-        .await;
+    cluster.client.patch::<Pod>(Some("default"), "recycler-for-disk", "status", &done).await.expect("done");
+    cluster.eventually_gone::<Pod>("default", "recycler-for-disk").await;
+    cluster.eventually::<PersistentVolume>("", "disk", volume_phase("Available")).await;
+    cluster.create_in::<PersistentVolumeClaim>("default", claim("second", none())).await;
+    cluster.eventually::<PersistentVolumeClaim>("default", "second", claim_phase("Bound")).await;
     cluster.stop().await;
 }

@@ -25,19 +25,10 @@ fn request_with(
     let names: Vec<String> = names.iter().map(|n| (*n).to_owned()).collect();
     let mut params = rcgen::CertificateParams::new(names).expect("names");
     params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(
-        rcgen::DnType::CommonName,
-        format!("system:node:{}", agent::NODE),
-    );
-    params
-        .distinguished_name
-        .push(rcgen::DnType::OrganizationName, "system:nodes");
+    params.distinguished_name.push(rcgen::DnType::CommonName, format!("system:node:{}", agent::NODE));
+    params.distinguished_name.push(rcgen::DnType::OrganizationName, "system:nodes");
     change(&mut params);
-    let pem = params
-        .serialize_request(&key)
-        .expect("signed")
-        .pem()
-        .expect("PEM");
+    let pem = params.serialize_request(&key).expect("signed").pem().expect("PEM");
     let mut request = CertificateSigningRequest::default();
     request.metadata.name = Some(name.into());
     request.spec.request = k8s_openapi::ByteString(pem.into_bytes());
@@ -50,42 +41,19 @@ fn request_with(
 async fn a_node_gets_the_certificates_it_asks_for() {
     let cluster = Cluster::start().await;
     cluster.eventually::<Node>("", agent::NODE, |_| true).await;
-    let addresses =
-        json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}]}});
+    let addresses = json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}]}});
     cluster
         .client
-        .patch::<Node>(
-            None,
-            agent::NODE,
-            "status",
-            &api_client::Patch::Merge(addresses),
-        )
+        .patch::<Node>(None, agent::NODE, "status", &api_client::Patch::Merge(addresses))
         .await
         .expect("addresses");
-    let node = cluster
-        .client
-        .as_user(std::sync::Arc::new(api_client::User {
-            name: format!("system:node:{}", agent::NODE),
-            groups: vec!["system:nodes".into(), "system:authenticated".into()],
-        }));
-    let client = request(
-        "client",
-        "kubernetes.io/kube-apiserver-client-kubelet",
-        "client auth",
-        &[],
-    );
-    let serving = request(
-        "serving",
-        "kubernetes.io/kubelet-serving",
-        "server auth",
-        &[agent::NODE, "10.0.0.1"],
-    );
-    let foreign = request(
-        "foreign",
-        "kubernetes.io/kubelet-serving",
-        "server auth",
-        &["kubernetes"],
-    );
+    let node = cluster.client.as_user(std::sync::Arc::new(api_client::User {
+        name: format!("system:node:{}", agent::NODE),
+        groups: vec!["system:nodes".into(), "system:authenticated".into()],
+    }));
+    let client = request("client", "kubernetes.io/kube-apiserver-client-kubelet", "client auth", &[]);
+    let serving = request("serving", "kubernetes.io/kubelet-serving", "server auth", &[agent::NODE, "10.0.0.1"]);
+    let foreign = request("foreign", "kubernetes.io/kubelet-serving", "server auth", &["kubernetes"]);
     for request in [client, serving, foreign] {
         node.create(None, &request).await.expect("asked");
     }
@@ -93,28 +61,18 @@ async fn a_node_gets_the_certificates_it_asks_for() {
         let certificate = request.status.as_ref().and_then(|s| s.certificate.as_ref());
         certificate.is_some_and(|c| c.0.starts_with(b"-----BEGIN CERTIFICATE-----"))
     };
-    cluster
-        .eventually::<CertificateSigningRequest>("", "client", issued)
-        .await;
-    cluster
-        .eventually::<CertificateSigningRequest>("", "serving", issued)
-        .await;
-    let foreign: CertificateSigningRequest =
-        cluster.client.get(None, "foreign").await.expect("there");
-    assert!(
-        foreign.status.is_none_or(|s| s.conditions.is_none()),
-        "not under another's name"
-    );
+    cluster.eventually::<CertificateSigningRequest>("", "client", issued).await;
+    cluster.eventually::<CertificateSigningRequest>("", "serving", issued).await;
+    let foreign: CertificateSigningRequest = cluster.client.get(None, "foreign").await.expect("there");
+    assert!(foreign.status.is_none_or(|s| s.conditions.is_none()), "not under another's name");
     cluster.stop().await;
 }
 
 fn as_node(cluster: &Cluster) -> api_client::Client {
-    cluster
-        .client
-        .as_user(std::sync::Arc::new(api_client::User {
-            name: format!("system:node:{}", agent::NODE),
-            groups: vec!["system:nodes".into(), "system:authenticated".into()],
-        }))
+    cluster.client.as_user(std::sync::Arc::new(api_client::User {
+        name: format!("system:node:{}", agent::NODE),
+        groups: vec!["system:nodes".into(), "system:authenticated".into()],
+    }))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,31 +83,15 @@ async fn a_node_gets_no_serving_certificate_for_a_name_of_the_api_server_or_of_a
     cluster.create_in::<ConfigMap>("kube-system", masters).await;
     let other = json!({"metadata": {"name": "other"}, "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.22"}]}});
     cluster.create::<Node>(other).await;
-    let foreign = [
-        "kubernetes.default.svc",
-        "api.example.org",
-        "10.43.0.1",
-        "192.0.2.1",
-        "192.0.2.22",
-    ];
+    let foreign = ["kubernetes.default.svc", "api.example.org", "10.43.0.1", "192.0.2.1", "192.0.2.22"];
     let mut addresses = vec![json!({"type": "InternalIP", "address": "192.0.2.21"})];
     addresses.extend(foreign.map(|name| json!({"type": "Hostname", "address": name})));
-    cluster
-        .merge_into::<Node>(
-            "",
-            agent::NODE,
-            "status",
-            json!({"status": {"addresses": addresses}}),
-        )
-        .await;
+    cluster.merge_into::<Node>("", agent::NODE, "status", json!({"status": {"addresses": addresses}})).await;
 
     let node = as_node(&cluster);
     let alone = request("alone", SERVING, "server auth", &["api.example.org"]);
     node.create(None, &alone).await.expect("asked");
-    let warned = |all: &[Event]| {
-        all.iter()
-            .any(|e| e.reason.as_deref() == Some("ServingCertificateNotApproved"))
-    };
+    let warned = |all: &[Event]| all.iter().any(|e| e.reason.as_deref() == Some("ServingCertificateNotApproved"));
     cluster.eventually_list::<Event>("default", warned).await;
     let alone: CertificateSigningRequest = cluster.client.get(None, "alone").await.expect("there");
     assert!(alone.status.is_none_or(|s| s.conditions.is_none()));
@@ -161,20 +103,12 @@ async fn a_node_gets_no_serving_certificate_for_a_name_of_the_api_server_or_of_a
     });
     node.create(None, &mixed).await.expect("asked");
     let certificate = |request: &CertificateSigningRequest| request.status.clone()?.certificate;
-    let signed = cluster
-        .eventually("", "mixed", |request| certificate(request).is_some())
-        .await;
+    let signed = cluster.eventually("", "mixed", |request| certificate(request).is_some()).await;
     let pem = certificate(&signed).expect("signed");
     let (_, pem) = x509_parser::pem::parse_x509_pem(&pem.0).expect("PEM");
     let certificate = pem.parse_x509().expect("a certificate");
-    let names = certificate
-        .subject_alternative_name()
-        .expect("valid")
-        .expect("names");
-    assert_eq!(
-        names.value.general_names,
-        [GeneralName::IPAddress(&[192, 0, 2, 21])]
-    );
+    let names = certificate.subject_alternative_name().expect("valid").expect("names");
+    assert_eq!(names.value.general_names, [GeneralName::IPAddress(&[192, 0, 2, 21])]);
     cluster.stop().await;
 }
 
@@ -186,17 +120,13 @@ async fn serving_certificate_omits_names_of_masters_and_other_nodes_even_if_the_
     let names = ["192.0.2.21", "api.example.org", "192.0.2.22"];
     let addresses = names.map(|name| json!({"type": "Hostname", "address": name}));
     let status = json!({"status": {"addresses": addresses}});
-    cluster
-        .merge_into::<Node>("", agent::NODE, "status", status)
-        .await;
+    cluster.merge_into::<Node>("", agent::NODE, "status", status).await;
     let api = Faulty::lagging(&cluster, &["configmaps", "nodes"]);
     let _running = api.run(APPROVER);
     let first_condition = async |name: &str| {
         let asked = request(name, SERVING, "server auth", &names);
         as_node(&cluster).create(None, &asked).await.expect("asked");
-        let first = |request: &CertificateSigningRequest| {
-            request.status.clone()?.conditions?.into_iter().next()
-        };
+        let first = |request: &CertificateSigningRequest| request.status.clone()?.conditions?.into_iter().next();
         let decided = cluster.eventually("", name, |r| first(r).is_some()).await;
         first(&decided).expect("a condition")
     };
@@ -221,28 +151,15 @@ async fn a_node_cannot_get_another_users_certificate_through_a_second_common_nam
     let signer = "kubernetes.io/kube-apiserver-client-kubelet";
     let mut request = request_with("two", signer, "client auth", &[], |params| {
         let common_name = rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]);
-        params
-            .distinguished_name
-            .push(common_name, "system:kube-controller-manager");
+        params.distinguished_name.push(common_name, "system:kube-controller-manager");
     });
-    let rejected = as_node(&cluster)
-        .create(None, &request)
-        .await
-        .expect_err("another name");
-    assert!(
-        rejected.message.contains("can only create a node CSR"),
-        "{rejected}"
-    );
+    let rejected = as_node(&cluster).create(None, &request).await.expect_err("another name");
+    assert!(rejected.message.contains("can only create a node CSR"), "{rejected}");
 
     request = cluster.client.create(None, &request).await.expect("asked");
     request.status =
-        serde_json::from_value(json!({"conditions": [{"type": "Approved", "status": "True"}]}))
-            .expect("a status");
-    cluster
-        .client
-        .update_subresource(&request, "approval")
-        .await
-        .expect("approved");
+        serde_json::from_value(json!({"conditions": [{"type": "Approved", "status": "True"}]})).expect("a status");
+    cluster.client.update_subresource(&request, "approval").await.expect("approved");
     let has_failed = |request: &CertificateSigningRequest| {
         let mut conditions = request.status.iter().flat_map(|s| &s.conditions).flatten();
         conditions.any(|condition| condition.type_ == "Failed")

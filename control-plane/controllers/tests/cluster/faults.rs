@@ -39,28 +39,14 @@ impl Faulty {
     }
 
     fn new(cluster: &Cluster, lagging: &'static [&'static str], rejection: Rejection) -> Arc<Self> {
-        Arc::new(Self {
-            backend: cluster.client.backend().clone(),
-            rejection,
-            lagging,
-            gate: Arc::default(),
-        })
+        Arc::new(Self { backend: cluster.client.backend().clone(), rejection, lagging, gate: Arc::default() })
     }
 
     /// Runs the controller with the given name until the returned guard is dropped.
     pub fn run(self: &Arc<Self>, controller: &str) -> DropGuard {
-        let options = Options {
-            controllers: controller.parse().expect("a controller"),
-            ..Options::default()
-        };
+        let options = Options { controllers: controller.parse().expect("a controller"), ..Options::default() };
         let (informers, stop) = (Informers::new(self.clone()), CancellationToken::new());
-        tokio::spawn(run_all(
-            self.clone(),
-            informers,
-            options,
-            None,
-            stop.clone(),
-        ));
+        tokio::spawn(run_all(self.clone(), informers, options, None, stop.clone()));
         stop.drop_guard()
     }
 }
@@ -123,13 +109,9 @@ async fn endpoints_stay_in_sync_with_their_service_despite_a_new_leader_and_a_la
     has_step("a").await;
     // The informer shows `web` by the time it has shown this later deletion.
     cluster.create_in::<Service>(NS, service("marker")).await;
-    cluster
-        .eventually::<Endpoints>(NS, "marker", |_| true)
-        .await;
+    cluster.eventually::<Endpoints>(NS, "marker", |_| true).await;
     cluster.delete::<Endpoints>(NS, "marker", None).await;
-    cluster
-        .eventually::<Endpoints>(NS, "marker", |_| true)
-        .await;
+    cluster.eventually::<Endpoints>(NS, "marker", |_| true).await;
     let lag = api.gate.write().await;
     set_step("b").await;
     has_step("b").await;
@@ -155,20 +137,16 @@ async fn endpoint_slice_restored_without_an_owner_reference_is_replaced() {
     let slice = json!({"metadata": {"name": "restored", "labels": labels}, "addressType": "IPv4",
         "endpoints": [{"addresses": ["10.42.7.7"]}]});
     cluster.create_in::<EndpointSlice>(NS, slice).await;
-    cluster
-        .eventually_gone::<EndpointSlice>(NS, "restored")
-        .await;
+    cluster.eventually_gone::<EndpointSlice>(NS, "restored").await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dependent_is_garbage_collected_even_if_its_resource_version_keeps_changing() {
     let cluster = cluster_without("garbage-collector-controller").await;
-    let is_versioned =
-        |call: &Call| String::from_utf8_lossy(&call.body).contains(r#""resourceVersion":""#);
+    let is_versioned = |call: &Call| String::from_utf8_lossy(&call.body).contains(r#""resourceVersion":""#);
     let outdated = move |call: &Call| is_versioned(call).then_some(("Conflict", 409));
-    let _running =
-        Faulty::new(&cluster, &[], Box::new(outdated)).run("garbage-collector-controller");
+    let _running = Faulty::new(&cluster, &[], Box::new(outdated)).run("garbage-collector-controller");
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "gone"});
     let dependent = json!({"metadata": {"name": "busy", "ownerReferences": [owner]}});
     cluster.create_in::<ConfigMap>(NS, dependent).await;
@@ -202,10 +180,7 @@ fn failing_at_first(cluster: &Cluster, part: &'static str) -> Client {
         let fails = call.path.contains(part) && failures.fetch_add(1, Ordering::SeqCst) < 3;
         fails.then_some(("InternalError", 500))
     };
-    Client::new(
-        Faulty::new(cluster, &[], Box::new(rejection)),
-        User::api_server(),
-    )
+    Client::new(Faulty::new(cluster, &[], Box::new(rejection)), User::api_server())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -216,10 +191,7 @@ async fn failed_writes_of_quotas_and_aggregated_roles_are_retried() {
     let client = failing_at_first(&cluster, "/resourcequotas/q/");
     let quotas = tokio::spawn(admission::run_quota_controller(client, cluster.reader()));
     let client = failing_at_first(&cluster, "/clusterroles/view?");
-    let roles = tokio::spawn(auth::rbac::aggregate_cluster_roles(
-        client,
-        cluster.reader(),
-    ));
+    let roles = tokio::spawn(auth::rbac::aggregate_cluster_roles(client, cluster.reader()));
     let is_counted = |quota: &ResourceQuota| json!(quota.status)["used"]["pods"] == "0";
     cluster.eventually(NS, "q", is_counted).await;
     let has_rules = |role: &ClusterRole| role.rules.iter().flatten().next().is_some();

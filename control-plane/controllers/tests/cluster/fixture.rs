@@ -3,10 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{
-    Client, DeleteOptions, Informers, Kind, ObjectReader, Patch, Propagation, User, Verb,
-    is_not_found,
-};
+use api_client::{Client, DeleteOptions, Informers, Kind, ObjectReader, Patch, Propagation, User, Verb, is_not_found};
 use api_server::{ApiServer, Config, MemoryStore, SecurityConfig, SecurityParts, Settings};
 use auth::LegacyToken;
 use bytes::Bytes;
@@ -35,10 +32,7 @@ pub struct Cluster {
 
 fn superuser() -> Arc<User> {
     let groups = vec!["system:masters".into(), "system:authenticated".into()];
-    Arc::new(User {
-        name: "admin".into(),
-        groups,
-    })
+    Arc::new(User { name: "admin".into(), groups })
 }
 
 fn pki(directory: &std::path::Path) -> Pki {
@@ -119,53 +113,26 @@ impl Cluster {
             documents: Vec::new(),
             security: Box::new(|inside| parts.build(inside)),
         };
-        let server = ApiServer::start(config, Arc::new(MemoryStore::default()))
-            .await
-            .expect("an API server");
+        let server = ApiServer::start(config, Arc::new(MemoryStore::default())).await.expect("an API server");
         let client = Client::new(server.backend(), superuser());
-        api_server::ensure_security_objects(&client, &server.reader(), &pki, url)
-            .await
-            .expect("first objects");
+        api_server::ensure_security_objects(&client, &server.reader(), &pki, url).await.expect("first objects");
         let shutdown = CancellationToken::new();
         let mut options = options(&pki, directory.path());
         change(&mut options);
         let informers = Informers::new(server.backend());
         let recorded = Recorded::new(server.backend());
-        let controllers = tokio::spawn(run_all(
-            recorded.clone(),
-            informers,
-            options,
-            None,
-            shutdown.clone(),
-        ));
+        let controllers = tokio::spawn(run_all(recorded.clone(), informers, options, None, shutdown.clone()));
         let agent = tokio::spawn(agent::run(client.clone()));
-        Self {
-            client,
-            recorded,
-            server,
-            shutdown,
-            controllers,
-            agent,
-            _directory: directory,
-        }
+        Self { client, recorded, server, shutdown, controllers, agent, _directory: directory }
     }
 
     /// Runs a second instance of one controller with its own informers, like a former leader that does not know yet that it was deposed.
     /// Unlike in production, the store does not reject the writes of this instance.
     pub fn run_again(&self, controller: &str) {
-        let options = Options {
-            controllers: controller.parse().expect("a controller"),
-            ..Options::default()
-        };
+        let options = Options { controllers: controller.parse().expect("a controller"), ..Options::default() };
         let backend = self.server.backend();
         let informers = Informers::new(backend.clone());
-        tokio::spawn(run_all(
-            backend,
-            informers,
-            options,
-            None,
-            self.shutdown.clone(),
-        ));
+        tokio::spawn(run_all(backend, informers, options, None, self.shutdown.clone()));
     }
 
     pub fn reader(&self) -> Arc<dyn ObjectReader> {
@@ -175,10 +142,7 @@ impl Cluster {
     /// Stops the controllers. Asserts that they shut down cleanly, and that they made only writes that upstream's controllers also make.
     pub async fn stop(self) {
         self.shutdown.cancel();
-        tokio::time::timeout(WAIT_TIMEOUT, self.controllers)
-            .await
-            .expect("controllers stop")
-            .expect("without a panic");
+        tokio::time::timeout(WAIT_TIMEOUT, self.controllers).await.expect("controllers stop").expect("without a panic");
         self.recorded.assert_as_upstream();
         self.agent.abort();
         self.server.shutdown().await;
@@ -189,15 +153,8 @@ impl Cluster {
     }
 
     pub async fn create_in<K: Kind>(&self, namespace: &str, object: Value) -> K {
-        let body = self
-            .client
-            .raw(
-                Verb::Post,
-                path::<K>(namespace),
-                "application/json",
-                object.to_string().into(),
-            )
-            .await;
+        let body =
+            self.client.raw(Verb::Post, path::<K>(namespace), "application/json", object.to_string().into()).await;
         let body = body.unwrap_or_else(|status| panic!("{} not created: {status}", K::KIND));
         serde_json::from_slice(&body).expect("an object")
     }
@@ -206,17 +163,8 @@ impl Cluster {
         self.merge_into::<K>(namespace, name, "", patch).await;
     }
 
-    pub async fn merge_into<K: Kind>(
-        &self,
-        namespace: &str,
-        name: &str,
-        subresource: &str,
-        patch: Value,
-    ) {
-        self.client
-            .patch::<K>(Some(namespace), name, subresource, &Patch::Merge(patch))
-            .await
-            .expect("patched");
+    pub async fn merge_into<K: Kind>(&self, namespace: &str, name: &str, subresource: &str, patch: Value) {
+        self.client.patch::<K>(Some(namespace), name, subresource, &Patch::Merge(patch)).await.expect("patched");
     }
 
     pub async fn delete<K: Kind>(&self, namespace: &str, name: &str, propagation: Option<&str>) {
@@ -225,52 +173,26 @@ impl Cluster {
             "Orphan" => Propagation::Orphan,
             _ => Propagation::Background,
         });
-        let options = DeleteOptions {
-            propagation,
-            ..DeleteOptions::default()
-        };
-        self.client
-            .delete::<K>(Some(namespace), name, &options)
-            .await
-            .expect("deleted");
+        let options = DeleteOptions { propagation, ..DeleteOptions::default() };
+        self.client.delete::<K>(Some(namespace), name, &options).await.expect("deleted");
     }
 
     /// Returns the current revision of the test cluster's store, as the `resourceVersion` of a list.
     pub async fn revision(&self) -> String {
         let path = "/api/v1/namespaces".to_owned();
-        let body = self
-            .client
-            .raw(Verb::Get, path, "application/json", Bytes::new())
-            .await
-            .expect("a list");
+        let body = self.client.raw(Verb::Get, path, "application/json", Bytes::new()).await.expect("a list");
         let list: Value = serde_json::from_slice(&body).expect("JSON");
-        list["metadata"]["resourceVersion"]
-            .as_str()
-            .expect("a revision")
-            .to_owned()
+        list["metadata"]["resourceVersion"].as_str().expect("a revision").to_owned()
     }
 
     pub async fn list<K: Kind>(&self, namespace: &str) -> Vec<K> {
-        let body = self
-            .client
-            .raw(
-                Verb::Get,
-                path::<K>(namespace),
-                "application/json",
-                Bytes::new(),
-            )
-            .await;
+        let body = self.client.raw(Verb::Get, path::<K>(namespace), "application/json", Bytes::new()).await;
         let list: Value = serde_json::from_slice(&body.expect("a list")).expect("JSON");
         serde_json::from_value(list["items"].clone()).expect("objects")
     }
 
     /// Waits until the object exists and satisfies `holds`, and returns it.
-    pub async fn eventually<K: Kind>(
-        &self,
-        namespace: &str,
-        name: &str,
-        holds: impl Fn(&K) -> bool,
-    ) -> K {
+    pub async fn eventually<K: Kind>(&self, namespace: &str, name: &str, holds: impl Fn(&K) -> bool) -> K {
         let mut last = None;
         let found = tokio::time::timeout(WAIT_TIMEOUT, async {
             loop {
@@ -283,12 +205,7 @@ impl Cluster {
             }
         })
         .await;
-        found.unwrap_or_else(|_| {
-            panic!(
-                "{} {namespace}/{name} never came to be so; it is {last:?}",
-                K::KIND
-            )
-        })
+        found.unwrap_or_else(|_| panic!("{} {namespace}/{name} never came to be so; it is {last:?}", K::KIND))
     }
 
     pub async fn eventually_list<K: Kind>(&self, namespace: &str, holds: impl Fn(&[K]) -> bool) {
@@ -304,16 +221,11 @@ impl Cluster {
             }
         })
         .await;
-        assert!(
-            found.is_ok(),
-            "{}s in {namespace} never came to be so; they are {last}",
-            K::KIND
-        );
+        assert!(found.is_ok(), "{}s in {namespace} never came to be so; they are {last}", K::KIND);
     }
 
     pub async fn eventually_count<K: Kind>(&self, namespace: &str, count: usize) {
-        self.eventually_list::<K>(namespace, |all| all.len() == count)
-            .await;
+        self.eventually_list::<K>(namespace, |all| all.len() == count).await;
     }
 
     pub async fn eventually_gone<K: Kind>(&self, namespace: &str, name: &str) {
@@ -322,40 +234,22 @@ impl Cluster {
             loop {
                 match self.client.get::<K>(Some(namespace), name).await {
                     Err(status) if is_not_found(&status) => return,
-                    result => {
-                        last = result
-                            .ok()
-                            .and_then(|object| serde_json::to_string(&object).ok())
-                    }
+                    result => last = result.ok().and_then(|object| serde_json::to_string(&object).ok()),
                 }
                 tokio::time::sleep(BETWEEN_LOOKS).await;
             }
         })
         .await;
-        assert!(
-            gone.is_ok(),
-            "{} {namespace}/{name} is still there: {last:?}",
-            K::KIND
-        );
+        assert!(gone.is_ok(), "{} {namespace}/{name} is still there: {last:?}", K::KIND);
     }
 }
 
 pub fn names<K: Kind>(all: &[K]) -> Vec<String> {
-    all.iter()
-        .filter_map(|object| object.metadata().name.clone())
-        .collect()
+    all.iter().filter_map(|object| object.metadata().name.clone()).collect()
 }
 
 fn path<K: Kind>(namespace: &str) -> String {
     let root = if K::GROUP.is_empty() { "/api" } else { "/apis" };
-    let namespaced = if namespace.is_empty() {
-        String::new()
-    } else {
-        format!("namespaces/{namespace}/")
-    };
-    format!(
-        "{root}/{}/{namespaced}{}",
-        K::API_VERSION,
-        K::URL_PATH_SEGMENT
-    )
+    let namespaced = if namespace.is_empty() { String::new() } else { format!("namespaces/{namespace}/") };
+    format!("{root}/{}/{namespaced}{}", K::API_VERSION, K::URL_PATH_SEGMENT)
 }

@@ -46,8 +46,7 @@ struct Object {
 
 impl Object {
     fn is_meant(&self, reference: &Reference, dependent: &Self) -> bool {
-        self.id == *reference
-            && (self.namespace.is_empty() || self.namespace == dependent.namespace)
+        self.id == *reference && (self.namespace.is_empty() || self.namespace == dependent.namespace)
     }
 }
 
@@ -69,9 +68,7 @@ impl History<'_> {
             let all = self.objects.clone();
             self.objects.retain_mut(|object| {
                 let before = object.clone();
-                object
-                    .owners
-                    .retain(|r| all.iter().any(|owner| owner.is_meant(r, &before)));
+                object.owners.retain(|r| all.iter().any(|owner| owner.is_meant(r, &before)));
                 before.owners.is_empty() || !object.owners.is_empty()
             });
             if self.objects.len() == all.len() {
@@ -115,28 +112,15 @@ impl History<'_> {
             Verb::Patch => "application/merge-patch+json",
             _ => "application/json",
         };
-        let body = if body.is_null() {
-            String::new()
-        } else {
-            body.to_string()
-        };
-        let response = self
-            .cluster
-            .client
-            .raw(verb, path.into(), content_type, body.into())
-            .await?;
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let response = self.cluster.client.raw(verb, path.into(), content_type, body.into()).await?;
         Ok(serde_json::from_slice(&response).expect("JSON"))
     }
 
     async fn until_found(&self, path: &str, wanted: bool) {
         let began = Instant::now();
         while self.call(Verb::Get, path, Value::Null).await.is_ok() != wanted {
-            assert!(
-                began.elapsed() < TIMEOUT,
-                "seed {}: {path} found: {}",
-                self.seed,
-                !wanted
-            );
+            assert!(began.elapsed() < TIMEOUT, "seed {}: {path} found: {}", self.seed, !wanted);
             sleep(Duration::from_millis(5)).await;
         }
     }
@@ -171,19 +155,10 @@ impl History<'_> {
         let metadata = json!({"name": name, "labels": {"seed": self.seed.to_string()},
             "ownerReferences": self.references(&owners)});
         let body = json!({"apiVersion": self.api_version(kind), "kind": format!("{kind:?}"), "metadata": metadata});
-        let created = self
-            .call(Verb::Post, &self.collection(kind, namespace), body)
-            .await;
-        let uid = created.expect("created")["metadata"]["uid"]
-            .as_str()
-            .expect("a uid")
-            .into();
+        let created = self.call(Verb::Post, &self.collection(kind, namespace), body).await;
+        let uid = created.expect("created")["metadata"]["uid"].as_str().expect("a uid").into();
         let (id, namespace) = (Reference { kind, name, uid }, namespace.into());
-        let object = Object {
-            id,
-            namespace,
-            owners,
-        };
+        let object = Object { id, namespace, owners };
         self.objects.push(object.clone());
         object
     }
@@ -194,11 +169,7 @@ impl History<'_> {
         let [namespace, _] = self.namespaces();
         for kind in [Kind::ConfigMap, Kind::ClusterRole, Kind::Widget] {
             let (name, uid) = ("none".into(), "none".into());
-            let nobody = Reference {
-                kind: Kind::ClusterRole,
-                name,
-                uid,
-            };
+            let nobody = Reference { kind: Kind::ClusterRole, name, uid };
             let marker = self.create(kind, &namespace, vec![nobody]).await;
             self.until_found(&self.path(&marker), false).await;
         }
@@ -208,25 +179,21 @@ impl History<'_> {
     /// taken effect.
     async fn serve(&mut self, served: Option<&'static str>) {
         let schema = json!({"openAPIV3Schema": {"type": "object"}});
-        let version = |name| json!({"name": name, "served": served == Some(name), "storage": name == "v1", "schema": schema});
+        let version =
+            |name| json!({"name": name, "served": served == Some(name), "storage": name == "v1", "schema": schema});
         let name = format!("widgets.{}", self.group());
         let crd = json!({"metadata": {"name": name}, "spec": {"group": self.group(), "scope": "Namespaced",
             "names": {"kind": "Widget", "plural": "widgets"}, "versions": [version("v1"), version("v2")]}});
         if self.call(Verb::Post, CRDS, crd.clone()).await.is_err() {
-            self.call(Verb::Patch, &format!("{CRDS}/{name}"), crd)
-                .await
-                .expect("patched");
+            self.call(Verb::Patch, &format!("{CRDS}/{name}"), crd).await.expect("patched");
         }
         self.version = served.unwrap_or(self.version);
-        self.until_found(&self.collection(Kind::Widget, "default"), served.is_some())
-            .await;
+        self.until_found(&self.collection(Kind::Widget, "default"), served.is_some()).await;
     }
 
     async fn delete_crd(&mut self) {
         let path = format!("{CRDS}/widgets.{}", self.group());
-        self.call(Verb::Delete, &path, Value::Null)
-            .await
-            .expect("deleted");
+        self.call(Verb::Delete, &path, Value::Null).await.expect("deleted");
         self.until_found(&path, false).await;
         self.objects.retain(|object| object.id.kind != Kind::Widget);
     }
@@ -238,11 +205,9 @@ impl History<'_> {
             let dependents = self.objects.iter_mut();
             dependents.for_each(|dependent| dependent.owners.retain(|r| *r != object.id));
         }
-        let options =
-            json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": policy});
+        let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": policy});
         let deleted = self.call(Verb::Delete, &self.path(object), options).await;
-        deleted
-            .unwrap_or_else(|status| panic!("seed {}: {object:?} was lost: {status}", self.seed));
+        deleted.unwrap_or_else(|status| panic!("seed {}: {object:?} was lost: {status}", self.seed));
         self.objects.retain(|other| other.id != object.id);
         if policy == "Orphan" {
             self.until_found(&self.path(object), false).await;
@@ -259,19 +224,13 @@ impl History<'_> {
             // Further owners make cycles.
             (6..13, Some(mut object)) => {
                 object.owners.extend(self.any_reference(object.id.kind));
-                let patch =
-                    json!({"metadata": {"ownerReferences": self.references(&object.owners)}});
+                let patch = json!({"metadata": {"ownerReferences": self.references(&object.owners)}});
                 let patched = self.call(Verb::Patch, &self.path(&object), patch).await;
-                patched.unwrap_or_else(|status| {
-                    panic!("seed {}: {object:?} was lost: {status}", self.seed)
-                });
+                patched.unwrap_or_else(|status| panic!("seed {}: {object:?} was lost: {status}", self.seed));
                 self.objects.retain(|other| other.id != object.id);
                 self.objects.push(object);
             }
-            (13, _) => {
-                self.serve(Some(if self.version == "v1" { "v2" } else { "v1" }))
-                    .await
-            }
+            (13, _) => self.serve(Some(if self.version == "v1" { "v2" } else { "v1" })).await,
             (14, _) => {
                 self.serve(None).await;
                 sleep(Duration::from_millis(self.random.random_range(0..100))).await;
@@ -282,20 +241,11 @@ impl History<'_> {
                 self.serve(Some("v2")).await;
             }
             _ => {
-                let kinds = [
-                    Kind::ConfigMap,
-                    Kind::ConfigMap,
-                    Kind::Widget,
-                    Kind::Widget,
-                    Kind::ClusterRole,
-                ];
+                let kinds = [Kind::ConfigMap, Kind::ConfigMap, Kind::Widget, Kind::Widget, Kind::ClusterRole];
                 let kind = *kinds.choose(&mut self.random).expect("one");
-                let namespace =
-                    self.namespaces()[usize::from(self.random.random_bool(0.15))].clone();
+                let namespace = self.namespaces()[usize::from(self.random.random_bool(0.15))].clone();
                 let count = self.random.random_range(0..4);
-                let owners = (0..count)
-                    .filter_map(|_| self.any_reference(kind))
-                    .collect();
+                let owners = (0..count).filter_map(|_| self.any_reference(kind)).collect();
                 self.create(kind, &namespace, owners).await;
             }
         }
@@ -306,79 +256,39 @@ impl History<'_> {
     /// model is missing from the cluster.
     async fn until_as_modelled(&self) {
         let line = |name: &str, owners: BTreeSet<&str>| (name.to_owned(), format!("{owners:?}"));
-        let modelled = self
-            .objects
-            .iter()
-            .map(|o| line(&o.id.name, o.owners.iter().map(|r| &*r.name).collect()));
+        let modelled = self.objects.iter().map(|o| line(&o.id.name, o.owners.iter().map(|r| &*r.name).collect()));
         let modelled: BTreeSet<_> = modelled.collect();
         let [a, b] = self.namespaces();
         let began = Instant::now();
         loop {
             let mut found = BTreeSet::new();
             let (maps, widgets) = (Kind::ConfigMap, Kind::Widget);
-            for (kind, namespace) in [
-                (maps, &a),
-                (maps, &b),
-                (widgets, &a),
-                (widgets, &b),
-                (Kind::ClusterRole, &a),
-            ] {
-                let path = format!(
-                    "{}?labelSelector=seed={}",
-                    self.collection(kind, namespace),
-                    self.seed
-                );
-                let list = self
-                    .call(Verb::Get, &path, Value::Null)
-                    .await
-                    .unwrap_or_default();
+            for (kind, namespace) in [(maps, &a), (maps, &b), (widgets, &a), (widgets, &b), (Kind::ClusterRole, &a)] {
+                let path = format!("{}?labelSelector=seed={}", self.collection(kind, namespace), self.seed);
+                let list = self.call(Verb::Get, &path, Value::Null).await.unwrap_or_default();
                 for item in list["items"].as_array().into_iter().flatten() {
-                    let owners = item["metadata"]["ownerReferences"]
-                        .as_array()
-                        .into_iter()
-                        .flatten();
+                    let owners = item["metadata"]["ownerReferences"].as_array().into_iter().flatten();
                     let name = item["metadata"]["name"].as_str().expect("a name");
-                    found.insert(line(
-                        name,
-                        owners.filter_map(|r| r["name"].as_str()).collect(),
-                    ));
+                    found.insert(line(name, owners.filter_map(|r| r["name"].as_str()).collect()));
                 }
             }
-            let lost = modelled
-                .iter()
-                .find(|(name, _)| found.iter().all(|(other, _)| other != name));
-            assert_eq!(
-                lost, None,
-                "seed {}: deleted although an owner lives",
-                self.seed
-            );
+            let lost = modelled.iter().find(|(name, _)| found.iter().all(|(other, _)| other != name));
+            assert_eq!(lost, None, "seed {}: deleted although an owner lives", self.seed);
             let differences: Vec<_> = found.symmetric_difference(&modelled).collect();
             if differences.is_empty() {
                 return;
             }
-            assert!(
-                began.elapsed() < TIMEOUT,
-                "seed {}: not collected: {differences:?}",
-                self.seed
-            );
+            assert!(began.elapsed() < TIMEOUT, "seed {}: not collected: {differences:?}", self.seed);
             sleep(Duration::from_millis(50)).await;
         }
     }
 }
 
 async fn begin(cluster: &Cluster, seed: u64) -> History<'_> {
-    let mut history = History {
-        cluster,
-        seed,
-        random: StdRng::seed_from_u64(seed),
-        objects: Vec::new(),
-        created: 0,
-        version: "v1",
-    };
+    let mut history =
+        History { cluster, seed, random: StdRng::seed_from_u64(seed), objects: Vec::new(), created: 0, version: "v1" };
     for name in history.namespaces() {
-        cluster
-            .create::<Namespace>(json!({"metadata": {"name": name}}))
-            .await;
+        cluster.create::<Namespace>(json!({"metadata": {"name": name}})).await;
     }
     history.serve(Some("v1")).await;
     history.until_seen().await;
@@ -400,10 +310,7 @@ async fn objects_are_garbage_collected_if_and_only_if_all_their_owners_are_gone(
         history.until_as_modelled().await;
         history.created - history.objects.len()
     };
-    let gone: usize = futures::future::join_all((0..SEEDS).map(run))
-        .await
-        .iter()
-        .sum();
+    let gone: usize = futures::future::join_all((0..SEEDS).map(run)).await.iter().sum();
     assert!(gone > 100, "only {gone} objects went");
     cluster.stop().await;
 }
@@ -419,9 +326,7 @@ async fn owner_reference_to_another_namespace_is_reported_in_an_event() {
         event.reason.as_deref() == Some("OwnerRefInvalidNamespace")
             && event.involved_object.uid.as_ref() == Some(&dependent.id.uid)
     };
-    cluster
-        .eventually_list("b0", |all: &[Event]| all.iter().any(reports))
-        .await;
+    cluster.eventually_list("b0", |all: &[Event]| all.iter().any(reports)).await;
     history.collect();
     history.until_as_modelled().await;
     cluster.stop().await;

@@ -15,9 +15,7 @@ async fn with_pool(service_lb: bool) -> Cluster {
 
 async fn create(cluster: &Cluster, name: &str, class: Option<&str>) {
     let spec = json!({"type": "LoadBalancer", "loadBalancerClass": class, "ports": [{"port": 80}]});
-    cluster
-        .create_in::<Service>("default", json!({"metadata": {"name": name}, "spec": spec}))
-        .await;
+    cluster.create_in::<Service>("default", json!({"metadata": {"name": name}, "spec": spec})).await;
 }
 
 /// Waits until the Service's state, formatted as `ADDRESS REASON FINALIZERS`, equals `expect`.
@@ -25,10 +23,7 @@ async fn shows(cluster: &Cluster, name: &str, expect: &str) {
     let holds = |service: &Service| {
         let status = json!(service.status);
         let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
-        let (ip, reason) = (
-            &status["loadBalancer"]["ingress"][0]["ip"],
-            &status["conditions"][0]["reason"],
-        );
+        let (ip, reason) = (&status["loadBalancer"]["ingress"][0]["ip"], &status["conditions"][0]["reason"]);
         let finalizers = service.metadata.finalizers.as_ref().map_or(0, Vec::len);
         format!("{} {} {finalizers}", text(ip), text(reason)) == expect
     };
@@ -37,28 +32,22 @@ async fn shows(cluster: &Cluster, name: &str, expect: &str) {
 
 async fn set_ingress(cluster: &Cluster, name: &str, ingress: Value) {
     let patch = json!({"status": {"loadBalancer": {"ingress": ingress}}});
-    cluster
-        .merge_into::<Service>("default", name, "status", patch)
-        .await;
+    cluster.merge_into::<Service>("default", name, "status", patch).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn released_load_balancer_address_goes_to_a_service_that_is_waiting_for_one() {
     let cluster = with_pool(true).await;
-    for (name, expect) in [
-        ("a", "192.0.2.1 PoolAddress 1"),
-        ("b", "192.0.2.2 PoolAddress 1"),
-        ("c", "- PoolExhausted 0"),
-    ] {
+    for (name, expect) in
+        [("a", "192.0.2.1 PoolAddress 1"), ("b", "192.0.2.2 PoolAddress 1"), ("c", "- PoolExhausted 0")]
+    {
         create(&cluster, name, None).await;
         shows(&cluster, name, expect).await;
     }
     cluster.delete::<Service>("default", "a", None).await;
     cluster.eventually_gone::<Service>("default", "a").await;
     shows(&cluster, "c", "192.0.2.1 PoolAddress 1").await;
-    cluster
-        .merge::<Service>("default", "b", json!({"spec": {"type": "NodePort"}}))
-        .await;
+    cluster.merge::<Service>("default", "b", json!({"spec": {"type": "NodePort"}})).await;
     shows(&cluster, "b", "- - 0").await;
     cluster.stop().await;
 }
@@ -69,12 +58,7 @@ async fn services_of_another_load_balancer_controller_are_left_alone() {
     create(&cluster, "classed", Some("example.com/other")).await;
     create(&cluster, "taken", None).await;
     shows(&cluster, "taken", "192.0.2.1 PoolAddress 1").await;
-    set_ingress(
-        &cluster,
-        "taken",
-        json!([{"ip": "192.0.2.1"}, {"ip": "198.51.100.1"}]),
-    )
-    .await;
+    set_ingress(&cluster, "taken", json!([{"ip": "192.0.2.1"}, {"ip": "198.51.100.1"}])).await;
     shows(&cluster, "taken", "192.0.2.1 - 0").await;
     create(&cluster, "later", None).await;
     shows(&cluster, "later", "- OtherController 0").await;
@@ -96,9 +80,7 @@ async fn disabled_load_balancer_controller_removes_its_addresses_and_finalizer_f
         "message": "served at 192.0.2.1", "lastTransitionTime": "2026-01-01T00:00:00Z"});
     let patch = json!({"metadata": {"finalizers": ["service.kubernetes.io/load-balancer-cleanup"]},
         "status": {"conditions": [condition], "loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}});
-    cluster
-        .merge_into::<Service>("default", "a", "status", patch)
-        .await;
+    cluster.merge_into::<Service>("default", "a", "status", patch).await;
     shows(&cluster, "a", "- - 0").await;
     cluster.stop().await;
 }
@@ -111,16 +93,9 @@ async fn with_metallb() -> Cluster {
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "metallb-controller"},
         "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "default"}]});
     cluster.create::<ClusterRoleBinding>(binding).await;
-    cluster
-        .eventually::<k8s_openapi::api::core::v1::ServiceAccount>("default", "default", |_| true)
-        .await;
+    cluster.eventually::<k8s_openapi::api::core::v1::ServiceAccount>("default", "default", |_| true).await;
     let spec = json!({"containers": [{"name": "a", "image": "metallb/controller"}]});
-    cluster
-        .create_in::<Pod>(
-            "default",
-            json!({"metadata": {"name": "controller"}, "spec": spec}),
-        )
-        .await;
+    cluster.create_in::<Pod>("default", json!({"metadata": {"name": "controller"}, "spec": spec})).await;
     create(&cluster, "old", None).await;
     shows(&cluster, "old", "192.0.2.1 PoolAddress 1").await;
     let patch = json!({"metadata": {"annotations": {"metallb.io/ip-allocated-from-pool": "a"}}});
@@ -135,16 +110,13 @@ async fn with_metallb() -> Cluster {
 async fn xebec_serves_load_balancers_itself_if_metallbs_pod_has_no_cluster_role_binding() {
     let cluster = with_metallb().await;
     let binding = "metallb-controller";
-    cluster
-        .delete::<ClusterRoleBinding>("", binding, None)
-        .await;
+    cluster.delete::<ClusterRoleBinding>("", binding, None).await;
     shows(&cluster, "new", "192.0.2.1 PoolAddress 1").await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn built_in_load_balancer_takes_new_services_and_keeps_old_addresses_once_metallb_has_no_pods()
- {
+async fn built_in_load_balancer_takes_new_services_and_keeps_old_addresses_once_metallb_has_no_pods() {
     let cluster = with_metallb().await;
     cluster.delete::<Pod>("default", "controller", None).await;
     shows(&cluster, "new", "192.0.2.1 PoolAddress 1").await;

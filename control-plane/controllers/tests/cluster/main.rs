@@ -28,8 +28,7 @@ use fixture::{Cluster, names};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Endpoints, Event, Namespace, Node, Pod, ReplicationController, Service,
-    ServiceAccount,
+    ConfigMap, Endpoints, Event, Namespace, Node, Pod, ReplicationController, Service, ServiceAccount,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -46,23 +45,16 @@ fn selector(app: &str) -> serde_json::Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_namespace_gets_its_default_objects_and_is_emptied_on_deletion() {
     let cluster = Cluster::start().await;
+    cluster.create::<Namespace>(json!({"metadata": {"name": "team"}})).await;
+    cluster.eventually::<ServiceAccount>("team", "default", |_| true).await;
+    let ca = |map: &ConfigMap| map.data.as_ref().is_some_and(|data| data["ca.crt"].contains("BEGIN CERTIFICATE"));
+    cluster.eventually::<ConfigMap>("team", "kube-root-ca.crt", ca).await;
     cluster
-        .create::<Namespace>(json!({"metadata": {"name": "team"}}))
-        .await;
-    cluster
-        .eventually::<ServiceAccount>("team", "default", |_| true)
-        .await;
-    let ca = |map: &ConfigMap| {
-        map.data
-            .as_ref()
-            .is_some_and(|data| data["ca.crt"].contains("BEGIN CERTIFICATE"))
-    };
-    cluster
-        .eventually::<ConfigMap>("team", "kube-root-ca.crt", ca)
-        .await;
-    cluster
-        .create_in::<Deployment>("team", json!({"metadata": {"name": "web"},
-            "spec": {"replicas": 2, "selector": selector("web"), "template": template("web", "one")}}))
+        .create_in::<Deployment>(
+            "team",
+            json!({"metadata": {"name": "web"},
+            "spec": {"replicas": 2, "selector": selector("web"), "template": template("web", "one")}}),
+        )
         .await;
     cluster.eventually_count::<Pod>("team", 2).await;
     cluster.delete::<Namespace>("", "team", None).await;
@@ -78,9 +70,7 @@ async fn a_deployment_rolls_out_a_new_template_and_is_garbage_collected() {
         json!({"metadata": {"name": "web", "namespace": "default"},
             "spec": {"replicas": 3, "selector": selector("web"), "template": template("web", image)}})
     };
-    cluster
-        .create_in::<Deployment>("default", deployment("one"))
-        .await;
+    cluster.create_in::<Deployment>("default", deployment("one")).await;
     let done = |revision: &'static str| {
         move |d: &Deployment| {
             let status = d.status.clone().unwrap_or_default();
@@ -88,31 +78,14 @@ async fn a_deployment_rolls_out_a_new_template_and_is_garbage_collected() {
             status.updated_replicas == Some(3)
                 && status.available_replicas == Some(3)
                 && status.replicas == Some(3)
-                && annotations
-                    .get("deployment.kubernetes.io/revision")
-                    .is_some_and(|r| r == revision)
+                && annotations.get("deployment.kubernetes.io/revision").is_some_and(|r| r == revision)
         }
     };
-    cluster
-        .eventually::<Deployment>("default", "web", done("1"))
-        .await;
-    cluster
-        .merge::<Deployment>(
-            "default",
-            "web",
-            json!({"spec": {"template": template("web", "two")}}),
-        )
-        .await;
-    cluster
-        .eventually::<Deployment>("default", "web", done("2"))
-        .await;
+    cluster.eventually::<Deployment>("default", "web", done("1")).await;
+    cluster.merge::<Deployment>("default", "web", json!({"spec": {"template": template("web", "two")}})).await;
+    cluster.eventually::<Deployment>("default", "web", done("2")).await;
     let sets = cluster.list::<ReplicaSet>("default").await;
-    assert_eq!(
-        sets.len(),
-        2,
-        "the old set is kept for undo: {:?}",
-        names(&sets)
-    );
+    assert_eq!(sets.len(), 2, "the old set is kept for undo: {:?}", names(&sets));
     cluster.delete::<Deployment>("default", "web", None).await;
     cluster.eventually_count::<ReplicaSet>("default", 0).await;
     cluster.eventually_count::<Pod>("default", 0).await;
@@ -123,35 +96,29 @@ async fn a_deployment_rolls_out_a_new_template_and_is_garbage_collected() {
 async fn a_foreground_deletion_removes_the_owner_last() {
     let cluster = Cluster::start().await;
     cluster
-        .create_in::<ReplicaSet>("default", json!({"metadata": {"name": "web"},
-            "spec": {"replicas": 2, "selector": selector("web"), "template": template("web", "one")}}))
+        .create_in::<ReplicaSet>(
+            "default",
+            json!({"metadata": {"name": "web"},
+            "spec": {"replicas": 2, "selector": selector("web"), "template": template("web", "one")}}),
+        )
         .await;
     cluster.eventually_count::<Pod>("default", 2).await;
-    cluster
-        .delete::<ReplicaSet>("default", "web", Some("Foreground"))
-        .await;
-    cluster
-        .eventually_gone::<ReplicaSet>("default", "web")
-        .await;
+    cluster.delete::<ReplicaSet>("default", "web", Some("Foreground")).await;
+    cluster.eventually_gone::<ReplicaSet>("default", "web").await;
     assert_eq!(cluster.list::<Pod>("default").await.len(), 0);
     cluster
-        .create_in::<ReplicaSet>("default", json!({"metadata": {"name": "kept"},
-            "spec": {"replicas": 2, "selector": selector("kept"), "template": template("kept", "one")}}))
+        .create_in::<ReplicaSet>(
+            "default",
+            json!({"metadata": {"name": "kept"},
+            "spec": {"replicas": 2, "selector": selector("kept"), "template": template("kept", "one")}}),
+        )
         .await;
     cluster.eventually_count::<Pod>("default", 2).await;
-    cluster
-        .delete::<ReplicaSet>("default", "kept", Some("Orphan"))
-        .await;
-    cluster
-        .eventually_gone::<ReplicaSet>("default", "kept")
-        .await;
+    cluster.delete::<ReplicaSet>("default", "kept", Some("Orphan")).await;
+    cluster.eventually_gone::<ReplicaSet>("default", "kept").await;
     let pods = cluster.list::<Pod>("default").await;
     assert_eq!(pods.len(), 2);
-    assert!(
-        pods.iter()
-            .all(|pod| pod.metadata.owner_references.is_none()),
-        "let go, not deleted"
-    );
+    assert!(pods.iter().all(|pod| pod.metadata.owner_references.is_none()), "let go, not deleted");
     cluster.stop().await;
 }
 
@@ -159,8 +126,11 @@ async fn a_foreground_deletion_removes_the_owner_last() {
 async fn a_service_gets_endpoints_for_its_pods() {
     let cluster = Cluster::start().await;
     cluster
-        .create_in::<ReplicationController>("default", json!({"metadata": {"name": "web"},
-            "spec": {"replicas": 2, "selector": {"app": "web"}, "template": template("web", "one")}}))
+        .create_in::<ReplicationController>(
+            "default",
+            json!({"metadata": {"name": "web"},
+            "spec": {"replicas": 2, "selector": {"app": "web"}, "template": template("web", "one")}}),
+        )
         .await;
     cluster
         .create_in::<Service>(
@@ -170,40 +140,22 @@ async fn a_service_gets_endpoints_for_its_pods() {
         )
         .await;
     let both = |all: &[EndpointSlice]| {
-        let own = all
-            .iter()
-            .filter(|s| s.metadata.generate_name.as_deref() == Some("web-"));
+        let own = all.iter().filter(|s| s.metadata.generate_name.as_deref() == Some("web-"));
         let ready = own.flat_map(|s| s.endpoints.iter().flatten());
-        ready
-            .filter(|e| e.conditions.as_ref().and_then(|c| c.ready) == Some(true))
-            .count()
-            == 2
+        ready.filter(|e| e.conditions.as_ref().and_then(|c| c.ready) == Some(true)).count() == 2
     };
-    cluster
-        .eventually_list::<EndpointSlice>("default", both)
-        .await;
+    cluster.eventually_list::<EndpointSlice>("default", both).await;
     let addresses = |e: &Endpoints| {
         let subsets = e.subsets.iter().flatten();
-        subsets
-            .map(|s| s.addresses.as_ref().map_or(0, Vec::len))
-            .sum::<usize>()
-            == 2
+        subsets.map(|s| s.addresses.as_ref().map_or(0, Vec::len)).sum::<usize>() == 2
     };
-    cluster
-        .eventually::<Endpoints>("default", "web", addresses)
-        .await;
-    cluster
-        .merge::<ReplicationController>("default", "web", json!({"spec": {"replicas": 0}}))
-        .await;
+    cluster.eventually::<Endpoints>("default", "web", addresses).await;
+    cluster.merge::<ReplicationController>("default", "web", json!({"spec": {"replicas": 0}})).await;
     let none = |all: &[EndpointSlice]| {
-        let own = all
-            .iter()
-            .filter(|s| s.metadata.generate_name.as_deref() == Some("web-"));
+        let own = all.iter().filter(|s| s.metadata.generate_name.as_deref() == Some("web-"));
         own.flat_map(|s| s.endpoints.iter().flatten()).count() == 0
     };
-    cluster
-        .eventually_list::<EndpointSlice>("default", none)
-        .await;
+    cluster.eventually_list::<EndpointSlice>("default", none).await;
     cluster.stop().await;
 }
 
@@ -211,10 +163,7 @@ async fn a_service_gets_endpoints_for_its_pods() {
 async fn manually_created_endpoints_are_mirrored_to_endpoint_slices() {
     let cluster = Cluster::start().await;
     cluster
-        .create_in::<Service>(
-            "default",
-            json!({"metadata": {"name": "outside"}, "spec": {"ports": [{"port": 80}]}}),
-        )
+        .create_in::<Service>("default", json!({"metadata": {"name": "outside"}, "spec": {"ports": [{"port": 80}]}}))
         .await;
     cluster
         .create_in::<Endpoints>(
@@ -224,15 +173,10 @@ async fn manually_created_endpoints_are_mirrored_to_endpoint_slices() {
         )
         .await;
     let mirrored = |all: &[EndpointSlice]| {
-        let own = all
-            .iter()
-            .filter(|s| s.metadata.generate_name.as_deref() == Some("outside-"));
-        own.flat_map(|s| s.endpoints.iter().flatten())
-            .any(|e| e.addresses == ["192.0.2.7"])
+        let own = all.iter().filter(|s| s.metadata.generate_name.as_deref() == Some("outside-"));
+        own.flat_map(|s| s.endpoints.iter().flatten()).any(|e| e.addresses == ["192.0.2.7"])
     };
-    cluster
-        .eventually_list::<EndpointSlice>("default", mirrored)
-        .await;
+    cluster.eventually_list::<EndpointSlice>("default", mirrored).await;
     cluster.stop().await;
 }
 
@@ -242,23 +186,19 @@ async fn jobs_run_to_completion_and_each_finished_pod_is_counted_once() {
     let mut pod = template("batch", "succeeds");
     pod["spec"]["restartPolicy"] = json!("Never");
     cluster
-        .create_in::<Job>("default", json!({"metadata": {"name": "sum"},
-            "spec": {"completions": 5, "parallelism": 2, "completionMode": "Indexed", "template": pod}}))
+        .create_in::<Job>(
+            "default",
+            json!({"metadata": {"name": "sum"},
+            "spec": {"completions": 5, "parallelism": 2, "completionMode": "Indexed", "template": pod}}),
+        )
         .await;
     let complete = |job: &Job| {
         let status = job.status.clone().unwrap_or_default();
-        status
-            .conditions
-            .iter()
-            .flatten()
-            .any(|c| c.type_ == "Complete" && c.status == "True")
+        status.conditions.iter().flatten().any(|c| c.type_ == "Complete" && c.status == "True")
     };
     let job = cluster.eventually::<Job>("default", "sum", complete).await;
     let status = job.status.expect("a status");
-    assert_eq!(
-        (status.succeeded, status.completed_indexes.as_deref()),
-        (Some(5), Some("0-4"))
-    );
+    assert_eq!((status.succeeded, status.completed_indexes.as_deref()), (Some(5), Some("0-4")));
     pod["spec"]["containers"][0]["image"] = json!("fails");
     cluster
         .create_in::<Job>(
@@ -268,29 +208,16 @@ async fn jobs_run_to_completion_and_each_finished_pod_is_counted_once() {
         .await;
     let failed = |job: &Job| {
         let status = job.status.clone().unwrap_or_default();
-        status
-            .conditions
-            .iter()
-            .flatten()
-            .any(|c| c.type_ == "Failed")
+        status.conditions.iter().flatten().any(|c| c.type_ == "Failed")
     };
     let job = cluster.eventually::<Job>("default", "fail", failed).await;
     let status = job.status.expect("a status");
     assert_eq!(status.failed, Some(1));
-    let failed = status
-        .conditions
-        .iter()
-        .flatten()
-        .find(|c| c.type_ == "Failed")
-        .and_then(|c| c.reason.clone());
+    let failed = status.conditions.iter().flatten().find(|c| c.type_ == "Failed").and_then(|c| c.reason.clone());
     assert_eq!(failed.as_deref(), Some("BackoffLimitExceeded"));
     let tracked = |pod: &&Pod| pod.metadata.finalizers.iter().flatten().next().is_some();
     let pods = cluster.list::<Pod>("default").await;
-    assert_eq!(
-        pods.iter().filter(tracked).count(),
-        0,
-        "no pod is held back"
-    );
+    assert_eq!(pods.iter().filter(tracked).count(), 0, "no pod is held back");
     cluster.stop().await;
 }
 
@@ -312,30 +239,16 @@ async fn a_stateful_set_keeps_the_names_of_its_pods_through_an_update() {
                 && (!revisions_agree || status.current_revision == status.update_revision)
         }
     };
-    cluster
-        .eventually::<StatefulSet>("default", "db", ready(true))
-        .await;
+    cluster.eventually::<StatefulSet>("default", "db", ready(true)).await;
     let pods = cluster.list::<Pod>("default").await;
     assert_eq!(names(&pods), ["db-0", "db-1", "db-2"]);
-    cluster
-        .merge::<StatefulSet>(
-            "default",
-            "db",
-            json!({"spec": {"template": template("db", "two")}}),
-        )
-        .await;
+    cluster.merge::<StatefulSet>("default", "db", json!({"spec": {"template": template("db", "two")}})).await;
     let updated = |all: &[Pod]| {
-        let image = |pod: &Pod| {
-            pod.spec
-                .as_ref()
-                .and_then(|s| s.containers[0].image.clone())
-        };
+        let image = |pod: &Pod| pod.spec.as_ref().and_then(|s| s.containers[0].image.clone());
         all.len() == 3 && all.iter().all(|pod| image(pod).as_deref() == Some("two"))
     };
     cluster.eventually_list::<Pod>("default", updated).await;
-    cluster
-        .eventually::<StatefulSet>("default", "db", ready(true))
-        .await;
+    cluster.eventually::<StatefulSet>("default", "db", ready(true)).await;
     cluster.delete::<StatefulSet>("default", "db", None).await;
     cluster.eventually_count::<Pod>("default", 0).await;
     cluster.stop().await;
@@ -352,34 +265,20 @@ async fn a_daemon_set_keeps_a_pod_on_every_node() {
         )
         .await;
     let on_every_node = |set: &DaemonSet| set.status.as_ref().is_some_and(|s| s.number_ready == 1);
-    cluster
-        .eventually::<DaemonSet>("default", "logs", on_every_node)
-        .await;
-    cluster
-        .merge::<DaemonSet>(
-            "default",
-            "logs",
-            json!({"spec": {"template": template("logs", "two")}}),
-        )
-        .await;
+    cluster.eventually::<DaemonSet>("default", "logs", on_every_node).await;
+    cluster.merge::<DaemonSet>("default", "logs", json!({"spec": {"template": template("logs", "two")}})).await;
     let updated = |set: &DaemonSet| {
         let status = set.status.clone().unwrap_or_default();
-        status.number_ready == 1
-            && status.updated_number_scheduled == Some(1)
-            && status.observed_generation == Some(2)
+        status.number_ready == 1 && status.updated_number_scheduled == Some(1) && status.observed_generation == Some(2)
     };
-    cluster
-        .eventually::<DaemonSet>("default", "logs", updated)
-        .await;
+    cluster.eventually::<DaemonSet>("default", "logs", updated).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_get_pod_cidrs_and_cron_jobs_create_jobs() {
     let cluster = Cluster::start().await;
-    let addressed = |node: &Node| {
-        node.spec.as_ref().and_then(|s| s.pod_cidr.as_deref()) == Some("10.42.0.0/24")
-    };
+    let addressed = |node: &Node| node.spec.as_ref().and_then(|s| s.pod_cidr.as_deref()) == Some("10.42.0.0/24");
     cluster.eventually::<Node>("", agent::NODE, addressed).await;
     let mut pod = template("tick", "succeeds");
     pod["spec"]["restartPolicy"] = json!("Never");
@@ -390,11 +289,7 @@ async fn nodes_get_pod_cidrs_and_cron_jobs_create_jobs() {
             "spec": {"schedule": "@every 1s", "jobTemplate": {"spec": {"template": pod}}}}),
         )
         .await;
-    let ran = |cron: &CronJob| {
-        cron.status
-            .as_ref()
-            .is_some_and(|s| s.last_successful_time.is_some())
-    };
+    let ran = |cron: &CronJob| cron.status.as_ref().is_some_and(|s| s.last_successful_time.is_some());
     cluster.eventually::<CronJob>("default", "tick", ran).await;
     let events = cluster.list::<Event>("default").await;
     let strange = |event: &Event| event.reason.as_deref() == Some("UnexpectedJob");
@@ -421,30 +316,15 @@ async fn a_disruption_budget_reports_how_many_pods_may_be_evicted() {
         .await;
     let numbers = |budget: &PodDisruptionBudget| {
         let status = budget.status.clone().unwrap_or_default();
-        (
-            status.expected_pods,
-            status.desired_healthy,
-            status.current_healthy,
-            status.disruptions_allowed,
-        )
+        (status.expected_pods, status.desired_healthy, status.current_healthy, status.disruptions_allowed)
     };
-    let whole =
-        |budget: &PodDisruptionBudget| numbers(budget) == (Some(3), Some(2), Some(3), Some(1));
-    cluster
-        .eventually::<PodDisruptionBudget>("default", "web", whole)
-        .await;
+    let whole = |budget: &PodDisruptionBudget| numbers(budget) == (Some(3), Some(2), Some(3), Some(1));
+    cluster.eventually::<PodDisruptionBudget>("default", "web", whole).await;
     let pod = names(&cluster.list::<Pod>("default").await)[0].clone();
-    let eviction =
-        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
-    cluster
-        .client
-        .create_subresource::<Pod>(Some("default"), &pod, "eviction", &eviction)
-        .await
-        .expect("evicted");
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
+    cluster.client.create_subresource::<Pod>(Some("default"), &pod, "eviction", &eviction).await.expect("evicted");
     cluster.eventually_gone::<Pod>("default", &pod).await;
-    cluster
-        .eventually::<PodDisruptionBudget>("default", "web", whole)
-        .await;
+    cluster.eventually::<PodDisruptionBudget>("default", "web", whole).await;
     cluster.stop().await;
 }
 
@@ -463,31 +343,15 @@ async fn node_without_heartbeats_is_tainted_as_unreachable_and_its_pods_become_n
         .await;
     let unreachable = |node: &Node| {
         let spec = node.spec.clone().unwrap_or_default();
-        let conditions = node
-            .status
-            .iter()
-            .filter_map(|s| s.conditions.as_ref())
-            .flatten();
+        let conditions = node.status.iter().filter_map(|s| s.conditions.as_ref()).flatten();
         let unknown = conditions.filter(|c| c.status == "Unknown").count();
         let key = "node.kubernetes.io/unreachable";
-        unknown == 4
-            && spec
-                .taints
-                .iter()
-                .flatten()
-                .any(|t| t.key == key && t.effect == "NoSchedule")
+        unknown == 4 && spec.taints.iter().flatten().any(|t| t.key == key && t.effect == "NoSchedule")
     };
-    cluster
-        .eventually::<Node>("", agent::NODE, unreachable)
-        .await;
+    cluster.eventually::<Node>("", agent::NODE, unreachable).await;
     let not_ready = |all: &[Pod]| {
-        let conditions = all
-            .iter()
-            .filter_map(|p| p.status.as_ref()?.conditions.as_ref());
-        !all.is_empty()
-            && conditions
-                .flatten()
-                .any(|c| c.type_ == "Ready" && c.status == "False")
+        let conditions = all.iter().filter_map(|p| p.status.as_ref()?.conditions.as_ref());
+        !all.is_empty() && conditions.flatten().any(|c| c.type_ == "Ready" && c.status == "False")
     };
     cluster.eventually_list::<Pod>("default", not_ready).await;
     cluster.stop().await;
@@ -496,47 +360,20 @@ async fn node_without_heartbeats_is_tainted_as_unreachable_and_its_pods_become_n
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn controllers_make_no_writes_once_the_cluster_has_converged() {
     let cluster = Cluster::start().await;
-    let spec =
-        json!({"replicas": 2, "selector": selector("web"), "template": template("web", "one")});
-    cluster
-        .create_in::<Deployment>(
-            "default",
-            json!({"metadata": {"name": "web"}, "spec": spec}),
-        )
-        .await;
-    let mut spec = json!({"replicas": 1, "serviceName": "db", "selector": selector("db"), "template": template("db", "one")});
-    cluster
-        .create_in::<StatefulSet>("default", json!({"metadata": {"name": "db"}, "spec": spec}))
-        .await;
+    let spec = json!({"replicas": 2, "selector": selector("web"), "template": template("web", "one")});
+    cluster.create_in::<Deployment>("default", json!({"metadata": {"name": "web"}, "spec": spec})).await;
+    let mut spec =
+        json!({"replicas": 1, "serviceName": "db", "selector": selector("db"), "template": template("db", "one")});
+    cluster.create_in::<StatefulSet>("default", json!({"metadata": {"name": "db"}, "spec": spec})).await;
     spec = json!({"selector": selector("logs"), "template": template("logs", "one")});
-    cluster
-        .create_in::<DaemonSet>(
-            "default",
-            json!({"metadata": {"name": "logs"}, "spec": spec}),
-        )
-        .await;
+    cluster.create_in::<DaemonSet>("default", json!({"metadata": {"name": "logs"}, "spec": spec})).await;
     spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}]});
-    cluster
-        .create_in::<Service>(
-            "default",
-            json!({"metadata": {"name": "web"}, "spec": spec}),
-        )
-        .await;
+    cluster.create_in::<Service>("default", json!({"metadata": {"name": "web"}, "spec": spec})).await;
     spec = json!({"minAvailable": 1, "selector": selector("web")});
-    cluster
-        .create_in::<PodDisruptionBudget>(
-            "default",
-            json!({"metadata": {"name": "web"}, "spec": spec}),
-        )
-        .await;
+    cluster.create_in::<PodDisruptionBudget>("default", json!({"metadata": {"name": "web"}, "spec": spec})).await;
     let mut pod = template("batch", "succeeds");
     pod["spec"]["restartPolicy"] = json!("Never");
-    cluster
-        .create_in::<Job>(
-            "default",
-            json!({"metadata": {"name": "sum"}, "spec": {"template": pod}}),
-        )
-        .await;
+    cluster.create_in::<Job>("default", json!({"metadata": {"name": "sum"}, "spec": {"template": pod}})).await;
     // Quiet for a second is settled; a controller that quarrels with itself or another never is.
     let quiet = async {
         let mut revision = cluster.revision().await;
@@ -549,9 +386,7 @@ async fn controllers_make_no_writes_once_the_cluster_has_converged() {
             revision = now;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(20), quiet)
-        .await
-        .expect("it settles");
+    tokio::time::timeout(std::time::Duration::from_secs(20), quiet).await.expect("it settles");
     cluster.stop().await;
 }
 
@@ -568,8 +403,6 @@ async fn a_cron_schedule_that_never_fires_is_reported() {
     let cluster = Cluster::start().await;
     cluster.create_in::<CronJob>("default", never()).await;
     let reports = |event: &Event| event.reason.as_deref() == Some("InvalidSchedule");
-    cluster
-        .eventually_list("default", |all: &[Event]| all.iter().any(reports))
-        .await;
+    cluster.eventually_list("default", |all: &[Event]| all.iter().any(reports)).await;
     cluster.stop().await;
 }

@@ -13,19 +13,14 @@ const GRACE: Duration = Duration::from_secs(5);
 const NODES: &str = "kube-node-lease";
 
 fn now() -> String {
-    Timestamp::now()
-        .strftime("%Y-%m-%dT%H:%M:%S%.6fZ")
-        .to_string()
+    Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
 }
 
 /// Waits until the node's Ready condition is `Unknown`, and returns the time since its last heartbeat.
 async fn noticed(cluster: &Cluster, name: &str, last_sign: Timestamp) -> SignedDuration {
     let is_unknown = |node: &Node| {
         let conditions = node.status.as_ref().and_then(|s| s.conditions.as_ref());
-        let mut ready = conditions
-            .into_iter()
-            .flatten()
-            .filter(|c| c.type_ == "Ready");
+        let mut ready = conditions.into_iter().flatten().filter(|c| c.type_ == "Ready");
         ready.any(|c| c.status == "Unknown")
     };
     cluster.eventually::<Node>("", name, is_unknown).await;
@@ -40,9 +35,7 @@ async fn a_silent_node_is_detected_when_its_grace_period_ends() {
     })
     .await;
     for name in ["leased", "reporting", "unheard"] {
-        let node = cluster
-            .create::<Node>(json!({"metadata": {"name": name}}))
-            .await;
+        let node = cluster.create::<Node>(json!({"metadata": {"name": name}})).await;
         assert!(node.metadata.uid.is_some());
     }
     let created = Timestamp::now();
@@ -73,17 +66,10 @@ async fn a_silent_node_is_detected_when_its_grace_period_ends() {
         noticed(&cluster, "unheard", created),
     );
     let grace = SignedDuration::try_from(GRACE).expect("short");
-    for (what, silence) in [
-        ("leased", leased),
-        ("reporting", reporting),
-        ("unheard", unheard),
-    ] {
+    for (what, silence) in [("leased", leased), ("reporting", reporting), ("unheard", unheard)] {
         // Creation times have whole seconds.
         let early = grace - SignedDuration::from_millis(1100);
-        assert!(
-            silence > early && silence < grace + grace / 2,
-            "{what}: {silence:#}"
-        );
+        assert!(silence > early && silence < grace + grace / 2, "{what}: {silence:#}");
     }
     cluster.stop().await;
 }
@@ -102,9 +88,7 @@ async fn all_nodes_of_a_lost_zone_are_tainted_for_eviction() {
     for name in names {
         let labels = json!({"topology.kubernetes.io/zone": "lost", "kubernetes.io/os": "linux"});
         let status = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
-        cluster
-            .create::<Node>(json!({"metadata": {"name": name, "labels": labels}, "status": status}))
-            .await;
+        cluster.create::<Node>(json!({"metadata": {"name": name, "labels": labels}, "status": status})).await;
     }
     for name in names {
         let is_done = |node: &Node| {
@@ -118,16 +102,10 @@ async fn all_nodes_of_a_lost_zone_are_tainted_for_eviction() {
 
 async fn running_pod(cluster: &Cluster, tolerations: serde_json::Value) {
     cluster.eventually::<Node>("", agent::NODE, |_| true).await;
-    let account = cluster.eventually::<k8s_openapi::api::core::v1::ServiceAccount>(
-        "default",
-        "default",
-        |_| true,
-    );
+    let account = cluster.eventually::<k8s_openapi::api::core::v1::ServiceAccount>("default", "default", |_| true);
     account.await;
     let spec = json!({"containers": [{"name": "c", "image": "i"}], "tolerations": tolerations});
-    cluster
-        .create_in::<Pod>("default", json!({"metadata": {"name": "p"}, "spec": spec}))
-        .await;
+    cluster.create_in::<Pod>("default", json!({"metadata": {"name": "p"}, "spec": spec})).await;
     cluster.eventually::<Pod>("default", "p", is_ready).await;
 }
 
@@ -139,11 +117,8 @@ fn is_ready(pod: &Pod) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_toleration_expires_even_if_the_taint_has_no_time_added() {
     let cluster = Cluster::start().await;
-    running_pod(
-        &cluster,
-        json!([{"key": "k", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}]),
-    )
-    .await;
+    running_pod(&cluster, json!([{"key": "k", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}]))
+        .await;
     let tainted = Timestamp::now();
     let taints = json!({"spec": {"taints": [{"key": "k", "effect": "NoExecute"}]}});
     cluster.merge::<Node>("", agent::NODE, taints).await;
@@ -157,19 +132,9 @@ async fn pods_stay_ready_on_a_node_that_reports_not_ready() {
     let cluster = Cluster::start().await;
     running_pod(&cluster, json!([])).await;
     let status = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
-    cluster
-        .merge_into::<Node>("", agent::NODE, "status", status)
-        .await;
+    cluster.merge_into::<Node>("", agent::NODE, "status", status).await;
     // The controller marks pods before it taints their node.
-    cluster
-        .eventually::<Node>("", agent::NODE, |node| has_taint(node, "NoSchedule"))
-        .await;
-    assert!(is_ready(
-        &cluster
-            .client
-            .get(Some("default"), "p")
-            .await
-            .expect("there")
-    ));
+    cluster.eventually::<Node>("", agent::NODE, |node| has_taint(node, "NoSchedule")).await;
+    assert!(is_ready(&cluster.client.get(Some("default"), "p").await.expect("there")));
     cluster.stop().await;
 }

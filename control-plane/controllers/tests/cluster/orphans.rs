@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use api_client::Kind;
-use k8s_openapi::api::apps::v1::{
-    ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet,
-};
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
@@ -59,7 +57,8 @@ async fn survive<O: Kind, D: Kind>(owner: Value, settled: fn(&O) -> bool, owns_p
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recreated_stateful_set_adopts_its_pods_and_revisions() {
-    let spec = json!({"replicas": 2, "serviceName": "db", "selector": selector("db"), "template": template("db", "one")});
+    let spec =
+        json!({"replicas": 2, "serviceName": "db", "selector": selector("db"), "template": template("db", "one")});
     let settled = |set: &StatefulSet| {
         let status = set.status.clone().unwrap_or_default();
         status.ready_replicas == Some(2) && status.updated_replicas == Some(2)
@@ -81,8 +80,7 @@ async fn a_recreated_daemon_set_adopts_its_pods_and_revisions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recreated_deployment_adopts_its_replica_set() {
-    let spec =
-        json!({"replicas": 2, "selector": selector("web"), "template": template("web", "one")});
+    let spec = json!({"replicas": 2, "selector": selector("web"), "template": template("web", "one")});
     let settled = |deployment: &Deployment| {
         let status = deployment.status.clone().unwrap_or_default();
         status.available_replicas == Some(2) && status.updated_replicas == Some(2)

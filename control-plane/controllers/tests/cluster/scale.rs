@@ -32,21 +32,15 @@ impl Backend for Lagging {
     async fn call(&self, call: Call) -> Result<Bytes, Status> {
         if call.path.contains("/leases") {
             let second = self.1.fetch_add(1, Ordering::SeqCst).min(RENEWALS - 1);
-            let renewal = Patch::Merge(
-                json!({"spec": {"renewTime": format!("2026-01-01T00:00:0{second}.000000Z")}}),
-            );
-            self.0
-                .patch::<Lease>(Some(LEASES), NODE, "", &renewal)
-                .await?;
+            let renewal = Patch::Merge(json!({"spec": {"renewTime": format!("2026-01-01T00:00:0{second}.000000Z")}}));
+            self.0.patch::<Lease>(Some(LEASES), NODE, "", &renewal).await?;
         }
         self.0.backend().call(call).await
     }
 
     fn watch(&self, group: &str, plural: &str) -> Result<WatchStream, Status> {
         match plural {
-            "leases" => Ok(stream::iter([RawEvent::Synced])
-                .chain(stream::pending())
-                .boxed()),
+            "leases" => Ok(stream::iter([RawEvent::Synced]).chain(stream::pending()).boxed()),
             _ => self.0.backend().watch(group, plural),
         }
     }
@@ -56,9 +50,7 @@ impl Backend for Lagging {
 async fn a_node_stays_ready_while_it_renews_its_lease_even_if_the_informer_lags() {
     let only = |name: &str| name.parse().expect("a controller");
     let cluster = Cluster::start_with(|options| options.controllers = only("ttl-controller")).await;
-    cluster
-        .create_in::<Lease>(LEASES, json!({"metadata": {"name": NODE}}))
-        .await;
+    cluster.create_in::<Lease>(LEASES, json!({"metadata": {"name": NODE}})).await;
     let lagging = Arc::new(Lagging(cluster.client.clone(), AtomicUsize::new(0)));
     let options = Options {
         controllers: only("node-lifecycle-controller"),
@@ -69,13 +61,7 @@ async fn a_node_stays_ready_while_it_renews_its_lease_even_if_the_informer_lags(
         ..Options::default()
     };
     let (informers, stop) = (Informers::new(lagging.clone()), CancellationToken::new());
-    let controller = tokio::spawn(run_all(
-        lagging.clone(),
-        informers,
-        options,
-        None,
-        stop.clone(),
-    ));
+    let controller = tokio::spawn(run_all(lagging.clone(), informers, options, None, stop.clone()));
     let is_unknown = |node: &Node| json!(node.status)["conditions"][0]["status"] == "Unknown";
     cluster.eventually("", NODE, is_unknown).await;
     assert!(lagging.1.load(Ordering::SeqCst) > RENEWALS);
@@ -87,13 +73,9 @@ async fn a_node_stays_ready_while_it_renews_its_lease_even_if_the_informer_lags(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_namespace_is_emptied_even_if_its_objects_fill_several_list_pages() {
     let cluster = Cluster::start().await;
-    cluster
-        .create::<Namespace>(json!({"metadata": {"name": "large"}}))
-        .await;
+    cluster.create::<Namespace>(json!({"metadata": {"name": "large"}})).await;
     for name in 0..550 {
-        cluster
-            .create_in::<ConfigMap>("large", json!({"metadata": {"name": name.to_string()}}))
-            .await;
+        cluster.create_in::<ConfigMap>("large", json!({"metadata": {"name": name.to_string()}})).await;
     }
     cluster.delete::<Namespace>("", "large", None).await;
     cluster.eventually_gone::<Namespace>("", "large").await;
@@ -104,27 +86,17 @@ async fn deleted_namespace_is_emptied_even_if_its_objects_fill_several_list_page
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pod_creations_of_a_replica_set_are_aggregated_into_ten_events_that_count_them_all() {
     let cluster = Cluster::start().await;
-    let spec =
-        json!({"replicas": 15, "selector": selector("web"), "template": template("web", "one")});
-    cluster
-        .create_in::<ReplicaSet>(
-            "default",
-            json!({"metadata": {"name": "web"}, "spec": spec}),
-        )
-        .await;
+    let spec = json!({"replicas": 15, "selector": selector("web"), "template": template("web", "one")});
+    cluster.create_in::<ReplicaSet>("default", json!({"metadata": {"name": "web"}, "spec": spec})).await;
     let count = |pods: i32| {
         move |events: &[Event]| {
-            let created = events
-                .iter()
-                .filter(|e| e.reason.as_deref() == Some("SuccessfulCreate"));
+            let created = events.iter().filter(|e| e.reason.as_deref() == Some("SuccessfulCreate"));
             let counts = Vec::from_iter(created.filter_map(|event| event.count));
             counts.len() == 10 && counts.iter().sum::<i32>() == pods
         }
     };
     cluster.eventually_list("default", count(15)).await;
-    cluster
-        .merge::<ReplicaSet>("default", "web", json!({"spec": {"replicas": 20}}))
-        .await;
+    cluster.merge::<ReplicaSet>("default", "web", json!({"spec": {"replicas": 20}})).await;
     cluster.eventually_list("default", count(20)).await;
     cluster.stop().await;
 }

@@ -21,10 +21,7 @@ async fn rejected_pod_creations_are_retried_with_a_growing_backoff() {
     let cluster = Cluster::start().await;
     let limits = json!([{"type": "Container", "max": {"memory": "1Mi"}}]);
     cluster
-        .create_in::<LimitRange>(
-            "default",
-            json!({"metadata": {"name": "small"}, "spec": {"limits": limits}}),
-        )
+        .create_in::<LimitRange>("default", json!({"metadata": {"name": "small"}, "spec": {"limits": limits}}))
         .await;
     let template = |app: &str| {
         let resources = json!({"limits": {"memory": "64Mi"}});
@@ -32,41 +29,20 @@ async fn rejected_pod_creations_are_retried_with_a_growing_backoff() {
             "spec": {"containers": [{"name": "c", "image": "i", "resources": resources}]}})
     };
     let spec = |app: &str| json!({"selector": selector(app), "template": template(app)});
-    cluster
-        .create_in::<Deployment>(
-            "default",
-            json!({"metadata": {"name": "web"}, "spec": spec("web")}),
-        )
-        .await;
-    cluster
-        .create_in::<DaemonSet>(
-            "default",
-            json!({"metadata": {"name": "logs"}, "spec": spec("logs")}),
-        )
-        .await;
+    cluster.create_in::<Deployment>("default", json!({"metadata": {"name": "web"}, "spec": spec("web")})).await;
+    cluster.create_in::<DaemonSet>("default", json!({"metadata": {"name": "logs"}, "spec": spec("logs")})).await;
     let mut set = spec("db");
     set["serviceName"] = json!("db");
-    cluster
-        .create_in::<StatefulSet>("default", json!({"metadata": {"name": "db"}, "spec": set}))
-        .await;
+    cluster.create_in::<StatefulSet>("default", json!({"metadata": {"name": "db"}, "spec": set})).await;
     let mut pod = template("sum");
     pod["spec"]["restartPolicy"] = json!("Never");
-    cluster
-        .create_in::<Job>(
-            "default",
-            json!({"metadata": {"name": "sum"}, "spec": {"template": pod}}),
-        )
-        .await;
+    cluster.create_in::<Job>("default", json!({"metadata": {"name": "sum"}, "spec": {"template": pod}})).await;
     let all_refused = |events: &[Event]| {
         let refused = |kind: &str| {
-            let mut of_kind = events
-                .iter()
-                .filter(|e| e.involved_object.kind.as_deref() == Some(kind));
+            let mut of_kind = events.iter().filter(|e| e.involved_object.kind.as_deref() == Some(kind));
             of_kind.any(|e| e.reason.as_deref() == Some("FailedCreate"))
         };
-        ["ReplicaSet", "DaemonSet", "StatefulSet", "Job"]
-            .into_iter()
-            .all(refused)
+        ["ReplicaSet", "DaemonSet", "StatefulSet", "Job"].into_iter().all(refused)
     };
     cluster.eventually_list("default", all_refused).await;
     tokio::time::sleep(SETTLING).await;
@@ -88,11 +64,7 @@ async fn a_daemon_set_has_a_status_while_its_pods_are_rejected() {
     template["spec"]["serviceAccountName"] = "missing".into();
     let set = json!({"metadata": {"name": "logs"}, "spec": {"selector": selector("logs"), "template": template}});
     cluster.create_in::<DaemonSet>("default", set).await;
-    let is_reported = |set: &DaemonSet| {
-        set.status
-            .as_ref()
-            .is_some_and(|s| s.number_unavailable == Some(1))
-    };
+    let is_reported = |set: &DaemonSet| set.status.as_ref().is_some_and(|s| s.number_unavailable == Some(1));
     cluster.eventually("default", "logs", is_reported).await;
     cluster.stop().await;
 }

@@ -7,9 +7,7 @@ use serde_json::json;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_secret_gets_a_token_and_is_deleted_when_its_service_account_is_deleted() {
     let cluster = Cluster::start().await;
-    let account = cluster
-        .create_in::<ServiceAccount>("default", json!({"metadata": {"name": "ci"}}))
-        .await;
+    let account = cluster.create_in::<ServiceAccount>("default", json!({"metadata": {"name": "ci"}})).await;
     let secret = |account: &str| {
         json!({"metadata": {"name": format!("{account}-token"),
             "annotations": {"kubernetes.io/service-account.name": account}},
@@ -21,29 +19,16 @@ async fn token_secret_gets_a_token_and_is_deleted_when_its_service_account_is_de
         let keys: Vec<_> = data.keys().map(String::as_str).collect();
         keys == ["ca.crt", "namespace", "token"]
     };
-    let filled = cluster
-        .eventually::<Secret>("default", "ci-token", is_full)
-        .await;
+    let filled = cluster.eventually::<Secret>("default", "ci-token", is_full).await;
     let data = filled.data.expect("data");
     assert!(data["ca.crt"].0.starts_with(b"-----BEGIN CERTIFICATE"));
     assert_eq!(data["namespace"].0, b"default");
     let annotations = filled.metadata.annotations.expect("annotations");
-    assert_eq!(
-        Some(&annotations["kubernetes.io/service-account.uid"]),
-        account.metadata.uid.as_ref()
-    );
+    assert_eq!(Some(&annotations["kubernetes.io/service-account.uid"]), account.metadata.uid.as_ref());
     // One for nobody is not kept.
-    cluster
-        .create_in::<Secret>("default", secret("nobody"))
-        .await;
-    cluster
-        .eventually_gone::<Secret>("default", "nobody-token")
-        .await;
-    cluster
-        .delete::<ServiceAccount>("default", "ci", None)
-        .await;
-    cluster
-        .eventually_gone::<Secret>("default", "ci-token")
-        .await;
+    cluster.create_in::<Secret>("default", secret("nobody")).await;
+    cluster.eventually_gone::<Secret>("default", "nobody-token").await;
+    cluster.delete::<ServiceAccount>("default", "ci", None).await;
+    cluster.eventually_gone::<Secret>("default", "ci-token").await;
     cluster.stop().await;
 }

@@ -19,44 +19,28 @@ fn user_of(claim: &str) -> Value {
 async fn deletion_of_a_claim_in_use_completes_only_after_its_pod_is_gone() {
     let cluster = Cluster::start().await;
     for name in ["free", "used"] {
-        cluster
-            .create_in::<PersistentVolumeClaim>("default", claim(name, None))
-            .await;
+        cluster.create_in::<PersistentVolumeClaim>("default", claim(name, None)).await;
     }
     cluster.create_in::<Pod>("default", user_of("used")).await;
     let runs = |pod: &Pod| pod.spec.as_ref().is_some_and(|s| s.node_name.is_some());
     cluster.eventually::<Pod>("default", "user", runs).await;
     for name in ["used", "free"] {
-        cluster
-            .delete::<PersistentVolumeClaim>("default", name, None)
-            .await;
+        cluster.delete::<PersistentVolumeClaim>("default", name, None).await;
     }
-    cluster
-        .eventually_gone::<PersistentVolumeClaim>("default", "free")
-        .await;
-    let used: PersistentVolumeClaim = cluster
-        .client
-        .get(Some("default"), "used")
-        .await
-        .expect("its pod is there");
+    cluster.eventually_gone::<PersistentVolumeClaim>("default", "free").await;
+    let used: PersistentVolumeClaim = cluster.client.get(Some("default"), "used").await.expect("its pod is there");
     assert!(used.metadata.deletion_timestamp.is_some());
     cluster.delete::<Pod>("default", "user", None).await;
-    cluster
-        .eventually_gone::<PersistentVolumeClaim>("default", "used")
-        .await;
+    cluster.eventually_gone::<PersistentVolumeClaim>("default", "used").await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleting_a_namespace_that_has_claims_completes() {
     let cluster = Cluster::start().await;
-    cluster
-        .create::<Namespace>(json!({"metadata": {"name": "team"}}))
-        .await;
+    cluster.create::<Namespace>(json!({"metadata": {"name": "team"}})).await;
     for n in 0..20 {
-        cluster
-            .create_in::<PersistentVolumeClaim>("team", claim(&format!("data-{n}"), None))
-            .await;
+        cluster.create_in::<PersistentVolumeClaim>("team", claim(&format!("data-{n}"), None)).await;
     }
     cluster.create_in::<Pod>("team", user_of("data-0")).await;
     cluster.delete::<Namespace>("", "team", None).await;
@@ -68,31 +52,19 @@ async fn deleting_a_namespace_that_has_claims_completes() {
 async fn deletion_of_a_volume_or_volume_attributes_class_completes_only_once_it_is_unused() {
     let cluster = Cluster::start().await;
     let spec = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/data"}});
-    cluster
-        .create::<PersistentVolume>(json!({"metadata": {"name": "disk"}, "spec": spec}))
-        .await;
+    cluster.create::<PersistentVolume>(json!({"metadata": {"name": "disk"}, "spec": spec})).await;
     cluster
         .create::<VolumeAttributesClass>(
             json!({"metadata": {"name": "fast"}, "driverName": "d", "parameters": {"iops": "1"}}),
         )
         .await;
-    cluster
-        .create_in::<PersistentVolumeClaim>("default", claim("data", Some("fast")))
-        .await;
+    cluster.create_in::<PersistentVolumeClaim>("default", claim("data", Some("fast"))).await;
     cluster.delete::<PersistentVolume>("", "disk", None).await;
-    cluster
-        .eventually_gone::<PersistentVolume>("", "disk")
-        .await;
-    cluster
-        .delete::<VolumeAttributesClass>("", "fast", None)
-        .await;
+    cluster.eventually_gone::<PersistentVolume>("", "disk").await;
+    cluster.delete::<VolumeAttributesClass>("", "fast", None).await;
     let class: VolumeAttributesClass = cluster.client.get(None, "fast").await.expect("in use");
     assert!(class.metadata.deletion_timestamp.is_some());
-    cluster
-        .delete::<PersistentVolumeClaim>("default", "data", None)
-        .await;
-    cluster
-        .eventually_gone::<VolumeAttributesClass>("", "fast")
-        .await;
+    cluster.delete::<PersistentVolumeClaim>("default", "data", None).await;
+    cluster.eventually_gone::<VolumeAttributesClass>("", "fast").await;
     cluster.stop().await;
 }

@@ -11,7 +11,8 @@ use crate::fixture::{Cluster, names};
 use crate::{selector, template};
 
 fn workload(spec: Value) -> Value {
-    let mut workload = json!({"metadata": {"name": "w"}, "spec": {"selector": selector("w"), "template": template("w", "one")}});
+    let mut workload =
+        json!({"metadata": {"name": "w"}, "spec": {"selector": selector("w"), "template": template("w", "one")}});
     json_patch::merge(&mut workload["spec"], &spec);
     workload
 }
@@ -20,10 +21,7 @@ fn workload(spec: Value) -> Value {
 async fn running(cluster: &Cluster, count: usize, image: &str) {
     let runs = |pod: &Pod| {
         let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
-        let found = pod
-            .spec
-            .as_ref()
-            .and_then(|s| s.containers[0].image.as_deref());
+        let found = pod.spec.as_ref().and_then(|s| s.containers[0].image.as_deref());
         (phase, found) == (Some("Running"), Some(image))
     };
     let all_run = |pods: &[Pod]| pods.len() == count && pods.iter().all(runs);
@@ -33,19 +31,13 @@ async fn running(cluster: &Cluster, count: usize, image: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn daemon_set_surge_update_continues_once_the_new_pod_is_ready_for_min_ready_seconds() {
     let cluster = Cluster::start().await;
-    let strategy =
-        json!({"updateStrategy": {"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}});
-    cluster
-        .create_in::<DaemonSet>("default", workload(strategy))
-        .await;
+    let strategy = json!({"updateStrategy": {"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}});
+    cluster.create_in::<DaemonSet>("default", workload(strategy)).await;
     running(&cluster, 1, "one").await;
     let old = names(&cluster.list::<Pod>("default").await).remove(0);
-    let ready =
-        json!([{"type": "Ready", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"}]);
+    let ready = json!([{"type": "Ready", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"}]);
     let status = json!({"status": {"conditions": ready}});
-    cluster
-        .merge_into::<Pod>("default", &old, "status", status)
-        .await;
+    cluster.merge_into::<Pod>("default", &old, "status", status).await;
     // The agent reports this time for every new pod, which is therefore available in two seconds.
     let ready_since: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
     let seconds = Timestamp::now().duration_since(ready_since).as_secs() + 2;
@@ -58,18 +50,12 @@ async fn daemon_set_surge_update_continues_once_the_new_pod_is_ready_for_min_rea
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_daemon_set_restores_its_deleted_revision() {
     let cluster = Cluster::start().await;
-    cluster
-        .create_in::<DaemonSet>("default", workload(json!({})))
-        .await;
+    cluster.create_in::<DaemonSet>("default", workload(json!({}))).await;
     let is_ready = |set: &DaemonSet| set.status.as_ref().is_some_and(|s| s.number_ready == 1);
     cluster.eventually("default", "w", is_ready).await;
     let name = names(&cluster.list::<ControllerRevision>("default").await).remove(0);
-    cluster
-        .delete::<ControllerRevision>("default", &name, None)
-        .await;
-    cluster
-        .eventually_count::<ControllerRevision>("default", 1)
-        .await;
+    cluster.delete::<ControllerRevision>("default", &name, None).await;
+    cluster.eventually_count::<ControllerRevision>("default", 1).await;
     cluster.stop().await;
 }
 
@@ -78,9 +64,7 @@ async fn stateful_set_rolling_update_without_a_partition_replaces_pods_that_have
     let cluster = Cluster::start().await;
     let spec = json!({"replicas": 2, "updateStrategy": {"type": "RollingUpdate"},
         "template": {"spec": {"terminationGracePeriodSeconds": 0}}});
-    cluster
-        .create_in::<StatefulSet>("default", workload(spec))
-        .await;
+    cluster.create_in::<StatefulSet>("default", workload(spec)).await;
     running(&cluster, 2, "one").await;
     let second = json!({"spec": {"template": template("w", "two")}});
     cluster.merge::<StatefulSet>("default", "w", second).await;
@@ -91,9 +75,7 @@ async fn stateful_set_rolling_update_without_a_partition_replaces_pods_that_have
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deprecated_rollback_to_annotation_rolls_a_deployment_back() {
     let cluster = Cluster::start().await;
-    cluster
-        .create_in::<Deployment>("default", workload(json!({})))
-        .await;
+    cluster.create_in::<Deployment>("default", workload(json!({}))).await;
     running(&cluster, 1, "one").await;
     let second = json!({"spec": {"template": template("w", "two")}});
     cluster.merge::<Deployment>("default", "w", second).await;
@@ -110,9 +92,7 @@ async fn disruption_budget_status_reports_a_pod_owner_that_has_no_scale_subresou
     let spec = json!({"selector": null, "template": {"spec": {"restartPolicy": "Never"}}});
     cluster.create_in::<Job>("default", workload(spec)).await;
     let budget = json!({"metadata": {"name": "w"}, "spec": {"selector": selector("w"), "maxUnavailable": 1}});
-    cluster
-        .create_in::<PodDisruptionBudget>("default", budget)
-        .await;
+    cluster.create_in::<PodDisruptionBudget>("default", budget).await;
     let says_why = |budget: &PodDisruptionBudget| {
         let mut conditions = budget.status.iter().flat_map(|s| &s.conditions).flatten();
         conditions.any(|c| c.message == "jobs.batch does not implement the scale subresource")

@@ -128,8 +128,7 @@ fn describe(call: &Call) -> Option<String> {
     let path = call.path.split('?').next()?;
     let version_ends = if path.starts_with("/api/") { 3 } else { 4 };
     let mut segments: Vec<&str> = path.split('/').skip(version_ends).collect();
-    if matches!(segments[..], ["namespaces", _, next, ..] if next != "status" && next != "finalize")
-    {
+    if matches!(segments[..], ["namespaces", _, next, ..] if next != "status" && next != "finalize") {
         segments.drain(..2);
     }
     let verb = match call.verb {
@@ -143,9 +142,7 @@ fn describe(call: &Call) -> Option<String> {
     let identity = call.user.name.rsplit(':').next()?;
     match segments[..] {
         ["events", ..] => None,
-        [resource, _, subresource, ..] => {
-            Some(format!("{identity} {verb} {resource}/{subresource}"))
-        }
+        [resource, _, subresource, ..] => Some(format!("{identity} {verb} {resource}/{subresource}")),
         _ => Some(format!("{identity} {verb} {}", segments[0])),
     }
 }
@@ -199,12 +196,9 @@ async fn a_rollout_a_job_and_a_stateful_set_produce_the_same_audit_log_as_upstre
         let spec = json!({"replicas": 2, "revisionHistoryLimit": 0, "selector": selector(name), "template": template(name, "one")});
         json!({"metadata": {"name": name}, "spec": spec})
     };
-    cluster
-        .create_in::<Deployment>("default", workload("web"))
-        .await;
+    cluster.create_in::<Deployment>("default", workload("web")).await;
     let mut set = workload("db");
-    let claim =
-        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
     cluster.create_in::<StatefulSet>("default", set).await;
     let mut once = template("once", "succeeds");
@@ -221,22 +215,12 @@ async fn a_rollout_a_job_and_a_stateful_set_produce_the_same_audit_log_as_upstre
     cluster.eventually_list("default", run("one")).await;
 
     let second = |name| json!({"spec": {"template": template(name, "two")}});
-    cluster
-        .merge::<Deployment>("default", "web", second("web"))
-        .await;
-    cluster
-        .merge::<StatefulSet>("default", "db", second("db"))
-        .await;
+    cluster.merge::<Deployment>("default", "web", second("web")).await;
+    cluster.merge::<StatefulSet>("default", "db", second("db")).await;
     cluster.eventually_list("default", run("two")).await;
     cluster.eventually_count::<ReplicaSet>("default", 1).await;
-    cluster
-        .eventually_count::<ControllerRevision>("default", 1)
-        .await;
-    let completed = |job: &Job| {
-        job.status
-            .as_ref()
-            .is_some_and(|s| s.completion_time.is_some())
-    };
+    cluster.eventually_count::<ControllerRevision>("default", 1).await;
+    let completed = |job: &Job| job.status.as_ref().is_some_and(|s| s.completion_time.is_some());
     cluster.eventually("default", "once", completed).await;
     let revised = |web: &Deployment| {
         let mut annotations = web.metadata.annotations.iter().flatten();
@@ -247,13 +231,8 @@ async fn a_rollout_a_job_and_a_stateful_set_produce_the_same_audit_log_as_upstre
 
     let writes = cluster.recorded.writes.lock().clone();
     let workloads = ["deployment-", "job-", "replicaset-", "statefulset-"];
-    let writes = writes
-        .iter()
-        .filter(|write| workloads.iter().any(|w| write.starts_with(w)));
-    assert_eq!(
-        Vec::from_iter(writes),
-        Vec::from_iter(AUDITED.trim().lines())
-    );
+    let writes = writes.iter().filter(|write| workloads.iter().any(|w| write.starts_with(w)));
+    assert_eq!(Vec::from_iter(writes), Vec::from_iter(AUDITED.trim().lines()));
     cluster.stop().await;
 }
 
@@ -266,17 +245,11 @@ async fn feature_gated_controllers_make_the_same_writes_as_upstream_with_their_o
     cluster.create_in::<PodTemplate>("default", stored).await;
     let rule = json!({"deviceSelector": {"driver": "example.com"}, "taint": {"key": "k", "effect": "None"}});
     cluster.create::<DeviceTaintRule>(named("spec", rule)).await;
-    let migration = named(
-        "spec",
-        json!({"resource": {"group": "", "resource": "podtemplates"}}),
-    );
+    let migration = named("spec", json!({"resource": {"group": "", "resource": "podtemplates"}}));
     cluster.create::<StorageVersionMigration>(migration).await;
 
     let has = |list: Value, kind: &str| {
-        let mut conditions = list[0]["status"]["conditions"]
-            .as_array()
-            .into_iter()
-            .flatten();
+        let mut conditions = list[0]["status"]["conditions"].as_array().into_iter().flatten();
         conditions.any(|condition| condition["type"] == kind)
     };
     let reported = |all: &[DeviceTaintRule]| has(json!(all), "EvictionInProgress");

@@ -25,11 +25,7 @@ fn digest(line: &'static str) -> RequestDigest<'static> {
         path,
         is_resource: !resource.is_empty(),
         is_mutating: verb != "get",
-        api_group: if resource == "leases" {
-            "coordination.k8s.io"
-        } else {
-            ""
-        },
+        api_group: if resource == "leases" { "coordination.k8s.io" } else { "" },
         resource,
         subresource,
         namespace,
@@ -70,10 +66,7 @@ fn requests_match_the_expected_flow_schema() {
 #[tokio::test]
 async fn busy_priority_level_borrows_seats_and_returns_them() {
     let flow = with_defaults(InflightLimits::default());
-    let (person, pod) = (
-        digest("a authenticated get pods"),
-        digest("b serviceaccounts get pods"),
-    );
+    let (person, pod) = (digest("a authenticated get pods"), digest("b serviceaccounts get pods"));
     let most = |request| {
         for _ in 0..30 {
             let _held = fill(&flow, request);
@@ -94,10 +87,7 @@ async fn deleted_priority_level_still_serves_its_queued_requests() {
     let request = digest("a authenticated get pods");
     let (held, schema) = (fill(&flow, &request), flow.classify(&request));
     let soon = Instant::now() + Duration::from_millis(4);
-    let late = flow
-        .enter(&schema, &request, 1, Some(soon))
-        .await
-        .unwrap_err();
+    let late = flow.enter(&schema, &request, 1, Some(soon)).await.unwrap_err();
     assert_eq!((late.code, late.retry_after_seconds()), (429, Some(1)));
     let mut waiting = Box::pin(flow.enter(&schema, &request, 1, None));
     assert!((&mut waiting).now_or_never().is_none());
@@ -112,21 +102,9 @@ async fn deleted_priority_level_still_serves_its_queued_requests() {
 
 #[tokio::test]
 async fn max_inflight_limits_are_enforced_when_priority_and_fairness_is_disabled() {
-    for (read_only, mutating, expect) in [
-        (7, 3, [7, 3, 1000]),
-        (0, 3, [1000, 3, 1000]),
-        (0, 0, [1000; 3]),
-    ] {
-        let flow = with_defaults(InflightLimits {
-            read_only,
-            mutating,
-            priority_and_fairness: false,
-        });
-        let requests = [
-            "a nodes get pods",
-            "a nodes create pods",
-            "a masters get pods",
-        ];
+    for (read_only, mutating, expect) in [(7, 3, [7, 3, 1000]), (0, 3, [1000, 3, 1000]), (0, 0, [1000; 3])] {
+        let flow = with_defaults(InflightLimits { read_only, mutating, priority_and_fairness: false });
+        let requests = ["a nodes get pods", "a nodes create pods", "a masters get pods"];
         for _ in 0..2 {
             assert_eq!(requests.map(|r| fill(&flow, &digest(r)).len()), expect);
             flow.update_borrowing();

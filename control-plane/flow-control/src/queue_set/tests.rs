@@ -7,30 +7,14 @@ use super::*;
 
 /// Creates a queue set in which flow number N uses queue N.
 fn level(seats: usize) -> QueueSet {
-    let queuing = Queuing {
-        queues: 64,
-        hand_size: 1,
-        length_limit: 50,
-    };
+    let queuing = Queuing { queues: 64, hand_size: 1, length_limit: 50 };
     let mut set = QueueSet::default();
-    set.set_limits(Limits {
-        seats,
-        queuing,
-        released: 20,
-        ..Limits::default()
-    });
+    set.set_limits(Limits { seats, queuing, released: 20, ..Limits::default() });
     set
 }
 
 fn request(hash: u64, seats: usize) -> Request {
-    Request {
-        flow: Flow {
-            hash,
-            is_loopback: false,
-        },
-        seats,
-        ..Request::default()
-    }
+    Request { flow: Flow { hash, is_loopback: false }, seats, ..Request::default() }
 }
 
 /// Simulates flows, each given as concurrent requests, seats per request and milliseconds per request. Returns each flow's
@@ -123,10 +107,7 @@ fn seats_are_never_leaked_and_no_request_waits_while_its_priority_level_is_idle(
                 loads[entry.phase as usize].add(&entry.request);
             }
             assert_eq!([set.waiting, set.executing], loads[..2], "seed {seed}");
-            assert!(
-                set.waiting.seats == 0 || set.executing.seats > 0,
-                "seed {seed}"
-            );
+            assert!(set.waiting.seats == 0 || set.executing.seats > 0, "seed {seed}");
         }
         while let Some((id, _)) = set.entries.iter().next() {
             set.finish(id, Rejection::Cancelled);

@@ -54,8 +54,7 @@ impl<'a> Index<'a> {
             let own: &mut Vec<_> = by_uid.entry(change.uid.as_str()).or_default();
             own.push(entry);
             let mut links = Vec::new();
-            if change.action == Action::Delete
-                || change.action == Action::Finalize && change.group_resource() == CLAIMS
+            if change.action == Action::Delete || change.action == Action::Finalize && change.group_resource() == CLAIMS
             {
                 links.push(Link::Namespace(&entry.namespace_uid));
                 links.push(Link::Crd((&change.resource, &change.group)));
@@ -84,9 +83,8 @@ impl<'a> Index<'a> {
     fn request_of(&self, entry: &'a Entry) -> &'a Entry {
         let mut own = self.of_object(entry).iter().copied();
         let previous = own.rfind(|other| other.change.id < entry.change.id);
-        let is_request = |previous: &&Entry| {
-            (previous.change.action, entry.change.action) == (Action::Delete, Action::Finalize)
-        };
+        let is_request =
+            |previous: &&Entry| (previous.change.action, entry.change.action) == (Action::Delete, Action::Finalize);
         previous.filter(is_request).unwrap_or(entry)
     }
 
@@ -130,10 +128,7 @@ impl<'a> Index<'a> {
             }
             queue.extend(linked(Link::Owner(&change.uid)));
         }
-        Cascade {
-            members,
-            is_incomplete,
-        }
+        Cascade { members, is_incomplete }
     }
 }
 

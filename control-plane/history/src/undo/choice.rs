@@ -29,8 +29,8 @@ pub(super) fn by_name<'a>(entries: &'a [Entry], user: &str) -> Candidates<'a> {
     let (mut found, mut restored) = (Candidates::default(), None);
     for entry in entries {
         let change = &entry.change;
-        let is_reaction = change.user != user
-            && restored.is_some_and(|time| change.time.duration_since(time) < REACTION);
+        let is_reaction =
+            change.user != user && restored.is_some_and(|time| change.time.duration_since(time) < REACTION);
         let deletion = found.deletion.map(|deletion| &deletion.change);
         let was_deleted = deletion.is_some_and(|deletion| deletion.uid == change.uid);
         match change.action {
@@ -42,10 +42,7 @@ pub(super) fn by_name<'a>(entries: &'a [Entry], user: &str) -> Candidates<'a> {
             Action::Update => found.update = Some(entry),
             Action::Finalize if was_deleted && !found.is_restored => {}
             Action::Delete | Action::Finalize => {
-                found = Candidates {
-                    deletion: Some(entry),
-                    ..Candidates::default()
-                };
+                found = Candidates { deletion: Some(entry), ..Candidates::default() };
             }
         }
     }
@@ -63,10 +60,7 @@ pub(super) struct Period<'a> {
 /// Selects the changes to undo from a period of the journal: those for which `is_wanted` returns true. `entries` are all entries of the
 /// period, sorted, including those that `is_wanted` rejects. Cascading deletions are not selected, because they are undone together with
 /// the deletion that caused them.
-pub(super) fn in_period<'a>(
-    entries: &'a [Entry],
-    is_wanted: impl Fn(&Entry) -> bool,
-) -> Period<'a> {
+pub(super) fn in_period<'a>(entries: &'a [Entry], is_wanted: impl Fn(&Entry) -> bool) -> Period<'a> {
     let (mut changes, mut after_undo) = (Vec::new(), Vec::new());
     let (mut ids, mut deleted, mut is_undone) = (HashSet::new(), HashSet::new(), false);
     for entry in entries {
@@ -89,10 +83,7 @@ pub(super) fn in_period<'a>(
             changes.push(entry);
         }
     }
-    Period {
-        changes,
-        after_undo,
-    }
+    Period { changes, after_undo }
 }
 
 #[cfg(test)]
@@ -103,38 +94,20 @@ mod tests {
     #[test]
     fn undo_by_name_picks_the_objects_last_deletion_or_an_update_after_that_deletion() {
         let check = |actions: &[&str], expect: (Option<u64>, Option<u64>, bool)| {
-            let lines = actions
-                .iter()
-                .map(|line| line.replacen(' ', " namespaces/shop ", 1));
+            let lines = actions.iter().map(|line| line.replacen(' ', " namespaces/shop ", 1));
             let lines = Vec::from_iter(lines);
             let entries = journal(&Vec::from_iter(lines.iter().map(String::as_str)));
             let found = by_name(&entries, "");
             let id = |entry: Option<&Entry>| entry.map(|entry| entry.change.id);
-            assert_eq!(
-                (id(found.deletion), id(found.update), found.is_restored),
-                expect,
-                "{actions:?}"
-            );
+            assert_eq!((id(found.deletion), id(found.update), found.is_restored), expect, "{actions:?}");
         };
         check(&["create a"], (None, None, false));
         check(&["update a", "update a undo=1"], (None, Some(1), false));
-        check(
-            &["update a", "delete a", "finalize a"],
-            (Some(2), None, false),
-        );
+        check(&["update a", "delete a", "finalize a"], (Some(2), None, false));
         check(&["finalize a"], (Some(1), None, false));
-        check(
-            &["delete a", "create b", "update b"],
-            (Some(1), Some(3), false),
-        );
-        check(
-            &["delete a", "create a undo=1", "update a"],
-            (Some(1), Some(3), true),
-        );
-        check(
-            &["delete a", "create a undo=1", "finalize a"],
-            (Some(3), None, false),
-        );
+        check(&["delete a", "create b", "update b"], (Some(1), Some(3), false));
+        check(&["delete a", "create a undo=1", "update a"], (Some(1), Some(3), true));
+        check(&["delete a", "create a undo=1", "finalize a"], (Some(3), None, false));
     }
 
     #[test]
@@ -151,15 +124,9 @@ mod tests {
             "update namespaces/shop n user=ci",
         ]);
         let check = |user: Option<&str>, changes: &[u64]| {
-            let period = in_period(&entries, |entry| {
-                user.is_none_or(|user| user == entry.change.user)
-            });
-            let ids =
-                |entries: Vec<&Entry>| Vec::from_iter(entries.iter().map(|entry| entry.change.id));
-            assert_eq!(
-                (ids(period.changes), ids(period.after_undo)),
-                (changes.to_vec(), vec![9])
-            );
+            let period = in_period(&entries, |entry| user.is_none_or(|user| user == entry.change.user));
+            let ids = |entries: Vec<&Entry>| Vec::from_iter(entries.iter().map(|entry| entry.change.id));
+            assert_eq!((ids(period.changes), ids(period.after_undo)), (changes.to_vec(), vec![9]));
         };
         check(None, &[2, 4, 5, 7]);
         check(Some("ci"), &[2, 5]);

@@ -20,27 +20,14 @@ pub(super) struct Decision {
 
 impl Decision {
     pub fn new(effect: Effect, note: impl Into<String>) -> Self {
-        Self {
-            effect,
-            note: note.into(),
-            body: Value::Null,
-            marks: api_server::Undo::default(),
-        }
+        Self { effect, note: note.into(), body: Value::Null, marks: api_server::Undo::default() }
     }
 
     /// Creates a decision to write `body`. The object keeps the field managers in the `managedFields` of `body`, so that their next apply
     /// causes no conflict.
     pub fn write(effect: Effect, body: Value) -> Self {
-        let marks = api_server::Undo {
-            keeps_managers: true,
-            ..Default::default()
-        };
-        Self {
-            effect,
-            note: String::new(),
-            body,
-            marks,
-        }
+        let marks = api_server::Undo { keeps_managers: true, ..Default::default() };
+        Self { effect, note: String::new(), body, marks }
     }
 
     pub fn unchanged() -> Self {
@@ -48,17 +35,11 @@ impl Decision {
     }
 
     pub fn unreadable() -> Self {
-        Self::new(
-            Effect::Conflict,
-            "its earlier state cannot be read from the journal",
-        )
+        Self::new(Effect::Conflict, "its earlier state cannot be read from the journal")
     }
 
     pub fn noted(self, note: impl Into<String>) -> Self {
-        Self {
-            note: note.into(),
-            ..self
-        }
+        Self { note: note.into(), ..self }
     }
 
     /// Turns a decision to write an object into a conflict if the API would drop some of its fields, unless `overwrite` is set. `lost`
@@ -67,11 +48,7 @@ impl Decision {
         if lost.is_empty() || !self.effect.writes() {
             return self;
         }
-        let lacks = format!(
-            "Kubernetes {} lacks {}",
-            features::current(),
-            lost.join(", ")
-        );
+        let lacks = format!("Kubernetes {} lacks {}", features::current(), lost.join(", "));
         if !overwrite {
             let note = format!("{lacks}; --overwrite writes the object without that");
             return Self::new(Effect::Conflict, note);
@@ -111,26 +88,12 @@ impl Decision {
         let Some((_, verb, name)) = self.request(entry) else {
             return self;
         };
-        let namespace = if name.is_empty() {
-            &entry.change.namespace
-        } else {
-            entry.scope()
-        };
-        if caller
-            .may(verb, entry.change.group_resource(), namespace, name)
-            .await
-        {
+        let namespace = if name.is_empty() { &entry.change.namespace } else { entry.scope() };
+        if caller.may(verb, entry.change.group_resource(), namespace, name).await {
             return self;
         }
-        let effect = if kinds::is_rollout_history(entry) {
-            Effect::Skip
-        } else {
-            Effect::Conflict
-        };
-        Self::new(
-            effect,
-            format!("you may not {verb} {}", entry.change.resource),
-        )
+        let effect = if kinds::is_rollout_history(entry) { Effect::Skip } else { Effect::Conflict };
+        Self::new(effect, format!("you may not {verb} {}", entry.change.resource))
     }
 
     pub async fn send(self, caller: &Caller<'_>, entry: &Entry, change: u64) -> Result<(), Status> {
@@ -140,26 +103,9 @@ impl Decision {
         let Some((method, _, name)) = self.request(entry) else {
             return Ok(());
         };
-        let path = objects::path(
-            &entry.api_version,
-            &entry.change.resource,
-            &entry.change.namespace,
-            name,
-        );
-        let marks = api_server::Undo {
-            change,
-            ..self.marks
-        };
-        caller
-            .host
-            .write_as(
-                caller.request,
-                method,
-                path,
-                self.body.to_string().into(),
-                marks,
-            )
-            .await
+        let path = objects::path(&entry.api_version, &entry.change.resource, &entry.change.namespace, name);
+        let marks = api_server::Undo { change, ..self.marks };
+        caller.host.write_as(caller.request, method, path, self.body.to_string().into(), marks).await
     }
 }
 
@@ -174,11 +120,7 @@ mod tests {
         for overwrite in [false, true] {
             let decision = restore().losing(&["spec.new".to_owned()], overwrite);
             assert_eq!(decision.effect.writes(), overwrite);
-            assert!(
-                decision.note.contains("lacks spec.new"),
-                "{}",
-                decision.note
-            );
+            assert!(decision.note.contains("lacks spec.new"), "{}", decision.note);
         }
     }
 }

@@ -40,8 +40,9 @@ pub(super) fn stage(entry: &Entry) -> Stage {
         ("", "resourcequotas") => Stage::Quota,
         PODS | ("", "replicationcontrollers") | ("apps" | "batch", _) => Stage::Workload,
         ENDPOINTS => Stage::Rest,
-        ("" | "rbac.authorization.k8s.io" | "resource.k8s.io", _)
-        | ("networking.k8s.io", "networkpolicies") => Stage::Configuration,
+        ("" | "rbac.authorization.k8s.io" | "resource.k8s.io", _) | ("networking.k8s.io", "networkpolicies") => {
+            Stage::Configuration
+        }
         _ => Stage::Rest,
     }
 }
@@ -49,20 +50,15 @@ pub(super) fn stage(entry: &Entry) -> Stage {
 /// Returns whether the entry is a ReplicaSet or ControllerRevision deleted with its owner. Its controller can do without it, so it never
 /// blocks an undo.
 pub(super) fn is_rollout_history(entry: &Entry) -> bool {
-    matches!(
-        entry.change.group_resource(),
-        ("apps", "replicasets" | "controllerrevisions")
-    ) && entry.change.cascade
+    matches!(entry.change.group_resource(), ("apps", "replicasets" | "controllerrevisions"))
+        && entry.change.cascade
         && !entry.owners.is_empty()
 }
 
 /// Returns the reason why an undo should not restore a deleted object, or `None` if it should. `is_root` says that the object was deleted
 /// directly, and not along with another object. An object that was owned by a pod is restored only in that case.
 pub(super) fn reason_to_skip(entry: &Entry, object: &Value, is_root: bool) -> Option<&'static str> {
-    let belonged_to_pod = object
-        .owner_references()
-        .iter()
-        .any(|owner| owner.kind() == "Pod");
+    let belonged_to_pod = object.owner_references().iter().any(|owner| owner.kind() == "Pod");
     match entry.change.group_resource() {
         PODS if controller_of(object).is_some() => Some("its controller replaces it"),
         PODS if is_pod_terminal(object) => Some("it had finished"),
@@ -84,11 +80,7 @@ pub(super) fn is_blank_account(entry: &Entry, content: &Value) -> bool {
 pub(super) fn pod(mut decision: Decision) -> Decision {
     let pod = &mut decision.body;
     let managers = pod.list(&["metadata", "managedFields"]);
-    if !managers.iter().any(|manager| {
-        manager
-            .field(&["fieldsV1", "f:spec", "f:nodeName"])
-            .is_some()
-    }) {
+    if !managers.iter().any(|manager| manager.field(&["fieldsV1", "f:spec", "f:nodeName"]).is_some()) {
         pod.remove_field(&["spec", "nodeName"]);
     }
     pod.remove_field(&["spec", "ephemeralContainers"]);
@@ -122,9 +114,8 @@ fn remove_merged_label_keys(value: &mut Value) {
 /// update's partition run. Without it, a canary revision would roll out to all pods.
 pub(super) fn stateful_set(mut decision: Decision) -> Decision {
     let revision = decision.body.field(&["status", "currentRevision"]);
-    decision.marks.status = revision.map(
-        |name| serde_json::json!({"replicas": 0, "currentRevision": name, "availableReplicas": 0}),
-    );
+    decision.marks.status =
+        revision.map(|name| serde_json::json!({"replicas": 0, "currentRevision": name, "availableReplicas": 0}));
     decision
 }
 
@@ -139,17 +130,9 @@ pub(super) fn token_account(secret: &Value) -> Option<&str> {
 pub(super) fn job(mut decision: Decision, deleted: Timestamp) -> Decision {
     let is_verdict = |condition: &&Value| {
         condition["status"] == "True"
-            && matches!(
-                condition.text(&["type"]),
-                "Complete" | "Failed" | "SuccessCriteriaMet" | "FailureTarget"
-            )
+            && matches!(condition.text(&["type"]), "Complete" | "Failed" | "SuccessCriteriaMet" | "FailureTarget")
     };
-    let Some(verdict) = decision
-        .body
-        .list(&["status", "conditions"])
-        .iter()
-        .find(is_verdict)
-    else {
+    let Some(verdict) = decision.body.list(&["status", "conditions"]).iter().find(is_verdict) else {
         return decision.noted("it had not finished, and starts from the beginning");
     };
     // A namespace loses its pods first.
@@ -169,39 +152,24 @@ pub(super) fn job(mut decision: Decision, deleted: Timestamp) -> Decision {
 /// Makes the restore of a CronJob keep `status.active`, which its concurrency policy needs. The time of its last run is left out, because
 /// the CronJob would otherwise catch up on missed runs.
 pub(super) fn cron_job(mut decision: Decision) -> Decision {
-    decision.marks.status = decision
-        .body
-        .field(&["status", "active"])
-        .map(|active| serde_json::json!({"active": active}));
+    decision.marks.status =
+        decision.body.field(&["status", "active"]).map(|active| serde_json::json!({"active": active}));
     decision
 }
 
 fn cluster_ips(service: &Value) -> impl Iterator<Item = &Value> {
-    service
-        .list(&["spec", "clusterIPs"])
-        .iter()
-        .filter(|address| *address != "None")
+    service.list(&["spec", "clusterIPs"]).iter().filter(|address| *address != "None")
 }
 
 fn balancer_ips(service: &Value) -> impl Iterator<Item = &Value> {
-    service
-        .list(&["status", "loadBalancer", "ingress"])
-        .iter()
-        .filter_map(|ingress| ingress.get("ip"))
+    service.list(&["status", "loadBalancer", "ingress"]).iter().filter_map(|ingress| ingress.get("ip"))
 }
 
 /// Returns the cluster IPs, load balancer IPs and node ports that are allocated to a Service, each serialized as JSON text.
 pub(super) fn service_addresses(service: &Value) -> Vec<String> {
-    let ports = service
-        .list(&["spec", "ports"])
-        .iter()
-        .filter_map(|port| port.get("nodePort"));
+    let ports = service.list(&["spec", "ports"]).iter().filter_map(|port| port.get("nodePort"));
     let ports = ports.chain(service.field(&["spec", "healthCheckNodePort"]));
-    cluster_ips(service)
-        .chain(balancer_ips(service))
-        .chain(ports)
-        .map(Value::to_string)
-        .collect()
+    cluster_ips(service).chain(balancer_ips(service)).chain(ports).map(Value::to_string).collect()
 }
 
 /// Adjusts the restore of a Service, so that it gets back only those of its cluster IPs and node ports that are not in `taken`.
@@ -219,36 +187,21 @@ pub(super) fn service(mut decision: Decision, taken: &HashSet<String>) -> Decisi
         }
     };
     release(&mut service["spec"], "healthCheckNodePort");
-    for port in service
-        .pointer_mut("/spec/ports")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-    {
+    for port in service.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten() {
         release(port, "nodePort");
     }
     // The controller of the address pool leaves a Service the address that its status names.
-    if service
-        .list(&["status", "conditions"])
-        .iter()
-        .any(|condition| condition["reason"] == "PoolAddress")
-    {
+    if service.list(&["status", "conditions"]).iter().any(|condition| condition["reason"] == "PoolAddress") {
         match balancer_ips(service).find(is_taken) {
             Some(address) => lost.push(address.clone()),
             None => decision.marks.status = service.get("status").cloned(),
         }
     }
-    let lost = Vec::from_iter(
-        lost.iter()
-            .map(|address| address.to_string().replace('"', "")),
-    );
+    let lost = Vec::from_iter(lost.iter().map(|address| address.to_string().replace('"', "")));
     if lost.is_empty() {
         decision
     } else {
-        decision.noted(format!(
-            "another Service has {} now, so it gets a new one",
-            lost.join(" and ")
-        ))
+        decision.noted(format!("another Service has {} now, so it gets a new one", lost.join(" and ")))
     }
 }
 
@@ -270,24 +223,15 @@ mod tests {
     fn objects_are_restored_after_the_objects_that_they_depend_on() {
         for (earlier, later) in [
             ("namespaces", "serviceaccounts"),
-            (
-                "customresourcedefinitions.apiextensions.k8s.io",
-                "widgets.example.com",
-            ),
+            ("customresourcedefinitions.apiextensions.k8s.io", "widgets.example.com"),
             ("serviceaccounts", "secrets"),
-            (
-                "roles.rbac.authorization.k8s.io",
-                "rolebindings.rbac.authorization.k8s.io",
-            ),
+            ("roles.rbac.authorization.k8s.io", "rolebindings.rbac.authorization.k8s.io"),
             ("persistentvolumeclaims", "resourcequotas"),
             ("resourcequotas", "pods"),
             ("networkpolicies.networking.k8s.io", "deployments.apps"),
             ("deployments.apps", "widgets.example.com"),
         ] {
-            assert!(
-                stage(&entry(earlier)) < stage(&entry(later)),
-                "{earlier}, {later}"
-            );
+            assert!(stage(&entry(earlier)) < stage(&entry(later)), "{earlier}, {later}");
         }
     }
 

@@ -15,20 +15,9 @@ use crate::journal::Entry;
 
 /// Returns the API path of an object, or of its collection if `name` is empty.
 pub(super) fn path(api_version: &str, resource: &str, namespace: &str, name: &str) -> String {
-    let root = if api_version.contains('/') {
-        "apis"
-    } else {
-        "api"
-    };
-    let namespace = if namespace.is_empty() {
-        String::new()
-    } else {
-        format!("/namespaces/{namespace}")
-    };
-    let path = format!(
-        "/{root}/{api_version}{namespace}/{resource}/{}",
-        escape(name)
-    );
+    let root = if api_version.contains('/') { "apis" } else { "api" };
+    let namespace = if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
+    let path = format!("/{root}/{api_version}{namespace}/{resource}/{}", escape(name));
     path.trim_end_matches('/').to_owned()
 }
 
@@ -44,11 +33,7 @@ pub(super) struct Objects<'a> {
 
 impl<'a> Objects<'a> {
     pub fn new(host: &'a dyn Host) -> Self {
-        Self {
-            host,
-            client: Client::new(host.backend(), User::api_server()),
-            addresses: OnceLock::new(),
-        }
+        Self { host, client: Client::new(host.backend(), User::api_server()), addresses: OnceLock::new() }
     }
 
     async fn get_at(&self, path: String) -> Result<Option<Value>, Status> {
@@ -62,13 +47,7 @@ impl<'a> Objects<'a> {
     /// Reads the object that currently exists under the resource, namespace and name of the journal entry, if there is one.
     pub async fn get(&self, entry: &Entry) -> Result<Option<Value>, Status> {
         let change = &entry.change;
-        self.get_at(path(
-            &entry.api_version,
-            &change.resource,
-            &change.namespace,
-            &change.name,
-        ))
-        .await
+        self.get_at(path(&entry.api_version, &change.resource, &change.namespace, &change.name)).await
     }
 
     pub fn kind(&self, entry: &Entry) -> Option<Arc<Kind>> {
@@ -77,53 +56,29 @@ impl<'a> Objects<'a> {
 
     pub fn serves_version(&self, entry: &Entry) -> bool {
         let version = entry.api_version.rsplit('/').next().unwrap_or_default();
-        self.host
-            .find_kind(&|kind| is_of(kind, entry) && kind.serves(version))
-            .is_some()
+        self.host.find_kind(&|kind| is_of(kind, entry) && kind.serves(version)).is_some()
     }
 
     /// Returns the UID of the existing object that has the kind and name in an owner reference. Returns `None` if there is no such object,
     /// or if it is being deleted.
-    pub async fn owner_uid(
-        &self,
-        reference: &Value,
-        namespace: &str,
-    ) -> Result<Option<String>, Status> {
-        let group = reference
-            .api_version()
-            .rsplit_once('/')
-            .map_or("", |(group, _)| group);
-        let kind = self.host.find_kind(&|kind| {
-            kind.is_stored() && kind.group == group && kind.kind == reference.kind()
-        });
-        let Some((kind, version)) = kind
-            .as_ref()
-            .and_then(|kind| Some((kind, kind.versions.first()?)))
-        else {
+    pub async fn owner_uid(&self, reference: &Value, namespace: &str) -> Result<Option<String>, Status> {
+        let group = reference.api_version().rsplit_once('/').map_or("", |(group, _)| group);
+        let kind =
+            self.host.find_kind(&|kind| kind.is_stored() && kind.group == group && kind.kind == reference.kind());
+        let Some((kind, version)) = kind.as_ref().and_then(|kind| Some((kind, kind.versions.first()?))) else {
             return Ok(None);
         };
         let namespace = if kind.namespaced { namespace } else { "" };
-        let owner = self
-            .get_at(path(
-                &kind.api_version(version),
-                &kind.plural,
-                namespace,
-                reference.text(&["name"]),
-            ))
-            .await?;
-        Ok(owner
-            .filter(|owner| !owner.is_being_deleted())
-            .map(|owner| owner.uid().to_owned()))
+        let owner =
+            self.get_at(path(&kind.api_version(version), &kind.plural, namespace, reference.text(&["name"]))).await?;
+        Ok(owner.filter(|owner| !owner.is_being_deleted()).map(|owner| owner.uid().to_owned()))
     }
 
     /// Returns the IP addresses and node ports that Services hold. They are read at the first call, and cached for the rest of the request.
     pub fn taken_addresses(&self) -> &HashSet<String> {
         self.addresses.get_or_init(|| {
             let services = self.host.reader().list("", "services", None);
-            services
-                .iter()
-                .flat_map(|service| service_addresses(service))
-                .collect()
+            services.iter().flat_map(|service| service_addresses(service)).collect()
         })
     }
 }

@@ -19,12 +19,8 @@ const RELEASE_RECORD: &str = "sh.helm.release.v1.";
 
 /// If the change deleted a HelmChart, returns the user name of the service account under which Helm uninstalls the chart's release.
 pub(super) fn helm_user(change: &Change) -> Option<String> {
-    (change.group_resource() == HELM_CHARTS && change.action == Action::Delete).then(|| {
-        format!(
-            "system:serviceaccount:{}:helm-{}",
-            change.namespace, change.name
-        )
-    })
+    (change.group_resource() == HELM_CHARTS && change.action == Action::Delete)
+        .then(|| format!("system:serviceaccount:{}:helm-{}", change.namespace, change.name))
 }
 
 fn is_of_helm_chart(entry: &Entry) -> bool {
@@ -50,8 +46,7 @@ pub(super) async fn uninstallation<'a>(
     };
     let is_successor = |entry: &Entry| {
         let change = &entry.change;
-        is_of_helm_chart(entry)
-            && (&change.namespace, &change.name) == (&chart.namespace, &chart.name)
+        is_of_helm_chart(entry) && (&change.namespace, &change.name) == (&chart.namespace, &chart.name)
     };
     let later = related.iter().filter(|entry| entry.change.id > chart.id);
     let later = later.take_while(|entry| !is_successor(entry));
@@ -79,17 +74,10 @@ async fn uninstalled_by_hand<'a>(
         let revision = change.name.strip_prefix(&prefix);
         change.namespace == namespace && revision.is_some_and(|text| text.parse::<u64>().is_ok())
     };
-    let records = entries
-        .iter()
-        .map(|entry| &entry.change)
-        .filter(|one| is_record(one));
+    let records = entries.iter().map(|entry| &entry.change).filter(|one| is_record(one));
     // A new record begins an upgrade or a new installation.
     let records = records.take_while(|one| one.action != Action::Create);
-    let Some(last) = records
-        .filter(|one| one.action == Action::Delete)
-        .last()
-        .cloned()
-    else {
+    let Some(last) = records.filter(|one| one.action == Action::Delete).last().cloned() else {
         return Ok(Vec::new());
     };
     entries.retain(|entry| entry.change.id <= last.id && entry.change.user == last.user);
@@ -124,9 +112,7 @@ pub(super) async fn uninstall_marks<'a>(
     let earlier = related.iter().rev().filter(is_earlier);
     for update in earlier.take_while(|entry| entry.change.action == Action::Update) {
         let states = journal::states(host.store(), update).await?;
-        let status = states
-            .as_ref()
-            .map(|states| states.after.text(&["metadata", "labels", "status"]));
+        let status = states.as_ref().map(|states| states.after.text(&["metadata", "labels", "status"]));
         if !matches!(status, Some("uninstalling" | "uninstalled")) {
             break;
         }
@@ -182,10 +168,7 @@ impl<'a> ScaleDown<'a> {
     }
 
     fn removes(&self, claim: &str) -> bool {
-        let mut suffixes = self
-            .prefixes
-            .iter()
-            .filter_map(|prefix| claim.strip_prefix(prefix));
+        let mut suffixes = self.prefixes.iter().filter_map(|prefix| claim.strip_prefix(prefix));
         suffixes.any(|suffix| {
             let is_removed = |at| self.before.contains(&at) && !self.after.contains(&at);
             suffix.parse().is_ok_and(is_removed)
@@ -218,9 +201,7 @@ impl<'a> ScaleDown<'a> {
         let namespace = Some(update.change.namespace.as_str());
         let mut claims = host.reader().list(CLAIMS.0, CLAIMS.1, namespace);
         claims.retain(|claim| {
-            self.removes(claim.name())
-                && !claim.is_being_deleted()
-                && owners_without_pods(claim).is_some()
+            self.removes(claim.name()) && !claim.is_being_deleted() && owners_without_pods(claim).is_some()
         });
         let target = |claim: &Value| {
             let change = Change {
@@ -231,11 +212,7 @@ impl<'a> ScaleDown<'a> {
                 uid: claim.uid().to_owned(),
                 ..update.change.clone()
             };
-            let entry = Entry {
-                change,
-                api_version: "v1".to_owned(),
-                ..update.clone()
-            };
+            let entry = Entry { change, api_version: "v1".to_owned(), ..update.clone() };
             Target::new(Goal::Keep, entry, Cause::of(update))
         };
         claims.iter().map(|claim| target(claim)).collect()
@@ -279,12 +256,8 @@ mod tests {
             "delete persistentvolumeclaims/data-db-old-1 other-set cascade",
             "delete secrets/data-db-1 no-claim cascade",
         ]);
-        let scale_down = ScaleDown {
-            update: &entries[1],
-            prefixes: vec!["data-db-".to_owned()],
-            before: 0..3,
-            after: 0..1,
-        };
+        let scale_down =
+            ScaleDown { update: &entries[1], prefixes: vec!["data-db-".to_owned()], before: 0..3, after: 0..1 };
         let claims = scale_down.deleted_claims(&entries);
         let uids = Vec::from_iter(claims.iter().map(|entry| entry.change.uid.as_str()));
         assert_eq!(uids, ["removed"]);

@@ -20,9 +20,7 @@ pub(super) struct Request {
 }
 
 fn not_in_journal(wanted: &str) -> Status {
-    let why = format!(
-        "the journal has no {wanted} that you may see; `xebec history -A` lists the changes"
-    );
+    let why = format!("the journal has no {wanted} that you may see; `xebec history -A` lists the changes");
     Status::new(410, Reason::Gone, why)
 }
 
@@ -42,18 +40,15 @@ impl Request {
             ));
         }
         if let Some(pause) = pause.filter(|_| !has_ids) {
-            let why = format!(
-                "the last changes may not be recorded: {pause}. An earlier change can be undone with --change"
-            );
+            let why =
+                format!("the last changes may not be recorded: {pause}. An earlier change can be undone with --change");
             return Err(Status::new(409, Reason::Conflict, why));
         }
         let (selection, mut request) = (Selection::of(caller).await?, Self::default());
         if is_period {
             request.add_period(caller, selection).await?;
         } else {
-            let entries = selection
-                .scan(caller.host)
-                .collect(|entry| selection.matches(entry));
+            let entries = selection.scan(caller.host).collect(|entry| selection.matches(entry));
             let entries = caller.visible(entries.await?).await;
             if has_ids {
                 request.add_ids(&caller.query.changes, entries)?;
@@ -82,25 +77,15 @@ impl Request {
         entries: &[Entry],
     ) -> Result<(), Status> {
         for (position, object) in caller.query.objects.clone().iter().enumerate() {
-            let own = entries
-                .iter()
-                .filter(|entry| selection.is_of_object(position, entry));
+            let own = entries.iter().filter(|entry| selection.is_of_object(position, entry));
             let mut own = Vec::from_iter(own.cloned());
             if own.iter().any(|entry| entry.scope() != own[0].scope()) {
-                return Err(Status::bad_request(format!(
-                    "{object} was changed in several namespaces: name one"
-                )));
+                return Err(Status::bad_request(format!("{object} was changed in several namespaces: name one")));
             }
             // `deploy,svc web` names two objects.
-            own.sort_by(|one, other| {
-                one.change
-                    .group_resource()
-                    .cmp(&other.change.group_resource())
-            });
+            own.sort_by(|one, other| one.change.group_resource().cmp(&other.change.group_resource()));
             let known = self.changes.len();
-            for own in own
-                .chunk_by(|one, next| one.change.group_resource() == next.change.group_resource())
-            {
+            for own in own.chunk_by(|one, next| one.change.group_resource() == next.change.group_resource()) {
                 let candidates = choice::by_name(own, &caller.request.user.name);
                 let change = self.choose(caller, candidates).await?;
                 self.changes.extend(change.cloned());
@@ -122,16 +107,10 @@ impl Request {
         let Some((deletion, update)) = candidates.deletion.zip(candidates.update) else {
             return Ok(candidates.deletion.or(candidates.update));
         };
-        let request = Self {
-            changes: vec![deletion.clone()],
-            ..Self::default()
-        };
+        let request = Self { changes: vec![deletion.clone()], ..Self::default() };
         let steps = Undo::new(caller, request).await?.plan().await?.steps;
         let (deleted, updated) = (&deletion.change, &update.change);
-        if steps
-            .iter()
-            .all(|step| matches!(step.effect, Effect::Unchanged | Effect::Skip))
-        {
+        if steps.iter().all(|step| matches!(step.effect, Effect::Unchanged | Effect::Skip)) {
             return Ok(Some(update));
         }
         if candidates.is_restored && steps.iter().any(|step| step.effect.writes()) {
@@ -157,16 +136,10 @@ impl Request {
         Err(Status::new(409, Reason::Conflict, why))
     }
 
-    async fn add_period(
-        &mut self,
-        caller: &mut Caller<'_>,
-        selection: Selection<'_>,
-    ) -> Result<(), Status> {
+    async fn add_period(&mut self, caller: &mut Caller<'_>, selection: Selection<'_>) -> Result<(), Status> {
         // The mistake may include the deletion of the namespace.
         let (selection, since) = (selection.with_earlier_namespaces(), caller.query.since);
-        let entries = selection
-            .scan(caller.host)
-            .collect(|entry| since <= Some(entry.change.time));
+        let entries = selection.scan(caller.host).collect(|entry| since <= Some(entry.change.time));
         let entries = entries.await?;
         let period = choice::in_period(&entries, |entry| selection.matches(entry));
         for entry in period.changes {

@@ -31,35 +31,23 @@ const KEPT: [&[&str]; 7] = [
 impl Undo<'_> {
     /// Decides how to undo the deletion of the object that `target` describes. `current` is the object that now exists under the same name,
     /// if there is one.
-    pub(super) async fn decide_deletion(
-        &self,
-        target: &Target,
-        current: Option<Value>,
-    ) -> Result<Decision, Status> {
+    pub(super) async fn decide_deletion(&self, target: &Target, current: Option<Value>) -> Result<Decision, Status> {
         let entry = &target.entry;
-        let is_replaced = current
-            .as_ref()
-            .is_some_and(|current| self.deletes(current));
+        let is_replaced = current.as_ref().is_some_and(|current| self.deletes(current));
         let current = current.filter(|_| !is_replaced);
-        let restored = current
-            .as_ref()
-            .filter(|current| current.uid() == entry.change.uid && !current.is_being_deleted());
+        let restored =
+            current.as_ref().filter(|current| current.uid() == entry.change.uid && !current.is_being_deleted());
         let is_back = restored.is_some();
         if let Some(restored) = restored.filter(|_| entry.owners.is_empty()) {
             // An undo of the deletion alone has left the updates before it.
             let reverted = self.revert_updates(target, restored).await?;
-            return Ok(if reverted.effect.writes() {
-                reverted
-            } else {
-                Decision::unchanged()
-            });
+            return Ok(if reverted.effect.writes() { reverted } else { Decision::unchanged() });
         }
         if !is_back && let Some(later) = target.later {
             return Ok(match later {
-                (id, Action::Delete) if target.is_root => Decision::new(
-                    Effect::Conflict,
-                    format!("it was restored, and deleted again by change {id}"),
-                ),
+                (id, Action::Delete) if target.is_root => {
+                    Decision::new(Effect::Conflict, format!("it was restored, and deleted again by change {id}"))
+                }
                 _ => Decision::new(Effect::Skip, "it was restored, and has been deleted since"),
             });
         }
@@ -78,17 +66,12 @@ impl Undo<'_> {
             effect if effect.writes() => reverted.body,
             _ => states.before,
         };
-        for field in [
-            "resourceVersion",
-            "deletionTimestamp",
-            "deletionGracePeriodSeconds",
-        ] {
+        for field in ["resourceVersion", "deletionTimestamp", "deletionGracePeriodSeconds"] {
             earlier.remove_field(&["metadata", field]);
         }
         Ok(match current {
             None if is_replaced && !self.caller.query.overwrite => {
-                self.admitted(target, self.restore(target, earlier).await?)
-                    .await
+                self.admitted(target, self.restore(target, earlier).await?).await
             }
             None => self.restore(target, earlier).await?,
             Some(current) if current.is_being_deleted() => {
@@ -109,15 +92,9 @@ impl Undo<'_> {
         let is_user = |pod: &Value| {
             let mut volumes = pod.list(&["spec", "volumes"]).iter();
             !pod.is_being_deleted()
-                && volumes
-                    .any(|one| one.text(&["persistentVolumeClaim", "claimName"]) == object.name())
+                && volumes.any(|one| one.text(&["persistentVolumeClaim", "claimName"]) == object.name())
         };
-        let pods = || {
-            self.caller
-                .host
-                .reader()
-                .list(PODS.0, PODS.1, Some(&change.namespace))
-        };
+        let pods = || self.caller.host.reader().list(PODS.0, PODS.1, Some(&change.namespace));
         change.group_resource() == CLAIMS
             && Timestamp::now().duration_since(change.time) > POD_DELETION_LAG
             && pods().iter().any(|pod| is_user(pod))
@@ -157,12 +134,13 @@ impl Undo<'_> {
         if !namespace.is_empty() && !self.restores(&entry.namespace_uid) {
             match namespace_uid(self.caller.host, namespace) {
                 None => {
-                    return Some(format!(
-                        "its namespace is gone; first run `xebec undo namespace/{namespace}`"
-                    ));
+                    return Some(format!("its namespace is gone; first run `xebec undo namespace/{namespace}`"));
                 }
                 Some(uid) if uid != entry.namespace_uid && !self.caller.query.overwrite => {
-                    return Some("it was in an earlier namespace of this name; --overwrite restores it into the new one".to_owned());
+                    return Some(
+                        "it was in an earlier namespace of this name; --overwrite restores it into the new one"
+                            .to_owned(),
+                    );
                 }
                 Some(_) => {}
             }
@@ -170,12 +148,8 @@ impl Undo<'_> {
         let crd = format!("{}.{}", change.resource, change.group);
         if self.objects.kind(entry).is_some() {
             let is_served = self.objects.serves_version(entry);
-            return (!is_served).then(|| {
-                format!(
-                    "it was stored as {}; let the CRD {crd} serve that version",
-                    entry.api_version
-                )
-            });
+            return (!is_served)
+                .then(|| format!("it was stored as {}; let the CRD {crd} serve that version", entry.api_version));
         }
         let restored = self.targets().filter(|other| other.goal == Goal::Restore);
         let comes_back = restored
@@ -192,10 +166,7 @@ impl Undo<'_> {
         let mut living = Vec::new();
         for reference in object.owner_references() {
             let earlier = reference.text(&["uid"]);
-            let now = self
-                .objects
-                .owner_uid(reference, object.namespace())
-                .await?;
+            let now = self.objects.owner_uid(reference, object.namespace()).await?;
             if let Some(uid) = now.filter(|uid| uid == earlier || self.restores(earlier)) {
                 let mut reference = reference.clone();
                 reference.set(&["uid"], uid);
@@ -208,11 +179,7 @@ impl Undo<'_> {
     async fn restore(&self, target: &Target, mut object: Value) -> Result<Decision, Status> {
         let entry = &target.entry;
         let owners = self.living_owners(&object).await?;
-        put(
-            &mut object,
-            OWNERS,
-            (!owners.is_empty()).then(|| owners.into()),
-        );
+        put(&mut object, OWNERS, (!owners.is_empty()).then(|| owners.into()));
         let change = &entry.change;
         let mut decision = Decision::write(Effect::Restore, object);
         decision.marks.uid = Some(change.uid.clone());
@@ -224,16 +191,13 @@ impl Undo<'_> {
             ("apps", "statefulsets") => kinds::stateful_set(decision),
             SECRETS => self.restore_secret(decision).await?,
             SERVICES => kinds::service(decision, self.objects.taken_addresses()),
-            ACCOUNTS if !change.cascade => {
-                decision.noted("its unexpired tokens become valid again")
-            }
+            ACCOUNTS if !change.cascade => decision.noted("its unexpired tokens become valid again"),
             VOLUMES if decision.body["spec"]["persistentVolumeReclaimPolicy"] == "Delete" => {
                 decision.noted("its driver may have deleted the data")
             }
             CLAIMS => {
                 let former = entry.volume.clone().unwrap_or_default();
-                let (data, body) =
-                    recover_claim(&self.objects.client, &decision.body, &former).await?;
+                let (data, body) = recover_claim(&self.objects.client, &decision.body, &former).await?;
                 if data == ClaimData::Deleting {
                     decision.effect = Effect::Wait;
                 }
@@ -242,19 +206,10 @@ impl Undo<'_> {
             // Operators keep there what they have done, such as a finished backup.
             (group, resource) if entry.is_custom && decision.body.get("status").is_some() => {
                 let status = format!("{resource}/status");
-                if self
-                    .caller
-                    .may("update", (group, &status), &change.namespace, &change.name)
-                    .await
-                {
+                if self.caller.may("update", (group, &status), &change.namespace, &change.name).await {
                     decision.marks.status = decision.body.get("status").cloned();
-                } else if self
-                    .objects
-                    .kind(entry)
-                    .is_none_or(|kind| kind.has_status())
-                {
-                    decision.note =
-                        format!("its status is lost, because you may not update {status}");
+                } else if self.objects.kind(entry).is_none_or(|kind| kind.has_status()) {
+                    decision.note = format!("its status is lost, because you may not update {status}");
                 }
                 decision
             }
@@ -269,9 +224,7 @@ impl Undo<'_> {
         let Some(earlier) = kinds::token_account(secret) else {
             return Ok(decision);
         };
-        let name = secret
-            .annotation("kubernetes.io/service-account.name")
-            .unwrap_or_default();
+        let name = secret.annotation("kubernetes.io/service-account.name").unwrap_or_default();
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "name": name});
         let now = self.objects.owner_uid(&account, secret.namespace()).await?;
         Ok(match now {
@@ -282,9 +235,7 @@ impl Undo<'_> {
             }
             None if !self.restores(earlier) => Decision::new(
                 Effect::Conflict,
-                format!(
-                    "its ServiceAccount is gone; first undo the deletion of serviceaccount/{name}"
-                ),
+                format!("its ServiceAccount is gone; first undo the deletion of serviceaccount/{name}"),
             ),
             // The controller may create this ServiceAccount before the undo does.
             None if name == "default" => decision.noted("it may get a new token"),
@@ -302,9 +253,9 @@ impl Undo<'_> {
         let conflict = |note| Decision::new(Effect::Conflict, note);
         match entry.change.group_resource() {
             PODS => Decision::new(Effect::Skip, "a pod of this name exists"),
-            CLAIMS if self.caller.query.all => conflict(
-                "a newer claim has this name; scale its workload to 0, delete it, and run this command again",
-            ),
+            CLAIMS if self.caller.query.all => {
+                conflict("a newer claim has this name; scale its workload to 0, delete it, and run this command again")
+            }
             CLAIMS => Decision::new(
                 Effect::Conflict,
                 format!(
@@ -317,21 +268,14 @@ impl Undo<'_> {
                     .zip(kinds::token_account(current))
                     .is_some_and(|(old, new)| old != new) =>
             {
-                Decision::new(
-                    Effect::Skip,
-                    "a newer ServiceAccount has a token of this name",
-                )
+                Decision::new(Effect::Skip, "a newer ServiceAccount has a token of this name")
             }
-            NAMESPACES if !overwrite => conflict(
-                "a newer namespace has this name; --overwrite restores the objects into it",
-            ),
+            NAMESPACES if !overwrite => {
+                conflict("a newer namespace has this name; --overwrite restores the objects into it")
+            }
             _ if content(&earlier) == now => Decision::unchanged(),
-            _ if kinds::is_rollout_history(entry) => {
-                Decision::new(Effect::Skip, "its controller has made it again")
-            }
-            _ if overwrite || kinds::is_blank_account(entry, &now) => {
-                Decision::write(Effect::Overwrite, earlier)
-            }
+            _ if kinds::is_rollout_history(entry) => Decision::new(Effect::Skip, "its controller has made it again"),
+            _ if overwrite || kinds::is_blank_account(entry, &now) => Decision::write(Effect::Overwrite, earlier),
             _ => conflict("a newer object has this name; --overwrite replaces it"),
         }
     }
@@ -344,12 +288,8 @@ fn is_cleared_by_undo(rejection: &Status) -> bool {
     let causes = rejection.details.iter().flat_map(|details| &details.causes);
     let mut fields = causes.map(|cause| &cause.field);
     rejection.reason == Reason::AlreadyExists
-        || fields.any(|field| {
-            field.starts_with("spec.clusterIP") || field.to_lowercase().ends_with("nodeport")
-        })
-        || [EXCEEDED_QUOTA, MISSING_ACCOUNT]
-            .iter()
-            .any(|text| rejection.message.contains(text))
+        || fields.any(|field| field.starts_with("spec.clusterIP") || field.to_lowercase().ends_with("nodeport"))
+        || [EXCEEDED_QUOTA, MISSING_ACCOUNT].iter().any(|text| rejection.message.contains(text))
 }
 
 /// Sets the field at `path` in `object` to `value`, or removes the field if `value` is `None`.
@@ -365,8 +305,7 @@ fn waiting(object: &Value) -> Decision {
     let note = match finalizers.as_str() {
         "" => "it is still being deleted".to_owned(),
         "kubernetes.io/pvc-protection" => {
-            "its deletion must end first, and a pod still uses it; scale that workload to 0"
-                .to_owned()
+            "its deletion must end first, and a pod still uses it; scale that workload to 0".to_owned()
         }
         _ => format!("it is still being deleted, and waits for the finalizer {finalizers}"),
     };

@@ -27,16 +27,10 @@ fn is_same(target: &Target, current: &Value) -> bool {
 /// Removes a claim's owner references to pods, so that the garbage collector does not delete the claim with its pod.
 pub(super) fn keep_claim(target: &Target, current: Option<Value>) -> Decision {
     let claim = current.filter(|claim| is_same(target, claim));
-    let Some((owners, mut claim)) =
-        claim.and_then(|claim| Some((owners_without_pods(&claim)?, claim)))
-    else {
+    let Some((owners, mut claim)) = claim.and_then(|claim| Some((owners_without_pods(&claim)?, claim))) else {
         return Decision::unchanged();
     };
-    put(
-        &mut claim,
-        OWNERS,
-        (!owners.is_empty()).then(|| owners.into()),
-    );
+    put(&mut claim, OWNERS, (!owners.is_empty()).then(|| owners.into()));
     Decision::write(Effect::Revert, claim).noted("the claim is no longer deleted with its pod")
 }
 
@@ -47,9 +41,7 @@ impl Undo<'_> {
             return Decision::unchanged();
         }
         let conflict = match target.later {
-            Some((id, _)) => Some(format!(
-                "change {id} has modified it since; --overwrite deletes it anyway"
-            )),
+            Some((id, _)) => Some(format!("change {id} has modified it since; --overwrite deletes it anyway")),
             None if stage(entry) == Stage::Container => {
                 Some("it may contain newer objects; --overwrite deletes them too".to_owned())
             }
@@ -59,10 +51,9 @@ impl Undo<'_> {
             {
                 Some("its volume may hold data; --overwrite deletes it anyway".to_owned())
             }
-            None if self.claim_owners.contains(&entry.change.uid) => Some(
-                "it owns claims, whose volumes may hold data; --overwrite deletes them too"
-                    .to_owned(),
-            ),
+            None if self.claim_owners.contains(&entry.change.uid) => {
+                Some("it owns claims, whose volumes may hold data; --overwrite deletes them too".to_owned())
+            }
             None => None,
         };
         if let Some(note) = conflict.filter(|_| !query.overwrite) {
@@ -72,17 +63,10 @@ impl Undo<'_> {
         Decision::write(Effect::Delete, options).noted("with all that it owns or contains")
     }
 
-    pub(super) async fn decide_updates(
-        &self,
-        target: &Target,
-        current: Option<Value>,
-    ) -> Result<Decision, Status> {
+    pub(super) async fn decide_updates(&self, target: &Target, current: Option<Value>) -> Result<Decision, Status> {
         match current.filter(|current| current.uid() == target.entry.change.uid) {
             Some(current) => self.revert_updates(target, &current).await,
-            None => Ok(Decision::new(
-                Effect::Conflict,
-                "it has been deleted since; first undo that",
-            )),
+            None => Ok(Decision::new(Effect::Conflict, "it has been deleted since; first undo that")),
         }
     }
 
@@ -90,11 +74,7 @@ impl Undo<'_> {
     /// should do with the object, such as leave it unchanged or report a conflict.
     ///
     /// It loads the before and after states of only one update at a time, because an object can have thousands of updates.
-    pub(super) async fn revert_updates(
-        &self,
-        target: &Target,
-        object: &Value,
-    ) -> Result<Decision, Status> {
+    pub(super) async fn revert_updates(&self, target: &Target, object: &Value) -> Result<Decision, Status> {
         if target.updates.is_empty() {
             return Ok(Decision::unchanged());
         }
@@ -128,41 +108,24 @@ struct Revert<'a> {
 
 impl<'a> Revert<'a> {
     fn new(current: &'a Value) -> Self {
-        Self {
-            current,
-            object: current.clone(),
-            conflicts: BTreeSet::new(),
-            has_content: false,
-            keeps_managers: true,
-        }
+        Self { current, object: current.clone(), conflicts: BTreeSet::new(), has_content: false, keeps_managers: true }
     }
 
     /// Reverts one update of the object. Updates must be reverted from the newest to the oldest.
     fn update(&mut self, states: &States) {
         let (before, after) = (content(&states.before), content(&states.after));
         self.has_content |= before != after;
-        let mut merge = Merge {
-            object: &mut self.object,
-            path: Vec::new(),
-            conflicts: &mut self.conflicts,
-        };
+        let mut merge = Merge { object: &mut self.object, path: Vec::new(), conflicts: &mut self.conflicts };
         merge.field(Some(&before), Some(&after));
         self.keeps_managers &= managers(&self.object, false) == managers(&states.after, false);
         if self.current.field(MANAGERS).is_some() {
-            let earlier = [
-                managers(&states.before, false),
-                managers(self.current, true),
-            ];
+            let earlier = [managers(&states.before, false), managers(self.current, true)];
             self.object.set(MANAGERS, earlier.concat());
         }
     }
 
     fn decide(self, overwrite: bool) -> Decision {
-        let Self {
-            current,
-            mut object,
-            ..
-        } = self;
+        let Self { current, mut object, .. } = self;
         if !self.has_content {
             let note = "the change touched only its status or its field managers";
             return Decision::new(Effect::Skip, note);
@@ -184,10 +147,7 @@ impl<'a> Revert<'a> {
         let mut decision = match (fields.is_empty(), overwrite) {
             (true, _) => Decision::write(Effect::Revert, object),
             (false, true) => Decision::write(Effect::Overwrite, object).noted(note),
-            (false, false) => Decision::new(
-                Effect::Conflict,
-                format!("{note}; --overwrite discards that"),
-            ),
+            (false, false) => Decision::new(Effect::Conflict, format!("{note}; --overwrite discards that")),
         };
         decision.marks.keeps_managers = self.keeps_managers;
         decision
@@ -195,12 +155,7 @@ impl<'a> Revert<'a> {
 }
 
 fn managers(object: &Value, of_status: bool) -> Vec<Value> {
-    object
-        .list(MANAGERS)
-        .iter()
-        .filter(|manager| (manager["subresource"] == "status") == of_status)
-        .cloned()
-        .collect()
+    object.list(MANAGERS).iter().filter(|manager| (manager["subresource"] == "status") == of_status).cloned().collect()
 }
 
 /// The state of a three-way merge that reverts one update in `object`. Each field that the update changed gets back its earlier value. A
@@ -213,26 +168,16 @@ struct Merge<'a> {
 
 impl<'a> Merge<'a> {
     fn field(&mut self, before: Option<&'a Value>, after: Option<&'a Value>) {
-        let now = self
-            .path
-            .iter()
-            .try_fold(&*self.object, |value, key| value.get(key));
+        let now = self.path.iter().try_fold(&*self.object, |value, key| value.get(key));
         if before == after || now == before {
             return;
         }
-        let are_maps = now.is_some_and(Value::is_object)
-            && [before, after].into_iter().flatten().all(Value::is_object);
+        let are_maps = now.is_some_and(Value::is_object) && [before, after].into_iter().flatten().all(Value::is_object);
         if now != after && are_maps {
-            let maps = [before, after]
-                .into_iter()
-                .flatten()
-                .filter_map(Value::as_object);
+            let maps = [before, after].into_iter().flatten().filter_map(Value::as_object);
             for key in BTreeSet::from_iter(maps.flat_map(|map| map.keys())) {
                 self.path.push(key);
-                self.field(
-                    before.and_then(|map| map.get(key)),
-                    after.and_then(|map| map.get(key)),
-                );
+                self.field(before.and_then(|map| map.get(key)), after.and_then(|map| map.get(key)));
                 self.path.pop();
             }
             return;
@@ -252,12 +197,7 @@ mod tests {
     use super::*;
 
     fn spec() -> impl Strategy<Value = Value> {
-        let leaf = prop_oneof![
-            Just(json!(1)),
-            Just(json!(2)),
-            Just(json!([1])),
-            Just(Value::Null)
-        ];
+        let leaf = prop_oneof![Just(json!(1)), Just(json!(2)), Just(json!([1])), Just(Value::Null)];
         leaf.prop_recursive(3, 12, 3, |inner| {
             prop::collection::btree_map("[abc]", inner, 0..3).prop_map(Value::from_iter)
         })
@@ -265,10 +205,7 @@ mod tests {
 
     fn revert_all(updates: &[States], current: &Value, overwrite: bool) -> Decision {
         let mut revert = Revert::new(current);
-        updates
-            .iter()
-            .rev()
-            .for_each(|states| revert.update(states));
+        updates.iter().rev().for_each(|states| revert.update(states));
         revert.decide(overwrite)
     }
 

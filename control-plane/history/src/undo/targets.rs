@@ -60,25 +60,12 @@ pub(super) struct Target {
 
 impl Target {
     pub fn new(goal: Goal, entry: Entry, cause: Cause) -> Self {
-        Self {
-            goal,
-            entry,
-            updates: Vec::new(),
-            cause,
-            is_root: true,
-            later: None,
-        }
+        Self { goal, entry, updates: Vec::new(), cause, is_root: true, later: None }
     }
 
     fn name(&self) -> [String; 4] {
         let change = &self.entry.change;
-        [
-            &change.group,
-            &change.resource,
-            &change.namespace,
-            &change.name,
-        ]
-        .map(String::clone)
+        [&change.group, &change.resource, &change.namespace, &change.name].map(String::clone)
     }
 }
 
@@ -112,9 +99,8 @@ pub(super) fn of(changes: &[(Entry, Cause)], related: &[Entry]) -> (Vec<Target>,
         };
         let others = index.of_object(&target.entry).iter();
         let mut others = others.map(|entry| (entry.change.id, entry.change.action));
-        target.later = others.rfind(|(id, action)| {
-            *id > target.entry.change.id && *action != Action::Finalize && !own.contains_key(id)
-        });
+        target.later = others
+            .rfind(|(id, action)| *id > target.entry.change.id && *action != Action::Finalize && !own.contains_key(id));
         targets.push(target);
     }
     // Of several deleted objects with one name, the oldest had it before the changes.
@@ -150,16 +136,12 @@ fn net_effect(changes: &[(&Entry, Cause, bool)]) -> Option<Target> {
 }
 
 /// Returns the namespaces in which the undo deletes an object in order to restore an earlier object with the same name.
-pub(super) fn namespaces_with_replacements<'a>(
-    targets: impl Iterator<Item = &'a Target>,
-) -> HashSet<&'a str> {
+pub(super) fn namespaces_with_replacements<'a>(targets: impl Iterator<Item = &'a Target>) -> HashSet<&'a str> {
     let (created, others): (Vec<_>, Vec<_>) = targets.partition(|one| one.goal == Goal::Delete);
     let names = HashSet::<_>::from_iter(created.into_iter().map(Target::name));
     let restored = others.into_iter().filter(|one| one.goal == Goal::Restore);
     let replaced = restored.filter(|one| names.contains(&one.name()));
-    replaced
-        .map(|one| one.entry.change.namespace.as_str())
-        .collect()
+    replaced.map(|one| one.entry.change.namespace.as_str()).collect()
 }
 
 /// The order of an undo's writes.
@@ -193,9 +175,7 @@ pub(super) fn stages(targets: Vec<Target>) -> Vec<Vec<Target>> {
             Goal::Delete => Order::Delete(Reverse(stage)),
             // Until it is scaled up, the StatefulSet would hand the claim to its pod again.
             Goal::Keep => Order::Write(Stage::Rest, Reverse(0)),
-            Goal::Revert | Goal::Restore => {
-                Order::Write(stage, Reverse(ancestors.take(DEPTH_LIMIT).count()))
-            }
+            Goal::Revert | Goal::Restore => Order::Write(stage, Reverse(ancestors.take(DEPTH_LIMIT).count())),
         }
     };
     let orders = Vec::from_iter(targets.iter().map(order));
@@ -254,29 +234,18 @@ pub(super) mod tests {
         let all = journal(lines);
         let chosen = all.iter().filter(|entry| ids.contains(&entry.change.id));
         let chosen = Vec::from_iter(chosen.map(|entry| (entry.clone(), Cause::of(entry))));
-        let shown = stages(of(&chosen, &all).0)
-            .concat()
-            .into_iter()
-            .map(|target| {
-                let updates = target
-                    .updates
-                    .iter()
-                    .map(|entry| format!(" {}", entry.change.id));
-                let later = target.later.map(|(id, _)| format!(" later {id}"));
-                let details = String::from_iter(updates.chain(later));
-                format!("{:?} {}{details}", target.goal, target.entry.change.uid)
-            });
+        let shown = stages(of(&chosen, &all).0).concat().into_iter().map(|target| {
+            let updates = target.updates.iter().map(|entry| format!(" {}", entry.change.id));
+            let later = target.later.map(|(id, _)| format!(" later {id}"));
+            let details = String::from_iter(updates.chain(later));
+            format!("{:?} {}{details}", target.goal, target.entry.change.uid)
+        });
         assert_eq!(Vec::from_iter(shown).join(", "), expect, "{lines:?}");
     }
 
     #[test]
     fn undo_reverses_the_net_effect_of_all_selected_changes_to_an_object() {
-        let life = [
-            "create secrets/s a",
-            "update secrets/s a",
-            "update secrets/s a",
-            "delete secrets/s a",
-        ];
+        let life = ["create secrets/s a", "update secrets/s a", "update secrets/s a", "delete secrets/s a"];
         check(&life, &[2, 3, 4], "Restore a 3 2");
         check(&life, &[1, 2, 3, 4], "");
         check(&life[..3], &[2, 3], "Revert a 3 2");
@@ -286,17 +255,9 @@ pub(super) mod tests {
 
     #[test]
     fn undo_deletes_the_object_that_reused_a_name_and_restores_the_original_object() {
-        let replaced = [
-            "delete secrets/s a",
-            "create secrets/s b",
-            "create secrets/t c",
-        ];
+        let replaced = ["delete secrets/s a", "create secrets/s b", "create secrets/t c"];
         check(&replaced, &[1, 2, 3], "Delete b, Restore a, Delete c");
-        check(
-            &["delete secrets/s a", "delete secrets/s b"],
-            &[1, 2],
-            "Restore a",
-        );
+        check(&["delete secrets/s a", "delete secrets/s b"], &[1, 2], "Restore a");
     }
 
     #[test]
@@ -308,22 +269,14 @@ pub(super) mod tests {
             "finalize persistentvolumeclaims/data claim",
             "delete secrets/other other owner=set",
         ];
-        check(
-            &uninstalled,
-            &[1, 3],
-            "Restore claim, Restore revision, Restore set",
-        );
+        check(&uninstalled, &[1, 3], "Restore claim, Restore revision, Restore set");
     }
 
     #[test]
     fn undo_restores_a_pvc_even_if_the_journal_has_its_removal_but_not_its_delete_request() {
         let removal = "finalize persistentvolumeclaims/data claim";
         check(&[removal], &[1], "Restore claim");
-        let namespace = [
-            "delete namespaces/shop n",
-            removal,
-            "finalize namespaces/shop n",
-        ];
+        let namespace = ["delete namespaces/shop n", removal, "finalize namespaces/shop n"];
         check(&namespace, &[1], "Restore n, Restore claim");
         check(&namespace, &[3], "Restore n, Restore claim");
     }

@@ -50,11 +50,7 @@ impl Comparison {
 /// Fails if an item of an associative list has no valid key.
 pub(super) fn compare(node: impl TypeRef, old: &Value, new: &Value) -> Result<Comparison, String> {
     let found = compare_values(node, Some(old), Some(new))?;
-    Ok(Comparison {
-        removed: found.removed.below,
-        modified: found.modified.below,
-        added: found.added.below,
-    })
+    Ok(Comparison { removed: found.removed.below, modified: found.modified.below, added: found.added.below })
 }
 
 /// The fields that were removed, modified or added at one path of an object and below it. The parent `Diff` stores this one under the last
@@ -76,10 +72,7 @@ struct ChildDiffs {
 
 impl ChildDiffs {
     fn take(&mut self, element: PathElement, found: Diff) {
-        for (all, entry) in [
-            (&mut self.removed, found.removed),
-            (&mut self.modified, found.modified),
-        ] {
+        for (all, entry) in [(&mut self.removed, found.removed), (&mut self.modified, found.modified)] {
             if entry.is_there() {
                 all.push((element.clone(), entry));
             }
@@ -90,16 +83,9 @@ impl ChildDiffs {
     }
 
     fn into_diff(self) -> Diff {
-        let [removed, modified, added] =
-            [self.removed, self.modified, self.added].map(|entries| Entry {
-                member: false,
-                below: FieldSet::new(entries),
-            });
-        Diff {
-            removed,
-            modified,
-            added,
-        }
+        let [removed, modified, added] = [self.removed, self.modified, self.added]
+            .map(|entries| Entry { member: false, below: FieldSet::new(entries) });
+        Diff { removed, modified, added }
     }
 }
 
@@ -116,26 +102,14 @@ impl Diff {
     }
 }
 
-fn compare_values(
-    node: impl TypeRef,
-    old: Option<&Value>,
-    new: Option<&Value>,
-) -> Result<Diff, String> {
+fn compare_values(node: impl TypeRef, old: Option<&Value>, new: Option<&Value>) -> Result<Diff, String> {
     // Most of two objects is equal; nothing below an equal location has changed.
-    if is_same(old, new) {
-        Ok(Diff::default())
-    } else {
-        changed_field(node, old, new)
-    }
+    if is_same(old, new) { Ok(Diff::default()) } else { changed_field(node, old, new) }
 }
 
 /// Computes which fields were added, removed or modified at one position of an object and below it. `old` and `new` are the values at that
 /// position, and are known to differ.
-fn changed_field(
-    node: impl TypeRef,
-    old: Option<&Value>,
-    new: Option<&Value>,
-) -> Result<Diff, String> {
+fn changed_field(node: impl TypeRef, old: Option<&Value>, new: Option<&Value>) -> Result<Diff, String> {
     let mut found = Diff::default();
     let Some(decisive) = new.or(old) else {
         return Ok(found);
@@ -143,12 +117,8 @@ fn changed_field(
     let shape = node.shape(decisive);
     let same = old.is_none_or(|old| node.shape(old) == shape);
     match shape {
-        Shape::List { atomic: false } if same && (!empty(old) || !empty(new)) => {
-            found = items(node, old, new)?
-        }
-        Shape::Map { atomic: false } if same && (!empty(old) || !empty(new)) => {
-            found = entries(node, old, new)?
-        }
+        Shape::List { atomic: false } if same && (!empty(old) || !empty(new)) => found = items(node, old, new)?,
+        Shape::Map { atomic: false } if same && (!empty(old) || !empty(new)) => found = entries(node, old, new)?,
         _ => {
             found.mark(old, new);
             return Ok(found);
@@ -170,8 +140,7 @@ fn entries(node: impl TypeRef, old: Option<&Value>, new: Option<&Value>) -> Resu
         let (before, after) = (member(old, key), member(new, key));
         if !is_same(before, after) {
             let element = PathElement::Field(key.clone());
-            let found = changed_field(node.entry(key), before, after)
-                .map_err(|error| within(&element, &error))?;
+            let found = changed_field(node.entry(key), before, after).map_err(|error| within(&element, &error))?;
             all.take(element, found);
         }
     }
@@ -222,8 +191,7 @@ fn one(node: impl TypeRef, before: &[&Value], after: &[&Value]) -> Result<Diff, 
 }
 
 fn name(node: impl TypeRef, index: usize, item: &Value) -> Result<PathElement, String> {
-    node.element(item)
-        .map_err(|error| format!(": element {index}: {error}"))
+    node.element(item).map_err(|error| format!(": element {index}: {error}"))
 }
 
 /// Prefixes an error message with `element`, the field or list item inside which the error occurred.

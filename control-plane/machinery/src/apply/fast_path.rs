@@ -61,9 +61,7 @@ impl<'a, P: TypeRef> Change<'a, P> {
             {
                 self.items(old, new)
             }
-            (Shape::Map { atomic: false } | Shape::List { atomic: false }, ..) => {
-                OwnershipChange::Mixed
-            }
+            (Shape::Map { atomic: false } | Shape::List { atomic: false }, ..) => OwnershipChange::Mixed,
             _ => match self.owned {
                 None => OwnershipChange::Foreign,
                 Some(fields) if is_member(fields) => OwnershipChange::Own,
@@ -100,8 +98,7 @@ impl<'a, P: TypeRef> Change<'a, P> {
     fn counts_not(&self, name: &str) -> bool {
         let reset = self.reset.and_then(|set| set.field(name));
         let nobodys = self.nobodys.and_then(|set| set.field(name));
-        reset.is_some_and(|entry| entry.member)
-            || nobodys.is_some_and(|entry| entry.member && entry.below.is_empty())
+        reset.is_some_and(|entry| entry.member) || nobodys.is_some_and(|entry| entry.member && entry.below.is_empty())
     }
 
     fn below(&self, name: &str, old: &'a Value, new: &'a Value) -> Self {

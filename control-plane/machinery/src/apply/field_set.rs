@@ -36,10 +36,7 @@ impl FieldSet {
     pub fn of_fields(paths: &[&[&str]]) -> FieldSet {
         let mut set = FieldSet::default();
         for path in paths {
-            let path: Vec<PathElement> = path
-                .iter()
-                .map(|name| PathElement::Field((*name).to_owned()))
-                .collect();
+            let path: Vec<PathElement> = path.iter().map(|name| PathElement::Field((*name).to_owned())).collect();
             set.insert(&path);
         }
         set
@@ -63,10 +60,7 @@ impl FieldSet {
         entries.dedup_by(|(element, _), (first, entry)| {
             let same = element == first;
             if same {
-                *entry = Entry {
-                    member: true,
-                    below: FieldSet::default(),
-                };
+                *entry = Entry { member: true, below: FieldSet::default() };
             }
             same
         });
@@ -91,8 +85,7 @@ impl FieldSet {
 
     /// Finds the entry of the field `name` by linear search, which suits small sets.
     pub(super) fn field(&self, name: &str) -> Option<&Entry> {
-        let is_it =
-            |element: &PathElement| matches!(element, PathElement::Field(field) if field == name);
+        let is_it = |element: &PathElement| matches!(element, PathElement::Field(field) if field == name);
         let found = self.0.iter().find(|(element, _)| is_it(element));
         found.map(|(_, entry)| entry)
     }
@@ -102,9 +95,7 @@ impl FieldSet {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0
-            .iter()
-            .all(|(_, entry)| !entry.member && entry.below.is_empty())
+        self.0.iter().all(|(_, entry)| !entry.member && entry.below.is_empty())
     }
 
     /// Returns whether the set contains the field at `path`.
@@ -112,9 +103,7 @@ impl FieldSet {
         match path {
             [] => false,
             [last] => self.get(last).is_some_and(|entry| entry.member),
-            [first, rest @ ..] => self
-                .get(first)
-                .is_some_and(|entry| entry.below.contains(rest)),
+            [first, rest @ ..] => self.get(first).is_some_and(|entry| entry.below.contains(rest)),
         }
     }
 
@@ -144,10 +133,7 @@ impl FieldSet {
     pub(super) fn intersection(&self, other: &FieldSet) -> FieldSet {
         let entries = self.0.iter().filter_map(|(element, ours)| {
             let theirs = other.get(element)?;
-            let common = Entry {
-                member: ours.member && theirs.member,
-                below: ours.below.intersection(&theirs.below),
-            };
+            let common = Entry { member: ours.member && theirs.member, below: ours.below.intersection(&theirs.below) };
             common.is_there().then(|| (element.clone(), common))
         });
         FieldSet(entries.collect())
@@ -168,10 +154,7 @@ impl FieldSet {
             if theirs.member {
                 Entry::default()
             } else {
-                Entry {
-                    member: ours.member,
-                    below: ours.below.recursive_difference(&theirs.below),
-                }
+                Entry { member: ours.member, below: ours.below.recursive_difference(&theirs.below) }
             }
         })
     }
@@ -211,11 +194,7 @@ impl FieldSet {
         self.visit_below(&mut Vec::new(), see);
     }
 
-    fn visit_below<'s>(
-        &'s self,
-        path: &mut Vec<&'s PathElement>,
-        see: &mut impl FnMut(&[&PathElement]),
-    ) {
+    fn visit_below<'s>(&'s self, path: &mut Vec<&'s PathElement>, see: &mut impl FnMut(&[&PathElement])) {
         for (element, _) in self.0.iter().filter(|(_, entry)| entry.member) {
             path.push(element);
             see(path);
@@ -298,9 +277,7 @@ pub(super) fn below_field<'f>(fields: &'f Value, name: &str) -> Option<&'f Value
 /// Returns whether the field set contains a field itself, and not only fields nested in it. `below` is the field's value in `fieldsV1`. The
 /// field is in the set if that value is an empty object or has the key `.`.
 pub(super) fn is_member(below: &Value) -> bool {
-    below
-        .as_object()
-        .is_some_and(|below| below.is_empty() || below.contains_key("."))
+    below.as_object().is_some_and(|below| below.is_empty() || below.contains_key("."))
 }
 
 #[cfg(test)]
@@ -315,10 +292,7 @@ mod tests {
     type Paths = BTreeSet<Vec<PathElement>>;
 
     fn paths() -> impl Strategy<Value = Paths> {
-        let element = prop_oneof![
-            "[ab]".prop_map(PathElement::Field),
-            (0i64..2).prop_map(PathElement::Index),
-        ];
+        let element = prop_oneof!["[ab]".prop_map(PathElement::Field), (0i64..2).prop_map(PathElement::Index),];
         proptest::collection::btree_set(proptest::collection::vec(element, 1..4), 0..8)
     }
 
@@ -382,9 +356,6 @@ mod tests {
             ]
         );
         assert!(FieldSet::from_json(&json!({"bad": {}})).is_err());
-        assert_eq!(
-            FieldSet::from_json(&json!({"z:future": {}})),
-            Ok(FieldSet::default())
-        );
+        assert_eq!(FieldSet::from_json(&json!({"z:future": {}})), Ok(FieldSet::default()));
     }
 }

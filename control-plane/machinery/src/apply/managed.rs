@@ -78,12 +78,7 @@ impl Manager {
 /// Fails if an entry is invalid.
 pub(super) fn decode(list: Option<&Value>) -> Result<Managers, String> {
     let mut managers = Managers::new();
-    for (index, entry) in list
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-        .enumerate()
-    {
+    for (index, entry) in list.and_then(Value::as_array).into_iter().flatten().enumerate() {
         let text = |name| text(entry, name);
         let applies = match text("operation") {
             APPLY => true,
@@ -96,14 +91,10 @@ pub(super) fn decode(list: Option<&Value>) -> Result<Managers, String> {
         match text("fieldsType") {
             "FieldsV1" => {}
             "" => {
-                return Err(format!(
-                    "missing fieldsType in managed fields entry {index}"
-                ));
+                return Err(format!("missing fieldsType in managed fields entry {index}"));
             }
             other => {
-                return Err(format!(
-                    "invalid fieldsType {other:?} in managed fields entry {index}"
-                ));
+                return Err(format!("invalid fieldsType {other:?} in managed fields entry {index}"));
             }
         }
         let manager = Manager {
@@ -111,9 +102,7 @@ pub(super) fn decode(list: Option<&Value>) -> Result<Managers, String> {
             ..Manager::new("", applies, text("apiVersion"), text("subresource"))
         };
         let owned = VersionedSet {
-            fields: entry
-                .get("fieldsV1")
-                .map_or(Ok(FieldSet::default()), FieldSet::from_json)?,
+            fields: entry.get("fieldsV1").map_or(Ok(FieldSet::default()), FieldSet::from_json)?,
             api_version: text("apiVersion").to_owned(),
             time: entry.get("time").and_then(Value::as_str).map(str::to_owned),
         };
@@ -124,10 +113,7 @@ pub(super) fn decode(list: Option<&Value>) -> Result<Managers, String> {
 
 /// Encodes the managers as a `managedFields` list.
 pub(super) fn encode(managers: &Managers) -> Option<Value> {
-    let mut entries: Vec<Value> = managers
-        .iter()
-        .map(|(manager, owned)| entry(manager, owned))
-        .collect();
+    let mut entries: Vec<Value> = managers.iter().map(|(manager, owned)| entry(manager, owned)).collect();
     sort(&mut entries);
     (!entries.is_empty()).then_some(Value::Array(entries))
 }
@@ -155,8 +141,7 @@ pub(super) fn entry(manager: &Manager, owned: &VersionedSet) -> Value {
 pub(super) fn sort(entries: &mut [Value]) {
     entries.sort_by(|a, b| {
         let updates = |entry| text(entry, "operation") != APPLY;
-        let key =
-            |entry| ["time", "manager", "apiVersion", "subresource"].map(|name| text(entry, name));
+        let key = |entry| ["time", "manager", "apiVersion", "subresource"].map(|name| text(entry, name));
         (updates(a), key(a)).cmp(&(updates(b), key(b)))
     });
 }

@@ -21,11 +21,7 @@ pub(super) fn merge(node: impl TypeRef, live: &Value, config: &Value) -> Result<
     Ok(merged.unwrap_or_else(|| Value::Object(Map::new())))
 }
 
-fn merge_values(
-    node: impl TypeRef,
-    live: Option<&Value>,
-    config: Option<&Value>,
-) -> Result<Option<Value>, String> {
+fn merge_values(node: impl TypeRef, live: Option<&Value>, config: Option<&Value>) -> Result<Option<Value>, String> {
     let (Some(decisive), Some(other)) = (config.or(live), live.or(config)) else {
         return Ok(None);
     };
@@ -47,8 +43,7 @@ fn merge_values(
                 let mut out = Map::with_capacity(live.len().max(config.len()));
                 let added = config.keys().filter(|key| member(live, key).is_none());
                 for key in live.keys().chain(added) {
-                    let merged =
-                        merge_values(node.entry(key), member(live, key), member(config, key))?;
+                    let merged = merge_values(node.entry(key), member(live, key), member(config, key))?;
                     if let Some(value) = merged {
                         out.insert(key.clone(), value);
                     }
@@ -69,17 +64,11 @@ pub(super) fn list(value: Option<&Value>) -> &[Value] {
 /// An indexed associative list: the keys of its items in order, and the item for each key (`None` if several items share the key).
 type Indexed<'v> = (Vec<PathElement>, BTreeMap<PathElement, Option<&'v Value>>);
 
-fn index<'v>(
-    node: impl TypeRef,
-    items: &'v [Value],
-    duplicates: bool,
-) -> Result<Indexed<'v>, String> {
+fn index<'v>(node: impl TypeRef, items: &'v [Value], duplicates: bool) -> Result<Indexed<'v>, String> {
     let mut elements = Vec::with_capacity(items.len());
     let mut by_element = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
-        let element = node
-            .element(item)
-            .map_err(|error| format!("element {index}: {error}"))?;
+        let element = node.element(item).map_err(|error| format!("element {index}: {error}"))?;
         let is_duplicate = by_element.contains_key(&element);
         if is_duplicate && !duplicates {
             return Err(format!("duplicate entries for key {element}"));
@@ -97,10 +86,7 @@ fn items(node: impl TypeRef, live: &[Value], config: &[Value]) -> Result<Vec<Val
     let (config_order, config_items) = index(node, config, false)?;
     let (live_order, live_items) = index(node, live, true)?;
     let item = node.item();
-    let mut shared = config_order
-        .iter()
-        .filter(|element| live_items.contains_key(element))
-        .peekable();
+    let mut shared = config_order.iter().filter(|element| live_items.contains_key(element)).peekable();
     let mut merged: BTreeSet<&PathElement> = BTreeSet::new();
     let mut out = Vec::with_capacity(live.len().max(config.len()));
     let both = |element: &PathElement| {
@@ -166,12 +152,7 @@ pub(super) fn remove(node: impl TypeRef, value: &Value, set: &FieldSet) -> Value
     }
 }
 
-fn remove_child(
-    node: impl TypeRef,
-    value: &Value,
-    set: &FieldSet,
-    element: &PathElement,
-) -> Option<Value> {
+fn remove_child(node: impl TypeRef, value: &Value, set: &FieldSet, element: &PathElement) -> Option<Value> {
     match set.get(element) {
         None => Some(value.clone()),
         Some(entry) if entry.member => None,

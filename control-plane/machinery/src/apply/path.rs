@@ -94,9 +94,7 @@ impl fmt::Display for Scalar {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Scalar::Number(number) => write!(out, "{number}"),
-            Scalar::Text(text) if text.len() > MAX_PATH_BYTES => {
-                out.write_str(&go_quote(&shown(text, MAX_PATH_BYTES)))
-            }
+            Scalar::Text(text) if text.len() > MAX_PATH_BYTES => out.write_str(&go_quote(&shown(text, MAX_PATH_BYTES))),
             Scalar::Text(text) => out.write_str(&go_quote(text)),
             Scalar::Bool(value) => write!(out, "{value}"),
         }
@@ -128,10 +126,7 @@ impl PathElement {
         match self {
             PathElement::Field(name) => ["f:", name].concat(),
             PathElement::Key(keys) => {
-                let map: Map<String, Value> = keys
-                    .iter()
-                    .map(|(name, value)| (name.clone(), value.json()))
-                    .collect();
+                let map: Map<String, Value> = keys.iter().map(|(name, value)| (name.clone(), value.json())).collect();
                 format!("k:{}", Value::Object(map))
             }
             PathElement::Value(value) => format!("v:{}", value.json()),
@@ -148,17 +143,13 @@ impl PathElement {
         Ok(match kind {
             "f" => Some(PathElement::Field(rest.to_owned())),
             "v" => Scalar::new(&json()?).map(PathElement::Value),
-            "i" => Some(PathElement::Index(
-                rest.parse().map_err(|_| format!("no index: {rest}"))?,
-            )),
+            "i" => Some(PathElement::Index(rest.parse().map_err(|_| format!("no index: {rest}"))?)),
             "k" => {
                 let Value::Object(map) = json()? else {
                     return Err(format!("no key: {rest}"));
                 };
-                let mut keys: Vec<(String, Scalar)> = map
-                    .into_iter()
-                    .filter_map(|(name, value)| Some((name, Scalar::new(&value)?)))
-                    .collect();
+                let mut keys: Vec<(String, Scalar)> =
+                    map.into_iter().filter_map(|(name, value)| Some((name, Scalar::new(&value)?))).collect();
                 keys.sort();
                 Some(PathElement::Key(keys))
             }
@@ -172,9 +163,7 @@ pub(super) fn show<E: Borrow<PathElement>>(path: &[E]) -> String {
     struct Path<'p, E>(&'p [E]);
     impl<E: Borrow<PathElement>> fmt::Display for Path<'_, E> {
         fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-            self.0
-                .iter()
-                .try_for_each(|element| element.borrow().fmt(out))
+            self.0.iter().try_for_each(|element| element.borrow().fmt(out))
         }
     }
     shown(Path(path), MAX_PATH_BYTES)

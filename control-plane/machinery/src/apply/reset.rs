@@ -19,21 +19,12 @@ static ROWS: LazyLock<[Row; 6]> = LazyLock::new(|| {
         (group, kind, subresource, FieldSet::of_fields(paths))
     };
     [
-        (
-            "apps",
-            "Deployment",
-            "status",
-            FieldSet::of_fields(&[&["spec"], &["metadata", "labels"]]),
-        ),
+        ("apps", "Deployment", "status", FieldSet::of_fields(&[&["spec"], &["metadata", "labels"]])),
         (
             "",
             "Pod",
             "status",
-            FieldSet::of_fields(&[
-                &["spec"],
-                &["metadata", "deletionTimestamp"],
-                &["metadata", "ownerReferences"],
-            ]),
+            FieldSet::of_fields(&[&["spec"], &["metadata", "deletionTimestamp"], &["metadata", "ownerReferences"]]),
         ),
         ("", "Namespace", "finalize", STATUS.clone()),
         request("", &[&["spec"], &["status"]]),
@@ -44,8 +35,7 @@ static ROWS: LazyLock<[Row; 6]> = LazyLock::new(|| {
 static NOTHING: LazyLock<FieldSet> = LazyLock::new(FieldSet::default);
 static SPEC: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of_fields(&[&["spec"]]));
 static STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of_fields(&[&["status"]]));
-static ALL_EXCEPT_STATUS: LazyLock<FieldSet> =
-    LazyLock::new(|| FieldSet::of_fields(&[&["metadata"], &["spec"]]));
+static ALL_EXCEPT_STATUS: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of_fields(&[&["metadata"], &["spec"]]));
 
 /// The API groups in which a write to `status` also leaves all metadata unchanged.
 const STATUS_RESETS_METADATA: &[&str] = &[
@@ -60,17 +50,13 @@ const STATUS_RESETS_METADATA: &[&str] = &[
 /// Returns the fields that a write to `subresource` of this kind never changes, such as `spec` for `status`. An empty `subresource` means a
 /// write to the object itself.
 pub fn reset_fields(kind: &Kind, subresource: &str) -> &'static FieldSet {
-    let row = ROWS.iter().find(|(group, name, part, _)| {
-        *name == kind.kind && *part == subresource && *group == kind.group
-    });
+    let row =
+        ROWS.iter().find(|(group, name, part, _)| *name == kind.kind && *part == subresource && *group == kind.group);
     if let Some((.., fields)) = row {
         return fields;
     }
-    let metadata_too = || {
-        kind.is_custom()
-            || STATUS_RESETS_METADATA.contains(&kind.group.as_ref())
-            || kind.kind == "ServiceCIDR"
-    };
+    let metadata_too =
+        || kind.is_custom() || STATUS_RESETS_METADATA.contains(&kind.group.as_ref()) || kind.kind == "ServiceCIDR";
     match subresource {
         "status" if metadata_too() => &ALL_EXCEPT_STATUS,
         "status" => &SPEC,
@@ -90,19 +76,9 @@ mod tests {
         for (group, kind, subresource, expect) in [
             ("apps", "ReplicaSet", "", r#"{"f:status":{}}"#),
             ("apps", "ReplicaSet", "status", r#"{"f:spec":{}}"#),
-            (
-                "apps",
-                "Deployment",
-                "status",
-                r#"{"f:metadata":{"f:labels":{}},"f:spec":{}}"#,
-            ),
+            ("apps", "Deployment", "status", r#"{"f:metadata":{"f:labels":{}},"f:spec":{}}"#),
             ("", "ConfigMap", "", "{}"),
-            (
-                "storage.k8s.io",
-                "VolumeAttachment",
-                "status",
-                r#"{"f:metadata":{},"f:spec":{}}"#,
-            ),
+            ("storage.k8s.io", "VolumeAttachment", "status", r#"{"f:metadata":{},"f:spec":{}}"#),
         ] {
             let row = table.kind(group, kind).expect("a known kind");
             assert_eq!(reset_fields(row, subresource).to_json().to_string(), expect);

@@ -93,8 +93,5 @@ fn owns(owned: &VersionedSet, field: &FieldSet) -> bool {
 }
 
 fn in_version(manager: &Manager, api_version: &str) -> Manager {
-    Manager {
-        name: manager.name.clone(),
-        ..Manager::new("", manager.applies, api_version, &manager.subresource)
-    }
+    Manager { name: manager.name.clone(), ..Manager::new("", manager.applies, api_version, &manager.subresource) }
 }

@@ -84,20 +84,13 @@ impl Node {
     }
 
     fn of(schema: &'static Schema, ty: Option<Type>) -> Node {
-        Node {
-            schema,
-            ty,
-            map_type: None,
-            merge_key: None,
-        }
+        Node { schema, ty, map_type: None, merge_key: None }
     }
 
     fn field(self, field: &'static Field) -> Node {
         Node {
             map_type: field.map_type,
-            merge_key: field
-                .has_patch_strategy("merge")
-                .then_some(field.patch_merge_key),
+            merge_key: field.has_patch_strategy("merge").then_some(field.patch_merge_key),
             ..Node::of(self.schema, Some(field.ty))
         }
     }
@@ -120,16 +113,12 @@ impl TypeRef for Node {
                 match definition.form {
                     DefinitionForm::Struct => {
                         let map_type = self.map_type.or(definition.map_type);
-                        Shape::Map {
-                            atomic: map_type == Some(MapType::Atomic),
-                        }
+                        Shape::Map { atomic: map_type == Some(MapType::Atomic) }
                     }
                     _ => Shape::deduce(value),
                 }
             }
-            Some(Type::Map(_)) => Shape::Map {
-                atomic: self.map_type == Some(MapType::Atomic),
-            },
+            Some(Type::Map(_)) => Shape::Map { atomic: self.map_type == Some(MapType::Atomic) },
             Some(Type::List(id)) => Shape::List {
                 atomic: match self.schema.list(id).list_type {
                     Some(list_type) => list_type == ListType::Atomic,
@@ -213,11 +202,7 @@ pub fn keyed_element<'k>(
     };
     let mut found = Vec::with_capacity(keys.size_hint().0);
     for key in keys.clone() {
-        if let Some(value) = map
-            .get(key)
-            .and_then(Scalar::new)
-            .or_else(|| Scalar::new(&default(key)?))
-        {
+        if let Some(value) = map.get(key).and_then(Scalar::new).or_else(|| Scalar::new(&default(key)?)) {
             found.push((key.to_owned(), value));
         }
     }
@@ -240,16 +225,10 @@ pub fn keyed_element<'k>(
 /// Fails if the item is not a scalar.
 pub fn set_element(item: &Value) -> Result<PathElement, String> {
     match item {
-        Value::Object(_) => {
-            Err("associative list without keys has an element that's a map type".to_owned())
-        }
+        Value::Object(_) => Err("associative list without keys has an element that's a map type".to_owned()),
         Value::Array(_) => Err("not supported: associative list with lists as elements".to_owned()),
-        Value::Null => {
-            Err("associative list without keys has an element that's an explicit null".to_owned())
-        }
-        scalar => Ok(PathElement::Value(
-            Scalar::new(scalar).expect("what is left is a scalar"),
-        )),
+        Value::Null => Err("associative list without keys has an element that's an explicit null".to_owned()),
+        scalar => Ok(PathElement::Value(Scalar::new(scalar).expect("what is left is a scalar"))),
     }
 }
 

@@ -16,17 +16,9 @@ use crate::scan;
 
 /// Returns the `managedFields` JSON of a new object, or `None` if the caller must fall back to
 /// [`update_managed_fields`](super::update_managed_fields).
-pub fn managed_fields_after_create(
-    writer: &FieldManager<'_, impl ObjectType>,
-    new: &Value,
-) -> Option<Vec<u8>> {
+pub fn managed_fields_after_create(writer: &FieldManager<'_, impl ObjectType>, new: &Value) -> Option<Vec<u8>> {
     let changed = changed_fields(writer, &writer.object_type.empty(), new)?;
-    edited(
-        writer,
-        b"[]",
-        changed.modified.union(changed.added),
-        &changed.removed,
-    )
+    edited(writer, b"[]", changed.modified.union(changed.added), &changed.removed)
 }
 
 /// Returns the stored `managedFields` JSON `list` as it is after an update from `live` to `new`. The `managedFields` inside `live` and
@@ -58,9 +50,9 @@ fn edited(
     if entries.len() >= MAX_UPDATE_MANAGERS || writer.manager.is_empty() {
         return None;
     }
-    let own = entries.iter().position(|entry| {
-        entry.updates && entry.manager == writer.manager && entry.subresource == writer.subresource
-    });
+    let own = entries
+        .iter()
+        .position(|entry| entry.updates && entry.manager == writer.manager && entry.subresource == writer.subresource);
     let mut own = own.map(|index| entries.remove(index)).unwrap_or_default();
     for other in &mut entries {
         other.remove(&set)?;
@@ -144,11 +136,7 @@ impl<'a> Entry<'a> {
             put_string(text, out);
         };
         put(r#"{"manager":"#, &self.manager, out);
-        put(
-            r#","operation":"#,
-            if self.updates { UPDATE } else { APPLY },
-            out,
-        );
+        put(r#","operation":"#, if self.updates { UPDATE } else { APPLY }, out);
         put(r#","apiVersion":"#, api_version, out);
         if let Some(time) = &self.time {
             put(r#","time":"#, time, out);
@@ -178,20 +166,10 @@ mod tests {
     /// Generates Services that have a map, an atomic map, a set and lists with keys.
     fn service() -> impl Strategy<Value = Value> {
         let words = || btree_map("[a.\"]", "[xy]", 0..3);
-        let parts = (
-            words(),
-            words(),
-            words(),
-            btree_set("[a\\\\]", 0..2),
-            btree_map(9..12, "[xy]", 0..3),
-        );
+        let parts = (words(), words(), words(), btree_set("[a\\\\]", 0..2), btree_map(9..12, "[xy]", 0..3));
         parts.prop_map(|(labels, selector, conditions, finalizers, ports)| {
-            let ports = ports
-                .iter()
-                .map(|(port, name)| json!({"name": name, "port": port, "protocol": "TCP"}));
-            let conditions = conditions
-                .iter()
-                .map(|(name, status)| json!({"type": name, "status": status}));
+            let ports = ports.iter().map(|(port, name)| json!({"name": name, "port": port, "protocol": "TCP"}));
+            let conditions = conditions.iter().map(|(name, status)| json!({"type": name, "status": status}));
             json!({"apiVersion": "v1", "kind": "Service",
                 "metadata": {"name": "a", "labels": labels, "finalizers": finalizers},
                 "spec": {"selector": selector, "ports": Vec::from_iter(ports)},
@@ -200,9 +178,7 @@ mod tests {
     }
 
     fn list(object: &Value) -> Option<String> {
-        object
-            .field(&["metadata", "managedFields"])
-            .map(Value::to_string)
+        object.field(&["metadata", "managedFields"]).map(Value::to_string)
     }
 
     proptest! {

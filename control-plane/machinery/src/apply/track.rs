@@ -58,28 +58,15 @@ pub fn update_managed_fields<T: ObjectType>(
     new
 }
 
-fn after_create(
-    writer: &FieldManager<'_, impl ObjectType>,
-    new: &Value,
-    theirs: Option<&Value>,
-) -> Option<Value> {
+fn after_create(writer: &FieldManager<'_, impl ObjectType>, new: &Value, theirs: Option<&Value>) -> Option<Value> {
     let empty = writer.object_type.empty();
     if let Some(managers) = from_request(writer, theirs) {
         return encoded(tracked(writer, &empty, new, managers, writer.manager));
     }
     let changed = changed_fields(writer, &empty, new)?;
     let fields = changed.modified.union(changed.added);
-    let owned = VersionedSet {
-        fields,
-        api_version: writer.api_version.to_owned(),
-        time: Some(writer.now.to_owned()),
-    };
-    let manager = Manager::new(
-        writer.manager,
-        false,
-        writer.api_version,
-        writer.subresource,
-    );
+    let owned = VersionedSet { fields, api_version: writer.api_version.to_owned(), time: Some(writer.now.to_owned()) };
+    let manager = Manager::new(writer.manager, false, writer.api_version, writer.subresource);
     (!owned.fields.is_empty()).then(|| Value::Array(vec![managed::entry(&manager, &owned)]))
 }
 
@@ -109,12 +96,7 @@ fn after_update(
         return updated(writer, live, new, managers);
     }
     let known = known?;
-    let own = Manager::new(
-        writer.manager,
-        false,
-        writer.api_version,
-        writer.subresource,
-    );
+    let own = Manager::new(writer.manager, false, writer.api_version, writer.subresource);
     let entries = known.as_array().map_or(&[][..], Vec::as_slice);
     let mine = entries.iter().position(|entry| own.has(entry));
     let touch = |entry: &Value| touch(writer, live, new, entry);
@@ -153,10 +135,7 @@ fn updated<T: ObjectType>(
     let before = managers.values().any(converts).then(|| managers.clone());
     let after = match (tracked(writer, live, new, managers, writer.manager), before) {
         (Err(_), Some(managers)) => {
-            let unconverted = FieldManager {
-                versions: None,
-                ..*writer
-            };
+            let unconverted = FieldManager { versions: None, ..*writer };
             tracked(&unconverted, live, new, managers, writer.manager)
         }
         (after, _) => after,
@@ -165,12 +144,7 @@ fn updated<T: ObjectType>(
 }
 
 /// Classifies how a write affects the fields owned by one `managedFields` entry.
-fn touch(
-    writer: &FieldManager<'_, impl ObjectType>,
-    old: &Value,
-    new: &Value,
-    entry: &Value,
-) -> OwnershipChange {
+fn touch(writer: &FieldManager<'_, impl ObjectType>, old: &Value, new: &Value, entry: &Value) -> OwnershipChange {
     let change = Change {
         node: writer.object_type.root(),
         old,
@@ -184,10 +158,7 @@ fn touch(
 
 /// Returns the field managers from `theirs`, the `managedFields` that the client sent in its request. Returns `None` if they are empty or
 /// invalid, or if the request is for a subresource and so may not set them.
-fn from_request(
-    writer: &FieldManager<'_, impl ObjectType>,
-    theirs: Option<&Value>,
-) -> Option<Managers> {
+fn from_request(writer: &FieldManager<'_, impl ObjectType>, theirs: Option<&Value>) -> Option<Managers> {
     let theirs = theirs.filter(|_| writer.subresource.is_empty())?;
     let managers = managed::decode(Some(theirs)).ok()?;
     (!managers.is_empty()).then_some(managers)
@@ -206,12 +177,7 @@ pub(super) fn tracked(
     name: &str,
 ) -> Result<Managers, ApplyError> {
     // The update is made as somebody unknown first: what it owns afterwards is what it changed.
-    let current = Manager::new(
-        "current-operation",
-        false,
-        writer.api_version,
-        writer.subresource,
-    );
+    let current = Manager::new("current-operation", false, writer.api_version, writer.subresource);
     let manager = Manager::new(name, false, writer.api_version, writer.subresource);
     let mut managers = Updater(writer).update(old, new, managers, &current)?;
     strip(&mut managers, &current);
@@ -239,11 +205,7 @@ pub(super) fn strip(managers: &mut Managers, manager: &Manager) {
 
 /// Merges the oldest `Update` entries of `managedFields`, per API version, until at most `MAX_UPDATE_MANAGERS` of them remain.
 fn capped(mut managers: Managers) -> Managers {
-    let mut updates: Vec<Manager> = managers
-        .keys()
-        .filter(|manager| !manager.applies)
-        .cloned()
-        .collect();
+    let mut updates: Vec<Manager> = managers.keys().filter(|manager| !manager.applies).cloned().collect();
     if updates.len() <= MAX_UPDATE_MANAGERS {
         return managers;
     }
@@ -262,13 +224,7 @@ fn capped(mut managers: Managers) -> Managers {
         let Some(mut owned) = managers.remove(manager) else {
             continue;
         };
-        for older in [
-            managers.remove(&updates[earlier as usize]),
-            managers.remove(&bucket),
-        ]
-        .into_iter()
-        .flatten()
-        {
+        for older in [managers.remove(&updates[earlier as usize]), managers.remove(&bucket)].into_iter().flatten() {
             owned.fields = owned.fields.union(older.fields);
         }
         managers.insert(bucket, owned);
@@ -291,10 +247,8 @@ mod tests {
         let words = || proptest::collection::btree_map("[ab]", "[xy]", 0..3);
         let ports = proptest::collection::btree_map(80..83, "[xy]", 0..3);
         (words(), words(), ports, any::<bool>()).prop_map(|(labels, selector, ports, turned)| {
-            let mut ports: Vec<Value> = ports
-                .iter()
-                .map(|(port, name)| json!({"name": name, "port": port, "protocol": "TCP"}))
-                .collect();
+            let mut ports: Vec<Value> =
+                ports.iter().map(|(port, name)| json!({"name": name, "port": port, "protocol": "TCP"})).collect();
             if turned {
                 ports.reverse();
             }

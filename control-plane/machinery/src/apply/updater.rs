@@ -48,9 +48,7 @@ impl<P: TypeRef> Version<'_, P> {
 
     /// Returns the object `pruned` with the fields in `owned` added back from `merged`, the object as it was before pruning.
     fn put_back(self, merged: &Value, pruned: &Value, owned: &FieldSet) -> Value {
-        let kept = self
-            .fields(pruned)
-            .union(owned.with_named_fields(self.root));
+        let kept = self.fields(pruned).union(owned.with_named_fields(self.root));
         remove(self.root, merged, &self.fields(merged).difference(&kept))
     }
 }
@@ -95,9 +93,9 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         let time = last.as_ref().and_then(|last| last.time.clone());
         managers.insert(manager.clone(), self.owned(fields, time));
         let pruned = match &last {
-            Some(last) => self.prune(&merged, &managers, last).map_err(|error| {
-                ApplyError::Internal(format!("failed to prune fields: {error}"))
-            })?,
+            Some(last) => self
+                .prune(&merged, &managers, last)
+                .map_err(|error| ApplyError::Internal(format!("failed to prune fields: {error}")))?,
             None => None,
         };
         let new = pruned.unwrap_or(merged);
@@ -114,18 +112,11 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
     }
 
     fn owned(&self, fields: FieldSet, time: Option<String>) -> VersionedSet {
-        VersionedSet {
-            fields,
-            api_version: self.0.api_version.to_owned(),
-            time,
-        }
+        VersionedSet { fields, api_version: self.0.api_version.to_owned(), time }
     }
 
     fn requested(&self) -> Version<'a, T::TypeRef> {
-        Version {
-            api_version: self.0.api_version,
-            root: self.0.object_type.root(),
-        }
+        Version { api_version: self.0.api_version, root: self.0.object_type.root() }
     }
 
     /// Returns the API version, with its schema, in which to interpret the field set of a manager that wrote in `api_version`. Returns
@@ -136,20 +127,12 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
     {
         match self.version(api_version) {
             OtherVersion::Same => Some(self.requested()),
-            OtherVersion::Converted(object_type) => Some(Version {
-                api_version,
-                root: object_type.root(),
-            }),
+            OtherVersion::Converted(object_type) => Some(Version { api_version, root: object_type.root() }),
             OtherVersion::Removed => None,
         }
     }
 
-    fn convert<'o>(
-        &self,
-        object: &'o Value,
-        from: &str,
-        to: &str,
-    ) -> Result<Cow<'o, Value>, String> {
+    fn convert<'o>(&self, object: &'o Value, from: &str, to: &str) -> Result<Cow<'o, Value>, String> {
         match self.0.versions {
             Some(versions) if from != to => versions.convert(object, from, to).map(Cow::Owned),
             _ => Ok(Cow::Borrowed(object)),
@@ -157,20 +140,13 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
     }
 
     /// Converts `live` and `new` to the API version `version`, and returns the fields that differ between them in that version.
-    fn compare(
-        &self,
-        live: &Value,
-        new: &Value,
-        version: Version<'_, T::TypeRef>,
-    ) -> Result<Comparison, ApplyError> {
+    fn compare(&self, live: &Value, new: &Value, version: Version<'_, T::TypeRef>) -> Result<Comparison, ApplyError> {
         let failed = |what: &str, error| ApplyError::Internal(format!("failed to {what}: {error}"));
         // Both are asked for before either can fail, so that a webhook gets them in one call.
-        let [live, new] =
-            [live, new].map(|object| self.convert(object, self.0.api_version, version.api_version));
+        let [live, new] = [live, new].map(|object| self.convert(object, self.0.api_version, version.api_version));
         let live = live.map_err(|error| failed("convert old object", error))?;
         let new = new.map_err(|error| failed("convert new object", error))?;
-        let comparison =
-            compare(version.root, &live, &new).map_err(|error| failed("compare objects", error))?;
+        let comparison = compare(version.root, &live, &new).map_err(|error| failed("compare objects", error))?;
         Ok(comparison.without(self.0.reset))
     }
 
@@ -192,12 +168,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
             .into_iter()
             .filter_map(|name| self.resolve(name))
             .filter(|version| version.api_version != self.0.api_version)
-            .map(|version| {
-                Ok((
-                    version.api_version.to_owned(),
-                    self.compare(live, new, version)?,
-                ))
-            })
+            .map(|version| Ok((version.api_version.to_owned(), self.compare(live, new, version)?)))
             .collect();
         let converted: BTreeMap<_, _> = converted.into_iter().collect::<Result<_, _>>()?;
         let mut conflicts = Conflicts::default();
@@ -208,9 +179,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
             if let ConflictPolicy::Only(free) = may_take {
                 conflicts.add(other, &lost.clone().difference(free));
             }
-            owned.fields = std::mem::take(&mut owned.fields)
-                .difference(&lost)
-                .difference(&comparison.removed);
+            owned.fields = std::mem::take(&mut owned.fields).difference(&lost).difference(&comparison.removed);
         }
         conflicts.reject()?;
         managers.retain(|_, owned| !owned.fields.is_empty());
@@ -219,12 +188,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
 
     /// Removes from `merged` the fields that a field manager set in its previous apply, `last`, and has now left out, unless another
     /// manager owns them. Returns the pruned object, or `None` if there are no such fields.
-    fn prune(
-        &self,
-        merged: &Value,
-        managers: &Managers,
-        last: &VersionedSet,
-    ) -> Result<Option<Value>, String> {
+    fn prune(&self, merged: &Value, managers: &Managers, last: &VersionedSet) -> Result<Option<Value>, String> {
         let applied_in = self.resolve(&last.api_version);
         let Some(own) = applied_in.filter(|_| !last.fields.is_empty()) else {
             return Ok(None);
@@ -269,10 +233,7 @@ impl<'a, T: ObjectType> Updater<'_, 'a, T> {
         if own.api_version == requested {
             Ok(Some(pruned))
         } else {
-            Ok(Some(
-                self.convert(&pruned, own.api_version, requested)?
-                    .into_owned(),
-            ))
+            Ok(Some(self.convert(&pruned, own.api_version, requested)?.into_owned()))
         }
     }
 }
@@ -309,10 +270,6 @@ impl Conflicts {
             let path = format!("... and {} more fields", self.more);
             self.from_request.push(Conflict { manager, path });
         }
-        if self.from_request.is_empty() {
-            Ok(())
-        } else {
-            Err(ApplyError::Conflicts(self.from_request))
-        }
+        if self.from_request.is_empty() { Ok(()) } else { Err(ApplyError::Conflicts(self.from_request)) }
     }
 }

@@ -17,9 +17,7 @@ pub(super) fn fields_of(node: impl TypeRef, value: &Value) -> FieldSet {
 fn collect(node: impl TypeRef, value: &Value) -> Entry {
     let (mut member, mut below) = (false, Vec::new());
     match (node.shape(value), value) {
-        (Shape::Scalar | Shape::List { atomic: true } | Shape::Map { atomic: true }, _) => {
-            member = true
-        }
+        (Shape::Scalar | Shape::List { atomic: true } | Shape::Map { atomic: true }, _) => member = true,
         (Shape::List { .. }, Value::Array(items)) => {
             for item in items {
                 let Ok(element) = node.element(item) else {
@@ -40,10 +38,7 @@ fn collect(node: impl TypeRef, value: &Value) -> Entry {
         }
         _ => {}
     }
-    Entry {
-        member,
-        below: FieldSet::new(below),
-    }
+    Entry { member, below: FieldSet::new(below) }
 }
 
 /// The maximum number of schema validation errors that server-side apply reports for one object.
@@ -78,10 +73,7 @@ fn check(node: impl TypeRef, value: &Value, path: &mut Vec<PathElement>, errors:
                 _ => !value.is_object() && !value.is_array(),
             };
             if !fits {
-                errors.push(report(
-                    path,
-                    mismatch(node.scalar().unwrap_or_default(), value),
-                ));
+                errors.push(report(path, mismatch(node.scalar().unwrap_or_default(), value)));
             }
         }
         (Shape::List { atomic }, Value::Array(items)) => {
@@ -119,12 +111,8 @@ fn check(node: impl TypeRef, value: &Value, path: &mut Vec<PathElement>, errors:
                 path.pop();
             }
         }
-        (Shape::List { .. }, other) => {
-            errors.push(report(path, format!("expected list, got {}", show(other))))
-        }
-        (Shape::Map { .. }, other) => {
-            errors.push(report(path, format!("expected map, got {}", show(other))))
-        }
+        (Shape::List { .. }, other) => errors.push(report(path, format!("expected list, got {}", show(other)))),
+        (Shape::Map { .. }, other) => errors.push(report(path, format!("expected map, got {}", show(other)))),
     }
 }
 
@@ -135,12 +123,7 @@ pub(super) fn atomic_paths(node: impl TypeRef, value: &Value) -> Vec<String> {
     found
 }
 
-fn find_atomic(
-    node: impl TypeRef,
-    value: &Value,
-    path: &mut Vec<PathElement>,
-    found: &mut Vec<String>,
-) {
+fn find_atomic(node: impl TypeRef, value: &Value, path: &mut Vec<PathElement>, found: &mut Vec<String>) {
     if found.len() >= MAX_ERRORS {
         return;
     }
@@ -148,16 +131,12 @@ fn find_atomic(
         (Shape::List { atomic }, Value::Array(items)) => {
             found.extend(atomic.then(|| super::path::show(&path[..])));
             let items = items.iter().enumerate();
-            items
-                .map(|(index, item)| (PathElement::Index(index as i64), item))
-                .collect()
+            items.map(|(index, item)| (PathElement::Index(index as i64), item)).collect()
         }
         (Shape::Map { atomic }, Value::Object(map)) => {
             found.extend(atomic.then(|| super::path::show(&path[..])));
             let fields = map.iter().filter(|(key, _)| node.declares(key));
-            fields
-                .map(|(key, value)| (PathElement::Field(key.clone()), value))
-                .collect()
+            fields.map(|(key, value)| (PathElement::Field(key.clone()), value)).collect()
         }
         _ => return,
     };

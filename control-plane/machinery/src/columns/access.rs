@@ -32,10 +32,7 @@ pub(super) static BINDING: ColumnSet = ColumnSet::new(
 );
 
 fn subjects(binding: &Value, kind: &str) -> Value {
-    let of_kind = binding
-        .list(&["subjects"])
-        .iter()
-        .filter(|subject| subject.kind() == kind);
+    let of_kind = binding.list(&["subjects"]).iter().filter(|subject| subject.kind() == kind);
     let names: Vec<String> = of_kind
         .map(|subject| match (kind, subject.text(&["name"])) {
             ("ServiceAccount", name) => format!("{}/{name}", subject.text(&["namespace"])),
@@ -55,9 +52,7 @@ pub(super) static SIGNING_REQUEST: ColumnSet = ColumnSet::new(
         Column::text("Condition", "What became of the request."),
     ],
     |object, now| {
-        let duration = object
-            .number(&["spec", "expirationSeconds"])
-            .map(human_seconds);
+        let duration = object.number(&["spec", "expirationSeconds"]).map(human_seconds);
         vec![
             cells::name(object),
             cells::age(object, now),
@@ -86,18 +81,10 @@ fn signing_status(request: &Value) -> String {
     status
 }
 
-pub(super) static TRUST_BUNDLE: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::text("SignerName", "The signer whose trust anchors these are."),
-    ],
-    |object, _| {
-        vec![
-            cells::name(object),
-            cells::text_or(object, &["spec", "signerName"], NONE),
-        ]
-    },
-);
+pub(super) static TRUST_BUNDLE: ColumnSet =
+    ColumnSet::new(&[NAME, Column::text("SignerName", "The signer whose trust anchors these are.")], |object, _| {
+        vec![cells::name(object), cells::text_or(object, &["spec", "signerName"], NONE)]
+    });
 
 pub(super) static POD_CERTIFICATE_REQUEST: ColumnSet = ColumnSet::new(
     &[
@@ -107,10 +94,7 @@ pub(super) static POD_CERTIFICATE_REQUEST: ColumnSet = ColumnSet::new(
         Column::text("NodeName", "The pod's node."),
         Column::text("SignerName", "Who is asked to sign."),
         Column::text("State", "Pending, Issued, Denied or Failed."),
-        Column::text(
-            "UnverifiedUserAnnotations",
-            "What the pod's author tells the signer.",
-        ),
+        Column::text("UnverifiedUserAnnotations", "What the pod's author tells the signer."),
     ],
     |object, _| {
         let mut states = ["Issued", "Denied", "Failed"].into_iter();

@@ -56,11 +56,7 @@ fn metrics(object: &Value) -> String {
         return NONE.to_owned();
     }
     let statuses = object.list(&["status", "currentMetrics"]);
-    let shown = specs
-        .iter()
-        .enumerate()
-        .take(SHOWN_METRICS)
-        .map(|(i, spec)| metric(spec, statuses.get(i)));
+    let shown = specs.iter().enumerate().take(SHOWN_METRICS).map(|(i, spec)| metric(spec, statuses.get(i)));
     let text = shown.collect::<Vec<_>>().join(", ");
     match specs.len() {
         count if count > SHOWN_METRICS => format!("{text} + {} more...", count - SHOWN_METRICS),
@@ -86,18 +82,10 @@ fn metric(spec: &Value, status: Option<&Value>) -> String {
     if of_resource {
         let name = spec.text(&[field, "name"]);
         if target("averageValue").is_some() {
-            return format!(
-                "{name}: {}/{}",
-                current("averageValue"),
-                expected("averageValue")
-            );
+            return format!("{name}: {}/{}", current("averageValue"), expected("averageValue"));
         }
         let percent = |text: String| {
-            if text == UNKNOWN {
-                text
-            } else {
-                format!("{text}%")
-            }
+            if text == UNKNOWN { text } else { format!("{text}%") }
         };
         let goal = match target("averageUtilization") {
             Some(goal) => format!("{goal}%"),
@@ -107,11 +95,7 @@ fn metric(spec: &Value, status: Option<&Value>) -> String {
     }
     match (field, target("averageValue")) {
         ("pods", _) => format!("{}/{}", current("averageValue"), expected("averageValue")),
-        (_, Some(_)) => format!(
-            "{}/{} (avg)",
-            current("averageValue"),
-            expected("averageValue")
-        ),
+        (_, Some(_)) => format!("{}/{} (avg)", current("averageValue"), expected("averageValue")),
         (_, None) => format!("{}/{}", current("value"), expected("value")),
     }
 }
@@ -134,9 +118,7 @@ mod tests {
                 "spec": {"scaleTargetRef": {"kind": "Deployment", "name": "web"}, "maxReplicas": 5, "minReplicas": 2,
                     "metrics": [resource("cpu"), resource("memory"), resource("x")]},
                 "status": {"currentReplicas": 3, "currentMetrics": [{"type": "Resource", "resource": {"current": utilization(7)}}]}}),
-            expect![
-                "x | Deployment/web | cpu: 7%/50%, memory: <unknown>/50% + 1 more... | 2 | 5 | 3 | 10m"
-            ],
+            expect!["x | Deployment/web | cpu: 7%/50%, memory: <unknown>/50% + 1 more... | 2 | 5 | 3 | 10m"],
         );
     }
 }

@@ -55,10 +55,7 @@ pub(super) fn count(object: &Value, path: &[&str]) -> i64 {
 
 /// Returns the object's value at `path` unchanged as a cell, or `otherwise` if the value is missing.
 pub(super) fn value_or(object: &Value, path: &[&str], otherwise: &str) -> Value {
-    object
-        .field(path)
-        .cloned()
-        .unwrap_or_else(|| otherwise.into())
+    object.field(path).cloned().unwrap_or_else(|| otherwise.into())
 }
 
 /// Returns the number or string at `path` in `object` as text, or `otherwise` if there is no value at `path`.
@@ -81,17 +78,9 @@ pub(super) fn ratio(part: i64, whole: i64) -> Value {
 
 /// Names and images of the containers in a pod template.
 pub(super) fn containers(object: &Value, template: &[&str]) -> [Value; 2] {
-    let path: Vec<&str> = template
-        .iter()
-        .copied()
-        .chain(["spec", "containers"])
-        .collect();
+    let path: Vec<&str> = template.iter().copied().chain(["spec", "containers"]).collect();
     let join = |field: &str| {
-        let texts: Vec<&str> = object
-            .list(&path)
-            .iter()
-            .map(|c| c.text(&[field]))
-            .collect();
+        let texts: Vec<&str> = object.list(&path).iter().map(|c| c.text(&[field])).collect();
         Value::from(texts.join(","))
     };
     [join("name"), join("image")]
@@ -124,10 +113,7 @@ pub(super) fn selector(object: &Value, path: &[&str]) -> Value {
 
 /// Returns the object's status condition of the given type.
 pub(super) fn condition<'o>(object: &'o Value, condition_type: &str) -> Option<&'o Value> {
-    object
-        .list(&["status", "conditions"])
-        .iter()
-        .find(|c| c.text(&["type"]) == condition_type)
+    object.list(&["status", "conditions"]).iter().find(|c| c.text(&["type"]) == condition_type)
 }
 
 pub(super) fn condition_is_true(object: &Value, condition_type: &str) -> bool {

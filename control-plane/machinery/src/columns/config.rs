@@ -8,60 +8,29 @@ use crate::meta::ObjectExt;
 use crate::table::Column;
 use crate::time::Timestamp;
 
-pub(super) static NAMESPACE: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::text("Status", "Whether the namespace is active."),
-        AGE,
-    ],
-    |object, now| {
-        vec![
-            cells::name(object),
-            cells::text(object, &["status", "phase"]),
-            cells::age(object, now),
-        ]
-    },
-);
+pub(super) static NAMESPACE: ColumnSet =
+    ColumnSet::new(&[NAME, Column::text("Status", "Whether the namespace is active."), AGE], |object, now| {
+        vec![cells::name(object), cells::text(object, &["status", "phase"]), cells::age(object, now)]
+    });
 
 fn entries(object: &Value, fields: &[&str]) -> Value {
-    fields
-        .iter()
-        .map(|field| object.map(&[field]).map_or(0, Map::len))
-        .sum::<usize>()
-        .into()
+    fields.iter().map(|field| object.map(&[field]).map_or(0, Map::len)).sum::<usize>().into()
 }
 
-pub(super) static CONFIG_MAP: ColumnSet = ColumnSet::new(
-    &[NAME, Column::text("Data", "Number of keys."), AGE],
-    |object, now| {
-        vec![
-            cells::name(object),
-            entries(object, &["data", "binaryData"]),
-            cells::age(object, now),
-        ]
-    },
-);
+pub(super) static CONFIG_MAP: ColumnSet =
+    ColumnSet::new(&[NAME, Column::text("Data", "Number of keys."), AGE], |object, now| {
+        vec![cells::name(object), entries(object, &["data", "binaryData"]), cells::age(object, now)]
+    });
 
 pub(super) static SECRET: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::text("Type", "What the secret is for."),
-        Column::text("Data", "Number of keys."),
-        AGE,
-    ],
+    &[NAME, Column::text("Type", "What the secret is for."), Column::text("Data", "Number of keys."), AGE],
     |object, now| {
-        vec![
-            cells::name(object),
-            cells::text(object, &["type"]),
-            entries(object, &["data"]),
-            cells::age(object, now),
-        ]
+        vec![cells::name(object), cells::text(object, &["type"]), entries(object, &["data"]), cells::age(object, now)]
     },
 );
 
-pub(super) static SERVICE_ACCOUNT: ColumnSet = ColumnSet::new(&[NAME, AGE], |object, now| {
-    vec![cells::name(object), cells::age(object, now)]
-});
+pub(super) static SERVICE_ACCOUNT: ColumnSet =
+    ColumnSet::new(&[NAME, AGE], |object, now| vec![cells::name(object), cells::age(object, now)]);
 
 pub(super) static EVENT: ColumnSet = ColumnSet::new(
     &[
@@ -81,9 +50,7 @@ pub(super) static EVENT: ColumnSet = ColumnSet::new(
 
 fn event_cells(event: &Value, now: Timestamp) -> Vec<Value> {
     let time = |path: &[&str]| Some(event.text(path)).filter(|time| !time.is_empty());
-    let first = time(&["firstTimestamp"])
-        .or_else(|| time(&["eventTime"]))
-        .unwrap_or_default();
+    let first = time(&["firstTimestamp"]).or_else(|| time(&["eventTime"])).unwrap_or_default();
     let series = event.field(&["series"]);
     let last = match series {
         Some(series) => series.text(&["lastObservedTime"]),

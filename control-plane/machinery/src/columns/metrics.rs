@@ -17,11 +17,8 @@ const COLUMNS: &[Column] = &[
     Column::text("Window", "How long processor time was counted.").formatted("duration"),
 ];
 
-pub(super) static NODE_METRICS: ColumnSet = ColumnSet::new(COLUMNS, |object, _| {
-    row(object, |resource| {
-        object.text(&["usage", resource]).to_owned()
-    })
-});
+pub(super) static NODE_METRICS: ColumnSet =
+    ColumnSet::new(COLUMNS, |object, _| row(object, |resource| object.text(&["usage", resource]).to_owned()));
 
 pub(super) static POD_METRICS: ColumnSet = ColumnSet::new(COLUMNS, |object, _| {
     row(object, |resource| {
@@ -34,12 +31,7 @@ pub(super) static POD_METRICS: ColumnSet = ColumnSet::new(COLUMNS, |object, _| {
 
 fn row(object: &Value, usage: impl Fn(&str) -> String) -> Vec<Value> {
     let [cpu, memory] = RESOURCES.map(usage);
-    vec![
-        cells::name(object),
-        cpu.into(),
-        memory.into(),
-        object.text(&["window"]).into(),
-    ]
+    vec![cells::name(object), cpu.into(), memory.into(), object.text(&["window"]).into()]
 }
 
 #[cfg(test)]
@@ -52,13 +44,11 @@ mod tests {
 
     #[test]
     fn pod_metrics_row_sums_the_usage_of_its_containers() {
-        let container =
-            |cpu: &str, memory: &str| json!({"name": "c", "usage": {"cpu": cpu, "memory": memory}});
+        let container = |cpu: &str, memory: &str| json!({"name": "c", "usage": {"cpu": cpu, "memory": memory}});
         let pod = json!({"metadata": {}, "window": "15.2s",
             "containers": [container("1500000n", "1024Ki"), container("2m", "3Mi")]});
         check(&POD_METRICS, pod, expect!["x | 3500u | 4Mi | 15.2s"]);
-        let node =
-            json!({"metadata": {}, "window": "10s", "usage": {"cpu": "250m", "memory": "1Gi"}});
+        let node = json!({"metadata": {}, "window": "10s", "usage": {"cpu": "250m", "memory": "1Gi"}});
         check(&NODE_METRICS, node, expect!["x | 250m | 1Gi | 10s"]);
     }
 }

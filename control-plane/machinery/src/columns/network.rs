@@ -11,55 +11,21 @@ use super::{AGE, ColumnSet, NAME};
 use crate::meta::ObjectExt;
 use crate::table::Column;
 
-pub(super) static NETWORK_POLICY: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::text("Pod-Selector", "Pods that the policy is about."),
-        AGE,
-    ],
-    |object, now| {
-        vec![
-            cells::name(object),
-            cells::selector(object, &["spec", "podSelector"]),
-            cells::age(object, now),
-        ]
-    },
-);
+pub(super) static NETWORK_POLICY: ColumnSet =
+    ColumnSet::new(&[NAME, Column::text("Pod-Selector", "Pods that the policy is about."), AGE], |object, now| {
+        vec![cells::name(object), cells::selector(object, &["spec", "podSelector"]), cells::age(object, now)]
+    });
 
-pub(super) static SERVICE_CIDR: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::text("CIDRs", "Ranges from which services get addresses."),
-        AGE,
-    ],
-    |object, now| {
-        let ranges: Vec<&str> = object
-            .list(&["spec", "cidrs"])
-            .iter()
-            .filter_map(Value::as_str)
-            .collect();
-        vec![
-            cells::name(object),
-            ranges.join(",").into(),
-            cells::age(object, now),
-        ]
-    },
-);
+pub(super) static SERVICE_CIDR: ColumnSet =
+    ColumnSet::new(&[NAME, Column::text("CIDRs", "Ranges from which services get addresses."), AGE], |object, now| {
+        let ranges: Vec<&str> = object.list(&["spec", "cidrs"]).iter().filter_map(Value::as_str).collect();
+        vec![cells::name(object), ranges.join(",").into(), cells::age(object, now)]
+    });
 
-pub(super) static IP_ADDRESS: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::text("ParentRef", "The object that has the address."),
-        AGE,
-    ],
-    |object, now| {
-        vec![
-            cells::name(object),
-            parent(object).into(),
-            cells::age(object, now),
-        ]
-    },
-);
+pub(super) static IP_ADDRESS: ColumnSet =
+    ColumnSet::new(&[NAME, Column::text("ParentRef", "The object that has the address."), AGE], |object, now| {
+        vec![cells::name(object), parent(object).into(), cells::age(object, now)]
+    });
 
 fn parent(address: &Value) -> String {
     let Some(parent) = address.field(&["spec", "parentRef"]) else {
@@ -73,11 +39,7 @@ fn parent(address: &Value) -> String {
         "" => String::new(),
         namespace => format!("/{namespace}"),
     };
-    format!(
-        "{}{namespace}/{}",
-        resource.to_lowercase(),
-        parent.text(&["name"])
-    )
+    format!("{}{namespace}/{}", resource.to_lowercase(), parent.text(&["name"]))
 }
 
 /// Returns the IP addresses or host names in the object's `status.loadBalancer.ingress`, sorted and without duplicates.
@@ -110,10 +72,6 @@ mod tests {
             json!({"metadata": {}, "spec": {"parentRef": {"resource": "services", "namespace": "d", "name": "web"}}}),
             expect!["x | services/d/web | 10m"],
         );
-        check(
-            &NETWORK_POLICY,
-            json!({"metadata": {}, "spec": {"podSelector": {}}}),
-            expect!["x | <none> | 10m"],
-        );
+        check(&NETWORK_POLICY, json!({"metadata": {}, "spec": {"podSelector": {}}}), expect!["x | <none> | 10m"]);
     }
 }

@@ -43,11 +43,7 @@ fn status(node: &Value) -> String {
         Some(_) => "NotReady",
         None => "Unknown",
     };
-    if node.flag(&["spec", "unschedulable"]) {
-        format!("{ready},SchedulingDisabled")
-    } else {
-        ready.to_owned()
-    }
+    if node.flag(&["spec", "unschedulable"]) { format!("{ready},SchedulingDisabled") } else { ready.to_owned() }
 }
 
 fn roles(node: &Value) -> String {
@@ -55,30 +51,21 @@ fn roles(node: &Value) -> String {
         .labels()
         .into_iter()
         .flatten()
-        .filter_map(
-            |(key, value)| match key.strip_prefix("node-role.kubernetes.io/") {
-                Some(role) => Some(role),
-                None if key == "kubernetes.io/role" => value.as_str(),
-                None => None,
-            },
-        )
+        .filter_map(|(key, value)| match key.strip_prefix("node-role.kubernetes.io/") {
+            Some(role) => Some(role),
+            None if key == "kubernetes.io/role" => value.as_str(),
+            None => None,
+        })
         .filter(|role| !role.is_empty())
         .collect();
     roles.sort_unstable();
     roles.dedup();
-    if roles.is_empty() {
-        NONE.to_owned()
-    } else {
-        roles.join(",")
-    }
+    if roles.is_empty() { NONE.to_owned() } else { roles.join(",") }
 }
 
 fn address<'n>(node: &'n Value, address_type: &str) -> &'n str {
     let addresses = node.list(&["status", "addresses"]);
-    addresses
-        .iter()
-        .find(|a| a.text(&["type"]) == address_type)
-        .map_or(NONE, |a| a.text(&["address"]))
+    addresses.iter().find(|a| a.text(&["type"]) == address_type).map_or(NONE, |a| a.text(&["address"]))
 }
 
 fn kernel(node: &Value) -> String {
@@ -97,50 +84,26 @@ pub(super) static COMPONENT_STATUS: ColumnSet = ColumnSet::new(
         Column::text("Error", "What is wrong with it."),
     ],
     |object, _| {
-        let healthy = object
-            .list(&["conditions"])
-            .iter()
-            .find(|c| c.text(&["type"]) == "Healthy");
+        let healthy = object.list(&["conditions"]).iter().find(|c| c.text(&["type"]) == "Healthy");
         let status = match healthy.map(|c| c.text(&["status"])) {
             Some("True") => "Healthy",
             Some(_) => "Unhealthy",
             None => "Unknown",
         };
         let text = |field: &str| Value::from(healthy.map_or("", |c| c.text(&[field])));
-        vec![
-            cells::name(object),
-            status.into(),
-            text("message"),
-            text("error"),
-        ]
+        vec![cells::name(object), status.into(), text("message"), text("error")]
     },
 );
 
-pub(super) static RUNTIME_CLASS: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::text("Handler", "The runtime's name for the class."),
-        AGE,
-    ],
-    |object, now| {
-        vec![
-            cells::name(object),
-            cells::text(object, &["handler"]),
-            cells::age(object, now),
-        ]
-    },
-);
+pub(super) static RUNTIME_CLASS: ColumnSet =
+    ColumnSet::new(&[NAME, Column::text("Handler", "The runtime's name for the class."), AGE], |object, now| {
+        vec![cells::name(object), cells::text(object, &["handler"]), cells::age(object, now)]
+    });
 
-pub(super) static LEASE: ColumnSet = ColumnSet::new(
-    &[NAME, Column::text("Holder", "Who holds the lease."), AGE],
-    |object, now| {
-        vec![
-            cells::name(object),
-            cells::text(object, &["spec", "holderIdentity"]),
-            cells::age(object, now),
-        ]
-    },
-);
+pub(super) static LEASE: ColumnSet =
+    ColumnSet::new(&[NAME, Column::text("Holder", "Who holds the lease."), AGE], |object, now| {
+        vec![cells::name(object), cells::text(object, &["spec", "holderIdentity"]), cells::age(object, now)]
+    });
 
 #[cfg(test)]
 mod tests {
@@ -165,9 +128,7 @@ mod tests {
         check(
             &NODE,
             json!({"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}),
-            expect![
-                "x | NotReady | <none> | 10m |  | <none> | <none> | <unknown> | <unknown> | <unknown>"
-            ],
+            expect!["x | NotReady | <none> | 10m |  | <none> | <none> | <unknown> | <unknown> | <unknown>"],
         );
     }
 }

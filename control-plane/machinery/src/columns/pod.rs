@@ -14,18 +14,11 @@ pub(super) static POD: ColumnSet = ColumnSet {
         NAME,
         Column::text("Ready", "Containers that are ready, of all."),
         Column::text("Status", "What the pod's containers are doing, in a word."),
-        Column::text(
-            "Restarts",
-            "How often containers were restarted, and when the last time.",
-        ),
+        Column::text("Restarts", "How often containers were restarted, and when the last time."),
         AGE,
         Column::text("IP", "The pod's first address.").wide(),
         Column::text("Node", "The node that the pod is bound to.").wide(),
-        Column::text(
-            "Nominated Node",
-            "The node on which pods are being preempted for this one.",
-        )
-        .wide(),
+        Column::text("Nominated Node", "The node on which pods are being preempted for this one.").wide(),
         Column::text("Readiness Gates", "Readiness gates that are true, of all.").wide(),
     ],
     cells: pod_cells,
@@ -41,12 +34,7 @@ pub(super) static POD_TEMPLATE: ColumnSet = ColumnSet::new(
     ],
     |template, _| {
         let [names, images] = cells::containers(template, &["template"]);
-        vec![
-            cells::name(template),
-            names,
-            images,
-            cells::labels(template.map(&["template", "metadata", "labels"])),
-        ]
+        vec![cells::name(template), names, images, cells::labels(template.map(&["template", "metadata", "labels"]))]
     },
 );
 
@@ -73,28 +61,19 @@ struct Summary<'p> {
 impl<'p> Summary<'p> {
     fn count_restarts(&mut self, container: &'p Value) {
         self.restarts += cells::count(container, &["restartCount"]);
-        self.last_restart =
-            self.last_restart
-                .max(container.text(&["lastState", "terminated", "finishedAt"]));
+        self.last_restart = self.last_restart.max(container.text(&["lastState", "terminated", "finishedAt"]));
     }
 }
 
 fn pod_cells(pod: &Value, now: Timestamp) -> Vec<Value> {
-    let sidecars = pod
-        .list(&["spec", "initContainers"])
-        .iter()
-        .filter(|c| is_sidecar(c))
-        .count();
+    let sidecars = pod.list(&["spec", "initContainers"]).iter().filter(|c| is_sidecar(c)).count();
     let total = pod.list(&["spec", "containers"]).len() + sidecars;
     let summary = summarize(pod);
     let restarts = match (summary.restarts, summary.last_restart) {
         (0, _) | (_, "") => summary.restarts.to_string(),
         (restarts, last) => format!("{restarts} ({} ago)", cells::since(last, now)),
     };
-    let ip = pod
-        .list(&["status", "podIPs"])
-        .first()
-        .map_or("", |ip| ip.text(&["ip"]));
+    let ip = pod.list(&["status", "podIPs"]).first().map_or("", |ip| ip.text(&["ip"]));
     vec![
         cells::name(pod),
         format!("{}/{total}", summary.ready).into(),
@@ -117,28 +96,16 @@ fn summarize(pod: &Value) -> Summary<'_> {
         "" => pod.text(&["status", "phase"]),
         reason => reason,
     };
-    let gated = cells::condition(pod, "PodScheduled")
-        .is_some_and(|c| c.text(&["reason"]) == "SchedulingGated");
-    let mut init = Summary {
-        reason: if gated {
-            "SchedulingGated"
-        } else {
-            phase_reason
-        }
-        .to_owned(),
-        ..Summary::default()
-    };
+    let gated = cells::condition(pod, "PodScheduled").is_some_and(|c| c.text(&["reason"]) == "SchedulingGated");
+    let mut init =
+        Summary { reason: if gated { "SchedulingGated" } else { phase_reason }.to_owned(), ..Summary::default() };
     let mut sidecars = Summary::default();
     let initializing = summarize_init(pod, &mut init, &mut sidecars);
     if initializing && !cells::condition_is_true(pod, "Initialized") {
         return init;
     }
     // Once initialized, only restarts of containers that still run count.
-    let summary = Summary {
-        reason: init.reason,
-        ready: init.ready,
-        ..sidecars
-    };
+    let summary = Summary { reason: init.reason, ready: init.ready, ..sidecars };
     summarize_main(pod, summary)
 }
 
@@ -146,14 +113,8 @@ fn summarize(pod: &Value) -> Summary<'_> {
 /// sidecar. Returns whether it found such a container, which means that the pod is still initializing.
 fn summarize_init<'p>(pod: &'p Value, init: &mut Summary<'p>, sidecars: &mut Summary<'p>) -> bool {
     let specs = pod.list(&["spec", "initContainers"]);
-    for (i, status) in pod
-        .list(&["status", "initContainerStatuses"])
-        .iter()
-        .enumerate()
-    {
-        let spec = specs
-            .iter()
-            .find(|spec| spec.text(&["name"]) == status.text(&["name"]));
+    for (i, status) in pod.list(&["status", "initContainerStatuses"]).iter().enumerate() {
+        let spec = specs.iter().find(|spec| spec.text(&["name"]) == status.text(&["name"]));
         let sidecar = spec.is_some_and(is_sidecar);
         init.count_restarts(status);
         if sidecar {
@@ -181,10 +142,7 @@ fn summarize_init<'p>(pod: &'p Value, init: &mut Summary<'p>, sidecars: &mut Sum
 }
 
 fn ended(terminated: &Value) -> String {
-    match (
-        terminated.text(&["reason"]),
-        cells::count(terminated, &["signal"]),
-    ) {
+    match (terminated.text(&["reason"]), cells::count(terminated, &["signal"])) {
         ("", 0) => format!("ExitCode:{}", cells::count(terminated, &["exitCode"])),
         ("", signal) => format!("Signal:{signal}"),
         (reason, _) => reason.to_owned(),
@@ -229,11 +187,7 @@ fn final_reason(pod: &Value, reason: String) -> String {
     if pod.text(&["status", "reason"]) == "NodeLost" {
         return "Unknown".to_owned();
     }
-    if is_pod_terminal(pod) {
-        reason
-    } else {
-        "Terminating".to_owned()
-    }
+    if is_pod_terminal(pod) { reason } else { "Terminating".to_owned() }
 }
 
 fn readiness_gates(pod: &Value) -> Value {
@@ -241,10 +195,7 @@ fn readiness_gates(pod: &Value) -> Value {
     if gates.is_empty() {
         return NONE.into();
     }
-    let open = gates
-        .iter()
-        .filter(|gate| cells::condition_is_true(pod, gate.text(&["conditionType"])))
-        .count();
+    let open = gates.iter().filter(|gate| cells::condition_is_true(pod, gate.text(&["conditionType"]))).count();
     format!("{open}/{}", gates.len()).into()
 }
 
@@ -293,9 +244,7 @@ mod tests {
         check(
             &POD,
             pod(json!({"waiting": {"reason": "ImagePullBackOff"}})),
-            expect![
-                "x | 0/1 | Init:ImagePullBackOff | 1 | 10m | <none> | <none> | <none> | <none>"
-            ],
+            expect!["x | 0/1 | Init:ImagePullBackOff | 1 | 10m | <none> | <none> | <none> | <none>"],
         );
     }
 
@@ -317,14 +266,9 @@ mod tests {
     fn finished_and_deleted_pod_rows_show_their_status() {
         let status = json!({"phase": "Succeeded", "containerStatuses": [
             {"name": "a", "state": {"terminated": {"exitCode": 0, "reason": "Completed"}}}]});
-        let pod =
-            json!({"metadata": {}, "spec": {"containers": [{"name": "a"}]}, "status": status});
+        let pod = json!({"metadata": {}, "spec": {"containers": [{"name": "a"}]}, "status": status});
         assert_eq!((POD.conditions)(&pod)[0]["reason"], "Succeeded");
-        check(
-            &POD,
-            pod,
-            expect!["x | 0/1 | Completed | 0 | 10m | <none> | <none> | <none> | <none>"],
-        );
+        check(&POD, pod, expect!["x | 0/1 | Completed | 0 | 10m | <none> | <none> | <none> | <none>"]);
         check(
             &POD,
             json!({"metadata": {"deletionTimestamp": "2026-01-01T00:09:00Z"}, "spec": {"containers": [{"name": "a"}]},

@@ -35,32 +35,19 @@ pub(super) static RESOURCE_QUOTA: ColumnSet = ColumnSet::new(
     ],
     |object, now| {
         let [requests, limits] = quota(object);
-        vec![
-            cells::name(object),
-            requests,
-            limits,
-            cells::age(object, now),
-        ]
+        vec![cells::name(object), requests, limits, cells::age(object, now)]
     },
 );
 
 fn quota(object: &Value) -> [Value; 2] {
-    let mut names: Vec<&str> = object
-        .map(&["status", "hard"])
-        .into_iter()
-        .flatten()
-        .map(|(name, _)| name.as_str())
-        .collect();
+    let mut names: Vec<&str> =
+        object.map(&["status", "hard"]).into_iter().flatten().map(|(name, _)| name.as_str()).collect();
     names.sort_unstable();
-    let (limits, requests): (Vec<&str>, Vec<&str>) =
-        names.into_iter().partition(|n| n.starts_with("limits."));
+    let (limits, requests): (Vec<&str>, Vec<&str>) = names.into_iter().partition(|n| n.starts_with("limits."));
     let join = |names: Vec<&str>| {
-        let amount =
-            |field: &str, name: &str| cells::shown_or(object, &["status", field, name], "0");
-        let texts: Vec<String> = names
-            .iter()
-            .map(|name| format!("{name}: {}/{}", amount("used", name), amount("hard", name)))
-            .collect();
+        let amount = |field: &str, name: &str| cells::shown_or(object, &["status", field, name], "0");
+        let texts: Vec<String> =
+            names.iter().map(|name| format!("{name}: {}/{}", amount("used", name), amount("hard", name))).collect();
         Value::from(texts.join(", "))
     };
     [join(requests), join(limits)]
@@ -70,15 +57,9 @@ pub(super) static PRIORITY_CLASS: ColumnSet = ColumnSet::new(
     &[
         NAME,
         Column::integer("Value", "The priority that pods of the class get."),
-        Column::boolean(
-            "Global-Default",
-            "Whether pods without a class get this one.",
-        ),
+        Column::boolean("Global-Default", "Whether pods without a class get this one."),
         AGE,
-        Column::text(
-            "PreemptionPolicy",
-            "Whether pods of the class may displace others.",
-        ),
+        Column::text("PreemptionPolicy", "Whether pods of the class may displace others."),
     ],
     |object, now| {
         vec![

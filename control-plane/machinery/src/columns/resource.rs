@@ -7,24 +7,13 @@ use super::{AGE, ColumnSet, NAME};
 use crate::meta::ObjectExt;
 use crate::table::Column;
 
-pub(super) static NAME_AND_AGE: ColumnSet = ColumnSet::new(&[NAME, AGE], |object, now| {
-    vec![cells::name(object), cells::age(object, now)]
-});
+pub(super) static NAME_AND_AGE: ColumnSet =
+    ColumnSet::new(&[NAME, AGE], |object, now| vec![cells::name(object), cells::age(object, now)]);
 
-pub(super) static RESOURCE_CLAIM: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::text("State", "What became of the claim."),
-        AGE,
-    ],
-    |object, now| {
-        vec![
-            cells::name(object),
-            state(object).into(),
-            cells::age(object, now),
-        ]
-    },
-);
+pub(super) static RESOURCE_CLAIM: ColumnSet =
+    ColumnSet::new(&[NAME, Column::text("State", "What became of the claim."), AGE], |object, now| {
+        vec![cells::name(object), state(object).into(), cells::age(object, now)]
+    });
 
 fn state(claim: &Value) -> String {
     let allocated = claim.field(&["status", "allocation"]).is_some();
@@ -35,11 +24,7 @@ fn state(claim: &Value) -> String {
         (allocated, "allocated"),
         (reserved, "reserved"),
     ];
-    let held: Vec<&str> = states
-        .iter()
-        .filter(|(holds, _)| *holds)
-        .map(|(_, state)| *state)
-        .collect();
+    let held: Vec<&str> = states.iter().filter(|(holds, _)| *holds).map(|(_, state)| *state).collect();
     held.join(",")
 }
 
@@ -67,10 +52,7 @@ pub(super) static DEVICE_TAINT_RULE: ColumnSet = ColumnSet::new(
         NAME,
         Column::text("Key", "The taint's key."),
         Column::text("Value", "The taint's value."),
-        Column::text(
-            "Effect",
-            "What the taint does to claims that do not tolerate it.",
-        ),
+        Column::text("Effect", "What the taint does to claims that do not tolerate it."),
         Column::text("TimeAdded", "Time since the taint got its effect."),
         AGE,
     ],
@@ -97,11 +79,7 @@ mod tests {
 
     #[test]
     fn resource_claim_row_shows_its_state() {
-        check(
-            &RESOURCE_CLAIM,
-            json!({"metadata": {}}),
-            expect!["x | pending | 10m"],
-        );
+        check(&RESOURCE_CLAIM, json!({"metadata": {}}), expect!["x | pending | 10m"]);
         check(
             &RESOURCE_CLAIM,
             json!({"metadata": {}, "status": {"allocation": {}, "reservedFor": [{}]}}),

@@ -8,59 +8,26 @@ use crate::meta::ObjectExt;
 use crate::selector::LabelSelector;
 use crate::table::Column;
 
-pub(super) static WEBHOOK_CONFIGURATION: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::integer("Webhooks", "Number of webhooks."),
-        AGE,
-    ],
-    |object, now| {
-        vec![
-            cells::name(object),
-            object.list(&["webhooks"]).len().into(),
-            cells::age(object, now),
-        ]
-    },
-);
+pub(super) static WEBHOOK_CONFIGURATION: ColumnSet =
+    ColumnSet::new(&[NAME, Column::integer("Webhooks", "Number of webhooks."), AGE], |object, now| {
+        vec![cells::name(object), object.list(&["webhooks"]).len().into(), cells::age(object, now)]
+    });
 
-const PARAM_KIND: Column = Column::text(
-    "ParamKind",
-    "Kind of the objects that the policy is parameterized with.",
-);
+const PARAM_KIND: Column = Column::text("ParamKind", "Kind of the objects that the policy is parameterized with.");
 
 pub(super) static VALIDATING_POLICY: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::integer("Validations", "Number of validation rules."),
-        PARAM_KIND,
-        AGE,
-    ],
+    &[NAME, Column::integer("Validations", "Number of validation rules."), PARAM_KIND, AGE],
     |object, now| {
         let rules = object.list(&["spec", "validations"]).len();
-        vec![
-            cells::name(object),
-            rules.into(),
-            param_kind(object).into(),
-            cells::age(object, now),
-        ]
+        vec![cells::name(object), rules.into(), param_kind(object).into(), cells::age(object, now)]
     },
 );
 
 pub(super) static MUTATING_POLICY: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::integer("Mutations", "Number of mutation rules."),
-        PARAM_KIND,
-        AGE,
-    ],
+    &[NAME, Column::integer("Mutations", "Number of mutation rules."), PARAM_KIND, AGE],
     |object, now| {
         let rules = object.list(&["spec", "mutations"]).len();
-        vec![
-            cells::name(object),
-            rules.into(),
-            param_kind(object).into(),
-            cells::age(object, now),
-        ]
+        vec![cells::name(object), rules.into(), param_kind(object).into(), cells::age(object, now)]
     },
 );
 
@@ -80,12 +47,7 @@ pub(super) static POLICY_BINDING: ColumnSet = ColumnSet::new(
     ],
     |object, now| {
         let policy = cells::text(object, &["spec", "policyName"]);
-        vec![
-            cells::name(object),
-            policy,
-            param_ref(object).into(),
-            cells::age(object, now),
-        ]
+        vec![cells::name(object), policy, param_ref(object).into(), cells::age(object, now)]
     },
 );
 
@@ -106,10 +68,7 @@ fn param_ref(binding: &Value) -> String {
 pub(super) static API_SERVICE: ColumnSet = ColumnSet::new(
     &[
         NAME,
-        Column::text(
-            "Service",
-            "The Service that serves this API, or this server.",
-        ),
+        Column::text("Service", "The Service that serves this API, or this server."),
         Column::text("Available", "Whether the API is available."),
         AGE,
     ],
@@ -135,10 +94,7 @@ pub(super) static API_SERVICE: ColumnSet = ColumnSet::new(
 pub(super) static FLOW_SCHEMA: ColumnSet = ColumnSet::new(
     &[
         NAME,
-        Column::text(
-            "PriorityLevel",
-            "The level in which matching requests queue.",
-        ),
+        Column::text("PriorityLevel", "The level in which matching requests queue."),
         Column::text("MatchingPrecedence", "The lower, the earlier it is asked."),
         Column::text("DistinguisherMethod", "What makes a flow."),
         AGE,
@@ -161,31 +117,19 @@ pub(super) static PRIORITY_LEVEL: ColumnSet = ColumnSet::new(
     &[
         NAME,
         Column::text("Type", "Whether requests are limited."),
-        Column::text(
-            "NominalConcurrencyShares",
-            "The level's share of all seats.",
-        ),
+        Column::text("NominalConcurrencyShares", "The level's share of all seats."),
         Column::text("Queues", "Number of queues."),
         Column::text("HandSize", "Queues that one flow may use."),
         Column::text("QueueLengthLimit", "Requests that one queue holds."),
         AGE,
     ],
     |object, now| {
-        let queuing = |field: &str| {
-            cells::value_or(
-                object,
-                &["spec", "limited", "limitResponse", "queuing", field],
-                NONE,
-            )
-        };
+        let queuing =
+            |field: &str| cells::value_or(object, &["spec", "limited", "limitResponse", "queuing", field], NONE);
         vec![
             cells::name(object),
             cells::text(object, &["spec", "type"]),
-            cells::value_or(
-                object,
-                &["spec", "limited", "nominalConcurrencyShares"],
-                NONE,
-            ),
+            cells::value_or(object, &["spec", "limited", "nominalConcurrencyShares"], NONE),
             queuing("queues"),
             queuing("handSize"),
             queuing("queueLengthLimit"),
@@ -201,18 +145,13 @@ pub(super) static MIGRATION: ColumnSet = ColumnSet::new(
         Column::text("Status", "Running, Succeeded or Failed."),
     ],
     |object, _| {
-        let resource =
-            match ["resource", "group"].map(|part| object.text(&["spec", "resource", part])) {
-                [resource, ""] => resource.to_owned(),
-                parts => parts.join("."),
-            };
+        let resource = match ["resource", "group"].map(|part| object.text(&["spec", "resource", part])) {
+            [resource, ""] => resource.to_owned(),
+            parts => parts.join("."),
+        };
         let mut states = ["Failed", "Succeeded", "Running"].into_iter();
         let state = states.find(|state| cells::condition_is_true(object, state));
-        vec![
-            cells::name(object),
-            resource.into(),
-            state.unwrap_or("Unknown").into(),
-        ]
+        vec![cells::name(object), resource.into(), state.unwrap_or("Unknown").into()]
     },
 );
 
@@ -232,11 +171,7 @@ pub(super) static CUSTOM_RESOURCE_DEFINITION: ColumnSet = ColumnSet::new(
         let served = served.filter(|version| version.flag(&["served"]));
         let mut versions: Vec<String> = served
             .map(|version| {
-                let mark = if version.flag(&["storage"]) {
-                    "(storage)"
-                } else {
-                    ""
-                };
+                let mark = if version.flag(&["storage"]) { "(storage)" } else { "" };
                 format!("{}{mark}", version.text(&["name"]))
             })
             .collect();
@@ -266,11 +201,7 @@ mod tests {
 
     #[test]
     fn api_service_row_shows_its_availability_and_priority_level_row_shows_its_queuing_limits() {
-        check(
-            &API_SERVICE,
-            json!({"metadata": {}}),
-            expect!["x | Local | Unknown | 10m"],
-        );
+        check(&API_SERVICE, json!({"metadata": {}}), expect!["x | Local | Unknown | 10m"]);
         check(
             &API_SERVICE,
             json!({"metadata": {}, "spec": {"service": {"namespace": "n", "name": "s"}},

@@ -8,10 +8,7 @@ use crate::default_class::is_default_storage_class;
 use crate::meta::ObjectExt;
 use crate::table::Column;
 
-const VOLUME_MODE: Column = Column::text(
-    "VolumeMode",
-    "Whether the volume is a filesystem or a block device.",
-);
+const VOLUME_MODE: Column = Column::text("VolumeMode", "Whether the volume is a filesystem or a block device.");
 
 pub(super) static PERSISTENT_VOLUME: ColumnSet = ColumnSet::new(
     &[
@@ -22,18 +19,14 @@ pub(super) static PERSISTENT_VOLUME: ColumnSet = ColumnSet::new(
         Column::text("Status", "Whether it is bound."),
         Column::text("Claim", "The claim that it is bound to."),
         Column::text("StorageClass", "The class that it belongs to."),
-        Column::text(
-            "VolumeAttributesClass",
-            "The class of its changeable attributes.",
-        ),
+        Column::text("VolumeAttributesClass", "The class of its changeable attributes."),
         Column::text("Reason", "Why it is in its status."),
         AGE,
         VOLUME_MODE.wide(),
     ],
     |volume, now| {
         let claim = volume.field(&["spec", "claimRef"]);
-        let claim =
-            claim.map(|claim| format!("{}/{}", claim.text(&["namespace"]), claim.text(&["name"])));
+        let claim = claim.map(|claim| format!("{}/{}", claim.text(&["namespace"]), claim.text(&["name"])));
         vec![
             cells::name(volume),
             cells::shown_or(volume, &["spec", "capacity", "storage"], "0").into(),
@@ -58,10 +51,7 @@ pub(super) static PERSISTENT_VOLUME_CLAIM: ColumnSet = ColumnSet::new(
         Column::text("Capacity", "Size of that volume."),
         Column::text("Access Modes", "The access modes of the bound volume."),
         Column::text("StorageClass", "The class that it asks for."),
-        Column::text(
-            "VolumeAttributesClass",
-            "The class of changeable attributes that it asks for.",
-        ),
+        Column::text("VolumeAttributesClass", "The class of changeable attributes that it asks for."),
         AGE,
         VOLUME_MODE.wide(),
     ],
@@ -90,11 +80,7 @@ pub(super) static PERSISTENT_VOLUME_CLAIM: ColumnSet = ColumnSet::new(
 );
 
 fn phase(object: &Value) -> Value {
-    if object.is_being_deleted() {
-        "Terminating".into()
-    } else {
-        cells::text(object, &["status", "phase"])
-    }
+    if object.is_being_deleted() { "Terminating".into() } else { cells::text(object, &["status", "phase"]) }
 }
 
 fn storage_class(object: &Value) -> Value {
@@ -105,18 +91,10 @@ fn storage_class(object: &Value) -> Value {
 }
 
 fn access_modes(modes: &[Value]) -> Value {
-    const SHORT: [(&str, &str); 4] = [
-        ("ReadWriteOnce", "RWO"),
-        ("ReadOnlyMany", "ROX"),
-        ("ReadWriteMany", "RWX"),
-        ("ReadWriteOncePod", "RWOP"),
-    ];
+    const SHORT: [(&str, &str); 4] =
+        [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
     let has = |mode: &str| modes.iter().any(|m| m == mode);
-    let shown: Vec<&str> = SHORT
-        .iter()
-        .filter(|(mode, _)| has(mode))
-        .map(|(_, short)| *short)
-        .collect();
+    let shown: Vec<&str> = SHORT.iter().filter(|(mode, _)| has(mode)).map(|(_, short)| *short).collect();
     shown.join(",").into()
 }
 
@@ -124,10 +102,7 @@ pub(super) static STORAGE_CLASS: ColumnSet = ColumnSet::new(
     &[
         NAME,
         Column::text("Provisioner", "What makes the volumes."),
-        Column::text(
-            "ReclaimPolicy",
-            "What becomes of a volume when its claim goes.",
-        ),
+        Column::text("ReclaimPolicy", "What becomes of a volume when its claim goes."),
         Column::text("VolumeBindingMode", "When volumes are made."),
         Column::text("AllowVolumeExpansion", "Whether volumes may grow."),
         AGE,
@@ -149,20 +124,10 @@ pub(super) static STORAGE_CLASS: ColumnSet = ColumnSet::new(
     },
 );
 
-pub(super) static VOLUME_ATTRIBUTES_CLASS: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::text("DriverName", "The driver that knows the attributes."),
-        AGE,
-    ],
-    |object, now| {
-        vec![
-            cells::name(object),
-            cells::text(object, &["driverName"]),
-            cells::age(object, now),
-        ]
-    },
-);
+pub(super) static VOLUME_ATTRIBUTES_CLASS: ColumnSet =
+    ColumnSet::new(&[NAME, Column::text("DriverName", "The driver that knows the attributes."), AGE], |object, now| {
+        vec![cells::name(object), cells::text(object, &["driverName"]), cells::age(object, now)]
+    });
 
 pub(super) static VOLUME_ATTACHMENT: ColumnSet = ColumnSet::new(
     &[
@@ -189,44 +154,22 @@ pub(super) static CSI_DRIVER: ColumnSet = ColumnSet::new(
     &[
         NAME,
         Column::boolean("AttachRequired", "Whether volumes must be attached."),
-        Column::boolean(
-            "PodInfoOnMount",
-            "Whether the driver receives pod information on mount.",
-        ),
+        Column::boolean("PodInfoOnMount", "Whether the driver receives pod information on mount."),
         Column::boolean("StorageCapacity", "Whether the driver reports capacity."),
         Column::text("TokenRequests", "Audiences of the tokens that it gets."),
-        Column::boolean(
-            "RequiresRepublish",
-            "Whether volumes are published again and again.",
-        ),
+        Column::boolean("RequiresRepublish", "Whether volumes are published again and again."),
         Column::text("Modes", "Lifecycles of volumes that it supports."),
         AGE,
     ],
     |driver, now| {
         let join = |texts: Vec<&str>, none: &str| {
-            if texts.is_empty() {
-                none.to_owned()
-            } else {
-                texts.join(",")
-            }
+            if texts.is_empty() { none.to_owned() } else { texts.join(",") }
         };
-        let modes = driver
-            .list(&["spec", "volumeLifecycleModes"])
-            .iter()
-            .filter_map(Value::as_str)
-            .collect();
-        let audiences = driver
-            .list(&["spec", "tokenRequests"])
-            .iter()
-            .map(|t| t.text(&["audience"]))
-            .collect();
+        let modes = driver.list(&["spec", "volumeLifecycleModes"]).iter().filter_map(Value::as_str).collect();
+        let audiences = driver.list(&["spec", "tokenRequests"]).iter().map(|t| t.text(&["audience"])).collect();
         vec![
             cells::name(driver),
-            driver
-                .field(&["spec", "attachRequired"])
-                .and_then(Value::as_bool)
-                .unwrap_or(true)
-                .into(),
+            driver.field(&["spec", "attachRequired"]).and_then(Value::as_bool).unwrap_or(true).into(),
             cells::flag(driver, &["spec", "podInfoOnMount"]),
             cells::flag(driver, &["spec", "storageCapacity"]),
             join(audiences, UNSET).into(),
@@ -237,20 +180,10 @@ pub(super) static CSI_DRIVER: ColumnSet = ColumnSet::new(
     },
 );
 
-pub(super) static CSI_NODE: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::integer("Drivers", "Drivers on the node."),
-        AGE,
-    ],
-    |object, now| {
-        vec![
-            cells::name(object),
-            object.list(&["spec", "drivers"]).len().into(),
-            cells::age(object, now),
-        ]
-    },
-);
+pub(super) static CSI_NODE: ColumnSet =
+    ColumnSet::new(&[NAME, Column::integer("Drivers", "Drivers on the node."), AGE], |object, now| {
+        vec![cells::name(object), object.list(&["spec", "drivers"]).len().into(), cells::age(object, now)]
+    });
 
 pub(super) static CSI_STORAGE_CAPACITY: ColumnSet = ColumnSet::new(
     &[

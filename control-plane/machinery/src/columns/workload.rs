@@ -11,8 +11,7 @@ use crate::time::{Timestamp, human_duration};
 const TEMPLATE: [&str; 2] = ["spec", "template"];
 const CONTAINERS: Column = Column::text("Containers", "Names of the template's containers.").wide();
 const IMAGES: Column = Column::text("Images", "Images of the template's containers.").wide();
-const SELECTOR: Column =
-    Column::text("Selector", "Labels of the pods that belong to the object.").wide();
+const SELECTOR: Column = Column::text("Selector", "Labels of the pods that belong to the object.").wide();
 
 const REPLICA_COLUMNS: [Column; 8] = [
     NAME,
@@ -25,14 +24,9 @@ const REPLICA_COLUMNS: [Column; 8] = [
     SELECTOR,
 ];
 
-pub(super) static REPLICATION_CONTROLLER: ColumnSet =
-    ColumnSet::new(&REPLICA_COLUMNS, |object, now| {
-        replica_cells(
-            object,
-            cells::labels(object.map(&["spec", "selector"])),
-            now,
-        )
-    });
+pub(super) static REPLICATION_CONTROLLER: ColumnSet = ColumnSet::new(&REPLICA_COLUMNS, |object, now| {
+    replica_cells(object, cells::labels(object.map(&["spec", "selector"])), now)
+});
 
 pub(super) static REPLICA_SET: ColumnSet = ColumnSet::new(&REPLICA_COLUMNS, |object, now| {
     replica_cells(object, cells::selector(object, &["spec", "selector"]), now)
@@ -80,13 +74,7 @@ pub(super) static DEPLOYMENT: ColumnSet = ColumnSet::new(
 );
 
 pub(super) static STATEFUL_SET: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::text("Ready", "Pods that are ready, of those wanted."),
-        AGE,
-        CONTAINERS,
-        IMAGES,
-    ],
+    &[NAME, Column::text("Ready", "Pods that are ready, of those wanted."), AGE, CONTAINERS, IMAGES],
     |object, now| {
         let [names, images] = cells::containers(object, &TEMPLATE);
         let ready = cells::count(object, &["status", "readyReplicas"]);
@@ -107,14 +95,8 @@ pub(super) static DAEMON_SET: ColumnSet = ColumnSet::new(
         Column::integer("Current", "Nodes that run the pod and should."),
         Column::integer("Ready", "Nodes on which the pod is ready."),
         Column::integer("Up-to-date", "Nodes that run the newest template."),
-        Column::integer(
-            "Available",
-            "Nodes on which the pod has been ready for long enough.",
-        ),
-        Column::text(
-            "Node Selector",
-            "Labels of the nodes that should run the pod.",
-        ),
+        Column::integer("Available", "Nodes on which the pod has been ready for long enough."),
+        Column::text("Node Selector", "Labels of the nodes that should run the pod."),
         AGE,
         CONTAINERS,
         IMAGES,
@@ -204,10 +186,7 @@ fn job_status(job: &Value) -> &'static str {
 
 fn job_completions(job: &Value) -> String {
     let succeeded = cells::count(job, &["status", "succeeded"]);
-    match (
-        job.number(&["spec", "completions"]),
-        cells::count(job, &["spec", "parallelism"]),
-    ) {
+    match (job.number(&["spec", "completions"]), cells::count(job, &["spec", "parallelism"])) {
         (Some(completions), _) => format!("{succeeded}/{completions}"),
         (None, parallelism) if parallelism > 1 => format!("{succeeded}/1 of {parallelism}"),
         (None, _) => format!("{succeeded}/1"),
@@ -236,8 +215,7 @@ pub(super) static CRON_JOB: ColumnSet = ColumnSet::new(
         SELECTOR,
     ],
     |object, now| {
-        let [names, images] =
-            cells::containers(object, &["spec", "jobTemplate", "spec", "template"]);
+        let [names, images] = cells::containers(object, &["spec", "jobTemplate", "spec", "template"]);
         let last = match object.text(&["status", "lastScheduleTime"]) {
             "" => NONE.to_owned(),
             time => cells::since(time, now),
@@ -275,27 +253,14 @@ mod tests {
         let object = json!({"metadata": {}, "spec": {"replicas": 3, "selector": {"matchLabels": {"app": "web"}},
             "template": {"spec": {"containers": [{"name": "a", "image": "i:1"}, {"name": "b", "image": "j"}]}}},
             "status": {"replicas": 3, "readyReplicas": 2, "updatedReplicas": 1}});
-        check(
-            &REPLICA_SET,
-            object.clone(),
-            expect!["x | 3 | 3 | 2 | 10m | a,b | i:1,j | app=web"],
-        );
-        check(
-            &DEPLOYMENT,
-            object.clone(),
-            expect!["x | 2/3 | 1 | 0 | 10m | a,b | i:1,j | app=web"],
-        );
-        check(
-            &STATEFUL_SET,
-            object,
-            expect!["x | 2/3 | 10m | a,b | i:1,j"],
-        );
+        check(&REPLICA_SET, object.clone(), expect!["x | 3 | 3 | 2 | 10m | a,b | i:1,j | app=web"]);
+        check(&DEPLOYMENT, object.clone(), expect!["x | 2/3 | 1 | 0 | 10m | a,b | i:1,j | app=web"]);
+        check(&STATEFUL_SET, object, expect!["x | 2/3 | 10m | a,b | i:1,j"]);
     }
 
     #[test]
     fn job_columns_show_the_status_the_completions_and_the_duration() {
-        let job =
-            |spec: Value, status: Value| json!({"metadata": {}, "spec": spec, "status": status});
+        let job = |spec: Value, status: Value| json!({"metadata": {}, "spec": spec, "status": status});
         check(
             &JOB,
             job(
@@ -307,18 +272,14 @@ mod tests {
         );
         check(
             &JOB,
-            job(
-                json!({"parallelism": 3}),
-                json!({"startTime": "2026-01-01T00:04:00Z"}),
-            ),
+            job(json!({"parallelism": 3}), json!({"startTime": "2026-01-01T00:04:00Z"})),
             expect!["x | Running | 0/1 of 3 | 6m | 10m |  |  | <none>"],
         );
     }
 
     #[test]
     fn controller_revision_row_names_its_controller() {
-        let owner =
-            json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "d", "controller": true});
+        let owner = json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "d", "controller": true});
         check(
             &CONTROLLER_REVISION,
             json!({"metadata": {"ownerReferences": [owner]}, "revision": 4}),

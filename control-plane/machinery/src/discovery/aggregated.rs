@@ -18,48 +18,29 @@ pub fn aggregated_api(table: &KindTable, api_version: &'static str) -> ApiGroupD
 
 /// Builds the aggregated discovery document at `/apis`. `api_version` is `AGGREGATED_V2` or `AGGREGATED_V2BETA1`.
 pub fn aggregated_apis(table: &KindTable, api_version: &'static str) -> ApiGroupDiscoveryList {
-    let groups: Vec<&str> = table
-        .groups()
-        .into_iter()
-        .filter(|g| !g.is_empty())
-        .collect();
+    let groups: Vec<&str> = table.groups().into_iter().filter(|g| !g.is_empty()).collect();
     list(table, api_version, &groups)
 }
 
 fn list(table: &KindTable, api_version: &'static str, groups: &[&str]) -> ApiGroupDiscoveryList {
     let items = groups.iter().map(|group| GroupDiscovery {
-        metadata: GroupMeta {
-            name: (*group).to_owned(),
-        },
+        metadata: GroupMeta { name: (*group).to_owned() },
         versions: table
             .versions(group)
             .into_iter()
             .map(|version| VersionDiscovery {
                 version: version.to_owned(),
-                resources: table
-                    .in_version(group, version)
-                    .iter()
-                    .map(|kind| resource(kind))
-                    .collect(),
+                resources: table.in_version(group, version).iter().map(|kind| resource(kind)).collect(),
                 freshness: "Current",
             })
             .collect(),
     });
-    ApiGroupDiscoveryList {
-        kind: "APIGroupDiscoveryList",
-        api_version,
-        metadata: Empty {},
-        items: items.collect(),
-    }
+    ApiGroupDiscoveryList { kind: "APIGroupDiscoveryList", api_version, metadata: Empty {}, items: items.collect() }
 }
 
 fn resource(kind: &Kind) -> ResourceDiscovery {
     // Only custom resources name the group and version that they stand in.
-    let (group, version) = if kind.is_custom() {
-        (kind.group.as_ref(), kind.versions[0].as_ref())
-    } else {
-        ("", "")
-    };
+    let (group, version) = if kind.is_custom() { (kind.group.as_ref(), kind.versions[0].as_ref()) } else { ("", "") };
     let response_kind = |group: &str, version: &str, kind: &str| ResponseKind {
         group: group.to_owned(),
         version: version.to_owned(),
@@ -80,11 +61,7 @@ fn resource(kind: &Kind) -> ResourceDiscovery {
     ResourceDiscovery {
         resource: kind.plural.to_string(),
         response_kind: response_kind(group, version, &kind.kind),
-        scope: if kind.namespaced {
-            "Namespaced"
-        } else {
-            "Cluster"
-        },
+        scope: if kind.namespaced { "Namespaced" } else { "Cluster" },
         singular_resource: kind.singular.to_string(),
         verbs: verbs_of(kind),
         short_names: strings(&kind.short_names),

@@ -58,10 +58,7 @@ fn discovery_group_list_matches_the_stable_groups_of_upstream() {
     };
     let groups = expected["groups"].as_array_mut().expect("list");
     for group in groups.iter_mut() {
-        group["versions"]
-            .as_array_mut()
-            .expect("list")
-            .retain(|v| is_stable(v["version"].as_str().expect("text")));
+        group["versions"].as_array_mut().expect("list").retain(|v| is_stable(v["version"].as_str().expect("text")));
     }
     groups.retain(|g| !g["versions"].as_array().expect("list").is_empty());
     let actual = serde_json::to_value(api_group_list(&builtin())).expect("plain data");
@@ -75,19 +72,11 @@ fn aggregated_discovery_matches_the_stable_groups_of_upstream() {
     };
     let groups = expected["items"].as_array_mut().expect("list");
     for group in groups.iter_mut() {
-        group["versions"]
-            .as_array_mut()
-            .expect("list")
-            .retain(|v| is_stable(v["version"].as_str().expect("text")));
+        group["versions"].as_array_mut().expect("list").retain(|v| is_stable(v["version"].as_str().expect("text")));
     }
     groups.retain(|g| !g["versions"].as_array().expect("list").is_empty());
-    let actual =
-        serde_json::to_value(aggregated_apis(&builtin(), AGGREGATED_V2)).expect("plain data");
-    let pairs = actual["items"]
-        .as_array()
-        .expect("list")
-        .iter()
-        .zip(expected["items"].as_array().expect("list"));
+    let actual = serde_json::to_value(aggregated_apis(&builtin(), AGGREGATED_V2)).expect("plain data");
+    let pairs = actual["items"].as_array().expect("list").iter().zip(expected["items"].as_array().expect("list"));
     for (a, e) in pairs {
         assert_eq!(a, e);
     }
@@ -112,9 +101,6 @@ fn discovery_lists_the_same_metrics_api_resources_as_metrics_server() {
         serde_json::json!({"name": name, "singularName": "", "namespaced": namespaced, "kind": kind,
             "verbs": ["get", "list"]})
     };
-    let expect = [
-        resource("nodes", false, "NodeMetrics"),
-        resource("pods", true, "PodMetrics"),
-    ];
+    let expect = [resource("nodes", false, "NodeMetrics"), resource("pods", true, "PodMetrics")];
     assert_eq!(found["resources"], serde_json::json!(expect));
 }

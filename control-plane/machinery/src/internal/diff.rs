@@ -50,12 +50,7 @@ impl<'t> Matcher<'t> {
         if b.len() >= POPULAR_FROM {
             places.retain(|_, found| found.len() <= b.len() / 100 + 1);
         }
-        Matcher {
-            a,
-            b,
-            places,
-            pairs: 0,
-        }
+        Matcher { a, b, places, pairs: 0 }
     }
 
     /// Returns the runs of lines that the two texts have in common, ordered by position. The search finds the longest run, and then repeats
@@ -70,10 +65,7 @@ impl<'t> Matcher<'t> {
             if run.size == 0 {
                 continue;
             }
-            for side in [
-                (a.start..run.a, b.start..run.b),
-                (run.a + run.size..a.end, run.b + run.size..b.end),
-            ] {
+            for side in [(a.start..run.a, b.start..run.b), (run.a + run.size..a.end, run.b + run.size..b.end)] {
                 if !side.0.is_empty() && !side.1.is_empty() {
                     open.push(side);
                 }
@@ -86,11 +78,7 @@ impl<'t> Matcher<'t> {
 
     /// Returns the longest run of equal lines within two ranges, or the first if several are equally long.
     fn longest(&mut self, a: &Range<usize>, b: &Range<usize>) -> Run {
-        let mut best = Run {
-            a: a.start,
-            b: b.start,
-            size: 0,
-        };
+        let mut best = Run { a: a.start, b: b.start, size: 0 };
         // How long a run ends at a line of `b` and at the line of `a` before.
         let mut lengths: HashMap<usize, usize> = HashMap::new();
         for i in a.clone() {
@@ -141,18 +129,11 @@ struct Change {
 /// numbers of lines of the two texts.
 fn changes(runs: &[Run], a_end: usize, b_end: usize) -> Vec<Change> {
     let (mut a, mut b) = (0, 0);
-    let end = Run {
-        a: a_end,
-        b: b_end,
-        size: 0,
-    };
+    let end = Run { a: a_end, b: b_end, size: 0 };
     let mut changes = Vec::new();
     for run in runs.iter().chain([&end]) {
         if a < run.a || b < run.b {
-            changes.push(Change {
-                a: a..run.a,
-                b: b..run.b,
-            });
+            changes.push(Change { a: a..run.a, b: b..run.b });
         }
         (a, b) = (run.a + run.size, run.b + run.size);
     }
@@ -172,8 +153,7 @@ fn write_hunk(out: &mut String, a: &[&str], b: &[&str], hunk: &[Change]) {
     let after = CONTEXT.min(a.len() - last.a.end);
     let old = first.a.start - before..last.a.end + after;
     let new = first.b.start - before..last.b.end + after;
-    writeln!(out, "@@ -{} +{} @@", hunk_range(&old), hunk_range(&new))
-        .expect("writing to a String does not fail");
+    writeln!(out, "@@ -{} +{} @@", hunk_range(&old), hunk_range(&new)).expect("writing to a String does not fail");
     let mut at = old.start;
     for change in hunk {
         lines(out, ' ', &a[at..change.a.start]);
@@ -208,11 +188,7 @@ mod tests {
     #[track_caller]
     fn check(old: &str, new: &str, expected: &str) {
         let lines = |text: &str| text.replace(' ', "\n");
-        assert_eq!(
-            unified(&lines(old), &lines(new)),
-            expected,
-            "{old} -> {new}"
-        );
+        assert_eq!(unified(&lines(old), &lines(new)), expected, "{old} -> {new}");
     }
 
     #[test]
@@ -232,11 +208,7 @@ mod tests {
 
     #[test]
     fn diff_of_pathological_texts_terminates() {
-        let text = |step: usize| -> String {
-            (0..100_000)
-                .map(|i| format!("{}\n", i * step % 149))
-                .collect()
-        };
+        let text = |step: usize| -> String { (0..100_000).map(|i| format!("{}\n", i * step % 149)).collect() };
         let (old, new) = (text(1), text(7));
         assert!(unified(&old, &new).len() > old.len());
     }

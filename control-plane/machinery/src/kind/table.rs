@@ -128,10 +128,7 @@ impl KindTable {
     /// Versions that a group serves, the preferred one first.
     pub fn versions(&self, group: &str) -> Vec<&str> {
         let rows = self.groups.get(group).into_iter().flatten();
-        let mut versions: Vec<&str> = rows
-            .flat_map(|kind| kind.versions.iter())
-            .map(Text::as_ref)
-            .collect();
+        let mut versions: Vec<&str> = rows.flat_map(|kind| kind.versions.iter()).map(Text::as_ref).collect();
         versions.sort_by_key(|version| std::cmp::Reverse(version_priority(version)));
         versions.dedup();
         versions
@@ -179,8 +176,7 @@ impl KindTable {
         if rows.is_empty() {
             self.groups.remove(group);
         }
-        self.rows
-            .retain(|row| row.group != group || row.kind != kind);
+        self.rows.retain(|row| row.group != group || row.kind != kind);
         Some(removed)
     }
 }
@@ -212,42 +208,16 @@ mod tests {
 
     #[test]
     fn api_versions_are_sorted_in_the_same_priority_order_as_upstream() {
-        let mut versions = [
-            "v1alpha1",
-            "v1",
-            "v2",
-            "foo10",
-            "v11beta2",
-            "v10",
-            "v11alpha2",
-            "v1beta1",
-            "foo1",
-        ];
+        let mut versions = ["v1alpha1", "v1", "v2", "foo10", "v11beta2", "v10", "v11alpha2", "v1beta1", "foo1"];
         versions.sort_by_key(|v| std::cmp::Reverse(version_priority(v)));
-        assert_eq!(
-            versions,
-            [
-                "v10",
-                "v2",
-                "v1",
-                "v11beta2",
-                "v1beta1",
-                "v11alpha2",
-                "v1alpha1",
-                "foo1",
-                "foo10"
-            ]
-        );
+        assert_eq!(versions, ["v10", "v2", "v1", "v11beta2", "v1beta1", "v11alpha2", "v1alpha1", "foo1", "foo10"]);
     }
 
     #[test]
     fn kinds_can_be_added_to_and_removed_from_the_table_of_served_kinds() {
         let mut table = KindTable::builtin();
         let pod = table.kind("", "Pod").expect("Pod").as_ref().clone();
-        assert!(
-            table.insert(pod.clone()).is_err(),
-            "a second row for a kind must be refused"
-        );
+        assert!(table.insert(pod.clone()).is_err(), "a second row for a kind must be refused");
         let custom = Kind {
             group: "example.com".into(),
             kind: "Widget".into(),
@@ -258,11 +228,7 @@ mod tests {
         table.insert(custom.clone()).expect("new");
         assert!(table.groups().ends_with(&["example.com", LAST_GROUP]));
         assert_eq!(table.versions("example.com"), ["v1", "v1beta1"]);
-        let differing = Kind {
-            versions: vec!["v2".into()],
-            subresources: Vec::new(),
-            ..custom
-        };
+        let differing = Kind { versions: vec!["v2".into()], subresources: Vec::new(), ..custom };
         assert!(table.insert(differing.clone()).is_ok());
         assert!(table.insert(differing).is_err(), "v2 is there already");
         assert_eq!(table.versions("example.com"), ["v2", "v1", "v1beta1"]);

@@ -83,8 +83,6 @@ impl Verbs {
 
     /// Iterates over the verbs of this set, in the order in which discovery lists them.
     pub fn iter(self) -> impl Iterator<Item = Verb> {
-        Verb::ALL
-            .into_iter()
-            .filter(move |&verb| self.contains(verb))
+        Verb::ALL.into_iter().filter(move |&verb| self.contains(verb))
     }
 }

@@ -9,11 +9,8 @@ use crate::kind::{Kind, Verb, Verbs};
 const METRICS: &str = "metrics.k8s.io";
 
 pub(super) fn kinds(features: Features) -> Vec<Kind> {
-    let versions: &[&str] = if features.version() >= KubernetesVersion::V1_37 {
-        &["v1", "v1beta1"]
-    } else {
-        &["v1beta1"]
-    };
+    let versions: &[&str] =
+        if features.version() >= KubernetesVersion::V1_37 { &["v1", "v1beta1"] } else { &["v1beta1"] };
     vec![
         read_only(cluster(METRICS, "NodeMetrics", "nodes"), versions),
         read_only(namespaced(METRICS, "PodMetrics", "pods"), versions),

@@ -4,9 +4,7 @@ use std::borrow::Cow;
 
 use features::Gate;
 
-use crate::kind::{
-    FieldSelectorErrors, Kind, STORAGE_ROOT, SelectableField, Subresource, Verb, Verbs,
-};
+use crate::kind::{FieldSelectorErrors, Kind, STORAGE_ROOT, SelectableField, Subresource, Verb, Verbs};
 
 /// Returns a namespaced kind of version v1 that is stored at `/registry/PLURAL` and supports every verb.
 pub(super) fn namespaced(group: &'static str, kind: &'static str, plural: &'static str) -> Kind {
@@ -105,13 +103,7 @@ impl Kind {
 
     /// Adds the subresource `name`, whose body has the kind `kind` in the same API group and version as the parent resource.
     pub(super) fn sub(mut self, name: &'static str, kind: &'static str, verbs: Verbs) -> Kind {
-        self.subresources.push(Subresource {
-            name: name.into(),
-            verbs,
-            group: None,
-            version: None,
-            kind: kind.into(),
-        });
+        self.subresources.push(Subresource { name: name.into(), verbs, group: None, version: None, kind: kind.into() });
         self
     }
 
@@ -135,13 +127,7 @@ impl Kind {
     /// Adds a subresource whose body is of the parent's own kind.
     pub(super) fn own_sub(mut self, name: &'static str, verbs: Verbs) -> Kind {
         let kind = self.kind.clone();
-        self.subresources.push(Subresource {
-            name: name.into(),
-            verbs,
-            group: None,
-            version: None,
-            kind,
-        });
+        self.subresources.push(Subresource { name: name.into(), verbs, group: None, version: None, kind });
         self
     }
 
@@ -150,11 +136,7 @@ impl Kind {
     }
 
     pub(super) fn scale(self) -> Kind {
-        self.sub_of(
-            "scale",
-            ("autoscaling", "v1", "Scale"),
-            Verbs::GET_PATCH_UPDATE,
-        )
+        self.sub_of("scale", ("autoscaling", "v1", "Scale"), Verbs::GET_PATCH_UPDATE)
     }
 
     /// Adds a selectable field whose label is also its path.
@@ -169,12 +151,7 @@ impl Kind {
 
     /// Adds a field that field selectors can use under the name `label`, which differs from the field's path in the stored object. The
     /// value is read from the first of `paths` that is set and not empty. If there is none, the value is `absent`.
-    pub(super) fn field_at(
-        mut self,
-        label: &'static str,
-        paths: &[&'static str],
-        absent: &'static str,
-    ) -> Kind {
+    pub(super) fn field_at(mut self, label: &'static str, paths: &[&'static str], absent: &'static str) -> Kind {
         self.field_selector_errors = FieldSelectorErrors::NotSupported;
         self.selectable_fields.push(SelectableField {
             label: label.into(),

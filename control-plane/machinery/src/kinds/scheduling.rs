@@ -9,9 +9,7 @@ const RESOURCE: &str = "resource.k8s.io";
 
 pub(super) fn kinds(features: Features) -> Vec<Kind> {
     vec![
-        cluster("scheduling.k8s.io", "PriorityClass", "priorityclasses")
-            .short(&["pc"])
-            .keeps_generation(),
+        cluster("scheduling.k8s.io", "PriorityClass", "priorityclasses").short(&["pc"]).keeps_generation(),
         cluster("node.k8s.io", "RuntimeClass", "runtimeclasses"),
         namespaced("coordination.k8s.io", "Lease", "leases"),
         cluster(RESOURCE, "DeviceClass", "deviceclasses").keeps_generation(),
@@ -26,8 +24,6 @@ pub(super) fn kinds(features: Features) -> Vec<Kind> {
             .keeps_generation()
             .field("spec.nodeName")
             .field("spec.driver")
-            .when(features.version() >= KubernetesVersion::V1_37, |kind| {
-                kind.field("spec.pool.name")
-            }),
+            .when(features.version() >= KubernetesVersion::V1_37, |kind| kind.field("spec.pool.name")),
     ]
 }

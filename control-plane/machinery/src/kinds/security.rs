@@ -14,29 +14,21 @@ pub(super) fn kinds() -> Vec<Kind> {
         cluster(RBAC, "ClusterRole", "clusterroles"),
         namespaced(RBAC, "RoleBinding", "rolebindings"),
         namespaced(RBAC, "Role", "roles"),
-        cluster(
-            CERTIFICATES,
-            "CertificateSigningRequest",
-            "certificatesigningrequests",
-        )
-        .short(&["csr"])
-        .own_sub("approval", Verbs::GET_PATCH_UPDATE)
-        .status()
-        .field("spec.signerName"),
+        cluster(CERTIFICATES, "CertificateSigningRequest", "certificatesigningrequests")
+            .short(&["csr"])
+            .own_sub("approval", Verbs::GET_PATCH_UPDATE)
+            .status()
+            .field("spec.signerName"),
         cluster(CERTIFICATES, "ClusterTrustBundle", "clustertrustbundles")
             .behind(Gate::ClusterTrustBundle)
             .hashed_as("v1beta1")
             .field("spec.signerName"),
-        namespaced(
-            CERTIFICATES,
-            "PodCertificateRequest",
-            "podcertificaterequests",
-        )
-        .behind(Gate::PodCertificateRequest)
-        .hashed_as("v1beta1")
-        .status()
-        .field("spec.nodeName")
-        .field("spec.podName")
-        .field("spec.signerName"),
+        namespaced(CERTIFICATES, "PodCertificateRequest", "podcertificaterequests")
+            .behind(Gate::PodCertificateRequest)
+            .hashed_as("v1beta1")
+            .status()
+            .field("spec.nodeName")
+            .field("spec.podName")
+            .field("spec.signerName"),
     ]
 }

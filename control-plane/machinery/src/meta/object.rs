@@ -22,16 +22,12 @@ pub trait ObjectExt {
 
     /// Returns the boolean at `path`, or `false` if it is not set.
     fn flag(&self, path: &[&str]) -> bool {
-        self.field(path)
-            .and_then(Value::as_bool)
-            .unwrap_or_default()
+        self.field(path).and_then(Value::as_bool).unwrap_or_default()
     }
 
     /// Returns the elements of the list at `path`, or an empty slice if there is no list.
     fn list(&self, path: &[&str]) -> &[Value] {
-        self.field(path)
-            .and_then(Value::as_array)
-            .map_or(&[], Vec::as_slice)
+        self.field(path).and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the map at `path`, if there is one.
@@ -84,9 +80,7 @@ pub trait ObjectExt {
     }
 
     fn finalizers(&self) -> impl Iterator<Item = &str> {
-        self.list(&["metadata", "finalizers"])
-            .iter()
-            .filter_map(Value::as_str)
+        self.list(&["metadata", "finalizers"]).iter().filter_map(Value::as_str)
     }
 
     fn owner_references(&self) -> &[Value] {
@@ -108,9 +102,7 @@ pub trait ObjectExt {
 
 impl ObjectExt for Value {
     fn field(&self, path: &[&str]) -> Option<&Value> {
-        path.iter()
-            .try_fold(self, |value, step| member(value.as_object()?, step))
-            .filter(|value| !value.is_null())
+        path.iter().try_fold(self, |value, step| member(value.as_object()?, step)).filter(|value| !value.is_null())
     }
 }
 
@@ -167,17 +159,12 @@ impl ObjectMutExt for Value {
 
 /// Returns the map at `path` if it exists, without creating it.
 fn existing<'v>(value: &'v mut Value, path: &[&str]) -> Option<&'v mut Map<String, Value>> {
-    path.iter().try_fold(value.as_object_mut()?, |map, step| {
-        member_mut(map, step)?.as_object_mut()
-    })
+    path.iter().try_fold(value.as_object_mut()?, |map, step| member_mut(map, step)?.as_object_mut())
 }
 
 /// Returns the object's owner reference that has `controller: true`, if there is one.
 pub fn controller_of(object: &Value) -> Option<&Value> {
-    object
-        .owner_references()
-        .iter()
-        .find(|owner| owner.flag(&["controller"]))
+    object.owner_references().iter().find(|owner| owner.flag(&["controller"]))
 }
 
 impl<'a> PartialMeta<'a> {
@@ -187,14 +174,7 @@ impl<'a> PartialMeta<'a> {
         let text = |field: &str| Str::from(metadata.text(&[field]));
         let pairs = |map: Option<&'a Map<String, Value>>| {
             let entries = map.into_iter().flatten();
-            entries
-                .map(|(k, v)| {
-                    (
-                        Str::from(k.as_str()),
-                        Str::from(v.as_str().unwrap_or_default()),
-                    )
-                })
-                .collect()
+            entries.map(|(k, v)| (Str::from(k.as_str()), Str::from(v.as_str().unwrap_or_default()))).collect()
         };
         PartialMeta {
             name: text("name"),
@@ -209,11 +189,7 @@ impl<'a> PartialMeta<'a> {
             labels: pairs(metadata.map(&["labels"])),
             annotations: pairs(metadata.map(&["annotations"])),
             finalizers: object.finalizers().map(Str::from).collect(),
-            owner_references: object
-                .owner_references()
-                .iter()
-                .map(super::OwnerReference::of)
-                .collect(),
+            owner_references: object.owner_references().iter().map(super::OwnerReference::of).collect(),
         }
     }
 }
@@ -231,14 +207,8 @@ mod tests {
         object.set_default(&["spec", "type"], "ClusterIP");
         object.set_default(&["spec", "type"], "NodePort");
         object.set_default(&["status", "phase"], "Pending");
-        assert_eq!(
-            object,
-            json!({"spec": {"type": "ClusterIP"}, "metadata": {"labels": {"app": "web"}}})
-        );
-        assert_eq!(
-            object.remove_field(&["spec", "type"]),
-            Some(json!("ClusterIP"))
-        );
+        assert_eq!(object, json!({"spec": {"type": "ClusterIP"}, "metadata": {"labels": {"app": "web"}}}));
+        assert_eq!(object.remove_field(&["spec", "type"]), Some(json!("ClusterIP")));
         assert_eq!(object.remove_field(&["spec", "type"]), None);
         assert_eq!(object.label("app"), Some("web"));
     }

@@ -172,10 +172,7 @@ impl PartialMeta<'_> {
     }
 
     pub fn annotation(&self, key: &str) -> Option<&str> {
-        self.annotations
-            .iter()
-            .find(|(k, _)| k.as_str() == key)
-            .map(|(_, v)| v.as_str())
+        self.annotations.iter().find(|(k, _)| k.as_str() == key).map(|(_, v)| v.as_str())
     }
 }
 
@@ -186,15 +183,11 @@ impl LabelLookup for PartialMeta<'_> {
     }
 }
 
-fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
-    deserializer: D,
-) -> Result<T, D::Error> {
+fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(deserializer: D) -> Result<T, D::Error> {
     Ok(Option::<T>::deserialize(deserializer)?.unwrap_or_default())
 }
 
-fn pairs<'de: 'a, 'a, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Vec<(Str<'a>, Str<'a>)>, D::Error> {
+fn pairs<'de: 'a, 'a, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<(Str<'a>, Str<'a>)>, D::Error> {
     struct PairsVisitor;
     impl<'de> Visitor<'de> for PairsVisitor {
         type Value = Vec<(Str<'de>, Str<'de>)>;
@@ -228,16 +221,10 @@ mod tests {
             "ownerReferences":[{"kind":"ReplicaSet","uid":"u","controller":true}],"generation":3,"deletionTimestamp":null},
             "spec":{"containers":[{"name":"x"}]}}"#;
         let object = PartialObject::from_json(bytes).expect("valid");
-        assert_eq!(
-            (object.kind.as_str(), object.metadata.name.as_str()),
-            ("Pod", "web")
-        );
+        assert_eq!((object.kind.as_str(), object.metadata.name.as_str()), ("Pod", "web"));
         assert!(matches!(object.metadata.name.0, Cow::Borrowed(_)));
         assert_eq!(object.metadata.label("app"), Some("a\"b"));
-        assert_eq!(
-            object.metadata.controller().map(|o| o.uid.as_str()),
-            Some("u")
-        );
+        assert_eq!(object.metadata.controller().map(|o| o.uid.as_str()), Some("u"));
         assert!(!object.metadata.is_being_deleted());
         assert_eq!(object.metadata.generation, 3);
 

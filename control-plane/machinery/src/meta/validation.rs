@@ -57,10 +57,7 @@ pub fn validate_meta_create(
     }
     let name = root.child("name");
     if meta.name.is_empty() {
-        errors.push(FieldError::required(
-            &name,
-            "name or generateName is required",
-        ));
+        errors.push(FieldError::required(&name, "name or generateName is required"));
     } else {
         let wrong = name_errors(NameOf::Object(&meta.name)).into_iter();
         errors.extend(wrong.map(|message| FieldError::invalid(&name, meta.name.as_str(), message)));
@@ -73,18 +70,11 @@ pub fn validate_meta_create(
             errors.extend(wrong.map(|message| FieldError::invalid(&namespace, text, message)));
         }
         (false, "") => {}
-        (false, _) => errors.push(FieldError::forbidden(
-            &namespace,
-            "not allowed on this type",
-        )),
+        (false, _) => errors.push(FieldError::forbidden(&namespace, "not allowed on this type")),
     }
     if meta.generation < 0 {
         let detail = "must be greater than or equal to 0";
-        errors.push(FieldError::invalid(
-            &root.child("generation"),
-            meta.generation,
-            detail,
-        ));
+        errors.push(FieldError::invalid(&root.child("generation"), meta.generation, detail));
     }
     validate_common(object, &meta, &mut errors);
     validate_finalizers(object, &meta, &mut errors);
@@ -112,31 +102,13 @@ pub fn validate_meta_update(object: &Value, old: &Value) -> FieldErrors {
     }
     if meta.resource_version.is_empty() {
         let path = root.child("resourceVersion");
-        errors.push(FieldError::invalid(
-            &path,
-            meta.resource_version.as_str(),
-            "must be specified for an update",
-        ));
+        errors.push(FieldError::invalid(&path, meta.resource_version.as_str(), "must be specified for an update"));
     }
     if meta.generation < old_meta.generation {
-        errors.push(FieldError::invalid(
-            &root.child("generation"),
-            meta.generation,
-            "must not be decremented",
-        ));
+        errors.push(FieldError::invalid(&root.child("generation"), meta.generation, "must not be decremented"));
     }
-    for field in [
-        "name",
-        "namespace",
-        "uid",
-        "creationTimestamp",
-        "deletionTimestamp",
-        "deletionGracePeriodSeconds",
-    ] {
-        let (new_value, old_value) = (
-            object.field(&["metadata", field]),
-            old.field(&["metadata", field]),
-        );
+    for field in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
+        let (new_value, old_value) = (object.field(&["metadata", field]), old.field(&["metadata", field]));
         if new_value != old_value {
             let value = new_value.unwrap_or(&Value::Null);
             errors.push(FieldError::immutable(&root.child(field), value));
@@ -169,17 +141,8 @@ fn validate_common(object: &Value, meta: &PartialMeta<'_>, errors: &mut FieldErr
             errors.push(FieldError::invalid(&annotations, key.as_str(), message));
         }
     }
-    if meta
-        .annotations
-        .iter()
-        .map(|(k, v)| k.len() + v.len())
-        .sum::<usize>()
-        > TOTAL_ANNOTATION_SIZE_LIMIT
-    {
-        errors.push(FieldError::too_long(
-            &annotations,
-            TOTAL_ANNOTATION_SIZE_LIMIT,
-        ));
+    if meta.annotations.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>() > TOTAL_ANNOTATION_SIZE_LIMIT {
+        errors.push(FieldError::too_long(&annotations, TOTAL_ANNOTATION_SIZE_LIMIT));
     }
     validate_owners(object, meta, errors);
 }
@@ -194,23 +157,11 @@ fn validate_owners(object: &Value, meta: &PartialMeta<'_>, errors: &mut FieldErr
         }
         if owner.api_version.is_empty() || owner.api_version.ends_with('/') {
             let field = path.child("apiVersion");
-            errors.push(FieldError::invalid(
-                &field,
-                owner.api_version.as_str(),
-                "version must not be empty",
-            ));
+            errors.push(FieldError::invalid(&field, owner.api_version.as_str(), "version must not be empty"));
         }
-        for (field, value) in [
-            ("kind", &owner.kind),
-            ("name", &owner.name),
-            ("uid", &owner.uid),
-        ] {
+        for (field, value) in [("kind", &owner.kind), ("name", &owner.name), ("uid", &owner.uid)] {
             if value.is_empty() {
-                errors.push(FieldError::invalid(
-                    &path.child(field),
-                    value.as_str(),
-                    "must not be empty",
-                ));
+                errors.push(FieldError::invalid(&path.child(field), value.as_str(), "must not be empty"));
             }
         }
         if owner.kind.as_str() == "Event" && owner.api_version.as_str() == "v1" {
@@ -231,11 +182,7 @@ fn validate_owners(object: &Value, meta: &PartialMeta<'_>, errors: &mut FieldErr
                     let detail = format!(
                         "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {this}"
                     );
-                    errors.push(FieldError::invalid(
-                        &path,
-                        object.owner_references(),
-                        detail,
-                    ));
+                    errors.push(FieldError::invalid(&path, object.owner_references(), detail));
                 }
             }
         }
@@ -292,29 +239,18 @@ mod tests {
 
     #[test]
     fn metadata_is_validated_on_create() {
-        assert_eq!(
-            create(json!({"name": "web", "namespace": "default", "labels": {"app": "web"}})),
-            [""; 0]
-        );
+        assert_eq!(create(json!({"name": "web", "namespace": "default", "labels": {"app": "web"}})), [""; 0]);
         assert_eq!(
             create(json!({})),
-            [
-                "metadata.name: Required value: name or generateName is required",
-                "metadata.namespace: Required value"
-            ]
+            ["metadata.name: Required value: name or generateName is required", "metadata.namespace: Required value"]
         );
         let two = json!({"name": "web", "namespace": "d", "ownerReferences": [
             {"apiVersion": "v1", "kind": "A", "name": "a", "uid": "1", "controller": true},
             {"apiVersion": "v1", "kind": "B", "name": "b", "uid": "2", "controller": true}]});
         let errors = create(two);
         assert_eq!(errors.len(), 1);
-        assert!(
-            errors[0].ends_with("in references for A/a and B/b"),
-            "{errors:?}"
-        );
-        let both = create(
-            json!({"name": "web", "namespace": "d", "finalizers": ["orphan", "foregroundDeletion"]}),
-        );
+        assert!(errors[0].ends_with("in references for A/a and B/b"), "{errors:?}");
+        let both = create(json!({"name": "web", "namespace": "d", "finalizers": ["orphan", "foregroundDeletion"]}));
         assert!(both[0].ends_with("finalizer orphan and foregroundDeletion cannot be both set"));
         let made = create(json!({"name": "web-x", "namespace": "d", "generateName": "web-"}));
         assert_eq!(made, [""; 0]);
@@ -324,8 +260,7 @@ mod tests {
 
     #[test]
     fn new_finalizers_must_have_a_domain() {
-        let object =
-            json!({"metadata": {"finalizers": ["orphan", "mine", "example.com/x", "kept"]}});
+        let object = json!({"metadata": {"finalizers": ["orphan", "mine", "example.com/x", "kept"]}});
         let old = json!({"metadata": {"finalizers": ["kept"]}});
         let mut errors = FieldErrors::new();
         validate_known_finalizers(&object, Some(&old), &mut errors);
@@ -340,10 +275,10 @@ mod tests {
 
     #[test]
     fn validation_errors_stay_small_for_an_object_with_many_controller_references() {
-        let owner = |n: usize| json!({"apiVersion": "v1", "kind": "A", "name": format!("{n}"), "uid": "1", "controller": true});
+        let owner =
+            |n: usize| json!({"apiVersion": "v1", "kind": "A", "name": format!("{n}"), "uid": "1", "controller": true});
         let owners: Vec<Value> = (0..30_000).map(owner).collect();
-        let object =
-            json!({"metadata": {"name": "a", "namespace": "d", "ownerReferences": owners}});
+        let object = json!({"metadata": {"name": "a", "namespace": "d", "ownerReferences": owners}});
         let errors = validate_meta_create(&object, true, name_errors);
         let bytes: usize = errors.iter().map(|error| error.to_string().len()).sum();
         assert!(errors.is_full() && bytes < 1 << 20, "{bytes}");
@@ -355,23 +290,12 @@ mod tests {
     fn updates_cannot_change_identifying_metadata() {
         let old = json!({"metadata": {"name": "a", "uid": "1", "resourceVersion": "1"}});
         let new = json!({"metadata": {"name": "a", "uid": "2", "resourceVersion": "1"}});
-        let errors: Vec<String> = validate_meta_update(&new, &old)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
-        assert_eq!(
-            errors,
-            [r#"metadata.uid: Invalid value: "2": field is immutable"#]
-        );
-        let going =
-            json!({"metadata": {"name": "a", "resourceVersion": "1", "deletionTimestamp": "t"}});
+        let errors: Vec<String> = validate_meta_update(&new, &old).iter().map(ToString::to_string).collect();
+        assert_eq!(errors, [r#"metadata.uid: Invalid value: "2": field is immutable"#]);
+        let going = json!({"metadata": {"name": "a", "resourceVersion": "1", "deletionTimestamp": "t"}});
         let mut new = going.clone();
         new["metadata"]["finalizers"] = json!(["a.b/c"]);
         let errors = validate_meta_update(&new, &going);
-        assert!(
-            errors[0]
-                .detail
-                .ends_with(r#"found new finalizers []string{"a.b/c"}"#)
-        );
+        assert!(errors[0].detail.ends_with(r#"found new finalizers []string{"a.b/c"}"#));
     }
 }

@@ -19,9 +19,7 @@ pub fn generate_name(base: &str, mut random: u64) -> String {
     let mut name = String::with_capacity(end + GENERATED_SUFFIX_LENGTH);
     name.push_str(&base[..end]);
     for _ in 0..GENERATED_SUFFIX_LENGTH {
-        name.push(char::from(
-            ALPHABET[(random % ALPHABET.len() as u64) as usize],
-        ));
+        name.push(char::from(ALPHABET[(random % ALPHABET.len() as u64) as usize]));
         random /= ALPHABET.len() as u64;
     }
     name

@@ -33,15 +33,10 @@ pub fn env_var_name_errors(value: &str) -> Vec<String> {
     if value.is_empty() {
         return vec!["environment variable name must be non-empty".to_owned()];
     }
-    if value
-        .bytes()
-        .all(|b| (0x20..0x7f).contains(&b) && b != b'=')
-    {
+    if value.bytes().all(|b| (0x20..0x7f).contains(&b) && b != b'=') {
         return Vec::new();
     }
-    vec![
-        "a valid environment variable name must consist only of printable ASCII characters other than '='".to_owned(),
-    ]
+    vec!["a valid environment variable name must consist only of printable ASCII characters other than '='".to_owned()]
 }
 
 /// Validates the name of a port (an IANA service name).
@@ -52,9 +47,7 @@ pub fn port_name_errors(value: &str) -> Vec<String> {
     }
     let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     if value.is_empty() || !value.bytes().all(allowed) {
-        errors.push(
-            "must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_owned(),
-        );
+        errors.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_owned());
     }
     if !value.bytes().any(|b| b.is_ascii_lowercase()) {
         errors.push("must contain at least one letter (a-z)".to_owned());
@@ -70,20 +63,12 @@ pub fn port_name_errors(value: &str) -> Vec<String> {
 
 /// Validates a port number. Zero is not allowed.
 pub fn port_number_errors(port: i64) -> Vec<String> {
-    if (1..=65535).contains(&port) {
-        Vec::new()
-    } else {
-        vec!["must be between 1 and 65535, inclusive".to_owned()]
-    }
+    if (1..=65535).contains(&port) { Vec::new() } else { vec!["must be between 1 and 65535, inclusive".to_owned()] }
 }
 
 /// Validates the name of an HTTP header.
 pub fn http_header_name_errors(value: &str) -> Vec<String> {
-    if !value.is_empty()
-        && value
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b == b'-')
-    {
+    if !value.is_empty() && value.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
         return Vec::new();
     }
     vec![regex_error(
@@ -103,14 +88,8 @@ mod tests {
         assert_eq!(config_map_key_errors("..x"), ["must not start with '..'"]);
         assert_eq!(config_map_key_errors("a/b").len(), 1);
         assert!(port_name_errors("http").is_empty());
-        assert_eq!(
-            port_name_errors("80"),
-            ["must contain at least one letter (a-z)"]
-        );
-        assert_eq!(
-            port_number_errors(0),
-            ["must be between 1 and 65535, inclusive"]
-        );
+        assert_eq!(port_name_errors("80"), ["must contain at least one letter (a-z)"]);
+        assert_eq!(port_number_errors(0), ["must be between 1 and 65535, inclusive"]);
         assert!(env_var_name_errors("a b").is_empty());
         assert_eq!(env_var_name_errors("a=b").len(), 1);
     }

@@ -98,9 +98,7 @@ pub fn write_custom_openapi_v3(
 ) -> io::Result<()> {
     let schema = Schema::global();
     let mut expected = BTreeSet::new();
-    out.write_all(
-        br#"{"openapi":"3.0.0","info":{"title":"Kubernetes CRD Swagger","version":"v0.1.0"},"paths":{"#,
-    )?;
+    out.write_all(br#"{"openapi":"3.0.0","info":{"title":"Kubernetes CRD Swagger","version":"v0.1.0"},"paths":{"#)?;
     let paths = kinds.iter().flat_map(CustomKind::paths);
     for (index, (path, mut item)) in paths.enumerate() {
         collect_references(schema, &mut item, &mut expected);

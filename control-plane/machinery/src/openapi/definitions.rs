@@ -52,17 +52,8 @@ pub(super) fn pointer(dialect: Dialect, name: &str) -> String {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(
-        schema: &'a Schema,
-        dialect: Dialect,
-        group_version: Option<(&'a str, &'a str)>,
-    ) -> Writer<'a> {
-        Writer {
-            schema,
-            dialect,
-            group_version,
-            descriptions: Descriptions::load(),
-        }
+    pub(super) fn new(schema: &'a Schema, dialect: Dialect, group_version: Option<(&'a str, &'a str)>) -> Writer<'a> {
+        Writer { schema, dialect, group_version, descriptions: Descriptions::load() }
     }
 
     /// Returns the OpenAPI schema of the type definition `id`.
@@ -88,12 +79,7 @@ impl<'a> Writer<'a> {
             });
             out.insert("properties".into(), Value::Object(properties.collect()));
         }
-        let required: Vec<&str> = definition
-            .fields
-            .iter()
-            .filter(|f| f.required())
-            .map(|f| f.name)
-            .collect();
+        let required: Vec<&str> = definition.fields.iter().filter(|f| f.required()).map(|f| f.name).collect();
         if !required.is_empty() {
             out.insert("required".into(), required.into());
         }
@@ -107,9 +93,7 @@ impl<'a> Writer<'a> {
             .iter()
             .filter(|kind| {
                 let here = |(group, version)| kind.group == group && kind.version == version;
-                definition.kinds.len() == 1
-                    || kind.group.is_empty()
-                    || self.group_version.is_none_or(here)
+                definition.kinds.len() == 1 || kind.group.is_empty() || self.group_version.is_none_or(here)
             })
             .map(|kind| json!({"group": kind.group, "kind": kind.kind, "version": kind.version}))
             .collect();
@@ -117,14 +101,10 @@ impl<'a> Writer<'a> {
             out.insert("x-kubernetes-group-version-kind".into(), kinds.into());
         }
         if let Some(map_type) = definition.map_type {
-            out.insert(
-                "x-kubernetes-map-type".into(),
-                map_type_name(map_type).into(),
-            );
+            out.insert("x-kubernetes-map-type".into(), map_type_name(map_type).into());
         }
         if let Some(unions) = definition.unions {
-            let unions: Value =
-                serde_json::from_str(unions).expect("unions in the schema table are JSON");
+            let unions: Value = serde_json::from_str(unions).expect("unions in the schema table are JSON");
             out.insert("x-kubernetes-unions".into(), unions);
         }
     }
@@ -158,23 +138,14 @@ impl<'a> Writer<'a> {
         if let Type::List(id) = field.ty {
             let list = self.schema.list(id);
             if !list.keys.is_empty() {
-                beside.insert(
-                    "x-kubernetes-list-map-keys".into(),
-                    list.keys.to_vec().into(),
-                );
+                beside.insert("x-kubernetes-list-map-keys".into(), list.keys.to_vec().into());
             }
             if let Some(list_type) = list.list_type {
-                beside.insert(
-                    "x-kubernetes-list-type".into(),
-                    list_type_name(list_type).into(),
-                );
+                beside.insert("x-kubernetes-list-type".into(), list_type_name(list_type).into());
             }
         }
         if let Some(map_type) = field.map_type {
-            beside.insert(
-                "x-kubernetes-map-type".into(),
-                map_type_name(map_type).into(),
-            );
+            beside.insert("x-kubernetes-map-type".into(), map_type_name(map_type).into());
         }
         if let Some(key) = field.patch_merge_key {
             beside.insert("x-kubernetes-patch-merge-key".into(), key.into());
@@ -231,15 +202,9 @@ impl<'a> Writer<'a> {
         if let (None, Some(kind)) = (&text.own, list_of) {
             text.own = Some(format!("A list of {kind} objects."));
             for (field, sentence) in [
-                (
-                    "apiVersion",
-                    "The group and version of this representation.",
-                ),
+                ("apiVersion", "The group and version of this representation."),
                 ("kind", "The kind of this object; in CamelCase."),
-                (
-                    "metadata",
-                    "The list's metadata: its resourceVersion and how to continue it.",
-                ),
+                ("metadata", "The list's metadata: its resourceVersion and how to continue it."),
                 ("items", "The objects of the list."),
             ] {
                 text.fields.insert(field.to_owned(), sentence.to_owned());

@@ -19,18 +19,13 @@ pub(super) struct Descriptions {
 impl Descriptions {
     pub(super) fn load() -> Descriptions {
         let mut text = String::new();
-        flate2::read::GzDecoder::new(PACKED)
-            .read_to_string(&mut text)
-            .expect("the compiled-in descriptions inflate");
+        flate2::read::GzDecoder::new(PACKED).read_to_string(&mut text).expect("the compiled-in descriptions inflate");
         let lines = lines_of(&text, features::current().version());
         let text: String = lines.flat_map(|line| [line, "\n"]).collect();
         let mut definitions = HashMap::new();
         let mut at = 0;
         for line in text.split_inclusive('\n') {
-            if let Some((name, _)) = line
-                .strip_prefix("T ")
-                .and_then(|rest| rest.split_once(' '))
-            {
+            if let Some((name, _)) = line.strip_prefix("T ").and_then(|rest| rest.split_once(' ')) {
                 definitions.insert(name.to_owned(), at);
             }
             at += line.len();
@@ -46,12 +41,10 @@ impl Descriptions {
         };
         for (index, line) in self.text[*start..].lines().enumerate() {
             let mut words = line.splitn(3, ' ');
-            let (Some(tag), Some(name), Some(text)) = (words.next(), words.next(), words.next())
-            else {
+            let (Some(tag), Some(name), Some(text)) = (words.next(), words.next(), words.next()) else {
                 break;
             };
-            let text: String =
-                serde_json::from_str(text).expect("a compiled-in description is a JSON string");
+            let text: String = serde_json::from_str(text).expect("a compiled-in description is a JSON string");
             match (index, tag) {
                 (0, _) => found.own = Some(text).filter(|text| !text.is_empty()),
                 (_, "F") => {
@@ -74,7 +67,5 @@ pub(super) struct DefinitionText {
 /// Returns a number that changes whenever the embedded OpenAPI descriptions change. It is the checksum in the trailer of their compressed
 /// data.
 pub(super) fn fingerprint() -> u64 {
-    PACKED
-        .last_chunk::<8>()
-        .map_or(0, |tail| u64::from_le_bytes(*tail))
+    PACKED.last_chunk::<8>().map_or(0, |tail| u64::from_le_bytes(*tail))
 }

@@ -43,11 +43,7 @@ impl GroupVersion<'_> {
 
 fn camel_group(group: &str) -> String {
     let group = if group.is_empty() { "core" } else { group };
-    group
-        .trim_end_matches(".k8s.io")
-        .split('.')
-        .map(title)
-        .collect()
+    group.trim_end_matches(".k8s.io").split('.').map(title).collect()
 }
 
 fn title(word: &str) -> String {
@@ -75,11 +71,7 @@ impl Subject<'_> {
     /// Returns the part of an OpenAPI `operationId` that names the resource, such as `NamespacedPodStatus`, followed by `suffix`.
     fn id(&self, suffix: &str) -> String {
         let scope = if self.namespaced { "Namespaced" } else { "" };
-        let subresource = if self.subresource.is_empty() {
-            String::new()
-        } else {
-            title(self.subresource)
-        };
+        let subresource = if self.subresource.is_empty() { String::new() } else { title(self.subresource) };
         format!("{scope}{}{subresource}{suffix}", self.kind.kind)
     }
 
@@ -137,10 +129,7 @@ fn answers(codes: &[&str], schema: &Value, stream: bool) -> Value {
             "202" => "Accepted",
             _ => "OK",
         };
-        responses.insert(
-            (*code).to_owned(),
-            json!({"description": description, "content": content}),
-        );
+        responses.insert((*code).to_owned(), json!({"description": description, "content": content}));
     }
     responses.insert("401".to_owned(), json!({"description": "Unauthorized"}));
     Value::Object(responses)
@@ -148,10 +137,7 @@ fn answers(codes: &[&str], schema: &Value, stream: bool) -> Value {
 
 impl PathItem {
     fn new(path: String) -> PathItem {
-        PathItem {
-            path,
-            operations: Vec::new(),
-        }
+        PathItem { path, operations: Vec::new() }
     }
 
     fn add(&mut self, method: &'static str, operation: Value, queries: &[&'static str]) {
@@ -169,11 +155,7 @@ impl PathItem {
         let shared: Vec<&str> = first
             .iter()
             .copied()
-            .filter(|name| {
-                self.operations
-                    .iter()
-                    .all(|(_, _, names)| names.contains(name))
-            })
+            .filter(|name| self.operations.iter().all(|(_, _, names)| names.contains(name)))
             .collect();
         let mut item = Map::new();
         for (method, mut operation, names) in self.operations {
@@ -188,10 +170,7 @@ impl PathItem {
             item.insert(method.to_owned(), operation);
         }
         if !shared.is_empty() {
-            let shared: Vec<Value> = shared
-                .iter()
-                .map(|name| parameters::parameter(name, false))
-                .collect();
+            let shared: Vec<Value> = shared.iter().map(|name| parameters::parameter(name, false)).collect();
             item.insert("parameters".into(), shared.into());
         }
         Some((self.path, Value::Object(item)))
@@ -208,42 +187,23 @@ pub(super) fn kind_paths(kind: &Kind, version: GroupVersion<'_>) -> Vec<(String,
         namespaced: kind.namespaced,
     };
     let base = format!("/{}", version.path());
-    let scope = if kind.namespaced {
-        "/namespaces/{namespace}"
-    } else {
-        ""
-    };
+    let scope = if kind.namespaced { "/namespaces/{namespace}" } else { "" };
     let collection = format!("{base}{scope}/{}", kind.plural);
-    let mut items = vec![
-        collection_item(subject, collection.clone()),
-        object_item(subject, format!("{collection}/{{name}}")),
-    ];
+    let mut items =
+        vec![collection_item(subject, collection.clone()), object_item(subject, format!("{collection}/{{name}}"))];
     if kind.namespaced && kind.verbs.contains(Verb::List) {
-        let everywhere = Subject {
-            namespaced: false,
-            ..subject
-        };
+        let everywhere = Subject { namespaced: false, ..subject };
         let mut item = PathItem::new(format!("{base}/{}", kind.plural));
         list(&mut item, everywhere, "ForAllNamespaces");
         items.push(item);
         if kind.verbs.contains(Verb::Watch) {
-            items.push(watch_item(
-                everywhere,
-                format!("{base}/watch/{}", kind.plural),
-                true,
-                "ForAllNamespaces",
-            ));
+            items.push(watch_item(everywhere, format!("{base}/watch/{}", kind.plural), true, "ForAllNamespaces"));
         }
     }
     if kind.verbs.contains(Verb::Watch) {
         let watched = format!("{base}/watch{scope}/{}", kind.plural);
         items.push(watch_item(subject, watched.clone(), true, ""));
-        items.push(watch_item(
-            subject,
-            format!("{watched}/{{name}}"),
-            false,
-            "",
-        ));
+        items.push(watch_item(subject, format!("{watched}/{{name}}"), false, ""));
     }
     for subresource in &kind.subresources {
         items.extend(subresource_items(subject, subresource, &collection));
@@ -269,25 +229,12 @@ fn collection_item(subject: Subject<'_>, path: String) -> PathItem {
         create(&mut item, subject);
     }
     if verbs.contains(Verb::DeleteCollection) {
-        let id = format!(
-            "delete{}Collection{}",
-            subject.version.camel(),
-            subject.id("")
-        );
+        let id = format!("delete{}Collection{}", subject.version.camel(), subject.id(""));
         let description = format!("Delete {} objects", subject.kind.kind);
         let status = refer(&format!("{META}Status"));
-        let operation = subject.operation(
-            "deletecollection",
-            id,
-            description,
-            answers(&["200"], &status, false),
-        );
+        let operation = subject.operation("deletecollection", id, description, answers(&["200"], &status, false));
         let operation = with_body(operation, "DeleteOptions", &["*/*"], false);
-        item.add(
-            "delete",
-            operation,
-            &[parameters::DELETE_COLLECTION, &["pretty"]].concat(),
-        );
+        item.add("delete", operation, &[parameters::DELETE_COLLECTION, &["pretty"]].concat());
     }
     item
 }
@@ -296,18 +243,9 @@ fn create(item: &mut PathItem, subject: Subject<'_>) {
     let schema = refer(&subject.definition(""));
     let id = format!("create{}{}", subject.version.camel(), subject.id(""));
     let description = format!("Create a {}", subject.about());
-    let mut operation = subject.operation(
-        "post",
-        id,
-        description,
-        answers(&["200", "201", "202"], &schema, false),
-    );
+    let mut operation = subject.operation("post", id, description, answers(&["200", "201", "202"], &schema, false));
     operation["requestBody"] = json!({"content": {"*/*": {"schema": schema}}, "required": true});
-    item.add(
-        "post",
-        operation,
-        &[parameters::WRITE, &["pretty"]].concat(),
-    );
+    item.add("post", operation, &[parameters::WRITE, &["pretty"]].concat());
 }
 
 /// Returns the patch content types that a kind accepts. kubectl applies with a strategic merge patch whenever that type is listed.
@@ -324,10 +262,8 @@ fn patch_types(subject: Subject<'_>) -> &'static [&'static str] {
 /// Adds a request body to an OpenAPI operation. The body's schema is the `meta/v1` type `name`.
 fn with_body(mut operation: Value, name: &str, content_types: &[&str], required: bool) -> Value {
     let schema = refer(&format!("{META}{name}"));
-    let content: Map<String, Value> = content_types
-        .iter()
-        .map(|ty| ((*ty).to_owned(), json!({"schema": schema})))
-        .collect();
+    let content: Map<String, Value> =
+        content_types.iter().map(|ty| ((*ty).to_owned(), json!({"schema": schema}))).collect();
     operation["requestBody"] = json!({"content": content});
     if required {
         operation["requestBody"]["required"] = true.into();
@@ -342,18 +278,9 @@ fn object_item(subject: Subject<'_>, path: String) -> PathItem {
         let id = format!("delete{}{}", subject.version.camel(), subject.id(""));
         let status = refer(&format!("{META}Status"));
         let description = format!("Delete a {}", subject.kind.kind);
-        let operation = subject.operation(
-            "delete",
-            id,
-            description,
-            answers(&["200", "202"], &status, false),
-        );
+        let operation = subject.operation("delete", id, description, answers(&["200", "202"], &status, false));
         let operation = with_body(operation, "DeleteOptions", &["*/*"], false);
-        item.add(
-            "delete",
-            operation,
-            &[parameters::DELETE, &["pretty"]].concat(),
-        );
+        item.add("delete", operation, &[parameters::DELETE, &["pretty"]].concat());
     }
     item
 }
@@ -364,27 +291,18 @@ fn read_and_change(item: &mut PathItem, subject: Subject<'_>, verbs: Verbs) {
     let about = subject.about();
     if verbs.contains(Verb::Get) {
         let (schema, queries) = match subject.subresource {
-            "log" => (
-                json!({"type": "string"}),
-                [parameters::LOG, &["pretty"]].concat(),
-            ),
+            "log" => (json!({"type": "string"}), [parameters::LOG, &["pretty"]].concat()),
             _ => (schema.clone(), vec!["pretty"]),
         };
         let id = format!("read{camel}{}", subject.id(""));
-        let operation = subject.operation(
-            "get",
-            id,
-            format!("Read a {about}"),
-            answers(&["200"], &schema, false),
-        );
+        let operation = subject.operation("get", id, format!("Read a {about}"), answers(&["200"], &schema, false));
         item.add("get", operation, &queries);
     }
     if verbs.contains(Verb::Update) {
         let id = format!("replace{camel}{}", subject.id(""));
         let responses = answers(&["200", "201"], &schema, false);
         let mut operation = subject.operation("put", id, format!("Replace a {about}"), responses);
-        operation["requestBody"] =
-            json!({"content": {"*/*": {"schema": schema}}, "required": true});
+        operation["requestBody"] = json!({"content": {"*/*": {"schema": schema}}, "required": true});
         item.add("put", operation, &[parameters::WRITE, &["pretty"]].concat());
     }
     if verbs.contains(Verb::Patch) {
@@ -402,41 +320,19 @@ fn read_and_change(item: &mut PathItem, subject: Subject<'_>, verbs: Verbs) {
 fn watch_item(subject: Subject<'_>, path: String, whole_list: bool, suffix: &str) -> PathItem {
     let mut item = PathItem::new(path);
     let event = refer(&format!("{META}WatchEvent"));
-    let (action, list) = if whole_list {
-        ("watchlist", "List")
-    } else {
-        ("watch", "")
-    };
-    let id = format!(
-        "watch{}{}",
-        subject.version.camel(),
-        subject.id(&format!("{list}{suffix}"))
-    );
-    let description = format!(
-        "Deprecated: list {} objects with the parameter watch",
-        subject.kind.kind
-    );
+    let (action, list) = if whole_list { ("watchlist", "List") } else { ("watch", "") };
+    let id = format!("watch{}{}", subject.version.camel(), subject.id(&format!("{list}{suffix}")));
+    let description = format!("Deprecated: list {} objects with the parameter watch", subject.kind.kind);
     let operation = subject.operation(action, id, description, answers(&["200"], &event, true));
     item.add("get", operation, &[parameters::LIST, &["pretty"]].concat());
     item
 }
 
-fn subresource_items(
-    parent: Subject<'_>,
-    subresource: &Subresource,
-    collection: &str,
-) -> Vec<PathItem> {
+fn subresource_items(parent: Subject<'_>, subresource: &Subresource, collection: &str) -> Vec<PathItem> {
     let path = format!("{collection}/{{name}}/{}", subresource.name);
-    let version = subresource
-        .version
-        .as_deref()
-        .unwrap_or(parent.version.version);
+    let version = subresource.version.as_deref().unwrap_or(parent.version.version);
     let group = subresource.group.as_deref().unwrap_or(parent.version.group);
-    let subject = Subject {
-        body: (group, version, &subresource.kind),
-        subresource: &subresource.name,
-        ..parent
-    };
+    let subject = Subject { body: (group, version, &subresource.kind), subresource: &subresource.name, ..parent };
     if !subresource.kind.ends_with("Options") {
         let mut item = PathItem::new(path);
         if subresource.verbs.contains(Verb::Create) {
@@ -447,41 +343,18 @@ fn subresource_items(
     }
     let mut items = vec![connect_item(subject, subresource, path.clone(), "")];
     if subresource.name == "proxy" {
-        items.push(connect_item(
-            subject,
-            subresource,
-            format!("{path}/{{path}}"),
-            "WithPath",
-        ));
+        items.push(connect_item(subject, subresource, format!("{path}/{{path}}"), "WithPath"));
     }
     items
 }
 
 /// Builds the path item of a connect subresource, whose response is a stream and not an object.
-fn connect_item(
-    subject: Subject<'_>,
-    subresource: &Subresource,
-    path: String,
-    suffix: &str,
-) -> PathItem {
+fn connect_item(subject: Subject<'_>, subresource: &Subresource, path: String, suffix: &str) -> PathItem {
     let mut item = PathItem::new(path);
-    let methods: &[&'static str] = if subresource.name == "proxy" {
-        &METHODS
-    } else {
-        &["get", "post"]
-    };
+    let methods: &[&'static str] = if subresource.name == "proxy" { &METHODS } else { &["get", "post"] };
     for method in methods {
-        let id = format!(
-            "connect{}{}{}",
-            subject.version.camel(),
-            title(method),
-            subject.id(suffix)
-        );
-        let description = format!(
-            "Connect to {} by {}",
-            subject.about(),
-            method.to_uppercase()
-        );
+        let id = format!("connect{}{}{}", subject.version.camel(), title(method), subject.id(suffix));
+        let description = format!("Connect to {} by {}", subject.about(), method.to_uppercase());
         let string = json!({"type": "string"});
         let mut responses = answers(&["200"], &string, false);
         responses["200"]["content"] = json!({"*/*": {"schema": string}});
@@ -506,33 +379,17 @@ pub(super) fn resources(version: GroupVersion<'_>) -> (String, Value) {
 /// OpenAPI document with just this one path.
 pub(super) fn discovery(parts: &[&str]) -> (String, Value) {
     let (definition, id, tag) = match parts {
-        ["api"] => (
-            format!("{META}APIVersions"),
-            "getCoreAPIVersions".to_owned(),
-            "core".to_owned(),
-        ),
+        ["api"] => (format!("{META}APIVersions"), "getCoreAPIVersions".to_owned(), "core".to_owned()),
         ["apis", group] => {
             let camel = camel_group(group);
             let tag = camel[..1].to_lowercase() + &camel[1..];
-            (
-                format!("{META}APIGroup"),
-                format!("get{camel}APIGroup"),
-                tag,
-            )
+            (format!("{META}APIGroup"), format!("get{camel}APIGroup"), tag)
         }
         ["version"] => {
             let info = "io.k8s.apimachinery.pkg.version.Info";
-            (
-                info.to_owned(),
-                "getCodeVersion".to_owned(),
-                "version".to_owned(),
-            )
+            (info.to_owned(), "getCodeVersion".to_owned(), "version".to_owned())
         }
-        _ => (
-            format!("{META}APIGroupList"),
-            "getAPIVersions".to_owned(),
-            "apis".to_owned(),
-        ),
+        _ => (format!("{META}APIGroupList"), "getAPIVersions".to_owned(), "apis".to_owned()),
     };
     let operation = json!({"get": {
         "description": "What this server offers",

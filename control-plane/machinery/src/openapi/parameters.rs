@@ -9,174 +9,49 @@ type Row = (&'static str, &'static str, &'static str, &'static str);
 const ROWS: &[Row] = &[
     ("{name}", "string", "path", "Name of the object."),
     ("{namespace}", "string", "path", "Namespace of the object."),
-    (
-        "{path}",
-        "string",
-        "path",
-        "Path to the resource behind the proxy.",
-    ),
-    (
-        "path",
-        "string",
-        "query",
-        "Path to the resource behind the proxy.",
-    ),
-    (
-        "pretty",
-        "string",
-        "query",
-        "Whether the response is indented.",
-    ),
-    (
-        "dryRun",
-        "string",
-        "query",
-        "With `All`, everything but storing is done.",
-    ),
-    (
-        "fieldManager",
-        "string",
-        "query",
-        "Who makes the change, for field ownership; up to 128 printable characters.",
-    ),
+    ("{path}", "string", "path", "Path to the resource behind the proxy."),
+    ("path", "string", "query", "Path to the resource behind the proxy."),
+    ("pretty", "string", "query", "Whether the response is indented."),
+    ("dryRun", "string", "query", "With `All`, everything but storing is done."),
+    ("fieldManager", "string", "query", "Who makes the change, for field ownership; up to 128 printable characters."),
     (
         "fieldValidation",
         "string",
         "query",
         "What unknown and duplicate fields cause: `Ignore` drops them, `Warn` drops them with a warning, `Strict` rejects the request.",
     ),
-    (
-        "force",
-        "boolean",
-        "query",
-        "Take over fields that others own; only for apply.",
-    ),
-    (
-        "gracePeriodSeconds",
-        "integer",
-        "query",
-        "Seconds before the object is deleted; zero means at once.",
-    ),
+    ("force", "boolean", "query", "Take over fields that others own; only for apply."),
+    ("gracePeriodSeconds", "integer", "query", "Seconds before the object is deleted; zero means at once."),
     (
         "ignoreStoreReadErrorWithClusterBreakingPotential",
         "boolean",
         "query",
         "Delete an object that cannot be read from the store, regardless of finalizers and preconditions.",
     ),
-    (
-        "orphanDependents",
-        "boolean",
-        "query",
-        "Deprecated: use propagationPolicy.",
-    ),
-    (
-        "propagationPolicy",
-        "string",
-        "query",
-        "What happens to dependents: `Orphan`, `Background` or `Foreground`.",
-    ),
-    (
-        "allowWatchBookmarks",
-        "boolean",
-        "query",
-        "Whether a watch may send BOOKMARK events.",
-    ),
-    (
-        "continue",
-        "string",
-        "query",
-        "Token of the previous page of a list.",
-    ),
-    (
-        "fieldSelector",
-        "string",
-        "query",
-        "Selects objects by fields.",
-    ),
-    (
-        "labelSelector",
-        "string",
-        "query",
-        "Selects objects by labels.",
-    ),
-    (
-        "limit",
-        "integer",
-        "query",
-        "The most objects that one page of a list may have.",
-    ),
+    ("orphanDependents", "boolean", "query", "Deprecated: use propagationPolicy."),
+    ("propagationPolicy", "string", "query", "What happens to dependents: `Orphan`, `Background` or `Foreground`."),
+    ("allowWatchBookmarks", "boolean", "query", "Whether a watch may send BOOKMARK events."),
+    ("continue", "string", "query", "Token of the previous page of a list."),
+    ("fieldSelector", "string", "query", "Selects objects by fields."),
+    ("labelSelector", "string", "query", "Selects objects by labels."),
+    ("limit", "integer", "query", "The most objects that one page of a list may have."),
     (
         "resourceVersion",
         "string",
         "query",
         "The version of the collection from which the response may or must be served.",
     ),
-    (
-        "resourceVersionMatch",
-        "string",
-        "query",
-        "How resourceVersion applies to a list: `Exact` or `NotOlderThan`.",
-    ),
-    (
-        "sendInitialEvents",
-        "boolean",
-        "query",
-        "Whether a watch begins with events for the objects that exist.",
-    ),
-    (
-        "shardSelector",
-        "string",
-        "query",
-        "Selects one shard of a collection.",
-    ),
-    (
-        "timeoutSeconds",
-        "integer",
-        "query",
-        "Seconds after which a list or watch ends.",
-    ),
-    (
-        "watch",
-        "boolean",
-        "query",
-        "Stream changes instead of listing.",
-    ),
-    (
-        "container",
-        "string",
-        "query",
-        "Name of the container; optional if the pod has only one.",
-    ),
-    (
-        "command",
-        "string",
-        "query",
-        "The command, one parameter per argument; no shell.",
-    ),
-    (
-        "stdin",
-        "boolean",
-        "query",
-        "Whether standard input is sent.",
-    ),
-    (
-        "stdout",
-        "boolean",
-        "query",
-        "Whether standard output is received.",
-    ),
-    (
-        "stderr",
-        "boolean",
-        "query",
-        "Whether standard error is received.",
-    ),
-    (
-        "tty",
-        "boolean",
-        "query",
-        "Whether the command gets a terminal.",
-    ),
+    ("resourceVersionMatch", "string", "query", "How resourceVersion applies to a list: `Exact` or `NotOlderThan`."),
+    ("sendInitialEvents", "boolean", "query", "Whether a watch begins with events for the objects that exist."),
+    ("shardSelector", "string", "query", "Selects one shard of a collection."),
+    ("timeoutSeconds", "integer", "query", "Seconds after which a list or watch ends."),
+    ("watch", "boolean", "query", "Stream changes instead of listing."),
+    ("container", "string", "query", "Name of the container; optional if the pod has only one."),
+    ("command", "string", "query", "The command, one parameter per argument; no shell."),
+    ("stdin", "boolean", "query", "Whether standard input is sent."),
+    ("stdout", "boolean", "query", "Whether standard output is received."),
+    ("stderr", "boolean", "query", "Whether standard error is received."),
+    ("tty", "boolean", "query", "Whether the command gets a terminal."),
     ("ports", "integer", "query", "Ports to forward."),
     ("follow", "boolean", "query", "Follow the log."),
     (
@@ -186,36 +61,11 @@ const ROWS: &[Row] = &[
         "Do not verify the certificate of the node that serves the log.",
     ),
     ("limitBytes", "integer", "query", "The most bytes to send."),
-    (
-        "previous",
-        "boolean",
-        "query",
-        "The log of the container's previous instance.",
-    ),
-    (
-        "sinceSeconds",
-        "integer",
-        "query",
-        "Only lines of the last seconds.",
-    ),
-    (
-        "stream",
-        "string",
-        "query",
-        "Which stream: `All`, `Stdout` or `Stderr`.",
-    ),
-    (
-        "tailLines",
-        "integer",
-        "query",
-        "Only that many lines from the end.",
-    ),
-    (
-        "timestamps",
-        "boolean",
-        "query",
-        "Begin each line with its time.",
-    ),
+    ("previous", "boolean", "query", "The log of the container's previous instance."),
+    ("sinceSeconds", "integer", "query", "Only lines of the last seconds."),
+    ("stream", "string", "query", "Which stream: `All`, `Stdout` or `Stderr`."),
+    ("tailLines", "integer", "query", "Only that many lines from the end."),
+    ("timestamps", "boolean", "query", "Begin each line with its time."),
 ];
 
 /// Query parameters of lists and watches.
@@ -283,11 +133,8 @@ pub(super) const LOG: &[&str] = &[
 
 /// Builds the OpenAPI object of the parameter `name`. In v2 the type is beside the name, and in v3 it is in a schema.
 pub(super) fn parameter(name: &str, v2: bool) -> Value {
-    let (name, ty, place, description) = ROWS
-        .iter()
-        .find(|row| row.0 == name)
-        .copied()
-        .expect("every parameter that operations name has a row");
+    let (name, ty, place, description) =
+        ROWS.iter().find(|row| row.0 == name).copied().expect("every parameter that operations name has a row");
     let name = name.trim_matches(['{', '}']);
     let mut out = json!({"name": name, "in": place, "description": description});
     if place == "path" {

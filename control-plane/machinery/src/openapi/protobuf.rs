@@ -87,11 +87,7 @@ impl Document {
         let mut info = Message::default();
         info.bytes(1, title.as_bytes());
         info.bytes(2, version.as_bytes());
-        Document {
-            info,
-            paths: Message::default(),
-            definitions: Message::default(),
-        }
+        Document { info, paths: Message::default(), definitions: Message::default() }
     }
 
     pub(super) fn path(&mut self, path: &str, item: &Value) {
@@ -151,25 +147,14 @@ fn schema(value: &Value) -> Message {
 
 fn path_item(item: &Value) -> Message {
     let mut out = Message::default();
-    for (method, field) in [
-        ("get", 2),
-        ("put", 3),
-        ("post", 4),
-        ("delete", 5),
-        ("options", 6),
-        ("head", 7),
-        ("patch", 8),
-    ] {
+    for (method, field) in
+        [("get", 2), ("put", 3), ("post", 4), ("delete", 5), ("options", 6), ("head", 7), ("patch", 8)]
+    {
         if let Some(Value::Object(value)) = item.get(method) {
             out.message(field, operation(value));
         }
     }
-    for value in item
-        .get("parameters")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-    {
+    for value in item.get("parameters").and_then(Value::as_array).into_iter().flatten() {
         out.message(9, parameter(value));
     }
     out
@@ -182,12 +167,7 @@ fn operation(map: &Map<String, Value>) -> Message {
     out.text(5, map.get("operationId"));
     out.texts(6, map.get("produces"));
     out.texts(7, map.get("consumes"));
-    for value in map
-        .get("parameters")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-    {
+    for value in map.get("parameters").and_then(Value::as_array).into_iter().flatten() {
         out.message(8, parameter(value));
     }
     let mut responses = Message::default();
@@ -215,11 +195,7 @@ fn parameter(value: &Value) -> Message {
         out.message(5, schema(&value["schema"]));
         return wrap(1, wrap(1, out));
     }
-    let (number, ty, unique) = if place == "path" {
-        (4, 5, 19)
-    } else {
-        (3, 6, 20)
-    };
+    let (number, ty, unique) = if place == "path" { (4, 5, 19) } else { (3, 6, 20) };
     out.flag(1, value.get("required"));
     out.text(2, value.get("in"));
     out.text(3, value.get("description"));

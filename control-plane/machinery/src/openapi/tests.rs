@@ -43,10 +43,7 @@ fn plain(value: &mut Value) {
 
 fn versions() -> Vec<String> {
     let table = KindTable::builtin();
-    document_paths(&table)
-        .into_iter()
-        .filter(|path| path.starts_with("api") && path != "apis")
-        .collect()
+    document_paths(&table).into_iter().filter(|path| path.starts_with("api") && path != "apis").collect()
 }
 
 #[test]
@@ -67,9 +64,7 @@ fn openapi_schemas_match_upstream() {
         for document in [&mut expect, &mut found] {
             plain(&mut document["components"]["schemas"]);
         }
-        let expect = expect["components"]["schemas"]
-            .as_object()
-            .expect("schemas");
+        let expect = expect["components"]["schemas"].as_object().expect("schemas");
         let found = found["components"]["schemas"].as_object().expect("schemas");
         for (name, schema) in expect {
             assert_eq!(found.get(name), Some(schema), "{path} {name}");
@@ -92,13 +87,7 @@ fn operations_of(document: &Value) -> BTreeSet<String> {
             let parameters: BTreeSet<String> = lists
                 .iter()
                 .flat_map(|list| list.as_array().into_iter().flatten())
-                .map(|p| {
-                    format!(
-                        "{}:{}",
-                        p["in"].as_str().unwrap_or("?"),
-                        p["name"].as_str().unwrap_or("?")
-                    )
-                })
+                .map(|p| format!("{}:{}", p["in"].as_str().unwrap_or("?"), p["name"].as_str().unwrap_or("?")))
                 .collect();
             lines.insert(format!(
                 "{method} {path} {} {} {} {parameters:?}",
@@ -120,10 +109,7 @@ fn openapi_operations_match_upstream() {
         let (expect, found) = (operations_of(&expect), operations_of(&document(&path)));
         let missing: Vec<_> = expect.difference(&found).collect();
         let surplus: Vec<_> = found.difference(&expect).collect();
-        assert!(
-            missing.is_empty() && surplus.is_empty(),
-            "{path}: missing {missing:#?}, surplus {surplus:#?}"
-        );
+        assert!(missing.is_empty() && surplus.is_empty(), "{path}: missing {missing:#?}, surplus {surplus:#?}");
     }
 }
 
@@ -131,38 +117,22 @@ fn openapi_operations_match_upstream() {
 fn openapi_index_lists_every_document_with_its_hash() {
     let table = KindTable::builtin();
     let index = openapi_v3_index(&table);
-    let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"]
-        .as_str()
-        .expect("a URL");
+    let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"].as_str().expect("a URL");
     let hash = openapi_v3_hash(&table, "apis/apps/v1").expect("a hash");
     assert_eq!(url, format!("/openapi/v3/apis/apps/v1?hash={hash}"));
     assert_ne!(Some(hash), openapi_v3_hash(&table, "apis/batch/v1"));
-    assert!(
-        !write_openapi_v3(&table, "apis/nothing/v1", &mut Vec::new())
-            .expect("memory does not fail")
-    );
+    assert!(!write_openapi_v3(&table, "apis/nothing/v1", &mut Vec::new()).expect("memory does not fail"));
 }
 
 #[test]
 fn openapi_fields_have_descriptions() {
     let document = document("apis/apps/v1");
     let spec = &document["components"]["schemas"]["io.k8s.api.apps.v1.DeploymentSpec"];
-    let replicas = spec["properties"]["replicas"]["description"]
-        .as_str()
-        .expect("a description");
+    let replicas = spec["properties"]["replicas"]["description"].as_str().expect("a description");
     assert!(replicas.contains("pods"), "{replicas}");
-    let patch =
-        &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
-    let names: Vec<_> = patch["parameters"]
-        .as_array()
-        .expect("parameters")
-        .iter()
-        .map(|p| &p["name"])
-        .collect();
-    assert!(
-        names.contains(&&Value::from("fieldValidation")),
-        "{names:?}"
-    );
+    let patch = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
+    let names: Vec<_> = patch["parameters"].as_array().expect("parameters").iter().map(|p| &p["name"]).collect();
+    assert!(names.contains(&&Value::from("fieldValidation")), "{names:?}");
 }
 
 fn assert_v2_has_no_dangling_references() {
@@ -176,9 +146,7 @@ fn assert_v2_has_no_dangling_references() {
         match value {
             Value::Object(map) => {
                 if let Some(Value::String(target)) = map.get("$ref") {
-                    let name = target
-                        .strip_prefix("#/definitions/")
-                        .expect("a v2 reference");
+                    let name = target.strip_prefix("#/definitions/").expect("a v2 reference");
                     assert!(definitions.contains_key(name), "{name}");
                 }
                 open.extend(map.values());
@@ -188,10 +156,7 @@ fn assert_v2_has_no_dangling_references() {
         }
     }
     let encoded = openapi_v2_protobuf(&table, &OpenApiParts::default());
-    assert!(
-        encoded.starts_with(b"\x0a\x032.0\x12"),
-        "the message begins with swagger and info"
-    );
+    assert!(encoded.starts_with(b"\x0a\x032.0\x12"), "the message begins with swagger and info");
     assert!(encoded.len() > out.len() / 4);
 }
 
@@ -199,10 +164,7 @@ fn assert_v2_has_no_dangling_references() {
 fn openapi_schemas_list_the_allowed_values_of_enum_fields_and_of_enum_list_items() {
     let core = document("api/v1");
     let of = |name: &str| &core["components"]["schemas"][format!("io.k8s.api.core.v1.{name}")]["properties"];
-    assert_eq!(
-        of("PodSpec")["restartPolicy"]["enum"],
-        json!(["Always", "Never", "OnFailure"])
-    );
+    assert_eq!(of("PodSpec")["restartPolicy"]["enum"], json!(["Always", "Never", "OnFailure"]));
     let modes = &of("PersistentVolumeClaimSpec")["accessModes"];
     assert_eq!(modes["items"]["enum"][0], "ReadOnlyMany");
 }

@@ -8,9 +8,7 @@ use std::io::{self, Write};
 use serde_json::{Map, Value, json};
 
 use super::definitions::{Dialect, Writer};
-use super::{
-    closure, collect_references, operations, parameters, protobuf, version_paths, write_entry,
-};
+use super::{closure, collect_references, operations, parameters, protobuf, version_paths, write_entry};
 use crate::kind::KindTable;
 use crate::schema::Schema;
 
@@ -43,12 +41,7 @@ pub fn openapi_v2(table: &KindTable, more: &OpenApiParts, out: &mut dyn Write) -
     out.write_all(br#"},"definitions":{"#)?;
     let writer = Writer::new(schema, Dialect::V2, None);
     for (index, id) in closure(schema, expected).into_iter().enumerate() {
-        write_entry(
-            out,
-            index,
-            schema.definition(id).name,
-            &writer.definition(id),
-        )?;
+        write_entry(out, index, schema.definition(id).name, &writer.definition(id))?;
     }
     for (name, definition) in &more.definitions {
         write_entry(out, 1, name, definition)?;
@@ -87,10 +80,7 @@ fn release(schema: &Schema) -> String {
     format!("v{}.0", schema.version())
 }
 
-fn for_each_path(
-    table: &KindTable,
-    each: &mut dyn FnMut(&str, &mut Value) -> io::Result<()>,
-) -> io::Result<()> {
+fn for_each_path(table: &KindTable, each: &mut dyn FnMut(&str, &mut Value) -> io::Result<()>) -> io::Result<()> {
     let mut emit = |paths: Vec<(String, Value)>| {
         paths.into_iter().try_for_each(|(path, item)| {
             let mut item = path_item(item);
@@ -106,11 +96,7 @@ fn for_each_path(
             emit(version_paths(table, group, version))?;
         }
     }
-    emit(vec![
-        operations::discovery(&["api"]),
-        operations::discovery(&["apis"]),
-        operations::discovery(&["version"]),
-    ])
+    emit(vec![operations::discovery(&["api"]), operations::discovery(&["apis"]), operations::discovery(&["version"])])
 }
 
 /// Converts an OpenAPI v3 path item to v2.
@@ -121,9 +107,7 @@ pub(super) fn path_item(item: Value) -> Value {
     let mut out = Map::new();
     for (method, value) in methods {
         let turned = match (method.as_str(), value) {
-            ("parameters", Value::Array(list)) => {
-                Value::Array(list.iter().map(parameter).collect())
-            }
+            ("parameters", Value::Array(list)) => Value::Array(list.iter().map(parameter).collect()),
             (_, Value::Object(operation)) => Value::Object(operation_to_v2(operation)),
             (_, other) => other,
         };
@@ -146,17 +130,13 @@ fn operation_to_v2(mut operation: Map<String, Value>) -> Map<String, Value> {
     let mut consumes: Vec<Value> = vec!["*/*".into()];
     if let Some(body) = operation.shift_remove("requestBody") {
         let content = body["content"].as_object();
-        let schema = content
-            .and_then(|content| content.values().next())
-            .map(|first| schema_to_v2(&first["schema"]));
+        let schema = content.and_then(|content| content.values().next()).map(|first| schema_to_v2(&first["schema"]));
         let mut parameter = json!({"in": "body", "name": "body", "schema": schema});
         if body["required"] == true {
             parameter["required"] = true.into();
         }
         list.push(parameter);
-        consumes = content.map_or(consumes, |content| {
-            content.keys().map(|ty| ty.clone().into()).collect()
-        });
+        consumes = content.map_or(consumes, |content| content.keys().map(|ty| ty.clone().into()).collect());
     }
     if let Some(Value::Array(own)) = operation.shift_remove("parameters") {
         list.extend(own.iter().map(parameter));
@@ -187,10 +167,7 @@ fn operation_to_v2(mut operation: Map<String, Value>) -> Map<String, Value> {
 }
 
 fn schema_to_v2(schema: &Value) -> Value {
-    match schema["$ref"]
-        .as_str()
-        .and_then(|target| target.rsplit('/').next())
-    {
+    match schema["$ref"].as_str().and_then(|target| target.rsplit('/').next()) {
         Some(name) => json!({"$ref": format!("#/definitions/{name}")}),
         None => schema.clone(),
     }

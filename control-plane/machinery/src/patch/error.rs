@@ -30,22 +30,16 @@ impl PatchError {
             PatchOperation::Test(_) if has(object, path) || is_free(object, path) => {
                 Self::Test(format!("testing value {path} failed: test failed"))
             }
-            PatchOperation::Test(_) => missing(
-                format!("test operation does not apply: is missing path: {path}"),
-                VALUE,
-            ),
+            PatchOperation::Test(_) => {
+                missing(format!("test operation does not apply: is missing path: {path}"), VALUE)
+            }
             PatchOperation::Add(_) => not_added("add", object, path),
             PatchOperation::Remove(_) => not_removed("remove", object, path),
-            PatchOperation::Replace(_) => missing(
-                format!("replace operation does not apply: doc is missing key: {path}"),
-                VALUE,
-            ),
-            PatchOperation::Move(step) if !has(object, &step.from) => {
-                not_removed("move", object, &step.from)
+            PatchOperation::Replace(_) => {
+                missing(format!("replace operation does not apply: doc is missing key: {path}"), VALUE)
             }
-            PatchOperation::Copy(step) if !has(object, &step.from) => {
-                not_removed("copy", object, &step.from)
-            }
+            PatchOperation::Move(step) if !has(object, &step.from) => not_removed("move", object, &step.from),
+            PatchOperation::Copy(step) if !has(object, &step.from) => not_removed("copy", object, &step.from),
             PatchOperation::Move(_) => not_added("move", object, path),
             PatchOperation::Copy(_) => not_added("copy", object, path),
         }
@@ -77,12 +71,9 @@ fn missing_path(operation: &str, path: &Pointer) -> PatchError {
 
 fn not_added(operation: &str, object: &Value, path: &Pointer) -> PatchError {
     match end(object, path) {
-        Some((_, last)) => missing(
-            format!(
-                "error in {operation} for path: '{path}': Unable to access invalid index: {last}"
-            ),
-            INDEX,
-        ),
+        Some((_, last)) => {
+            missing(format!("error in {operation} for path: '{path}': Unable to access invalid index: {last}"), INDEX)
+        }
         None => missing_path(operation, path),
     }
 }
@@ -90,14 +81,8 @@ fn not_added(operation: &str, object: &Value, path: &Pointer) -> PatchError {
 fn not_removed(operation: &str, object: &Value, path: &Pointer) -> PatchError {
     let head = format!("error in {operation} for path: '{path}'");
     match end(object, path) {
-        Some((Value::Array(_), last)) => missing(
-            format!("{head}: Unable to access invalid index: {last}"),
-            INDEX,
-        ),
-        Some((_, last)) => missing(
-            format!("{head}: Unable to remove nonexistent key: {last}"),
-            VALUE,
-        ),
+        Some((Value::Array(_), last)) => missing(format!("{head}: Unable to access invalid index: {last}"), INDEX),
+        Some((_, last)) => missing(format!("{head}: Unable to remove nonexistent key: {last}"), VALUE),
         None => missing_path(operation, path),
     }
 }

@@ -9,10 +9,7 @@ use serde_json::Value;
 
 /// Returns the JSON patch operation with its negative list indices converted to indices that count from the start of the list. An index
 /// that points before the start is left unchanged, so that the operation fails when it is applied.
-pub(super) fn resolved<'o>(
-    object: &Value,
-    operation: &'o PatchOperation,
-) -> Cow<'o, PatchOperation> {
+pub(super) fn resolved<'o>(object: &Value, operation: &'o PatchOperation) -> Cow<'o, PatchOperation> {
     let from = match operation {
         PatchOperation::Move(step) => step.from.as_str(),
         PatchOperation::Copy(step) => step.from.as_str(),
@@ -90,10 +87,7 @@ mod tests {
             (step("add", "", "/a/-4"), Some(json!([4, 1, 2, [3, 4]]))),
             (step("add", "", "/a/-5"), None),
             (step("add", "", "/a/-1/-"), Some(json!([1, 2, [3, 4, 4]]))),
-            (
-                step("copy", "/a/-2", "/a/-2"),
-                Some(json!([1, 2, 2, [3, 4]])),
-            ),
+            (step("copy", "/a/-2", "/a/-2"), Some(json!([1, 2, 2, [3, 4]]))),
             (step("move", "/a/-3", "/a/-1"), Some(json!([2, [3, 4], 1]))),
             (step("move", "/a/-1", "/-1/-1"), Some(json!([1, 2]))),
         ] {

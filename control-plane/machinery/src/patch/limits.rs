@@ -28,11 +28,7 @@ impl Usage {
     /// # Errors
     ///
     /// Fails if the patch exceeds a limit.
-    pub(super) fn count(
-        &mut self,
-        object: &Value,
-        operation: &PatchOperation,
-    ) -> Result<(), PatchError> {
+    pub(super) fn count(&mut self, object: &Value, operation: &PatchOperation) -> Result<(), PatchError> {
         let path = operation.path();
         match operation {
             PatchOperation::Test(_) => return Ok(()),
@@ -63,8 +59,7 @@ impl Usage {
 
     fn copy(&mut self, value: &Value) -> Result<(), PatchError> {
         let mut size = Size(self.copied_bytes);
-        serde_json::to_writer(&mut size, value)
-            .map_err(|error| PatchError::Limit(error.to_string()))?;
+        serde_json::to_writer(&mut size, value).map_err(|error| PatchError::Limit(error.to_string()))?;
         self.copied_bytes = size.0;
         if size.0 <= MAX_COPY_BYTES {
             return Ok(());
@@ -85,9 +80,7 @@ impl Usage {
 
     /// Counts the list elements that shift when an element is inserted or removed at `path`.
     fn count_shifted(&mut self, object: &Value, path: &Pointer) {
-        let parent = path
-            .split_back()
-            .and_then(|(parent, _)| object.pointer(parent.as_str()));
+        let parent = path.split_back().and_then(|(parent, _)| object.pointer(parent.as_str()));
         if let Some(Value::Array(items)) = parent {
             self.moved_values += items.len();
         }

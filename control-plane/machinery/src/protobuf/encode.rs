@@ -26,9 +26,7 @@ pub(super) fn message(schema: &Schema, id: TypeId, json: &Json<'_>, out: &mut Wr
     let mut found = [None; FIELDS_LIMIT];
     if let Json::Object(members) = json {
         for (name, value) in members {
-            let index = definition
-                .fields
-                .binary_search_by(|field| field.name.cmp(name.as_str()));
+            let index = definition.fields.binary_search_by(|field| field.name.cmp(name.as_str()));
             if let Ok(index) = index {
                 found[index] = Some(value).filter(|value| !value.is_null());
             }
@@ -37,13 +35,7 @@ pub(super) fn message(schema: &Schema, id: TypeId, json: &Json<'_>, out: &mut Wr
     slots(schema, &layout.slots, definition, &found, out);
 }
 
-fn slots(
-    schema: &Schema,
-    slots_of: &[Slot],
-    definition: &Definition,
-    found: &[Option<&Json<'_>>],
-    out: &mut Writer,
-) {
+fn slots(schema: &Schema, slots_of: &[Slot], definition: &Definition, found: &[Option<&Json<'_>>], out: &mut Writer) {
     for slot in slots_of {
         match slot {
             Slot::Field(index) => {
@@ -86,13 +78,7 @@ fn field(schema: &Schema, field: &Field, json: Option<&Json<'_>>, out: &mut Writ
     }
 }
 
-fn entries(
-    schema: &Schema,
-    number: u16,
-    ty: Type,
-    members: &[(Text<'_>, Json<'_>)],
-    out: &mut Writer,
-) {
+fn entries(schema: &Schema, number: u16, ty: Type, members: &[(Text<'_>, Json<'_>)], out: &mut Writer) {
     let mut sorted: Vec<&(Text<'_>, Json<'_>)> = members.iter().collect();
     sorted.sort_by(|(a, _), (b, _)| a.as_str().cmp(b.as_str()));
     for (key, json) in sorted.into_iter().rev() {
@@ -226,20 +212,8 @@ fn time(number: u16, ty: Type, text: &str, out: &mut Writer) -> bool {
 
 /// Writes the protobuf form of a value whose type is free-form in JSON. The value is written either as raw JSON bytes or, if the type is a
 /// union, as one of its two alternatives.
-fn any(
-    schema: &Schema,
-    definition: &Definition,
-    layout: &Layout,
-    json: &Json<'_>,
-    out: &mut Writer,
-) {
-    let props = || {
-        Type::Struct(
-            layout
-                .schema
-                .expect("unions of schemas are defined beside the schema"),
-        )
-    };
+fn any(schema: &Schema, definition: &Definition, layout: &Layout, json: &Json<'_>, out: &mut Writer) {
+    let props = || Type::Struct(layout.schema.expect("unions of schemas are defined beside the schema"));
     match (definition.short_name(), json) {
         ("JSONSchemaPropsOrBool", json) => {
             let is_schema = matches!(json, Json::Object(_)) && value(schema, 2, props(), json, out);

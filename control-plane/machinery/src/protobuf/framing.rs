@@ -41,11 +41,7 @@ impl ProtobufObject {
         let mut out = Writer::with_capacity(json.len() + 64);
         out.put(&TAIL);
         // The list of the versions of the core group names none itself.
-        let version = if api_version.is_empty() {
-            "v1"
-        } else {
-            api_version
-        };
+        let version = if api_version.is_empty() { "v1" } else { api_version };
         let schema = Schema::global();
         match built_in(schema, version, kind) {
             Some(id) => message(schema, id, &object, &mut out),
@@ -58,11 +54,7 @@ impl ProtobufObject {
         let metadata = first_field(out.bytes());
         let behind = out.len();
         close(&mut out, behind - TAIL.len(), api_version, kind);
-        Ok(Self {
-            message: out.len() - behind,
-            metadata,
-            bytes: Bytes::copy_from_slice(out.bytes()),
-        })
+        Ok(Self { message: out.len() - behind, metadata, bytes: Bytes::copy_from_slice(out.bytes()) })
     }
 
     /// Returns the whole encoded object with its envelope, as a response body.
@@ -90,12 +82,7 @@ impl ProtobufObject {
         let mut out = Writer::with_capacity(metadata.len() + 64);
         out.put(&TAIL);
         out.put(metadata);
-        close(
-            &mut out,
-            metadata.len(),
-            &api_version,
-            "PartialObjectMetadata",
-        );
+        close(&mut out, metadata.len(), &api_version, "PartialObjectMetadata");
         Bytes::copy_from_slice(out.bytes())
     }
 }

@@ -45,9 +45,7 @@ impl<'a> Json<'a> {
             return None;
         };
         let mut found = members.iter().rev();
-        found
-            .find(|(key, _)| key.as_str() == name)
-            .map(|(_, value)| value)
+        found.find(|(key, _)| key.as_str() == name).map(|(_, value)| value)
     }
 
     pub(super) fn as_str(&self) -> Option<&str> {
@@ -177,8 +175,7 @@ mod tests {
 
     #[test]
     fn json_parsed_without_copying_serializes_back_to_the_same_text() {
-        let text =
-            r#"{"a":[1,-2,18446744073709551615,1.5,true,null],"b\n":"é\"","c":{"d":{},"e":[]}}"#;
+        let text = r#"{"a":[1,-2,18446744073709551615,1.5,true,null],"b\n":"é\"","c":{"d":{},"e":[]}}"#;
         let json = Json::parse(text.as_bytes()).expect("JSON");
         assert_eq!(serde_json::to_string(&json).expect("text"), text);
         assert_eq!(json.get("b\n").and_then(Json::as_str), Some("é\""));

@@ -38,35 +38,21 @@ fn of(schema: &Schema, definition: &Definition) -> Layout {
     if definition.form == DefinitionForm::Any {
         let package = definition.name.strip_suffix(definition.short_name());
         let props = package.and_then(|p| schema.named(&format!("{p}JSONSchemaProps")));
-        return Layout {
-            schema: props,
-            ..Layout::default()
-        };
+        return Layout { schema: props, ..Layout::default() };
     }
-    assert!(
-        definition.fields.len() <= FIELDS_LIMIT,
-        "{}",
-        definition.name
-    );
-    let locations = definition
-        .fields
-        .iter()
-        .enumerate()
-        .filter_map(|(at, field)| {
-            let mut location: Vec<u16> = Vec::new();
-            for step in field.inlined.into_iter().flat_map(|path| path.split(',')) {
-                location.push(step.rsplit_once(':')?.1.parse().ok()?);
-            }
-            location.push(field.number);
-            // Number 0 is a struct that protobuf leaves out, or a type that has no such form.
-            (!location.contains(&0)).then_some((location, at as u8))
-        });
+    assert!(definition.fields.len() <= FIELDS_LIMIT, "{}", definition.name);
+    let locations = definition.fields.iter().enumerate().filter_map(|(at, field)| {
+        let mut location: Vec<u16> = Vec::new();
+        for step in field.inlined.into_iter().flat_map(|path| path.split(',')) {
+            location.push(step.rsplit_once(':')?.1.parse().ok()?);
+        }
+        location.push(field.number);
+        // Number 0 is a struct that protobuf leaves out, or a type that has no such form.
+        (!location.contains(&0)).then_some((location, at as u8))
+    });
     let mut locations: Vec<(Vec<u16>, u8)> = locations.collect();
     locations.sort_by(|a, b| b.cmp(a));
-    Layout {
-        slots: slots(&locations, 0),
-        schema: None,
-    }
+    Layout { slots: slots(&locations, 0), schema: None }
 }
 
 /// Builds the layout entries of a protobuf message, one for each field or embedded struct. Each element of `locations` holds the path of

@@ -21,11 +21,7 @@ pub(super) fn read(
     bytes: &[u8],
     out: &mut Map<String, Value>,
 ) -> Result<(), ProtobufError> {
-    let walk = Walk {
-        schema,
-        depth: 0,
-        values: &Cell::new(0),
-    };
+    let walk = Walk { schema, depth: 0, values: &Cell::new(0) };
     walk.fields(schema.definition(id), &mut Vec::new(), bytes, out)
 }
 
@@ -71,10 +67,7 @@ impl<'s> Walk<'s> {
         wire: Wire<'_>,
         out: &mut Map<String, Value>,
     ) -> Result<(), ProtobufError> {
-        let at = Location {
-            message: definition.name,
-            field: field.name,
-        };
+        let at = Location { message: definition.name, field: field.name };
         match field.ty {
             Type::List(_) if field.go_type == Some(VERBS) => {
                 let Wire::Bytes(items) = wire else {
@@ -91,9 +84,7 @@ impl<'s> Walk<'s> {
             }
             Type::List(list) => {
                 let item = self.schema.list(list).item;
-                let slot = out
-                    .entry(field.name)
-                    .or_insert_with(|| Value::Array(Vec::new()));
+                let slot = out.entry(field.name).or_insert_with(|| Value::Array(Vec::new()));
                 let values = slot.as_array_mut().expect("lists are made as lists");
                 self.items(item, wire, at, values)
             }
@@ -102,12 +93,8 @@ impl<'s> Walk<'s> {
                     return Err(at.mismatch());
                 };
                 let (key, value) = self.entry(self.schema.map(map).value, entry, at)?;
-                let slot = out
-                    .entry(field.name)
-                    .or_insert_with(|| Value::Object(Map::new()));
-                slot.as_object_mut()
-                    .expect("maps are made as maps")
-                    .insert(key, value);
+                let slot = out.entry(field.name).or_insert_with(|| Value::Object(Map::new()));
+                slot.as_object_mut().expect("maps are made as maps").insert(key, value);
                 Ok(())
             }
             ty => {
@@ -129,20 +116,10 @@ impl<'s> Walk<'s> {
 
     fn count(&self) -> Result<(), ProtobufError> {
         self.values.set(self.values.get() + 1);
-        if self.values.get() > MAX_VALUES {
-            Err(ProtobufError::Values)
-        } else {
-            Ok(())
-        }
+        if self.values.get() > MAX_VALUES { Err(ProtobufError::Values) } else { Ok(()) }
     }
 
-    fn items(
-        &self,
-        item: Type,
-        wire: Wire<'_>,
-        at: Location,
-        values: &mut Vec<Value>,
-    ) -> Result<(), ProtobufError> {
+    fn items(&self, item: Type, wire: Wire<'_>, at: Location, values: &mut Vec<Value>) -> Result<(), ProtobufError> {
         // Numbers may come packed.
         if let (Type::Int32 | Type::Int64 | Type::Bool, Wire::Bytes(packed)) = (item, wire) {
             let mut reader = Reader::new(packed);
@@ -158,12 +135,7 @@ impl<'s> Walk<'s> {
         Ok(())
     }
 
-    fn entry(
-        &self,
-        ty: Type,
-        bytes: &[u8],
-        at: Location,
-    ) -> Result<(String, Value), ProtobufError> {
+    fn entry(&self, ty: Type, bytes: &[u8], at: Location) -> Result<(String, Value), ProtobufError> {
         self.count()?;
         let mut key = String::new();
         let mut value = None;
@@ -204,12 +176,7 @@ impl<'s> Walk<'s> {
         Ok(Value::Array(values))
     }
 
-    fn value(
-        &self,
-        ty: Type,
-        wire: Wire<'_>,
-        at: Location,
-    ) -> Result<Option<Value>, ProtobufError> {
+    fn value(&self, ty: Type, wire: Wire<'_>, at: Location) -> Result<Option<Value>, ProtobufError> {
         let Type::Struct(id) = ty else {
             return scalar::read(ty, wire, at);
         };
@@ -219,10 +186,7 @@ impl<'s> Walk<'s> {
         if self.depth == MAX_MESSAGE_DEPTH {
             return Err(ProtobufError::Depth);
         }
-        let deeper = Walk {
-            depth: self.depth + 1,
-            ..*self
-        };
+        let deeper = Walk { depth: self.depth + 1, ..*self };
         let definition = self.schema.definition(id);
         if definition.form == DefinitionForm::Any {
             return deeper.any(definition, bytes, at);
@@ -234,12 +198,7 @@ impl<'s> Walk<'s> {
 
     /// Decodes a protobuf message whose JSON form is not a fixed struct. The message either holds raw JSON bytes, or is a union such as
     /// `JSONSchemaPropsOrBool`, which holds one of two alternatives.
-    fn any(
-        &self,
-        definition: &Definition,
-        bytes: &[u8],
-        at: Location,
-    ) -> Result<Option<Value>, ProtobufError> {
+    fn any(&self, definition: &Definition, bytes: &[u8], at: Location) -> Result<Option<Value>, ProtobufError> {
         let form = definition.short_name();
         let props = || {
             let package = &definition.name[..definition.name.len() - form.len()];
@@ -257,15 +216,10 @@ impl<'s> Walk<'s> {
                 | ("JSONSchemaPropsOrArray" | "JSONSchemaPropsOrStringArray", 1, wire) => {
                     result = self.value(props(), wire, at)?;
                 }
-                ("JSONSchemaPropsOrArray", 2, wire) => {
-                    list.extend(self.value(props(), wire, at)?)
-                }
-                ("JSONSchemaPropsOrStringArray", 2, Wire::Bytes(text)) => {
-                    list.push(at.text(text)?.into())
-                }
+                ("JSONSchemaPropsOrArray", 2, wire) => list.extend(self.value(props(), wire, at)?),
+                ("JSONSchemaPropsOrStringArray", 2, Wire::Bytes(text)) => list.push(at.text(text)?.into()),
                 ("RawExtension" | "FieldsV1" | "JSON", 1, Wire::Bytes(raw)) => {
-                    let parsed = serde_json::from_slice(raw)
-                        .map_err(|error| at.problem(error.to_string()))?;
+                    let parsed = serde_json::from_slice(raw).map_err(|error| at.problem(error.to_string()))?;
                     if 2 * self.depth + depth(&parsed, &mut 0) > MAX_DEPTH {
                         return Err(ProtobufError::Depth);
                     }
@@ -274,11 +228,7 @@ impl<'s> Walk<'s> {
                 _ => {}
             }
         }
-        Ok(if list.is_empty() {
-            result
-        } else {
-            Some(Value::Array(list))
-        })
+        Ok(if list.is_empty() { result } else { Some(Value::Array(list)) })
     }
 }
 
@@ -291,23 +241,15 @@ pub(super) struct Location {
 
 impl Location {
     pub(super) fn mismatch(self) -> ProtobufError {
-        ProtobufError::Mismatch {
-            message: self.message,
-            field: self.field,
-        }
+        ProtobufError::Mismatch { message: self.message, field: self.field }
     }
 
     pub(super) fn problem(self, problem: String) -> ProtobufError {
-        ProtobufError::Value {
-            message: self.message,
-            field: self.field,
-            problem,
-        }
+        ProtobufError::Value { message: self.message, field: self.field, problem }
     }
 
     pub(super) fn text(self, bytes: &[u8]) -> Result<String, ProtobufError> {
-        let text =
-            std::str::from_utf8(bytes).map_err(|_| self.problem("invalid UTF-8".to_owned()))?;
+        let text = std::str::from_utf8(bytes).map_err(|_| self.problem("invalid UTF-8".to_owned()))?;
         Ok(text.to_owned())
     }
 }

@@ -36,13 +36,10 @@ impl<'a> Reader<'a> {
             0 => Wire::Varint(self.varint()?),
             1 => {
                 let bytes = self.take(8)?;
-                Wire::Fixed64(u64::from_le_bytes(
-                    bytes.try_into().expect("eight bytes were taken"),
-                ))
+                Wire::Fixed64(u64::from_le_bytes(bytes.try_into().expect("eight bytes were taken")))
             }
             2 => {
-                let length =
-                    usize::try_from(self.varint()?).map_err(|_| ProtobufError::Truncated)?;
+                let length = usize::try_from(self.varint()?).map_err(|_| ProtobufError::Truncated)?;
                 Wire::Bytes(self.take(length)?)
             }
             5 => {
@@ -76,10 +73,7 @@ impl<'a> Reader<'a> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], ProtobufError> {
-        let (taken, rest) = self
-            .rest
-            .split_at_checked(length)
-            .ok_or(ProtobufError::Truncated)?;
+        let (taken, rest) = self.rest.split_at_checked(length).ok_or(ProtobufError::Truncated)?;
         self.rest = rest;
         Ok(taken)
     }

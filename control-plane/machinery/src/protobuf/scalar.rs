@@ -15,9 +15,7 @@ use crate::time::{SignedDuration, format_micro_time, format_time};
 pub(super) fn read(ty: Type, wire: Wire<'_>, at: Location) -> Result<Option<Value>, ProtobufError> {
     Ok(Some(match (ty, wire) {
         (Type::String, Wire::Bytes(bytes)) => at.text(bytes)?.into(),
-        (Type::Bytes, Wire::Bytes(bytes)) => base64::engine::general_purpose::STANDARD
-            .encode(bytes)
-            .into(),
+        (Type::Bytes, Wire::Bytes(bytes)) => base64::engine::general_purpose::STANDARD.encode(bytes).into(),
         (Type::Bool, Wire::Varint(value)) => (value != 0).into(),
         // Negative numbers of 32 bits are written with 64.
         (Type::Int32, Wire::Varint(value)) => (value as i32).into(),
@@ -84,10 +82,6 @@ fn time(ty: Type, bytes: &[u8], at: Location) -> Result<Option<Value>, ProtobufE
         }
     }
     let time = Timestamp::new(seconds, nanos).map_err(|error| at.problem(error.to_string()))?;
-    let text = if ty == Type::Time {
-        format_time(time)
-    } else {
-        format_micro_time(time)
-    };
+    let text = if ty == Type::Time { format_time(time) } else { format_micro_time(time) };
     Ok(Some(text.into()))
 }

@@ -13,18 +13,12 @@ use super::*;
 use crate::schema::{Definition, DefinitionForm, Form, Type, decode};
 
 /// The API groups whose golden files the protobuf tests skip, because those files hold no regular API objects.
-const SKIPPED: [&str; 3] = [
-    "admission.k8s.io",
-    "imagepolicy.k8s.io",
-    "apidiscovery.k8s.io",
-];
+const SKIPPED: [&str; 3] = ["admission.k8s.io", "imagepolicy.k8s.io", "apidiscovery.k8s.io"];
 
 /// Returns the name, JSON and protobuf of every golden object, or nothing if the files are not available.
 fn golden_objects(version: KubernetesVersion) -> Vec<(String, Vec<u8>, Vec<u8>)> {
     let folder = testbed_core::skip::golden_objects(version.minor());
-    let paths = folder
-        .into_iter()
-        .flat_map(|folder| std::fs::read_dir(folder).expect("a folder"));
+    let paths = folder.into_iter().flat_map(|folder| std::fs::read_dir(folder).expect("a folder"));
     let paths = paths.map(|file| file.expect("an entry").path());
     let object = |path: PathBuf| {
         let name = path.file_stem().expect("a name").to_string_lossy();
@@ -34,9 +28,7 @@ fn golden_objects(version: KubernetesVersion) -> Vec<(String, Vec<u8>, Vec<u8>)>
     };
     let is_object = |path: &PathBuf| path.extension().is_some_and(|e| e == "pb");
     let objects = paths.filter(is_object).map(object);
-    objects
-        .filter(|(name, ..)| !SKIPPED.iter().any(|s| name.starts_with(s)))
-        .collect()
+    objects.filter(|(name, ..)| !SKIPPED.iter().any(|s| name.starts_with(s))).collect()
 }
 
 #[test]
@@ -57,26 +49,16 @@ fn compare_golden_objects(version: KubernetesVersion) {
             // Versions that are not served are not in the table.
             Err(ProtobufError::Kind { .. }) => continue,
             Ok(value) if value == expected => seen += 1,
-            Ok(value) => wrong.push(format!(
-                "{name}: {}",
-                first_difference("", &value, &expected)
-            )),
+            Ok(value) => wrong.push(format!("{name}: {}", first_difference("", &value, &expected))),
             Err(error) => wrong.push(format!("{name}: {error}")),
         }
         let encoded = ProtobufObject::encode(&json).expect("is JSON");
         if encoded.bytes() != &protobuf {
             let same = encoded.bytes().iter().zip(&protobuf);
             let at = same.take_while(|(a, b)| a == b).count();
-            let rest = |bytes: &[u8]| {
-                format!(
-                    "{:?}",
-                    Bytes::copy_from_slice(bytes.get(at..).unwrap_or_default())
-                )
-            };
+            let rest = |bytes: &[u8]| format!("{:?}", Bytes::copy_from_slice(bytes.get(at..).unwrap_or_default()));
             let (rest, expected) = (rest(encoded.bytes()), rest(&protobuf));
-            wrong.push(format!(
-                "{name}, byte {at}: {rest:.80} is not {expected:.80}"
-            ));
+            wrong.push(format!("{name}, byte {at}: {rest:.80} is not {expected:.80}"));
         }
     }
     assert_eq!(wrong, [""; 0], "{version}");
@@ -87,10 +69,7 @@ fn first_difference(path: &str, actual: &Value, expected: &Value) -> String {
     match (actual, expected) {
         (Value::Object(a), Value::Object(e)) => {
             for key in a.keys().chain(e.keys()) {
-                let (a, e) = (
-                    a.get(key).unwrap_or(&Value::Null),
-                    e.get(key).unwrap_or(&Value::Null),
-                );
+                let (a, e) = (a.get(key).unwrap_or(&Value::Null), e.get(key).unwrap_or(&Value::Null));
                 if a != e {
                     return first_difference(&format!("{path}.{key}"), a, e);
                 }
@@ -98,11 +77,7 @@ fn first_difference(path: &str, actual: &Value, expected: &Value) -> String {
             format!("{path}: null or absent")
         }
         (Value::Array(a), Value::Array(e)) if a.len() == e.len() => {
-            let location = a
-                .iter()
-                .zip(e)
-                .position(|(a, e)| a != e)
-                .expect("they differ");
+            let location = a.iter().zip(e).position(|(a, e)| a != e).expect("they differ");
             first_difference(&format!("{path}[{location}]"), &a[location], &e[location])
         }
         _ => format!("{path}: {actual} is not {expected}"),
@@ -113,26 +88,12 @@ fn first_difference(path: &str, actual: &Value, expected: &Value) -> String {
 fn protobuf_decoding_omits_empty_fields() {
     // {metadata: {name: "n", generateName: "", namespace: ""}, spec: {}, status: {phase: ""}} of a Namespace.
     let meta = [&[0x0a, 1, b'n', 0x12, 0, 0x1a, 0][..]].concat();
-    let object = [
-        &[0x0a, meta.len() as u8][..],
-        &meta,
-        &[0x12, 0, 0x1a, 2, 0x0a, 0],
-    ]
-    .concat();
+    let object = [&[0x0a, meta.len() as u8][..], &meta, &[0x12, 0, 0x1a, 2, 0x0a, 0]].concat();
     let head = [0x0a, 15, 0x0a, 2, b'v', b'1', 0x12, 9];
-    let bytes = [
-        &PROTOBUF_MAGIC[..],
-        &head,
-        b"Namespace",
-        &[0x12, object.len() as u8],
-        &object,
-    ]
-    .concat();
+    let bytes = [&PROTOBUF_MAGIC[..], &head, b"Namespace", &[0x12, object.len() as u8], &object].concat();
     assert_eq!(
         decode_protobuf(Schema::global(), &bytes, ("", "")),
-        Ok(
-            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "n"}, "spec": {}, "status": {}})
-        )
+        Ok(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "n"}, "spec": {}, "status": {}}))
     );
 }
 
@@ -143,10 +104,7 @@ fn malformed_protobuf_is_rejected() {
     assert_eq!(decode(b"k8s\0\x12\x05ab"), Err(ProtobufError::Truncated));
     assert_eq!(decode(b"k8s\0\x00"), Err(ProtobufError::Tag));
     let unknown = decode_protobuf(Schema::global(), b"k8s\0", ("v1", "Nothing"));
-    assert_eq!(
-        unknown.expect_err("no such kind").to_string(),
-        r#"no kind "Nothing" is registered for version "v1""#
-    );
+    assert_eq!(unknown.expect_err("no such kind").to_string(), r#"no kind "Nothing" is registered for version "v1""#);
 }
 
 proptest! {
@@ -177,10 +135,7 @@ fn short_protobuf_messages_cannot_decode_to_large_or_deep_objects() {
     };
     // Data of a ConfigMap: entries without key and value.
     let entries = [0x12, 0].repeat(600_000);
-    assert_eq!(
-        decode(&entries, ("v1", "ConfigMap")),
-        Err(ProtobufError::Values)
-    );
+    assert_eq!(decode(&entries, ("v1", "ConfigMap")), Err(ProtobufError::Values));
     // Raw JSON in a ControllerRevision, as deep as is read alone and too deep for what is around it.
     let revision = |levels: usize| {
         let json = format!("{}{}", "[".repeat(levels), "]".repeat(levels));
@@ -203,18 +158,13 @@ fn random(ty: Type, depth: u32, rng: &mut StdRng) -> Value {
         Type::Int64 => [0, -1, 300, i64::MAX][rng.random_range(0..4)].into(),
         Type::Double => [0.0, -1.5, 1e300][rng.random_range(0..3)].into(),
         Type::Quantity => ["0", "100m", "2Gi", "-1"][rng.random_range(0..4)].into(),
-        Type::IntOrString => {
-            [json!(0), json!(-8080), json!("50%"), json!("")][rng.random_range(0..4)].clone()
+        Type::IntOrString => [json!(0), json!(-8080), json!("50%"), json!("")][rng.random_range(0..4)].clone(),
+        Type::Time => {
+            ["1970-01-01T00:00:00Z", "2026-11-22T18:27:26Z", "1969-12-31T23:59:59Z"][rng.random_range(0..3)].into()
         }
-        Type::Time => [
-            "1970-01-01T00:00:00Z",
-            "2026-11-22T18:27:26Z",
-            "1969-12-31T23:59:59Z",
-        ][rng.random_range(0..3)]
-        .into(),
-        Type::MicroTime => ["1970-01-01T00:00:00.000000Z", "1969-12-31T23:59:59.000001Z"]
-            [rng.random_range(0..2)]
-        .into(),
+        Type::MicroTime => {
+            ["1970-01-01T00:00:00.000000Z", "1969-12-31T23:59:59.000001Z"][rng.random_range(0..2)].into()
+        }
         Type::List(list) => {
             let item = schema.list(list).item;
             let items = 0..rng.random_range(1..3);
@@ -228,8 +178,7 @@ fn random(ty: Type, depth: u32, rng: &mut StdRng) -> Value {
         }
         Type::Struct(id) => {
             let definition = schema.definition(id);
-            let mut schema_or =
-                |other| [json!({"type": "object"}), other][rng.random_range(0..2)].clone();
+            let mut schema_or = |other| [json!({"type": "object"}), other][rng.random_range(0..2)].clone();
             match (definition.form, definition.short_name()) {
                 (DefinitionForm::Any, "JSONSchemaPropsOrBool") => return schema_or(json!(true)),
                 (DefinitionForm::Any, "JSONSchemaPropsOrArray") => {
@@ -243,19 +192,13 @@ fn random(ty: Type, depth: u32, rng: &mut StdRng) -> Value {
             }
             let mut object = Map::new();
             for field in &definition.fields {
-                let is_type = field
-                    .inlined
-                    .is_some_and(|path| path.ends_with("TypeMeta:0"));
+                let is_type = field.inlined.is_some_and(|path| path.ends_with("TypeMeta:0"));
                 // Go cannot distinguish these from zero, so that they are always there.
-                let is_kept =
-                    !field.pointer() && matches!(field.ty, Type::Quantity | Type::IntOrString);
+                let is_kept = !field.pointer() && matches!(field.ty, Type::Quantity | Type::IntOrString);
                 if field.go_type == Some(DURATION) {
                     object.insert(field.name.into(), "1m15.5s".into());
                 } else if !is_type && (is_kept || depth > 0 && rng.random_ratio(2, 3)) {
-                    object.insert(
-                        field.name.into(),
-                        random(field.ty, depth.saturating_sub(1), rng),
-                    );
+                    object.insert(field.name.into(), random(field.ty, depth.saturating_sub(1), rng));
                 }
             }
             Value::Object(object)
@@ -290,12 +233,7 @@ fn round_trip_every_type(schema: &'static Schema) {
             message::read(schema, id, bytes.bytes(), &mut read).expect("is read");
             let mut read = Value::Object(read);
             decode(schema, id, &mut read, Form::Complete).expect("fits its type");
-            assert!(
-                read == value,
-                "{}: {}",
-                definition.name,
-                first_difference("", &read, &value)
-            );
+            assert!(read == value, "{}: {}", definition.name, first_difference("", &read, &value));
         }
     }
 }
@@ -323,11 +261,8 @@ fn protobuf_encoding_treats_json_values_of_the_wrong_type_as_absent() {
 
 #[test]
 fn metadata_of_a_protobuf_object_can_be_decoded_without_the_rest_of_the_object() {
-    for (api_version, kind) in [
-        ("v1", "ConfigMap"),
-        ("example.com/v1", "Widget"),
-        ("example.com/v1", "DeleteOptions"),
-    ] {
+    for (api_version, kind) in [("v1", "ConfigMap"), ("example.com/v1", "Widget"), ("example.com/v1", "DeleteOptions")]
+    {
         let metadata = json!({"name": "a", "labels": {"b": "c"}, "resourceVersion": "7"});
         let object = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata, "data": {"x": "y"}});
         let encoded = ProtobufObject::encode(object.to_string().as_bytes()).expect("is JSON");
@@ -354,11 +289,8 @@ fn lists_and_watch_events_built_from_already_encoded_protobuf_objects_decode_cor
     let item = ProtobufObject::encode(item.to_string().as_bytes()).expect("is JSON");
     let message = item.message();
     let items = protobuf_item_head_length(message.len()) + message.len();
-    let meta = crate::ListMeta {
-        resource_version: "7".into(),
-        remaining_item_count: Some(3),
-        ..crate::ListMeta::default()
-    };
+    let meta =
+        crate::ListMeta { resource_version: "7".into(), remaining_item_count: Some(3), ..crate::ListMeta::default() };
     let mut list = protobuf_list_head("v1", "ConfigMapList", &meta, 2 * items).to_vec();
     for _ in 0..2 {
         put_protobuf_item_head(message.len(), &mut list);

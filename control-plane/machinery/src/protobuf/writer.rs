@@ -14,10 +14,7 @@ const LENGTH: u64 = 2;
 
 impl Writer {
     pub(super) fn with_capacity(bytes: usize) -> Self {
-        Self {
-            buffer: vec![0; bytes],
-            start: bytes,
-        }
+        Self { buffer: vec![0; bytes], start: bytes }
     }
 
     pub(super) fn len(&self) -> usize {

@@ -6,12 +6,9 @@
 /// the position of the first invalid byte, as Go's decoder reports it.
 pub(super) fn check(text: &str) -> Result<bool, usize> {
     // Without a branch for each byte, so that the compiler uses vector instructions.
-    let is_digit = |byte: u8| {
-        ((byte | 0x20).wrapping_sub(b'a') < 26) | (byte.wrapping_sub(b'/') < 11) | (byte == b'+')
-    };
+    let is_digit = |byte: u8| ((byte | 0x20).wrapping_sub(b'a') < 26) | (byte.wrapping_sub(b'/') < 11) | (byte == b'+');
     let blocks = text.as_bytes().as_chunks::<64>().0.iter();
-    let plain =
-        blocks.take_while(|block| block.iter().fold(true, |all, byte| all & is_digit(*byte)));
+    let plain = blocks.take_while(|block| block.iter().fold(true, |all, byte| all & is_digit(*byte)));
     let skipped = plain.count() * 64;
     check_each(&text.as_bytes()[skipped..]).map_err(|at| skipped + at)
 }

@@ -47,12 +47,7 @@ pub enum Form {
 /// # Errors
 ///
 /// Fails at the first value of a wrong type, with the message of upstream's decoder. `value` is then only partly decoded.
-pub fn decode(
-    schema: &Schema,
-    id: TypeId,
-    value: &mut Value,
-    form: Form,
-) -> Result<Vec<StrictError>, DecodeError> {
+pub fn decode(schema: &Schema, id: TypeId, value: &mut Value, form: Form) -> Result<Vec<StrictError>, DecodeError> {
     decode_reporting_empty(schema, id, value, form, &mut Vec::new())
 }
 
@@ -68,19 +63,9 @@ pub fn decode_reporting_empty(
     form: Form,
     empty: &mut Vec<EmptyField>,
 ) -> Result<Vec<StrictError>, DecodeError> {
-    let mut decoder = Decoder {
-        schema,
-        form,
-        unknown: Vec::new(),
-        empty,
-        added: 0,
-    };
+    let mut decoder = Decoder { schema, form, unknown: Vec::new(), empty, added: 0 };
     decoder.value(Type::Struct(id), value, None)?;
-    Ok(decoder
-        .unknown
-        .into_iter()
-        .map(StrictError::Unknown)
-        .collect())
+    Ok(decoder.unknown.into_iter().map(StrictError::Unknown).collect())
 }
 
 struct Decoder<'s> {
@@ -101,14 +86,9 @@ impl<'s> Decoder<'s> {
             (Type::Struct(id), value) => {
                 let definition = self.schema.definition(id);
                 match value {
-                    value if definition.form == DefinitionForm::Any => {
-                        self.union(definition, value)
-                    }
+                    value if definition.form == DefinitionForm::Any => self.union(definition, value),
                     Value::Object(map) => self.structure(definition, map),
-                    other => Err(DecodeError::mismatch(
-                        value_name(other),
-                        go.unwrap_or(definition.go_name()),
-                    )),
+                    other => Err(DecodeError::mismatch(value_name(other), go.unwrap_or(definition.go_name()))),
                 }
             }
             (Type::List(id), Value::Array(items)) => {
@@ -118,21 +98,14 @@ impl<'s> Decoder<'s> {
             }
             (Type::Map(id), Value::Object(map)) => {
                 let item = self.schema.map(id).value;
-                let go = go.and_then(|go| {
-                    go.strip_prefix("map[")
-                        .and_then(|rest| Some(rest.split_once(']')?.1))
-                });
+                let go = go.and_then(|go| go.strip_prefix("map[").and_then(|rest| Some(rest.split_once(']')?.1)));
                 self.map(item, map, go)
             }
             _ => scalar::check(self.schema, ty, value, go),
         }
     }
 
-    fn structure(
-        &mut self,
-        definition: &'s Definition,
-        map: &mut Map<String, Value>,
-    ) -> Result<(), DecodeError> {
+    fn structure(&mut self, definition: &'s Definition, map: &mut Map<String, Value>) -> Result<(), DecodeError> {
         let mut failed = None;
         map.retain(|key, value| {
             if failed.is_some() {
@@ -194,12 +167,7 @@ impl<'s> Decoder<'s> {
         Ok(())
     }
 
-    fn map(
-        &mut self,
-        item: Type,
-        map: &mut Map<String, Value>,
-        go: GoType,
-    ) -> Result<(), DecodeError> {
+    fn map(&mut self, item: Type, map: &mut Map<String, Value>, go: GoType) -> Result<(), DecodeError> {
         for (key, value) in map.iter_mut() {
             match value {
                 Value::String(_) if item == Type::String => {}
@@ -226,9 +194,7 @@ impl<'s> Decoder<'s> {
     fn add(&mut self, fields: usize) -> Result<(), DecodeError> {
         self.added += fields;
         if self.added > MAX_ADDED_FIELDS {
-            return Err(DecodeError::Text(format!(
-                "more than {MAX_ADDED_FIELDS} required fields are missing"
-            )));
+            return Err(DecodeError::Text(format!("more than {MAX_ADDED_FIELDS} required fields are missing")));
         }
         Ok(())
     }

@@ -61,11 +61,7 @@ impl EmptyField {
         if let Some((map, name)) = self.holder(object)
             && map.get(name).is_none_or(Value::is_null)
         {
-            let empty = if self.is_list {
-                Value::Array(Vec::new())
-            } else {
-                Value::Object(Map::new())
-            };
+            let empty = if self.is_list { Value::Array(Vec::new()) } else { Value::Object(Map::new()) };
             map.insert(name.to_owned(), empty);
         }
     }
@@ -112,18 +108,12 @@ mod tests {
             {"name": "a", "args": [], "resources": {"limits": {}}}]}});
         let mut empty = Vec::new();
         decode_reporting_empty(schema, id, &mut object, Form::Complete, &mut empty).expect("fits");
-        let places = [
-            "/metadata/labels",
-            "/spec/volumes",
-            "/spec/containers/0/args",
-            "/spec/containers/0/resources/limits",
-        ];
+        let places =
+            ["/metadata/labels", "/spec/volumes", "/spec/containers/0/args", "/spec/containers/0/resources/limits"];
         let found = |object: &Value| places.map(|place| object.pointer(place).is_some());
         assert_eq!(found(&object), [false; 4]);
         let bare = object.clone();
-        empty
-            .iter()
-            .for_each(|field| field.put_back(&mut object, None));
+        empty.iter().for_each(|field| field.put_back(&mut object, None));
         assert_eq!(found(&object), [true; 4]);
         assert_eq!(object["spec"]["volumes"], json!([]));
         empty.iter().for_each(|field| field.take_out(&mut object));

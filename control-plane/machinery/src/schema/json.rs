@@ -37,8 +37,7 @@ pub struct SyntaxError(pub String);
 
 /// Parses a JSON document. Bytes that are no UTF-8 become replacement characters, as in Go.
 pub fn parse_json(bytes: &[u8]) -> Result<ParsedJson, SyntaxError> {
-    let text =
-        std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed);
+    let text = std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed);
     parse(&text, MAX_VALUES).map_err(|error| explain(text.as_bytes(), &error))
 }
 
@@ -63,18 +62,12 @@ fn explain(bytes: &[u8], error: &serde_json::Error) -> SyntaxError {
 }
 
 fn parse(text: &str, most_values: usize) -> Result<ParsedJson, serde_json::Error> {
-    let mut builder = Builder {
-        duplicates: Vec::new(),
-        left: most_values,
-        members: Vec::with_capacity(2 * INITIAL_MEMBERS),
-    };
+    let mut builder =
+        Builder { duplicates: Vec::new(), left: most_values, members: Vec::with_capacity(2 * INITIAL_MEMBERS) };
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let value = builder.deserialize(&mut deserializer)?;
     deserializer.end()?;
-    Ok(ParsedJson {
-        value,
-        duplicates: builder.duplicates,
-    })
+    Ok(ParsedJson { value, duplicates: builder.duplicates })
 }
 
 /// The number of members of a JSON object that the parser buffers before it allocates the object's map, so that most maps never have to
@@ -93,10 +86,7 @@ struct Builder {
 }
 
 impl Builder {
-    fn member<'de, A: MapAccess<'de>>(
-        &mut self,
-        access: &mut A,
-    ) -> Result<Option<(String, Value)>, A::Error> {
+    fn member<'de, A: MapAccess<'de>>(&mut self, access: &mut A) -> Result<Option<(String, Value)>, A::Error> {
         let Some(key) = access.next_key::<String>()? else {
             return Ok(None);
         };
@@ -121,9 +111,10 @@ impl Builder {
     }
 
     fn count<E: Error>(&mut self) -> Result<(), E> {
-        self.left = self.left.checked_sub(1).ok_or_else(|| {
-            E::custom(format_args!("exceeded max number of values, {MAX_VALUES}"))
-        })?;
+        self.left = self
+            .left
+            .checked_sub(1)
+            .ok_or_else(|| E::custom(format_args!("exceeded max number of values, {MAX_VALUES}")))?;
         Ok(())
     }
 }
@@ -156,9 +147,7 @@ impl<'de> Visitor<'de> for &mut Builder {
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
-        Number::from_f64(value)
-            .map(Value::Number)
-            .ok_or_else(|| E::custom("number out of range"))
+        Number::from_f64(value).map(Value::Number).ok_or_else(|| E::custom("number out of range"))
     }
 
     fn visit_str<E>(self, value: &str) -> Result<Value, E> {
@@ -229,21 +218,11 @@ mod tests {
     fn json_parser_reports_duplicate_fields() {
         for (text, expect) in [
             (r#"{"a":1,"b":{"a":2}}"#, vec![]),
-            (
-                r#"{"spec":{"replicas":1,"replicas":2}}"#,
-                vec!["spec.replicas"],
-            ),
-            (
-                r#"{"a":[{},{"b":1,"b":2,"b":3}],"a":1}"#,
-                vec!["a[1].b", "a"],
-            ),
+            (r#"{"spec":{"replicas":1,"replicas":2}}"#, vec!["spec.replicas"]),
+            (r#"{"a":[{},{"b":1,"b":2,"b":3}],"a":1}"#, vec!["a[1].b", "a"]),
             (r#"{"x":1,"x":2,"a":{"x":1,"x":2,"x":3}}"#, vec!["x", "a.x"]),
         ] {
-            assert_eq!(
-                parse_json(text.as_bytes()).expect("valid").duplicates,
-                expect,
-                "{text}"
-            );
+            assert_eq!(parse_json(text.as_bytes()).expect("valid").duplicates, expect, "{text}");
         }
         let last = parse_json(br#"{"a":1,"a":2}"#).expect("valid").value;
         assert_eq!(last, serde_json::json!({"a": 2}));
@@ -252,9 +231,7 @@ mod tests {
     #[test]
     fn json_objects_of_any_size_keep_their_key_order_and_the_last_value_of_a_duplicate_key() {
         for size in 1..3 * INITIAL_MEMBERS {
-            let members: String = (0..size)
-                .map(|n| format!(r#""{n}":{{"a":{n}}},"#))
-                .collect();
+            let members: String = (0..size).map(|n| format!(r#""{n}":{{"a":{n}}},"#)).collect();
             let text = format!(r#"{{"before":1,"map":{{{members}"0":"last"}},"after":2}}"#);
             let parsed = parse_json(text.as_bytes()).expect("valid");
             let expect: Value = serde_json::from_str(&text).expect("valid");

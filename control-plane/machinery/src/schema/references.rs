@@ -74,8 +74,7 @@ impl<'a> Reference<'a, '_> {
     /// Returns the fields on the path from the object's root to this reference to another object, the innermost first. Each field comes
     /// with its value, or, if it is a list, with the element that the path goes through.
     pub fn path_steps(&self) -> impl Iterator<Item = (&'static str, &'a Value)> {
-        std::iter::successors(self.last_step, |last_step| last_step.parent)
-            .map(|p| (p.field, p.value))
+        std::iter::successors(self.last_step, |last_step| last_step.parent).map(|p| (p.field, p.value))
     }
 }
 
@@ -86,14 +85,8 @@ impl References {
     }
 
     /// Returns whether `chosen` accepts any reference in `object`. Stops at the first one that it accepts.
-    pub fn any<'a>(
-        &self,
-        object: &'a Value,
-        chosen: &mut dyn FnMut(Reference<'a, '_>) -> bool,
-    ) -> bool {
-        object
-            .as_object()
-            .is_some_and(|fields| look_into(&self.0, fields, None, chosen))
+    pub fn any<'a>(&self, object: &'a Value, chosen: &mut dyn FnMut(Reference<'a, '_>) -> bool) -> bool {
+        object.as_object().is_some_and(|fields| look_into(&self.0, fields, None, chosen))
     }
 
     /// Returns the paths of the fields that hold references, such as `spec.volumes.secret.secretName`.
@@ -142,22 +135,14 @@ fn visit_field<'a>(
     chosen: &mut dyn FnMut(Reference<'a, '_>) -> bool,
 ) -> bool {
     let mut below = |value: &'a Value| {
-        let last_step = PathStep {
-            field: step.field,
-            value,
-            parent,
-        };
+        let last_step = PathStep { field: step.field, value, parent };
         let fields = value.as_object();
         fields.is_some_and(|fields| look_into(&step.below, fields, Some(&last_step), chosen))
     };
     match value {
         Value::String(name) if step.below.is_empty() && !name.is_empty() => {
             let namespace = step.namespace.and_then(|field| beside.get(field)?.as_str());
-            chosen(Reference {
-                name,
-                namespace: namespace.unwrap_or_default(),
-                last_step: parent,
-            })
+            chosen(Reference { name, namespace: namespace.unwrap_or_default(), last_step: parent })
         }
         Value::Array(items) => items.iter().any(below),
         Value::Object(entries) if step.is_map => entries.values().any(below),
@@ -212,8 +197,7 @@ fn names(definition: &Definition, through: &str, field: &Field) -> Option<Refere
         // `secretName`, `serviceAccount`; `name` of a `SecretKeySelector` or of an `ObjectReference` called `claimRef`.
         field.name.strip_suffix("Name").unwrap_or(field.name) == word
             || field.name == "name"
-                && (begins_with(holder, word)
-                    || PLAIN_REFERENCES.contains(&holder) && contains(through, word))
+                && (begins_with(holder, word) || PLAIN_REFERENCES.contains(&holder) && contains(through, word))
     };
     let word = FIELD_NAMES.iter().find(|(word, _)| fits(word));
     word.map(|(_, referent)| *referent)
@@ -221,15 +205,11 @@ fn names(definition: &Definition, through: &str, field: &Field) -> Option<Refere
 
 /// Returns whether the type name begins with `word`, ignoring case, and is longer than it.
 fn begins_with(name: &str, word: &str) -> bool {
-    name.len() > word.len()
-        && name
-            .get(..word.len())
-            .is_some_and(|start| start.eq_ignore_ascii_case(word))
+    name.len() > word.len() && name.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))
 }
 
 fn contains(name: &str, word: &str) -> bool {
-    name.to_ascii_lowercase()
-        .contains(&word.to_ascii_lowercase())
+    name.to_ascii_lowercase().contains(&word.to_ascii_lowercase())
 }
 
 #[cfg(test)]
@@ -280,11 +260,8 @@ mod tests {
         secrets.extend(volumes.map(|path| format!("spec.volumes.{path}")));
         let secrets: Vec<&str> = secrets.iter().map(String::as_str).collect();
         check("Pod", Referent::Secret, &secrets);
-        let mut maps: Vec<String> = in_containers([
-            "env.valueFrom.configMapKeyRef.name",
-            "envFrom.configMapRef.name",
-        ])
-        .collect();
+        let mut maps: Vec<String> =
+            in_containers(["env.valueFrom.configMapKeyRef.name", "envFrom.configMapRef.name"]).collect();
         maps.push("spec.volumes.configMap.name".into());
         maps.push("spec.volumes.projected.sources.configMap.name".into());
         let maps: Vec<&str> = maps.iter().map(String::as_str).collect();
@@ -369,9 +346,7 @@ mod tests {
             let line = line.and_then(|(_, rest)| rest.lines().next());
             line.unwrap_or_default().to_owned()
         };
-        let mut open: Vec<TypeId> = ROOTS
-            .map(|kind| schema.kind("", "v1", kind).expect(kind))
-            .into();
+        let mut open: Vec<TypeId> = ROOTS.map(|kind| schema.kind("", "v1", kind).expect(kind)).into();
         let (mut seen, mut fields) = (BTreeSet::new(), BTreeSet::new());
         while let Some(ty) = open.pop() {
             if seen.insert(ty) {
@@ -411,21 +386,8 @@ mod tests {
 
     /// Returns whether a field's name or description suggests that it refers to a Secret, ConfigMap, service account or claim.
     fn says_so(name: &str, description: &str) -> bool {
-        const KINDS: [&str; 5] = [
-            "secret",
-            "configmap",
-            "serviceaccount",
-            "service account",
-            "claim",
-        ];
-        const NAMING: [&str; 6] = [
-            "name",
-            "reference to",
-            "references",
-            "refers",
-            "points",
-            "selects",
-        ];
+        const KINDS: [&str; 5] = ["secret", "configmap", "serviceaccount", "service account", "claim"];
+        const NAMING: [&str; 6] = ["name", "reference to", "references", "refers", "points", "selects"];
         let sentence = description.to_ascii_lowercase();
         let sentence = sentence.split(". ").next().unwrap_or_default();
         let name = name.to_ascii_lowercase();
@@ -446,9 +408,7 @@ mod tests {
             let known = (*holder, *field);
             says_so(field, text) && !visited.contains(&known) && !NAME_NONE.contains(&known)
         });
-        fields
-            .map(|(holder, field, _)| format!("{holder}.{field}"))
-            .collect()
+        fields.map(|(holder, field, _)| format!("{holder}.{field}")).collect()
     }
 
     #[test]
@@ -464,10 +424,7 @@ mod tests {
         visited.remove(&("CSIVolumeSource", "nodePublishSecretRef"));
         let text = "vaultRef is a reference to the secret that opens the vault.";
         fields.insert(("CSIVolumeSource", "vaultRef", text.into()));
-        let planted = [
-            "CSIVolumeSource.nodePublishSecretRef",
-            "CSIVolumeSource.vaultRef",
-        ];
+        let planted = ["CSIVolumeSource.nodePublishSecretRef", "CSIVolumeSource.vaultRef"];
         assert_eq!(forgotten(&fields, &visited), planted);
     }
 
@@ -481,12 +438,7 @@ mod tests {
         let mut found = Vec::new();
         references("PersistentVolume", Referent::Secret).any(&volume, &mut |secret| {
             let way: Vec<&str> = secret.path_steps().map(|(field, _)| field).collect();
-            found.push(format!(
-                "{}/{} {}",
-                secret.namespace,
-                secret.name,
-                way.join("<")
-            ));
+            found.push(format!("{}/{} {}", secret.namespace, secret.name, way.join("<")));
             false
         });
         let expect = ["n/a azureFile<spec", "m/b nodePublishSecretRef<csi<spec"];

@@ -21,17 +21,15 @@ use std::io::Read;
 use features::{Gate, KubernetesVersion};
 
 use super::{
-    Definition, DefinitionForm, DefinitionKind, Field, List, ListId, ListType, Map, MapId, MapType,
-    OMIT_EMPTY, OMIT_ZERO, POINTER, REQUIRED, Schema, Type, TypeId, ZERO_DEFAULT,
+    Definition, DefinitionForm, DefinitionKind, Field, List, ListId, ListType, Map, MapId, MapType, OMIT_EMPTY,
+    OMIT_ZERO, POINTER, REQUIRED, Schema, Type, TypeId, ZERO_DEFAULT,
 };
 use crate::versions::all_lines;
 
 /// Decompresses the schema table that is compiled into the binary, and parses it into the schema of the Kubernetes `version`.
 pub(super) fn load(compressed: &[u8], version: KubernetesVersion) -> Schema {
     let mut text = String::new();
-    flate2::read::GzDecoder::new(compressed)
-        .read_to_string(&mut text)
-        .expect("the compiled-in schema table inflates");
+    flate2::read::GzDecoder::new(compressed).read_to_string(&mut text).expect("the compiled-in schema table inflates");
     Builder::default().parse(Box::leak(text.into_boxed_str()), version)
 }
 
@@ -49,9 +47,8 @@ struct Builder {
 impl Builder {
     fn parse(mut self, text: &'static str, version: KubernetesVersion) -> Schema {
         const RAW: &str = "io.k8s.apimachinery.pkg.runtime.RawExtension";
-        let mut names: Vec<&str> = all_lines(text, version)
-            .filter_map(|(line, _)| line.strip_prefix("T ")?.split(' ').next())
-            .collect();
+        let mut names: Vec<&str> =
+            all_lines(text, version).filter_map(|(line, _)| line.strip_prefix("T ")?.split(' ').next()).collect();
         names.dedup();
         let raw = names.binary_search(&RAW);
         self.raw = raw.expect("the schema table has RawExtension") as u32;
@@ -85,11 +82,7 @@ impl Builder {
     fn close(&mut self) {
         if let Some(last) = self.definitions.last_mut() {
             last.fields = std::mem::take(&mut self.fields).into();
-            let always = last
-                .fields
-                .iter()
-                .enumerate()
-                .filter(|(_, f)| always_encoded(f));
+            let always = last.fields.iter().enumerate().filter(|(_, f)| always_encoded(f));
             last.always_encoded = always.map(|(index, _)| index as u16).collect();
         }
     }
@@ -97,10 +90,7 @@ impl Builder {
     fn definition(&mut self, mut words: std::str::Split<'static, char>, exists: bool) {
         let name = words.next().expect("a definition has a name");
         // The lines of one definition for different versions follow each other.
-        let is_repeated = self
-            .definitions
-            .last()
-            .is_some_and(|last| last.name == name);
+        let is_repeated = self.definitions.last().is_some_and(|last| last.name == name);
         if !is_repeated {
             self.close();
         } else if exists {
@@ -135,11 +125,7 @@ impl Builder {
             } else {
                 let mut parts = word.split('/');
                 let mut part = || parts.next().expect("a kind is group/version/kind");
-                let kind = DefinitionKind {
-                    group: part(),
-                    version: part(),
-                    kind: part(),
-                };
+                let kind = DefinitionKind { group: part(), version: part(), kind: part() };
                 self.kinds.push((kind, id));
                 kinds.push(kind);
             }
@@ -169,11 +155,7 @@ impl Builder {
         for word in words {
             let (key, value) = word.split_once('=').expect("an attribute is KEY=value");
             match key {
-                "D" => {
-                    field.default = Some(Box::new(
-                        serde_json::from_str(value).expect("a default is JSON"),
-                    ))
-                }
+                "D" => field.default = Some(Box::new(serde_json::from_str(value).expect("a default is JSON"))),
                 "L" => self.list_type(ty, value),
                 "M" => field.map_type = map_type(value),
                 "S" => field.patch_strategy = Some(value),
@@ -202,16 +184,10 @@ impl Builder {
             Some(b'T') => Type::Time,
             Some(b'M') => Type::MicroTime,
             Some(b'*') => Type::Struct(TypeId(self.raw)),
-            Some(b'@') => Type::Struct(TypeId(
-                rest.parse().expect("a definition's index is a number"),
-            )),
+            Some(b'@') => Type::Struct(TypeId(rest.parse().expect("a definition's index is a number"))),
             Some(b'[') => {
                 let item = self.ty(rest);
-                self.lists.push(List {
-                    item,
-                    list_type: None,
-                    keys: Box::default(),
-                });
+                self.lists.push(List { item, list_type: None, keys: Box::default() });
                 Type::List(ListId(self.lists.len() as u32 - 1))
             }
             Some(b'{') => {
@@ -250,8 +226,7 @@ fn mark_defaults(schema: &mut Schema) {
             let definition = &schema.definitions[index];
             let reached = |field: &Field| {
                 let element = schema.element_definition(field.ty);
-                field.default.is_some()
-                    || element.is_some_and(|id| schema.definition(id).defaults_below)
+                field.default.is_some() || element.is_some_and(|id| schema.definition(id).defaults_below)
             };
             if !definition.defaults_below && definition.fields.iter().any(reached) {
                 schema.definitions[index].defaults_below = true;
@@ -306,24 +281,15 @@ mod tests {
     #[test]
     fn schema_table_resolves_kinds_and_field_paths() {
         let schema = Schema::global();
-        let deployment = schema
-            .kind("apps", "v1", "Deployment")
-            .expect("apps/v1 Deployment");
+        let deployment = schema.kind("apps", "v1", "Deployment").expect("apps/v1 Deployment");
         assert_eq!(schema.definition(deployment).go_name(), "v1.Deployment");
         assert!(schema.kind("apps", "v1", "Pod").is_none());
         assert!(schema.kind("batch", "v1", "DeleteOptions").is_some());
         let path = ["spec", "template", "spec", "containers"];
-        let Some(Type::List(containers)) = schema.walk(deployment, &path) else {
-            panic!("containers is a list")
-        };
+        let Some(Type::List(containers)) = schema.walk(deployment, &path) else { panic!("containers is a list") };
         let containers = schema.list(containers);
-        assert_eq!(
-            (containers.list_type, &*containers.keys),
-            (Some(ListType::Map), &["name"][..])
-        );
-        let container = schema
-            .element_definition(containers.item)
-            .expect("a struct");
+        assert_eq!((containers.list_type, &*containers.keys), (Some(ListType::Map), &["name"][..]));
+        let container = schema.element_definition(containers.item).expect("a struct");
         let ports = schema.definition(container).field("ports").expect("ports");
         assert_eq!(ports.patch_merge_key, Some("containerPort"));
         assert!(ports.has_patch_strategy("merge") && !ports.required());
@@ -334,11 +300,7 @@ mod tests {
         let schema = Schema::global();
         assert!(schema.definitions.is_sorted_by(|a, b| a.name < b.name));
         for (_, definition) in schema.definitions() {
-            assert!(
-                definition.fields.is_sorted_by(|a, b| a.name < b.name),
-                "{}",
-                definition.name
-            );
+            assert!(definition.fields.is_sorted_by(|a, b| a.name < b.name), "{}", definition.name);
         }
     }
 

@@ -14,12 +14,7 @@ const MICRO_LAYOUT: &str = "2006-01-02T15:04:05.000000Z07:00";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {
     #[error("parsing time {value:?} as \"{layout}\": cannot parse {rest:?} as \"{element}\"")]
-    Syntax {
-        value: String,
-        layout: &'static str,
-        rest: String,
-        element: &'static str,
-    },
+    Syntax { value: String, layout: &'static str, rest: String, element: &'static str },
     #[error("parsing time {value:?}: {part} out of range")]
     Range { value: String, part: &'static str },
     #[error("parsing time {value:?}: extra text: {rest:?}")]
@@ -61,11 +56,7 @@ struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     fn new(value: &'a str, layout: &'static str) -> Self {
-        Self {
-            value,
-            rest: value,
-            layout,
-        }
+        Self { value, rest: value, layout }
     }
 
     fn parse(mut self) -> Result<Timestamp, TimeError> {
@@ -86,41 +77,27 @@ impl<'a> Parser<'a> {
         };
         let offset = self.offset()?;
         if !self.rest.is_empty() {
-            return Err(TimeError::Extra {
-                value: self.value.into(),
-                rest: self.rest.into(),
-            });
+            return Err(TimeError::Extra { value: self.value.into(), rest: self.rest.into() });
         }
         let date = Date::new(year as i16, month as i8, day as i8).map_err(|_| self.range("day"))?;
-        let time = Time::new(hour as i8, minute as i8, second as i8, nanos)
-            .map_err(|_| self.range("second"))?;
+        let time = Time::new(hour as i8, minute as i8, second as i8, nanos).map_err(|_| self.range("second"))?;
         let civil = date.to_datetime(time);
         offset.to_timestamp(civil).map_err(|_| self.range("year"))
     }
 
     fn range(&self, part: &'static str) -> TimeError {
-        TimeError::Range {
-            value: self.value.into(),
-            part,
-        }
+        TimeError::Range { value: self.value.into(), part }
     }
 
     fn syntax(&self, element: &'static str) -> TimeError {
-        TimeError::Syntax {
-            value: self.value.into(),
-            layout: self.layout,
-            rest: self.rest.into(),
-            element,
-        }
+        TimeError::Syntax { value: self.value.into(), layout: self.layout, rest: self.rest.into(), element }
     }
 
     fn number(&mut self, digits: usize, element: &'static str) -> Result<i32, TimeError> {
         match self.rest.get(..digits) {
             Some(text) if text.bytes().all(|byte| byte.is_ascii_digit()) => {
                 self.rest = &self.rest[digits..];
-                Ok(text
-                    .bytes()
-                    .fold(0, |all, byte| all * 10 + i32::from(byte - b'0')))
+                Ok(text.bytes().fold(0, |all, byte| all * 10 + i32::from(byte - b'0')))
             }
             _ => Err(self.syntax(element)),
         }
@@ -134,11 +111,7 @@ impl<'a> Parser<'a> {
         part: &'static str,
     ) -> Result<i32, TimeError> {
         let number = self.number(digits, element)?;
-        if range.contains(&number) {
-            Ok(number)
-        } else {
-            Err(self.range(part))
-        }
+        if range.contains(&number) { Ok(number) } else { Err(self.range(part)) }
     }
 
     fn literal(&mut self, character: char, element: &'static str) -> Result<(), TimeError> {
@@ -170,10 +143,7 @@ impl<'a> Parser<'a> {
             return 0;
         }
         self.rest = &after[digits..];
-        let padded = after[..digits]
-            .bytes()
-            .chain(std::iter::repeat(b'0'))
-            .take(9);
+        let padded = after[..digits].bytes().chain(std::iter::repeat(b'0')).take(9);
         padded.fold(0, |all, byte| all * 10 + i32::from(byte - b'0'))
     }
 
@@ -185,17 +155,10 @@ impl<'a> Parser<'a> {
         let text = self.rest.as_bytes();
         let number = |at: usize| -> Option<i32> {
             let pair = text.get(at..at + 2)?;
-            pair.iter()
-                .all(u8::is_ascii_digit)
-                .then(|| i32::from(pair[0] - b'0') * 10 + i32::from(pair[1] - b'0'))
+            pair.iter().all(u8::is_ascii_digit).then(|| i32::from(pair[0] - b'0') * 10 + i32::from(pair[1] - b'0'))
         };
         match (text.first(), number(1), text.get(3), number(4)) {
-            (
-                Some(sign @ (b'+' | b'-')),
-                Some(hours @ 0..=24),
-                Some(b':'),
-                Some(minutes @ 0..=60),
-            ) => {
+            (Some(sign @ (b'+' | b'-')), Some(hours @ 0..=24), Some(b':'), Some(minutes @ 0..=60)) => {
                 self.rest = &self.rest[6..];
                 let seconds = hours * 3600 + minutes * 60;
                 let seconds = if *sign == b'-' { -seconds } else { seconds };
@@ -214,10 +177,7 @@ mod tests {
     fn times_are_normalised_to_utc() {
         for (text, seconds) in [
             ("2026-01-02T03:04:05Z", None),
-            (
-                "2026-01-02T03:04:05.123456789+01:30",
-                Some("2026-01-02T01:34:05Z"),
-            ),
+            ("2026-01-02T03:04:05.123456789+01:30", Some("2026-01-02T01:34:05Z")),
             ("2026-01-02T03:04:05,5Z", Some("2026-01-02T03:04:05Z")),
         ] {
             assert_eq!(canonical_seconds(text), Ok(seconds.map(str::to_owned)));
@@ -246,22 +206,10 @@ mod tests {
     #[test]
     fn time_parse_errors_have_the_same_messages_as_gos_time_parser() {
         for (text, expect) in [
-            (
-                "foo",
-                r#"parsing time "foo" as "2006-01-02T15:04:05Z07:00": cannot parse "foo" as "2006""#,
-            ),
-            (
-                "",
-                r#"parsing time "" as "2006-01-02T15:04:05Z07:00": cannot parse "" as "2006""#,
-            ),
-            (
-                "2026-13-01T00:00:00Z",
-                r#"parsing time "2026-13-01T00:00:00Z": month out of range"#,
-            ),
-            (
-                "2026-02-30T00:00:00Z",
-                r#"parsing time "2026-02-30T00:00:00Z": day out of range"#,
-            ),
+            ("foo", r#"parsing time "foo" as "2006-01-02T15:04:05Z07:00": cannot parse "foo" as "2006""#),
+            ("", r#"parsing time "" as "2006-01-02T15:04:05Z07:00": cannot parse "" as "2006""#),
+            ("2026-13-01T00:00:00Z", r#"parsing time "2026-13-01T00:00:00Z": month out of range"#),
+            ("2026-02-30T00:00:00Z", r#"parsing time "2026-02-30T00:00:00Z": day out of range"#),
             (
                 "2026-01-01T00:00:00",
                 r#"parsing time "2026-01-01T00:00:00" as "2006-01-02T15:04:05Z07:00": cannot parse "" as "Z07:00""#,
@@ -271,10 +219,7 @@ mod tests {
                 r#"parsing time "2026-01-01 00:00:00Z" as "2006-01-02T15:04:05Z07:00": cannot parse " 00:00:00Z" as "T""#,
             ),
         ] {
-            assert_eq!(
-                parse_time(text).expect_err("not a time").to_string(),
-                expect
-            );
+            assert_eq!(parse_time(text).expect_err("not a time").to_string(), expect);
         }
     }
 }

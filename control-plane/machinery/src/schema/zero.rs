@@ -39,11 +39,7 @@ impl Schema {
 }
 
 fn unset(schema: &Schema, field: &Field) -> Value {
-    if field.pointer() {
-        Value::Null
-    } else {
-        zero(schema, field.ty)
-    }
+    if field.pointer() { Value::Null } else { zero(schema, field.ty) }
 }
 
 /// Removes every empty list from the object, as a round trip through upstream's protobuf encoding does. If the field is one that upstream
@@ -67,14 +63,11 @@ fn forget(schema: &Schema, ty: Type, value: &mut Value) {
     match (ty, value) {
         (Type::List(id), Value::Array(items)) => {
             let item = schema.list(id).item;
-            items
-                .iter_mut()
-                .for_each(|value| forget(schema, item, value));
+            items.iter_mut().for_each(|value| forget(schema, item, value));
         }
         (Type::Map(id), Value::Object(map)) => {
             let item = schema.map(id).value;
-            map.values_mut()
-                .for_each(|value| forget(schema, item, value));
+            map.values_mut().for_each(|value| forget(schema, item, value));
         }
         (Type::Struct(id), Value::Object(map)) => {
             let definition = schema.definition(id);
@@ -82,8 +75,7 @@ fn forget(schema: &Schema, ty: Type, value: &mut Value) {
                 let Some(field) = definition.field(name) else {
                     return true;
                 };
-                if matches!(field.ty, Type::List(_)) && value.as_array().is_some_and(Vec::is_empty)
-                {
+                if matches!(field.ty, Type::List(_)) && value.as_array().is_some_and(Vec::is_empty) {
                     *value = Value::Null;
                     return !field.omit_empty();
                 }
@@ -133,13 +125,7 @@ mod tests {
         let schema = Schema::global();
         for (group, version, kind, field, expected) in [
             ("", "v1", "ResourceQuota", "status", Some(json!({}))),
-            (
-                "storage.k8s.io",
-                "v1",
-                "VolumeAttachment",
-                "status",
-                Some(json!({"attached": false})),
-            ),
+            ("storage.k8s.io", "v1", "VolumeAttachment", "status", Some(json!({"attached": false}))),
             ("", "v1", "Event", "eventTime", Some(Value::Null)),
             ("", "v1", "ConfigMap", "data", None),
         ] {

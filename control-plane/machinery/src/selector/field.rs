@@ -40,15 +40,9 @@ impl FieldSelector {
                 continue;
             }
             let Some((label, equal, value)) = split_term(part) else {
-                return Err(SelectorError(format!(
-                    "invalid selector: '{text}'; can't understand '{part}'"
-                )));
+                return Err(SelectorError(format!("invalid selector: '{text}'; can't understand '{part}'")));
             };
-            terms.push(FieldTerm {
-                label: label.to_owned(),
-                equal,
-                value: unescape(value)?,
-            });
+            terms.push(FieldTerm { label: label.to_owned(), equal, value: unescape(value)? });
         }
         Ok(FieldSelector { terms })
     }
@@ -63,10 +57,7 @@ impl FieldSelector {
 
     /// Returns the value that the selector requires `label` to equal, if any. It lets a list by name read a single object.
     pub fn required_value(&self, label: &str) -> Option<&str> {
-        self.terms
-            .iter()
-            .find(|term| term.equal && term.label == label)
-            .map(|term| term.value.as_str())
+        self.terms.iter().find(|term| term.equal && term.label == label).map(|term| term.value.as_str())
     }
 
     /// Resolves the selector's field names against the selectable fields of `kind`, and returns a matcher for objects of that kind.
@@ -81,15 +72,9 @@ impl FieldSelector {
                 FieldRef::Namespace => FieldSource::Namespace,
                 FieldRef::Field(field) => FieldSource::Field(field.clone()),
             };
-            Ok(BoundTerm {
-                field_source,
-                equal: term.equal,
-                value: term.value.clone(),
-            })
+            Ok(BoundTerm { field_source, equal: term.equal, value: term.value.clone() })
         });
-        Ok(FieldMatcher {
-            terms: terms.collect::<Result<_, _>>()?,
-        })
+        Ok(FieldMatcher { terms: terms.collect::<Result<_, _>>()? })
     }
 }
 
@@ -135,9 +120,7 @@ impl SelectableField {
     /// The field's value as text, as selectors compare it.
     pub fn value<'o>(&'o self, object: &'o Value) -> Cow<'o, str> {
         for path in &self.paths {
-            let found = path
-                .split('.')
-                .try_fold(object, |value, step| value.get(step));
+            let found = path.split('.').try_fold(object, |value, step| value.get(step));
             match found {
                 Some(Value::String(text)) if !text.is_empty() => return Cow::Borrowed(text),
                 Some(Value::Bool(_) | Value::Number(_)) => {
@@ -171,10 +154,7 @@ fn split_terms(text: &str) -> Vec<&str> {
 }
 
 fn split_term(term: &str) -> Option<(&str, bool, &str)> {
-    let at = term
-        .char_indices()
-        .find(|(i, c)| *c == '=' || term[*i..].starts_with("!="))
-        .map(|(i, _)| i)?;
+    let at = term.char_indices().find(|(i, c)| *c == '=' || term[*i..].starts_with("!=")).map(|(i, _)| i)?;
     let (label, rest) = term.split_at(at);
     let (equal, length) = match rest {
         _ if rest.starts_with("!=") => (false, 2),
@@ -193,16 +173,11 @@ fn unescape(value: &str) -> Result<String, SelectorError> {
                 Some(c @ ('\\' | ',' | '=')) => out.push(c),
                 other => {
                     let sequence: String = std::iter::once('\\').chain(other).collect();
-                    return Err(SelectorError(format!(
-                        "invalid field selector: invalid escape sequence: {sequence}"
-                    )));
+                    return Err(SelectorError(format!("invalid field selector: invalid escape sequence: {sequence}")));
                 }
             },
             ',' | '=' => {
-                let message = format!(
-                    "invalid field selector: unescaped character in value: {}",
-                    c as u32
-                );
+                let message = format!("invalid field selector: unescaped character in value: {}", c as u32);
                 return Err(SelectorError(message));
             }
             c => out.push(c),
@@ -221,15 +196,8 @@ mod tests {
     #[test]
     fn field_selector_terms_are_parsed() {
         let selector = FieldSelector::parse(r"b!=2,a=1\,x,c==").expect("valid");
-        let terms: Vec<_> = selector
-            .terms()
-            .iter()
-            .map(|t| (t.label.as_str(), t.equal, t.value.as_str()))
-            .collect();
-        assert_eq!(
-            terms,
-            [("a", true, "1,x"), ("b", false, "2"), ("c", true, "")]
-        );
+        let terms: Vec<_> = selector.terms().iter().map(|t| (t.label.as_str(), t.equal, t.value.as_str())).collect();
+        assert_eq!(terms, [("a", true, "1,x"), ("b", false, "2"), ("c", true, "")]);
         assert_eq!(selector.required_value("a"), Some("1,x"));
         assert_eq!(
             FieldSelector::parse("abc").expect_err("no operator").0,
@@ -250,17 +218,11 @@ mod tests {
             ("status.phase=Running", false),
         ] {
             let row = table.kind("", "Pod").expect("Pod");
-            let matcher = FieldSelector::parse(selector)
-                .expect("valid")
-                .bind(row)
-                .expect("supported");
+            let matcher = FieldSelector::parse(selector).expect("valid").bind(row).expect("supported");
             assert_eq!(matcher.matches(&pod), expected, "{selector}");
         }
         let job = table.kind("batch", "Job").expect("Job");
-        let matcher = FieldSelector::parse("status.successful=3")
-            .expect("valid")
-            .bind(job)
-            .expect("supported");
+        let matcher = FieldSelector::parse("status.successful=3").expect("valid").bind(job).expect("supported");
         assert!(matcher.matches(&json!({"status": {"succeeded": 3}})));
     }
 }

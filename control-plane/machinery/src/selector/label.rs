@@ -40,9 +40,7 @@ impl LabelLookup for HashMap<String, String> {
 
 impl<K: AsRef<str>, V: AsRef<str>> LabelLookup for [(K, V)] {
     fn label(&self, key: &str) -> Option<&str> {
-        self.iter()
-            .find(|(k, _)| k.as_ref() == key)
-            .map(|(_, v)| v.as_ref())
+        self.iter().find(|(k, _)| k.as_ref() == key).map(|(_, v)| v.as_ref())
     }
 }
 
@@ -62,18 +60,12 @@ pub struct LabelSelector {
 impl LabelSelector {
     /// Selects every object.
     pub fn everything() -> LabelSelector {
-        LabelSelector {
-            requirements: Vec::new(),
-            nothing: false,
-        }
+        LabelSelector { requirements: Vec::new(), nothing: false }
     }
 
     /// Selects no object.
     pub fn nothing() -> LabelSelector {
-        LabelSelector {
-            requirements: Vec::new(),
-            nothing: true,
-        }
+        LabelSelector { requirements: Vec::new(), nothing: true }
     }
 
     /// Parses a label selector from a query string such as `app=web,tier in (a,b),!old`.
@@ -99,32 +91,16 @@ impl LabelSelector {
             Some(labels) => equalities(labels)?,
             None => Vec::new(),
         };
-        for expression in selector
-            .get("matchExpressions")
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten()
-        {
-            let text = |field: &str| {
-                expression
-                    .get(field)
-                    .and_then(Value::as_str)
-                    .unwrap_or_default()
-            };
+        for expression in selector.get("matchExpressions").and_then(Value::as_array).into_iter().flatten() {
+            let text = |field: &str| expression.get(field).and_then(Value::as_str).unwrap_or_default();
             let Some(operator) = Operator::of_label_selector(text("operator")) else {
                 return Err(SelectorError(format!(
                     "{} is not a valid label selector operator",
                     go_quote(text("operator"))
                 )));
             };
-            let values = expression
-                .get("values")
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten();
-            let values = values
-                .filter_map(|v| v.as_str().map(str::to_owned))
-                .collect();
+            let values = expression.get("values").and_then(Value::as_array).into_iter().flatten();
+            let values = values.filter_map(|v| v.as_str().map(str::to_owned)).collect();
             requirements.push(Requirement::new(text("key").to_owned(), operator, values)?);
         }
         Ok(Self::of(requirements))
@@ -144,10 +120,7 @@ impl LabelSelector {
 
     fn of(mut requirements: Vec<Requirement>) -> LabelSelector {
         requirements.sort_by(|a, b| a.key().cmp(b.key()));
-        LabelSelector {
-            requirements,
-            nothing: false,
-        }
+        LabelSelector { requirements, nothing: false }
     }
 
     /// Whether every object is selected.
@@ -167,11 +140,7 @@ impl LabelSelector {
 
     /// Whether an object with these labels is selected.
     pub fn matches(&self, labels: &(impl LabelLookup + ?Sized)) -> bool {
-        !self.nothing
-            && self
-                .requirements
-                .iter()
-                .all(|requirement| requirement.matches(labels))
+        !self.nothing && self.requirements.iter().all(|requirement| requirement.matches(labels))
     }
 }
 
@@ -206,9 +175,7 @@ mod tests {
     use super::*;
 
     fn matches(selector: &str, labels: Value) -> bool {
-        LabelSelector::parse(selector)
-            .expect(selector)
-            .matches(&labels)
+        LabelSelector::parse(selector).expect(selector).matches(&labels)
     }
 
     #[test]
@@ -244,33 +211,13 @@ mod tests {
     fn label_selector_parse_errors_match_upstream() {
         for (selector, expected) in [
             ("x=a||y=b", None),
-            (
-                "x==a==b",
-                Some("found '==', expected: ',' or 'end of string'"),
-            ),
-            (
-                ",x",
-                Some("found ',', expected: !, identifier, or 'end of string'"),
-            ),
+            ("x==a==b", Some("found '==', expected: ',' or 'end of string'")),
+            (",x", Some("found ',', expected: !, identifier, or 'end of string'")),
             ("x,", Some("found '', expected: identifier after ','")),
-            (
-                "x in a",
-                Some("unable to parse requirement: found 'a' expected: '('"),
-            ),
-            (
-                "x in (a",
-                Some("unable to parse requirement: found '', expected: ',' or ')'"),
-            ),
-            (
-                "x a",
-                Some(
-                    "unable to parse requirement: found 'a', expected: in, notin, =, ==, !=, gt, lt",
-                ),
-            ),
-            (
-                "!",
-                Some("unable to parse requirement: found '', expected: identifier"),
-            ),
+            ("x in a", Some("unable to parse requirement: found 'a' expected: '('")),
+            ("x in (a", Some("unable to parse requirement: found '', expected: ',' or ')'")),
+            ("x a", Some("unable to parse requirement: found 'a', expected: in, notin, =, ==, !=, gt, lt")),
+            ("!", Some("unable to parse requirement: found '', expected: identifier")),
         ] {
             let error = LabelSelector::parse(selector).expect_err(selector);
             if let Some(expected) = expected {
@@ -278,13 +225,9 @@ mod tests {
             }
         }
         let error = LabelSelector::parse("a=b$").expect_err("bad value");
-        assert!(error.0.starts_with(
-            "unable to parse requirement: values[0][a]: Invalid value: \"b$\": a valid label"
-        ));
+        assert!(error.0.starts_with("unable to parse requirement: values[0][a]: Invalid value: \"b$\": a valid label"));
         let error = LabelSelector::parse("a$=b").expect_err("bad key");
-        assert!(error.0.starts_with(
-            "unable to parse requirement: <nil>: Invalid value: \"a$\": name part must"
-        ));
+        assert!(error.0.starts_with("unable to parse requirement: <nil>: Invalid value: \"a$\": name part must"));
     }
 
     #[test]
@@ -295,24 +238,12 @@ mod tests {
         });
         let selector = LabelSelector::from_object(Some(&selector)).expect("valid");
         assert_eq!(selector.to_string(), "a=2,b=1,c notin (y,z),d");
-        assert!(
-            LabelSelector::from_object(None)
-                .expect("valid")
-                .is_nothing()
-        );
-        assert!(
-            LabelSelector::from_object(Some(&json!({})))
-                .expect("valid")
-                .is_everything()
-        );
+        assert!(LabelSelector::from_object(None).expect("valid").is_nothing());
+        assert!(LabelSelector::from_object(Some(&json!({}))).expect("valid").is_everything());
         let wrong = json!({"matchExpressions": [{"key": "c", "operator": "Near"}]});
         let error = LabelSelector::from_object(Some(&wrong)).expect_err("operator");
         assert_eq!(error.0, r#""Near" is not a valid label selector operator"#);
-        assert!(
-            LabelSelector::from_map(Some(&Map::new()))
-                .expect("valid")
-                .is_nothing()
-        );
+        assert!(LabelSelector::from_map(Some(&Map::new())).expect("valid").is_nothing());
     }
 
     proptest! {

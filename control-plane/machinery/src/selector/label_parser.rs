@@ -36,10 +36,7 @@ fn is_special(byte: u8) -> bool {
 
 impl<'a> Lexer<'a> {
     fn new(text: &'a str) -> Lexer<'a> {
-        let mut lexer = Lexer {
-            text,
-            ahead: (Token::End, ""),
-        };
+        let mut lexer = Lexer { text, ahead: (Token::End, "") };
         lexer.take();
         lexer
     }
@@ -63,9 +60,7 @@ impl<'a> Lexer<'a> {
             // Upstream's scanner takes a NUL for the end of its input.
             Some(0) => (Token::Error, 1),
             Some(_) => {
-                let end = bytes
-                    .iter()
-                    .position(|b| is_special(*b) || b" \t\r\n\0".contains(b));
+                let end = bytes.iter().position(|b| is_special(*b) || b" \t\r\n\0".contains(b));
                 (Token::Word, end.unwrap_or(bytes.len()))
             }
         };
@@ -84,9 +79,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Requirement>, SelectorError> {
             (Token::End, _) => return Ok(requirements),
             (Token::Word | Token::Not, _) => {}
             (_, found) => {
-                return reject(format!(
-                    "found '{found}', expected: !, identifier, or 'end of string'"
-                ));
+                return reject(format!("found '{found}', expected: !, identifier, or 'end of string'"));
             }
         }
         let requirement = parse_requirement(&mut lexer)
@@ -141,9 +134,7 @@ fn parse_requirement(lexer: &mut Lexer<'_>) -> Result<Requirement, SelectorError
         (Token::Greater, _) => Operator::GreaterThan,
         (Token::Less, _) => Operator::LessThan,
         (_, found) => {
-            return reject(format!(
-                "found '{found}', expected: in, notin, =, ==, !=, gt, lt"
-            ));
+            return reject(format!("found '{found}', expected: in, notin, =, ==, !=, gt, lt"));
         }
     };
     let values = match operator {

@@ -23,19 +23,11 @@ impl Requirement {
     /// # Errors
     ///
     /// Returns all violations in one message, formatted like upstream's aggregate errors.
-    pub fn new(
-        key: String,
-        operator: Operator,
-        values: Vec<String>,
-    ) -> Result<Requirement, SelectorError> {
+    pub fn new(key: String, operator: Operator, values: Vec<String>) -> Result<Requirement, SelectorError> {
         let mut errors = FieldErrors::new();
         let wrong = qualified_name_errors(&key);
         if !wrong.is_empty() {
-            errors.push(FieldError::invalid(
-                &FieldPath::root("key"),
-                key.as_str(),
-                wrong.join("; "),
-            ));
+            errors.push(FieldError::invalid(&FieldPath::root("key"), key.as_str(), wrong.join("; ")));
         }
         let path = FieldPath::root("values");
         let list = || Value::from(values.clone());
@@ -47,22 +39,14 @@ impl Requirement {
                     "for 'in', 'notin' operators, values set can't be empty",
                 ));
             }
-            Operator::Equals | Operator::DoubleEquals | Operator::NotEquals
-                if values.len() != 1 =>
-            {
-                errors.push(FieldError::invalid(
-                    &path,
-                    list(),
-                    "exact-match compatibility requires one single value",
-                ));
+            Operator::Equals | Operator::DoubleEquals | Operator::NotEquals if values.len() != 1 => {
+                errors.push(FieldError::invalid(&path, list(), "exact-match compatibility requires one single value"));
             }
             Operator::Exists | Operator::DoesNotExist if !values.is_empty() => {
                 let detail = "values set must be empty for exists and does not exist";
                 errors.push(FieldError::invalid(&path, list(), detail));
             }
-            Operator::GreaterThan | Operator::LessThan => {
-                check_numbers(&path, &values, &mut errors)
-            }
+            Operator::GreaterThan | Operator::LessThan => check_numbers(&path, &values, &mut errors),
             _ => {}
         }
         for (i, value) in values.iter().enumerate() {
@@ -72,19 +56,11 @@ impl Requirement {
             let wrong = label_value_errors(value);
             if !wrong.is_empty() {
                 let element = path.index(i);
-                errors.push(FieldError::invalid(
-                    &element.key(&key),
-                    value.as_str(),
-                    wrong.join("; "),
-                ));
+                errors.push(FieldError::invalid(&element.key(&key), value.as_str(), wrong.join("; ")));
             }
         }
         if errors.is_empty() {
-            return Ok(Requirement {
-                key,
-                operator,
-                values,
-            });
+            return Ok(Requirement { key, operator, values });
         }
         Err(SelectorError(aggregate_message(&errors)))
     }
@@ -111,11 +87,7 @@ impl Requirement {
 fn check_numbers(path: &FieldPath<'_>, values: &[String], errors: &mut FieldErrors) {
     if values.len() != 1 {
         let detail = "for 'Gt', 'Lt' operators, exactly one value is required";
-        errors.push(FieldError::invalid(
-            path,
-            Value::from(values.to_vec()),
-            detail,
-        ));
+        errors.push(FieldError::invalid(path, Value::from(values.to_vec()), detail));
     }
     for (i, value) in values.iter().enumerate() {
         if value.parse::<i64>().is_err() {

@@ -13,11 +13,7 @@ pub const OBJECT_MODIFIED: &str =
 /// Formats a resource or kind with its API group as upstream's `GroupResource` and `GroupKind` do: `deployments.apps`, or just `pods` in
 /// the core group.
 fn qualified(group: &str, name: &str) -> String {
-    if group.is_empty() {
-        name.to_owned()
-    } else {
-        format!("{name}.{group}")
-    }
+    if group.is_empty() { name.to_owned() } else { format!("{name}.{group}") }
 }
 
 fn details(group: &str, kind: &str, name: &str) -> Option<Box<StatusDetails>> {
@@ -32,13 +28,7 @@ fn details(group: &str, kind: &str, name: &str) -> Option<Box<StatusDetails>> {
 impl Status {
     /// Creates an error status that has no `details`.
     pub fn new(code: u16, reason: Reason, message: impl Into<String>) -> Status {
-        Status {
-            code,
-            reason,
-            message: message.into(),
-            details: None,
-            continue_token: None,
-        }
+        Status { code, reason, message: message.into(), details: None, continue_token: None }
     }
 
     fn about(mut self, group: &str, kind: &str, name: &str) -> Status {
@@ -67,42 +57,25 @@ impl Status {
 
     /// 404: no object of this name.
     pub fn not_found(group: &str, resource: &str, name: &str) -> Status {
-        let message = format!(
-            "{} {} not found",
-            qualified(group, resource),
-            go_quote(name)
-        );
+        let message = format!("{} {} not found", qualified(group, resource), go_quote(name));
         Status::new(404, Reason::NotFound, message).about(group, resource, name)
     }
 
     /// 404: the URL path does not exist. Clients interpret it as a missing API.
     pub fn no_such_path() -> Status {
-        let mut status = Status::new(
-            404,
-            Reason::NotFound,
-            "the server could not find the requested resource",
-        );
+        let mut status = Status::new(404, Reason::NotFound, "the server could not find the requested resource");
         status.details = Some(Box::default());
         status
     }
 
     /// Builds the 409 error for an object whose name is already taken.
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Status {
-        let message = format!(
-            "{} {} already exists",
-            qualified(group, resource),
-            go_quote(name)
-        );
+        let message = format!("{} {} already exists", qualified(group, resource), go_quote(name));
         Status::new(409, Reason::AlreadyExists, message).about(group, resource, name)
     }
 
     /// Builds the 409 error for a create with `generateName` for which no free name was found.
-    pub fn generate_name_conflict(
-        group: &str,
-        resource: &str,
-        name: &str,
-        retry_after_seconds: i32,
-    ) -> Status {
+    pub fn generate_name_conflict(group: &str, resource: &str, name: &str, retry_after_seconds: i32) -> Status {
         let message = format!(
             "{} {} already exists, the server was not able to generate a unique name for the object",
             qualified(group, resource),
@@ -115,11 +88,7 @@ impl Status {
 
     /// Builds a 401 error. An empty `reason` gives the message "not authorized"; the API server itself uses "Unauthorized".
     pub fn unauthorized(reason: &str) -> Status {
-        let message = if reason.is_empty() {
-            "not authorized"
-        } else {
-            reason
-        };
+        let message = if reason.is_empty() { "not authorized" } else { reason };
         Status::new(401, Reason::Unauthorized, message)
     }
 
@@ -129,11 +98,7 @@ impl Status {
             (true, _) => format!("forbidden: {reason}"),
             (false, "") => format!("{} is forbidden: {reason}", qualified(group, resource)),
             (false, name) => {
-                format!(
-                    "{} {} is forbidden: {reason}",
-                    qualified(group, resource),
-                    go_quote(name)
-                )
+                format!("{} {} is forbidden: {reason}", qualified(group, resource), go_quote(name))
             }
         };
         Status::new(403, Reason::Forbidden, message).about(group, resource, name)
@@ -141,11 +106,8 @@ impl Status {
 
     /// Builds the 409 Conflict error for an update that cannot be made. For a stale resourceVersion, `reason` is `OBJECT_MODIFIED`.
     pub fn conflict(group: &str, resource: &str, name: &str, reason: impl Display) -> Status {
-        let message = format!(
-            "Operation cannot be fulfilled on {} {}: {reason}",
-            qualified(group, resource),
-            go_quote(name)
-        );
+        let message =
+            format!("Operation cannot be fulfilled on {} {}: {reason}", qualified(group, resource), go_quote(name));
         Status::new(409, Reason::Conflict, message).about(group, resource, name)
     }
 
@@ -163,19 +125,15 @@ impl Status {
         expected: &str,
         actual: &str,
     ) -> Status {
-        let reason = format!(
-            "Precondition failed: {field} in precondition: {expected}, {field} in object meta: {actual}"
-        );
+        let reason =
+            format!("Precondition failed: {field} in precondition: {expected}, {field} in object meta: {actual}");
         Status::conflict(group, resource, name, reason)
     }
 
     /// 409: server-side apply conflicts with fields that other managers own.
     pub fn apply_conflict(causes: Vec<StatusCause>, message: impl Into<String>) -> Status {
         let mut status = Status::new(409, Reason::Conflict, message);
-        status.details = Some(Box::new(StatusDetails {
-            causes,
-            ..StatusDetails::default()
-        }));
+        status.details = Some(Box::new(StatusDetails { causes, ..StatusDetails::default() }));
         status
     }
 
@@ -217,11 +175,7 @@ impl Status {
     }
 
     /// Builds the 504 error for a requested resourceVersion that is newer than this server's current one.
-    pub fn too_large_resource_version(
-        requested: u64,
-        current: u64,
-        retry_after_seconds: i32,
-    ) -> Status {
+    pub fn too_large_resource_version(requested: u64, current: u64, retry_after_seconds: i32) -> Status {
         let message = format!("Too large resource version: {requested}, current: {current}");
         Status::timeout(&message, retry_after_seconds).with_cause(StatusCause {
             cause_type: "ResourceVersionTooLarge".into(),
@@ -233,11 +187,7 @@ impl Status {
     /// Builds the 422 error for an object whose fields failed validation. `kind` is the kind, not the resource.
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Status {
         let subject = format!("{} {} is invalid", qualified(group, kind), go_quote(name));
-        let message = if errors.is_empty() {
-            subject
-        } else {
-            format!("{subject}: {}", aggregate_message(errors))
-        };
+        let message = if errors.is_empty() { subject } else { format!("{subject}: {}", aggregate_message(errors)) };
         let mut status = Status::new(422, Reason::Invalid, message).about(group, kind, name);
         status.details.get_or_insert_default().causes = errors
             .iter()
@@ -265,10 +215,8 @@ impl Status {
 
     /// 405: `action` (such as `delete` or `patch`) is not offered for this resource.
     pub fn method_not_supported(group: &str, resource: &str, action: &str) -> Status {
-        let message = format!(
-            "{action} is not supported on resources of kind {}",
-            go_quote(&qualified(group, resource))
-        );
+        let message =
+            format!("{action} is not supported on resources of kind {}", go_quote(&qualified(group, resource)));
         Status::new(405, Reason::MethodNotAllowed, message).about(group, resource, "")
     }
 
@@ -285,10 +233,7 @@ impl Status {
 
     /// 406: the server supports none of the media types in `Accept`.
     pub fn not_acceptable(accepted: &[&str]) -> Status {
-        let message = format!(
-            "only the following media types are accepted: {}",
-            accepted.join(", ")
-        );
+        let message = format!("only the following media types are accepted: {}", accepted.join(", "));
         Status::new(406, Reason::NotAcceptable, message)
     }
 
@@ -303,11 +248,7 @@ impl Status {
 
     /// Builds the 413 error for a request body of more than `limit` bytes.
     pub fn request_entity_too_large(limit: usize) -> Status {
-        Status::new(
-            413,
-            Reason::RequestEntityTooLarge,
-            format!("Request entity too large: limit is {limit}"),
-        )
+        Status::new(413, Reason::RequestEntityTooLarge, format!("Request entity too large: limit is {limit}"))
     }
 
     /// 429: too many requests. The client should retry after the given seconds.
@@ -317,17 +258,11 @@ impl Status {
 
     /// 504: the request timed out, but may still complete.
     pub fn timeout(message: &str, retry_after_seconds: i32) -> Status {
-        Status::new(504, Reason::Timeout, format!("Timeout: {message}"))
-            .with_retry_after(retry_after_seconds)
+        Status::new(504, Reason::Timeout, format!("Timeout: {message}")).with_retry_after(retry_after_seconds)
     }
 
     /// 500: `operation` failed temporarily and should be retried.
-    pub fn server_timeout(
-        group: &str,
-        resource: &str,
-        operation: &str,
-        retry_after_seconds: i32,
-    ) -> Status {
+    pub fn server_timeout(group: &str, resource: &str, operation: &str, retry_after_seconds: i32) -> Status {
         let message = format!(
             "The {operation} operation against {} could not be completed at this time, please try again.",
             qualified(group, resource)
@@ -339,16 +274,8 @@ impl Status {
 
     /// Builds the 500 error for an internal failure that the client did not cause.
     pub fn internal_error(error: impl Display) -> Status {
-        let cause = StatusCause {
-            message: error.to_string(),
-            ..StatusCause::default()
-        };
-        Status::new(
-            500,
-            Reason::InternalError,
-            format!("Internal error occurred: {error}"),
-        )
-        .with_cause(cause)
+        let cause = StatusCause { message: error.to_string(), ..StatusCause::default() };
+        Status::new(500, Reason::InternalError, format!("Internal error occurred: {error}")).with_cause(cause)
     }
 
     /// 503: the service is currently unavailable.
@@ -358,11 +285,7 @@ impl Status {
 
     /// Builds the 501 error for a Kubernetes feature that this version does not implement. The message begins with `what`.
     pub fn not_implemented(what: &str) -> Status {
-        Status::new(
-            501,
-            Reason::Other("NotImplemented".into()),
-            format!("{what} is not supported by this server"),
-        )
+        Status::new(501, Reason::Other("NotImplemented".into()), format!("{what} is not supported by this server"))
     }
 }
 
@@ -376,17 +299,9 @@ mod tests {
 
     #[test]
     fn status_constructors_produce_the_same_codes_and_messages_as_upstream() {
-        check(
-            &Status::already_exists("", "pods", "web"),
-            409,
-            r#"pods "web" already exists"#,
-        );
+        check(&Status::already_exists("", "pods", "web"), 409, r#"pods "web" already exists"#);
         check(&Status::forbidden("", "", "", "no"), 403, "forbidden: no");
-        check(
-            &Status::forbidden("apps", "deployments", "", "no"),
-            403,
-            "deployments.apps is forbidden: no",
-        );
+        check(&Status::forbidden("apps", "deployments", "", "no"), 403, "deployments.apps is forbidden: no");
         check(
             &Status::object_modified("apps", "deployments", "web"),
             409,
@@ -398,11 +313,7 @@ mod tests {
             405,
             r#"delete is not supported on resources of kind "bindings""#,
         );
-        check(
-            &Status::too_old_resource_version(3, 9),
-            410,
-            "too old resource version: 3 (9)",
-        );
+        check(&Status::too_old_resource_version(3, 9), 410, "too old resource version: 3 (9)");
     }
 
     #[test]

@@ -162,12 +162,7 @@ impl FieldError {
         if detail.len() > MAX_SHOWN_BYTES {
             detail = shown(detail, MAX_SHOWN_BYTES);
         }
-        FieldError {
-            error_type,
-            field: shown(field, MAX_PATH_BYTES),
-            shown: value.map(|value| value.0),
-            detail,
-        }
+        FieldError { error_type, field: shown(field, MAX_PATH_BYTES), shown: value.map(|value| value.0), detail }
     }
 
     /// Estimates the error's size in a response, in bytes, including a fixed overhead per error.
@@ -182,26 +177,13 @@ impl FieldError {
     }
 
     /// Creates the error for a value that is malformed or out of bounds.
-    pub fn invalid(
-        field: &FieldPath<'_>,
-        value: impl Into<ShownValue>,
-        detail: impl Into<String>,
-    ) -> Self {
+    pub fn invalid(field: &FieldPath<'_>, value: impl Into<ShownValue>, detail: impl Into<String>) -> Self {
         Self::new(FieldErrorType::Invalid, field, Some(value.into()), detail)
     }
 
     /// Creates the error for a value of the wrong type.
-    pub fn type_invalid(
-        field: &FieldPath<'_>,
-        value: impl Into<ShownValue>,
-        detail: impl Into<String>,
-    ) -> Self {
-        Self::new(
-            FieldErrorType::TypeInvalid,
-            field,
-            Some(value.into()),
-            detail,
-        )
+    pub fn type_invalid(field: &FieldPath<'_>, value: impl Into<ShownValue>, detail: impl Into<String>) -> Self {
+        Self::new(FieldErrorType::TypeInvalid, field, Some(value.into()), detail)
     }
 
     /// Creates the error for a change to an immutable field.
@@ -210,23 +192,10 @@ impl FieldError {
     }
 
     /// Creates the error for a value that is not one of `supported`, which the message lists in the given order.
-    pub fn not_supported(
-        field: &FieldPath<'_>,
-        value: impl Into<ShownValue>,
-        supported: &[&str],
-    ) -> Self {
+    pub fn not_supported(field: &FieldPath<'_>, value: impl Into<ShownValue>, supported: &[&str]) -> Self {
         let quoted: Vec<String> = supported.iter().map(|s| go_quote(s)).collect();
-        let detail = if quoted.is_empty() {
-            String::new()
-        } else {
-            format!("supported values: {}", quoted.join(", "))
-        };
-        Self::new(
-            FieldErrorType::NotSupported,
-            field,
-            Some(value.into()),
-            detail,
-        )
+        let detail = if quoted.is_empty() { String::new() } else { format!("supported values: {}", quoted.join(", ")) };
+        Self::new(FieldErrorType::NotSupported, field, Some(value.into()), detail)
     }
 
     /// Creates the error for a field that may not be used under the current conditions.
@@ -247,23 +216,13 @@ impl FieldError {
     /// Creates the error for a value of more than `max` bytes.
     pub fn too_long(field: &FieldPath<'_>, max: usize) -> Self {
         let bytes = if max == 1 { "byte" } else { "bytes" };
-        Self::new(
-            FieldErrorType::TooLong,
-            field,
-            None,
-            format!("may not be more than {max} {bytes}"),
-        )
+        Self::new(FieldErrorType::TooLong, field, None, format!("may not be more than {max} {bytes}"))
     }
 
     /// Creates the error for a list of more than `max` items.
     pub fn too_many(field: &FieldPath<'_>, actual: usize, max: usize) -> Self {
         let items = if max == 1 { "item" } else { "items" };
-        Self::new(
-            FieldErrorType::TooMany,
-            field,
-            Some(actual.into()),
-            format!("must have at most {max} {items}"),
-        )
+        Self::new(FieldErrorType::TooMany, field, Some(actual.into()), format!("must have at most {max} {items}"))
     }
 
     /// Creates the error for a failure of the validation itself.
@@ -322,38 +281,17 @@ mod tests {
         let path = FieldPath::root("spec.type");
         for (error, expected) in [
             (FieldError::required(&path, ""), "spec.type: Required value"),
-            (
-                FieldError::invalid(&path, "x\"y", "bad"),
-                r#"spec.type: Invalid value: "x\"y": bad"#,
-            ),
-            (
-                FieldError::invalid(&path, json!({"a": 1}), "bad"),
-                r#"spec.type: Invalid value: {"a":1}: bad"#,
-            ),
+            (FieldError::invalid(&path, "x\"y", "bad"), r#"spec.type: Invalid value: "x\"y": bad"#),
+            (FieldError::invalid(&path, json!({"a": 1}), "bad"), r#"spec.type: Invalid value: {"a":1}: bad"#),
             (
                 FieldError::not_supported(&path, "x", &["A", "B"]),
                 r#"spec.type: Unsupported value: "x": supported values: "A", "B""#,
             ),
-            (
-                FieldError::too_long(&path, 63),
-                "spec.type: Too long: may not be more than 63 bytes",
-            ),
-            (
-                FieldError::too_many(&path, 3, 1),
-                "spec.type: Too many: 3: must have at most 1 item",
-            ),
-            (
-                FieldError::immutable(&path, Value::Null),
-                "spec.type: Invalid value: null: field is immutable",
-            ),
-            (
-                FieldError::forbidden(&path, "no"),
-                "spec.type: Forbidden: no",
-            ),
-            (
-                FieldError::duplicate(&path, "x"),
-                r#"spec.type: Duplicate value: "x""#,
-            ),
+            (FieldError::too_long(&path, 63), "spec.type: Too long: may not be more than 63 bytes"),
+            (FieldError::too_many(&path, 3, 1), "spec.type: Too many: 3: must have at most 1 item"),
+            (FieldError::immutable(&path, Value::Null), "spec.type: Invalid value: null: field is immutable"),
+            (FieldError::forbidden(&path, "no"), "spec.type: Forbidden: no"),
+            (FieldError::duplicate(&path, "x"), r#"spec.type: Duplicate value: "x""#),
         ] {
             assert_eq!(error.to_string(), expected);
         }
@@ -363,14 +301,8 @@ mod tests {
     fn combined_message_of_several_field_errors_omits_duplicates() {
         let path = FieldPath::root("a");
         let error = FieldError::required(&path, "");
-        assert_eq!(
-            aggregate_message(&[error.clone(), error.clone()]),
-            "a: Required value"
-        );
+        assert_eq!(aggregate_message(&[error.clone(), error.clone()]), "a: Required value");
         let other = FieldError::forbidden(&path, "");
-        assert_eq!(
-            aggregate_message(&[error, other]),
-            "[a: Required value, a: Forbidden]"
-        );
+        assert_eq!(aggregate_message(&[error, other]), "[a: Required value, a: Forbidden]");
     }
 }

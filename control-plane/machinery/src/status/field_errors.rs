@@ -72,14 +72,10 @@ mod tests {
     fn last_entry_of_a_full_error_list_says_that_there_are_more() {
         let path = FieldPath::root("spec");
         let mut errors = FieldErrors::new();
-        errors
-            .extend((0..1_000_000).map(|n| FieldError::invalid(&path.index(n), n, "must be odd")));
+        errors.extend((0..1_000_000).map(|n| FieldError::invalid(&path.index(n), n, "must be odd")));
         assert!(errors.is_full() && errors.len() < 10_000);
         let last = errors.last().expect("some").to_string();
-        assert!(
-            last.ends_with("]: Too many: further errors are not shown"),
-            "{last}"
-        );
+        assert!(last.ends_with("]: Too many: further errors are not shown"), "{last}");
         let answer = Status::invalid("", "Pod", "web", &errors).to_json();
         assert!(answer.len() < 4 * MAX_REPORTED_BYTES, "{}", answer.len());
     }
@@ -88,11 +84,7 @@ mod tests {
     fn a_single_oversized_field_error_is_still_reported_in_truncated_form() {
         let long = "x".repeat(10_000_000);
         let mut errors = FieldErrors::new();
-        errors.push(FieldError::invalid(
-            &FieldPath::root(&long),
-            long.as_str(),
-            long.as_str(),
-        ));
+        errors.push(FieldError::invalid(&FieldPath::root(&long), long.as_str(), long.as_str()));
         assert_eq!(errors.len(), 1);
         assert!(errors[0].to_string().len() < MAX_REPORTED_BYTES);
     }

@@ -23,34 +23,22 @@ enum Step<'a> {
 impl<'a> FieldPath<'a> {
     /// Creates a path that begins with `name`. The empty name stands for the object itself, whose children print without a leading dot.
     pub const fn root(name: &'a str) -> FieldPath<'a> {
-        FieldPath {
-            parent: None,
-            step: Step::Name(name),
-        }
+        FieldPath { parent: None, step: Step::Name(name) }
     }
 
     /// Returns the path of the child field `name`, which may contain dots.
     pub const fn child(&'a self, name: &'a str) -> FieldPath<'a> {
-        FieldPath {
-            parent: Some(self),
-            step: Step::Name(name),
-        }
+        FieldPath { parent: Some(self), step: Step::Name(name) }
     }
 
     /// The element at `index` of this list.
     pub const fn index(&'a self, index: usize) -> FieldPath<'a> {
-        FieldPath {
-            parent: Some(self),
-            step: Step::Index(index),
-        }
+        FieldPath { parent: Some(self), step: Step::Index(index) }
     }
 
     /// Returns the path of the entry `key` of the map at this path.
     pub const fn key(&'a self, key: &'a str) -> FieldPath<'a> {
-        FieldPath {
-            parent: Some(self),
-            step: Step::Key(key),
-        }
+        FieldPath { parent: Some(self), step: Step::Key(key) }
     }
 }
 
@@ -61,9 +49,8 @@ impl fmt::Display for FieldPath<'_> {
         }
         match self.step {
             Step::Name(name) => {
-                let below_root_object = self
-                    .parent
-                    .is_some_and(|p| p.parent.is_none() && matches!(p.step, Step::Name("")));
+                let below_root_object =
+                    self.parent.is_some_and(|p| p.parent.is_none() && matches!(p.step, Step::Name("")));
                 if self.parent.is_some() && !below_root_object {
                     f.write_str(".")?;
                 }

@@ -34,9 +34,6 @@ mod tests {
 
     #[test]
     fn json_escapes_html_characters_like_gos_encoding_json() {
-        assert_eq!(
-            go_json(&serde_json::json!({"a": "<b>"})),
-            r#"{"a":"\u003cb\u003e"}"#
-        );
+        assert_eq!(go_json(&serde_json::json!({"a": "<b>"})), r#"{"a":"\u003cb\u003e"}"#);
     }
 }

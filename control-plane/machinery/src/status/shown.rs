@@ -12,10 +12,7 @@ pub(crate) const MAX_PATH_BYTES: usize = 1024;
 
 /// Formats `what`, truncated to its first `max` bytes followed by `...` if it is longer. The rest is never written.
 pub(crate) fn shown(what: impl Display, max: usize) -> String {
-    let mut out = Limited {
-        text: String::new(),
-        max,
-    };
+    let mut out = Limited { text: String::new(), max };
     if write!(out, "{what}").is_err() {
         out.text.push_str("...");
     }
@@ -34,11 +31,7 @@ impl Write for Limited {
             end -= 1;
         }
         self.text.push_str(&more[..end]);
-        if end == more.len() {
-            Ok(())
-        } else {
-            Err(fmt::Error)
-        }
+        if end == more.len() { Ok(()) } else { Err(fmt::Error) }
     }
 }
 

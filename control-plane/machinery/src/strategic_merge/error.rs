@@ -19,15 +19,10 @@ pub enum StrategicMergeError {
     #[error("map: {map} does not contain declared merge key: {key}")]
     NoMergeKey { map: String, key: String },
     #[error("expected a {expected}, but received a {actual}")]
-    BadArgument {
-        expected: &'static str,
-        actual: &'static str,
-    },
+    BadArgument { expected: &'static str, actual: &'static str },
     #[error("unknown patch type: {directive} in map: {map}")]
     PatchType { directive: String, map: String },
-    #[error(
-        "the patch merges the same elements too often: at most {0} elements of lists are merged"
-    )]
+    #[error("the patch merges the same elements too often: at most {0} elements of lists are merged")]
     TooMuch(usize),
     #[error("{0}")]
     Other(String),
@@ -57,10 +52,8 @@ pub fn go_value(value: &Value) -> String {
         Value::Object(map) => {
             let mut entries: Vec<_> = map.iter().collect();
             entries.sort_by_key(|(key, _)| *key);
-            let entries: Vec<String> = entries
-                .into_iter()
-                .map(|(key, value)| format!("{key}:{}", go_value(value)))
-                .collect();
+            let entries: Vec<String> =
+                entries.into_iter().map(|(key, value)| format!("{key}:{}", go_value(value))).collect();
             format!("map[{}]", entries.join(" "))
         }
         other => other.to_string(),
@@ -73,10 +66,7 @@ pub(super) fn shown_value(value: &Value) -> String {
 }
 
 pub(super) fn unknown_directive(directive: &Value, map: &Value) -> StrategicMergeError {
-    StrategicMergeError::PatchType {
-        directive: shown_value(directive),
-        map: shown_value(map),
-    }
+    StrategicMergeError::PatchType { directive: shown_value(directive), map: shown_value(map) }
 }
 
 pub(super) fn bad_argument(expected: &'static str, actual: &Value) -> StrategicMergeError {
@@ -93,10 +83,7 @@ pub(super) fn bad_argument(expected: &'static str, actual: &Value) -> StrategicM
 }
 
 pub(super) fn no_merge_key(map: &Value, key: &str) -> StrategicMergeError {
-    StrategicMergeError::NoMergeKey {
-        map: shown_value(map),
-        key: key.to_owned(),
-    }
+    StrategicMergeError::NoMergeKey { map: shown_value(map), key: key.to_owned() }
 }
 
 pub(super) fn no_field(structure: &str, key: &str) -> StrategicMergeError {
@@ -117,7 +104,5 @@ pub(super) fn not_a_struct(ty: Type) -> StrategicMergeError {
         Type::Double => "float64",
         _ => "struct",
     };
-    StrategicMergeError::Other(format!(
-        "merging an object in json but data type is not struct, instead is: {kind}"
-    ))
+    StrategicMergeError::Other(format!("merging an object in json but data type is not struct, instead is: {kind}"))
 }

@@ -130,28 +130,17 @@ pub(super) fn element_kind(lists: &[&[Value]]) -> Result<Option<ElementKind>, St
         return Err(StrategicMergeError::ListOfLists);
     }
     if kinds.any(|kind| kind != first) {
-        let shown: Vec<String> = lists
-            .iter()
-            .map(|list| shown_value(&Value::from(list.to_vec())))
-            .collect();
-        return Err(StrategicMergeError::Other(format!(
-            "list element types are not identical: [{}]",
-            shown.join(" ")
-        )));
+        let shown: Vec<String> = lists.iter().map(|list| shown_value(&Value::from(list.to_vec()))).collect();
+        return Err(StrategicMergeError::Other(format!("list element types are not identical: [{}]", shown.join(" "))));
     }
-    Ok(Some(if first == 0 {
-        ElementKind::Object
-    } else {
-        ElementKind::Scalar
-    }))
+    Ok(Some(if first == 0 { ElementKind::Object } else { ElementKind::Scalar }))
 }
 
 /// Concatenates two lists of scalars and drops duplicates, keeping the first occurrence.
 fn unique(original: Vec<Value>, patch: Vec<Value>) -> Vec<Value> {
     let mut seen = HashSet::new();
     let both = original.into_iter().chain(patch);
-    both.filter(|value| order::key(value).is_none_or(|key| seen.insert(key)))
-        .collect()
+    both.filter(|value| order::key(value).is_none_or(|key| seen.insert(key))).collect()
 }
 
 /// Applies the elements of `patch` that are directives, and returns the resulting list together with the patch elements that remain to be
@@ -191,9 +180,5 @@ fn special_elements(
         let key = |value: &Value| value.get(merge_key).and_then(order::key);
         original.retain(|known| key(known).is_none_or(|key| !deleted.contains(&key)));
     }
-    Ok(if replace {
-        (rest, Vec::new())
-    } else {
-        (original, rest)
-    })
+    Ok(if replace { (rest, Vec::new()) } else { (original, rest) })
 }

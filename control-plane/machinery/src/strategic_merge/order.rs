@@ -43,9 +43,7 @@ impl<'a> Elements<'a> {
     }
 
     pub(super) fn objects(merge_key: &'a str) -> Elements<'a> {
-        Elements {
-            merge_key: Some(merge_key),
-        }
+        Elements { merge_key: Some(merge_key) }
     }
 
     fn key(self, value: &Value) -> Option<Key> {
@@ -73,8 +71,7 @@ impl<'a> Elements<'a> {
         patch_order: &Ranks,
         server_order: &Ranks,
     ) -> Result<Vec<Value>, StrategicMergeError> {
-        let rank =
-            |order: &Ranks, value: &Value| self.key(value).and_then(|key| order.get(&key).copied());
+        let rank = |order: &Ranks, value: &Value| self.key(value).and_then(|key| order.get(&key).copied());
         let (mut patch, mut server) = (Vec::new(), Vec::new());
         for value in merged {
             self.require_key(&value)?;
@@ -149,25 +146,18 @@ impl Merger<'_> {
         patch: &mut Object,
         scope: Type,
     ) -> Result<(), StrategicMergeError> {
-        let directives: Vec<String> = patch
-            .keys()
-            .filter(|key| key.starts_with(SET_ELEMENT_ORDER))
-            .cloned()
-            .collect();
+        let directives: Vec<String> = patch.keys().filter(|key| key.starts_with(SET_ELEMENT_ORDER)).cloned().collect();
         for directive in directives {
             let order = match patch.shift_remove(&directive) {
                 Some(Value::Array(order)) => order,
                 other => return Err(bad_argument("[]interface {}", &other.unwrap_or_default())),
             };
-            let name = directive[SET_ELEMENT_ORDER.len()..]
-                .strip_prefix('/')
-                .ok_or(StrategicMergeError::SetElementOrder)?;
+            let name =
+                directive[SET_ELEMENT_ORDER.len()..].strip_prefix('/').ok_or(StrategicMergeError::SetElementOrder)?;
             let patched = patch.get(name).map(array).transpose()?;
             let known = original.get(name).map(array).transpose()?;
             let field = self.field(scope, name)?;
-            let elements = Elements {
-                merge_key: field.patch_merge_key,
-            };
+            let elements = Elements { merge_key: field.patch_merge_key };
             self.count(order.len() + known.map_or(0, Vec::len))?;
             elements.check_order(patched.map_or(&[], Vec::as_slice), &order)?;
             let kinds = [known, patched].map(|list| list.map_or(&[][..], Vec::as_slice));
@@ -197,10 +187,7 @@ impl Merger<'_> {
             }
             (_, Some(mut patched)) => {
                 remove_directives(&mut patched);
-                patched
-                    .as_array_mut()
-                    .map(std::mem::take)
-                    .unwrap_or_default()
+                patched.as_array_mut().map(std::mem::take).unwrap_or_default()
             }
             (known, None) => known.unwrap_or_default(),
         };
@@ -246,9 +233,7 @@ impl Elements<'_> {
 }
 
 fn array(value: &Value) -> Result<&Vec<Value>, StrategicMergeError> {
-    value
-        .as_array()
-        .ok_or_else(|| bad_argument("[]interface {}", value))
+    value.as_array().ok_or_else(|| bad_argument("[]interface {}", value))
 }
 
 #[cfg(test)]

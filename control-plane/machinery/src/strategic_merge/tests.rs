@@ -8,9 +8,7 @@ use super::*;
 fn merge(api: &str, original: Value, patch: Value) -> Result<Value, StrategicMergeError> {
     let parts: Vec<&str> = api.split('/').collect();
     let schema = Schema::global();
-    let id = schema
-        .kind(parts[0], parts[1], parts[2])
-        .expect("a known kind");
+    let id = schema.kind(parts[0], parts[1], parts[2]).expect("a known kind");
     strategic_merge(schema, id, original, patch)
 }
 
@@ -46,11 +44,7 @@ fn strategic_merge_patch_merges_maps_and_deletes_keys_that_are_null() {
         json!({"nodeSelector": {"$patch": "delete"}}),
         json!({"nodeSelector": {}}),
     );
-    check(
-        json!({}),
-        json!({"nodeSelector": {"$patch": "delete"}}),
-        json!({}),
-    );
+    check(json!({}), json!({"nodeSelector": {"$patch": "delete"}}), json!({}));
 }
 
 #[test]
@@ -87,14 +81,7 @@ fn strategic_merge_patch_merges_list_elements_by_their_merge_key() {
 
 #[test]
 fn list_elements_that_the_patch_does_not_mention_keep_their_relative_order() {
-    let named = |names: &str| {
-        Value::from(
-            names
-                .chars()
-                .map(|c| json!({"name": c.to_string()}))
-                .collect::<Vec<_>>(),
-        )
-    };
+    let named = |names: &str| Value::from(names.chars().map(|c| json!({"name": c.to_string()})).collect::<Vec<_>>());
     for (original, patch, order, expect) in [
         ("abc", "", "cab", "cab"),
         ("abcd", "", "db", "acdb"),
@@ -106,19 +93,10 @@ fn list_elements_that_the_patch_does_not_mention_keep_their_relative_order() {
         if !patch.is_empty() {
             patched["containers"] = named(patch);
         }
-        let found = match merge(
-            "/v1/Pod",
-            pod(json!({"containers": named(original)})),
-            pod(patched),
-        ) {
+        let found = match merge("/v1/Pod", pod(json!({"containers": named(original)})), pod(patched)) {
             Ok(value) => {
-                let list = value["spec"]["containers"]
-                    .as_array()
-                    .expect("a list")
-                    .clone();
-                list.iter()
-                    .filter_map(|item| item["name"].as_str())
-                    .collect::<String>()
+                let list = value["spec"]["containers"].as_array().expect("a list").clone();
+                list.iter().filter_map(|item| item["name"].as_str()).collect::<String>()
             }
             Err(_) => "!".to_owned(),
         };
@@ -130,11 +108,7 @@ fn list_elements_that_the_patch_does_not_mention_keep_their_relative_order() {
 fn strategic_merge_patch_merges_lists_of_scalars_as_ordered_sets() {
     let finalizers = |list: Value| json!({"metadata": list});
     for (original, patch, expect) in [
-        (
-            json!({"finalizers": ["a", "b"]}),
-            json!({"finalizers": ["c", "a"]}),
-            json!({"finalizers": ["c", "a", "b"]}),
-        ),
+        (json!({"finalizers": ["a", "b"]}), json!({"finalizers": ["c", "a"]}), json!({"finalizers": ["c", "a", "b"]})),
         (
             json!({"finalizers": ["a", "b", "c"]}),
             json!({"$deleteFromPrimitiveList/finalizers": ["b"]}),
@@ -147,10 +121,7 @@ fn strategic_merge_patch_merges_lists_of_scalars_as_ordered_sets() {
             json!({"finalizers": ["c", "d", "a"]}),
         ),
     ] {
-        assert_eq!(
-            merge("/v1/Pod", finalizers(original), finalizers(patch)),
-            Ok(finalizers(expect))
-        );
+        assert_eq!(merge("/v1/Pod", finalizers(original), finalizers(patch)), Ok(finalizers(expect)));
     }
 }
 
@@ -179,10 +150,7 @@ fn retain_keys_directive_of_a_strategic_merge_patch_clears_the_unlisted_fields()
 fn strategic_merge_errors_match_upstream() {
     let original = json!({"containers": [{"name": "a"}], "nodeSelector": {"a": "b"}});
     for (patch, expect) in [
-        (
-            json!({"containers": [{"image": "x"}]}),
-            "map: map[image:x] does not contain declared merge key: name",
-        ),
+        (json!({"containers": [{"image": "x"}]}), "map: map[image:x] does not contain declared merge key: name"),
         (
             json!({"containers": [{"$patch": "delete"}]}),
             "map: map[$patch:delete] does not contain declared merge key: name",
@@ -191,26 +159,11 @@ fn strategic_merge_errors_match_upstream() {
             json!({"containers": [{"name": "a", "$patch": "bad"}]}),
             "unknown patch type: bad in map: map[$patch:bad name:a]",
         ),
-        (
-            json!({"nodeSelector": {"$patch": "merge"}}),
-            "unknown patch type: merge in map: map[$patch:merge]",
-        ),
-        (
-            json!({"containers": [["a"]]}),
-            "list element types are not identical: [[map[name:a]] [[a]]]",
-        ),
-        (
-            json!({"$setElementOrder/containers": "a"}),
-            "expected a []interface {}, but received a string",
-        ),
-        (
-            json!({"$setElementOrder": []}),
-            "invalid patch format of setElementOrder list",
-        ),
-        (
-            json!({"$deleteFromPrimitiveList": []}),
-            "invalid patch format of primitive list",
-        ),
+        (json!({"nodeSelector": {"$patch": "merge"}}), "unknown patch type: merge in map: map[$patch:merge]"),
+        (json!({"containers": [["a"]]}), "list element types are not identical: [[map[name:a]] [[a]]]"),
+        (json!({"$setElementOrder/containers": "a"}), "expected a []interface {}, but received a string"),
+        (json!({"$setElementOrder": []}), "invalid patch format of setElementOrder list"),
+        (json!({"$deleteFromPrimitiveList": []}), "invalid patch format of primitive list"),
         (
             json!({"$setElementOrder/foo": [], "foo": []}),
             "unable to find api field in struct PodSpec for the json field \"foo\"",

@@ -18,9 +18,7 @@ impl DisabledFields {
             let gate = field.gate.filter(|gate| !features.enabled(*gate))?;
             Some((field.name, gate))
         };
-        let select = |definition: &Definition| -> Vec<_> {
-            definition.fields.iter().filter_map(disabled).collect()
-        };
+        let select = |definition: &Definition| -> Vec<_> { definition.fields.iter().filter_map(disabled).collect() };
         Self(FieldPaths::new(Schema::of(features.version()), id, &select))
     }
 

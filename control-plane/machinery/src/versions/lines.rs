@@ -7,10 +7,7 @@ use features::KubernetesVersion;
 
 /// Returns each line of the generated text `table`, together with whether the line applies to the Kubernetes version `version`. A line may
 /// begin with version bounds such as `>=37` or `<=36`, which are removed from the result.
-pub(crate) fn all_lines(
-    table: &str,
-    version: KubernetesVersion,
-) -> impl Iterator<Item = (&str, bool)> {
+pub(crate) fn all_lines(table: &str, version: KubernetesVersion) -> impl Iterator<Item = (&str, bool)> {
     table.lines().map(move |line| {
         let (since, line) = bound(line, ">=").unwrap_or((0, line));
         let (until, line) = bound(line, "<=").unwrap_or((u32::MAX, line));

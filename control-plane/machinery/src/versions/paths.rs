@@ -42,17 +42,10 @@ impl<L: Copy> FieldPaths<L> {
 
     /// Compiles the paths from the type `id` to the selected fields below it. `open` holds the enclosing types, so that a recursive type is
     /// entered only once.
-    fn below(
-        schema: &Schema,
-        id: TypeId,
-        select: Selection<'_, L>,
-        open: &mut Vec<TypeId>,
-    ) -> Self {
+    fn below(schema: &Schema, id: TypeId, select: Selection<'_, L>, open: &mut Vec<TypeId>) -> Self {
         let definition = schema.definition(id);
         let selected = select(definition).into_iter();
-        let mut steps: Vec<_> = selected
-            .map(|(name, label)| (name, Step::Selected(label)))
-            .collect();
+        let mut steps: Vec<_> = selected.map(|(name, label)| (name, Step::Selected(label))).collect();
         open.push(id);
         for field in &definition.fields {
             let is_selected = steps.iter().any(|(name, _)| *name == field.name);

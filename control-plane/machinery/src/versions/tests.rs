@@ -93,11 +93,7 @@ fn disabled_fields_are_dropped_unless_the_old_object_uses_their_feature() {
     ];
     for (features, with, without) in &cases {
         let disabled = DisabledFields::new(type_of(with), *features);
-        for (old, expected) in [
-            (None, without),
-            (Some(without), without),
-            (Some(with), with),
-        ] {
+        for (old, expected) in [(None, without), (Some(without), without), (Some(with), with)] {
             let mut written = with.clone();
             disabled.drop_from(&mut written, old);
             assert_eq!(written, *expected, "{features}, old: {old:?}");
@@ -165,9 +161,7 @@ fn server_set_fields_of_a_newer_kubernetes_version_are_removed_from_stored_objec
 fn kinds_are_served_only_if_the_kubernetes_version_and_feature_gates_allow_them() {
     let missing = |features: Features| {
         let (all, served) = (KindTable::all(), KindTable::of(features));
-        let missing = all
-            .iter()
-            .filter(|kind| served.kind(&kind.group, &kind.kind).is_none());
+        let missing = all.iter().filter(|kind| served.kind(&kind.group, &kind.kind).is_none());
         let mut names: Vec<String> = missing.map(|kind| kind.kind.to_string()).collect();
         names.sort();
         names.join(" ")

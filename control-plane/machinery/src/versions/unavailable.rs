@@ -23,11 +23,7 @@ const DEFAULTS: [(&str, &str, &str); 2] = [
     ("RollingUpdateStatefulSetStrategy", "maxUnavailable", "1"),
 ];
 
-const GROUPS_WITH_CEL: [&str; 3] = [
-    "admissionregistration.k8s.io",
-    "apiextensions.k8s.io",
-    "resource.k8s.io",
-];
+const GROUPS_WITH_CEL: [&str; 3] = ["admissionregistration.k8s.io", "apiextensions.k8s.io", "resource.k8s.io"];
 /// The suffixes by which a field's path shows that the field holds a CEL expression.
 const CEL_FIELDS: [&str; 3] = [".expression", "Expression", ".rule"];
 
@@ -50,29 +46,18 @@ pub struct Change {
 
 impl Change {
     pub fn of(kind: &Kind, object: &Value, from: Features, to: Features) -> Self {
-        let Search {
-            found: mut lost_fields,
-            sysctls,
-            ..
-        } = search(kind, object, to);
+        let Search { found: mut lost_fields, sysctls, .. } = search(kind, object, to);
         if !lost_fields.is_empty() {
             let before = unavailable(kind, object, from);
             lost_fields.retain(|path| !before.contains(path));
         }
-        Self {
-            lost_fields,
-            sysctls,
-        }
+        Self { lost_fields, sysctls }
     }
 }
 
 fn search(kind: &Kind, object: &Value, features: Features) -> Search {
-    let mut search = Search {
-        schema: Schema::of(features.version()),
-        features,
-        found: Vec::new(),
-        sysctls: Vec::new(),
-    };
+    let mut search =
+        Search { schema: Schema::of(features.version()), features, found: Vec::new(), sysctls: Vec::new() };
     let (group, version) = match object.api_version() {
         "" => (&*kind.group, kind.versions.first().map_or("", |v| &**v)),
         stated => stated.split_once('/').unwrap_or(("", stated)),
@@ -146,9 +131,7 @@ impl Search {
                     self.value(schema.map(map).value, entry, &format!("{path}[{key}]"));
                 }
             }
-            (Type::Struct(id), Value::Object(members))
-                if schema.definition(id).form == DefinitionForm::Struct =>
-            {
+            (Type::Struct(id), Value::Object(members)) if schema.definition(id).form == DefinitionForm::Struct => {
                 for (name, member) in members.iter().filter(|(_, member)| !member.is_null()) {
                     let path = format!("{path}.{name}");
                     self.field(id, name, member, path.trim_start_matches('.'));
@@ -198,9 +181,9 @@ pub struct StaleFields(FieldPaths<()>);
 impl StaleFields {
     pub fn new(id: TypeId, version: KubernetesVersion) -> Self {
         let select = |definition: &Definition| -> Vec<_> {
-            let stale = REPORTS.iter().filter(|(holder, name)| {
-                *holder == definition.short_name() && definition.field(name).is_none()
-            });
+            let stale = REPORTS
+                .iter()
+                .filter(|(holder, name)| *holder == definition.short_name() && definition.field(name).is_none());
             stale.map(|(_, name)| (*name, ())).collect()
         };
         Self(FieldPaths::new(Schema::of(version), id, &select))

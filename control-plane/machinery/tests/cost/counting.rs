@@ -64,14 +64,8 @@ pub struct Memory {
 
 pub fn measure(work: impl FnOnce()) -> Memory {
     let before = COUNTS.get();
-    COUNTS.set(Counts {
-        peak: before.held,
-        ..before
-    });
+    COUNTS.set(Counts { peak: before.held, ..before });
     work();
     let after = COUNTS.get();
-    Memory {
-        peak: (after.peak - before.held) as usize,
-        taken: after.taken - before.taken,
-    }
+    Memory { peak: (after.peak - before.held) as usize, taken: after.taken - before.taken }
 }

@@ -11,9 +11,7 @@ pub const DOCUMENTS: &[Document] = &[
             config_map(&format!(r#""{}":{{{fields}}}"#, "k".repeat(10 * n)))
         })
     }),
-    ("one duplicate field again and again", 5_000, |n| {
-        both(|v| config_map(&list(n, |_| format!(r#""a":"{v}""#))))
-    }),
+    ("one duplicate field again and again", 5_000, |n| both(|v| config_map(&list(n, |_| format!(r#""a":"{v}""#))))),
     ("unknown fields under a long key", 2_000, |n| {
         both(|v| {
             let fields = list(n, |i| format!(r#""{i}":"{v}""#));
@@ -30,29 +28,19 @@ pub const DOCUMENTS: &[Document] = &[
         })
     }),
     ("invalid labels", 3_000, |n| {
-        both(|v| {
-            metadata(&format!(
-                r#""labels":{{{}}}"#,
-                list(n, |i| format!(r#""-{i}":"-{v}""#))
-            ))
-        })
+        both(|v| metadata(&format!(r#""labels":{{{}}}"#, list(n, |i| format!(r#""-{i}":"-{v}""#)))))
     }),
     ("invalid annotations and finalizers", 2_000, |n| {
         both(|v| {
             let annotations = list(n, |i| format!(r#""-{i}":"{v}""#));
             let finalizers = list(n, |i| format!(r#""-{v}{i}""#));
-            metadata(&format!(
-                r#""annotations":{{{annotations}}},"finalizers":[{finalizers}]"#
-            ))
+            metadata(&format!(r#""annotations":{{{annotations}}},"finalizers":[{finalizers}]"#))
         })
     }),
     ("owners that all control", 1_000, |n| {
         both(|v| {
-            let owner = |i| {
-                format!(
-                    r#"{{"apiVersion":"v1","kind":"A","name":"{v}{i}","uid":"{i}","controller":true}}"#
-                )
-            };
+            let owner =
+                |i| format!(r#"{{"apiVersion":"v1","kind":"A","name":"{v}{i}","uid":"{i}","controller":true}}"#);
             metadata(&format!(r#""ownerReferences":[{}]"#, list(n, owner)))
         })
     }),
@@ -61,19 +49,12 @@ pub const DOCUMENTS: &[Document] = &[
         [r#""a""#, "null"].map(|v| object("v1", "ConfigMap", &entries(v)))
     }),
     ("short texts", 10_000, |n| {
-        both(|v| {
-            pod(&format!(
-                r#""containers":[{{"name":"c","args":[{}]}}]"#,
-                list(n, |_| format!(r#""{v}""#))
-            ))
-        })
+        both(|v| pod(&format!(r#""containers":[{{"name":"c","args":[{}]}}]"#, list(n, |_| format!(r#""{v}""#)))))
     }),
     ("environment variables", 2_000, |n| {
         both(|v| {
             let variables = list(n, |i| format!(r#"{{"name":"{i}","value":"{v}"}}"#));
-            pod(&format!(
-                r#""containers":[{{"name":"c","env":[{variables}]}}]"#
-            ))
+            pod(&format!(r#""containers":[{{"name":"c","env":[{variables}]}}]"#))
         })
     }),
     ("environment variables that are deleted", 8_000, |n| {
@@ -84,12 +65,8 @@ pub const DOCUMENTS: &[Document] = &[
     ("new elements without an order", 3_000, |n| {
         let of = |v: &str| list(n, |i| format!(r#"{{"name":"{v}{i}"}}"#));
         let order = r#""$setElementOrder/env":[],"#;
-        [("a", ""), ("b", order)].map(|(v, order)| {
-            pod(&format!(
-                r#""containers":[{{"name":"c",{order}"env":[{}]}}]"#,
-                of(v)
-            ))
-        })
+        [("a", ""), ("b", order)]
+            .map(|(v, order)| pod(&format!(r#""containers":[{{"name":"c",{order}"env":[{}]}}]"#, of(v))))
     }),
     ("keys that are retained", 5_000, |n| {
         let data = list(n, |i| format!(r#""{i}":"a""#));
@@ -100,48 +77,28 @@ pub const DOCUMENTS: &[Document] = &[
     ("the same element again and again", 3_000, |n| {
         let element = |i| format!(r#"{{"name":"c","env":[{{"name":"{i}","value":"b"}}]}}"#);
         let [live, _] = both(|v| pod(&format!(r#""containers":[{{"name":"c","image":"{v}"}}]"#)));
-        [
-            live,
-            pod(&format!(r#""containers":[{}]"#, list(n, element))),
-        ]
+        [live, pod(&format!(r#""containers":[{}]"#, list(n, element)))]
     }),
     ("large numbers", 3_000, |n| {
         both(|v| {
-            let exponent = if v == "a" {
-                "2147483647"
-            } else {
-                "-2147483648"
-            };
+            let exponent = if v == "a" { "2147483647" } else { "-2147483648" };
             let amounts = list(n, |i| format!(r#""r{i}":"1e{exponent}""#));
-            pod(&format!(
-                r#""containers":[{{"name":"c","resources":{{"limits":{{{amounts}}}}}}}]"#
-            ))
+            pod(&format!(r#""containers":[{{"name":"c","resources":{{"limits":{{{amounts}}}}}}}]"#))
         })
     }),
     ("elements without fields", 10_000, |n| {
-        both(|_| {
-            pod(&format!(
-                r#""containers":[{}]"#,
-                list(n, |_| "{}".to_owned())
-            ))
-        })
+        both(|_| pod(&format!(r#""containers":[{}]"#, list(n, |_| "{}".to_owned()))))
     }),
     ("numbers of one digit", 30_000, |n| {
         both(|_| {
             let groups = list(n, |_| "0".to_owned());
-            pod(&format!(
-                r#""securityContext":{{"supplementalGroups":[{groups}]}}"#
-            ))
+            pod(&format!(r#""securityContext":{{"supplementalGroups":[{groups}]}}"#))
         })
     }),
     ("deep nesting", 20, |n| {
         both(|v| {
             let deep = format!("{}\"{v}\"{}", r#"{"a":"#.repeat(n), "}".repeat(n));
-            object(
-                "apps/v1",
-                "ControllerRevision",
-                &format!(r#""data":{deep}"#),
-            )
+            object("apps/v1", "ControllerRevision", &format!(r#""data":{deep}"#))
         })
     }),
 ];
@@ -168,7 +125,5 @@ fn pod(spec: &str) -> String {
 }
 
 fn metadata(fields: &str) -> String {
-    format!(
-        r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"a","namespace":"b",{fields}}}}}"#
-    )
+    format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"a","namespace":"b",{fields}}}}}"#)
 }

@@ -28,9 +28,7 @@ fn step(pki: &Pki, dir: &Path, what: Rotated, step: RotationStep) -> Result<(), 
     let after = rotate(&held, what, step, SystemTime::now()).map_err(|error| error.to_string())?;
     for name in ROTATED_FILES {
         match after.get(name) {
-            Some(text) => {
-                files::write(&dir.join(name), text.as_bytes(), files::PRIVATE).expect("written")
-            }
+            Some(text) => files::write(&dir.join(name), text.as_bytes(), files::PRIVATE).expect("written"),
             None => drop(std::fs::remove_file(dir.join(name))),
         }
     }
@@ -43,16 +41,11 @@ fn believes(ca: &Der, dir: &Path) -> bool {
     let shown = chain(&files::read(&dir.join("apiserver.crt")).expect("a certificate"));
     let roots = ReloadableCaVerifier::new(std::slice::from_ref(ca)).expect("roots");
     let name = "kubernetes.default".try_into().expect("a name");
-    roots
-        .verify_server_cert(&shown[0], &shown[1..], &name, &[], UnixTime::now())
-        .is_ok()
+    roots.verify_server_cert(&shown[0], &shown[1..], &name, &[], UnixTime::now()).is_ok()
 }
 
 fn is_client(trust: &ClientTrust, certificate: &str) -> bool {
-    matches!(
-        trust.verify(&chain(certificate), UnixTime::now()),
-        PeerCertificate::Client(_)
-    )
+    matches!(trust.verify(&chain(certificate), UnixTime::now()), PeerCertificate::Client(_))
 }
 
 #[test]
@@ -76,19 +69,13 @@ fn old_and_new_ca_are_both_trusted_until_the_rotation_finishes() {
     let proxies = chain(pki.front_proxy_ca_pem());
     let behind = ClientTrust::new(std::slice::from_ref(&old_ca), &proxies).expect("trust");
     assert!(is_client(&behind, &new_admin));
-    assert_eq!(
-        ca(Begin),
-        Err("a rotation is in progress: finish or revert it first".to_owned())
-    );
+    assert_eq!(ca(Begin), Err("a rotation is in progress: finish or revert it first".to_owned()));
     assert_eq!(pki.rotation().authorities.len(), 2);
 
     ca(Revert).expect("reverted");
     assert_eq!(pki.ca_der(), old_ca);
     assert!(believes(&old_ca, dir) && is_client(&trust, &new_admin));
-    assert_eq!(
-        ca(Revert),
-        Err("this change was reverted already: finish it".to_owned())
-    );
+    assert_eq!(ca(Revert), Err("this change was reverted already: finish it".to_owned()));
     ca(Finish).expect("finished");
     // The old CA has certified the new one, whose key is gone now.
     assert!(is_client(&trust, &old_admin) && is_client(&trust, &new_admin));
@@ -99,16 +86,9 @@ fn old_and_new_ca_are_both_trusted_until_the_rotation_finishes() {
     assert!(!believes(&old_ca, dir) && believes(&pki.ca_der(), dir));
     assert!(!is_client(&trust, &old_admin));
     assert!(is_client(&trust, &pki.admin().expect("admin").certificate));
-    assert!(
-        is_client(&trust, &last_admin),
-        "the chain is longer than it must be, and good"
-    );
+    assert!(is_client(&trust, &last_admin), "the chain is longer than it must be, and good");
     let retired = files::read(&dir.join(CA_RETIRED)).expect("retired");
-    assert_eq!(
-        certificates(&retired).len(),
-        2,
-        "as tokens that are kept name them"
-    );
+    assert_eq!(certificates(&retired).len(), 2, "as tokens that are kept name them");
     drop(Pki::load_or_create(dir, &pki.0.config).expect("a later start finds all of it"));
 }
 
@@ -140,12 +120,7 @@ fn reissuing_replaces_leaf_certificates_and_keeps_the_cas() {
     let directory = tempfile::tempdir().expect("directory");
     let pki = pki(directory.path());
     let read = |name: &str| files::read(&directory.path().join(name)).expect("a file");
-    let names = [
-        "apiserver.crt",
-        "etcd/peer-server-client.crt",
-        "ca.crt",
-        "etcd/peer-ca.crt",
-    ];
+    let names = ["apiserver.crt", "etcd/peer-server-client.crt", "ca.crt", "etcd/peer-ca.crt"];
     let before = names.map(read);
     pki.issue_again().expect("issued");
     let after = names.map(read);

@@ -39,15 +39,11 @@ impl Document {
             ("leaderElection", &self.leader_election),
             ("clientConnection", &self.client_connection),
             ("enableProfiling", &self.enable_profiling),
-            (
-                "enableContentionProfiling",
-                &self.enable_contention_profiling,
-            ),
+            ("enableContentionProfiling", &self.enable_contention_profiling),
             ("delayCacheUntilActive", &self.delay_cache_until_active),
         ];
         let written = fields.iter().filter(|(_, value)| value.is_some());
-        let warning =
-            |name: &str| format!("{name}: has no effect, the scheduler is part of the server");
+        let warning = |name: &str| format!("{name}: has no effect, the scheduler is part of the server");
         written.map(|(name, _)| warning(name)).collect()
     }
 }

@@ -43,9 +43,7 @@ struct ManagedResource {
 /// Returns the names of the resources that the extenders manage with `ignoredByScheduler` set. The NodeResourcesFit plugin does not check
 /// these resources.
 pub fn ignored_resources(documents: &[ExtenderDocument]) -> Vec<String> {
-    let resources = documents
-        .iter()
-        .flat_map(|document| &document.managed_resources);
+    let resources = documents.iter().flat_map(|document| &document.managed_resources);
     let ignored = resources.filter(|resource| resource.ignored_by_scheduler);
     ignored.map(|resource| resource.name.clone()).collect()
 }
@@ -53,17 +51,10 @@ pub fn ignored_resources(documents: &[ExtenderDocument]) -> Vec<String> {
 /// Validates the configured extenders and returns them in the order in which they are called.
 pub fn read(documents: &[ExtenderDocument], errors: &mut Vec<FieldError>) -> Vec<Extender> {
     let list = FieldPath::root("extenders");
-    let binders = documents
-        .iter()
-        .filter(|document| !document.bind_verb.is_empty())
-        .count();
+    let binders = documents.iter().filter(|document| !document.bind_verb.is_empty()).count();
     if binders > 1 {
         let found = format!("found {binders} extenders implementing bind");
-        errors.push(FieldError::invalid(
-            &list,
-            found,
-            "only one extender can implement bind",
-        ));
+        errors.push(FieldError::invalid(&list, found, "only one extender can implement bind"));
     }
     let (mut extenders, mut managed) = (Vec::new(), HashSet::new());
     for (at, document) in documents.iter().enumerate() {
@@ -77,11 +68,7 @@ pub fn read(documents: &[ExtenderDocument], errors: &mut Vec<FieldError>) -> Vec
             } else {
                 continue;
             };
-            errors.push(FieldError::invalid(
-                &resources.index(at).child("name"),
-                name.as_str(),
-                why,
-            ));
+            errors.push(FieldError::invalid(&resources.index(at).child("name"), name.as_str(), why));
         }
         extenders.extend(extender(document, &path, errors));
     }
@@ -89,43 +76,24 @@ pub fn read(documents: &[ExtenderDocument], errors: &mut Vec<FieldError>) -> Vec
     extenders
 }
 
-fn extender(
-    document: &ExtenderDocument,
-    path: &FieldPath<'_>,
-    errors: &mut Vec<FieldError>,
-) -> Option<Extender> {
+fn extender(document: &ExtenderDocument, path: &FieldPath<'_>, errors: &mut Vec<FieldError>) -> Option<Extender> {
     if !document.prioritize_verb.is_empty() && document.weight <= 0 {
         let why = "must have a positive weight applied to it";
-        errors.push(FieldError::invalid(
-            &path.child("weight"),
-            document.weight,
-            why,
-        ));
+        errors.push(FieldError::invalid(&path.child("weight"), document.weight, why));
     }
     if !document.preempt_verb.is_empty() && !document.node_cache_capable {
-        let why =
-            "needs nodeCacheCapable: true, because this scheduler sends only the uids of victims";
+        let why = "needs nodeCacheCapable: true, because this scheduler sends only the uids of victims";
         errors.push(FieldError::forbidden(&path.child("preemptVerb"), why));
     }
     let text = document.http_timeout.as_deref().unwrap_or("0s");
-    let timeout = parse_duration(text)
-        .ok()
-        .and_then(|timeout| Duration::try_from(timeout).ok());
+    let timeout = parse_duration(text).ok().and_then(|timeout| Duration::try_from(timeout).ok());
     if timeout.is_none() {
         let why = "expected a duration such as 30s";
         errors.push(FieldError::invalid(&path.child("httpTimeout"), text, why));
     }
-    let timeout = timeout
-        .filter(|timeout| !timeout.is_zero())
-        .unwrap_or(DEFAULT_TIMEOUT);
-    let client = ExtenderClient::new(
-        &document.url_prefix,
-        document.enable_https,
-        &document.tls_config,
-        timeout,
-    );
-    let client =
-        client.map_err(|error| errors.push(FieldError::forbidden(path, error.to_string())));
+    let timeout = timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(DEFAULT_TIMEOUT);
+    let client = ExtenderClient::new(&document.url_prefix, document.enable_https, &document.tls_config, timeout);
+    let client = client.map_err(|error| errors.push(FieldError::forbidden(path, error.to_string())));
     let verb = |verb: &String| Some(verb.clone()).filter(|verb| !verb.is_empty());
     Some(Extender {
         name: document.url_prefix.clone(),
@@ -138,11 +106,7 @@ fn extender(
         },
         weight: document.weight,
         has_node_cache: document.node_cache_capable,
-        managed_resources: document
-            .managed_resources
-            .iter()
-            .map(|resource| resource.name.clone())
-            .collect(),
+        managed_resources: document.managed_resources.iter().map(|resource| resource.name.clone()).collect(),
         is_ignorable: document.ignorable,
     })
 }

@@ -33,12 +33,7 @@ static TABLE: &[(&str, Read)] = &[
     ("VolumeBinding", volume_binding),
 ];
 
-pub fn read(
-    configs: &[PluginConfig],
-    path: &FieldPath<'_>,
-    warnings: &mut Vec<String>,
-    errors: &mut Errors,
-) -> Args {
+pub fn read(configs: &[PluginConfig], path: &FieldPath<'_>, warnings: &mut Vec<String>, errors: &mut Errors) -> Args {
     let mut args = Args::default();
     let list = path.child("pluginConfig");
     for (at, config) in configs.iter().enumerate() {
@@ -50,9 +45,7 @@ pub fn read(
         match TABLE.iter().find(|(plugin, _)| *plugin == name) {
             Some((_, read)) => read(&config.args, &path.child("args"), &mut args, errors),
             None if is_unimplemented(name) => {
-                warnings.push(format!(
-                    "{path}: has no effect, this scheduler has no plugin {name}"
-                ));
+                warnings.push(format!("{path}: has no effect, this scheduler has no plugin {name}"));
             }
             None if exists(name) => {
                 let detail = format!("{name} has no settings; remove this entry");
@@ -65,11 +58,7 @@ pub fn read(
 }
 
 /// Deserializes a plugin's arguments, ignoring `apiVersion` and `kind`.
-fn decode<T: DeserializeOwned + Default>(
-    value: &Value,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) -> T {
+fn decode<T: DeserializeOwned + Default>(value: &Value, path: &FieldPath<'_>, errors: &mut Errors) -> T {
     let mut value = value.clone();
     if let Some(fields) = value.as_object_mut() {
         fields.remove("apiVersion");
@@ -115,28 +104,12 @@ fn preemption(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut
     let cached: Preemption = decode(value, path, errors);
     let [percentage, absolute] = ["minCandidateNodesPercentage", "minCandidateNodesAbsolute"];
     let (percent, number) = (
-        within(
-            cached.min_candidate_nodes_percentage,
-            10,
-            0..=100,
-            &path.child(percentage),
-            errors,
-        ),
-        within(
-            cached.min_candidate_nodes_absolute,
-            100,
-            0..=i64::MAX,
-            &path.child(absolute),
-            errors,
-        ),
+        within(cached.min_candidate_nodes_percentage, 10, 0..=100, &path.child(percentage), errors),
+        within(cached.min_candidate_nodes_absolute, 100, 0..=i64::MAX, &path.child(absolute), errors),
     );
     if percent == 0 && number == 0 {
         let detail = format!("cannot be zero at the same time as {absolute}");
-        errors.push(FieldError::invalid(
-            &path.child(percentage),
-            percent,
-            detail,
-        ));
+        errors.push(FieldError::invalid(&path.child(percentage), percent, detail));
     }
     args.preemption.min_candidate_nodes_percentage = percent.try_into().unwrap_or(0);
     args.preemption.min_candidate_nodes_absolute = number.try_into().unwrap_or(0);
@@ -152,8 +125,7 @@ struct PodAffinity {
 fn pod_affinity(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Errors) {
     let cached: PodAffinity = decode(value, path, errors);
     let weight = path.child("hardPodAffinityWeight");
-    args.pod_affinity.hard_weight =
-        within(cached.hard_pod_affinity_weight, 1, 0..=100, &weight, errors);
+    args.pod_affinity.hard_weight = within(cached.hard_pod_affinity_weight, 1, 0..=100, &weight, errors);
     args.pod_affinity.ignores_wishes_of_others = cached.ignore_preferred_terms_of_existing_pods;
 }
 
@@ -173,24 +145,15 @@ fn node_affinity(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &
         let path = path.child("requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms");
         let terms = &required.node_selector_terms;
         if terms.is_empty() {
-            errors.push(FieldError::required(
-                &path,
-                "must have at least one node selector term",
-            ));
+            errors.push(FieldError::required(&path, "must have at least one node selector term"));
         }
         let terms = terms.iter().enumerate();
         terms.for_each(|(at, term)| node_term(term, &path.index(at), errors));
     }
-    let preferred = added
-        .preferred_during_scheduling_ignored_during_execution
-        .iter();
+    let preferred = added.preferred_during_scheduling_ignored_during_execution.iter();
     let list = path.child("preferredDuringSchedulingIgnoredDuringExecution");
     for (at, term) in preferred.flatten().enumerate() {
-        node_term(
-            &term.preference,
-            &list.index(at).child("preference"),
-            errors,
-        );
+        node_term(&term.preference, &list.index(at).child("preference"), errors);
     }
     args.node_affinity.added = Some(added);
 }
@@ -213,11 +176,7 @@ fn node_term(term: &NodeSelectorTerm, path: &FieldPath<'_>, errors: &mut Errors)
             }
         };
         if !is_right {
-            errors.push(FieldError::invalid(
-                &path.child("operator"),
-                operator,
-                detail,
-            ));
+            errors.push(FieldError::invalid(&path.child("operator"), operator, detail));
         }
     }
 }
@@ -244,36 +203,24 @@ fn spread(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Err
         }
     }
     let list = path.child("defaultConstraints");
-    let constraints = cached
-        .default_constraints
-        .iter()
-        .enumerate()
-        .map(|(at, c)| {
-            let path = list.index(at);
-            within(
-                Some(c.max_skew.into()),
-                1,
-                1..=i64::MAX,
-                &path.child("maxSkew"),
-                errors,
-            );
-            let wrong = qualified_name_errors(&c.topology_key).into_iter();
-            let key = path.child("topologyKey");
-            errors.extend(
-                wrong.map(|detail| FieldError::invalid(&key, c.topology_key.as_str(), detail)),
-            );
-            let actions = ["DoNotSchedule", "ScheduleAnyway"];
-            let action = c.when_unsatisfiable.as_str();
-            if !actions.contains(&action) {
-                let path = path.child("whenUnsatisfiable");
-                errors.push(FieldError::not_supported(&path, action, &actions));
-            }
-            if c.label_selector.is_some() {
-                let detail = "constraint must not define a selector, as they deduced for each pod";
-                errors.push(FieldError::forbidden(&path.child("labelSelector"), detail));
-            }
-            Constraint::new(c, &Default::default())
-        });
+    let constraints = cached.default_constraints.iter().enumerate().map(|(at, c)| {
+        let path = list.index(at);
+        within(Some(c.max_skew.into()), 1, 1..=i64::MAX, &path.child("maxSkew"), errors);
+        let wrong = qualified_name_errors(&c.topology_key).into_iter();
+        let key = path.child("topologyKey");
+        errors.extend(wrong.map(|detail| FieldError::invalid(&key, c.topology_key.as_str(), detail)));
+        let actions = ["DoNotSchedule", "ScheduleAnyway"];
+        let action = c.when_unsatisfiable.as_str();
+        if !actions.contains(&action) {
+            let path = path.child("whenUnsatisfiable");
+            errors.push(FieldError::not_supported(&path, action, &actions));
+        }
+        if c.label_selector.is_some() {
+            let detail = "constraint must not define a selector, as they deduced for each pod";
+            errors.push(FieldError::forbidden(&path.child("labelSelector"), detail));
+        }
+        Constraint::new(c, &Default::default())
+    });
     args.spread.defaults = constraints.collect();
     args.spread.some_labels_suffice = false;
 }
@@ -288,17 +235,10 @@ struct VolumeBinding {
 fn volume_binding(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Errors) {
     let cached: VolumeBinding = decode(value, path, errors);
     let timeout = path.child("bindTimeoutSeconds");
-    let seconds = within(
-        cached.bind_timeout_seconds,
-        600,
-        0..=i64::MAX,
-        &timeout,
-        errors,
-    );
+    let seconds = within(cached.bind_timeout_seconds, 600, 0..=i64::MAX, &timeout, errors);
     args.volume_binding.bind_timeout = Duration::from_secs(seconds.try_into().unwrap_or(0));
     let points = cached.shape.filter(|points| !points.is_empty());
-    args.volume_binding.shape =
-        points.map(|points| resources::shape(&points, &path.child("shape"), errors));
+    args.volume_binding.shape = points.map(|points| resources::shape(&points, &path.child("shape"), errors));
 }
 
 #[derive(Default, Deserialize)]
@@ -312,18 +252,8 @@ fn dynamic_resources(value: &Value, path: &FieldPath<'_>, args: &mut Args, error
     let given: DynamicResources = decode(value, path, errors);
     let args = &mut args.dynamic_resources;
     for (field, text, least, timeout) in [
-        (
-            "filterTimeout",
-            given.filter_timeout,
-            0,
-            &mut args.filter_timeout,
-        ),
-        (
-            "bindingTimeout",
-            given.binding_timeout,
-            1,
-            &mut args.binding_timeout,
-        ),
+        ("filterTimeout", given.filter_timeout, 0, &mut args.filter_timeout),
+        ("bindingTimeout", given.binding_timeout, 1, &mut args.binding_timeout),
     ] {
         let Some(text) = text else {
             continue;
@@ -334,11 +264,7 @@ fn dynamic_resources(value: &Value, path: &FieldPath<'_>, args: &mut Args, error
             Some(duration) => *timeout = duration,
             None => {
                 let detail = format!("must be a duration of at least {least}s, such as 10s");
-                errors.push(FieldError::invalid(
-                    &path.child(field),
-                    text.as_str(),
-                    detail,
-                ));
+                errors.push(FieldError::invalid(&path.child(field), text.as_str(), detail));
             }
         }
     }

@@ -33,11 +33,8 @@ const POINTS: &[&str] = &[
 ];
 
 /// The plugins whose behavior is built into the scheduler's core, each with the extension point that it implements.
-const BUILT_IN: &[(&str, &str)] = &[
-    ("SchedulingGates", "preEnqueue"),
-    ("PrioritySort", "queueSort"),
-    ("DefaultBinder", "bind"),
-];
+const BUILT_IN: &[(&str, &str)] =
+    &[("SchedulingGates", "preEnqueue"), ("PrioritySort", "queueSort"), ("DefaultBinder", "bind")];
 
 /// The names of some plugins of upstream's scheduler. If a configuration names one of them and this scheduler does not implement it, the
 /// plugin is recognized as unimplemented instead of unknown.
@@ -86,23 +83,15 @@ pub fn apply(
             errors.push(FieldError::required(&path, detail));
         }
     }
-    profile
-        .pre_enqueues
-        .retain(|row| is_on(row.name, "preEnqueue"));
-    profile
-        .filters
-        .retain(|row| is_on(row.name, "filter") && !is_off(sets.get("preFilter"), row.name));
+    profile.pre_enqueues.retain(|row| is_on(row.name, "preEnqueue"));
+    profile.filters.retain(|row| is_on(row.name, "filter") && !is_off(sets.get("preFilter"), row.name));
     profile.scores = SCORES
         .iter()
         .filter(|row| !is_off(sets.get("preScore"), row.name))
         .filter_map(|row| Some((row, weight(sets, row.name, "score", row.weight)?)))
         .collect();
-    profile
-        .reserves
-        .retain(|row| is_on(row.name, "reserve") && !is_off(sets.get("preBind"), row.name));
-    profile
-        .post_filters
-        .retain(|row| is_on(row.name, "postFilter"));
+    profile.reserves.retain(|row| is_on(row.name, "reserve") && !is_off(sets.get("preBind"), row.name));
+    profile.post_filters.retain(|row| is_on(row.name, "postFilter"));
 }
 
 fn find<'a>(plugins: &'a [Plugin], name: &str) -> Option<&'a Plugin> {
@@ -112,8 +101,7 @@ fn find<'a>(plugins: &'a [Plugin], name: &str) -> Option<&'a Plugin> {
 fn is_off(set: Option<&PluginSet>, name: &str) -> bool {
     set.is_some_and(|set| {
         let disabled = &set.disabled;
-        find(&set.enabled, name).is_none()
-            && (find(disabled, name).is_some() || find(disabled, "*").is_some())
+        find(&set.enabled, name).is_none() && (find(disabled, name).is_some() || find(disabled, "*").is_some())
     })
 }
 

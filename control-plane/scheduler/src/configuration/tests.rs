@@ -93,10 +93,7 @@ profiles:
     assert_eq!(profile.percentage, Some(30));
     let args = &profile.args;
     let gpu = ResourceName::Other("nvidia.com/gpu".into());
-    assert_eq!(
-        args.node_resources.scored,
-        [(ResourceName::Cpu, 3), (gpu, 1)]
-    );
+    assert_eq!(args.node_resources.scored, [(ResourceName::Cpu, 3), (gpu, 1)]);
     let line = Strategy::Ratio(vec![(0, 0), (100, 100)]);
     assert_eq!(args.node_resources.strategy, line);
     assert_eq!(args.node_resources.ignored, ["example.com/fpga"]);
@@ -105,10 +102,7 @@ profiles:
     assert_eq!(args.pod_affinity.hard_weight, 9);
     assert!(args.node_affinity.added.is_some());
     let devices = &args.dynamic_resources;
-    assert_eq!(
-        [devices.filter_timeout, devices.binding_timeout],
-        [0, 120].map(Duration::from_secs)
-    );
+    assert_eq!([devices.filter_timeout, devices.binding_timeout], [0, 120].map(Duration::from_secs));
 }
 
 #[test]

@@ -40,29 +40,12 @@ pub enum AllocationError {
     #[error("timed out trying to allocate devices")]
     Timeout,
     #[error("{of}: selector #{index}: {source}")]
-    Selector {
-        of: String,
-        index: usize,
-        source: SelectorError,
-    },
+    Selector { of: String, index: usize, source: SelectorError },
     #[error("claim {claim}, request {request}: could not retrieve device class {class}")]
-    NoClass {
-        claim: ObjectKey,
-        request: String,
-        class: String,
-    },
-    #[error(
-        "claim {claim}, request {request}: asks for all devices, but resource pool {pool} is currently {state}"
-    )]
-    PoolUnusable {
-        claim: ObjectKey,
-        request: String,
-        pool: String,
-        state: &'static str,
-    },
-    #[error(
-        "claim {claim}: number of requested devices {count} exceeds the claim limit of {CLAIM_LIMIT}"
-    )]
+    NoClass { claim: ObjectKey, request: String, class: String },
+    #[error("claim {claim}, request {request}: asks for all devices, but resource pool {pool} is currently {state}")]
+    PoolUnusable { claim: ObjectKey, request: String, pool: String, state: &'static str },
+    #[error("claim {claim}: number of requested devices {count} exceeds the claim limit of {CLAIM_LIMIT}")]
     ClaimTooLarge { claim: ObjectKey, count: usize },
     #[error("the pod's claims ask for more than {POD_LIMIT} devices")]
     PodTooLarge,
@@ -80,11 +63,7 @@ impl Steps {
     /// Creates the budget of search steps for allocating one pod's devices. It allows as many steps as are expected to fit into `timeout`.
     /// A `timeout` of zero means no limit.
     pub fn new(timeout: Duration) -> Self {
-        let timeout = if timeout.is_zero() {
-            Duration::MAX
-        } else {
-            timeout
-        };
+        let timeout = if timeout.is_zero() { Duration::MAX } else { timeout };
         Self {
             left: Cell::new((timeout.as_secs_f64() * STEPS_PER_SECOND) as u64),
             deadline: Instant::now().checked_add(timeout),
@@ -121,9 +100,7 @@ pub enum Outcome {
 
 pub fn requests(claim: &ResourceClaim) -> &[DeviceRequest] {
     let devices = device_claim(claim);
-    devices
-        .and_then(|d| d.requests.as_deref())
-        .unwrap_or_default()
+    devices.and_then(|d| d.requests.as_deref()).unwrap_or_default()
 }
 
 /// Allocates devices on the node for all of the claims, or for none.
@@ -138,22 +115,14 @@ pub fn allocate(
     let mut all = Vec::new();
     let mut most = 0;
     for (at, claim) in claims.iter().enumerate() {
-        let own = requests(claim)
-            .iter()
-            .map(|request| candidates.request(at, claim, request));
+        let own = requests(claim).iter().map(|request| candidates.request(at, claim, request));
         let own = own.collect::<Result<Vec<_>, _>>()?;
-        let count = own
-            .iter()
-            .map(|request| request.fewest())
-            .fold(0, usize::saturating_add);
+        let count = own.iter().map(|request| request.fewest()).fold(0, usize::saturating_add);
         if count > CLAIM_LIMIT {
             let claim = ObjectKey::of(*claim);
             return Err(AllocationError::ClaimTooLarge { claim, count });
         }
-        let largest = own
-            .iter()
-            .map(|request| request.most())
-            .fold(0, usize::saturating_add);
+        let largest = own.iter().map(|request| request.most()).fold(0, usize::saturating_add);
         most += largest.min(CLAIM_LIMIT);
         if most > POD_LIMIT {
             return Err(AllocationError::PodTooLarge);
@@ -161,13 +130,11 @@ pub fn allocate(
         all.extend(own);
     }
     let Some(picks) = search::run(&all, steps)? else {
-        return Ok(
-            if pools.iter().any(|pool| pool.state() == PoolState::Invalid) {
-                Outcome::InvalidPools
-            } else {
-                Outcome::NoDevices
-            },
-        );
+        return Ok(if pools.iter().any(|pool| pool.state() == PoolState::Invalid) {
+            Outcome::InvalidPools
+        } else {
+            Outcome::NoDevices
+        });
     };
     let results = claims.iter().enumerate().map(|(at, claim)| {
         let own: Vec<_> = picks.iter().filter(|pick| pick.claim == at).collect();

@@ -25,27 +25,17 @@ impl BindingState {
         let mut is_pending = false;
         for result in allocation.into_iter().flat_map(allocated_devices) {
             let reported = claim.status.iter().flat_map(|s| s.devices.iter().flatten());
-            let own = reported.filter(|d| {
-                (&d.driver, &d.pool, &d.device) == (&result.driver, &result.pool, &result.device)
-            });
+            let own =
+                reported.filter(|d| (&d.driver, &d.pool, &d.device) == (&result.driver, &result.pool, &result.device));
             let holding = |kind: &String| {
                 let mut conditions = own.clone().flat_map(|d| d.conditions.iter().flatten());
                 conditions.find(|c| c.type_ == *kind && c.status == "True")
             };
-            if let Some(failed) = result
-                .binding_failure_conditions
-                .iter()
-                .flatten()
-                .find_map(holding)
-            {
+            if let Some(failed) = result.binding_failure_conditions.iter().flatten().find_map(holding) {
                 let (reason, message) = (failed.reason.clone(), failed.message.clone());
                 return Self::Failed { reason, message };
             }
-            is_pending |= result
-                .binding_conditions
-                .iter()
-                .flatten()
-                .any(|kind| holding(kind).is_none());
+            is_pending |= result.binding_conditions.iter().flatten().any(|kind| holding(kind).is_none());
         }
         let since = allocation.and_then(|allocation| allocation.allocation_timestamp.as_ref());
         let waited = since.and_then(|since| Duration::try_from(now.duration_since(since.0)).ok());

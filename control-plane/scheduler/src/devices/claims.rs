@@ -72,8 +72,7 @@ impl Claims {
     /// Returns the claims in the namespace whose names begin with `prefix`.
     pub fn with_prefix(&self, namespace: &str, prefix: &str) -> Vec<&Arc<ResourceClaim>> {
         let from = self.stored.range(ObjectKey::new(namespace, prefix)..);
-        let found =
-            from.take_while(|(key, _)| key.namespace == namespace && key.name.starts_with(prefix));
+        let found = from.take_while(|(key, _)| key.namespace == namespace && key.name.starts_with(prefix));
         found.map(|(_, (claim, _))| claim).collect()
     }
 
@@ -103,8 +102,7 @@ impl Claims {
         let (old, lock) = self.stored.remove(&key).unzip();
         self.usage.count(old.as_deref().and_then(allocation), -1);
         self.usage.count(allocation(&claim), 1);
-        self.stored
-            .insert(key.clone(), (claim, lock.unwrap_or_default()));
+        self.stored.insert(key.clone(), (claim, lock.unwrap_or_default()));
         if self.is_settled(&key) {
             self.end_flight(&key);
         }
@@ -123,11 +121,7 @@ impl Claims {
         self.end_flight(&key);
         self.usage.count(Some(&allocation), 1);
         let sent = Sent::default();
-        let write = InFlight {
-            pod_uid: pod_uid.to_owned(),
-            allocation,
-            sent: sent.clone(),
-        };
+        let write = InFlight { pod_uid: pod_uid.to_owned(), allocation, sent: sent.clone() };
         self.in_flight.insert(key, write);
         sent
     }
@@ -135,12 +129,8 @@ impl Claims {
     /// Frees the devices that were tentatively allocated to the pod's ResourceClaims, unless the write of such an allocation may still be
     /// committed. Call it when no more writes will be sent for the pod.
     pub fn release(&mut self, pod_uid: &str) {
-        let own = self
-            .in_flight
-            .iter()
-            .filter(|(_, write)| write.pod_uid == pod_uid);
-        let over =
-            own.filter(|(key, write)| write.sent.version().is_none() || self.is_settled(key));
+        let own = self.in_flight.iter().filter(|(_, write)| write.pod_uid == pod_uid);
+        let over = own.filter(|(key, write)| write.sent.version().is_none() || self.is_settled(key));
         for key in over.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.end_flight(&key);
         }
@@ -149,12 +139,8 @@ impl Claims {
     /// Returns whether the outcome of the allocation write for this claim is known. That is the case once the stored claim is newer than
     /// the resourceVersion on which the write was conditional.
     fn is_settled(&self, key: &ObjectKey) -> bool {
-        let sent = self
-            .in_flight
-            .get(key)
-            .and_then(|write| write.sent.version());
-        sent.zip(self.get(key))
-            .is_some_and(|(sent, claim)| version(claim) > sent)
+        let sent = self.in_flight.get(key).and_then(|write| write.sent.version());
+        sent.zip(self.get(key)).is_some_and(|(sent, claim)| version(claim) > sent)
     }
 
     fn end_flight(&mut self, key: &ObjectKey) {

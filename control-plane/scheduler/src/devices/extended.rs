@@ -29,11 +29,7 @@ pub fn name_prefix(pod: &Pod) -> String {
 }
 
 pub fn is_claim_of(claim: &ResourceClaim, pod: &Pod) -> bool {
-    let annotation = claim
-        .metadata
-        .annotations
-        .as_ref()
-        .and_then(|all| all.get(ANNOTATION));
+    let annotation = claim.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION));
     annotation.is_some_and(|value| value == "true") && is_made_for(claim, pod)
 }
 
@@ -58,21 +54,14 @@ pub fn claim(pod: &Pod, resources: &[(&str, &str)]) -> (ResourceClaim, Mappings)
     let claim = ResourceClaim {
         metadata: ObjectMeta {
             namespace: pod.metadata.namespace.clone(),
-            name: Some(format!(
-                "{}{}",
-                name_prefix(pod),
-                &api_machinery::new_uid()[..5]
-            )),
+            name: Some(format!("{}{}", name_prefix(pod), &api_machinery::new_uid()[..5])),
             annotations: Some(BTreeMap::from([(ANNOTATION.to_owned(), "true".to_owned())])),
             finalizers: Some(vec![FINALIZER.to_owned()]),
             owner_references: Some(vec![owner_reference(pod)]),
             ..ObjectMeta::default()
         },
         spec: Some(ResourceClaimSpec {
-            devices: Some(DeviceClaim {
-                requests: Some(requests),
-                ..DeviceClaim::default()
-            }),
+            devices: Some(DeviceClaim { requests: Some(requests), ..DeviceClaim::default() }),
         }),
         status: None,
     };
@@ -92,37 +81,23 @@ struct Need<'a> {
 }
 
 fn needs<'a>(pod: &'a Pod, resource: &str) -> Vec<Need<'a>> {
-    let init = pod
-        .spec
-        .iter()
-        .flat_map(|spec| spec.init_containers.iter().flatten());
+    let init = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
     let others = pod.spec.iter().flat_map(|spec| &spec.containers);
-    let all = init
-        .map(|c| (c, !is_sidecar(c)))
-        .chain(others.map(|c| (c, false)));
-    let needs = all
-        .enumerate()
-        .filter_map(|(index, (container, ends_early))| {
-            let requests = container.resources.as_ref()?.requests.as_ref()?;
-            let position = requests.keys().position(|name| name == resource)?;
-            let count = quantity::value(requests.get(resource)?);
-            let name = format!("container-{index}-request-{position}");
-            (count > 0).then_some(Need {
-                index,
-                container,
-                ends_early,
-                name,
-                count,
-            })
-        });
+    let all = init.map(|c| (c, !is_sidecar(c))).chain(others.map(|c| (c, false)));
+    let needs = all.enumerate().filter_map(|(index, (container, ends_early))| {
+        let requests = container.resources.as_ref()?.requests.as_ref()?;
+        let position = requests.keys().position(|name| name == resource)?;
+        let count = quantity::value(requests.get(resource)?);
+        let name = format!("container-{index}-request-{position}");
+        (count > 0).then_some(Need { index, container, ends_early, name, count })
+    });
     needs.collect()
 }
 
 /// Returns the name and device count of each device request that the pod needs for one extended resource. An init container reuses the
 /// devices of the containers that start after it. If those devices are too few, one more request is added, which all init containers share.
 fn requests_of(pod: &Pod, resource: &str, mappings: &mut Mappings) -> Vec<(String, i64)> {
-    let (early, lasting): (Vec<_>, Vec<_>) =
-        needs(pod, resource).into_iter().partition(|n| n.ends_early);
+    let (early, lasting): (Vec<_>, Vec<_>) = needs(pod, resource).into_iter().partition(|n| n.ends_early);
     let borrowed = |need: &Need<'_>| {
         let (mut names, mut missing) = (Vec::new(), need.count);
         for later in lasting.iter().filter(|later| later.index > need.index) {
@@ -133,12 +108,8 @@ fn requests_of(pod: &Pod, resource: &str, mappings: &mut Mappings) -> Vec<(Strin
         }
         (names, missing)
     };
-    let lacking = early
-        .iter()
-        .map(|need| (need.name.clone(), borrowed(need).1));
-    let extra = lacking
-        .filter(|(_, missing)| *missing > 0)
-        .min_by_key(|(_, missing)| -missing);
+    let lacking = early.iter().map(|need| (need.name.clone(), borrowed(need).1));
+    let extra = lacking.filter(|(_, missing)| *missing > 0).min_by_key(|(_, missing)| -missing);
     let mut map = |need: &Need<'_>, request_name: String| {
         mappings.push(ContainerExtendedResourceRequest {
             container_name: need.container.name.clone(),
@@ -149,14 +120,8 @@ fn requests_of(pod: &Pod, resource: &str, mappings: &mut Mappings) -> Vec<(Strin
     lasting.iter().for_each(|need| map(need, need.name.clone()));
     for need in &early {
         let (names, missing) = borrowed(need);
-        let shared = extra
-            .iter()
-            .filter(|_| missing > 0)
-            .map(|(name, _)| name.clone());
-        names
-            .into_iter()
-            .chain(shared)
-            .for_each(|name| map(need, name));
+        let shared = extra.iter().filter(|_| missing > 0).map(|(name, _)| name.clone());
+        names.into_iter().chain(shared).for_each(|name| map(need, name));
     }
     let own = lasting.iter().map(|need| (need.name.clone(), need.count));
     own.chain(extra).collect()
@@ -170,47 +135,19 @@ mod tests {
 
     #[test]
     fn init_containers_reuse_the_devices_of_containers_that_start_later() {
-        let container = |name: &str, count: &str| json!({"name": name, "resources": {"requests": {"cpu": "1", "x/gpu": count}}});
+        let container =
+            |name: &str, count: &str| json!({"name": name, "resources": {"requests": {"cpu": "1", "x/gpu": count}}});
         let mut sidecar = container("sidecar", "1");
         sidecar["restartPolicy"] = "Always".into();
-        let init = [
-            container("first", "2"),
-            sidecar,
-            container("second", "2"),
-            container("third", "4"),
-        ];
-        let pod = json!({"spec": {"initContainers": init, "containers": [container("main", "1"), container("none", "0")]}});
+        let init = [container("first", "2"), sidecar, container("second", "2"), container("third", "4")];
+        let pod =
+            json!({"spec": {"initContainers": init, "containers": [container("main", "1"), container("none", "0")]}});
         let mut mappings = Vec::new();
-        let requests = requests_of(
-            &serde_json::from_value(pod).unwrap(),
-            "x/gpu",
-            &mut mappings,
-        );
-        let requests: Vec<_> = requests
-            .iter()
-            .map(|(name, count)| format!("{name}={count}"))
-            .collect();
-        assert_eq!(
-            requests,
-            [
-                "container-1-request-1=1",
-                "container-4-request-1=1",
-                "container-3-request-1=3"
-            ]
-        );
-        let mappings = mappings
-            .iter()
-            .map(|m| format!("{} {}", m.container_name, &m.request_name[10..11]));
-        let expect = [
-            "sidecar 1",
-            "main 4",
-            "first 1",
-            "first 4",
-            "second 4",
-            "second 3",
-            "third 4",
-            "third 3",
-        ];
+        let requests = requests_of(&serde_json::from_value(pod).unwrap(), "x/gpu", &mut mappings);
+        let requests: Vec<_> = requests.iter().map(|(name, count)| format!("{name}={count}")).collect();
+        assert_eq!(requests, ["container-1-request-1=1", "container-4-request-1=1", "container-3-request-1=3"]);
+        let mappings = mappings.iter().map(|m| format!("{} {}", m.container_name, &m.request_name[10..11]));
+        let expect = ["sidecar 1", "main 4", "first 1", "first 4", "second 4", "second 3", "third 4", "third 3"];
         assert_eq!(mappings.collect::<Vec<_>>(), expect);
     }
 }

@@ -140,8 +140,7 @@ impl Pool {
     }
 
     pub fn counter_sets(&self) -> impl Iterator<Item = &CounterSet> {
-        self.current()
-            .flat_map(|slice| slice.spec().shared_counters.iter().flatten())
+        self.current().flat_map(|slice| slice.spec().shared_counters.iter().flatten())
     }
 
     /// Returns the devices of this pool that are accessible from `node`.
@@ -149,25 +148,15 @@ impl Pool {
         let slices = self.current().filter(|slice| slice.reach().includes(node));
         let offers = slices.flat_map(move |slice| {
             let devices = slice.devices().iter().enumerate();
-            devices.map(move |(index, device)| Offer {
-                pool: self,
-                slice,
-                index,
-                device,
-            })
+            devices.map(move |(index, device)| Offer { pool: self, slice, index, device })
         });
-        offers.filter(|offer| {
-            offer.slice.spec().per_device_node_selection != Some(true)
-                || offer.reach().includes(node)
-        })
+        offers
+            .filter(|offer| offer.slice.spec().per_device_node_selection != Some(true) || offer.reach().includes(node))
     }
 
     pub fn state(&self) -> PoolState {
         *self.state.get_or_init(|| {
-            let announced = self
-                .current()
-                .next()
-                .map(|s| s.spec().pool.resource_slice_count);
+            let announced = self.current().next().map(|s| s.spec().pool.resource_slice_count);
             if announced != i64::try_from(self.current().count()).ok() {
                 return PoolState::Incomplete;
             }
@@ -175,21 +164,15 @@ impl Pool {
                 return PoolState::Invalid;
             }
             let has_binding_conditions = self.devices().any(|d| d.binding_conditions.is_some());
-            PoolState::Complete {
-                has_binding_conditions,
-            }
+            PoolState::Complete { has_binding_conditions }
         })
     }
 
     fn is_valid(&self) -> bool {
         let (mut names, mut sets) = (HashSet::new(), HashMap::new());
-        let mut consumed = self
-            .devices()
-            .flat_map(|d| d.consumes_counters.iter().flatten());
+        let mut consumed = self.devices().flat_map(|d| d.consumes_counters.iter().flatten());
         self.devices().all(|device| names.insert(&device.name))
-            && self
-                .counter_sets()
-                .all(|set| sets.insert(&set.name, &set.counters).is_none())
+            && self.counter_sets().all(|set| sets.insert(&set.name, &set.counters).is_none())
             && consumed.all(|consumed| {
                 let set = sets.get(&consumed.counter_set);
                 set.is_some_and(|set| consumed.counters.keys().all(|name| set.contains_key(name)))
@@ -197,10 +180,7 @@ impl Pool {
     }
 
     fn slices_changed(&mut self) {
-        let generations = self
-            .slices
-            .values()
-            .map(|slice| slice.spec().pool.generation);
+        let generations = self.slices.values().map(|slice| slice.spec().pool.generation);
         self.generation = generations.max().unwrap_or(0);
         self.state.take();
     }
@@ -220,20 +200,11 @@ impl Inventory {
     /// Returns the pools that offer devices to the node, sorted by name. Pools whose devices have binding conditions, and so must first be
     /// attached, come last.
     pub fn pools_on(&self, node: &NodeInfo) -> Vec<&Pool> {
-        let near = [node.name.as_str(), ""]
-            .into_iter()
-            .filter_map(|name| self.by_node.get(name));
+        let near = [node.name.as_str(), ""].into_iter().filter_map(|name| self.by_node.get(name));
         let ids: BTreeSet<&PoolId> = near.flat_map(BTreeMap::keys).collect();
         let pools = ids.into_iter().filter_map(|id| self.pools.get(id));
-        let mut pools: Vec<&Pool> = pools
-            .filter(|pool| pool.offers(node).next().is_some())
-            .collect();
-        pools.sort_by_key(|pool| {
-            pool.state()
-                == PoolState::Complete {
-                    has_binding_conditions: true,
-                }
-        });
+        let mut pools: Vec<&Pool> = pools.filter(|pool| pool.offers(node).next().is_some()).collect();
+        pools.sort_by_key(|pool| pool.state() == PoolState::Complete { has_binding_conditions: true });
         pools
     }
 
@@ -259,35 +230,20 @@ impl Inventory {
         // Of several with one extended resource the newest wins, then the first by name.
         let mut classes: Vec<_> = self.classes.iter().collect();
         classes.sort_by_key(|(name, class)| {
-            let created = class
-                .metadata
-                .creation_timestamp
-                .as_ref()
-                .map(|time| time.0);
+            let created = class.metadata.creation_timestamp.as_ref().map(|time| time.0);
             (created, std::cmp::Reverse(*name))
         });
-        let named = classes.into_iter().filter_map(|(_, class)| {
-            Some((
-                class.spec.as_ref()?.extended_resource_name.clone()?,
-                class.clone(),
-            ))
-        });
+        let named = classes
+            .into_iter()
+            .filter_map(|(_, class)| Some((class.spec.as_ref()?.extended_resource_name.clone()?, class.clone())));
         self.by_extended_name = named.collect();
     }
 
     /// Returns the device's own taints, and those that DeviceTaintRules give it.
     pub fn taints<'a>(&'a self, offer: Offer<'a>) -> impl Iterator<Item = &'a DeviceTaint> {
         let (driver, pool) = &offer.pool.id;
-        let rules = self
-            .taint_rules
-            .values()
-            .filter(move |rule| rule_selects(rule, driver, pool, &offer.device.name));
-        offer
-            .device
-            .taints
-            .iter()
-            .flatten()
-            .chain(rules.map(|rule| &rule.spec.taint))
+        let rules = self.taint_rules.values().filter(move |rule| rule_selects(rule, driver, pool, &offer.device.name));
+        offer.device.taints.iter().flatten().chain(rules.map(|rule| &rule.spec.taint))
     }
 
     pub fn rule_changed(&mut self, change: &Change<DeviceTaintRule>) {
@@ -310,12 +266,7 @@ impl Inventory {
 
     fn add_slice(&mut self, object: Arc<ResourceSlice>) {
         let (id, node, name) = place(&object);
-        *self
-            .by_node
-            .entry(node)
-            .or_default()
-            .entry(id.clone())
-            .or_default() += 1;
+        *self.by_node.entry(node).or_default().entry(id.clone()).or_default() += 1;
         let pool = self.pools.entry(id.clone()).or_default();
         pool.id = id;
         let matches = Matches::default();
@@ -325,8 +276,7 @@ impl Inventory {
 
     fn remove_slice(&mut self, object: &ResourceSlice) {
         let (id, node, name) = place(object);
-        let (Some(pool), Some(near)) = (self.pools.get_mut(&id), self.by_node.get_mut(&node))
-        else {
+        let (Some(pool), Some(near)) = (self.pools.get_mut(&id), self.by_node.get_mut(&node)) else {
             return;
         };
         pool.slices.remove(&name);

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use api_client::ObjectKey;
 use api_client::devices::{
-    ClaimName, allocated_devices, allocation, can_be_reserved, is_made_for, is_reserved_for,
-    pod_claims,
+    ClaimName, allocated_devices, allocation, can_be_reserved, is_made_for, is_reserved_for, pod_claims,
 };
 use corev1_helpers::node_selector_matches;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
@@ -57,25 +56,15 @@ impl From<AllocationError> for Unfit {
 
 /// Returns whether every ResourceClaim that must be generated for the pod from a ResourceClaimTemplate exists.
 pub fn are_generated(pod: &PodInfo, devices: &Devices) -> bool {
-    pod_claims(&pod.pod)
-        .iter()
-        .all(|entry| match ClaimName::of(&pod.pod, entry) {
-            ClaimName::Pending => false,
-            ClaimName::Generated(name) => devices
-                .claims
-                .get(&ObjectKey::new(&pod.key.namespace, name))
-                .is_some(),
-            ClaimName::Given(_) | ClaimName::Unneeded => true,
-        })
+    pod_claims(&pod.pod).iter().all(|entry| match ClaimName::of(&pod.pod, entry) {
+        ClaimName::Pending => false,
+        ClaimName::Generated(name) => devices.claims.get(&ObjectKey::new(&pod.key.namespace, name)).is_some(),
+        ClaimName::Given(_) | ClaimName::Unneeded => true,
+    })
 }
 
 /// Returns whether the claim's allocated devices, if it has any, can be used from the node.
-pub fn is_available_on(
-    claim: &ResourceClaim,
-    node: &NodeInfo,
-    binding_timeout: Duration,
-    now: Timestamp,
-) -> bool {
+pub fn is_available_on(claim: &ResourceClaim, node: &NodeInfo, binding_timeout: Duration, now: Timestamp) -> bool {
     let selector = allocation(claim).and_then(|allocation| allocation.node_selector.as_ref());
     let state = || BindingState::of(claim, binding_timeout, now);
     selector.is_none_or(|selector| node_selector_matches(selector, &node.name, node.labels()))
@@ -83,9 +72,7 @@ pub fn is_available_on(
 }
 
 fn being_allocated(key: &ObjectKey) -> Rejection {
-    Rejection::unresolvable(format!(
-        "resource claim {key} is in the process of being allocated"
-    ))
+    Rejection::unresolvable(format!("resource claim {key} is in the process of being allocated"))
 }
 
 impl<'a> PodClaims<'a> {
@@ -109,29 +96,16 @@ impl<'a> PodClaims<'a> {
                 return Err(being_allocated(key));
             }
             if Self::leftover(pod, devices).is_some() {
-                return Err(Rejection::unresolvable(
-                    "cannot schedule extended resource claim",
-                ));
+                return Err(Rejection::unresolvable("cannot schedule extended resource claim"));
             }
         }
         Ok(Some(own).filter(|own| !own.claims.is_empty() || !own.extended.is_empty()))
     }
 
     fn without_claims(pod: &'a PodInfo, devices: &'a Devices) -> Self {
-        let asked = pod
-            .requests
-            .others
-            .iter()
-            .filter(|(_, amount)| **amount > 0);
-        let backed = asked.filter_map(|(name, _)| {
-            Some((name.as_str(), devices.inventory.class_of_resource(name)?))
-        });
-        Self {
-            pod,
-            devices,
-            claims: Vec::new(),
-            extended: backed.collect(),
-        }
+        let asked = pod.requests.others.iter().filter(|(_, amount)| **amount > 0);
+        let backed = asked.filter_map(|(name, _)| Some((name.as_str(), devices.inventory.class_of_resource(name)?)));
+        Self { pod, devices, claims: Vec::new(), extended: backed.collect() }
     }
 
     /// Returns the ResourceClaim that an earlier scheduling attempt created for the pod's extended resources, if that attempt did not bind
@@ -140,12 +114,8 @@ impl<'a> PodClaims<'a> {
         if pod.requests.others.is_empty() {
             return None;
         }
-        let named = devices
-            .claims
-            .with_prefix(&pod.key.namespace, &extended::name_prefix(&pod.pod));
-        named
-            .into_iter()
-            .find(|claim| extended::is_claim_of(claim, &pod.pod))
+        let named = devices.claims.with_prefix(&pod.key.namespace, &extended::name_prefix(&pod.pod));
+        named.into_iter().find(|claim| extended::is_claim_of(claim, &pod.pod))
     }
 
     fn usable(&self, name: ClaimName<'_>) -> Result<Option<&'a Arc<ResourceClaim>>, Rejection> {
@@ -156,9 +126,7 @@ impl<'a> PodClaims<'a> {
             ClaimName::Pending => {
                 return reject(format!("pod \"{pod}\": ResourceClaim not created yet"));
             }
-            ClaimName::Given(name) | ClaimName::Generated(name) => {
-                ObjectKey::new(&pod.namespace, name)
-            }
+            ClaimName::Given(name) | ClaimName::Generated(name) => ObjectKey::new(&pod.namespace, name),
         };
         let Some(claim) = self.devices.claims.get(&key) else {
             return reject(format!("could not find ResourceClaim \"{key}\""));
@@ -167,9 +135,7 @@ impl<'a> PodClaims<'a> {
             return reject(format!("resourceclaim \"{}\" is being deleted", key.name));
         }
         if matches!(name, ClaimName::Generated(_)) && !is_made_for(claim, &self.pod.pod) {
-            return reject(format!(
-                "ResourceClaim {key} was not created for Pod {pod} (Pod is not owner)"
-            ));
+            return reject(format!("ResourceClaim {key} was not created for Pod {pod} (Pod is not owner)"));
         }
         if allocation(claim).is_some() {
             return if can_be_reserved(claim) || is_reserved_for(claim, &self.pod.pod) {
@@ -183,40 +149,20 @@ impl<'a> PodClaims<'a> {
         }
         let mut wanted = requests(claim).iter().flat_map(Wanted::all_of);
         match wanted.find(|wanted| self.devices.inventory.class(wanted.class).is_none()) {
-            Some(Wanted { name, class, .. }) => reject(format!(
-                "request {name}: device class {class} does not exist"
-            )),
+            Some(Wanted { name, class, .. }) => reject(format!("request {name}: device class {class} does not exist")),
             None => Ok(Some(claim)),
         }
     }
 
-    pub fn on(
-        &self,
-        node: &NodeInfo,
-        binding_timeout: Duration,
-        now: Timestamp,
-        steps: &Steps,
-    ) -> Result<Fit, Unfit> {
-        if !self
-            .claims
-            .iter()
-            .all(|claim| is_available_on(claim, node, binding_timeout, now))
-        {
+    pub fn on(&self, node: &NodeInfo, binding_timeout: Duration, now: Timestamp, steps: &Steps) -> Result<Fit, Unfit> {
+        if !self.claims.iter().all(|claim| is_available_on(claim, node, binding_timeout, now)) {
             return Err(Unfit::Rejected(NOT_ON_NODE));
         }
-        let open = self
-            .claims
-            .iter()
-            .filter(|claim| allocation(claim).is_none());
+        let open = self.claims.iter().filter(|claim| allocation(claim).is_none());
         let mut open: Vec<Arc<ResourceClaim>> = open.map(|claim| Arc::clone(claim)).collect();
         // Where a device plugin offers the resource, it serves the pod.
         let mut extended = self.extended.clone();
-        extended.retain(|(name, _)| {
-            node.allocatable
-                .others
-                .get(*name)
-                .is_none_or(|amount| *amount == 0)
-        });
+        extended.retain(|(name, _)| node.allocatable.others.get(*name).is_none_or(|amount| *amount == 0));
         let made = (!extended.is_empty()).then(|| extended::claim(&self.pod.pod, &extended));
         let (claim, mappings) = made.filter(|(_, mappings)| !mappings.is_empty()).unzip();
         open.extend(claim.map(Arc::new));
@@ -224,27 +170,18 @@ impl<'a> PodClaims<'a> {
         match allocate(self.devices, node, &claims, steps)? {
             Outcome::Allocated(results) => {
                 let allocations = open.into_iter().zip(results).collect();
-                Ok(Fit {
-                    allocations,
-                    mappings,
-                })
+                Ok(Fit { allocations, mappings })
             }
             Outcome::NoDevices => Err(Unfit::Rejected("cannot allocate all claims")),
-            Outcome::InvalidPools => {
-                Err(Unfit::Rejected("invalid resource pools were encountered"))
-            }
+            Outcome::InvalidPools => Err(Unfit::Rejected("invalid resource pools were encountered")),
         }
     }
 
     /// Returns whether an unallocated claim of the pod has a request with alternatives (`firstAvailable`). Nodes can then differ in which
     /// alternative they satisfy.
     pub fn have_preferences(&self) -> bool {
-        let open = self
-            .claims
-            .iter()
-            .filter(|claim| allocation(claim).is_none());
-        open.flat_map(|claim| requests(claim))
-            .any(|request| request.first_available.is_some())
+        let open = self.claims.iter().filter(|claim| allocation(claim).is_none());
+        open.flat_map(|claim| requests(claim)).any(|request| request.first_available.is_some())
     }
 }
 
@@ -253,16 +190,10 @@ impl Fit {
     /// devices come earlier in their `firstAvailable` lists.
     pub fn preference(&self) -> i64 {
         let of_claim = |(claim, allocation): &(Arc<ResourceClaim>, AllocationResult)| -> i64 {
-            let is_chosen = |wanted: &Wanted<'_>| {
-                allocated_devices(allocation)
-                    .iter()
-                    .any(|d| d.request == wanted.name)
-            };
-            let listed = requests(claim)
-                .iter()
-                .filter(|request| request.first_available.is_some());
-            let ranks =
-                listed.filter_map(|request| Wanted::all_of(request).iter().position(is_chosen));
+            let is_chosen =
+                |wanted: &Wanted<'_>| allocated_devices(allocation).iter().any(|d| d.request == wanted.name);
+            let listed = requests(claim).iter().filter(|request| request.first_available.is_some());
+            let ranks = listed.filter_map(|request| Wanted::all_of(request).iter().position(is_chosen));
             ranks.map(|rank| ALTERNATIVES_LIMIT - rank as i64).sum()
         };
         self.allocations.iter().map(of_claim).sum()

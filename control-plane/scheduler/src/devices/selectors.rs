@@ -53,18 +53,10 @@ pub struct Matches(RefCell<HashMap<Arc<str>, Vec<Option<bool>>>>);
 pub struct Selectors(RefCell<HashMap<Arc<str>, Arc<Program>>>);
 
 impl Selectors {
-    pub fn matches(
-        &self,
-        expression: &str,
-        offer: Offer<'_>,
-        steps: &Steps,
-    ) -> Result<bool, SelectorError> {
+    pub fn matches(&self, expression: &str, offer: Offer<'_>, steps: &Steps) -> Result<bool, SelectorError> {
         steps.spend(expression.len() as u64 / BYTES_PER_STEP);
         let mut known = offer.slice.matches.0.borrow_mut();
-        if let Some(matches) = known
-            .get(expression)
-            .and_then(|devices| devices[offer.index])
-        {
+        if let Some(matches) = known.get(expression).and_then(|devices| devices[offer.index]) {
             return Ok(matches);
         }
         let (text, program) = self.compile(expression, steps)?;
@@ -76,18 +68,12 @@ impl Selectors {
         if known.len() >= EXPRESSIONS_LIMIT && !known.contains_key(expression) {
             known.clear();
         }
-        let devices = known
-            .entry(text)
-            .or_insert_with(|| vec![None; offer.slice.devices().len()]);
+        let devices = known.entry(text).or_insert_with(|| vec![None; offer.slice.devices().len()]);
         devices[offer.index] = Some(matches);
         Ok(matches)
     }
 
-    fn compile(
-        &self,
-        expression: &str,
-        steps: &Steps,
-    ) -> Result<(Arc<str>, Arc<Program>), SelectorError> {
+    fn compile(&self, expression: &str, steps: &Steps) -> Result<(Arc<str>, Arc<Program>), SelectorError> {
         let mut programs = self.0.borrow_mut();
         if let Some((text, program)) = programs.get_key_value(expression) {
             return Ok((text.clone(), program.clone()));
@@ -96,9 +82,7 @@ impl Selectors {
         let checked = checked.map_err(|issues| SelectorError::Compile(issues.to_string()))?;
         let program = checked.selector_program();
         let program = Arc::new(program.map_err(|error| SelectorError::Compile(error.to_string()))?);
-        steps.spend(
-            expression.len() as u64 * STEPS_PER_BYTE + program.pattern_steps() / CEL_STEPS_PER_STEP,
-        );
+        steps.spend(expression.len() as u64 * STEPS_PER_BYTE + program.pattern_steps() / CEL_STEPS_PER_STEP);
         let kept: u64 = programs.values().map(|kept| kept.pattern_steps()).sum();
         if programs.len() >= EXPRESSIONS_LIMIT || kept > PATTERN_STEPS_LIMIT {
             programs.clear();
@@ -117,25 +101,14 @@ pub fn attribute_value(attribute: &DeviceAttribute) -> Option<DeviceValue<'_>> {
         .or(attribute.bool.map(DeviceValue::Bool))
 }
 
-fn evaluate(
-    program: &Program,
-    offer: Offer<'_>,
-    budget: &mut Budget,
-) -> Result<bool, SelectorError> {
+fn evaluate(program: &Program, offer: Offer<'_>, budget: &mut Budget) -> Result<bool, SelectorError> {
     let runtime = |error: cel::Error| SelectorError::Runtime(error.to_string());
     let attributes = offer.device.attributes.iter().flatten();
-    let attributes: Vec<_> = attributes
-        .filter_map(|(name, attribute)| Some((name.as_str(), attribute_value(attribute)?)))
-        .collect();
+    let attributes: Vec<_> =
+        attributes.filter_map(|(name, attribute)| Some((name.as_str(), attribute_value(attribute)?))).collect();
     let capacity = offer.device.capacity.iter().flatten();
-    let capacity: Vec<_> = capacity
-        .map(|(name, capacity)| {
-            (
-                name.as_str(),
-                DeviceValue::Quantity(amount(&capacity.value)),
-            )
-        })
-        .collect();
+    let capacity: Vec<_> =
+        capacity.map(|(name, capacity)| (name.as_str(), DeviceValue::Quantity(amount(&capacity.value)))).collect();
     let (driver, _) = &offer.pool.id;
     let device = cel::device_value(driver, offer.is_shareable(), &attributes, &capacity);
     let activation = Activation::new().value("device", device.map_err(runtime)?);

@@ -46,8 +46,7 @@ impl Store {
 
     fn delete(&mut self, name: &str) {
         let old = self.claims.remove(name);
-        self.unseen
-            .extend(old.map(|old| Change::Deleted(object(old))));
+        self.unseen.extend(old.map(|old| Change::Deleted(object(old))));
     }
 
     fn call(&mut self, call: &Call) -> Result<Value, Status> {
@@ -122,10 +121,7 @@ fn exactly(name: &str, change: Value) -> Value {
 }
 
 fn pod(name: &str, claims: &[&str], change: Value) -> Arc<PodInfo> {
-    let claims: Vec<_> = claims
-        .iter()
-        .map(|name| json!({"name": name, "resourceClaimName": name}))
-        .collect();
+    let claims: Vec<_> = claims.iter().map(|name| json!({"name": name, "resourceClaimName": name})).collect();
     let pod = json!({"metadata": {"namespace": "ns", "name": name, "uid": name},
         "spec": {"containers": [{"name": "c"}], "resourceClaims": claims}});
     Arc::new(PodInfo::new(object(merged(pod, change))))
@@ -152,12 +148,7 @@ impl World {
             informers: Informers::new(api.clone()),
             client,
         };
-        let mut world = Self {
-            state: State::default(),
-            api,
-            handle,
-            now: Instant::now(),
-        };
+        let mut world = Self { state: State::default(), api, handle, now: Instant::now() };
         for name in ["a", "b"] {
             world.node(name, json!({}));
         }
@@ -167,7 +158,8 @@ impl World {
 
     fn node(&mut self, name: &str, allocatable: Value) {
         let allocatable = merged(json!({"pods": "1000"}), allocatable);
-        let node = json!({"metadata": {"name": name, "labels": {"host": name}}, "status": {"allocatable": allocatable}});
+        let node =
+            json!({"metadata": {"name": name, "labels": {"host": name}}, "status": {"allocatable": allocatable}});
         self.state.cluster.set_node(object(node));
     }
 
@@ -188,10 +180,7 @@ impl World {
     /// `name`. `change` is merged into that default spec.
     fn slice(&mut self, name: &str, change: Value) {
         let pool = json!({"name": name, "generation": 1, "resourceSliceCount": 1});
-        let spec = merged(
-            json!({"driver": "example.com", "nodeName": "a", "pool": pool}),
-            change,
-        );
+        let spec = merged(json!({"driver": "example.com", "nodeName": "a", "pool": pool}), change);
         let slice = applied(json!({"metadata": {"name": name}, "spec": spec}));
         let events = slice_changed(&mut self.state.cluster, &slice);
         self.wake(events);
@@ -237,14 +226,8 @@ impl World {
     async fn next(&mut self) -> Option<String> {
         self.now += std::time::Duration::from_secs(60);
         let outcome = match self.state.decide(self.now)? {
-            Decision::Bind {
-                waiting,
-                node,
-                tasks,
-            } => {
-                let failure = self
-                    .run(tasks.into_iter().map(|(_, task)| task).collect())
-                    .await;
+            Decision::Bind { waiting, node, tasks } => {
+                let failure = self.run(tasks.into_iter().map(|(_, task)| task).collect()).await;
                 if failure.is_some() {
                     self.state.forget(&waiting.pod, &node);
                 }
@@ -253,9 +236,7 @@ impl World {
             Decision::Wait(_, failure) => {
                 assert_eq!(self.run(Vec::from_iter(failure.task)).await, None);
                 let message = failure.error.to_string();
-                let end = message
-                    .find(", preemption: ")
-                    .or(message.find(" preemption: "));
+                let end = message.find(", preemption: ").or(message.find(" preemption: "));
                 message[..end.unwrap_or(message.len())].replace("0/2 nodes are available: ", "")
             }
         };
@@ -264,13 +245,7 @@ impl World {
     }
 
     async fn schedule(&mut self, pod: Arc<PodInfo>) -> String {
-        pod_changed(
-            &mut self.state.cluster,
-            &Change::Applied {
-                old: None,
-                new: pod.pod.clone(),
-            },
-        );
+        pod_changed(&mut self.state.cluster, &Change::Applied { old: None, new: pod.pod.clone() });
         self.state.queue.add(pod, self.now);
         self.next().await.expect("a decision")
     }
@@ -286,9 +261,7 @@ impl World {
         let Some(allocation) = allocation(&claim) else {
             return outcome;
         };
-        let devices = allocated_devices(allocation)
-            .iter()
-            .map(|d| format!(" {}={}", d.request, d.device));
+        let devices = allocated_devices(allocation).iter().map(|d| format!(" {}={}", d.request, d.device));
         format!("{outcome}:{}", devices.collect::<String>())
     }
 }
@@ -306,24 +279,15 @@ async fn pod_is_retried_when_its_missing_claim_device_class_or_resource_slice_ap
     assert_eq!(outcome, "could not find ResourceClaim \"ns/c\".");
     world.claim("other", one_device());
     assert_eq!(world.next().await, None, "not its claim");
-    world.claim(
-        "c",
-        json!({"requests": [exactly("r", json!({"deviceClassName": "new"}))]}),
-    );
-    assert_eq!(
-        world.next().await.unwrap(),
-        "request r: device class new does not exist."
-    );
+    world.claim("c", json!({"requests": [exactly("r", json!({"deviceClassName": "new"}))]}));
+    assert_eq!(world.next().await.unwrap(), "request r: device class new does not exist.");
     world.class("new", json!({}));
     assert_eq!(world.next().await.unwrap(), NO_DEVICES);
     world.slice("s", json!({"nodeName": "b", "devices": [{"name": "d"}]}));
     assert_eq!(world.next().await.unwrap(), "b");
     assert_eq!(world.schedule(pod("sharing", &["c"], json!({}))).await, "b");
     assert_eq!(consumers(&world.stored("c")).len(), 2);
-    assert_eq!(
-        world.schedule(pod("q", &["other"], json!({}))).await,
-        NO_DEVICES
-    );
+    assert_eq!(world.schedule(pod("q", &["other"], json!({}))).await, NO_DEVICES);
     world.change("c", json!({"status": null}));
     world.see(1);
     assert_eq!(world.next().await.unwrap(), "b");
@@ -333,22 +297,15 @@ async fn pod_is_retried_when_its_missing_claim_device_class_or_resource_slice_ap
 async fn pod_waits_for_its_generated_claims_without_reporting_a_failure() {
     let mut world = World::new();
     world.slice("s", json!({"devices": [{"name": "d"}]}));
-    let spec =
-        json!({"spec": {"resourceClaims": [{"name": "x", "resourceClaimTemplateName": "t"}]}});
-    let status =
-        json!({"status": {"resourceClaimStatuses": [{"name": "x", "resourceClaimName": "c"}]}});
+    let spec = json!({"spec": {"resourceClaims": [{"name": "x", "resourceClaimTemplateName": "t"}]}});
+    let status = json!({"status": {"resourceClaimStatuses": [{"name": "x", "resourceClaimName": "c"}]}});
     for change in [spec.clone(), merged(spec, status)] {
         world.state.queue.add(pod("p", &[], change), world.now);
         assert_eq!(world.next().await, None);
     }
-    let owner =
-        json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "p", "controller": true});
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "p", "controller": true});
     let metadata = json!({"namespace": "ns", "name": "c", "ownerReferences": [owner]});
-    world
-        .api
-        .0
-        .lock()
-        .put(json!({"metadata": metadata, "spec": {"devices": one_device()}}));
+    world.api.0.lock().put(json!({"metadata": metadata, "spec": {"devices": one_device()}}));
     world.see(1);
     assert_eq!(world.next().await.unwrap(), "a");
 }
@@ -362,19 +319,10 @@ async fn claim_is_deallocated_when_its_devices_are_on_a_node_that_the_pod_cannot
     let on = |node: &str| json!({"spec": {"nodeSelector": {"host": node}}});
     assert_eq!(world.schedule(pod("p", &["c"], on("a"))).await, "a");
     let outcome = world.schedule(pod("q", &["c"], on("b"))).await;
-    assert!(
-        outcome.ends_with("not available on the node. still not schedulable"),
-        "{outcome}"
-    );
+    assert!(outcome.ends_with("not available on the node. still not schedulable"), "{outcome}");
     world.change("c", json!({"status": {"reservedFor": null}}));
     world.see(1);
-    assert!(
-        world
-            .next()
-            .await
-            .unwrap()
-            .ends_with("deallocation of ResourceClaim completed")
-    );
+    assert!(world.next().await.unwrap().ends_with("deallocation of ResourceClaim completed"));
     assert_eq!(world.next().await.unwrap(), "b");
 }
 
@@ -392,16 +340,9 @@ async fn device_that_fails_to_attach_is_deallocated() {
     assert!(futures::poll!(tasks.remove(0).1(world.handle.clone())).is_pending());
     let state = |world: &World, timeout: u64| {
         let later = k8s_openapi::jiff::Timestamp::now() + std::time::Duration::from_secs(10);
-        BindingState::of(
-            &world.stored("c"),
-            std::time::Duration::from_secs(timeout),
-            later,
-        )
+        BindingState::of(&world.stored("c"), std::time::Duration::from_secs(timeout), later)
     };
-    assert_eq!(
-        [state(&world, 6000), state(&world, 1)],
-        [BindingState::Pending, BindingState::TimedOut]
-    );
+    assert_eq!([state(&world, 6000), state(&world, 1)], [BindingState::Pending, BindingState::TimedOut]);
     let report = |kind: &str| {
         let condition = json!({"type": kind, "status": "True", "reason": "R", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
         json!({"status": {"devices": [{"driver": "example.com", "pool": "s", "device": "d", "conditions": [condition]}]}})
@@ -411,18 +352,10 @@ async fn device_that_fails_to_attach_is_deallocated() {
     world.change("c", report("Broken"));
     world.see(usize::MAX);
     world.state.forget(&pod, "a");
-    assert!(
-        world
-            .schedule(pod)
-            .await
-            .ends_with("deallocation of ResourceClaim completed")
-    );
+    assert!(world.schedule(pod).await.ends_with("deallocation of ResourceClaim completed"));
     world.slice("z", json!({"devices": [{"name": "plain"}]}));
     assert_eq!(world.next().await.unwrap(), "a");
-    assert_eq!(
-        allocated_devices(allocation(&world.stored("c")).unwrap())[0].device,
-        "plain"
-    );
+    assert_eq!(allocated_devices(allocation(&world.stored("c")).unwrap())[0].device, "plain");
 }
 
 #[tokio::test]
@@ -434,41 +367,19 @@ async fn extended_resource_that_no_node_advertises_is_allocated_from_a_device_cl
         pod(name, &[], json!({"spec": {"containers": [container]}}))
     };
     let first = asking("p", "example.com/gpu");
-    assert_eq!(
-        world.schedule(first.clone()).await,
-        "2 Insufficient example.com/gpu."
-    );
+    assert_eq!(world.schedule(first.clone()).await, "2 Insufficient example.com/gpu.");
     world.class("gpu", json!({"extendedResourceName": "example.com/gpu"}));
     assert_eq!(world.next().await.unwrap(), "a");
     let status = world.api.0.lock().pod_status["extendedResourceClaimStatus"].clone();
-    assert_eq!(
-        status["requestMappings"][0]["requestName"],
-        "container-0-request-0"
-    );
-    assert_eq!(
-        consumers(&world.stored(status["resourceClaimName"].as_str().unwrap())).len(),
-        1
-    );
+    assert_eq!(status["requestMappings"][0]["requestName"], "container-0-request-0");
+    assert_eq!(consumers(&world.stored(status["resourceClaimName"].as_str().unwrap())).len(), 1);
 
     // Its binding has failed.
     world.state.forget(&first, "a");
-    assert!(
-        world
-            .schedule(first)
-            .await
-            .ends_with("deletion of ResourceClaim completed")
-    );
+    assert!(world.schedule(first).await.ends_with("deletion of ResourceClaim completed"));
     assert_eq!(world.next().await.unwrap(), "a");
-    assert_eq!(
-        world
-            .schedule(asking("q", "deviceclass.resource.kubernetes.io/gpu"))
-            .await,
-        "a"
-    );
-    assert_eq!(
-        world.schedule(asking("r", "example.com/gpu")).await,
-        NO_DEVICES
-    );
+    assert_eq!(world.schedule(asking("q", "deviceclass.resource.kubernetes.io/gpu")).await, "a");
+    assert_eq!(world.schedule(asking("r", "example.com/gpu")).await, NO_DEVICES);
     world.node("b", json!({"example.com/gpu": "1"}));
     world.wake(ClusterEvents::NODE_ALLOCATABLE);
     assert_eq!(world.next().await.unwrap(), "b");

@@ -45,15 +45,8 @@ impl Usage {
                 None => device.exclusive += sign,
             }
             for (name, quantity) in result.consumed_capacity.iter().flatten() {
-                let sum = device
-                    .consumed
-                    .entry(name.clone())
-                    .or_insert(Quantity::ZERO);
-                *sum = if sign > 0 {
-                    *sum + amount(quantity)
-                } else {
-                    *sum - amount(quantity)
-                };
+                let sum = device.consumed.entry(name.clone()).or_insert(Quantity::ZERO);
+                *sum = if sign > 0 { *sum + amount(quantity) } else { *sum - amount(quantity) };
             }
             if device.exclusive == 0 && device.shares == 0 {
                 pool.remove(&result.device);

@@ -22,9 +22,9 @@ pub fn decode<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
 fn with_lower_case(value: Value) -> Value {
     match value {
         Value::Array(items) => items.into_iter().map(with_lower_case).collect(),
-        Value::Object(fields) => (fields.into_iter())
-            .map(|(name, value)| (name.to_ascii_lowercase(), with_lower_case(value)))
-            .collect(),
+        Value::Object(fields) => {
+            (fields.into_iter()).map(|(name, value)| (name.to_ascii_lowercase(), with_lower_case(value))).collect()
+        }
         scalar => scalar,
     }
 }
@@ -44,14 +44,7 @@ struct List<T> {
 
 impl<'a> NodeArgs<'a> {
     pub fn new(pod: &'a PodInfo, nodes: &[&'a NodeInfo], only_names: bool) -> Self {
-        let whole = || {
-            Some(
-                nodes
-                    .iter()
-                    .filter_map(|node| node.node.as_deref())
-                    .collect(),
-            )
-        };
+        let whole = || Some(nodes.iter().filter_map(|node| node.node.as_deref()).collect());
         Self {
             pod: &pod.pod,
             nodes: (!only_names).then(|| List { items: whole() }),
@@ -78,9 +71,7 @@ impl FilterResult {
             return names.iter().map(String::as_str).collect();
         }
         let nodes = self.nodes.iter().flat_map(|list| &list.items).flatten();
-        nodes
-            .map(|node| node["metadata"]["name"].as_str().unwrap_or_default())
-            .collect()
+        nodes.map(|node| node["metadata"]["name"].as_str().unwrap_or_default()).collect()
     }
 
     /// Returns the extender's reason for rejecting the node, or `None` if it gave none.
@@ -130,10 +121,7 @@ pub struct PreemptionResult {
 pub struct MetaVictims {
     #[serde(rename(serialize = "Pods"))]
     pub pods: Option<Vec<MetaPod>>,
-    #[serde(
-        default,
-        rename(serialize = "NumPDBViolations", deserialize = "numpdbviolations")
-    )]
+    #[serde(default, rename(serialize = "NumPDBViolations", deserialize = "numpdbviolations"))]
     pub broken_budgets: usize,
 }
 

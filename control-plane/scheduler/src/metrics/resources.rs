@@ -11,22 +11,11 @@ use k8s_openapi::api::core::v1::Pod;
 
 pub fn write(page: &mut Page, pods: &[Arc<Pod>]) {
     for (name, help, field) in [
-        (
-            "kube_pod_resource_request",
-            "What a pod requests",
-            Field::Requests,
-        ),
-        (
-            "kube_pod_resource_limit",
-            "What a pod is limited to",
-            Field::Limits,
-        ),
+        ("kube_pod_resource_request", "What a pod requests", Field::Requests),
+        ("kube_pod_resource_limit", "What a pod is limited to", Field::Limits),
     ] {
         page.family(name, Kind::Gauge, help);
-        for pod in pods
-            .iter()
-            .filter(|pod| !corev1_helpers::is_pod_terminal(pod))
-        {
+        for pod in pods.iter().filter(|pod| !corev1_helpers::is_pod_terminal(pod)) {
             write_pod(page, name, pod, field);
         }
     }

@@ -35,21 +35,12 @@ pub fn score<'a>(Cycle { pod, args, .. }: Cycle<'a>, _: &[&'a NodeInfo]) -> Opti
     Some(Box::new(move |node| {
         let wanted = |name: &ResourceName| pod.requests.get(name);
         // Devices count where the pod wants them.
-        let matters =
-            |name: &ResourceName| wanted(name) > 0 || !matches!(name, ResourceName::Other(_));
+        let matters = |name: &ResourceName| wanted(name) > 0 || !matches!(name, ResourceName::Other(_));
         let used = |name: &ResourceName| {
-            if matters(name) {
-                node.requested.get(name)
-            } else {
-                0
-            }
+            if matters(name) { node.requested.get(name) } else { 0 }
         };
         let without = balance(names, used, &node.allocatable);
-        let with = balance(
-            names,
-            |name| used(name).saturating_add(wanted(name)),
-            &node.allocatable,
-        );
+        let with = balance(names, |name| used(name).saturating_add(wanted(name)), &node.allocatable);
         MAX_SCORE / 2 + (MAX_SCORE / 2 + with - without) / 2
     }))
 }

@@ -31,10 +31,7 @@ pub fn pre_enqueue(cluster: &Cluster, pod: &PodInfo) -> bool {
 
 /// Returns a function that checks whether a node can satisfy the pod's ResourceClaims, and finds devices for them there. All calls of that
 /// function share one budget of search steps.
-fn fitter<'a>(
-    claims: &'a PodClaims<'_>,
-    args: &'a Args,
-) -> impl Fn(&NodeInfo) -> Result<Fit, Unfit> {
+fn fitter<'a>(claims: &'a PodClaims<'_>, args: &'a Args) -> impl Fn(&NodeInfo) -> Result<Fit, Unfit> {
     let args = &args.dynamic_resources;
     let (steps, now) = (Steps::new(args.filter_timeout), Timestamp::now());
     move |node| claims.on(node, args.binding_timeout, now, &steps)
@@ -72,16 +69,9 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
                 rejection
             })
         };
-        known
-            .borrow_mut()
-            .entry(node.id)
-            .or_insert_with(ask)
-            .clone()
+        known.borrow_mut().entry(node.id).or_insert_with(ask).clone()
     };
-    Ok(PreFilterResult {
-        abort: Some(abort),
-        ..PreFilterResult::each(check)
-    })
+    Ok(PreFilterResult { abort: Some(abort), ..PreFilterResult::each(check) })
 }
 
 pub fn score<'a>(cycle: Cycle<'a>, nodes: &[&'a NodeInfo]) -> Option<NodeScore<'a>> {
@@ -90,37 +80,22 @@ pub fn score<'a>(cycle: Cycle<'a>, nodes: &[&'a NodeInfo]) -> Option<NodeScore<'
     let fit = fitter(&claims, cycle.args);
     let of = |node: &&NodeInfo| (node.id, fit(node).map_or(0, |fit| fit.preference()));
     let scores: HashMap<_, _> = nodes.iter().map(of).collect();
-    Some(Box::new(move |node| {
-        scores.get(&node.id).copied().unwrap_or(0)
-    }))
+    Some(Box::new(move |node| scores.get(&node.id).copied().unwrap_or(0)))
 }
 
 /// Reserves the devices for the pod's claims on the node, so that no other pod is given them.
-pub fn reserve(
-    cluster: &mut Cluster,
-    args: &Args,
-    pod: &Arc<PodInfo>,
-    node: &str,
-) -> Result<Option<Task>, Rejection> {
+pub fn reserve(cluster: &mut Cluster, args: &Args, pod: &Arc<PodInfo>, node: &str) -> Result<Option<Task>, Rejection> {
     let Some((claims, info)) = PodClaims::of(pod, &cluster.devices)?.zip(cluster.node(node)) else {
         return Ok(None);
     };
     let fit = fitter(&claims, args)(info).map_err(|unfit| rejection(unfit, info))?;
-    let allocated = claims
-        .claims
-        .iter()
-        .filter(|claim| allocation(claim).is_some());
-    let allocated: Vec<_> = allocated
-        .map(|claim| (Arc::clone(claim), cluster.devices.claims.write_lock(claim)))
-        .collect();
+    let allocated = claims.claims.iter().filter(|claim| allocation(claim).is_some());
+    let allocated: Vec<_> =
+        allocated.map(|claim| (Arc::clone(claim), cluster.devices.claims.write_lock(claim))).collect();
     let allocations = fit.allocations.into_iter().map(|(claim, result)| {
         let key = ObjectKey::of(claim.as_ref());
         let sent = cluster.devices.claims.assume(key, &pod.uid, result.clone());
-        Allocation {
-            claim,
-            result,
-            sent,
-        }
+        Allocation { claim, result, sent }
     });
     let binding = Binding {
         pod: pod.clone(),
@@ -132,13 +107,7 @@ pub fn reserve(
     if binding.allocated.is_empty() && binding.allocations.is_empty() {
         return Ok(None);
     }
-    Ok(Some(Box::new(|handle| {
-        Box::pin(
-            binding
-                .run(handle)
-                .map_err(|error| TaskError::PreBind(error.to_string())),
-        )
-    })))
+    Ok(Some(Box::new(|handle| Box::pin(binding.run(handle).map_err(|error| TaskError::PreBind(error.to_string()))))))
 }
 
 /// Releases the devices that were allocated for the pod but not yet written to its ResourceClaims. Allocations that were already written

@@ -14,30 +14,16 @@ const MIN_THRESHOLD: i64 = 23 * MEBIBYTE;
 /// The total size of a pod's images on a node, per container of the pod, above which the node's ImageLocality score no longer increases.
 const MAX_CONTAINER_THRESHOLD: i64 = 1000 * MEBIBYTE;
 
-pub fn score<'a>(
-    Cycle { pod, cluster, .. }: Cycle<'a>,
-    _: &[&'a NodeInfo],
-) -> Option<NodeScore<'a>> {
+pub fn score<'a>(Cycle { pod, cluster, .. }: Cycle<'a>, _: &[&'a NodeInfo]) -> Option<NodeScore<'a>> {
     let spec = pod.spec()?;
-    let containers = spec
-        .init_containers
-        .iter()
-        .flatten()
-        .chain(&spec.containers);
+    let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
 
-    let volumes = spec
-        .volumes
-        .iter()
-        .flatten()
-        .filter_map(|v| v.image.as_ref());
+    let volumes = spec.volumes.iter().flatten().filter_map(|v| v.image.as_ref());
     let counted_volumes = volumes.clone().filter(|_| since(KubernetesVersion::V1_37));
-    let most =
-        MAX_CONTAINER_THRESHOLD * (containers.clone().count() + counted_volumes.count()) as i64;
+    let most = MAX_CONTAINER_THRESHOLD * (containers.clone().count() + counted_volumes.count()) as i64;
     let images = containers.filter_map(|c| c.image.as_ref());
     let images = images.chain(volumes.filter_map(|v| v.reference.as_ref()));
-    let there: Vec<_> = images
-        .filter_map(|image| cluster.images.nodes_with(image))
-        .collect();
+    let there: Vec<_> = images.filter_map(|image| cluster.images.nodes_with(image)).collect();
     if there.is_empty() || most <= MIN_THRESHOLD {
         return None;
     }

@@ -54,10 +54,7 @@ struct PreFilterState<'a> {
 impl<'a> PreFilterState<'a> {
     fn new(pod: &'a PodInfo, cluster: &'a Cluster) -> Self {
         let group = |terms: &[Term]| Group {
-            terms: terms
-                .iter()
-                .map(|t| (t.scope(&cluster.namespaces), t.selector.clone()))
-                .collect(),
+            terms: terms.iter().map(|t| (t.scope(&cluster.namespaces), t.selector.clone())).collect(),
             with_terminating: true,
         };
         let near = (!pod.near.is_empty()).then(|| cluster.counts(&group(&pod.near)));
@@ -73,13 +70,7 @@ impl<'a> PreFilterState<'a> {
             let domains = Domains::new(cluster, &term.topology_key, &counts);
             (term, domains)
         });
-        Self {
-            pod,
-            cluster,
-            near: near.collect(),
-            far: far.collect(),
-            unwelcome: unwelcome.collect(),
-        }
+        Self { pod, cluster, near: near.collect(), far: far.collect(), unwelcome: unwelcome.collect() }
     }
 
     fn can_skip(&self) -> bool {
@@ -132,27 +123,19 @@ impl<'a> PreFilterState<'a> {
         known
             && added.all(|(_, other)| {
                 let mut terms = other.anti_affinity.iter();
-                terms.all(|term| {
-                    !node.labels().contains_key(&term.topology_key) || !self.means(term, self.pod)
-                })
+                terms.all(|term| !node.labels().contains_key(&term.topology_key) || !self.means(term, self.pod))
             })
     }
 
     fn check(&self, node: &NodeInfo) -> Result<(), Rejection> {
         if !self.near.is_empty() && !self.satisfies_affinity(node) {
-            return Err(Rejection::unresolvable(
-                "node(s) didn't match pod affinity rules",
-            ));
+            return Err(Rejection::unresolvable("node(s) didn't match pod affinity rules"));
         }
         if !self.satisfies_anti_affinity(node) {
-            return Err(Rejection::unschedulable(
-                "node(s) didn't match pod anti-affinity rules",
-            ));
+            return Err(Rejection::unschedulable("node(s) didn't match pod anti-affinity rules"));
         }
         if !self.satisfies_existing_anti_affinity(node) {
-            return Err(Rejection::unschedulable(
-                "node(s) didn't satisfy existing pods anti-affinity rules",
-            ));
+            return Err(Rejection::unschedulable("node(s) didn't satisfy existing pods anti-affinity rules"));
         }
         Ok(())
     }
@@ -160,11 +143,7 @@ impl<'a> PreFilterState<'a> {
 
 pub fn events(pod: &PodInfo) -> ClusterEvents {
     // Who only wants to be far from others is not helped by new ones.
-    let company = if pod.near.is_empty() {
-        ClusterEvents::NONE
-    } else {
-        ClusterEvents::POD_ASSIGNED
-    };
+    let company = if pod.near.is_empty() { ClusterEvents::NONE } else { ClusterEvents::POD_ASSIGNED };
     POD_AFFINITY_EVENTS.or(ClusterEvents::NAMESPACE).or(company)
 }
 
@@ -179,16 +158,8 @@ pub fn filter(Cycle { pod, cluster, .. }: Cycle<'_>) -> Result<PreFilterResult<'
 
 /// Scores a node by the weights of the preferred affinity terms that match in its topology domains. Both directions count: the incoming
 /// pod's terms that select existing pods, and the existing pods' terms that select the incoming pod. Anti-affinity counts negatively.
-pub fn score<'a>(
-    Cycle {
-        pod, cluster, args, ..
-    }: Cycle<'a>,
-    _: &[&'a NodeInfo],
-) -> Option<NodeScore<'a>> {
-    let own = pod
-        .weighted_terms
-        .iter()
-        .filter_map(|weighted| Some((weighted, weighted.weight?)));
+pub fn score<'a>(Cycle { pod, cluster, args, .. }: Cycle<'a>, _: &[&'a NodeInfo]) -> Option<NodeScore<'a>> {
+    let own = pod.weighted_terms.iter().filter_map(|weighted| Some((weighted, weighted.weight?)));
     let own: Vec<_> = own.collect();
     let mut weights = HashMap::<String, Domains>::new();
     let mut add = |key: &str, counts: &Counts, weight: i64| {
@@ -207,10 +178,7 @@ pub fn score<'a>(
     for (weighted, weight) in &own {
         let term = &weighted.term;
         let scope = term.scope(&cluster.namespaces);
-        let group = Group {
-            terms: vec![(scope, term.selector.clone())],
-            with_terminating: true,
-        };
+        let group = Group { terms: vec![(scope, term.selector.clone())], with_terminating: true };
         add(&term.topology_key, &cluster.counts(&group), *weight);
     }
     let args = &args.pod_affinity;
@@ -224,10 +192,5 @@ pub fn score<'a>(
         return None;
     }
     let weights: Vec<Domains> = weights.into_values().collect();
-    Some(Box::new(move |node| {
-        weights
-            .iter()
-            .filter_map(|domains| domains.state(node))
-            .sum()
-    }))
+    Some(Box::new(move |node| weights.iter().filter_map(|domains| domains.state(node)).sum()))
 }

@@ -5,8 +5,7 @@
 use std::collections::BTreeSet;
 
 use corev1_helpers::{
-    node_selector_matches, node_term_matches, required_node_affinity,
-    required_node_affinity_matches,
+    node_selector_matches, node_term_matches, required_node_affinity, required_node_affinity_matches,
 };
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorTerm};
 
@@ -26,8 +25,7 @@ pub fn has_constraints(pod: &PodInfo) -> bool {
 
 /// Returns whether the node matches the pod's node selector and required node affinity.
 pub fn suits(pod: &PodInfo, node: &NodeInfo) -> bool {
-    pod.spec()
-        .is_none_or(|spec| required_node_affinity_matches(spec, &node.name, node.labels()))
+    pod.spec().is_none_or(|spec| required_node_affinity_matches(spec, &node.name, node.labels()))
 }
 
 /// Returns the node names to which a node selector term is restricted, or `None` if it names no node.
@@ -40,26 +38,18 @@ fn named(term: &NodeSelectorTerm) -> Option<BTreeSet<String>> {
 
 pub fn filter(Cycle { pod, args, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     let added = args.node_affinity.added.as_ref();
-    let added = added.and_then(|a| {
-        a.required_during_scheduling_ignored_during_execution
-            .as_ref()
-    });
+    let added = added.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
     if !has_constraints(pod) && added.is_none() {
         return Ok(PreFilterResult::skip());
     }
     let check = move |node: &NodeInfo| {
-        if added.is_some_and(|selector| !node_selector_matches(selector, &node.name, node.labels()))
-        {
-            return Err(Rejection::unresolvable(
-                "node(s) didn't match scheduler-enforced node affinity",
-            ));
+        if added.is_some_and(|selector| !node_selector_matches(selector, &node.name, node.labels())) {
+            return Err(Rejection::unresolvable("node(s) didn't match scheduler-enforced node affinity"));
         }
         if suits(pod, node) {
             Ok(())
         } else {
-            Err(Rejection::unresolvable(
-                "node(s) didn't match Pod's node affinity/selector",
-            ))
+            Err(Rejection::unresolvable("node(s) didn't match Pod's node affinity/selector"))
         }
     };
     let terms = required(pod).map_or(&[][..], |r| &r.node_selector_terms);
@@ -81,21 +71,14 @@ pub fn filter(Cycle { pod, args, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>,
 pub fn score<'a>(Cycle { pod, args, .. }: Cycle<'a>, _: &[&'a NodeInfo]) -> Option<NodeScore<'a>> {
     let affinity = pod.spec().and_then(|s| s.affinity.as_ref());
     let own = affinity.and_then(|a| a.node_affinity.as_ref());
-    let both = [own, args.node_affinity.added.as_ref()]
-        .into_iter()
-        .flatten();
-    let preferred = both.filter_map(|a| {
-        a.preferred_during_scheduling_ignored_during_execution
-            .as_ref()
-    });
+    let both = [own, args.node_affinity.added.as_ref()].into_iter().flatten();
+    let preferred = both.filter_map(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
     let preferred: Vec<_> = preferred.flatten().collect();
     if preferred.is_empty() {
         return None;
     }
     Some(Box::new(move |node| {
-        let matching = preferred
-            .iter()
-            .filter(|p| node_term_matches(&p.preference, &node.name, node.labels()));
+        let matching = preferred.iter().filter(|p| node_term_matches(&p.preference, &node.name, node.labels()));
         matching.map(|p| i64::from(p.weight)).sum()
     }))
 }

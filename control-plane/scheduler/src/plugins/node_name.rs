@@ -17,9 +17,7 @@ pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejec
         if node.name == wanted {
             Ok(())
         } else {
-            Err(Rejection::unresolvable(
-                "node(s) didn't match the requested node name",
-            ))
+            Err(Rejection::unresolvable("node(s) didn't match the requested node name"))
         }
     }))
 }

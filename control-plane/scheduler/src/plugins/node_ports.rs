@@ -13,24 +13,17 @@ pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejec
     }
     let mut wanted = HashMap::<_, HashSet<&str>>::new();
     for port in &pod.host_ports {
-        wanted
-            .entry((port.port, port.protocol.as_str()))
-            .or_default()
-            .insert(&port.ip);
+        wanted.entry((port.port, port.protocol.as_str())).or_default().insert(&port.ip);
     }
     Ok(PreFilterResult::each(move |node| {
         // The empty address stands for all.
         let conflicts = |used: &HostPort| {
             wanted
                 .get(&(used.port, used.protocol.as_str()))
-                .is_some_and(|ips| {
-                    used.ip.is_empty() || ips.contains("") || ips.contains(used.ip.as_str())
-                })
+                .is_some_and(|ips| used.ip.is_empty() || ips.contains("") || ips.contains(used.ip.as_str()))
         };
         if node.host_ports.iter().any(conflicts) {
-            Err(Rejection::unschedulable(
-                "node(s) didn't have free ports for the requested pod ports",
-            ))
+            Err(Rejection::unschedulable("node(s) didn't have free ports for the requested pod ports"))
         } else {
             Ok(())
         }

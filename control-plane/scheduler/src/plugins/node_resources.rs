@@ -26,16 +26,13 @@ pub fn filter(Cycle { pod, args, cluster }: Cycle<'_>) -> Result<PreFilterResult
         has_class: cluster.devices.inventory.class_of_resource(name).is_some(),
     });
     let others: Vec<Other<'_>> = others.collect();
-    Ok(PreFilterResult::each(move |node| {
-        insufficient(pod, &others, node).map_or(Ok(()), Err)
-    }))
+    Ok(PreFilterResult::each(move |node| insufficient(pod, &others, node).map_or(Ok(()), Err)))
 }
 
 fn is_ignored(args: &NodeResourcesArgs, name: &str) -> bool {
     let group = name.split('/').next().unwrap_or_default();
     corev1_helpers::is_extended_resource_name(name)
-        && (args.ignored.iter().any(|n| n == name)
-            || args.ignored_groups.iter().any(|g| g == group))
+        && (args.ignored.iter().any(|n| n == name) || args.ignored_groups.iter().any(|g| g == group))
 }
 
 /// Returns a rejection that names every resource of which the node has too little, or `None` if the pod fits.
@@ -52,35 +49,18 @@ fn insufficient(pod: &PodInfo, others: &[Other<'_>], node: &NodeInfo) -> Option<
             too_large |= wanted > all;
         }
     };
-    check(wanted.cpu_milli, used.cpu_milli, all.cpu_milli, &|| {
-        "Insufficient cpu".into()
+    check(wanted.cpu_milli, used.cpu_milli, all.cpu_milli, &|| "Insufficient cpu".into());
+    check(wanted.memory, used.memory, all.memory, &|| "Insufficient memory".into());
+    check(wanted.ephemeral_storage, used.ephemeral_storage, all.ephemeral_storage, &|| {
+        "Insufficient ephemeral-storage".into()
     });
-    check(wanted.memory, used.memory, all.memory, &|| {
-        "Insufficient memory".into()
-    });
-    check(
-        wanted.ephemeral_storage,
-        used.ephemeral_storage,
-        all.ephemeral_storage,
-        &|| "Insufficient ephemeral-storage".into(),
-    );
-    for Other {
-        name,
-        amount,
-        has_class,
-    } in others
-    {
+    for Other { name, amount, has_class } in others {
         let of = |map: &std::collections::BTreeMap<String, i64>| map.get(*name).copied();
         let (used, all) = (of(&used.others), of(&all.others));
         if *has_class && all.unwrap_or(0) == 0 {
             continue;
         }
-        check(*amount, used.unwrap_or(0), all.unwrap_or(0), &|| {
-            format!("Insufficient {name}").into()
-        });
+        check(*amount, used.unwrap_or(0), all.unwrap_or(0), &|| format!("Insufficient {name}").into());
     }
-    (!reasons.is_empty()).then_some(Rejection {
-        reasons,
-        resolvable: !too_large,
-    })
+    (!reasons.is_empty()).then_some(Rejection { reasons, resolvable: !too_large })
 }

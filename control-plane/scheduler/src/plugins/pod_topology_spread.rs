@@ -18,8 +18,7 @@ use crate::spread::Constraint;
 use crate::topology::{NodeId, Topology};
 
 const NOT_MATCHED: &str = "node(s) didn't match pod topology spread constraints";
-const NO_LABEL: &str =
-    "node(s) didn't match pod topology spread constraints (missing required label)";
+const NO_LABEL: &str = "node(s) didn't match pod topology spread constraints (missing required label)";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// Returns the pod's hard topology spread constraints if `is_hard` is set, and otherwise its soft ones. A pod without any constraints gets
@@ -38,12 +37,9 @@ fn constraints(cycle: Cycle<'_>, is_hard: bool) -> Vec<Cow<'_, Constraint>> {
     let Some(selector) = cluster.workloads.selector(pod) else {
         return Vec::new();
     };
-    let with_selector = defaults.into_iter().map(|constraint| {
-        Cow::Owned(Constraint {
-            selector: selector.clone(),
-            ..constraint.clone()
-        })
-    });
+    let with_selector = defaults
+        .into_iter()
+        .map(|constraint| Cow::Owned(Constraint { selector: selector.clone(), ..constraint.clone() }));
     with_selector.collect()
 }
 
@@ -58,10 +54,8 @@ struct ConstraintState<'a> {
 impl<'a> ConstraintState<'a> {
     fn new(constraint: Cow<'a, Constraint>, pod: &PodInfo, cluster: &Cluster) -> Self {
         let namespace = BTreeSet::from([pod.key.namespace.clone()]);
-        let group = Group {
-            terms: vec![(Scope::Named(namespace), constraint.selector.clone())],
-            with_terminating: false,
-        };
+        let group =
+            Group { terms: vec![(Scope::Named(namespace), constraint.selector.clone())], with_terminating: false };
         // In 1.36, as upstream has it, a selector for all pods counts none.
         let counts = if constraint.selector.selects_everything()
             && !crate::framework::since(features::KubernetesVersion::V1_37)
@@ -70,12 +64,7 @@ impl<'a> ConstraintState<'a> {
         } else {
             cluster.counts(&group)
         };
-        Self {
-            topology: cluster.topology(&constraint.topology_key),
-            constraint,
-            counts,
-            group,
-        }
+        Self { topology: cluster.topology(&constraint.topology_key), constraint, counts, group }
     }
 
     /// Returns whether the pods on `node` count towards this topology spread constraint of `pod`, according to the constraint's node
@@ -87,8 +76,7 @@ impl<'a> ConstraintState<'a> {
 
     /// Returns whether the constraint's node inclusion policies may exclude some nodes for this pod.
     fn has_constraints(&self, pod: &PodInfo) -> bool {
-        self.constraint.honors_taints
-            || (self.constraint.honors_affinity && node_affinity::has_constraints(pod))
+        self.constraint.honors_taints || (self.constraint.honors_affinity && node_affinity::has_constraints(pod))
     }
 }
 
@@ -98,12 +86,7 @@ type Domains = Vec<Option<i64>>;
 
 /// Returns a predicate that says whether a node's pods count towards the topology spread constraint `known[at]`. If `all_labels` is set, a
 /// node counts only if it has the topology labels of all constraints in `known`.
-fn included(
-    known: &[ConstraintState<'_>],
-    at: usize,
-    cycle: Cycle<'_>,
-    all_labels: bool,
-) -> impl Fn(NodeId) -> bool {
+fn included(known: &[ConstraintState<'_>], at: usize, cycle: Cycle<'_>, all_labels: bool) -> impl Fn(NodeId) -> bool {
     let has_constraints = known[at].has_constraints(cycle.pod);
     move |id| {
         let suits = |node| known[at].includes(cycle.pod, node);
@@ -142,13 +125,9 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     if constraints.is_empty() {
         return Ok(PreFilterResult::skip());
     }
-    let known = constraints
-        .into_iter()
-        .map(|c| ConstraintState::new(c, pod, cluster));
+    let known = constraints.into_iter().map(|c| ConstraintState::new(c, pod, cluster));
     let known: Vec<_> = known.collect();
-    let domains: Vec<Domains> = (0..known.len())
-        .map(|at| domains(&known, at, cycle))
-        .collect();
+    let domains: Vec<Domains> = (0..known.len()).map(|at| domains(&known, at, cycle)).collect();
     // For each constraint: the fewest pods that a domain has, and whether there are too few domains to compare.
     let fewest = domains.iter().zip(&known).map(|(domains, known)| {
         let counted = domains.iter().flatten();
@@ -156,9 +135,7 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
         (counted.min().copied().unwrap_or(0), few)
     });
     let fewest: Vec<(i64, bool)> = fewest.collect();
-    let itself = known
-        .iter()
-        .map(|k| k.constraint.selector.matches(pod.labels()));
+    let itself = known.iter().map(|k| k.constraint.selector.matches(pod.labels()));
     let itself: Vec<i64> = itself.map(i64::from).collect();
     Ok(PreFilterResult::each(move |node| {
         for (at, known) in known.iter().enumerate() {
@@ -172,13 +149,12 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
                 ((fewest, _), 0) => fewest,
                 _ => {
                     let changed = domains.iter().enumerate();
-                    let changed = changed.filter_map(|(domain, pods)| {
-                        if domain == here {
-                            pods.map(|pods| pods + change)
-                        } else {
-                            *pods
-                        }
-                    });
+                    let changed =
+                        changed.filter_map(
+                            |(domain, pods)| {
+                                if domain == here { pods.map(|pods| pods + change) } else { *pods }
+                            },
+                        );
                     changed.min().unwrap_or(0)
                 }
             };
@@ -201,27 +177,17 @@ pub fn score<'a>(cycle: Cycle<'a>, feasible: &[&'a NodeInfo]) -> Option<NodeScor
         return None;
     }
     let all_labels = !pod.spread.is_empty() || !args.spread.some_labels_suffice;
-    let known = constraints
-        .into_iter()
-        .map(|c| ConstraintState::new(c, pod, cluster));
+    let known = constraints.into_iter().map(|c| ConstraintState::new(c, pod, cluster));
     let known: Vec<_> = known.collect();
     let is_ranked = move |known: &[ConstraintState<'_>], node: &NodeInfo| {
         let mut labels = known.iter().map(|k| k.topology.domain(node.id));
         !all_labels || labels.all(|domain| domain.is_some())
     };
-    let ranked: Vec<_> = feasible
-        .iter()
-        .filter(|node| is_ranked(&known, node))
-        .collect();
+    let ranked: Vec<_> = feasible.iter().filter(|node| is_ranked(&known, node)).collect();
     // Pods by domain, which are not summed for host names, and their weight.
     let terms: Vec<(Vec<i64>, f64)> = (0..known.len())
         .map(|at| {
-            let ConstraintState {
-                constraint,
-                topology,
-                counts,
-                ..
-            } = &known[at];
+            let ConstraintState { constraint, topology, counts, .. } = &known[at];
             if constraint.topology_key == HOSTNAME {
                 return (Vec::new(), ((ranked.len() + 2) as f64).ln());
             }
@@ -240,18 +206,11 @@ pub fn score<'a>(cycle: Cycle<'a>, feasible: &[&'a NodeInfo]) -> Option<NodeScor
         if !is_ranked(&known, node) {
             return -1;
         }
-        let scores = known
-            .iter()
-            .zip(&terms)
-            .filter_map(|(known, (pods, weight))| {
-                let domain = known.topology.domain(node.id)?;
-                let pods = if pods.is_empty() {
-                    known.counts.on(node.id)
-                } else {
-                    pods[domain]
-                };
-                Some(pods as f64 * weight + (known.constraint.max_skew - 1) as f64)
-            });
+        let scores = known.iter().zip(&terms).filter_map(|(known, (pods, weight))| {
+            let domain = known.topology.domain(node.id)?;
+            let pods = if pods.is_empty() { known.counts.on(node.id) } else { pods[domain] };
+            Some(pods as f64 * weight + (known.constraint.max_skew - 1) as f64)
+        });
         // Rounds, since it is not negative; `round` is a library call.
         (scores.sum::<f64>() + 0.5) as i64
     }))

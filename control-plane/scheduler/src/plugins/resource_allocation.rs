@@ -74,11 +74,7 @@ mod tests {
     fn scoring_strategies_rank_nodes_by_utilization() {
         let line = Strategy::Ratio(vec![(0, 0), (50, 100), (100, 20)]);
         let check = |strategy: &Strategy, used: i64, expect: i64| {
-            assert_eq!(
-                score_of(strategy, used, 1000),
-                expect,
-                "{strategy:?} {used}"
-            );
+            assert_eq!(score_of(strategy, used, 1000), expect, "{strategy:?} {used}");
         };
         check(&Strategy::LeastAllocated, 250, 75);
         check(&Strategy::LeastAllocated, 2000, 0);

@@ -17,11 +17,7 @@ pub fn suits(pod: &PodInfo, node: &NodeInfo) -> bool {
 
 pub fn filter(Cycle { pod, .. }: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
     Ok(PreFilterResult::each(|node| {
-        if suits(pod, node) {
-            Ok(())
-        } else {
-            Err(Rejection::unresolvable("node(s) had untolerated taint(s)"))
-        }
+        if suits(pod, node) { Ok(()) } else { Err(Rejection::unresolvable("node(s) had untolerated taint(s)")) }
     }))
 }
 
@@ -30,7 +26,6 @@ pub fn score<'a>(Cycle { pod, .. }: Cycle<'a>, _: &[&'a NodeInfo]) -> Option<Nod
     Some(Box::new(|node| {
         let taints = node.taints.iter();
         let soft = taints.filter(|t| t.effect == "PreferNoSchedule");
-        soft.filter(|taint| !tolerates_any(pod.tolerations(), taint))
-            .count() as i64
+        soft.filter(|taint| !tolerates_any(pod.tolerations(), taint)).count() as i64
     }))
 }

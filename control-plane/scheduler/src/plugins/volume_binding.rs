@@ -21,8 +21,7 @@ use futures::TryFutureExt;
 use pre_bind::Binding;
 
 pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
-    let needs =
-        PodVolumeClaims::of(cycle.pod, &cycle.cluster.storage).map_err(Rejection::unresolvable)?;
+    let needs = PodVolumeClaims::of(cycle.pod, &cycle.cluster.storage).map_err(Rejection::unresolvable)?;
     Ok(needs.map_or_else(PreFilterResult::skip, |needs| {
         PreFilterResult::each(move |node| needs.on(node).map(drop).map_err(rejection))
     }))
@@ -33,48 +32,30 @@ pub fn score<'a>(cycle: Cycle<'a>, _: &[&'a NodeInfo]) -> Option<NodeScore<'a>> 
     const EMPTIEST_FIRST: &[(i64, i64)] = &[(0, MAX_SCORE), (100, 0)];
     let default = features::enabled(Gate::StorageCapacityScoring).then_some(EMPTIEST_FIRST);
     let shape = cycle.args.volume_binding.shape.as_deref().or(default)?;
-    let needs = PodVolumeClaims::of(cycle.pod, &cycle.cluster.storage)
-        .ok()?
-        .filter(PodVolumeClaims::are_open)?;
+    let needs = PodVolumeClaims::of(cycle.pod, &cycle.cluster.storage).ok()?.filter(PodVolumeClaims::are_open)?;
     Some(Box::new(move |node| {
         let classes = needs.utilization(node);
-        let (sum, count) = (
-            classes
-                .iter()
-                .map(|percent| on_line(shape, *percent))
-                .sum::<i64>(),
-            classes.len() as i64,
-        );
+        let (sum, count) = (classes.iter().map(|percent| on_line(shape, *percent)).sum::<i64>(), classes.len() as i64);
         (sum + count / 2) / count.max(1)
     }))
 }
 
 /// Reserves the volumes found for the pod's claims, so that no other pod is given them.
-pub fn reserve(
-    cluster: &mut Cluster,
-    _: &Args,
-    pod: &Arc<PodInfo>,
-    node: &str,
-) -> Result<Option<Task>, Rejection> {
+pub fn reserve(cluster: &mut Cluster, _: &Args, pod: &Arc<PodInfo>, node: &str) -> Result<Option<Task>, Rejection> {
     let needs = PodVolumeClaims::of(pod, &cluster.storage).map_err(Rejection::unresolvable)?;
     let info = cluster.node(node);
     let Some((needs, info)) = needs.filter(PodVolumeClaims::are_open).zip(info) else {
         return Ok(None);
     };
     let found = needs.on(info).map_err(rejection)?;
-    let found: Vec<_> = found
-        .into_iter()
-        .map(|(claim, volume)| (claim.clone(), volume.cloned()))
-        .collect();
+    let found: Vec<_> = found.into_iter().map(|(claim, volume)| (claim.clone(), volume.cloned())).collect();
     let binding = Binding {
         pod: pod.clone(),
         node: node.to_owned(),
         changed: cluster.storage.assume(&pod.key, node, &found),
         found,
     };
-    Ok(Some(Box::new(|handle| {
-        Box::pin(binding.run(handle).map_err(TaskError::PreBind))
-    })))
+    Ok(Some(Box::new(|handle| Box::pin(binding.run(handle).map_err(TaskError::PreBind)))))
 }
 
 pub fn unreserve(cluster: &mut Cluster, pod: &PodInfo, _node: &str) {
@@ -85,8 +66,5 @@ pub fn unreserve(cluster: &mut Cluster, pod: &PodInfo, _node: &str) {
 }
 
 fn rejection(reasons: Vec<&'static str>) -> Rejection {
-    Rejection {
-        reasons: reasons.into_iter().map(Into::into).collect(),
-        resolvable: false,
-    }
+    Rejection { reasons: reasons.into_iter().map(Into::into).collect(), resolvable: false }
 }

@@ -11,7 +11,8 @@ use crate::node_info::NodeInfo;
 use crate::pod_info::is_disk;
 use crate::storage::{claims_of, not_found};
 
-const CLAIM_IN_USE: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
+const CLAIM_IN_USE: &str =
+    "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
 const DISK_IN_USE: &str = "node(s) had no available disk";
 
 pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
@@ -39,10 +40,7 @@ pub fn filter(cycle: Cycle<'_>) -> Result<PreFilterResult<'_>, Rejection> {
         if !disks.is_empty() && others.any(|other| disks.iter().any(|disk| conflict(disk, other))) {
             return Err(Rejection::unschedulable(DISK_IN_USE));
         }
-        if in_use
-            .iter()
-            .any(|(claim, users)| users + change(claim, node) > 0)
-        {
+        if in_use.iter().any(|(claim, users)| users + change(claim, node) > 0) {
             Err(Rejection::unschedulable(CLAIM_IN_USE))
         } else {
             Ok(())
@@ -76,10 +74,7 @@ fn conflict(one: &Volume, other: &Volume) -> bool {
         return a.iqn == b.iqn && write(a.read_only, b.read_only);
     }
     if let (Some(a), Some(b)) = (&one.rbd, &other.rbd) {
-        return a
-            .monitors
-            .iter()
-            .any(|monitor| b.monitors.contains(monitor))
+        return a.monitors.iter().any(|monitor| b.monitors.contains(monitor))
             && a.pool == b.pool
             && a.image == b.image
             && write(a.read_only, b.read_only);

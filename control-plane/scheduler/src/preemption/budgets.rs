@@ -51,8 +51,7 @@ impl Budgets {
     /// the remaining pods. Both lists keep the given order.
     pub fn part(&self, pods: Vec<Arc<PodInfo>>) -> (Vec<Arc<PodInfo>>, Vec<Arc<PodInfo>>) {
         let mut left = HashMap::new();
-        pods.into_iter()
-            .partition(|pod| self.breaks(pod, &mut left))
+        pods.into_iter().partition(|pod| self.breaks(pod, &mut left))
     }
 
     fn breaks<'a>(&'a self, pod: &PodInfo, left: &mut HashMap<&'a ObjectKey, i32>) -> bool {
@@ -66,10 +65,7 @@ impl Budgets {
         broken
     }
 
-    fn protecting<'a>(
-        &'a self,
-        pod: &PodInfo,
-    ) -> impl Iterator<Item = (&'a ObjectKey, &'a Budget)> {
+    fn protecting<'a>(&'a self, pod: &PodInfo) -> impl Iterator<Item = (&'a ObjectKey, &'a Budget)> {
         let first = ObjectKey::new(pod.key.namespace.clone(), "");
         let there = self.0.range(first..);
         let there = there.take_while(|(key, _)| key.namespace == pod.key.namespace);

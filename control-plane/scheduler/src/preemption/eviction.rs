@@ -25,10 +25,7 @@ struct Victim {
 impl Victim {
     fn new(pod: Arc<PodInfo>) -> Self {
         pod.chosen_as_victim.store(true, Ordering::Relaxed);
-        Self {
-            pod,
-            deleted: false,
-        }
+        Self { pod, deleted: false }
     }
 }
 
@@ -59,17 +56,9 @@ pub fn task(cycle: Cycle<'_>, best: Candidate<'_>) -> Task {
     })
 }
 
-async fn evict(
-    mut victim: Victim,
-    handle: &Handle,
-    preemptor: &PodInfo,
-    node: &str,
-) -> Result<(), TaskError> {
+async fn evict(mut victim: Victim, handle: &Handle, preemptor: &PodInfo, node: &str) -> Result<(), TaskError> {
     let pod = victim.pod.clone();
-    let failed = |status| TaskError::Eviction {
-        pod: pod.key.clone(),
-        status: Box::new(status),
-    };
+    let failed = |status| TaskError::Eviction { pod: pod.key.clone(), status: Box::new(status) };
     let (namespace, name) = (pod.key.namespace(), &pod.key.name);
     let scheduler = preemptor.spec().and_then(|s| s.scheduler_name.as_deref());
     let scheduler = scheduler.unwrap_or_default();
@@ -84,17 +73,11 @@ async fn evict(
     }));
     let client = &handle.client;
     // A victim that is gone, or was replaced by a pod of the same name, needs no eviction.
-    match client
-        .send_patch::<Pod>(namespace, name, "status", &patch)
-        .await
-    {
+    match client.send_patch::<Pod>(namespace, name, "status", &patch).await {
         Err(status) if status.is_not_found() || status.is_conflict() => return Ok(()),
         response => response.map_err(failed)?,
     };
-    let options = DeleteOptions {
-        uid: Some(pod.uid.clone()),
-        ..DeleteOptions::default()
-    };
+    let options = DeleteOptions { uid: Some(pod.uid.clone()), ..DeleteOptions::default() };
     match client.delete::<Pod>(namespace, name, &options).await {
         Err(status) if status.is_not_found() || status.is_conflict() => return Ok(()),
         response => response.map_err(failed)?,

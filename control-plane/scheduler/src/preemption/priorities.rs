@@ -21,9 +21,6 @@ impl Priorities {
     }
 
     pub fn any_below(&self, priority: i32) -> bool {
-        self.0
-            .keys()
-            .next()
-            .is_some_and(|lowest| *lowest < priority)
+        self.0.keys().next().is_some_and(|lowest| *lowest < priority)
     }
 }

@@ -83,18 +83,9 @@ fn budget(cluster: &mut Cluster, allowed: i32, disrupted: &[&str]) {
 /// chosen.
 fn chosen(cluster: &Cluster, pod: &Arc<PodInfo>) -> String {
     let profile = Profile::default();
-    let cycle = Cycle {
-        pod,
-        cluster,
-        args: &profile.args,
-    };
-    let filters = Filters::prepare(cycle, &profile)
-        .ok()
-        .expect("a pod for some node");
-    let mut diagnosis = Diagnosis {
-        total: cluster.nodes().len(),
-        ..Diagnosis::default()
-    };
+    let cycle = Cycle { pod, cluster, args: &profile.args };
+    let filters = Filters::prepare(cycle, &profile).ok().expect("a pod for some node");
+    let mut diagnosis = Diagnosis { total: cluster.nodes().len(), ..Diagnosis::default() };
     for node in cluster.nodes() {
         let rejected = rejection_of(cycle, &filters, node);
         diagnosis.add(pod, node, rejected.expect("a full node"));
@@ -123,24 +114,10 @@ fn check(preemptor: &str, pods: &[&str], expect: &str) {
 #[test]
 fn preemption_chooses_the_node_with_the_lowest_priority_and_fewest_victims() {
     // The lowest highest priority.
-    let pods = [
-        "1.1 mid 2",
-        "1.2 mid 3",
-        "2.1 mid 2",
-        "2.2 low 2",
-        "3.1 low 2",
-        "3.2 low 2",
-    ];
+    let pods = ["1.1 mid 2", "1.2 mid 3", "2.1 mid 2", "2.2 low 2", "3.1 low 2", "3.2 low 2"];
     check("p high 5", &pods, "3.1 3.2");
     // The lowest sum.
-    let pods = [
-        "1.1 mid 2",
-        "1.2 mid 3",
-        "2.1 mid 3",
-        "2.2 low 2",
-        "3.1 mid 2",
-        "3.2 mid 2",
-    ];
+    let pods = ["1.1 mid 2", "1.2 mid 3", "2.1 mid 3", "2.2 low 2", "3.1 mid 2", "3.2 mid 2"];
     check("p high 5", &pods, "2.1 2.2");
     // The fewest, also where priorities are negative.
     let pods = [
@@ -155,16 +132,7 @@ fn preemption_chooses_the_node_with_the_lowest_priority_and_fewest_victims() {
         "3.3 low 1",
     ];
     check("p high 5", &pods, "2.1 2.2");
-    let pods = [
-        "1.1 mid 1",
-        "1.2 neg 1",
-        "1.3 neg 1",
-        "2.1 mid 3",
-        "2.2 neg 2",
-        "3.1 mid 2",
-        "3.2 neg 1",
-        "3.3 low 1",
-    ];
+    let pods = ["1.1 mid 1", "1.2 neg 1", "1.3 neg 1", "2.1 mid 3", "2.2 neg 2", "3.1 mid 2", "3.2 neg 1", "3.3 low 1"];
     check("p high 5", &pods, "2.1 2.2");
     // One criterion after the other.
     let pods = [
@@ -186,32 +154,11 @@ fn preemption_chooses_the_node_with_the_lowest_priority_and_fewest_victims() {
 
 #[test]
 fn preemption_breaks_ties_by_the_node_whose_most_important_victim_started_last() {
-    let pods = [
-        "1.1 mid 2 @2",
-        "1.2 mid 2 @2",
-        "2.1 mid 2 @3",
-        "2.2 mid 2 @3",
-        "3.1 mid 2 @1",
-        "3.2 mid 2 @1",
-    ];
+    let pods = ["1.1 mid 2 @2", "1.2 mid 2 @2", "2.1 mid 2 @3", "2.2 mid 2 @3", "3.1 mid 2 @1", "3.2 mid 2 @1"];
     check("p high 5", &pods, "2.1 2.2");
-    let pods = [
-        "1.1 mid 2 @4",
-        "1.2 mid 2 @2",
-        "2.1 mid 2 @5",
-        "2.2 mid 2 @1",
-        "3.1 mid 2 @3",
-        "3.2 mid 2 @6",
-    ];
+    let pods = ["1.1 mid 2 @4", "1.2 mid 2 @2", "2.1 mid 2 @5", "2.2 mid 2 @1", "3.1 mid 2 @3", "3.2 mid 2 @6"];
     check("p high 5", &pods, "3.1 3.2");
-    let pods = [
-        "1.1 low 2 @4",
-        "1.2 mid 2 @2",
-        "2.1 mid 2 @6",
-        "2.2 low 2 @1",
-        "3.1 low 2 @3",
-        "3.2 mid 2 @5",
-    ];
+    let pods = ["1.1 low 2 @4", "1.2 mid 2 @2", "2.1 mid 2 @6", "2.2 low 2 @1", "3.1 low 2 @3", "3.2 mid 2 @5"];
     check("p high 5", &pods, "2.1 2.2");
 }
 
@@ -220,12 +167,7 @@ fn preemption_evicts_as_few_pods_as_possible() {
     check("p high 3", &["1.1 low 1", "1.2 mid 3"], "1.2");
     let pods = ["1.1 mid 1", "1.2 low 1", "1.3 mid 2", "1.4 high 1"];
     check("p high 3", &pods, "1.3 1.2");
-    let pods = [
-        "1.1 low 1 @5",
-        "1.2 low 1 @4",
-        "1.3 mid 2 @3",
-        "1.4 high 1 @2",
-    ];
+    let pods = ["1.1 low 1 @5", "1.2 low 1 @4", "1.3 mid 2 @3", "1.4 high 1 @2"];
     check("p high 3", &pods, "1.3 1.1");
     let none = "0/2 nodes are available: 2 No preemption victims found for incoming pod.";
     check("p low 3", &["1.1 mid 3", "2.1 low 3"], none);
@@ -258,8 +200,7 @@ fn preemption_respects_disruption_budgets_where_possible() {
 
 #[test]
 fn pods_are_preempted_to_satisfy_the_anti_affinity_or_topology_spread_of_a_pending_pod() {
-    let anti_affinity =
-        json!([{"topologyKey": "host", "labelSelector": {"matchLabels": {"app": ""}}}]);
+    let anti_affinity = json!([{"topologyKey": "host", "labelSelector": {"matchLabels": {"app": ""}}}]);
     let anti_affinity = json!({"spec": {"affinity": {"podAntiAffinity":
         {"requiredDuringSchedulingIgnoredDuringExecution": anti_affinity}}}});
     let pods = ["1.1 low 1 app", "1.2 low 1", "2.1 high 1 app"];
@@ -269,12 +210,7 @@ fn pods_are_preempted_to_satisfy_the_anti_affinity_or_topology_spread_of_a_pendi
         "maxSkew": 1, "topologyKey": "host", "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": {"matchLabels": {"app": ""}}}]}});
     // One of the two fits, but not without a skew.
-    let pods = [
-        "1.1 high 5 app",
-        "2.1 low 1 app",
-        "2.2 low 1 app",
-        "2.3 low 1 app",
-    ];
+    let pods = ["1.1 high 5 app", "2.1 low 1 app", "2.2 low 1 app", "2.3 low 1 app"];
     let preemptor = pod("p mid 3", &spread);
     assert_eq!(chosen(&cluster(&pods), &preemptor), "2.2 2.3");
 }

@@ -33,17 +33,9 @@ fn age(pod: &PodInfo) -> Age {
 
 impl<'a> Candidate<'a> {
     /// Creates a candidate, or returns `None` if there are no victims.
-    pub fn new(
-        node: &'a NodeInfo,
-        mut victims: Vec<Arc<PodInfo>>,
-        broken_budgets: usize,
-    ) -> Option<Self> {
+    pub fn new(node: &'a NodeInfo, mut victims: Vec<Arc<PodInfo>>, broken_budgets: usize) -> Option<Self> {
         victims.sort_by(|a, b| importance(a).cmp(&importance(b)));
-        (!victims.is_empty()).then_some(Self {
-            node,
-            victims,
-            broken_budgets,
-        })
+        (!victims.is_empty()).then_some(Self { node, victims, broken_budgets })
     }
 
     /// Returns the key by which the candidate nodes for a preemption are compared. The node with the lowest key is preferred.
@@ -65,11 +57,7 @@ impl<'a> Candidate<'a> {
 }
 
 /// Selects the fewest and least important pods whose eviction lets the pod fit on the node.
-pub fn select<'a>(
-    cycle: Cycle<'a>,
-    filters: &Filters<'a>,
-    node: &'a NodeInfo,
-) -> Result<Candidate<'a>, Rejection> {
+pub fn select<'a>(cycle: Cycle<'a>, filters: &Filters<'a>, node: &'a NodeInfo) -> Result<Candidate<'a>, Rejection> {
     if !cycle.cluster.priorities.any_below(cycle.pod.priority) {
         return Err(Rejection::unresolvable(NO_VICTIMS));
     }
@@ -105,9 +93,7 @@ pub fn select<'a>(
     }
     Candidate::new(node, victims, broken_budgets).ok_or_else(|| {
         let name = &node.name;
-        Rejection::unresolvable(format!(
-            "expected at least one victim pod on node \"{name}\""
-        ))
+        Rejection::unresolvable(format!("expected at least one victim pod on node \"{name}\""))
     })
 }
 

@@ -11,8 +11,7 @@ fn node(number: usize) -> Arc<Node> {
     let name = format!("n{number}");
     let resources = json!({"cpu": "64", "memory": "256Gi", "pods": "110"});
     let labels = json!({"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": format!("z{}", number % 3)});
-    let node =
-        json!({"metadata": {"name": name, "labels": labels}, "status": {"allocatable": resources}});
+    let node = json!({"metadata": {"name": name, "labels": labels}, "status": {"allocatable": resources}});
     Arc::new(serde_json::from_value(node).unwrap())
 }
 
@@ -72,19 +71,10 @@ fn benchmark_of_scheduling_decisions_in_a_large_cluster() {
     measure("spread over zones", false, &spread("DoNotSchedule"));
     measure("spread softly", false, &spread("ScheduleAnyway"));
     let term = json!({"topologyKey": hostname, "labelSelector": selector});
-    let anti_affinity =
-        |how: &str, terms: Value| json!({"affinity": {"podAntiAffinity": {how: terms}}});
+    let anti_affinity = |how: &str, terms: Value| json!({"affinity": {"podAntiAffinity": {how: terms}}});
     let required = "requiredDuringSchedulingIgnoredDuringExecution";
-    measure(
-        "one per node",
-        false,
-        &anti_affinity(required, json!([term])),
-    );
+    measure("one per node", false, &anti_affinity(required, json!([term])));
     let preferred = "preferredDuringSchedulingIgnoredDuringExecution";
     let terms = json!([{"weight": 100, "podAffinityTerm": term}]);
-    measure(
-        "rather one per node",
-        false,
-        &anti_affinity(preferred, terms),
-    );
+    measure("rather one per node", false, &anti_affinity(preferred, terms));
 }

@@ -75,10 +75,7 @@ fn equivalent_pods_get_the_same_failure_message_until_the_cluster_changes() {
     let message = "0/1 nodes are available: 1 Insufficient cpu. preemption: 0/1 nodes are available: \
                 1 No preemption victims found for incoming pod.";
     for name in ["2", "3"] {
-        assert_eq!(
-            schedule_with_full_message(&mut state, pod(name, json!({}))),
-            message
-        );
+        assert_eq!(schedule_with_full_message(&mut state, pod(name, json!({}))), message);
     }
     state.cluster.set_node(node("b", "500m", json!({})));
     assert_eq!(schedule_in(&mut state, pod("4", json!({}))), "b");
@@ -87,40 +84,27 @@ fn equivalent_pods_get_the_same_failure_message_until_the_cluster_changes() {
 #[test]
 fn unschedulable_pod_message_counts_the_nodes_for_each_reason() {
     let tainted = json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}});
-    let nodes = [
-        node("a", "1", json!({"spec": {"unschedulable": true}})),
-        node("b", "1", tainted),
-        node("c", "1", json!({})),
-    ];
+    let nodes =
+        [node("a", "1", json!({"spec": {"unschedulable": true}})), node("b", "1", tainted), node("c", "1", json!({}))];
     assert_eq!(
         schedule(&nodes, &[json!({"nodeSelector": {"disk": "ssd"}})]),
-        [
-            "0/3 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, \
-          1 node(s) had untolerated taint(s), 1 node(s) were unschedulable."
-        ]
+        ["0/3 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, \
+          1 node(s) had untolerated taint(s), 1 node(s) were unschedulable."]
     );
-    assert_eq!(
-        schedule(&[], &[json!({})]),
-        ["no nodes available to schedule pods"]
-    );
+    assert_eq!(schedule(&[], &[json!({})]), ["no nodes available to schedule pods"]);
 }
 
 #[test]
 fn anti_affinity_keeps_pods_apart_and_affinity_brings_them_together() {
     let nodes = [node("a", "4", json!({})), node("b", "4", json!({}))];
     let term = json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "x"}}}]);
-    let anti_affinity = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": term}}});
-    let mut placed = schedule(
-        &nodes,
-        &[anti_affinity.clone(), anti_affinity.clone(), anti_affinity],
-    );
+    let anti_affinity =
+        json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": term}}});
+    let mut placed = schedule(&nodes, &[anti_affinity.clone(), anti_affinity.clone(), anti_affinity]);
     let last = placed.pop().unwrap();
     placed.sort();
     assert_eq!(placed, ["a", "b"]);
-    assert_eq!(
-        last,
-        "0/2 nodes are available: 2 node(s) didn't match pod anti-affinity rules."
-    );
+    assert_eq!(last, "0/2 nodes are available: 2 node(s) didn't match pod anti-affinity rules.");
     let together = json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": term}}});
     let placed = schedule(&nodes, &[together.clone(), together.clone(), together]);
     assert!(placed.iter().all(|n| *n == placed[0]), "{placed:?}");
@@ -141,10 +125,7 @@ fn host_port_conflicts_and_spread_constraints_are_enforced() {
         "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": {"matchLabels": {"app": "x"}},
     }]});
-    let mut placed = schedule(
-        &nodes,
-        &[spread.clone(), spread.clone(), spread.clone(), spread],
-    );
+    let mut placed = schedule(&nodes, &[spread.clone(), spread.clone(), spread.clone(), spread]);
     placed.sort();
     assert_eq!(placed, ["a", "a", "b", "b"]);
 }
@@ -153,20 +134,14 @@ fn host_port_conflicts_and_spread_constraints_are_enforced() {
 fn failure_message_names_every_insufficient_resource() {
     let nodes = [
         node("a", "1", json!({})),
-        node(
-            "b",
-            "1",
-            json!({"status": {"allocatable": {"pods": "0", "example.com/gpu": "1"}}}),
-        ),
+        node("b", "1", json!({"status": {"allocatable": {"pods": "0", "example.com/gpu": "1"}}})),
     ];
     let wants = json!({"cpu": "2", "memory": "8Gi", "example.com/gpu": "1"});
     let spec = json!({"containers": [{"name": "c", "resources": {"requests": wants}}]});
     assert_eq!(
         schedule(&nodes, &[spec]),
-        [
-            "0/2 nodes are available: 1 Insufficient example.com/gpu, 1 Too many pods, 2 Insufficient cpu, \
-             2 Insufficient memory."
-        ]
+        ["0/2 nodes are available: 1 Insufficient example.com/gpu, 1 Too many pods, 2 Insufficient cpu, \
+             2 Insufficient memory."]
     );
 }
 
@@ -174,18 +149,13 @@ fn failure_message_names_every_insufficient_resource() {
 fn node_affinity_can_select_nodes_by_name() {
     let nodes = [node("a", "1", json!({})), node("b", "1", json!({}))];
     let on = |names: &[&str]| {
-        let fields = names
-            .iter()
-            .map(|name| json!({"key": "metadata.name", "operator": "In", "values": [name]}));
+        let fields = names.iter().map(|name| json!({"key": "metadata.name", "operator": "In", "values": [name]}));
         let fields: Vec<Value> = fields.collect();
         let terms = json!({"nodeSelectorTerms": [{"matchFields": fields}]});
         json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}})
     };
     assert_eq!(
-        schedule(
-            &nodes,
-            &[on(&["b"]), on(&["b"]), on(&["b"]), on(&["a", "b"])]
-        ),
+        schedule(&nodes, &[on(&["b"]), on(&["b"]), on(&["b"]), on(&["a", "b"])]),
         [
             "b",
             "b",
@@ -206,8 +176,7 @@ fn pod_affinity_terms_select_namespaces_by_their_labels() {
             "topologyKey": "kubernetes.io/hostname", "labelSelector": {},
             "namespaceSelector": {"matchLabels": {"team": team}},
         }]);
-        let affinity =
-            json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": term}});
+        let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": term}});
         let extra = json!({"metadata": {"namespace": namespace}, "spec": {"affinity": affinity}});
         schedule_in(state, pod(name, extra))
     };
@@ -215,7 +184,8 @@ fn pod_affinity_terms_select_namespaces_by_their_labels() {
     let second = schedule(&mut state, "2", "red", "blue");
     assert_ne!(first, second, "the second keeps away from blue pods");
     let third = schedule(&mut state, "3", "blue", "red");
-    let reasons = "1 node(s) didn't match pod anti-affinity rules, 1 node(s) didn't satisfy existing pods anti-affinity rules.";
+    let reasons =
+        "1 node(s) didn't match pod anti-affinity rules, 1 node(s) didn't satisfy existing pods anti-affinity rules.";
     assert_eq!(third, format!("0/2 nodes are available: {reasons}"));
     assert_eq!(schedule(&mut state, "4", "other", "green").len(), 1);
 }
@@ -244,17 +214,10 @@ fn affinity_terms_of_running_pods_affect_where_a_new_pod_is_scheduled() {
 #[test]
 fn pods_of_one_service_are_spread_by_default() {
     let zone = |zone: &str| json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zone}}});
-    let nodes = [
-        node("a1", "4", zone("a")),
-        node("a2", "4", zone("a")),
-        node("b1", "4", zone("b")),
-    ];
+    let nodes = [node("a1", "4", zone("a")), node("a2", "4", zone("a")), node("b1", "4", zone("b"))];
     let mut state = state(&nodes);
     let selector = [("app".to_owned(), "x".to_owned())].into();
-    state
-        .cluster
-        .workloads
-        .set_service("default", "x", Some(selector));
+    state.cluster.workloads.set_service("default", "x", Some(selector));
     let mut placed = Vec::new();
     for name in ["1", "2", "3"] {
         placed.push(schedule_in(&mut state, pod(name, json!({}))));
@@ -267,11 +230,8 @@ fn pods_of_one_service_are_spread_by_default() {
 #[test]
 fn scheduler_prefers_nodes_that_already_have_the_pods_image() {
     let images = json!([{"names": ["example.com/db:latest"], "sizeBytes": 900 << 20}]);
-    let nodes = [
-        node("a", "4", json!({})),
-        node("b", "4", json!({"status": {"images": images}})),
-        node("c", "4", json!({})),
-    ];
+    let nodes =
+        [node("a", "4", json!({})), node("b", "4", json!({"status": {"images": images}})), node("c", "4", json!({}))];
     let spec = json!({"containers": [{"name": "c", "image": "example.com/db"}]});
     assert_eq!(schedule(&nodes, &[spec]), ["b"]);
 }
@@ -334,11 +294,7 @@ fn assigning_a_pod_requeues_pods_blocked_by_affinity_but_not_by_anti_affinity() 
             panic!("{what} is not heeded");
         };
         let events = failure.error.events;
-        assert_eq!(
-            events.intersects(ClusterEvents::POD_ASSIGNED),
-            !is_there,
-            "{what}"
-        );
+        assert_eq!(events.intersects(ClusterEvents::POD_ASSIGNED), !is_there, "{what}");
         assert!(events.intersects(ClusterEvents::POD_DELETED), "{what}");
     }
 }
@@ -365,8 +321,7 @@ fn scheduler_filters_ignore_pods_whose_removal_from_a_node_is_simulated() {
     let spread = json!({"topologySpreadConstraints": [{
         "maxSkew": 1, "topologyKey": hostname, "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector,
     }]});
-    let port =
-        json!({"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}]}]});
+    let port = json!({"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}]}]});
     let large = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "3"}}}]});
     for spec in [anti_affinity, spread, port, large] {
         let mut state = state(&[node("a", "4", json!({})), node("b", "1", json!({}))]);
@@ -376,14 +331,8 @@ fn scheduler_filters_ignore_pods_whose_removal_from_a_node_is_simulated() {
         state.cluster.arrange();
         let newcomer = pod("new", extra);
         let profile = Profile::default();
-        let cycle = Cycle {
-            pod: &newcomer,
-            cluster: &state.cluster,
-            args: &profile.args,
-        };
-        let filters = crate::filters::Filters::prepare(cycle, &profile)
-            .ok()
-            .unwrap();
+        let cycle = Cycle { pod: &newcomer, cluster: &state.cluster, args: &profile.args };
+        let filters = crate::filters::Filters::prepare(cycle, &profile).ok().unwrap();
         let mut trial = state.cluster.node("a").unwrap().trial();
         let rejected = filters.rejection(&trial);
         assert!(rejected.is_some_and(|r| r.rejection.resolvable), "{spec}");
@@ -396,11 +345,9 @@ fn scheduler_filters_ignore_pods_whose_removal_from_a_node_is_simulated() {
 
 #[test]
 fn a_pod_goes_only_to_a_node_that_declares_the_features_that_it_needs() {
-    let rule =
-        json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [1]}});
+    let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [1]}});
     let specs = [json!({"containers": [{"name": "c", "restartPolicyRules": [rule]}]})];
-    let declares =
-        json!({"status": {"declaredFeatures": ["RestartAllContainersOnContainerExits"]}});
+    let declares = json!({"status": {"declaredFeatures": ["RestartAllContainersOnContainerExits"]}});
     let nodes = [node("a", "4", json!({})), node("b", "1", declares)];
     assert_eq!(schedule(&nodes, &specs), ["b"]);
     assert_eq!(

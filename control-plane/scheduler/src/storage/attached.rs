@@ -33,21 +33,14 @@ impl Storage {
             return of_driver(volume);
         }
         let class = self.class(claim_class(claim)?)?;
-        Some(Attached {
-            driver: &class.provisioner,
-            volume: Volume::Of(key.clone()),
-        })
+        Some(Attached { driver: &class.provisioner, volume: Volume::Of(key.clone()) })
     }
 
     /// Returns the volumes that are attached to the node or used by its pods, and that count towards a volume limit.
     pub fn attached_to(&self, node: &NodeInfo) -> HashSet<Attached<'_>> {
         let mut users: Vec<(ObjectKey, i64)> = Vec::new();
         for (change, pod) in node.changes() {
-            users.extend(
-                claims_of(&pod.pod)
-                    .into_iter()
-                    .map(|claim| (claim, *change)),
-            );
+            users.extend(claims_of(&pod.pod).into_iter().map(|claim| (claim, *change)));
         }
         let mut in_use: HashSet<_> = HashSet::new();
         for (claim, pods) in self.in_use.on_node(&node.name) {
@@ -68,15 +61,11 @@ impl Storage {
 
     /// Returns whether the driver has asked that pods with its volumes go only to nodes on which it is registered.
     pub fn is_required_on_nodes(&self, driver: &str) -> bool {
-        self.drivers
-            .get(driver)
-            .is_some_and(|driver| driver.spec.prevent_pod_scheduling_if_missing == Some(true))
+        self.drivers.get(driver).is_some_and(|driver| driver.spec.prevent_pod_scheduling_if_missing == Some(true))
     }
 
     pub fn is_registered(&self, node: &str, driver: &str) -> bool {
-        self.csi_nodes
-            .get(node)
-            .is_some_and(|node| node.spec.drivers.iter().any(|d| d.name == driver))
+        self.csi_nodes.get(node).is_some_and(|node| node.spec.drivers.iter().any(|d| d.name == driver))
     }
 
     /// Returns the maximum number of the driver's volumes that the node can have, if there is a limit.
@@ -89,8 +78,5 @@ impl Storage {
 
 fn of_driver(volume: &PersistentVolume) -> Option<Attached<'_>> {
     let source = volume.spec.as_ref()?.csi.as_ref()?;
-    Some(Attached {
-        driver: &source.driver,
-        volume: Volume::Handle(&source.volume_handle),
-    })
+    Some(Attached { driver: &source.driver, volume: Volume::Handle(&source.volume_handle) })
 }

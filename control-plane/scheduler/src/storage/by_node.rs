@@ -32,10 +32,7 @@ pub struct ByNode<T> {
 
 impl<T> Default for ByNode<T> {
     fn default() -> Self {
-        Self {
-            anywhere: BTreeMap::new(),
-            anchored: HashMap::new(),
-        }
+        Self { anywhere: BTreeMap::new(), anchored: HashMap::new() }
     }
 }
 
@@ -91,10 +88,7 @@ impl<T> ByNode<T> {
     /// Returns the storage objects, such as volumes, that are indexed under one of a node's `labels`. An object that is indexed under
     /// several of them may appear more than once.
     pub fn anchored(&self, labels: &Labels) -> impl Iterator<Item = &T> {
-        let here = self
-            .anchored
-            .iter()
-            .filter_map(|(label, by_value)| by_value.get(labels.get(label)?));
+        let here = self.anchored.iter().filter_map(|(label, by_value)| by_value.get(labels.get(label)?));
         here.flat_map(BTreeMap::values).map(Arc::as_ref)
     }
 }
@@ -102,9 +96,7 @@ impl<T> ByNode<T> {
 /// Returns the node labels under which an object with this node selector is indexed: for each term, the key and values of its first `In`
 /// expression. Returns an empty list if any term has no `In` expression.
 pub fn anchors_of_nodes(selector: Option<&NodeSelector>) -> Vec<Anchor<'_>> {
-    let terms = selector
-        .into_iter()
-        .flat_map(|selector| &selector.node_selector_terms);
+    let terms = selector.into_iter().flat_map(|selector| &selector.node_selector_terms);
     let anchors: Option<Vec<_>> = terms.map(anchor_of_term).collect();
     anchors.unwrap_or_default()
 }
@@ -112,10 +104,7 @@ pub fn anchors_of_nodes(selector: Option<&NodeSelector>) -> Vec<Anchor<'_>> {
 fn anchor_of_term(term: &NodeSelectorTerm) -> Option<Anchor<'_>> {
     let mut expressions = term.match_expressions.iter().flatten();
     let among = expressions.find(|e| e.operator == "In")?;
-    Some(Anchor {
-        label: &among.key,
-        values: among.values.as_deref().unwrap_or_default(),
-    })
+    Some(Anchor { label: &among.key, values: among.values.as_deref().unwrap_or_default() })
 }
 
 /// Returns the node label under which a storage object with this selector is indexed: the first key for which the selector requires one of
@@ -127,10 +116,7 @@ pub fn anchor_of_labels(selector: &LabelSelector) -> Option<Anchor<'_>> {
     }
     let mut expressions = selector.match_expressions.iter().flatten();
     let among = expressions.find(|e| e.operator == "In")?;
-    Some(Anchor {
-        label: &among.key,
-        values: among.values.as_deref().unwrap_or_default(),
-    })
+    Some(Anchor { label: &among.key, values: among.values.as_deref().unwrap_or_default() })
 }
 
 #[cfg(test)]
@@ -153,14 +139,8 @@ mod tests {
         let selectors = [
             ("on n1", terms(json!([within("host", &["n1"])]))),
             ("in a or b", terms(json!([within("zone", &["a", "b"])]))),
-            (
-                "n2 or c",
-                terms(json!([within("host", &["n2"]), within("zone", &["c"])])),
-            ),
-            (
-                "no host",
-                terms(json!([{"matchExpressions": [{"key": "host", "operator": "DoesNotExist"}]}])),
-            ),
+            ("n2 or c", terms(json!([within("host", &["n2"]), within("zone", &["c"])]))),
+            ("no host", terms(json!([{"matchExpressions": [{"key": "host", "operator": "DoesNotExist"}]}]))),
         ];
         let selectors = selectors.map(|(name, selector)| {
             let selector: NodeSelector = serde_json::from_value(selector).unwrap();
@@ -170,19 +150,9 @@ mod tests {
         for (name, selector) in &selectors {
             things.insert(name, &anchors_of_nodes(Some(selector)), &Arc::new(*name));
         }
-        things.insert(
-            "everywhere",
-            &anchors_of_nodes(None),
-            &Arc::new("everywhere"),
-        );
-        assert_eq!(
-            found(&things, json!({"host": "n1", "zone": "a"})),
-            ["everywhere", "in a or b", "no host", "on n1"]
-        );
-        assert_eq!(
-            found(&things, json!({"host": "n2", "zone": "c"})),
-            ["everywhere", "n2 or c", "n2 or c", "no host"]
-        );
+        things.insert("everywhere", &anchors_of_nodes(None), &Arc::new("everywhere"));
+        assert_eq!(found(&things, json!({"host": "n1", "zone": "a"})), ["everywhere", "in a or b", "no host", "on n1"]);
+        assert_eq!(found(&things, json!({"host": "n2", "zone": "c"})), ["everywhere", "n2 or c", "n2 or c", "no host"]);
         assert_eq!(found(&things, json!({})), ["everywhere", "no host"]);
         for (name, selector) in &selectors {
             things.remove(name, &anchors_of_nodes(Some(selector)));

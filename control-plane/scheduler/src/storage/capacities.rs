@@ -45,8 +45,7 @@ impl StorageCapacities {
         reached.any(|pool| {
             largest_volume(pool).is_some_and(|largest| largest.value() >= size)
                 && (before == 0
-                    || total_capacity(pool)
-                        .is_none_or(|capacity| capacity.value().saturating_sub(before) >= size))
+                    || total_capacity(pool).is_none_or(|capacity| capacity.value().saturating_sub(before) >= size))
                 && selector_matches(pool.node_topology.as_ref(), labels)
         })
     }
@@ -55,17 +54,11 @@ impl StorageCapacities {
     /// volume of `size` bytes.
     pub fn largest_pool(&self, class: &str, size: i64, labels: &Labels) -> Option<i64> {
         let capacities = self.0.get(class)?;
-        let suitable = capacities
-            .anchored(labels)
-            .chain(capacities.anywhere())
-            .filter(|pool| {
-                largest_volume(pool).is_some_and(|largest| largest.value() >= size)
-                    && selector_matches(pool.node_topology.as_ref(), labels)
-            });
-        suitable
-            .filter_map(total_capacity)
-            .map(|capacity| capacity.value())
-            .max()
+        let suitable = capacities.anchored(labels).chain(capacities.anywhere()).filter(|pool| {
+            largest_volume(pool).is_some_and(|largest| largest.value() >= size)
+                && selector_matches(pool.node_topology.as_ref(), labels)
+        });
+        suitable.filter_map(total_capacity).map(|capacity| capacity.value()).max()
     }
 }
 

@@ -3,14 +3,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api_client::storage::{
-    BIND_COMPLETED, SELECTED_NODE, annotation, claim_class, claim_key, volume_name,
-};
+use api_client::storage::{BIND_COMPLETED, SELECTED_NODE, annotation, claim_class, claim_key, volume_name};
 use api_client::{Change, ObjectKey};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
-use k8s_openapi::api::storage::v1::{
-    CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment,
-};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 
 use super::Storage;
 use super::capacities::largest_volume;
@@ -64,9 +60,7 @@ fn wake(cluster: &mut Cluster, helped: &Requeue) -> ClusterEvents {
         Requeue::Nobody => ClusterEvents::NONE,
         Requeue::UsersOf(claim) => {
             let pods = cluster.storage.waiters.of(claim).cloned();
-            cluster
-                .woken
-                .extend(pods.map(|pod| (pod, ClusterEvents::STORAGE)));
+            cluster.woken.extend(pods.map(|pod| (pod, ClusterEvents::STORAGE)));
             ClusterEvents::NONE
         }
         Requeue::Everyone => ClusterEvents::STORAGE,
@@ -116,9 +110,7 @@ impl Storage {
     pub(super) fn class_changed(&mut self, change: &Change<StorageClass>) -> ClusterEvents {
         let name = change.object().metadata.name.clone().unwrap_or_default();
         let old = apply(&mut self.classes, name, change);
-        storage_if(helps(change, old, |old, new| {
-            old.allowed_topologies != new.allowed_topologies
-        }))
+        storage_if(helps(change, old, |old, new| old.allowed_topologies != new.allowed_topologies))
     }
 
     pub(super) fn driver_changed(&mut self, change: &Change<CSIDriver>) -> ClusterEvents {
@@ -126,23 +118,17 @@ impl Storage {
         let old = apply(&mut self.drivers, name, change);
         storage_if(helps(change, old, |old, new| {
             old.spec.storage_capacity != new.spec.storage_capacity
-                || old.spec.prevent_pod_scheduling_if_missing
-                    != new.spec.prevent_pod_scheduling_if_missing
+                || old.spec.prevent_pod_scheduling_if_missing != new.spec.prevent_pod_scheduling_if_missing
         }))
     }
 
     pub(super) fn csi_node_changed(&mut self, change: &Change<CSINode>) -> ClusterEvents {
         let name = change.object().metadata.name.clone().unwrap_or_default();
         let old = apply(&mut self.csi_nodes, name, change);
-        storage_if(helps(change, old, |old, new| {
-            old.spec.drivers != new.spec.drivers
-        }))
+        storage_if(helps(change, old, |old, new| old.spec.drivers != new.spec.drivers))
     }
 
-    pub(super) fn capacity_changed(
-        &mut self,
-        change: &Change<CSIStorageCapacity>,
-    ) -> ClusterEvents {
+    pub(super) fn capacity_changed(&mut self, change: &Change<CSIStorageCapacity>) -> ClusterEvents {
         match change {
             Change::Applied { old, new } => {
                 self.capacities.set(old.as_deref(), new);
@@ -157,10 +143,7 @@ impl Storage {
         }
     }
 
-    pub(super) fn attachment_changed(
-        &mut self,
-        change: &Change<VolumeAttachment>,
-    ) -> ClusterEvents {
+    pub(super) fn attachment_changed(&mut self, change: &Change<VolumeAttachment>) -> ClusterEvents {
         match change {
             Change::Applied { new, .. } => {
                 self.in_use.attach(new);
@@ -175,11 +158,7 @@ impl Storage {
 }
 
 /// Applies a watch event to the map `known`, and returns the object that was stored under `name` before.
-fn apply<K>(
-    known: &mut HashMap<String, Arc<K>>,
-    name: String,
-    change: &Change<K>,
-) -> Option<Arc<K>> {
+fn apply<K>(known: &mut HashMap<String, Arc<K>>, name: String, change: &Change<K>) -> Option<Arc<K>> {
     match change {
         Change::Applied { new, .. } => known.insert(name, new.clone()),
         Change::Deleted(_) => known.remove(&name),
@@ -196,11 +175,7 @@ fn helps<K>(change: &Change<K>, old: Option<Arc<K>>, differs: fn(&K, &K) -> bool
 }
 
 fn storage_if(helps: bool) -> ClusterEvents {
-    if helps {
-        ClusterEvents::STORAGE
-    } else {
-        ClusterEvents::NONE
-    }
+    if helps { ClusterEvents::STORAGE } else { ClusterEvents::NONE }
 }
 
 /// Returns the properties of a claim that affect the scheduling of its pods, for comparing two versions.

@@ -62,9 +62,7 @@ impl InUse {
 
     pub fn attach(&mut self, attachment: &Arc<VolumeAttachment>) {
         let to_node = self.attachments.entry(attachment.spec.node_name.clone());
-        to_node
-            .or_default()
-            .insert(name_of(attachment).to_owned(), attachment.clone());
+        to_node.or_default().insert(name_of(attachment).to_owned(), attachment.clone());
     }
 
     pub fn detach(&mut self, attachment: &VolumeAttachment) {

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use api_client::storage::{
-    capacity, claim_class, is_bound, is_reachable, requested, suitable, volume_name,
-    waits_for_consumer,
+    capacity, claim_class, is_bound, is_reachable, requested, suitable, volume_name, waits_for_consumer,
 };
 use corev1_helpers::Labels;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -17,8 +16,7 @@ use crate::node_info::NodeInfo;
 use crate::pod_info::PodInfo;
 
 const WRONG_NODE: &str = "node(s) didn't match PersistentVolume's node affinity";
-const LOST_VOLUME: &str =
-    "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
+const LOST_VOLUME: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
 
 /// An unbound claim of the pod, and the existing volume chosen for it, or `None` if one is to be provisioned.
@@ -67,11 +65,7 @@ impl<'a> PodVolumeClaims<'a> {
         waiting.sort_by_key(|waiting| requested(waiting.claim));
         let enough = waiting.len();
         waiting.iter_mut().for_each(|w| w.source.leave_out(enough));
-        Ok(Some(Self {
-            storage,
-            bound: bound.map(|name| storage.volume(name)).collect(),
-            waiting,
-        }))
+        Ok(Some(Self { storage, bound: bound.map(|name| storage.volume(name)).collect(), waiting }))
     }
 
     /// Returns whether the pod has unbound claims that will be bound only after the pod is scheduled.
@@ -104,10 +98,7 @@ impl<'a> PodVolumeClaims<'a> {
         let has_existing = found.iter().any(|(_, volume)| volume.is_some());
         let mut classes: BTreeMap<&str, (i128, i128)> = BTreeMap::new();
         for (claim, volume) in found {
-            let (class, size) = (
-                claim_class(claim).unwrap_or_default(),
-                requested(claim).value(),
-            );
+            let (class, size) = (claim_class(claim).unwrap_or_default(), requested(claim).value());
             let reported = || self.storage.reported_capacity(class, size, node.labels());
             if let Some(volume) = volume {
                 let (taken, total) = classes.entry(class).or_default();
@@ -120,11 +111,7 @@ impl<'a> PodVolumeClaims<'a> {
             }
         }
         let percent = |(taken, total): (i128, i128)| {
-            if taken >= total {
-                100
-            } else {
-                (taken * 100 / total.max(1)) as i64
-            }
+            if taken >= total { 100 } else { (taken * 100 / total.max(1)) as i64 }
         };
         classes.into_values().map(percent).collect()
     }

@@ -44,12 +44,7 @@ pub struct Assumed {
 impl Reserved {
     /// Records the volume bindings that the scheduler assumes for the pod's claims on the node. Returns a `Notify` that is signaled
     /// whenever those claims, the node or the pod change.
-    pub fn assume(
-        &mut self,
-        pod: &ObjectKey,
-        node: &str,
-        bindings: Vec<AssumedBinding>,
-    ) -> Arc<Notify> {
+    pub fn assume(&mut self, pod: &ObjectKey, node: &str, bindings: Vec<AssumedBinding>) -> Arc<Notify> {
         self.release(pod);
         let changed = Arc::new(Notify::new());
         for (claim, volume) in &bindings {
@@ -57,11 +52,8 @@ impl Reserved {
                 self.volumes.insert(volume.clone(), claim.clone());
             }
             let assumed = self.claims.entry(claim.clone());
-            let assumed = assumed.or_insert_with(|| Assumed {
-                node: node.to_owned(),
-                volume: volume.clone(),
-                pods: Vec::new(),
-            });
+            let assumed =
+                assumed.or_insert_with(|| Assumed { node: node.to_owned(), volume: volume.clone(), pods: Vec::new() });
             assumed.pods.push(pod.clone());
         }
         let reservation = Reservation {
@@ -103,8 +95,7 @@ impl Reserved {
     /// Notifies the pods that wait for the claim to be bound.
     pub fn claim_changed(&self, claim: &ObjectKey) {
         let pods = self.claims.get(claim).into_iter().flat_map(|p| &p.pods);
-        pods.filter_map(|pod| self.pods.get(pod))
-            .for_each(|reservation| reservation.changed.notify_one());
+        pods.filter_map(|pod| self.pods.get(pod)).for_each(|reservation| reservation.changed.notify_one());
     }
 
     /// Notifies the pods that wait for volumes on a node that was deleted.

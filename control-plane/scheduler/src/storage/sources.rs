@@ -4,13 +4,11 @@ use std::borrow::Cow;
 
 use api_client::ObjectKey;
 use api_client::storage::{
-    MatchingVolumes, NO_PROVISIONER, SELECTED_NODE, annotation, claim_class, claim_names,
-    is_made_for, requested, suitable, volume_name,
+    MatchingVolumes, NO_PROVISIONER, SELECTED_NODE, annotation, claim_class, claim_names, is_made_for, requested,
+    suitable, volume_name,
 };
 use corev1_helpers::Labels;
-use k8s_openapi::api::core::v1::{
-    PersistentVolume, PersistentVolumeClaim, TopologySelectorLabelRequirement,
-};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorLabelRequirement};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use super::Storage;
@@ -64,36 +62,24 @@ impl Storage {
         Ok(claims)
     }
 
-    fn usable(
-        &self,
-        pod: &PodInfo,
-        name: Cow<'_, str>,
-        is_ephemeral: bool,
-    ) -> Result<&PersistentVolumeClaim, String> {
+    fn usable(&self, pod: &PodInfo, name: Cow<'_, str>, is_ephemeral: bool) -> Result<&PersistentVolumeClaim, String> {
         let namespace = &pod.key.namespace;
         let Some(claim) = self.claim(&ObjectKey::new(namespace, name.clone())) else {
             return Err(if is_ephemeral {
-                format!(
-                    "waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"
-                )
+                format!("waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}")
             } else {
                 not_found(&name)
             });
         };
         if claim.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Lost") {
             let volume = volume_name(claim).unwrap_or_default();
-            return Err(format!(
-                "persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"
-            ));
+            return Err(format!("persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"));
         }
         if claim.metadata.deletion_timestamp.is_some() {
             return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
         }
         if is_ephemeral && !is_made_for(claim, &pod.pod) {
-            return Err(format!(
-                "PVC {namespace}/{name} was not created for pod {} (pod is not owner)",
-                pod.key
-            ));
+            return Err(format!("PVC {namespace}/{name} was not created for pod {} (pod is not owner)", pod.key));
         }
         Ok(claim)
     }
@@ -123,9 +109,7 @@ impl Storage {
         labels: &Labels,
     ) -> impl Iterator<Item = &'a PersistentVolume> {
         let of_class = self.volumes.free(claim_class(claim).unwrap_or_default());
-        let near = of_class
-            .into_iter()
-            .flat_map(move |free| free.anchored(labels));
+        let near = of_class.into_iter().flat_map(move |free| free.anchored(labels));
         near.filter(move |volume| self.is_free(volume))
     }
 

@@ -26,10 +26,7 @@ fn object<K: DeserializeOwned>(value: Value) -> Arc<K> {
 }
 
 fn applied<K: DeserializeOwned>(new: Value) -> Change<K> {
-    Change::Applied {
-        old: None,
-        new: object(new),
-    }
+    Change::Applied { old: None, new: object(new) }
 }
 
 fn node(name: &str) -> Arc<Node> {
@@ -75,8 +72,7 @@ fn volume(name: &str, node: &str, change: Value) -> Value {
 }
 
 fn pod(name: &str, claims: &[&str]) -> Arc<PodInfo> {
-    let volume =
-        |claim: &&str| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}});
+    let volume = |claim: &&str| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}});
     let volumes: Vec<_> = claims.iter().map(volume).collect();
     pod_with(name, json!(volumes))
 }
@@ -117,11 +113,7 @@ impl Scheduler {
             "VolumeAttachment" => storage.attachment_changed(&applied(value)),
             other => panic!("{other}"),
         };
-        let expect = if kind == "VolumeAttachment" {
-            ClusterEvents::NONE
-        } else {
-            ClusterEvents::STORAGE
-        };
+        let expect = if kind == "VolumeAttachment" { ClusterEvents::NONE } else { ClusterEvents::STORAGE };
         assert_eq!(events, expect, "a new {kind}");
     }
 
@@ -161,20 +153,11 @@ fn unusable_claim_keeps_the_pod_unschedulable() {
     rejects([claim("c", "absent", json!({}))], unbound);
     rejects([claim("c", "", json!({}))], unbound);
     let named = json!({"spec": {"volumeName": "v"}});
-    rejects(
-        [
-            claim("c", "static", named.clone()),
-            volume("v", "a", json!({})),
-        ],
-        unbound,
-    );
+    rejects([claim("c", "static", named.clone()), volume("v", "a", json!({}))], unbound);
     let going = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
     rejects(with(going), "persistentvolumeclaim \"c\" is being deleted");
     let lost = json!({"status": {"phase": "Lost"}, "spec": {"volumeName": "v"}});
-    rejects(
-        with(lost),
-        "persistentvolumeclaim \"c\" bound to non-existent persistentvolume \"v\"",
-    );
+    rejects(with(lost), "persistentvolumeclaim \"c\" bound to non-existent persistentvolume \"v\"");
     rejects([bound("c", "v")], "persistentvolume \"v\" not found");
 }
 
@@ -187,7 +170,8 @@ fn pod_with_a_bound_claim_is_placed_where_its_volume_is() {
         "2 node(s) didn't match PersistentVolume's node affinity",
     );
     let anywhere = |zones: &str| {
-        let labels = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zones}}, "spec": {"nodeAffinity": null}});
+        let labels =
+            json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zones}}, "spec": {"nodeAffinity": null}});
         [bound("c", "v"), volume("v", "", labels)]
     };
     assert_eq!(outcome(anywhere("b")), "b");
@@ -202,26 +186,13 @@ fn pod_with_an_unbound_claim_is_scheduled_to_a_node_with_a_suitable_free_volume(
     rejects([waiting()], none);
     assert_eq!(outcome([waiting(), volume("v", "a", json!({}))]), "a");
     assert_eq!(outcome([waiting(), volume("v", "b", json!({}))]), "b");
-    rejects(
-        [
-            waiting(),
-            volume("v", "b", json!({"status": {"phase": "Released"}})),
-        ],
-        none,
-    );
+    rejects([waiting(), volume("v", "b", json!({"status": {"phase": "Released"}}))], none);
     let of_other = json!({"spec": {"claimRef": {"namespace": "ns", "name": "other"}}});
     rejects([waiting(), volume("v", "b", of_other)], none);
     let small = json!({"spec": {"capacity": {"storage": "1Gi"}}});
     rejects([waiting(), volume("v", "b", small)], none);
     let kept = json!({"spec": {"claimRef": {"namespace": "ns", "name": "c"}}});
-    assert_eq!(
-        outcome([
-            waiting(),
-            volume("v", "a", json!({})),
-            volume("w", "b", kept)
-        ]),
-        "b"
-    );
+    assert_eq!(outcome([waiting(), volume("v", "a", json!({})), volume("w", "b", kept)]), "b");
 }
 
 #[test]
@@ -273,57 +244,32 @@ fn pod_is_placed_where_there_is_capacity_for_all_its_new_volumes() {
     let full = nodes_say("2 node(s) did not have enough free storage");
     let capacity = |size: &str| json!({"capacity": size});
     assert!(check(vec![]).starts_with(&full));
-    assert_eq!(
-        check(vec![
-            pool("x", host("a"), capacity("1Gi")),
-            pool("y", host("b"), capacity("5Gi"))
-        ]),
-        "b"
-    );
-    assert_eq!(
-        check(vec![
-            pool("x", host("a"), capacity("5Gi")),
-            pool("y", host("b"), capacity("4Gi"))
-        ]),
-        "a"
-    );
+    assert_eq!(check(vec![pool("x", host("a"), capacity("1Gi")), pool("y", host("b"), capacity("5Gi"))]), "b");
+    assert_eq!(check(vec![pool("x", host("a"), capacity("5Gi")), pool("y", host("b"), capacity("4Gi"))]), "a");
     let one_small = json!({"capacity": "100Gi", "maximumVolumeSize": "1Gi"});
     assert!(check(vec![pool("x", json!({}), one_small)]).starts_with(&full));
     assert!(check(vec![pool("x", json!(null), capacity("100Gi"))]).starts_with(&full));
 
     let two = ["c", "d"].map(|name| claim(name, "dynamic", json!({})));
-    let capacities = [
-        pool("x", host("a"), capacity("9Gi")),
-        pool("y", host("b"), capacity("10Gi")),
-    ];
+    let capacities = [pool("x", host("a"), capacity("9Gi")), pool("y", host("b"), capacity("10Gi"))];
     let mut scheduler = Scheduler::new(two.into_iter().chain(capacities).chain([driver.clone()]));
-    assert_eq!(
-        scheduler.schedule(&pod("p", &["c", "d"])),
-        "b",
-        "capacity for both"
-    );
+    assert_eq!(scheduler.schedule(&pod("p", &["c", "d"])), "b", "capacity for both");
     assert!(check(vec![pool("x", json!({}), json!({}))]).starts_with(&full));
 }
 
 #[test]
 fn pod_with_an_ephemeral_volume_is_scheduled_only_once_it_owns_the_claim() {
-    let template =
-        json!({"volumeClaimTemplate": {"spec": {"resources": {"requests": {"storage": "1Gi"}}}}});
+    let template = json!({"volumeClaimTemplate": {"spec": {"resources": {"requests": {"storage": "1Gi"}}}}});
     let pod = pod_with("p", json!([{"name": "scratch", "ephemeral": template}]));
     let owned = |uid: &str| {
         let owner = json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid, "controller": true}]);
-        claim(
-            "p-scratch",
-            "dynamic",
-            json!({"metadata": {"ownerReferences": owner}}),
-        )
+        claim("p-scratch", "dynamic", json!({"metadata": {"ownerReferences": owner}}))
     };
     let check = |objects: Vec<Value>, expect: &str| {
         let outcome = Scheduler::new(objects).schedule(&pod);
         assert!(outcome.starts_with(expect), "{outcome}");
     };
-    let waits =
-        "waiting for ephemeral volume controller to create the persistentvolumeclaim \"p-scratch\"";
+    let waits = "waiting for ephemeral volume controller to create the persistentvolumeclaim \"p-scratch\"";
     check(vec![], &nodes_say(waits));
     let foreign = "PVC ns/p-scratch was not created for pod ns/p (pod is not owner)";
     check(vec![owned("other")], &nodes_say(foreign));

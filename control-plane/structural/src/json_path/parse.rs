@@ -27,11 +27,7 @@ fn parse(text: &str, depth: u32) -> Option<JsonPath> {
                 return None;
             }
             steps.push(Step::Recursive);
-            if after.starts_with(|c: char| c.is_alphanumeric() || c == '_') {
-                field(after, &mut steps)
-            } else {
-                after
-            }
+            if after.starts_with(|c: char| c.is_alphanumeric() || c == '_') { field(after, &mut steps) } else { after }
         } else {
             match first {
                 ' ' | '@' | '$' => &rest[1..],
@@ -122,15 +118,11 @@ fn array<'t>(text: &'t str, steps: &mut Vec<Step>, depth: u32) -> Option<&'t str
         return None;
     }
     if inner.contains(',') {
-        let parts = inner
-            .split(',')
-            .map(|part| parse(&format!("[{}]", part.trim()), depth + 1));
+        let parts = inner.split(',').map(|part| parse(&format!("[{}]", part.trim()), depth + 1));
         steps.push(Step::Union(parts.collect::<Option<Vec<_>>>()?.into()));
         return Some(rest);
     }
-    let named = inner
-        .strip_prefix('\'')
-        .and_then(|inner| inner.strip_suffix('\''));
+    let named = inner.strip_prefix('\'').and_then(|inner| inner.strip_suffix('\''));
     if let Some(name) = named.filter(|name| !name.contains('\'')) {
         steps.extend(parse(&format!(".{name}"), depth + 1)?.0);
         return Some(rest);
@@ -143,12 +135,7 @@ fn array<'t>(text: &'t str, steps: &mut Vec<Step>, depth: u32) -> Option<&'t str
         None | Some(&"") => Some(None),
         Some(text) => text.parse::<i64>().ok().map(Some),
     };
-    steps.push(Step::Slice {
-        from: bound(0)?,
-        to: bound(1)?,
-        single: bounds.len() == 1,
-        by: bound(2)?,
-    });
+    steps.push(Step::Slice { from: bound(0)?, to: bound(1)?, single: bounds.len() == 1, by: bound(2)? });
     Some(rest)
 }
 
@@ -171,10 +158,7 @@ fn filter<'t>(text: &'t str, steps: &mut Vec<Step>, depth: u32) -> Option<&'t st
     let is_operator = |c: char| "!<>=".contains(c);
     let operator = inner.find(is_operator).filter(|at| *at > 0);
     let step = match operator {
-        None => Step::Filter {
-            left: parse(inner, depth + 1)?,
-            compared: None,
-        },
+        None => Step::Filter { left: parse(inner, depth + 1)?, compared: None },
         Some(at) => {
             let right = inner[at..].trim_start_matches(is_operator);
             let operator = &inner[at..inner.len() - right.len()];

@@ -35,27 +35,14 @@ struct Outcome {
 }
 
 impl Outcome {
-    const VALID: Outcome = Outcome {
-        valid: true,
-        fulfilled: 1,
-    };
+    const VALID: Outcome = Outcome { valid: true, fulfilled: 1 };
 }
 
 /// Validates `value` against the schema `node`, and adds the violations to `errors`. `old` is the value before an update. `prefix` is the
 /// value's field path, which is empty for the whole object.
-pub(super) fn check(
-    node: &Node,
-    value: &Value,
-    old: Option<&Value>,
-    prefix: &str,
-    errors: &mut FieldErrors,
-) {
+pub(super) fn check(node: &Node, value: &Value, old: Option<&Value>, prefix: &str, errors: &mut FieldErrors) {
     let are_changes_valid = old.is_some_and(|old| {
-        let old = Old {
-            value: old,
-            node,
-            skips_unchanged: true,
-        };
+        let old = Old { value: old, node, skips_unchanged: true };
         check_location(node, value, Some(old), &Path::ROOT, None).valid
     });
     if !are_changes_valid {
@@ -65,22 +52,12 @@ pub(super) fn check(
 
 /// Validates the whole value against the schema `node`, without skipping unchanged parts, and adds the failures to `errors`. [`check`] must
 /// give the same result as this function.
-fn check_whole(
-    node: &Node,
-    value: &Value,
-    old: Option<&Value>,
-    prefix: &str,
-    errors: &mut FieldErrors,
-) {
+fn check_whole(node: &Node, value: &Value, old: Option<&Value>, prefix: &str, errors: &mut FieldErrors) {
     if check_node(node, value, None, &Path::ROOT, None).valid {
         return;
     }
     let mut failures = Failures::new(prefix);
-    let old = old.map(|value| Old {
-        value,
-        node,
-        skips_unchanged: false,
-    });
+    let old = old.map(|value| Old { value, node, skips_unchanged: false });
     check_location(node, value, old, &Path::ROOT, Some(&mut failures));
     failures.report(errors);
 }
@@ -115,15 +92,7 @@ fn check_node(
     path: &Path<'_>,
     failures: Option<&mut Failures<'_>>,
 ) -> Outcome {
-    let mut checker = Checker {
-        node,
-        value,
-        old,
-        path,
-        failures,
-        outcome: Outcome::VALID,
-        text_failed: false,
-    };
+    let mut checker = Checker { node, value, old, path, failures, outcome: Outcome::VALID, text_failed: false };
     checker.run();
     checker.outcome
 }
@@ -172,11 +141,7 @@ impl<'a> Checker<'a, '_, '_> {
     }
 
     /// Records a validation failure for the current value. The error message is the value's path, then `in body`, then the text `ends`.
-    fn fail(
-        &mut self,
-        ends: &str,
-        make: impl FnOnce(&Value, &api_machinery::FieldPath<'_>, &str) -> FieldError,
-    ) {
+    fn fail(&mut self, ends: &str, make: impl FnOnce(&Value, &api_machinery::FieldPath<'_>, &str) -> FieldError) {
         self.outcome.valid = false;
         let (path, value) = (self.path, self.value);
         if let Some(failures) = &mut self.failures {
@@ -186,9 +151,7 @@ impl<'a> Checker<'a, '_, '_> {
     }
 
     fn invalid(&mut self, ends: &str) {
-        self.fail(ends, |value, field, message| {
-            FieldError::invalid(field, value, message)
-        });
+        self.fail(ends, |value, field, message| FieldError::invalid(field, value, message));
     }
 
     /// Records a schema validation failure without a field path, as upstream does for some checks. `message` builds the text from the path
@@ -202,9 +165,7 @@ impl<'a> Checker<'a, '_, '_> {
 
     fn wrong_type(&mut self, expected: &str, found: &str) {
         let ends = format!("must be of type {expected}: {}", go_quote(found));
-        self.fail(&ends, |_, field, message| {
-            FieldError::type_invalid(field, found, message)
-        });
+        self.fail(&ends, |_, field, message| FieldError::type_invalid(field, found, message));
     }
 
     fn check_type(&mut self) {
@@ -224,9 +185,7 @@ impl<'a> Checker<'a, '_, '_> {
         let whole_float = found == Types::NUMBER
             && types.contains(Types::INTEGER)
             && self.value.as_f64().is_some_and(number::is_whole);
-        let fits = types.contains(found)
-            || whole_float
-            || found == Types::INTEGER && types.contains(Types::NUMBER);
+        let fits = types.contains(found) || whole_float || found == Types::INTEGER && types.contains(Types::NUMBER);
         if fits {
             return;
         }
@@ -257,9 +216,7 @@ impl<'a> Checker<'a, '_, '_> {
             (Check::OneOf(branches), _) => self.one_of(branches),
             (Check::AllOf(branches), _) => self.all_of(branches),
             (Check::Not(branch), _) if !self.try_branch(branch).valid => {}
-            (Check::Not(_), _) => {
-                self.whole(|path| format!("{} must not validate the schema (not)", go_quote(path)))
-            }
+            (Check::Not(_), _) => self.whole(|path| format!("{} must not validate the schema (not)", go_quote(path))),
             (Check::Enum(choices), _) => self.choice(choices),
             (check, Value::String(text)) => self.text(check, text),
             (check, Value::Number(_)) => self.number(check),
@@ -271,10 +228,7 @@ impl<'a> Checker<'a, '_, '_> {
 
     fn choice(&mut self, choices: &[Value]) {
         let value = self.value;
-        if choices
-            .iter()
-            .any(|choice| number::is_choice(value, choice))
-        {
+        if choices.iter().any(|choice| number::is_choice(value, choice)) {
             return;
         }
         self.fail("should be one of the choices", |value, field, _| {
@@ -295,16 +249,13 @@ impl<'a> Checker<'a, '_, '_> {
         // Characters are counted only where bytes do not show it.
         let shorter = |least: i64| {
             (text.len() as i64) < least
-                || (text.len() as i64) < least.saturating_mul(4)
-                    && (text.chars().count() as i64) < least
+                || (text.len() as i64) < least.saturating_mul(4) && (text.chars().count() as i64) < least
         };
         let longer = |most: i64| text.len() as i64 > most && text.chars().count() as i64 > most;
         self.text_failed = match check {
             Check::MaxLength(most) if longer(*most) => {
                 let ends = format!("should be at most {most} chars long");
-                self.fail(&ends, |_, field, _| {
-                    FieldError::too_long(field, usize::try_from(*most).unwrap_or_default())
-                });
+                self.fail(&ends, |_, field, _| FieldError::too_long(field, usize::try_from(*most).unwrap_or_default()));
                 true
             }
             Check::MinLength(least) if shorter(*least) => {
@@ -319,9 +270,7 @@ impl<'a> Checker<'a, '_, '_> {
                 }
                 Err(problem) => {
                     let text = pattern.text();
-                    self.invalid(&format!(
-                        "should match '{text}, but pattern is invalid: {problem}'"
-                    ));
+                    self.invalid(&format!("should match '{text}, but pattern is invalid: {problem}'"));
                     true
                 }
             },
@@ -344,9 +293,7 @@ impl<'a> Checker<'a, '_, '_> {
         match check {
             Check::MinItems(least) if (size as i64) < *least => {
                 let ends = format!("should have at least {least} items");
-                self.fail(&ends, |_, field, message| {
-                    FieldError::invalid(field, size, message)
-                });
+                self.fail(&ends, |_, field, message| FieldError::invalid(field, size, message));
             }
             Check::MaxItems(most) if size as i64 > *most => {
                 let ends = format!("should have at most {most} items");
@@ -355,9 +302,7 @@ impl<'a> Checker<'a, '_, '_> {
                 });
             }
             Check::UniqueItems if super::lists::first_repeated(items).is_some() => {
-                self.fail("shouldn't contain duplicates", |_, field, message| {
-                    FieldError::invalid(field, "", message)
-                });
+                self.fail("shouldn't contain duplicates", |_, field, message| FieldError::invalid(field, "", message));
             }
             _ => {}
         }
@@ -368,9 +313,7 @@ impl<'a> Checker<'a, '_, '_> {
         match check {
             Check::MinProperties(least) if (size as i64) < *least => {
                 let ends = format!("should have at least {least} properties");
-                self.fail(&ends, |_, field, message| {
-                    FieldError::invalid(field, size, message)
-                });
+                self.fail(&ends, |_, field, message| FieldError::invalid(field, size, message));
             }
             Check::MaxProperties(most) if size as i64 > *most => {
                 let ends = format!("should have at most {most} properties");
@@ -384,9 +327,7 @@ impl<'a> Checker<'a, '_, '_> {
                     if let Some(failures) = &mut self.failures {
                         let location = self.path.entry(name);
                         let message = format!("{location} in body is required");
-                        failures.at(&location, message, |field, _| {
-                            FieldError::required(field, "")
-                        });
+                        failures.at(&location, message, |field, _| FieldError::required(field, ""));
                     }
                 }
             }
@@ -426,9 +367,7 @@ impl<'a> Checker<'a, '_, '_> {
                     self.outcome.valid = false;
                     if let Some(failures) = &mut self.failures {
                         let message = format!("{location}.{name} in body is a forbidden property");
-                        failures.at(location, message, |field, message| {
-                            FieldError::invalid(field, "", message)
-                        });
+                        failures.at(location, message, |field, message| FieldError::invalid(field, "", message));
                     }
                     continue;
                 }
@@ -475,20 +414,12 @@ impl<'a> Checker<'a, '_, '_> {
             }
             outcomes.push(outcome);
         }
-        self.whole(|path| {
-            format!(
-                "{} must validate at least one schema (anyOf)",
-                go_quote(path)
-            )
-        });
+        self.whole(|path| format!("{} must validate at least one schema (anyOf)", go_quote(path)));
         self.explain(branches, &outcomes);
     }
 
     fn one_of(&mut self, branches: &[Arc<Node>]) {
-        let outcomes: Vec<Outcome> = branches
-            .iter()
-            .map(|branch| self.try_branch(branch))
-            .collect();
+        let outcomes: Vec<Outcome> = branches.iter().map(|branch| self.try_branch(branch)).collect();
         let valid = outcomes.iter().filter(|outcome| outcome.valid).count();
         if valid == 1 {
             let first = outcomes.into_iter().find(|outcome| outcome.valid);
@@ -517,12 +448,7 @@ impl<'a> Checker<'a, '_, '_> {
         }
         if valid < branches.len() {
             let none = if valid == 0 { ". None validated" } else { "" };
-            self.whole(|path| {
-                format!(
-                    "{} must validate all the schemas (allOf){none}",
-                    go_quote(path)
-                )
-            });
+            self.whole(|path| format!("{} must validate all the schemas (allOf){none}", go_quote(path)));
         }
     }
 }
@@ -559,11 +485,7 @@ fn old_items(old: Old<'_>) -> Option<OldItems<'_>> {
 impl<'v> OldItems<'v> {
     fn of(&self, item: &Value) -> Option<Old<'v>> {
         let value = self.by_key.get(&key_text(self.keys, item.as_object()?))?;
-        Some(Old {
-            value,
-            node: self.node,
-            skips_unchanged: self.skips_unchanged,
-        })
+        Some(Old { value, node: self.node, skips_unchanged: self.skips_unchanged })
     }
 }
 

@@ -28,10 +28,8 @@ pub(crate) struct Compiler {
 
 impl Compiler {
     pub(crate) fn node(&mut self, props: Props<'_>) -> Arc<Node> {
-        let mut properties: Vec<(Arc<str>, Arc<Node>)> = props
-            .properties()
-            .map(|(name, schema)| (self.name(name), self.node(schema)))
-            .collect();
+        let mut properties: Vec<(Arc<str>, Arc<Node>)> =
+            props.properties().map(|(name, schema)| (self.name(name), self.node(schema))).collect();
         properties.sort_by(|(a, _), (b, _)| a.cmp(b));
         let additional = match props.additional() {
             None => Additional::Unset,
@@ -42,11 +40,7 @@ impl Compiler {
         let int_or_string = props.flag("x-kubernetes-int-or-string");
         let type_name = if int_or_string { "" } else { props.type_name() };
         let mut node = Node {
-            types: if int_or_string {
-                Types::INT_OR_STRING
-            } else {
-                Types::parse(type_name)
-            },
+            types: if int_or_string { Types::INT_OR_STRING } else { Types::parse(type_name) },
             flags: Flags::default(),
             format: Format::parse(type_name, props.text("format")),
             list_type: match props.list_type() {
@@ -60,10 +54,7 @@ impl Compiler {
             items: props.schema("items").map(|items| self.node(items)),
             default: None,
             default_size: Size::default(),
-            keys: props
-                .texts("x-kubernetes-list-map-keys")
-                .map(str::to_owned)
-                .collect(),
+            keys: props.texts("x-kubernetes-list-map-keys").map(str::to_owned).collect(),
             checks: self.checks(props),
             rules: Rules::new(props),
         };
@@ -100,13 +91,10 @@ impl Compiler {
 
     fn checks(&mut self, props: Props<'_>) -> Box<[Check]> {
         let mut checks = Vec::new();
-        for (name, make) in [
-            ("anyOf", Check::AnyOf as fn(Box<[Arc<Node>]>) -> Check),
-            ("oneOf", Check::OneOf),
-            ("allOf", Check::AllOf),
-        ] {
-            let branches: Box<[Arc<Node>]> =
-                props.schemas(name).map(|one| self.node(one)).collect();
+        for (name, make) in
+            [("anyOf", Check::AnyOf as fn(Box<[Arc<Node>]>) -> Check), ("oneOf", Check::OneOf), ("allOf", Check::AllOf)]
+        {
+            let branches: Box<[Arc<Node>]> = props.schemas(name).map(|one| self.node(one)).collect();
             if !branches.is_empty() {
                 checks.push(make(branches));
             }
@@ -117,14 +105,12 @@ impl Compiler {
         let pattern = Some(props.text("pattern")).filter(|text| !text.is_empty());
         checks.extend(pattern.map(|text| Check::Pattern(self.pattern(text))));
         checks.extend(props.number("multipleOf").map(Check::MultipleOf));
-        checks.extend(props.number("minimum").map(|limit| Check::Minimum {
-            limit,
-            exclusive: props.flag("exclusiveMinimum"),
-        }));
-        checks.extend(props.number("maximum").map(|limit| Check::Maximum {
-            limit,
-            exclusive: props.flag("exclusiveMaximum"),
-        }));
+        checks.extend(
+            props.number("minimum").map(|limit| Check::Minimum { limit, exclusive: props.flag("exclusiveMinimum") }),
+        );
+        checks.extend(
+            props.number("maximum").map(|limit| Check::Maximum { limit, exclusive: props.flag("exclusiveMaximum") }),
+        );
         checks.extend(props.integer("minItems").map(Check::MinItems));
         checks.extend(props.integer("maxItems").map(Check::MaxItems));
         checks.extend(props.flag("uniqueItems").then_some(Check::UniqueItems));
@@ -133,10 +119,7 @@ impl Compiler {
         }
         checks.extend(props.integer("minProperties").map(Check::MinProperties));
         checks.extend(props.integer("maxProperties").map(Check::MaxProperties));
-        let required: Box<[Arc<str>]> = props
-            .texts("required")
-            .map(|name| self.name(name))
-            .collect();
+        let required: Box<[Arc<str>]> = props.texts("required").map(|name| self.name(name)).collect();
         if !required.is_empty() {
             checks.push(Check::Required(required));
         }
@@ -146,10 +129,7 @@ impl Compiler {
     /// Interns a node: returns an equal node that was compiled before, or else this one.
     fn shared(&mut self, node: Node) -> Arc<Node> {
         let content = content(&node).expect("writing to a String does not fail");
-        self.nodes
-            .entry(content)
-            .or_insert_with(|| Arc::new(node))
-            .clone()
+        self.nodes.entry(content).or_insert_with(|| Arc::new(node)).clone()
     }
 }
 
@@ -158,12 +138,7 @@ fn flags(props: Props<'_>, node: &Node) -> Flags {
         Additional::Schema(node) => Some(node),
         _ => None,
     };
-    let mut below = node
-        .properties
-        .iter()
-        .map(|(_, node)| node)
-        .chain(additional)
-        .chain(&node.items);
+    let mut below = node.properties.iter().map(|(_, node)| node).chain(additional).chain(&node.items);
     let embedded = props.flag("x-kubernetes-embedded-resource");
     let mut flags = Flags {
         nullable: props.flag("nullable"),
@@ -188,15 +163,7 @@ fn flags(props: Props<'_>, node: &Node) -> Flags {
 fn content(node: &Node) -> Result<String, std::fmt::Error> {
     let mut out = String::new();
     let address = |node: &Arc<Node>| Arc::as_ptr(node) as usize;
-    write!(
-        out,
-        "{} {:?} {:?} {:?} {:?}",
-        node.types.bits(),
-        node.flags,
-        node.format,
-        node.list_type,
-        node.keys
-    )?;
+    write!(out, "{} {:?} {:?} {:?} {:?}", node.types.bits(), node.flags, node.format, node.list_type, node.keys)?;
     for (name, child) in &node.properties {
         write!(out, "{name:?}{:x}", address(child))?;
     }
@@ -205,8 +172,7 @@ fn content(node: &Node) -> Result<String, std::fmt::Error> {
         other => write!(
             out,
             " {}",
-            matches!(other, Additional::Any) as u8
-                + 2 * matches!(other, Additional::Forbidden) as u8
+            matches!(other, Additional::Any) as u8 + 2 * matches!(other, Additional::Forbidden) as u8
         )?,
     }
     if let Some(items) = &node.items {

@@ -185,10 +185,7 @@ impl Node {
     }
 
     pub(crate) fn property(&self, name: &str) -> Option<&Arc<Node>> {
-        self.properties
-            .binary_search_by(|(known, _)| (**known).cmp(name))
-            .ok()
-            .map(|index| &self.properties[index].1)
+        self.properties.binary_search_by(|(known, _)| (**known).cmp(name)).ok().map(|index| &self.properties[index].1)
     }
 
     /// Returns the schema of a map's values (`additionalProperties`), if this node has one.
@@ -213,9 +210,6 @@ impl Node {
 
 /// Returns the key of an item in a map list: the item's value for each of the key fields in `keys`, with `None` for a field that the item
 /// lacks.
-pub(crate) fn list_key<'v>(
-    keys: &[String],
-    item: &'v Map<String, Value>,
-) -> Vec<Option<&'v Value>> {
+pub(crate) fn list_key<'v>(keys: &[String], item: &'v Map<String, Value>) -> Vec<Option<&'v Value>> {
     keys.iter().map(|key| item.get(key)).collect()
 }

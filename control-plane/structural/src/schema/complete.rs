@@ -5,9 +5,7 @@
 
 use std::sync::Arc;
 
-use api_machinery::{
-    DecodeError, FieldError, FieldPath, Form, Schema as Builtin, StrictError, TypeId, decode,
-};
+use api_machinery::{DecodeError, FieldError, FieldPath, Form, Schema as Builtin, StrictError, TypeId, decode};
 use serde_json::{Map, Value};
 
 use super::compiled::{Child, Node};
@@ -26,17 +24,12 @@ fn is_meta(name: &str) -> bool {
 }
 
 pub(super) fn object_meta() -> TypeId {
-    Builtin::global()
-        .named("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta")
-        .expect("ObjectMeta is a built-in type")
+    Builtin::global().named("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").expect("ObjectMeta is a built-in type")
 }
 
 /// Prunes the fields that the schema does not know from an object, and returns their paths, sorted.
 pub(super) fn prune_object(object: &mut Value, root: &Node, keep_nulls: bool) -> Vec<String> {
-    let mut pruner = Pruner {
-        unknown: Some(Vec::new()),
-        keep_nulls,
-    };
+    let mut pruner = Pruner { unknown: Some(Vec::new()), keep_nulls };
     if let Value::Object(map) = object {
         pruner.object(map, root, root.flags.preserve, true, &Path::ROOT);
     }
@@ -47,10 +40,7 @@ pub(super) fn prune_object(object: &mut Value, root: &Node, keep_nulls: bool) ->
 
 /// Prunes the fields that the schema does not know from a value. Nulls are kept.
 pub(super) fn prune(value: &mut Value, node: &Node) {
-    let mut pruner = Pruner {
-        unknown: None,
-        keep_nulls: true,
-    };
+    let mut pruner = Pruner { unknown: None, keep_nulls: true };
     pruner.value(value, Some(node), false, &Path::ROOT);
 }
 
@@ -86,14 +76,7 @@ impl Pruner {
         }
     }
 
-    fn object(
-        &mut self,
-        map: &mut Map<String, Value>,
-        node: &Node,
-        preserve: bool,
-        resource: bool,
-        path: &Path<'_>,
-    ) {
+    fn object(&mut self, map: &mut Map<String, Value>, node: &Node, preserve: bool, resource: bool, path: &Path<'_>) {
         map.retain(|name, value| {
             if resource && is_meta(name) {
                 return true;
@@ -216,10 +199,7 @@ pub(super) fn decode_metadata(
         Malformed::Reject => None,
         Malformed::Drop => Some(metadata.clone()),
     };
-    match (
-        decode(Builtin::global(), object_meta(), metadata, Form::Complete),
-        whole,
-    ) {
+    match (decode(Builtin::global(), object_meta(), metadata, Form::Complete), whole) {
         (Ok(unknown), _) => Ok(unknown),
         (Err(error), None) => Err(error),
         (Err(_), Some(whole)) => {
@@ -325,11 +305,7 @@ fn coerce_resource(
         Err(error) => {
             let mut before = before.unwrap_or_default();
             before.sort_all_objects();
-            Err(Box::new(FieldError::invalid(
-                &location,
-                before,
-                error.to_string(),
-            )))
+            Err(Box::new(FieldError::invalid(&location, before, error.to_string())))
         }
     }
 }
@@ -349,11 +325,7 @@ pub(super) fn fit(
             duplicate => duplicate,
         }));
     }
-    found.extend(
-        prune_object(object, root, keep_nulls)
-            .into_iter()
-            .map(StrictError::Unknown),
-    );
+    found.extend(prune_object(object, root, keep_nulls).into_iter().map(StrictError::Unknown));
     if root.flags.embeds {
         let mut unknown = Vec::new();
         coerce_below(object, root, malformed, &mut unknown)?;

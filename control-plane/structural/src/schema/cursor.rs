@@ -45,19 +45,12 @@ pub enum Merge<'s> {
 
 impl<'s> Cursor<'s> {
     pub(super) fn root(node: &'s Node) -> Cursor<'s> {
-        Cursor {
-            kind: Kind::Resource(node),
-            preserve: node.flags.preserve,
-        }
+        Cursor { kind: Kind::Resource(node), preserve: node.flags.preserve }
     }
 
     fn below(self, node: &'s Arc<Node>) -> Cursor<'s> {
         Cursor {
-            kind: if node.flags.embedded {
-                Kind::Resource(node)
-            } else {
-                Kind::Node(node)
-            },
+            kind: if node.flags.embedded { Kind::Resource(node) } else { Kind::Node(node) },
             preserve: self.preserve || node.flags.preserve,
         }
     }
@@ -91,9 +84,7 @@ impl<'s> Cursor<'s> {
             Types::INTEGER | Types::NUMBER => Merge::Scalar("numeric"),
             Types::BOOLEAN => Merge::Scalar("boolean"),
             Types::ARRAY => Merge::List(node.list_type.unwrap_or(ListType::Atomic), &node.keys),
-            Types::OBJECT => Merge::Map {
-                atomic: node.flags.atomic_map,
-            },
+            Types::OBJECT => Merge::Map { atomic: node.flags.atomic_map },
             _ => Merge::Untyped,
         }
     }
@@ -102,9 +93,7 @@ impl<'s> Cursor<'s> {
     pub fn declares(self, name: &str) -> bool {
         let resource = matches!(self.kind, Kind::Resource(_));
         resource && matches!(name, "apiVersion" | "kind" | "metadata")
-            || self
-                .node()
-                .is_some_and(|node| node.property(name).is_some())
+            || self.node().is_some_and(|node| node.property(name).is_some())
     }
 
     /// Returns whether the schema allows the object at this cursor to have fields with arbitrary names.
@@ -115,10 +104,7 @@ impl<'s> Cursor<'s> {
         match node.additional {
             Additional::Schema(_) | Additional::Any => true,
             Additional::Forbidden => false,
-            Additional::Unset => {
-                self.preserve
-                    || node.properties.is_empty() && !matches!(self.kind, Kind::Resource(_))
-            }
+            Additional::Unset => self.preserve || node.properties.is_empty() && !matches!(self.kind, Kind::Resource(_)),
         }
     }
 

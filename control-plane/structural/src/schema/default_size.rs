@@ -17,9 +17,7 @@ const UNMEASURED_BYTES: usize = 4 << 10;
 
 /// Returns the error message for a value that its defaults would make too large.
 pub(super) fn too_large() -> String {
-    format!(
-        "with the defaults of its schema it would have more than {MAX_BYTES} bytes or {MAX_VALUES} values"
-    )
+    format!("with the defaults of its schema it would have more than {MAX_BYTES} bytes or {MAX_VALUES} values")
 }
 
 /// The size of a value when it is written as JSON: the number of JSON values in it, and its length in bytes. The extra bytes of escape
@@ -56,10 +54,7 @@ impl Size {
     }
 
     fn of_name(name: &str) -> Size {
-        Size {
-            values: 0,
-            bytes: name.len() + 3,
-        }
+        Size { values: 0, bytes: name.len() + 3 }
     }
 
     /// Computes the size that `value` would have with the defaults of the schema `node` applied. Counting stops at the size limit, so a

@@ -44,14 +44,7 @@ pub(super) fn check_defaults(
         errors.extend(found.iter().cloned());
     }
     if let (Some(items), Some(node)) = (schema.schema("items"), &node.items) {
-        check_defaults(
-            items,
-            node,
-            &path.child("items"),
-            require_pruned,
-            false,
-            errors,
-        );
+        check_defaults(items, node, &path.child("items"), require_pruned, false, errors);
     }
     let properties = path.child("properties");
     for (name, property) in schema.properties() {
@@ -63,12 +56,7 @@ pub(super) fn check_defaults(
 }
 
 /// Rejects a default whose schema names a type that does not exist, since no value can have that type.
-fn check_unknown_type(
-    default: &Value,
-    expected: &str,
-    path: &FieldPath<'_>,
-    errors: &mut FieldErrors,
-) {
+fn check_unknown_type(default: &Value, expected: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let found = Types::of(default);
     if !expected.is_empty() && Types::parse(expected) == Types::ANY && found != Types::ANY {
         let found = found.name();
@@ -77,13 +65,7 @@ fn check_unknown_type(
     }
 }
 
-fn check_default(
-    default: &Value,
-    node: &Node,
-    path: &FieldPath<'_>,
-    require_pruned: bool,
-    errors: &mut FieldErrors,
-) {
+fn check_default(default: &Value, node: &Node, path: &FieldPath<'_>, require_pruned: bool, errors: &mut FieldErrors) {
     let mut pruned = default.clone();
     prune(&mut pruned, node);
     if require_pruned && pruned != *default {

@@ -12,12 +12,7 @@ use super::compiled::{Child, Node};
 use super::complete::object_meta;
 
 /// Checks all embedded resources of a value.
-pub(super) fn check_embedded(
-    value: &Value,
-    node: &Node,
-    path: &FieldPath<'_>,
-    errors: &mut FieldErrors,
-) {
+pub(super) fn check_embedded(value: &Value, node: &Node, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !node.flags.embeds || errors.is_full() {
         return;
     }
@@ -28,9 +23,7 @@ pub(super) fn check_embedded(
             }
             for (name, value) in map {
                 match node.child(name) {
-                    Child::Property(below) => {
-                        check_embedded(value, below, &path.child(name), errors)
-                    }
+                    Child::Property(below) => check_embedded(value, below, &path.child(name), errors),
                     Child::Entry(below) => check_embedded(value, below, &path.key(name), errors),
                     Child::Any | Child::Unknown => {}
                 }
@@ -48,11 +41,7 @@ pub(super) fn check_embedded(
 }
 
 /// Validates the `apiVersion`, `kind` and `metadata` of an embedded resource.
-pub(super) fn check_resource(
-    map: &Map<String, Value>,
-    path: &FieldPath<'_>,
-    errors: &mut FieldErrors,
-) {
+pub(super) fn check_resource(map: &Map<String, Value>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["apiVersion", "kind"] {
         let location = path.child(name);
         match map.get(name) {
@@ -64,8 +53,7 @@ pub(super) fn check_resource(
                 let wrong = dns_1035_label_errors(&text.to_lowercase());
                 if !wrong.is_empty() {
                     let wrong = wrong.join(",");
-                    let detail =
-                        format!("may have mixed case, but should otherwise match: {wrong}");
+                    let detail = format!("may have mixed case, but should otherwise match: {wrong}");
                     errors.push(FieldError::invalid(&location, text.as_str(), detail));
                 }
             }
@@ -84,12 +72,7 @@ pub(super) fn check_resource(
 
 fn check_metadata(metadata: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut decoded = metadata.clone();
-    if let Err(error) = decode(
-        Builtin::global(),
-        object_meta(),
-        &mut decoded,
-        Form::Complete,
-    ) {
+    if let Err(error) = decode(Builtin::global(), object_meta(), &mut decoded, Form::Complete) {
         let location = path.child("metadata");
         errors.push(FieldError::invalid(&location, metadata, error.to_string()));
         return;
@@ -100,9 +83,7 @@ fn check_metadata(metadata: &Value, path: &FieldPath<'_>, errors: &mut FieldErro
         resource.set(&["metadata", "name"], "unnamed");
     }
     let namespaced = !resource.namespace().is_empty();
-    let found = validate_meta_create(&resource, namespaced, |name| {
-        path_segment_errors(&name.checked())
-    });
+    let found = validate_meta_create(&resource, namespaced, |name| path_segment_errors(&name.checked()));
     errors.extend(found.iter().cloned().map(|mut error| {
         error.field = path.child(&error.field).to_string();
         error

@@ -43,9 +43,7 @@ struct RatchetState<'v> {
 
 impl<'v> RatchetState<'v> {
     fn is_unchanged(self) -> bool {
-        self.here
-            .or(self.above)
-            .is_some_and(|pair| pair.new == pair.old)
+        self.here.or(self.above).is_some_and(|pair| pair.new == pair.old)
     }
 
     fn below(self, here: Option<Pair<'v>>) -> RatchetState<'v> {
@@ -64,17 +62,8 @@ struct Evaluation<'e> {
 
 /// Evaluates all CEL validation rules of the schema `root` on a custom resource. Returns warnings for the rules that were already violated
 /// before the update.
-pub(super) fn evaluate(
-    root: &Node,
-    object: &Value,
-    old: Option<&Value>,
-    errors: &mut FieldErrors,
-) -> Vec<String> {
-    let mut evaluation = Evaluation {
-        errors,
-        warnings: Vec::new(),
-        budget: Budget::new(LIMIT_PER_OBJECT),
-    };
+pub(super) fn evaluate(root: &Node, object: &Value, old: Option<&Value>, errors: &mut FieldErrors) -> Vec<String> {
+    let mut evaluation = Evaluation { errors, warnings: Vec::new(), budget: Budget::new(LIMIT_PER_OBJECT) };
     let here = old.map(|old| Pair { new: object, old });
     let before = RatchetState { here, above: None };
     // What remains unchecked has been reported.
@@ -84,20 +73,11 @@ pub(super) fn evaluate(
 
 /// Evaluates all CEL validation rules on a schema's default value twice: once as on a create, without an old value, and once as on an
 /// update that leaves the value unchanged.
-pub(super) fn evaluate_default(
-    node: &Node,
-    value: &Value,
-    path: &FieldPath<'_>,
-    errors: &mut FieldErrors,
-) {
+pub(super) fn evaluate_default(node: &Node, value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for old in [Some(value), None] {
         let before = errors.len();
         let budget = Budget::new(LIMIT_PER_OBJECT);
-        let mut evaluation = Evaluation {
-            errors,
-            warnings: Vec::new(),
-            budget,
-        };
+        let mut evaluation = Evaluation { errors, warnings: Vec::new(), budget };
         let _ = evaluation.value(node, value, old, RatchetState::default(), path, false);
         if errors.len() > before {
             return;
@@ -163,25 +143,12 @@ impl Evaluation<'_> {
         let keyed = node.list_type == Some(ListType::Map);
         let key = |item: &Value| {
             let key = list_key(&node.keys, item.as_object()?);
-            Some(
-                key.into_iter()
-                    .map(|value| format!("{value:?}"))
-                    .collect::<String>(),
-            )
+            Some(key.into_iter().map(|value| format!("{value:?}")).collect::<String>())
         };
-        let known = old
-            .and_then(Value::as_array)
-            .filter(|_| keyed)
-            .into_iter()
-            .flatten();
-        let known: HashMap<String, &Value> =
-            known.filter_map(|item| Some((key(item)?, item))).collect();
+        let known = old.and_then(Value::as_array).filter(|_| keyed).into_iter().flatten();
+        let known: HashMap<String, &Value> = known.filter_map(|item| Some((key(item)?, item))).collect();
         for (index, item) in items.iter().enumerate() {
-            let old = if known.is_empty() {
-                None
-            } else {
-                key(item).and_then(|key| known.get(&key).copied())
-            };
+            let old = if known.is_empty() { None } else { key(item).and_then(|key| known.get(&key).copied()) };
             let before = before.below(old.map(|old| Pair { new: item, old }));
             self.value(below, item, old, before, &path.index(index), false)?;
         }
@@ -205,11 +172,7 @@ impl Evaluation<'_> {
             return Ok(());
         }
         let whole = cel::Resource(node);
-        let schema: &dyn cel::Schema = if root || node.flags.embedded {
-            &whole
-        } else {
-            node
-        };
+        let schema: &dyn cel::Schema = if root || node.flags.embedded { &whole } else { node };
         let type_name = node.types.name();
         let program = match &compiled.program {
             Ok(program) => program,
@@ -239,7 +202,8 @@ impl Evaluation<'_> {
                         (true, format!("'{error}': {more}: {name}"))
                     }
                     ErrorKind::Evaluation if error.to_string().starts_with("no such overload") => {
-                        let more = "call arguments did not match a supported operator, function or macro signature for rule";
+                        let more =
+                            "call arguments did not match a supported operator, function or macro signature for rule";
                         (false, format!("'{error}': {more}: {name}"))
                     }
                     ErrorKind::Evaluation => (false, format!("{error} evaluating rule: {name}")),
@@ -283,8 +247,7 @@ impl Evaluation<'_> {
         match program.evaluate(activation, &mut self.budget) {
             Ok(value) => {
                 let text = value.as_str().unwrap_or_default().trim();
-                let usable =
-                    !text.is_empty() && text.len() <= MAX_MESSAGE_BYTES && !text.contains('\n');
+                let usable = !text.is_empty() && text.len() <= MAX_MESSAGE_BYTES && !text.contains('\n');
                 Ok(if usable { text.to_owned() } else { plain })
             }
             Err(error) if error.kind() == ErrorKind::Evaluation => Ok(plain),
@@ -319,13 +282,7 @@ fn named(mut error: FieldError) -> FieldError {
     error
 }
 
-fn broken(
-    rule: &Rule,
-    node: &Node,
-    value: &Value,
-    path: &FieldPath<'_>,
-    message: String,
-) -> FieldError {
+fn broken(rule: &Rule, node: &Node, value: &Value, path: &FieldPath<'_>, message: String) -> FieldError {
     let error = match rule.reason {
         Reason::Invalid => FieldError::invalid(path, value, message),
         Reason::Forbidden => FieldError::forbidden(path, message),

@@ -84,22 +84,14 @@ pub(crate) struct Rules {
 
 impl Rules {
     pub(crate) fn new(schema: Props<'_>) -> Option<Box<Rules>> {
-        let rules: Box<[Rule]> = schema
-            .rules()
-            .iter()
-            .map(|rule| Rule::new(rule, schema))
-            .collect();
+        let rules: Box<[Rule]> = schema.rules().iter().map(|rule| Rule::new(rule, schema)).collect();
         let compiled = OnceLock::new();
         (!rules.is_empty()).then(|| Box::new(Rules { rules, compiled }))
     }
 
     /// Returns each CEL rule with its compiled program, compiling the rules on the first call. `resource` says whether `node` is the schema
     /// of a whole Kubernetes object.
-    pub(crate) fn compiled(
-        &self,
-        node: &Node,
-        resource: bool,
-    ) -> impl Iterator<Item = (&Rule, &Compiled)> {
+    pub(crate) fn compiled(&self, node: &Node, resource: bool) -> impl Iterator<Item = (&Rule, &Compiled)> {
         let compiled = self.compiled.get_or_init(|| {
             let compile = |rule| COMPILATION.with([]).time(|| compile(rule, node, resource));
             self.rules.iter().map(compile).collect()
@@ -112,24 +104,15 @@ fn compile(rule: &Rule, node: &Node, resource: bool) -> Compiled {
     with_environment(node, resource, rule, |environment| {
         let Some(environment) = environment else {
             let program = Err("failed to convert to declType for CEL validation rules".to_owned());
-            return Compiled {
-                program,
-                message: None,
-                reads_old: false,
-            };
+            return Compiled { program, message: None, reads_old: false };
         };
         let checked = environment.check(&rule.expression);
         let message = match &*rule.message_expression {
             "" => None,
-            text => environment
-                .check(text)
-                .ok()
-                .and_then(|checked| checked.program().ok()),
+            text => environment.check(text).ok().and_then(|checked| checked.program().ok()),
         };
         Compiled {
-            reads_old: checked
-                .as_ref()
-                .is_ok_and(|checked| checked.reads("oldSelf")),
+            reads_old: checked.as_ref().is_ok_and(|checked| checked.reads("oldSelf")),
             program: match checked {
                 Ok(checked) => checked.program().map_err(|error| error.to_string()),
                 Err(issues) => Err(issues.to_string()),
@@ -147,15 +130,8 @@ pub(crate) fn with_environment<T>(
     use_it: impl FnOnce(Option<Environment<'_>>) -> T,
 ) -> T {
     let whole = Resource(node);
-    let schema: &dyn cel::Schema = if resource || node.flags.embedded {
-        &whole
-    } else {
-        node
-    };
-    use_it(Environment::for_rule(
-        schema,
-        rule.optional_old == Some(true),
-    ))
+    let schema: &dyn cel::Schema = if resource || node.flags.embedded { &whole } else { node };
+    use_it(Environment::for_rule(schema, rule.optional_old == Some(true)))
 }
 
 impl cel::Schema for Node {
@@ -213,14 +189,12 @@ impl cel::Schema for Node {
     }
 
     fn max_size(&self) -> Option<i64> {
-        self.checks
-            .iter()
-            .find_map(|check| match (check, self.types) {
-                (Check::MaxLength(most), Types::STRING | Types::INT_OR_STRING)
-                | (Check::MaxItems(most), Types::ARRAY)
-                | (Check::MaxProperties(most), Types::OBJECT) => Some(*most),
-                _ => None,
-            })
+        self.checks.iter().find_map(|check| match (check, self.types) {
+            (Check::MaxLength(most), Types::STRING | Types::INT_OR_STRING)
+            | (Check::MaxItems(most), Types::ARRAY)
+            | (Check::MaxProperties(most), Types::OBJECT) => Some(*most),
+            _ => None,
+        })
     }
 
     fn longest_choice(&self) -> Option<usize> {

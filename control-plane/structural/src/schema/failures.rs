@@ -20,10 +20,7 @@ pub(super) struct Failures<'p> {
 
 impl<'p> Failures<'p> {
     pub(super) fn new(prefix: &'p str) -> Self {
-        Failures {
-            prefix,
-            found: Vec::new(),
-        }
+        Failures { prefix, found: Vec::new() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -58,17 +55,12 @@ impl<'p> Failures<'p> {
 
     /// Records a failure for the validated value as a whole, because upstream attributes it to none of the value's fields.
     pub(super) fn whole(&mut self, message: String) {
-        self.at(&Path::ROOT, message, |field, message| {
-            FieldError::invalid(field, "", message)
-        });
+        self.at(&Path::ROOT, message, |field, message| FieldError::invalid(field, "", message));
     }
 
     pub(super) fn report(self, errors: &mut FieldErrors) {
         let mut stated = HashSet::new();
-        let first = self
-            .found
-            .into_iter()
-            .filter(|(message, _)| stated.insert(message.clone()));
+        let first = self.found.into_iter().filter(|(message, _)| stated.insert(message.clone()));
         errors.extend(first.map(|(_, error)| error));
     }
 }

@@ -122,10 +122,7 @@ impl Format {
     }
 
     pub(crate) fn is_of_string(self) -> bool {
-        !matches!(
-            self,
-            Format::Int32 | Format::Int64 | Format::Float | Format::Double
-        )
+        !matches!(self, Format::Int32 | Format::Int64 | Format::Float | Format::Double)
     }
 }
 
@@ -146,10 +143,7 @@ static CARD: LazyLock<Regex> = LazyLock::new(|| {
 
 fn is_label(text: &str) -> bool {
     let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    !text.is_empty()
-        && text.bytes().all(|b| inner(b) || b == b'-')
-        && !text.starts_with('-')
-        && !text.ends_with('-')
+    !text.is_empty() && text.bytes().all(|b| inner(b) || b == b'-') && !text.starts_with('-') && !text.ends_with('-')
 }
 
 /// Returns whether the text is a host name. Letters and symbols of any script are allowed, and the last of several labels may have no
@@ -164,9 +158,7 @@ fn is_hostname(text: &str) -> bool {
     }
     let inner = |label: &str| {
         let edge = |c: Option<char>| c.is_some_and(symbol);
-        edge(label.chars().next())
-            && edge(label.chars().next_back())
-            && label.chars().all(|c| c == '-' || symbol(c))
+        edge(label.chars().next()) && edge(label.chars().next_back()) && label.chars().all(|c| c == '-' || symbol(c))
     };
     match text.rsplit_once('.') {
         None => {
@@ -176,9 +168,7 @@ fn is_hostname(text: &str) -> bool {
         Some((labels, last)) => {
             let letters = (2..=63).contains(&last.chars().count());
             letters
-                && last
-                    .chars()
-                    .all(|c| c.is_ascii_alphabetic() || !c.is_ascii() && is(&LETTER, c))
+                && last.chars().all(|c| c.is_ascii_alphabetic() || !c.is_ascii() && is(&LETTER, c))
                 && labels.split('.').all(inner)
         }
     }
@@ -188,13 +178,8 @@ fn is_hostname(text: &str) -> bool {
 /// brackets.
 fn is_email(text: &str) -> bool {
     let text = text.trim_matches([' ', '\t']);
-    let address = match text
-        .strip_suffix('>')
-        .and_then(|text| text.rsplit_once('<'))
-    {
-        Some((name, address)) if !name.contains(['<', '>', '@', ',']) || name.starts_with('"') => {
-            address
-        }
+    let address = match text.strip_suffix('>').and_then(|text| text.rsplit_once('<')) {
+        Some((name, address)) if !name.contains(['<', '>', '@', ',']) || name.starts_with('"') => address,
         Some(_) => return false,
         None => text,
     };
@@ -203,8 +188,7 @@ fn is_email(text: &str) -> bool {
     };
     let atom = |text: &str| {
         let special = |c: char| c.is_whitespace() || c.is_control() || "()<>[]:;@\\,\"".contains(c);
-        text.split('.')
-            .all(|part| !part.is_empty() && !part.contains(special))
+        text.split('.').all(|part| !part.is_empty() && !part.contains(special))
     };
     let quoted = |text: &str| text.len() >= 2 && text.starts_with('"') && text.ends_with('"');
     let literal = domain.starts_with('[') && domain.ends_with(']');
@@ -222,9 +206,7 @@ fn is_request_uri(text: &str) -> bool {
     let scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
     let rest = match text.split_once(':') {
         Some(("", _)) => return false,
-        Some((name, rest))
-            if name.starts_with(|c: char| c.is_ascii_alphabetic()) && name.chars().all(scheme) =>
-        {
+        Some((name, rest)) if name.starts_with(|c: char| c.is_ascii_alphabetic()) && name.chars().all(scheme) => {
             if !rest.starts_with('/') {
                 return true;
             }
@@ -239,9 +221,7 @@ fn is_request_uri(text: &str) -> bool {
         _ => return is_unescapable(rest),
     };
     let (authority, path) = authority.split_at(authority.find('/').unwrap_or(authority.len()));
-    let host = authority
-        .rsplit_once('@')
-        .map_or(authority, |(_, host)| host);
+    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
     is_host(host) && is_unescapable(path)
 }
 
@@ -254,9 +234,7 @@ fn is_host(host: &str) -> bool {
         None => host.find(':').map_or("", |at| &host[at..]),
     };
     let digits = |port: &str| port.bytes().all(|b| b.is_ascii_digit());
-    let known = |c: char| {
-        !c.is_ascii() || c.is_ascii_alphanumeric() || "-_.~!$&'()*+,;=:[]<>\"%".contains(c)
-    };
+    let known = |c: char| !c.is_ascii() || c.is_ascii_alphanumeric() || "-_.~!$&'()*+,;=:[]<>\"%".contains(c);
     (port.is_empty() || port.strip_prefix(':').is_some_and(digits)) && host.chars().all(known)
 }
 
@@ -349,11 +327,7 @@ fn is_isbn13(text: &str) -> bool {
         return false;
     }
     let weight = |index: usize| if index.is_multiple_of(2) { 1 } else { 3 };
-    let sum: u32 = digits
-        .iter()
-        .enumerate()
-        .map(|(i, b)| u32::from(b - b'0') * weight(i))
-        .sum();
+    let sum: u32 = digits.iter().enumerate().map(|(i, b)| u32::from(b - b'0') * weight(i)).sum();
     sum.is_multiple_of(10)
 }
 
@@ -379,10 +353,7 @@ fn is_hex_color(text: &str) -> bool {
 fn is_base64(text: &str) -> bool {
     let body = text.trim_end_matches('=');
     let known = |b: u8| b.is_ascii_alphanumeric() || b == b'+' || b == b'/';
-    !text.is_empty()
-        && text.len().is_multiple_of(4)
-        && text.len() - body.len() <= 2
-        && body.bytes().all(known)
+    !text.is_empty() && text.len().is_multiple_of(4) && text.len() - body.len() <= 2 && body.bytes().all(known)
 }
 
 fn is_date(text: &str) -> bool {
@@ -408,18 +379,15 @@ fn is_date(text: &str) -> bool {
 
 /// Returns whether the text is a date, `T`, and a time with a zone. The seconds may have any fraction.
 fn is_date_time(text: &str) -> bool {
-    static TIME: LazyLock<Regex> = LazyLock::new(|| {
-        fixed(r"^([0-9]{2}):([0-9]{2}):([0-9]{2})(.[0-9]+)?(z|([+-][0-9]{2}:[0-9]{2}))$")
-    });
+    static TIME: LazyLock<Regex> =
+        LazyLock::new(|| fixed(r"^([0-9]{2}):([0-9]{2}):([0-9]{2})(.[0-9]+)?(z|([+-][0-9]{2}:[0-9]{2}))$"));
     let lower = text.to_lowercase();
     let mut parts = lower.split('t');
     let (Some(date), Some(time)) = (parts.next(), parts.next()) else {
         return false;
     };
     is_date(date)
-        && TIME
-            .captures(time)
-            .is_some_and(|found| &found[1] <= "23" && &found[2] <= "59" && &found[3] <= "59")
+        && TIME.captures(time).is_some_and(|found| &found[1] <= "23" && &found[2] <= "59" && &found[3] <= "59")
 }
 
 /// Returns whether the text is a Go duration, or contains a number with a unit anywhere: `1 hour`, `P1D`.
@@ -436,11 +404,7 @@ mod tests {
         for (format, yes, no) in [
             ("date", "2024-02-29", "2023-02-29"),
             ("date-time", "2026-01-02T03:04:05Z", "2026-01-02"),
-            (
-                "datetime",
-                "2026-01-02t03:04:05.5+01:00",
-                "2026-01-02T24:00:00Z",
-            ),
+            ("datetime", "2026-01-02t03:04:05.5+01:00", "2026-01-02T24:00:00Z"),
             ("duration", "1 hour", "hour"),
             ("duration", "P1D", "1 x"),
             ("email", "Me <a@example.com>", "a@"),
@@ -450,16 +414,8 @@ mod tests {
             ("ipv6", "::1", "10.0.0.1"),
             ("cidr", "10.0.0.0/8", "10.0.0.0/33"),
             ("mac", "0000.5e00.5301", "00:00"),
-            (
-                "uuid3",
-                "0f0f0f0f-0000-3000-8000-000000000000",
-                "0f0f0f0f-0000-4000-8000-000000000000",
-            ),
-            (
-                "uuid4",
-                "0F0F0F0F000040008000000000000000",
-                "0f0f0f0f-0000-4000-7000-000000000000",
-            ),
+            ("uuid3", "0f0f0f0f-0000-3000-8000-000000000000", "0f0f0f0f-0000-4000-8000-000000000000"),
+            ("uuid4", "0F0F0F0F000040008000000000000000", "0f0f0f0f-0000-4000-7000-000000000000"),
             ("uri", "https://example.com/x?y z", "no uri"),
             ("uri", "/x%20y", "/x%2"),
             ("byte", "eA==", "eA="),

@@ -20,17 +20,11 @@ pub(crate) struct Schemas {
 
 impl Schemas {
     pub(crate) fn new(crd: Bytes) -> Schemas {
-        Schemas {
-            crd,
-            nodes: OnceLock::new(),
-        }
+        Schemas { crd, nodes: OnceLock::new() }
     }
 
     pub(super) fn compiled(node: Arc<Node>) -> Schemas {
-        Schemas {
-            crd: Bytes::new(),
-            nodes: OnceLock::from(Box::from([node])),
-        }
+        Schemas { crd: Bytes::new(), nodes: OnceLock::from(Box::from([node])) }
     }
 
     pub(super) fn get(&self, index: usize) -> &Node {

@@ -10,12 +10,7 @@ use serde_json::{Map, Value};
 use super::compiled::{Child, Node};
 
 /// Reports duplicate items in every list of type `set` or `map` within `value`.
-pub(super) fn check_unique(
-    value: &Value,
-    node: &Node,
-    path: &FieldPath<'_>,
-    errors: &mut FieldErrors,
-) {
+pub(super) fn check_unique(value: &Value, node: &Node, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !node.flags.unique || errors.is_full() {
         return;
     }
@@ -50,16 +45,10 @@ pub(super) fn check_unique(
 }
 
 fn check_keys(items: &[Value], keys: &[String], path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let other = items
-        .iter()
-        .position(|item| !item.is_object() && !item.is_null());
+    let other = items.iter().position(|item| !item.is_object() && !item.is_null());
     if let Some(index) = other {
         let detail = "must be an object for an array of list-type map";
-        errors.push(FieldError::invalid(
-            &path.index(index),
-            &items[index],
-            detail,
-        ));
+        errors.push(FieldError::invalid(&path.index(index), &items[index], detail));
         return;
     }
     let key = |item: &Value| {

@@ -35,22 +35,14 @@ pub(super) fn need(root: &Node, path: &[&str]) -> Need {
         };
     }
     // Rules warn about unchanged values, embedded resources never ratchet, and one old duplicate excuses all new ones.
-    if node.flags.rules || node.flags.embeds || node.flags.unique {
-        Need::Parts
-    } else {
-        Need::Nothing
-    }
+    if node.flags.rules || node.flags.embeds || node.flags.unique { Need::Parts } else { Need::Nothing }
 }
 
 /// Returns whether the schema `node` of an object has a constraint that depends on the values of the object's fields, and not only on their
 /// names or their number.
 fn reads_members(node: &Node) -> bool {
-    let reads_only_names = |check: &Check| {
-        matches!(
-            check,
-            Check::Required(_) | Check::MinProperties(_) | Check::MaxProperties(_)
-        )
-    };
+    let reads_only_names =
+        |check: &Check| matches!(check, Check::Required(_) | Check::MinProperties(_) | Check::MaxProperties(_));
     node.rules.is_some() || node.flags.embedded || !node.checks.iter().all(reads_only_names)
 }
 
@@ -64,8 +56,7 @@ mod tests {
     #[test]
     fn custom_resource_update_parses_an_unchanged_value_only_if_validation_reads_it() {
         let list = json!({"type": "array", "items": {"type": "string"}});
-        let set =
-            json!({"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"});
+        let set = json!({"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"});
         let schema = Schema::of_document(&json!({"type": "object", "properties": {
             "metadata": {"type": "object"},
             "plain": {"type": "object", "required": ["list"], "properties": {"list": list}},

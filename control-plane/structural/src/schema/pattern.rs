@@ -12,10 +12,7 @@ pub(crate) struct Pattern {
 
 impl Pattern {
     pub(crate) fn new(text: &str) -> Pattern {
-        Pattern {
-            text: text.into(),
-            regexp: OnceLock::new(),
-        }
+        Pattern { text: text.into(), regexp: OnceLock::new() }
     }
 
     pub(crate) fn text(&self) -> &str {

@@ -3,8 +3,7 @@
 use std::collections::HashSet;
 
 use api_machinery::{
-    FieldError, FieldErrors, FieldPath, dns_1035_label_errors, dns_subdomain_errors,
-    port_number_errors,
+    FieldError, FieldErrors, FieldPath, dns_1035_label_errors, dns_subdomain_errors, port_number_errors,
 };
 
 use super::ratchet::Options;
@@ -13,30 +12,17 @@ use crate::props::Props;
 /// The versions of `ConversionReview` that the server supports.
 pub(super) const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
 
-pub(super) fn validate(
-    conversion: Props<'_>,
-    options: &Options,
-    path: &FieldPath<'_>,
-    errors: &mut FieldErrors,
-) {
+pub(super) fn validate(conversion: Props<'_>, options: &Options, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let webhook = conversion.schema("webhook");
     let client = webhook.and_then(|webhook| webhook.schema("clientConfig"));
-    let reviews: Vec<&str> = webhook.map_or_else(Vec::new, |webhook| {
-        webhook.texts("conversionReviewVersions").collect()
-    });
-    let (client_path, reviews_path) = (
-        path.child("webhookClientConfig"),
-        path.child("conversionReviewVersions"),
-    );
+    let reviews: Vec<&str> =
+        webhook.map_or_else(Vec::new, |webhook| webhook.texts("conversionReviewVersions").collect());
+    let (client_path, reviews_path) = (path.child("webhookClientConfig"), path.child("conversionReviewVersions"));
     let strategy = path.child("strategy");
     match conversion.text("strategy") {
         "" => errors.push(FieldError::required(&strategy, "")),
         "None" | "Webhook" => {}
-        other => errors.push(FieldError::not_supported(
-            &strategy,
-            other,
-            &["None", "Webhook"],
-        )),
+        other => errors.push(FieldError::not_supported(&strategy, other, &["None", "Webhook"])),
     }
     if conversion.text("strategy") != "Webhook" {
         let detail = "should not be set when strategy is not set to Webhook";
@@ -58,32 +44,17 @@ pub(super) fn validate(
     validate_reviews(&reviews, options, &reviews_path, errors);
 }
 
-fn validate_client(
-    client: Props<'_>,
-    options: &Options,
-    path: &FieldPath<'_>,
-    errors: &mut FieldErrors,
-) {
-    match (
-        client.get("url").and_then(|url| url.as_str()),
-        client.schema("service"),
-    ) {
+fn validate_client(client: Props<'_>, options: &Options, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    match (client.get("url").and_then(|url| url.as_str()), client.schema("service")) {
         (Some(url), None) => validate_url(url, &path.child("url"), errors),
         (None, Some(service)) => validate_service(service, &path.child("service"), errors),
-        _ => errors.push(FieldError::required(
-            path,
-            "exactly one of url or service is required",
-        )),
+        _ => errors.push(FieldError::required(path, "exactly one of url or service is required")),
     }
     let authorities = client.text("caBundle");
     if !options.allow_invalid_authorities
         && let Some(problem) = authorities_problem(authorities)
     {
-        errors.push(FieldError::invalid(
-            &path.child("caBundle"),
-            authorities,
-            problem,
-        ));
+        errors.push(FieldError::invalid(&path.child("caBundle"), authorities, problem));
     }
 }
 
@@ -103,31 +74,11 @@ fn validate_url(url: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let authority = authority.split('/').next().unwrap_or_default();
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     for (wrong, value, detail) in [
-        (
-            scheme != "https",
-            scheme,
-            "'https' is the only allowed URL scheme".to_owned() + FORM,
-        ),
-        (
-            host.is_empty(),
-            host,
-            "host must be specified".to_owned() + FORM,
-        ),
-        (
-            !user.is_empty(),
-            user,
-            "user information is not permitted in the URL".to_owned(),
-        ),
-        (
-            !fragment.is_empty(),
-            fragment,
-            "fragments are not permitted in the URL".to_owned(),
-        ),
-        (
-            !query.is_empty(),
-            query,
-            "query parameters are not permitted in the URL".to_owned(),
-        ),
+        (scheme != "https", scheme, "'https' is the only allowed URL scheme".to_owned() + FORM),
+        (host.is_empty(), host, "host must be specified".to_owned() + FORM),
+        (!user.is_empty(), user, "user information is not permitted in the URL".to_owned()),
+        (!fragment.is_empty(), fragment, "fragments are not permitted in the URL".to_owned()),
+        (!query.is_empty(), query, "query parameters are not permitted in the URL".to_owned()),
     ] {
         if wrong {
             errors.push(FieldError::invalid(path, value, detail));
@@ -159,12 +110,7 @@ fn validate_service(service: Props<'_>, path: &FieldPath<'_>, errors: &mut Field
     let mut rest = url.chars();
     rest.next();
     let steps = rest.as_str();
-    for (index, step) in steps
-        .strip_suffix('/')
-        .unwrap_or(steps)
-        .split('/')
-        .enumerate()
-    {
+    for (index, step) in steps.strip_suffix('/').unwrap_or(steps).split('/').enumerate() {
         if step.is_empty() {
             invalid(format!("segment[{index}] may not be empty"));
             continue;
@@ -175,12 +121,7 @@ fn validate_service(service: Props<'_>, path: &FieldPath<'_>, errors: &mut Field
     }
 }
 
-fn validate_reviews(
-    reviews: &[&str],
-    options: &Options,
-    path: &FieldPath<'_>,
-    errors: &mut FieldErrors,
-) {
+fn validate_reviews(reviews: &[&str], options: &Options, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if reviews.is_empty() {
         errors.push(FieldError::required(path, ""));
         return;

@@ -7,12 +7,7 @@ use crate::props::Props;
 use crate::schema::Schema;
 
 /// Checks all defaults of a schema that is structural.
-pub(super) fn validate(
-    schema: Props<'_>,
-    path: &FieldPath<'_>,
-    options: &Options,
-    errors: &mut FieldErrors,
-) {
+pub(super) fn validate(schema: Props<'_>, path: &FieldPath<'_>, options: &Options, errors: &mut FieldErrors) {
     if has_defaults(schema) {
         let compiled = Schema::new(schema);
         compiled.check_defaults(schema, path, options.require_pruned_defaults, errors);
@@ -30,7 +25,5 @@ pub(super) fn has_unpruned(schema: Props<'_>) -> bool {
         let compiled = Schema::new(schema);
         compiled.check_defaults(schema, &FieldPath::root(""), true, &mut errors);
     }
-    errors
-        .iter()
-        .any(|error| error.detail == crate::schema::UNKNOWN_FIELDS)
+    errors.iter().any(|error| error.detail == crate::schema::UNKNOWN_FIELDS)
 }

@@ -25,17 +25,8 @@ pub(super) fn validate(
     unchanged: bool,
     errors: &mut FieldErrors,
 ) {
-    let mut walk = Walk {
-        errors,
-        limited: !unchanged,
-        total: 0,
-        expensive: Vec::new(),
-    };
-    let location = Location {
-        times: Some(1),
-        unrelated: None,
-        root: true,
-    };
+    let mut walk = Walk { errors, limited: !unchanged, total: 0, expensive: Vec::new() };
+    let location = Location { times: Some(1), unrelated: None, root: true };
     walk.schema(schema, root, path, location);
     let (total, expensive) = (walk.total, walk.expensive);
     if total > MAX_TOTAL_COST {
@@ -44,10 +35,7 @@ pub(super) fn validate(
             errors.push(FieldError::forbidden(&FieldPath::root(&field), detail));
         }
         let what = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-        errors.push(FieldError::forbidden(
-            path,
-            too_expensive(what, total, MAX_TOTAL_COST),
-        ));
+        errors.push(FieldError::forbidden(path, too_expensive(what, total, MAX_TOTAL_COST)));
     }
 }
 
@@ -73,13 +61,7 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    fn schema(
-        &mut self,
-        schema: Props<'_>,
-        node: &Node,
-        path: &FieldPath<'_>,
-        location: Location<'_>,
-    ) {
+    fn schema(&mut self, schema: Props<'_>, node: &Node, path: &FieldPath<'_>, location: Location<'_>) {
         if !node.flags.rules || self.errors.is_full() {
             return;
         }
@@ -87,18 +69,14 @@ impl Walk<'_> {
             let most = u64::try_from(most?.max(0)).ok()?;
             Some(location.times?.saturating_mul(most))
         };
-        let below = Location {
-            root: false,
-            ..location
-        };
+        let below = Location { root: false, ..location };
         let properties = path.child("properties");
         for (name, property) in schema.properties() {
             if let Some(node) = node.property(name) {
                 self.schema(property, node, &properties.key(name), below);
             }
         }
-        if let (Some(Additional::Schema(values)), Some(node)) = (schema.additional(), node.entry())
-        {
+        if let (Some(Additional::Schema(values)), Some(node)) = (schema.additional(), node.entry()) {
             let times = times(schema.integer("maxProperties"));
             let below = Location { times, ..below };
             self.schema(values, node, &path.child("additionalProperties"), below);
@@ -113,27 +91,16 @@ impl Walk<'_> {
             self.schema(items, node, &path.child("items"), below);
         }
         let rules = path.child("x-kubernetes-validations");
-        let expressions = node
-            .rules
-            .as_ref()
-            .map_or(&[][..], |rules| &rules.rules[..]);
+        let expressions = node.rules.as_ref().map_or(&[][..], |rules| &rules.rules[..]);
         for (index, (rule, given)) in expressions.iter().zip(schema.rules()).enumerate() {
             self.rule(rule, Props(given), node, &rules.index(index), location);
         }
     }
 
-    fn rule(
-        &mut self,
-        rule: &Rule,
-        given: Props<'_>,
-        node: &Node,
-        path: &FieldPath<'_>,
-        location: Location<'_>,
-    ) {
+    fn rule(&mut self, rule: &Rule, given: Props<'_>, node: &Node, path: &FieldPath<'_>, location: Location<'_>) {
         let (rule_path, message_path) = (path.child("rule"), path.child("messageExpression"));
-        let reject = |path: &FieldPath<'_>, detail: String| {
-            FieldError::invalid(path, internal_form::rule(given.0), detail)
-        };
+        let reject =
+            |path: &FieldPath<'_>, detail: String| FieldError::invalid(path, internal_form::rule(given.0), detail);
         let reads_old = with_environment(node, location.root, rule, |environment| {
             let Some(environment) = environment else {
                 let detail = "internal error: failed to construct type information for x-kubernetes-validations rules: unable to \
@@ -141,12 +108,7 @@ impl Walk<'_> {
                 self.errors.push(FieldError::internal(path, detail));
                 return false;
             };
-            let checked = match check(
-                environment.check(&rule.expression),
-                "bool",
-                "cel expression",
-                "",
-            ) {
+            let checked = match check(environment.check(&rule.expression), "bool", "cel expression", "") {
                 Ok(checked) => checked,
                 Err(problem) => {
                     self.errors.push(reject(&rule_path, problem));
@@ -158,41 +120,23 @@ impl Walk<'_> {
                 let message = environment.check(&rule.message_expression);
                 match check(message, "string", "messageExpression", "messageExpression ") {
                     // Upstream does not multiply this one.
-                    Ok(message) => self.observe(
-                        "estimated messageExpression cost",
-                        message.cost().max,
-                        &message_path,
-                    ),
+                    Ok(message) => self.observe("estimated messageExpression cost", message.cost().max, &message_path),
                     Err(problem) => self.errors.push(reject(&message_path, problem)),
                 }
             }
             checked.reads("oldSelf")
         });
         if let (true, Some(list)) = (reads_old, location.unrelated) {
-            let detail = format!(
-                "oldSelf cannot be used on the uncorrelatable portion of the schema within {list}"
-            );
-            self.errors
-                .push(FieldError::invalid(&rule_path, &*rule.expression, detail));
+            let detail = format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");
+            self.errors.push(FieldError::invalid(&rule_path, &*rule.expression, detail));
         }
         if let (false, Some(optional)) = (reads_old, rule.optional_old) {
             let detail = "may not be set if oldSelf is not used in rule";
-            self.errors.push(FieldError::invalid(
-                &path.child("optionalOldSelf"),
-                optional,
-                detail,
-            ));
+            self.errors.push(FieldError::invalid(&path.child("optionalOldSelf"), optional, detail));
         }
     }
 
-    fn cost(
-        &mut self,
-        what: &str,
-        checked: &Checked<'_>,
-        node: &Node,
-        location: Location<'_>,
-        path: &FieldPath<'_>,
-    ) {
+    fn cost(&mut self, what: &str, checked: &Checked<'_>, node: &Node, location: Location<'_>, path: &FieldPath<'_>) {
         let most = || (MAX_REQUEST_BYTES / (node.smallest_size() + 1)) as u64;
         let times = location.times.unwrap_or_else(most);
         self.observe(what, checked.cost().max.saturating_mul(times), path);
@@ -206,8 +150,7 @@ impl Walk<'_> {
         self.total = self.total.saturating_add(cost);
         if cost >= MAX_TOTAL_COST / 100 {
             self.expensive.push((cost, path.to_string()));
-            self.expensive
-                .sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
+            self.expensive.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
             self.expensive.truncate(MAX_NAMED);
         }
     }

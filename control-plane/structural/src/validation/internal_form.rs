@@ -55,27 +55,15 @@ const FIELDS: &[(&str, &str, Kind)] = &[
     ("AnyOf", "anyOf", Kind::Schemas),
     ("Not", "not", Kind::Schema),
     ("Properties", "properties", Kind::SchemaMap),
-    (
-        "AdditionalProperties",
-        "additionalProperties",
-        Kind::SchemaOrFlag,
-    ),
+    ("AdditionalProperties", "additionalProperties", Kind::SchemaOrFlag),
     ("PatternProperties", "patternProperties", Kind::SchemaMap),
     ("Dependencies", "dependencies", Kind::SchemaOrNames),
     ("AdditionalItems", "additionalItems", Kind::SchemaOrFlag),
     ("Definitions", "definitions", Kind::SchemaMap),
     ("ExternalDocs", "externalDocs", Kind::Docs),
     ("Example", "example", Kind::Plain),
-    (
-        "XPreserveUnknownFields",
-        "x-kubernetes-preserve-unknown-fields",
-        Kind::Plain,
-    ),
-    (
-        "XEmbeddedResource",
-        "x-kubernetes-embedded-resource",
-        Kind::Flag,
-    ),
+    ("XPreserveUnknownFields", "x-kubernetes-preserve-unknown-fields", Kind::Plain),
+    ("XEmbeddedResource", "x-kubernetes-embedded-resource", Kind::Flag),
     ("XIntOrString", "x-kubernetes-int-or-string", Kind::Flag),
     ("XListMapKeys", "x-kubernetes-list-map-keys", Kind::Plain),
     ("XListType", "x-kubernetes-list-type", Kind::Plain),
@@ -96,9 +84,7 @@ pub(super) fn set_fields(schema: Props<'_>) -> impl Iterator<Item = &'static str
 fn sorted<'v>(map: &'v Map<String, Value>, value: impl Fn(&'v Value) -> Value) -> Value {
     let mut entries: Vec<(&String, &Value)> = map.iter().collect();
     entries.sort_by_key(|(name, _)| *name);
-    let entries = entries
-        .into_iter()
-        .map(|(name, one)| (name.clone(), value(one)));
+    let entries = entries.into_iter().map(|(name, one)| (name.clone(), value(one)));
     Value::Object(entries.collect())
 }
 
@@ -126,20 +112,15 @@ pub(super) fn schema(props: Props<'_>) -> Value {
                 json!({"Allows": flag, "Schema": null})
             }
             (Kind::SchemaOrFlag, Some(value)) => json!({"Allows": true, "Schema": one(value)}),
-            (Kind::SchemaOrNames, Some(map)) => sorted(
-                map.as_object().unwrap_or(&Map::new()),
-                |value| match value {
-                    names @ Value::Array(_) => json!({"Schema": null, "Property": names}),
-                    value => json!({"Schema": one(value), "Property": null}),
-                },
-            ),
+            (Kind::SchemaOrNames, Some(map)) => sorted(map.as_object().unwrap_or(&Map::new()), |value| match value {
+                names @ Value::Array(_) => json!({"Schema": null, "Property": names}),
+                value => json!({"Schema": one(value), "Property": null}),
+            }),
             (Kind::Docs, Some(docs)) => {
                 let docs = Props(docs);
                 json!({"Description": docs.text("description"), "URL": docs.text("url")})
             }
-            (Kind::Rules, Some(rules)) => {
-                rules.as_array().into_iter().flatten().map(rule).collect()
-            }
+            (Kind::Rules, Some(rules)) => rules.as_array().into_iter().flatten().map(rule).collect(),
         };
         ((*go).to_owned(), value)
     };
@@ -190,9 +171,7 @@ pub(super) fn versions(versions: &[VersionSpec<'_>]) -> Value {
     };
     let version = |version: &VersionSpec<'_>| {
         let own = version.own;
-        let schema = version
-            .schema()
-            .map(|one| json!({"OpenAPIV3Schema": schema(one)}));
+        let schema = version.schema().map(|one| json!({"OpenAPIV3Schema": schema(one)}));
         let field = |field: &Value| json!({"JSONPath": Props(field).text("jsonPath")});
         json!({
             "Name": own.text("name"),

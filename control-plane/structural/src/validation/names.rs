@@ -1,8 +1,6 @@
 //! Validates the names that a CRD gives its custom resource, and the approval annotation that CRDs in protected API groups need.
 
-use api_machinery::{
-    FieldError, FieldErrors, FieldPath, ObjectExt, dns_1035_label_errors, go_quote,
-};
+use api_machinery::{FieldError, FieldErrors, FieldPath, ObjectExt, dns_1035_label_errors, go_quote};
 use serde_json::Value;
 
 use crate::props::Props;
@@ -25,22 +23,14 @@ pub(super) fn validate_names(names: Props<'_>, path: &FieldPath<'_>, errors: &mu
     let (kind, list_kind) = (names.text("kind"), names.text("listKind"));
     if !kind.is_empty() && kind == list_kind {
         let detail = "kind and listKind may not be the same";
-        errors.push(FieldError::invalid(
-            &path.child("listKind"),
-            list_kind,
-            detail,
-        ));
+        errors.push(FieldError::invalid(&path.child("listKind"), list_kind, detail));
     }
     for field in ["shortNames", "categories"] {
         for (index, name) in names.texts(field).enumerate() {
             let wrong = dns_1035_label_errors(name);
             if !wrong.is_empty() {
                 let location = path.child(field);
-                errors.push(FieldError::invalid(
-                    &location.index(index),
-                    name,
-                    wrong.join(","),
-                ));
+                errors.push(FieldError::invalid(&location.index(index), name, wrong.join(",")));
             }
         }
     }
@@ -77,25 +67,18 @@ pub(super) enum Approval {
 pub(super) fn approval(object: &Value) -> (Approval, String) {
     const MORE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
     let given = object.annotation(APPROVED).unwrap_or_default();
-    let needed = format!(
-        "protected groups must have approval annotation {}",
-        go_quote(APPROVED)
-    );
+    let needed = format!("protected groups must have approval annotation {}", go_quote(APPROVED));
     let host = given.split_once("://").map(|(_, rest)| rest);
     if given.is_empty() {
         (Approval::Missing, format!("{needed}, {MORE}"))
     } else if given.starts_with("unapproved") {
-        (
-            Approval::Bypassed,
-            format!("not approved: {}", go_quote(given)),
-        )
+        (Approval::Bypassed, format!("not approved: {}", go_quote(given)))
     } else if Format::Uri.accepts(given)
         && host.is_some_and(|host| !host.starts_with(['/', '?', '#']) && !host.is_empty())
     {
         (Approval::Approved, format!("approved in {given}"))
     } else {
-        let detail =
-            format!(r#"{needed} with either a URL or a reason starting with "unapproved", {MORE}"#);
+        let detail = format!(r#"{needed} with either a URL or a reason starting with "unapproved", {MORE}"#);
         (Approval::Invalid, detail)
     }
 }

@@ -27,9 +27,8 @@ pub(super) fn check_sum(spec: &Spec<'_>) -> Option<FieldError> {
         size > MAX_SIZE || steps > MAX_STEPS
     };
     let mut schemas = spec.schemas();
-    let is_too_much = schemas.any(|schema| {
-        schema.any(&mut |one| !one.text("pattern").is_empty() && exceeds(one.text("pattern")))
-    });
+    let is_too_much =
+        schemas.any(|schema| schema.any(&mut |one| !one.text("pattern").is_empty() && exceeds(one.text("pattern"))));
     let detail = "the patterns of all schemas together are too large (try fewer different patterns, or maxLength in place of \
                   counted repetitions)";
     is_too_much.then(|| FieldError::forbidden(&FieldPath::root("spec.versions"), detail))

@@ -57,12 +57,9 @@ impl Options {
         options.require_schema = has_all_schemas(old);
         for old in before.schemas() {
             old.any(&mut |one| {
-                options.require_valid_types &=
-                    one.type_name().is_empty() || schema::is_type(one.type_name());
-                options.require_atomic_sets &=
-                    !reports_errors(|errors| schema::check_set_items(one, &path, errors));
-                options.require_sound_keys &=
-                    !reports_errors(|errors| schema::check_key_fields(one, &path, errors));
+                options.require_valid_types &= one.type_name().is_empty() || schema::is_type(one.type_name());
+                options.require_atomic_sets &= !reports_errors(|errors| schema::check_set_items(one, &path, errors));
+                options.require_sound_keys &= !reports_errors(|errors| schema::check_key_fields(one, &path, errors));
                 false
             });
             let structural = !reports_errors(|errors| structural::validate(old, &path, errors));
@@ -72,8 +69,8 @@ impl Options {
         let known = |review: &Value| conversion::REVIEWS.iter().any(|known| review == known);
         options.require_known_review = reviews.is_empty() || reviews.iter().any(known);
         let authorities = old.text(&["spec", "conversion", "webhook", "clientConfig", "caBundle"]);
-        options.allow_invalid_authorities = !has_condition(old, "Established")
-            || conversion::authorities_problem(authorities).is_some();
+        options.allow_invalid_authorities =
+            !has_condition(old, "Established") || conversion::authorities_problem(authorities).is_some();
         options.compare_versions(object, old);
         options
     }
@@ -94,9 +91,7 @@ impl Options {
                 self.unchanged.push(name.to_owned());
             }
             let selectable = Props(old).list("selectableFields");
-            if selectable.len() > MAX_SELECTABLE
-                && Props(version).list("selectableFields") == selectable
-            {
+            if selectable.len() > MAX_SELECTABLE && Props(version).list("selectableFields") == selectable {
                 self.many_selectable.push(name.to_owned());
             }
         }

@@ -48,10 +48,7 @@ pub(super) fn validate(
             defaults::validate(schema, &path, options, &mut found);
         }
     }
-    let mut walk = Walk {
-        options,
-        errors: &mut found,
-    };
+    let mut walk = Walk { options, errors: &mut found };
     walk.schema(schema, &path, Context::default(), true);
     if let Some(problem) = unsupported.filter(|_| found.is_empty()) {
         found.push(FieldError::invalid(&path, "", problem));
@@ -72,22 +69,14 @@ fn validate_root_fields(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut Fi
     for field in internal_form::set_fields(schema) {
         if field == "Type" && schema.type_name() != "object" {
             let detail = r#"only "object" is allowed as the type at the root of the schema if the status subresource is enabled"#;
-            errors.push(FieldError::invalid(
-                &path.child("type"),
-                schema.type_name(),
-                detail,
-            ));
+            errors.push(FieldError::invalid(&path.child("type"), schema.type_name(), detail));
             return;
         }
         if !ALLOWED.split(' ').any(|allowed| allowed == field) {
             let detail = format!(
                 "only [{ALLOWED}] fields are allowed at the root of the schema if the status subresource is enabled"
             );
-            errors.push(FieldError::invalid(
-                path,
-                internal_form::schema(schema),
-                detail,
-            ));
+            errors.push(FieldError::invalid(path, internal_form::schema(schema), detail));
             return;
         }
     }
@@ -108,30 +97,19 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    fn schema(
-        &mut self,
-        schema: Props<'_>,
-        path: &FieldPath<'_>,
-        standard: Context<'_>,
-        root: bool,
-    ) {
+    fn schema(&mut self, schema: Props<'_>, path: &FieldPath<'_>, standard: Context<'_>, root: bool) {
         if self.errors.is_full() {
             return;
         }
         self.standard(schema, path, standard);
         if schema.flag("uniqueItems") {
-            let detail =
-                "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
+            let detail = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
             self.forbid(path, "uniqueItems", detail);
         }
         self.children(schema, path, standard, root);
         if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(false)) {
             let location = path.child("x-kubernetes-preserve-unknown-fields");
-            self.errors.push(FieldError::invalid(
-                &location,
-                false,
-                "must be true or undefined",
-            ));
+            self.errors.push(FieldError::invalid(&location, false, "must be true or undefined"));
         }
         lists::validate(schema, path, self.options, self.errors);
         for (index, rule) in schema.rules().iter().enumerate() {
@@ -141,18 +119,13 @@ impl Walk<'_> {
     }
 
     fn forbid(&mut self, path: &FieldPath<'_>, field: &str, detail: &str) {
-        self.errors
-            .push(FieldError::forbidden(&path.child(field), detail));
+        self.errors.push(FieldError::forbidden(&path.child(field), detail));
     }
 
     fn standard(&mut self, schema: Props<'_>, path: &FieldPath<'_>, standard: Context<'_>) {
         let type_name = schema.type_name();
         if self.options.require_valid_types && !type_name.is_empty() && !is_type(type_name) {
-            self.errors.push(FieldError::not_supported(
-                &path.child("type"),
-                type_name,
-                &TYPES,
-            ));
+            self.errors.push(FieldError::not_supported(&path.child("type"), type_name, &TYPES));
         }
         if let (Some(reason), Some(_)) = (standard.no_default, schema.get("default")) {
             self.forbid(path, "default", &format!("must not be set {reason}"));
@@ -163,31 +136,16 @@ impl Walk<'_> {
             Some(Value::String(text)) => !text.is_empty() || name == "$ref",
             Some(_) => true,
         };
-        for name in [
-            "id",
-            "additionalItems",
-            "patternProperties",
-            "definitions",
-            "dependencies",
-            "$ref",
-        ] {
+        for name in ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"] {
             if filled(name) {
                 self.forbid(path, name, &format!("{name} is not supported"));
             }
         }
         if type_name == "null" {
-            self.forbid(
-                path,
-                "type",
-                "type cannot be set to null, use nullable as an alternative",
-            );
+            self.forbid(path, "type", "type cannot be set to null, use nullable as an alternative");
         }
         if !schema.list("items").is_empty() {
-            self.forbid(
-                path,
-                "items",
-                "items must be a schema object and not an array",
-            );
+            self.forbid(path, "items", "items must be a schema object and not an array");
         }
         if standard.inside_meta && schema.flag("x-kubernetes-embedded-resource") {
             let detail = "must not be used inside of resource meta";
@@ -195,13 +153,7 @@ impl Walk<'_> {
         }
     }
 
-    fn children(
-        &mut self,
-        schema: Props<'_>,
-        path: &FieldPath<'_>,
-        standard: Context<'_>,
-        root: bool,
-    ) {
+    fn children(&mut self, schema: Props<'_>, path: &FieldPath<'_>, standard: Context<'_>, root: bool) {
         let location = path.child("additionalProperties");
         match schema.additional() {
             None | Some(Additional::Allowed(true)) => {}
@@ -213,8 +165,7 @@ impl Walk<'_> {
             Some(Additional::Schema(values)) => {
                 let mut below = standard;
                 if standard.inside_meta {
-                    below.no_default =
-                        Some("inside additionalProperties applying to object metadata");
+                    below.no_default = Some("inside additionalProperties applying to object metadata");
                 }
                 self.schema(values, &location, below, false);
             }
@@ -246,38 +197,18 @@ impl Walk<'_> {
 }
 
 /// Validates a rule of `x-kubernetes-validations`, except for its expressions.
-fn validate_rule(
-    rule: Props<'_>,
-    schema: Props<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut FieldErrors,
-) {
-    const REASONS: [&str; 4] = [
-        "FieldValueDuplicate",
-        "FieldValueForbidden",
-        "FieldValueInvalid",
-        "FieldValueRequired",
-    ];
+fn validate_rule(rule: Props<'_>, schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    const REASONS: [&str; 4] =
+        ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
     let broken = |text: &str| text.contains(['\n', '\r']);
     let (expression, message) = (rule.text("rule").trim(), rule.text("message"));
     let location = path.child("message");
     if expression.is_empty() {
-        errors.push(FieldError::required(
-            &path.child("rule"),
-            "rule is not specified",
-        ));
+        errors.push(FieldError::required(&path.child("rule"), "rule is not specified"));
     } else if !message.is_empty() && message.trim().is_empty() {
-        errors.push(FieldError::invalid(
-            &location,
-            message,
-            "must be non-empty if specified",
-        ));
+        errors.push(FieldError::invalid(&location, message, "must be non-empty if specified"));
     } else if broken(message.trim()) {
-        errors.push(FieldError::invalid(
-            &location,
-            message,
-            "must not contain line breaks",
-        ));
+        errors.push(FieldError::invalid(&location, message, "must not contain line breaks"));
     } else if broken(expression) && message.is_empty() {
         let detail = "message must be specified if rule contains line breaks";
         errors.push(FieldError::required(&location, detail));
@@ -285,19 +216,12 @@ fn validate_rule(
     let message = rule.text("messageExpression");
     if !message.is_empty() && message.trim().is_empty() {
         let detail = "messageExpression must be non-empty if specified";
-        errors.push(FieldError::required(
-            &path.child("messageExpression"),
-            detail,
-        ));
+        errors.push(FieldError::required(&path.child("messageExpression"), detail));
     }
     if let Some(reason) = rule.get("reason").and_then(Value::as_str)
         && !REASONS.contains(&reason)
     {
-        errors.push(FieldError::not_supported(
-            &path.child("reason"),
-            reason,
-            &REASONS,
-        ));
+        errors.push(FieldError::not_supported(&path.child("reason"), reason, &REASONS));
     }
     let (location, field) = (path.child("fieldPath"), rule.text("fieldPath"));
     let mut invalid = |detail: &str| errors.push(FieldError::invalid(&location, field, detail));

@@ -3,8 +3,7 @@
 use std::collections::HashSet;
 
 use api_machinery::{
-    FieldError, FieldErrors, FieldPath, ObjectExt, dns_1035_label_errors, dns_subdomain_errors,
-    same_option,
+    FieldError, FieldErrors, FieldPath, ObjectExt, dns_1035_label_errors, dns_subdomain_errors, same_option,
 };
 use serde_json::Value;
 
@@ -15,12 +14,7 @@ use super::{conversion, internal_form, schema};
 use crate::props::Props;
 
 /// The fields of a CRD version that upstream moves to the top level of the spec when they are the same in all versions.
-const SHARED: [&str; 4] = [
-    "schema",
-    "subresources",
-    "additionalPrinterColumns",
-    "selectableFields",
-];
+const SHARED: [&str; 4] = ["schema", "subresources", "additionalPrinterColumns", "selectableFields"];
 
 /// A CRD's `spec` in the form in which upstream validates it, with the fields that all versions share moved to the top.
 pub(super) struct Spec<'v> {
@@ -35,32 +29,17 @@ impl<'v> Spec<'v> {
         let mut versions: Vec<VersionSpec<'v>> = spec
             .list("versions")
             .iter()
-            .map(|version| VersionSpec {
-                own: Props(version),
-                shared: SHARED.map(|field| Props(version).get(field)),
-            })
+            .map(|version| VersionSpec { own: Props(version), shared: SHARED.map(|field| Props(version).get(field)) })
             .collect();
-        let mut top = VersionSpec {
-            own: spec,
-            shared: [None; 4],
-        };
+        let mut top = VersionSpec { own: spec, shared: [None; 4] };
         for index in 0..SHARED.len() {
             let first = versions.first().and_then(|version| version.shared[index]);
-            if versions
-                .iter()
-                .all(|version| same_option(version.shared[index], first))
-            {
+            if versions.iter().all(|version| same_option(version.shared[index], first)) {
                 top.shared[index] = first;
-                versions
-                    .iter_mut()
-                    .for_each(|version| version.shared[index] = None);
+                versions.iter_mut().for_each(|version| version.shared[index] = None);
             }
         }
-        Spec {
-            spec,
-            top,
-            versions,
-        }
+        Spec { spec, top, versions }
     }
 
     /// Returns the schemas of all versions. A schema that they share is returned once.
@@ -71,15 +50,8 @@ impl<'v> Spec<'v> {
 
     /// Returns whether `version` has the `status` subresource enabled.
     fn has_status(&self, version: &VersionSpec<'_>) -> bool {
-        let any = self
-            .versions
-            .iter()
-            .any(|version| version.subresources().is_some());
-        let subresources = if any {
-            version.subresources()
-        } else {
-            self.top.subresources()
-        };
+        let any = self.versions.iter().any(|version| version.subresources().is_some());
+        let subresources = if any { version.subresources() } else { self.top.subresources() };
         subresources.is_some_and(|all| all.get("status").is_some())
     }
 
@@ -91,11 +63,7 @@ impl<'v> Spec<'v> {
             "Cluster" | "Namespaced" => {}
             other => {
                 let known = ["Cluster", "Namespaced"];
-                errors.push(FieldError::not_supported(
-                    &path.child("scope"),
-                    other,
-                    &known,
-                ));
+                errors.push(FieldError::not_supported(&path.child("scope"), other, &known));
             }
         }
         self.validate_schemas_exist(options, &path, errors);
@@ -105,11 +73,7 @@ impl<'v> Spec<'v> {
             let name = version.own.text("name");
             let wrong = dns_1035_label_errors(name);
             if !wrong.is_empty() {
-                errors.push(FieldError::invalid(
-                    &location.child("name"),
-                    name,
-                    wrong.join(","),
-                ));
+                errors.push(FieldError::invalid(&location.child("name"), name, wrong.join(",")));
             }
             version.validate(self.has_status(version), options, &location, errors);
         }
@@ -133,12 +97,7 @@ impl<'v> Spec<'v> {
         }
     }
 
-    fn validate_schemas_exist(
-        &self,
-        options: &Options,
-        path: &FieldPath<'_>,
-        errors: &mut FieldErrors,
-    ) {
+    fn validate_schemas_exist(&self, options: &Options, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if self.top.schema().is_some() {
             return;
         }
@@ -160,17 +119,10 @@ impl<'v> Spec<'v> {
         let mut names = HashSet::new();
         let mut versions = self.versions.iter();
         let unique = versions.all(|version| names.insert(version.own.text("name")));
-        let stored = self
-            .versions
-            .iter()
-            .filter(|version| version.own.flag("storage"))
-            .count();
+        let stored = self.versions.iter().filter(|version| version.own.flag("storage")).count();
         for (right, detail) in [
             (unique, "must contain unique version names"),
-            (
-                stored == 1,
-                "must have exactly one version marked as storage version",
-            ),
+            (stored == 1, "must have exactly one version marked as storage version"),
         ] {
             if !right {
                 let shown = if self.versions.is_empty() {
@@ -198,33 +150,16 @@ impl<'v> Spec<'v> {
         }
         validate_names(names, &names_path, errors);
         let mut all = std::iter::once(&self.top).chain(&self.versions);
-        let any_status = all.any(|version| {
-            version
-                .subresources()
-                .is_some_and(|all| all.get("status").is_some())
-        });
+        let any_status = all.any(|version| version.subresources().is_some_and(|all| all.get("status").is_some()));
         if let Some(schema) = self.top.schema() {
-            let unchanged = self.versions.first().is_some_and(|version| {
-                options
-                    .unchanged
-                    .iter()
-                    .any(|name| name == version.own.text("name"))
-            });
-            schema::validate(
-                schema,
-                any_status,
-                options,
-                unchanged,
-                &path.child("validation"),
-                errors,
-            );
+            let unchanged = self
+                .versions
+                .first()
+                .is_some_and(|version| options.unchanged.iter().any(|name| name == version.own.text("name")));
+            schema::validate(schema, any_status, options, unchanged, &path.child("validation"), errors);
         }
         validate_subresources(self.top.subresources(), &path.child("subresources"), errors);
-        validate_columns(
-            self.top.columns(),
-            &path.child("additionalPrinterColumns"),
-            errors,
-        );
+        validate_columns(self.top.columns(), &path.child("additionalPrinterColumns"), errors);
         let selectable = self.top.selectable();
         let location = path.child("selectableFields");
         match (selectable, self.top.schema()) {
@@ -233,9 +168,7 @@ impl<'v> Spec<'v> {
                 let detail = "may only be set when validations.schema is included";
                 errors.push(FieldError::invalid(&location, "", detail));
             }
-            (_, Some(schema)) => {
-                validate_selectable(selectable, schema, options, "", &location, errors)
-            }
+            (_, Some(schema)) => validate_selectable(selectable, schema, options, "", &location, errors),
         }
     }
 }
@@ -243,7 +176,5 @@ impl<'v> Spec<'v> {
 /// Whether a CRD has a schema in every version.
 pub(super) fn has_all_schemas(object: &Value) -> bool {
     let versions = object.list(&["spec", "versions"]);
-    versions
-        .iter()
-        .all(|version| version.field(&["schema", "openAPIV3Schema"]).is_some())
+    versions.iter().all(|version| version.field(&["schema", "openAPIV3Schema"]).is_some())
 }

@@ -22,15 +22,7 @@ static EITHER: LazyLock<Value> = LazyLock::new(|| json!([{"type": "integer"}, {"
 pub(super) fn unsupported(schema: Props<'_>) -> Option<String> {
     let mut problem = None;
     schema.any(&mut |schema| {
-        for name in [
-            "id",
-            "$schema",
-            "$ref",
-            "patternProperties",
-            "dependencies",
-            "additionalItems",
-            "definitions",
-        ] {
+        for name in ["id", "$schema", "$ref", "patternProperties", "dependencies", "additionalItems", "definitions"] {
             let empty = match schema.get(name) {
                 None => true,
                 Some(Value::String(text)) => text.is_empty(),
@@ -46,9 +38,7 @@ pub(super) fn unsupported(schema: Props<'_>) -> Option<String> {
             problem = Some("OpenAPIV3Schema 'items' must be a schema, but is an array".to_owned());
         }
         if schema.get(PRESERVE) == Some(&Value::Bool(false)) {
-            problem = Some(format!(
-                "internal error: '{PRESERVE}' must be true or undefined"
-            ));
+            problem = Some(format!("internal error: '{PRESERVE}' must be true or undefined"));
         }
         problem.is_some()
     });
@@ -71,10 +61,7 @@ pub(super) fn validate(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut Fie
 fn invariants(schema: Props<'_>, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let items = schema.schema("items");
     if schema.type_name() == "array" && items.is_none() {
-        errors.push(FieldError::required(
-            &path.child("items"),
-            "must be specified",
-        ));
+        errors.push(FieldError::required(&path.child("items"), "must be specified"));
     }
     if let Some(items) = items {
         invariants(items, Level::Item, &path.child("items"), errors);
@@ -85,19 +72,13 @@ fn invariants(schema: Props<'_>, level: Level, path: &FieldPath<'_>, errors: &mu
     }
     let additional = path.child("additionalProperties");
     if schema.additional().is_some() && level == Level::Root {
-        errors.push(FieldError::forbidden(
-            &additional,
-            "must not be used at the root",
-        ));
+        errors.push(FieldError::forbidden(&additional, "must not be used at the root"));
     }
     if let Some(Additional::Schema(values)) = schema.additional() {
         invariants(values, Level::Field, &additional, errors);
     }
     if schema.flag(INT_OR_STRING) {
-        for field in [PRESERVE, EMBEDDED]
-            .into_iter()
-            .filter(|field| schema.flag(field))
-        {
+        for field in [PRESERVE, EMBEDDED].into_iter().filter(|field| schema.flag(field)) {
             let detail = "must be false if x-kubernetes-int-or-string is true";
             errors.push(FieldError::invalid(&path.child(field), true, detail));
         }
@@ -110,7 +91,8 @@ fn invariants(schema: Props<'_>, level: Level, path: &FieldPath<'_>, errors: &mu
     }
     meta_fields(schema, level, path, errors);
     if schema.flag(EMBEDDED) && !schema.flag(PRESERVE) && !schema.has_properties() {
-        let detail = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
+        let detail =
+            "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
         errors.push(FieldError::required(&properties, detail));
     }
 }
@@ -132,11 +114,7 @@ fn type_is_stated(schema: Props<'_>, level: Level, path: &FieldPath<'_>, errors:
         errors.push(FieldError::required(&location, detail));
     }
     if level == Level::Root && !type_name.is_empty() && type_name != "object" {
-        errors.push(FieldError::invalid(
-            &location,
-            type_name,
-            "must be object at the root",
-        ));
+        errors.push(FieldError::invalid(&location, type_name, "must be object at the root"));
     }
 }
 
@@ -144,22 +122,14 @@ fn type_is_stated(schema: Props<'_>, level: Level, path: &FieldPath<'_>, errors:
 fn meta_fields(schema: Props<'_>, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let resource = level == Level::Root || schema.flag(EMBEDDED);
     let properties = path.child("properties");
-    for (name, expected) in [
-        ("kind", "string"),
-        ("apiVersion", "string"),
-        ("metadata", "object"),
-    ] {
+    for (name, expected) in [("kind", "string"), ("apiVersion", "string"), ("metadata", "object")] {
         let Some(property) = schema.property(name).filter(|_| resource) else {
             continue;
         };
         if property.type_name() != expected {
             let location = properties.key(name);
             let detail = format!("must be {expected}");
-            errors.push(FieldError::invalid(
-                &location.child("type"),
-                property.type_name(),
-                detail,
-            ));
+            errors.push(FieldError::invalid(&location.child("type"), property.type_name(), detail));
         }
     }
     let Some(metadata) = schema.property("metadata").filter(|_| level == Level::Root) else {
@@ -169,9 +139,8 @@ fn meta_fields(schema: Props<'_>, level: Level, path: &FieldPath<'_>, errors: &m
     let names_only = metadata.properties().all(|(name, _)| known(name));
     let is_set = |value: &Value| !matches!(value, Value::Null | Value::Bool(false)) && *value != "";
     let mut fields = metadata.0.as_object().into_iter().flatten();
-    let nothing_else = fields.all(|(name, value)| {
-        matches!(name.as_str(), "type" | "default" | "properties") || !is_set(value)
-    });
+    let nothing_else =
+        fields.all(|(name, value)| matches!(name.as_str(), "type" | "default" | "properties") || !is_set(value));
     if !names_only || !nothing_else {
         let detail = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         errors.push(FieldError::forbidden(&properties.key("metadata"), detail));
@@ -297,23 +266,10 @@ fn nested_completeness(
         }
     };
     if let Some(items) = restricting.schema("items") {
-        below(
-            items,
-            schema.schema("items"),
-            &path.child("items"),
-            &restricting_path.child("items"),
-        );
+        below(items, schema.schema("items"), &path.child("items"), &restricting_path.child("items"));
     }
     for (name, property) in restricting.properties() {
-        let (path, location) = (
-            path.child("properties"),
-            restricting_path.child("properties"),
-        );
-        below(
-            property,
-            schema.property(name),
-            &path.key(name),
-            &location.key(name),
-        );
+        let (path, location) = (path.child("properties"), restricting_path.child("properties"));
+        below(property, schema.property(name), &path.key(name), &location.key(name));
     }
 }

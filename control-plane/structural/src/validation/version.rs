@@ -37,43 +37,23 @@ impl<'v> VersionSpec<'v> {
         items(self.shared[3])
     }
 
-    pub(super) fn validate(
-        &self,
-        has_status: bool,
-        options: &Options,
-        path: &FieldPath<'_>,
-        errors: &mut FieldErrors,
-    ) {
+    pub(super) fn validate(&self, has_status: bool, options: &Options, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let name = self.own.text("name");
         validate_deprecation(self.own, &path.child("deprecationWarning"), errors);
         if let Some(schema) = self.schema() {
             let unchanged = options.unchanged.iter().any(|known| known == name);
-            schema::validate(
-                schema,
-                has_status,
-                options,
-                unchanged,
-                &path.child("schema"),
-                errors,
-            );
+            schema::validate(schema, has_status, options, unchanged, &path.child("schema"), errors);
         }
         validate_subresources(self.subresources(), &path.child("subresources"), errors);
-        validate_columns(
-            self.columns(),
-            &path.child("additionalPrinterColumns"),
-            errors,
-        );
+        validate_columns(self.columns(), &path.child("additionalPrinterColumns"), errors);
         let location = path.child("selectableFields");
         match (self.selectable(), self.schema()) {
             ([], _) => {}
             (_, None) => {
-                let detail =
-                    "may only be set when `version.schema.openAPIV3Schema` is not included";
+                let detail = "may only be set when `version.schema.openAPIV3Schema` is not included";
                 errors.push(FieldError::invalid(&location, "", detail));
             }
-            (fields, Some(schema)) => {
-                validate_selectable(fields, schema, options, name, &location, errors)
-            }
+            (fields, Some(schema)) => validate_selectable(fields, schema, options, name, &location, errors),
         }
     }
 }
@@ -95,9 +75,7 @@ fn validate_deprecation(version: Props<'_>, path: &FieldPath<'_>, errors: &mut F
     }
     let printable = |c: char| !c.is_control() && (c == ' ' || !c.is_whitespace());
     if let Some((index, _)) = text.char_indices().find(|(_, c)| !printable(*c)) {
-        wrong(format!(
-            "must only contain printable UTF-8 characters; non-printable character found at index {index}"
-        ));
+        wrong(format!("must only contain printable UTF-8 characters; non-printable character found at index {index}"));
     }
 }
 
@@ -111,33 +89,14 @@ fn simple_path(text: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) -> bo
     false
 }
 
-pub(super) fn validate_subresources(
-    subresources: Option<Props<'_>>,
-    path: &FieldPath<'_>,
-    errors: &mut FieldErrors,
-) {
+pub(super) fn validate_subresources(subresources: Option<Props<'_>>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(scale) = subresources.and_then(|all| all.schema("scale")) else {
         return;
     };
     for (field, roots, required, detail) in [
-        (
-            "specReplicasPath",
-            &[".spec."][..],
-            true,
-            "should be a json path under .spec",
-        ),
-        (
-            "statusReplicasPath",
-            &[".status."],
-            true,
-            "should be a json path under .status",
-        ),
-        (
-            "labelSelectorPath",
-            &[".spec.", ".status."],
-            false,
-            "should be a json path under either .spec or .status",
-        ),
+        ("specReplicasPath", &[".spec."][..], true, "should be a json path under .spec"),
+        ("statusReplicasPath", &[".status."], true, "should be a json path under .status"),
+        ("labelSelectorPath", &[".spec.", ".status."], false, "should be a json path under either .spec or .status"),
     ] {
         let location = path.child("scale");
         let (location, text) = (location.child(field), scale.text(field));
@@ -145,9 +104,7 @@ pub(super) fn validate_subresources(
             if required {
                 errors.push(FieldError::required(&location, ""));
             }
-        } else if simple_path(text, &location, errors)
-            && !roots.iter().any(|root| text.starts_with(root))
-        {
+        } else if simple_path(text, &location, errors) && !roots.iter().any(|root| text.starts_with(root)) {
             errors.push(FieldError::invalid(&location, text, detail));
         }
     }
@@ -155,16 +112,7 @@ pub(super) fn validate_subresources(
 
 pub(super) fn validate_columns(columns: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     const TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
-    const FORMATS: [&str; 8] = [
-        "byte",
-        "date",
-        "date-time",
-        "double",
-        "float",
-        "int32",
-        "int64",
-        "password",
-    ];
+    const FORMATS: [&str; 8] = ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
     for (index, column) in columns.iter().map(Props).enumerate() {
         let path = path.index(index);
         if column.text("name").is_empty() {
@@ -216,11 +164,7 @@ pub(super) fn validate_selectable(
             }
         };
         if normal == "metadata" || normal.starts_with("metadata.") {
-            errors.push(FieldError::invalid(
-                &path,
-                text,
-                "must not point to fields in metadata",
-            ));
+            errors.push(FieldError::invalid(&path, text, "must not point to fields in metadata"));
         }
         if !matches!(found.type_name(), "string" | "boolean" | "integer") {
             let detail = "must point to a field of type string, boolean or integer. Enum string fields and strings with formats \

@@ -47,22 +47,14 @@ fn scaling_rules(rules: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let tolerance = rules.text(&["tolerance"]);
     if Quantity::parse(tolerance).is_ok_and(|tolerance| tolerance.sign() < 0) {
         let why = "must be greater than or equal to 0";
-        errors.push(FieldError::invalid(
-            &path.child("tolerance"),
-            tolerance,
-            why,
-        ));
+        errors.push(FieldError::invalid(&path.child("tolerance"), tolerance, why));
     }
 }
 
 fn scaling_policy(policy: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let kind = policy.text(&["type"]);
     if !POLICY_TYPES.contains(&kind) {
-        errors.push(FieldError::not_supported(
-            &path.child("type"),
-            kind,
-            &POLICY_TYPES,
-        ));
+        errors.push(FieldError::not_supported(&path.child("type"), kind, &POLICY_TYPES));
     }
     for field in ["value", "periodSeconds"] {
         let number = policy.number(&[field]).unwrap_or(0);
@@ -74,10 +66,6 @@ fn scaling_policy(policy: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let period = policy.number(&["periodSeconds"]).unwrap_or(0);
     if period > PERIOD_SECONDS_LIMIT {
         let why = format!("must be less than or equal to {PERIOD_SECONDS_LIMIT}");
-        errors.push(FieldError::invalid(
-            &path.child("periodSeconds"),
-            period,
-            why,
-        ));
+        errors.push(FieldError::invalid(&path.child("periodSeconds"), period, why));
     }
 }

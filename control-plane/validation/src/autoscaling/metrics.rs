@@ -1,8 +1,6 @@
 //! Validation of a horizontal pod autoscaler's metrics: each has one source, with a target.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, Quantity, dns_label_errors, path_segment_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, Quantity, dns_label_errors, path_segment_errors};
 use serde_json::Value;
 
 use super::super::checks::{Errors, invalid_each};
@@ -60,9 +58,7 @@ fn one(metric: &Value, described: Group, path: &FieldPath<'_>, errors: &mut Erro
             errors.push(FieldError::not_supported(&type_path, expected, &names));
         }
     }
-    let there = SOURCES
-        .iter()
-        .filter(|(name, _)| metric.field(&[name]).is_some());
+    let there = SOURCES.iter().filter(|(name, _)| metric.field(&[name]).is_some());
     let there: Vec<_> = there.collect();
     if let Some((name, check)) = there.first() {
         check(&metric[*name], described, &path.child(name), errors);
@@ -87,10 +83,7 @@ fn object(source: &Value, described: Group, path: &FieldPath<'_>, errors: &mut E
     let target = target(source, path, errors);
     if !target.has("value") && !target.has("averageValue") {
         let why = "must set either a target value or averageValue";
-        errors.push(FieldError::required(
-            &path.child("target.averageValue"),
-            why,
-        ));
+        errors.push(FieldError::required(&path.child("target.averageValue"), why));
     }
 }
 
@@ -100,10 +93,7 @@ fn external(source: &Value, _: Group, path: &FieldPath<'_>, errors: &mut Errors)
     match (target.has("value"), target.has("averageValue")) {
         (false, false) => {
             let why = "must set either a target value for metric or a per-pod target";
-            errors.push(FieldError::required(
-                &path.child("target.averageValue"),
-                why,
-            ));
+            errors.push(FieldError::required(&path.child("target.averageValue"), why));
         }
         (true, true) => {
             let why = "may not set both a target value for metric and a per-pod target";
@@ -117,10 +107,7 @@ fn pods(source: &Value, _: Group, path: &FieldPath<'_>, errors: &mut Errors) {
     identifier(source, path, errors);
     if !target(source, path, errors).has("averageValue") {
         let why = "must specify a positive target averageValue";
-        errors.push(FieldError::required(
-            &path.child("target.averageValue"),
-            why,
-        ));
+        errors.push(FieldError::required(&path.child("target.averageValue"), why));
     }
 }
 
@@ -135,18 +122,12 @@ fn resource(source: &Value, _: Group, path: &FieldPath<'_>, errors: &mut Errors)
 fn container_resource(source: &Value, _: Group, path: &FieldPath<'_>, errors: &mut Errors) {
     let name_path = path.child("name");
     match source.text(&["name"]) {
-        "" => errors.push(FieldError::required(
-            &name_path,
-            "must specify a resource name",
-        )),
+        "" => errors.push(FieldError::required(&name_path, "must specify a resource name")),
         name => container_resource_name(name, &name_path, errors),
     }
     let container_path = path.child("container");
     match source.text(&["container"]) {
-        "" => errors.push(FieldError::required(
-            &container_path,
-            "must specify a container",
-        )),
+        "" => errors.push(FieldError::required(&container_path, "must specify a container")),
         name => invalid_each(&container_path, name, dns_label_errors(name), errors),
     }
     of_resource(source, path, errors);
@@ -163,10 +144,7 @@ fn of_resource(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         }
         (true, true) => {
             let why = "may not set both a target raw value and a target utilization";
-            errors.push(FieldError::forbidden(
-                &path.child("target.averageValue"),
-                why,
-            ));
+            errors.push(FieldError::forbidden(&path.child("target.averageValue"), why));
         }
         _ => {}
     }
@@ -205,21 +183,13 @@ fn target<'a>(source: &'a Value, path: &FieldPath<'_>, errors: &mut Errors) -> T
         let text = source.text(&["target", field]);
         let amount = Quantity::parse(text).ok();
         if amount.is_some_and(|amount| amount.sign() < 1) {
-            errors.push(FieldError::invalid(
-                &path.child(field),
-                text,
-                "must be positive",
-            ));
+            errors.push(FieldError::invalid(&path.child(field), text, "must be positive"));
         }
     }
     let utilization = source.number(&["target", "averageUtilization"]);
     if let Some(percent) = utilization.filter(|percent| *percent < 1) {
         let path = path.child("averageUtilization");
-        errors.push(FieldError::invalid(
-            &path,
-            percent,
-            "must be greater than 0",
-        ));
+        errors.push(FieldError::invalid(&path, percent, "must be greater than 0"));
     }
     Target(source)
 }

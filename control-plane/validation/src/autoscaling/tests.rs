@@ -83,8 +83,7 @@ fn each_invalid_autoscaler_field_is_rejected_with_the_same_message_as_upstream()
 #[test]
 fn autoscaler_may_target_a_replication_controller_without_naming_an_api_group() {
     let mut object = good();
-    object["spec"]["scaleTargetRef"] =
-        json!({"apiVersion": "v1", "kind": "ReplicationController", "name": "web"});
+    object["spec"]["scaleTargetRef"] = json!({"apiVersion": "v1", "kind": "ReplicationController", "name": "web"});
     assert_eq!(created(&HorizontalPodAutoscaler, object), [""; 0]);
 }
 
@@ -96,15 +95,9 @@ fn autoscaler_with_an_existing_violation_can_still_be_updated() {
     old["spec"]["scaleTargetRef"]["apiVersion"] = "".into();
     let mut new = old.clone();
     new["spec"]["maxReplicas"] = 5.into();
-    assert_eq!(
-        updated(&HorizontalPodAutoscaler, new.clone(), &old),
-        [""; 0]
-    );
+    assert_eq!(updated(&HorizontalPodAutoscaler, new.clone(), &old), [""; 0]);
     new["spec"]["scaleTargetRef"]["kind"] = "StatefulSet".into();
     assert_eq!(updated(&HorizontalPodAutoscaler, new, &old).len(), 1);
     let fresh = stored(&HorizontalPodAutoscaler, good());
-    assert_eq!(
-        fresh["spec"]["behavior"]["scaleDown"]["selectPolicy"],
-        "Max"
-    );
+    assert_eq!(fresh["spec"]["behavior"]["scaleDown"]["selectPolicy"], "Max");
 }

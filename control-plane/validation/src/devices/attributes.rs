@@ -60,18 +60,11 @@ fn version(text: &str, path: &FieldPath<'_>, errors: &mut Errors) {
 
 /// Returns whether the text is a semantic version, such as `1.2.3-alpha.1+build.5`.
 fn is_semantic_version(text: &str) -> bool {
-    let is_word = |part: &str| {
-        !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
-    };
+    let is_word = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
     let is_digits = |part: &str| part.bytes().all(|b| b.is_ascii_digit());
-    let is_number =
-        |part: &str| !part.is_empty() && is_digits(part) && (part == "0" || !part.starts_with('0'));
-    let (rest, build) = text
-        .split_once('+')
-        .map_or((text, None), |(a, b)| (a, Some(b)));
-    let (core, early) = rest
-        .split_once('-')
-        .map_or((rest, None), |(a, b)| (a, Some(b)));
+    let is_number = |part: &str| !part.is_empty() && is_digits(part) && (part == "0" || !part.starts_with('0'));
+    let (rest, build) = text.split_once('+').map_or((text, None), |(a, b)| (a, Some(b)));
+    let (core, early) = rest.split_once('-').map_or((rest, None), |(a, b)| (a, Some(b)));
     let is_early = |part: &str| is_word(part) && (!is_digits(part) || is_number(part));
     core.split('.').count() == 3
         && core.split('.').all(is_number)

@@ -11,12 +11,7 @@ use crate::checks::Errors;
 
 const OPTIONS_LIMIT: usize = 10;
 
-pub(super) fn capacity(
-    capacity: &Value,
-    is_shared: bool,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn capacity(capacity: &Value, is_shared: bool, path: &FieldPath<'_>, errors: &mut Errors) {
     let Some(policy) = capacity.field(&["requestPolicy"]) else {
         return;
     };
@@ -65,13 +60,7 @@ fn reject(path: &FieldPath<'_>, amount: Quantity, detail: String, errors: &mut E
 }
 
 /// Validates the allowed values of a capacity's request policy, which must be in ascending order.
-fn options(
-    values: &[Value],
-    default: Quantity,
-    most: Quantity,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn options(values: &[Value], default: Quantity, most: Quantity, path: &FieldPath<'_>, errors: &mut Errors) {
     let parse = |value: &Value| Quantity::parse(value.as_str()?).ok();
     let values: Vec<Quantity> = values.iter().filter_map(parse).collect();
     for (i, pair) in values.windows(2).enumerate() {
@@ -108,9 +97,7 @@ fn has_countable_bounds(range: &Value, path: &FieldPath<'_>, errors: &mut Errors
     let most = Quantity::parse(&i64::MAX.to_string()).expect("an integer is a quantity");
     for field in ["min", "max", "step"] {
         let (amount, detail) = match amount(range, field) {
-            Some(step) if field == "step" && step.sign() <= 0 => {
-                (step, "must be greater than zero".to_owned())
-            }
+            Some(step) if field == "step" && step.sign() <= 0 => (step, "must be greater than zero".to_owned()),
             Some(bound) if bound.sign() < 0 => (bound, "must not be negative".to_owned()),
             Some(bound) if bound > most => (bound, format!("must not be greater than {most}")),
             _ => continue,
@@ -120,13 +107,7 @@ fn has_countable_bounds(range: &Value, path: &FieldPath<'_>, errors: &mut Errors
     errors.len() == before
 }
 
-fn range(
-    range: &Value,
-    default: Quantity,
-    capacity: Quantity,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn range(range: &Value, default: Quantity, capacity: Quantity, path: &FieldPath<'_>, errors: &mut Errors) {
     let (min_path, max_path) = (path.child("min"), path.child("max"));
     let Some(min) = amount(range, "min") else {
         let detail = "required when validRange is defined";
@@ -144,38 +125,18 @@ fn range(
     };
     let above = |what: &str| format!("{what} is larger than capacity value: {capacity}");
     check(min > capacity, &min_path, min, above("min"));
-    check(
-        default < min,
-        &min_path,
-        default,
-        format!("default is less than min: {min}"),
-    );
+    check(default < min, &min_path, default, format!("default is less than min: {min}"));
     if let Some(max) = max {
-        check(
-            min > max,
-            &max_path,
-            min,
-            format!("min is larger than max: {max}"),
-        );
+        check(min > max, &max_path, min, format!("min is larger than max: {max}"));
         check(max > capacity, &max_path, max, above("max"));
-        check(
-            default > max,
-            &max_path,
-            default,
-            format!("default is more than max: {max}"),
-        );
+        check(default > max, &max_path, default, format!("default is more than max: {max}"));
     }
     let Some(step) = amount(range, "step") else {
         return;
     };
     let step_path = path.child("step");
     let next = min + step;
-    check(
-        next > capacity,
-        &step_path,
-        step,
-        above(&format!("one step {next}")),
-    );
+    check(next > capacity, &step_path, step, above(&format!("one step {next}")));
     for amount in [Some(default), max].into_iter().flatten() {
         let distance = amount.value().saturating_sub(min.value());
         let is_wrong = distance.checked_rem(step.value()) != Some(0);
@@ -193,30 +154,14 @@ mod tests {
     #[test]
     fn values_in_a_device_capacitys_request_policy_must_fit_the_capacity() {
         for (policy, fields) in [
-            (
-                json!({"default": "1Gi", "validValues": ["1Gi", "2Gi"]}),
-                vec![],
-            ),
-            (
-                json!({"validValues": ["1Gi"]}),
-                vec!["x.requestPolicy.default"],
-            ),
+            (json!({"default": "1Gi", "validValues": ["1Gi", "2Gi"]}), vec![]),
+            (json!({"validValues": ["1Gi"]}), vec!["x.requestPolicy.default"]),
             (
                 json!({"default": "3Gi", "validValues": ["2Gi", "1Gi", "9Gi"]}),
-                vec![
-                    "x.requestPolicy.validValues[1]",
-                    "x.requestPolicy.validValues[2]",
-                    "x.requestPolicy.validValues",
-                ],
+                vec!["x.requestPolicy.validValues[1]", "x.requestPolicy.validValues[2]", "x.requestPolicy.validValues"],
             ),
-            (
-                json!({"default": "2Gi", "validRange": {"min": "1Gi", "max": "4Gi", "step": "1Gi"}}),
-                vec![],
-            ),
-            (
-                json!({"default": "9223372036854775807", "validRange": {"min": "-1", "step": "1"}}),
-                vec![],
-            ),
+            (json!({"default": "2Gi", "validRange": {"min": "1Gi", "max": "4Gi", "step": "1Gi"}}), vec![]),
+            (json!({"default": "9223372036854775807", "validRange": {"min": "-1", "step": "1"}}), vec![]),
             (
                 json!({"default": "2Gi", "validRange": {"min": "1Gi", "step": "0"}}),
                 vec!["x.requestPolicy.validRange.step"],

@@ -32,16 +32,8 @@ fn class_spec(object: &Value, with_selectors: bool, errors: &mut Errors) {
         selectors(spec, &path, errors);
     }
     let configurations = spec.list(&["config"]);
-    each(
-        configurations,
-        CONFIGURATIONS_LIMIT,
-        &path.child("config"),
-        errors,
-        configuration,
-    );
-    let name = spec
-        .field(&["extendedResourceName"])
-        .and_then(Value::as_str);
+    each(configurations, CONFIGURATIONS_LIMIT, &path.child("config"), errors, configuration);
+    let name = spec.field(&["extendedResourceName"]).and_then(Value::as_str);
     if let Some(name) = name.filter(|name| !is_extended_resource_name(name)) {
         let path = path.child("extendedResourceName");
         let detail = "must be a valid extended resource name";
@@ -64,9 +56,7 @@ mod tests {
             (json!({"extendedResourceName": "example.com/gpu"}), vec![]),
             (
                 json!({"extendedResourceName": "cpu"}),
-                vec![
-                    "spec.extendedResourceName: Invalid value: \"cpu\": must be a valid extended resource name",
-                ],
+                vec!["spec.extendedResourceName: Invalid value: \"cpu\": must be a valid extended resource name"],
             ),
             (
                 json!({"selectors": [{}], "config": [{"opaque": {"driver": "d", "parameters": 5}}]}),

@@ -30,10 +30,6 @@ pub(super) fn opaque_data(data: Option<&Value>, path: &FieldPath<'_>, errors: &m
             errors.push(FieldError::too_long(path, DATA_BYTES));
         }
         Some(Value::Object(_)) => {}
-        Some(_) => errors.push(FieldError::invalid(
-            path,
-            "<value omitted>",
-            "must be a valid JSON object",
-        )),
+        Some(_) => errors.push(FieldError::invalid(path, "<value omitted>", "must be a valid JSON object")),
     }
 }

@@ -26,27 +26,14 @@ const COUNTERS_LIMIT: usize = 32;
 /// a claim are combined into one.
 pub(super) fn one_term(selector: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if selector.list(&["nodeSelectorTerms"]).len() != 1 {
-        let shown = as_internal(
-            "[]core.NodeSelectorTerm",
-            selector.field(&["nodeSelectorTerms"]),
-        );
+        let shown = as_internal("[]core.NodeSelectorTerm", selector.field(&["nodeSelectorTerms"]));
         let detail = "must have exactly one node selector term";
-        errors.push(FieldError::invalid(
-            &path.child("nodeSelectorTerms"),
-            shown,
-            detail,
-        ));
+        errors.push(FieldError::invalid(&path.child("nodeSelectorTerms"), shown, detail));
     }
 }
 
 /// Validates one device of a ResourceSlice. If `own_nodes` is set, the device itself must say from which nodes it can be used.
-pub(super) fn device(
-    device: &Value,
-    old: Option<&Value>,
-    own_nodes: bool,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn device(device: &Value, old: Option<&Value>, own_nodes: bool, path: &FieldPath<'_>, errors: &mut Errors) {
     names::label(device.text(&["name"]), &path.child("name"), errors);
     properties(device, path, errors);
     let taints = device.list(&["taints"]);
@@ -63,10 +50,7 @@ pub(super) fn device(
     );
     if own_nodes {
         nodes(device, path, errors);
-    } else if ["nodeName", "nodeSelector", "allNodes"]
-        .iter()
-        .any(|field| device.field(&[field]).is_some())
-    {
+    } else if ["nodeName", "nodeSelector", "allNodes"].iter().any(|field| device.field(&[field]).is_some()) {
         let detail = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true \
                       in the ResourceSlice spec";
         errors.push(FieldError::invalid(path, Value::Null, detail));
@@ -79,9 +63,7 @@ fn properties(device: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let map = |field: &str| device.map(&[field]).into_iter().flatten();
     let count = map("attributes").chain(map("capacity")).count();
     if count > PROPERTIES_LIMIT {
-        let detail = format!(
-            "the total number of attributes and capacities must not exceed {PROPERTIES_LIMIT}"
-        );
+        let detail = format!("the total number of attributes and capacities must not exceed {PROPERTIES_LIMIT}");
         errors.push(FieldError::invalid(path, count, detail));
     }
     let values = map("attributes").map(|(_, attribute)| {
@@ -90,9 +72,7 @@ fn properties(device: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     });
     let count: usize = values.sum();
     if count > ATTRIBUTE_VALUES_LIMIT {
-        let detail = format!(
-            "the total number of attribute values must not exceed {ATTRIBUTE_VALUES_LIMIT}"
-        );
+        let detail = format!("the total number of attribute values must not exceed {ATTRIBUTE_VALUES_LIMIT}");
         errors.push(FieldError::invalid(path, count, detail));
     }
     let is_shared = device.flag(&["allowMultipleAllocations"]);

@@ -33,11 +33,7 @@ pub(super) fn attribute(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
         [name] => identifier(name, path, errors),
         [domain, name] => {
             match domain {
-                "" => errors.push(FieldError::invalid(
-                    path,
-                    "",
-                    "the domain must not be empty",
-                )),
+                "" => errors.push(FieldError::invalid(path, "", "the domain must not be empty")),
                 domain => names::driver(domain, path, errors),
             }
             match name {
@@ -46,11 +42,7 @@ pub(super) fn attribute(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
             }
         }
         _ if since(KubernetesVersion::V1_37) => {
-            errors.push(FieldError::invalid(
-                path,
-                name,
-                "must not contain more than one slash",
-            ));
+            errors.push(FieldError::invalid(path, name, "must not contain more than one slash"));
         }
         _ => {}
     }
@@ -117,9 +109,6 @@ mod tests {
             check(name, &FieldPath::root("x"), &mut errors);
             assert_eq!(errors.len(), count, "{name}");
         }
-        assert_eq!(
-            shortened("abcdefghijklmnopqrstuvwxyz", 16),
-            "abcdefg...uvwxyz"
-        );
+        assert_eq!(shortened("abcdefghijklmnopqrstuvwxyz", 16), "abcdefg...uvwxyz");
     }
 }

@@ -17,7 +17,8 @@ const REQUESTS_LIMIT: usize = 32;
 const ALTERNATIVES_LIMIT: usize = 8;
 const CONSTRAINTS_LIMIT: usize = 32;
 const ONE_OF: &str = "exactly one of `exactly` or `firstAvailable` is required";
-const REFERENCE: &str = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
+const REFERENCE: &str =
+    "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
 
 /// Applies the defaults to the `spec` of a ResourceClaim.
 pub(super) fn defaults(spec: &mut Value) {
@@ -51,31 +52,14 @@ pub(super) fn claim_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors
     let path = path.child("devices");
     let requested = RequestNames::of(spec);
     let list = |field: &str| spec.list(&["devices", field]);
-    each_once(
-        list("requests"),
-        REQUESTS_LIMIT,
-        by("name"),
-        &path.child("requests"),
-        errors,
-        request,
-    );
-    each(
-        list("constraints"),
-        CONSTRAINTS_LIMIT,
-        &path.child("constraints"),
-        errors,
-        |constraint, path, errors| self::constraint(constraint, &requested, path, errors),
-    );
-    each(
-        list("config"),
-        CONFIGURATIONS_LIMIT,
-        &path.child("config"),
-        errors,
-        |config, path, errors| {
-            requested.check_all(config, path, errors);
-            configuration(config, path, errors);
-        },
-    );
+    each_once(list("requests"), REQUESTS_LIMIT, by("name"), &path.child("requests"), errors, request);
+    each(list("constraints"), CONSTRAINTS_LIMIT, &path.child("constraints"), errors, |constraint, path, errors| {
+        self::constraint(constraint, &requested, path, errors)
+    });
+    each(list("config"), CONFIGURATIONS_LIMIT, &path.child("config"), errors, |config, path, errors| {
+        requested.check_all(config, path, errors);
+        configuration(config, path, errors);
+    });
 }
 
 fn request(request: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
@@ -122,21 +106,12 @@ fn expected(request: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
             errors.push(FieldError::invalid(&count_path, count, detail));
         }
         "All" | "ExactCount" => {}
-        other => errors.push(FieldError::not_supported(
-            &path.child("allocationMode"),
-            other,
-            &["All", "ExactCount"],
-        )),
+        other => errors.push(FieldError::not_supported(&path.child("allocationMode"), other, &["All", "ExactCount"])),
     }
     tolerations(request, path, errors);
 }
 
-fn constraint(
-    constraint: &Value,
-    requested: &RequestNames<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn constraint(constraint: &Value, requested: &RequestNames<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     requested.check_all(constraint, path, errors);
     for field in ["matchAttribute", "distinctAttribute"] {
         if let Some(name) = constraint.field(&[field]).and_then(Value::as_str) {

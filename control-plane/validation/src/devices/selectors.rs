@@ -48,8 +48,7 @@ fn selector(selector: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
 /// Compiles the CEL expression of a device selector, and returns its estimated worst-case cost.
 fn cost(expression: &str) -> Result<u64, CompileError> {
     let checked = ENVIRONMENT.check(expression);
-    let checked =
-        checked.map_err(|issues| CompileError::Invalid(format!("compilation failed: {issues}")))?;
+    let checked = checked.map_err(|issues| CompileError::Invalid(format!("compilation failed: {issues}")))?;
     let output = checked.output();
     // Of an attribute nobody knows the type before there is a device.
     if !output.is(&Type::Bool) && !matches!(output, Type::Dyn) {
@@ -57,9 +56,7 @@ fn cost(expression: &str) -> Result<u64, CompileError> {
         return Err(CompileError::Invalid(why));
     }
     let program = checked.selector_program();
-    program.map_err(|error| {
-        CompileError::Internal(format!("program instantiation failed: {error}"))
-    })?;
+    program.map_err(|error| CompileError::Internal(format!("program instantiation failed: {error}")))?;
     Ok(checked.cost().max)
 }
 
@@ -75,41 +72,23 @@ mod tests {
             Ok(true) => "too complex",
             Err(rejection) => rejection.text(),
         };
-        assert!(
-            text.starts_with(expected) && text.is_empty() == expected.is_empty(),
-            "{expression}: {text}"
-        );
+        assert!(text.starts_with(expected) && text.is_empty() == expected.is_empty(), "{expression}: {text}");
     }
 
     #[test]
     fn device_selector_expressions_are_validated() {
         check(r#"device.attributes["gpu.example.com"].model == "x""#, "");
         check(r#"device.attributes["gpu.example.com"].healthy"#, "");
-        check(
-            r#"device.capacity["gpu.example.com"].memory.compareTo(quantity("1Gi")) >= 0"#,
-            "",
-        );
-        check(
-            "device.driver == 'd' && !device.allowMultipleAllocations",
-            "",
-        );
-        check(
-            "device.driver",
-            "must evaluate to bool or the unknown type, not string",
-        );
-        check(
-            "object.x == 1",
-            "compilation failed: ERROR: <input>:1:1: undeclared reference to 'object'",
-        );
+        check(r#"device.capacity["gpu.example.com"].memory.compareTo(quantity("1Gi")) >= 0"#, "");
+        check("device.driver == 'd' && !device.allowMultipleAllocations", "");
+        check("device.driver", "must evaluate to bool or the unknown type, not string");
+        check("object.x == 1", "compilation failed: ERROR: <input>:1:1: undeclared reference to 'object'");
         check("device.driver.map(x, x)", "compilation failed");
     }
 
     #[test]
     fn cel_cost_of_a_device_selector_is_estimated_for_the_largest_possible_device() {
-        check(
-            "device.attributes.all(a, device.attributes.all(b, a + b != ''))",
-            "",
-        );
+        check("device.attributes.all(a, device.attributes.all(b, a + b != ''))", "");
         check(
             "device.attributes.all(a, device.attributes.all(b, device.attributes.all(c, a + b + c != '')))",
             "too complex",

@@ -71,57 +71,26 @@ fn slice(object: &Value, old: Option<&Value>, errors: &mut Errors) {
         let lists = ["taints", "consumesCounters"];
         lists.iter().any(|field| !device.list(&[field]).is_empty())
     });
-    let most = if is_advanced {
-        ADVANCED_DEVICES_LIMIT
-    } else {
-        DEVICES_LIMIT
-    };
+    let most = if is_advanced { ADVANCED_DEVICES_LIMIT } else { DEVICES_LIMIT };
     let own_nodes = spec.flag(&["perDeviceNodeSelection"]);
     let before = old.map_or(&[][..], |old| old.list(&["spec", "devices"]));
     let check = |device: &Value, path: &FieldPath<'_>, errors: &mut Errors| {
         let old = before.iter().find(|old| old["name"] == device["name"]);
         self::device(device, old, own_nodes, path, errors);
     };
-    each_once(
-        devices,
-        most,
-        by("name"),
-        &path.child("devices"),
-        errors,
-        check,
-    );
+    each_once(devices, most, by("name"), &path.child("devices"), errors, check);
     let path = path.child("sharedCounters");
-    each_once(
-        sets,
-        COUNTER_SETS_LIMIT,
-        by("name"),
-        &path,
-        errors,
-        |set, path, errors| {
-            counters(set, "name", path, errors);
-        },
-    );
+    each_once(sets, COUNTER_SETS_LIMIT, by("name"), &path, errors, |set, path, errors| {
+        counters(set, "name", path, errors);
+    });
 }
 
-fn immutable_field(
-    spec: &Value,
-    old: &Value,
-    field: &[&str],
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn immutable_field(spec: &Value, old: &Value, field: &[&str], path: &FieldPath<'_>, errors: &mut Errors) {
     let value = spec.field(field);
     if value != old.field(field) {
-        let empty = if field == ["nodeName"] {
-            Value::Null
-        } else {
-            json!("")
-        };
+        let empty = if field == ["nodeName"] { Value::Null } else { json!("") };
         let name = field.join(".");
-        errors.push(FieldError::immutable(
-            &path.child(&name),
-            value.unwrap_or(&empty),
-        ));
+        errors.push(FieldError::immutable(&path.child(&name), value.unwrap_or(&empty)));
     }
 }
 
@@ -133,11 +102,7 @@ fn pool(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         ("generation", 0, "must be greater than or equal to zero"),
     ] {
         if number(field) < least {
-            errors.push(FieldError::invalid(
-                &path.child(field),
-                number(field),
-                detail,
-            ));
+            errors.push(FieldError::invalid(&path.child(field), number(field), detail));
         }
     }
 }
@@ -163,10 +128,7 @@ fn nodes(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         node_selector(selector, false, &path, errors);
         one_term(selector, &path, errors);
     }
-    for (field, shown) in [
-        ("allNodes", "`allNodes`"),
-        ("perDeviceNodeSelection", "`perDeviceNodeSelection`"),
-    ] {
+    for (field, shown) in [("allNodes", "`allNodes`"), ("perDeviceNodeSelection", "`perDeviceNodeSelection`")] {
         match flag(spec, field) {
             None => {}
             Some(true) => reported.push(shown),
@@ -201,7 +163,8 @@ mod tests {
 
     #[test]
     fn resource_slices_are_validated() {
-        const ONE_OF: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
+        const ONE_OF: &str =
+            "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
         for (change, expected) in [
             (json!({}), vec![]),
             (
@@ -228,11 +191,7 @@ mod tests {
             assert_eq!(created(&ResourceSlice, slice(change)), expected);
         }
         assert_eq!(
-            updated(
-                &ResourceSlice,
-                slice(json!({"nodeName": "m"})),
-                &slice(json!({}))
-            ),
+            updated(&ResourceSlice, slice(json!({"nodeName": "m"})), &slice(json!({}))),
             ["spec.nodeName: Invalid value: \"m\": field is immutable"]
         );
     }

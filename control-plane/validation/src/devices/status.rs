@@ -31,9 +31,7 @@ fn device_id(entry: &Value) -> Value {
 
 fn allocated(object: &Value) -> HashSet<String> {
     let results = object.list(&RESULTS).iter();
-    results
-        .map(|result| device_id(result).to_string())
-        .collect()
+    results.map(|result| device_id(result).to_string()).collect()
 }
 
 /// Drops the device statuses of devices that are no longer allocated to the claim.
@@ -61,14 +59,9 @@ pub(super) fn claim_status(object: &Value, old: &Value, errors: &mut Errors) {
     each_once(users, USERS_LIMIT, by("uid"), &users_path, errors, user);
     let devices = object.list(&["status", "devices"]);
     let allocated = allocated(object);
-    each_once(
-        devices,
-        usize::MAX,
-        device_id,
-        &path.child("devices"),
-        errors,
-        |device, path, errors| device_status(device, &allocated, path, errors),
-    );
+    each_once(devices, usize::MAX, device_id, &path.child("devices"), errors, |device, path, errors| {
+        device_status(device, &allocated, path, errors)
+    });
     const ALLOCATION: [&str; 2] = ["status", "allocation"];
     let allocation = object.field(&ALLOCATION);
     if allocation.is_none() && !users.is_empty() {
@@ -83,13 +76,7 @@ pub(super) fn claim_status(object: &Value, old: &Value, errors: &mut Errors) {
     }
     match allocation {
         Some(_) if old.field(&ALLOCATION).is_some() => {
-            immutable_field(
-                "*resource.AllocationResult",
-                object,
-                old,
-                &ALLOCATION,
-                errors,
-            );
+            immutable_field("*resource.AllocationResult", object, old, &ALLOCATION, errors);
         }
         Some(allocation) => {
             let spec = object.field(&["spec"]).unwrap_or(&Value::Null);
@@ -108,12 +95,7 @@ fn user(user: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-fn allocation(
-    allocation: &Value,
-    requested: &RequestNames<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn allocation(allocation: &Value, requested: &RequestNames<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     let devices = path.child("devices");
     each(
         allocation.list(&["devices", "results"]),
@@ -194,11 +176,7 @@ pub(super) fn binding_conditions(entry: &Value, path: &FieldPath<'_>, errors: &m
     for (i, condition) in failed.iter().enumerate() {
         if known.contains(&condition.as_str()) {
             let detail = "bindingFailureConditions must not overlap with bindingConditions";
-            errors.push(FieldError::invalid(
-                &failed_path.index(i),
-                condition,
-                detail,
-            ));
+            errors.push(FieldError::invalid(&failed_path.index(i), condition, detail));
         }
     }
     let (missing, other) = match (expected.is_empty(), failed.is_empty()) {
@@ -207,20 +185,11 @@ pub(super) fn binding_conditions(entry: &Value, path: &FieldPath<'_>, errors: &m
         _ => return,
     };
     let detail = format!("{missing} are required to use {other}");
-    errors.push(FieldError::invalid(
-        &path.child(missing),
-        Value::Null,
-        detail,
-    ));
+    errors.push(FieldError::invalid(&path.child(missing), Value::Null, detail));
 }
 
 /// Validates the status that a driver reports for one device.
-fn device_status(
-    device: &Value,
-    allocated: &HashSet<String>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn device_status(device: &Value, allocated: &HashSet<String>, path: &FieldPath<'_>, errors: &mut Errors) {
     device_names(device, path, errors);
     share_id(device, path, errors);
     let id = device_id(device);
@@ -254,8 +223,7 @@ fn network_data(network: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let check = |address: &Value, path: &FieldPath<'_>, errors: &mut Errors| {
         let address = address.as_str().unwrap_or_default();
         let detail = match canonical_address(address) {
-            None => "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)"
-                .to_owned(),
+            None => "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)".to_owned(),
             Some(canonical) if canonical != address => {
                 format!("must be in canonical form ({})", go_quote(&canonical))
             }
@@ -274,12 +242,10 @@ fn canonical_address(text: &str) -> Option<String> {
     let address: IpAddr = if address.contains(':') {
         address.parse().ok()?
     } else {
-        let parts = address
-            .split('.')
-            .map(|part| match part.trim_start_matches('0') {
-                "" if !part.is_empty() => "0",
-                part => part,
-            });
+        let parts = address.split('.').map(|part| match part.trim_start_matches('0') {
+            "" if !part.is_empty() => "0",
+            part => part,
+        });
         parts.collect::<Vec<_>>().join(".").parse().ok()?
     };
     let most = if address.is_ipv4() { 32 } else { 128 };

@@ -42,18 +42,11 @@ impl RestStrategy for DeviceTaintRule {
         if let Some(device) = selected("device") {
             names::label(device, &path.child("device"), errors);
         }
-        taint(
-            &object["spec"]["taint"],
-            &FieldPath::root("spec.taint"),
-            errors,
-        );
+        taint(&object["spec"]["taint"], &FieldPath::root("spec.taint"), errors);
     }
 
     fn validate_status_update(&self, object: &Value, _: &Value, errors: &mut Errors) {
-        let (list, path) = (
-            object.list(&["status", "conditions"]),
-            FieldPath::root("status.conditions"),
-        );
+        let (list, path) = (object.list(&["status", "conditions"]), FieldPath::root("status.conditions"));
         conditions::check(list, &path, errors);
         if list.len() > CONDITIONS_LIMIT {
             errors.push(FieldError::too_many(&path, list.len(), CONDITIONS_LIMIT));
@@ -61,10 +54,7 @@ impl RestStrategy for DeviceTaintRule {
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
-        let selects_all = |rule: &Value| {
-            rule.map(&["spec", "deviceSelector"])
-                .is_some_and(|terms| terms.is_empty())
-        };
+        let selects_all = |rule: &Value| rule.map(&["spec", "deviceSelector"]).is_some_and(|terms| terms.is_empty());
         if !selects_all(object) || old.is_some_and(selects_all) {
             return Vec::new();
         }
@@ -88,17 +78,9 @@ mod tests {
     #[test]
     fn device_taint_rule_with_an_invalid_selector_or_taint_effect_is_rejected() {
         for (selector, effect, expected) in [
-            (
-                json!({"driver": "a.io", "pool": "a/b", "device": "c"}),
-                "NoExecute",
-                "",
-            ),
+            (json!({"driver": "a.io", "pool": "a/b", "device": "c"}), "NoExecute", ""),
             (json!({"driver": ""}), "None", "spec.deviceSelector.driver"),
-            (
-                json!({"device": "a.b"}),
-                "None",
-                "spec.deviceSelector.device",
-            ),
+            (json!({"device": "a.b"}), "None", "spec.deviceSelector.device"),
             (json!(null), "PreferNoSchedule", "spec.taint.effect"),
         ] {
             let errors = created(&DeviceTaintRule, rule(selector, effect)).concat();

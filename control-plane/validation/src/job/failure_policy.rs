@@ -29,11 +29,7 @@ fn rule(spec: &Value, rule: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         one_of_listing_values(rule, "action", &ACTIONS, path, errors);
     } else if spec.field(&["backoffLimitPerIndex"]).is_none() {
         let detail = "requires the backoffLimitPerIndex to be set";
-        errors.push(FieldError::invalid(
-            &path.child("action"),
-            "FailIndex",
-            detail,
-        ));
+        errors.push(FieldError::invalid(&path.child("action"), "FailIndex", detail));
     }
     let codes = rule.field(&["onExitCodes"]);
     if let Some(codes) = codes {
@@ -45,12 +41,7 @@ fn rule(spec: &Value, rule: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     for (i, pattern) in patterns.iter().enumerate() {
         let path = list.index(i);
         let kind = pattern.text(&["type"]);
-        invalid_each(
-            &path.child("type"),
-            kind,
-            qualified_name_errors(kind),
-            errors,
-        );
+        invalid_each(&path.child("type"), kind, qualified_name_errors(kind), errors);
         one_of_listing_values(pattern, "status", &STATUSES, &path, errors);
     }
     let detail = match (codes.is_some(), patterns.is_empty()) {
@@ -98,13 +89,7 @@ fn exit_codes(spec: &Value, codes: &Value, path: &FieldPath<'_>, errors: &mut Er
 }
 
 /// Checks that the string in `field` is one of `known`. The error lists the values even if the field is missing.
-fn one_of_listing_values(
-    object: &Value,
-    field: &str,
-    known: &[&str],
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn one_of_listing_values(object: &Value, field: &str, known: &[&str], path: &FieldPath<'_>, errors: &mut Errors) {
     let path = path.child(field);
     match object.text(&[field]) {
         "" => {

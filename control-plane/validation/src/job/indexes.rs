@@ -27,9 +27,7 @@ pub(super) fn count(text: &str, completions: i64) -> Result<i64, String> {
 pub(super) fn overlap(left: &str, right: &str, completions: i64) -> Option<i64> {
     let intervals = |text: &'_ str| -> Vec<(i64, i64)> {
         let parts = text.split(',').filter(|_| !text.is_empty());
-        parts
-            .filter_map(|part| interval(part, completions).ok())
-            .collect()
+        parts.filter_map(|part| interval(part, completions).ok()).collect()
     };
     let (left, right) = (intervals(left), intervals(right));
     let (mut left, mut right) = (left.iter().peekable(), right.iter().peekable());
@@ -48,10 +46,7 @@ pub(super) fn overlap(left: &str, right: &str, completions: i64) -> Option<i64> 
 
 fn interval(text: &str, completions: i64) -> Result<(i64, i64), String> {
     let index = |text: &str| match text.parse::<i64>() {
-        Err(_) => Err(format!(
-            "cannot convert string to integer for index: {}",
-            go_quote(text)
-        )),
+        Err(_) => Err(format!("cannot convert string to integer for index: {}", go_quote(text))),
         Ok(index) if index >= completions => Err(format!("too large index: {}", go_quote(text))),
         Ok(index) => Ok(index),
     };
@@ -87,14 +82,8 @@ mod tests {
             ("5", Err("too large index: \"5\"")),
             ("2,1", Err("non-increasing order, previous: 2, current: 1")),
             ("2-2", Err("non-increasing order, previous: 2, current: 2")),
-            (
-                "a",
-                Err("cannot convert string to integer for index: \"a\""),
-            ),
-            (
-                "-1",
-                Err("cannot convert string to integer for index: \"\""),
-            ),
+            ("a", Err("cannot convert string to integer for index: \"a\"")),
+            ("-1", Err("cannot convert string to integer for index: \"\"")),
             (
                 "1-2-3",
                 Err(
@@ -109,12 +98,9 @@ mod tests {
 
     #[test]
     fn overlaps_between_job_index_lists_are_found() {
-        for (left, right, expect) in [
-            ("", "1", None),
-            ("0-2", "3,4", None),
-            ("0,4-6", "1-3,5", Some(5)),
-            ("x,2", "1-3", Some(2)),
-        ] {
+        for (left, right, expect) in
+            [("", "1", None), ("0-2", "3,4", None), ("0,4-6", "1-3,5", Some(5)), ("x,2", "1-3", Some(2))]
+        {
             assert_eq!(overlap(left, right, 9), expect, "{left} {right}");
         }
     }

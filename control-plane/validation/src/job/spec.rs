@@ -26,9 +26,7 @@ pub(crate) fn check(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, err
     ] {
         not_negative(spec, field, path, errors);
     }
-    if spec.field(&["maxFailedIndexes"]).is_some()
-        && spec.field(&["backoffLimitPerIndex"]).is_none()
-    {
+    if spec.field(&["maxFailedIndexes"]).is_some() && spec.field(&["backoffLimitPerIndex"]).is_none() {
         let path = path.child("backoffLimitPerIndex");
         let detail = "when maxFailedIndexes is specified";
         errors.push(FieldError::required(&path, detail));
@@ -88,8 +86,7 @@ fn completion_mode(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
 /// Checks the limits of an indexed Job that keep the lists of indexes in its status short enough.
 fn indexed(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     const TOO_MANY: &str = "must be less than or equal to 100000";
-    const PARALLELISM_TOO_HIGH: &str =
-        "must be less than or equal to 100000 when completion mode is Indexed";
+    const PARALLELISM_TOO_HIGH: &str = "must be less than or equal to 100000 when completion mode is Indexed";
     const PARALLELISM_TOO_HIGH_FOR_COMPLETIONS: &str = "must be less than or equal to 10000 when completions are above 100000 and used with backoff \
                               limit per index";
     let number = |field: &str| spec.number(&[field]);
@@ -100,11 +97,7 @@ fn indexed(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     };
     let completions = number("completions");
     let detail = "when completion mode is Indexed";
-    errors.extend(
-        completions
-            .is_none()
-            .then(|| required("completions", detail)),
-    );
+    errors.extend(completions.is_none().then(|| required("completions", detail)));
     errors.extend(above("parallelism", INDEXED_LIMIT, PARALLELISM_TOO_HIGH));
     let all = completions.unwrap_or(i64::MAX);
     let detail = "must be less than or equal to completions";
@@ -115,16 +108,8 @@ fn indexed(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         let detail = "must be specified when completions is above 100000";
         let unlimited = number("maxFailedIndexes").is_none();
         errors.extend(unlimited.then(|| required("maxFailedIndexes", detail)));
-        errors.extend(above(
-            "parallelism",
-            HIGH_PARALLELISM,
-            PARALLELISM_TOO_HIGH_FOR_COMPLETIONS,
-        ));
-        errors.extend(above(
-            "maxFailedIndexes",
-            HIGH_PARALLELISM,
-            PARALLELISM_TOO_HIGH_FOR_COMPLETIONS,
-        ));
+        errors.extend(above("parallelism", HIGH_PARALLELISM, PARALLELISM_TOO_HIGH_FOR_COMPLETIONS));
+        errors.extend(above("maxFailedIndexes", HIGH_PARALLELISM, PARALLELISM_TOO_HIGH_FOR_COMPLETIONS));
     }
 }
 
@@ -134,9 +119,7 @@ fn replacement_policy(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         Some(_) => &["Failed"],
         None => &["Failed", "TerminatingOrFailed"],
     };
-    let policy = spec
-        .field(&["podReplacementPolicy"])
-        .and_then(Value::as_str);
+    let policy = spec.field(&["podReplacementPolicy"]).and_then(Value::as_str);
     if let Some(policy) = policy.filter(|policy| !supported.contains(policy)) {
         let path = path.child("podReplacementPolicy");
         errors.push(FieldError::not_supported(&path, policy, supported));

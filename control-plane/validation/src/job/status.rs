@@ -92,8 +92,7 @@ impl Change<'_> {
 
     fn require(&mut self, field: &str, detail: &str) {
         let path = FieldPath::root("status");
-        self.errors
-            .push(FieldError::required(&path.child(field), detail));
+        self.errors.push(FieldError::required(&path.child(field), detail));
     }
 
     /// Checks that the UIDs in `uncountedTerminatedPods` are not empty and occur only once.
@@ -145,17 +144,11 @@ impl Change<'_> {
             self.reject("completionTime", "must be equal to or after `startTime`");
         }
         if failed && !target && (self.turns(FAILED) || self.changes("failedIndexes")) {
-            let detail =
-                "cannot set Failed=True condition without the FailureTarget=true condition";
+            let detail = "cannot set Failed=True condition without the FailureTarget=true condition";
             self.reject_conditions(detail);
         }
-        if complete
-            && !holds(self.job, SUCCESS_CRITERIA_MET)
-            && (completes || self.turns(SUCCESS_CRITERIA_MET))
-        {
-            self.reject_conditions(
-                "cannot set Complete=True condition without the SuccessCriteriaMet=true condition",
-            );
+        if complete && !holds(self.job, SUCCESS_CRITERIA_MET) && (completes || self.turns(SUCCESS_CRITERIA_MET)) {
+            self.reject_conditions("cannot set Complete=True condition without the SuccessCriteriaMet=true condition");
         }
     }
 
@@ -165,17 +158,11 @@ impl Change<'_> {
             return;
         }
         let finishes = !is_finished(self.old);
-        if number(self.job, "active") > 0
-            && (finishes || number(self.job, "active") != number(self.old, "active"))
-        {
+        if number(self.job, "active") > 0 && (finishes || number(self.job, "active") != number(self.old, "active")) {
             self.reject("active", "active>0 is invalid for finished job");
         }
-        let never_started = self.job.flag(&["spec", "suspend"])
-            && self.job.number(&["spec", "completions"]) == Some(0);
-        if self.value("startTime").is_none()
-            && (finishes || self.changes("startTime"))
-            && !never_started
-        {
+        let never_started = self.job.flag(&["spec", "suspend"]) && self.job.number(&["spec", "completions"]) == Some(0);
+        if self.value("startTime").is_none() && (finishes || self.changes("startTime")) && !never_started {
             self.require("startTime", "startTime is required for finished job");
         }
         let field = "uncountedTerminatedPods";
@@ -192,10 +179,7 @@ impl Change<'_> {
         let (completed, failed) = (text("completedIndexes"), text("failedIndexes"));
         let has_failed = self.value("failedIndexes").is_some();
         let has_limit = job.field(&["spec", "backoffLimitPerIndex"]).is_some();
-        let (completes, fails) = (
-            self.changes("completedIndexes"),
-            self.changes("failedIndexes"),
-        );
+        let (completes, fails) = (self.changes("completedIndexes"), self.changes("failedIndexes"));
         let completions = job.number(&["spec", "completions"]);
         if let Some(completions) = completions {
             if completes && let Err(error) = indexes::count(completed, completions) {
@@ -290,17 +274,12 @@ impl Change<'_> {
             let detail = "field is immutable for unsuspended job once set";
             self.reject("startTime", detail);
         }
-        let (met, was_met) = (
-            holds(self.job, SUCCESS_CRITERIA_MET),
-            holds(self.old, SUCCESS_CRITERIA_MET),
-        );
+        let (met, was_met) = (holds(self.job, SUCCESS_CRITERIA_MET), holds(self.old, SUCCESS_CRITERIA_MET));
         if was_met && !met {
             self.reject_conditions("cannot disable the SuccessCriteriaMet=True condition");
         }
         if met && !was_met && holds(self.old, COMPLETE) {
-            self.reject_conditions(
-                "cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions",
-            );
+            self.reject_conditions("cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions");
         }
     }
 

@@ -22,10 +22,7 @@ pub(super) fn check(job: &Value, old: &Value, errors: &mut Errors) {
     if !has_no_pods(old) {
         if new != before {
             let shown = as_internal("core.PodTemplateSpec", &new);
-            errors.push(FieldError::immutable(
-                &FieldPath::root("spec.template"),
-                shown,
-            ));
+            errors.push(FieldError::immutable(&FieldPath::root("spec.template"), shown));
         }
         return;
     }

@@ -36,8 +36,7 @@ fn with(mut object: Value, pointer: &str, value: &str) -> Value {
     match (value, parent) {
         ("", parent) => drop(parent.as_object_mut().expect("a map").shift_remove(field)),
         (value, Value::Array(list)) => {
-            list[field.parse::<usize>().expect("an index")] =
-                serde_json::from_str(value).expect(value);
+            list[field.parse::<usize>().expect("an index")] = serde_json::from_str(value).expect(value);
         }
         (value, parent) => parent[field] = serde_json::from_str(value).expect(value),
     }
@@ -47,22 +46,12 @@ fn with(mut object: Value, pointer: &str, value: &str) -> Value {
 #[test]
 fn a_new_job_gets_a_generated_selector_and_matching_labels() {
     let kept = stored(&Job, plain());
-    assert_eq!(
-        kept["spec"]["selector"],
-        json!({"matchLabels": {UID: "u-1"}})
-    );
+    assert_eq!(kept["spec"]["selector"], json!({"matchLabels": {UID: "u-1"}}));
     let labels = &kept["spec"]["template"]["metadata"]["labels"];
     assert_eq!(labels["job-name"], "j");
     assert_eq!(&kept["metadata"]["labels"], labels);
     let spec = &kept["spec"];
-    assert_eq!(
-        (
-            &spec["completions"],
-            &spec["parallelism"],
-            &spec["backoffLimit"]
-        ),
-        (&json!(1), &json!(1), &json!(6))
-    );
+    assert_eq!((&spec["completions"], &spec["parallelism"], &spec["backoffLimit"]), (&json!(1), &json!(1), &json!(6)));
     assert_eq!(created(&Job, plain()), [""; 0]);
     let unfit = stored(&Job, with(plain(), "/metadata/name", "\"Not Valid!\""));
     assert_eq!(unfit.labels(), None);
@@ -107,9 +96,7 @@ fn each_invalid_job_field_is_rejected_with_the_same_message_as_upstream() {
     let endless = with(plain(), "/spec/template/spec/restartPolicy", "\"Always\"");
     assert_eq!(
         created(&Job, endless),
-        [
-            "spec.template.spec.restartPolicy: Required value: valid values: \"OnFailure\", \"Never\""
-        ]
+        ["spec.template.spec.restartPolicy: Required value: valid values: \"OnFailure\", \"Never\""]
     );
 }
 
@@ -130,20 +117,14 @@ fn job_template_can_change_only_while_the_job_has_no_pods() {
     ] {
         let errors = updated(&Job, with(old.clone(), pointer, value), old);
         let reported = errors.first().map_or("", String::as_str);
-        assert!(
-            reported.starts_with(expect) && reported.is_empty() == expect.is_empty(),
-            "{pointer}: {errors:?}"
-        );
+        assert!(reported.starts_with(expect) && reported.is_empty() == expect.is_empty(), "{pointer}: {errors:?}");
     }
 }
 
 #[test]
 fn job_complete_and_failed_conditions_need_their_interim_condition_and_cannot_be_undone() {
     let status = |conditions: &[&str], more: Value| {
-        let conditions: Vec<Value> = conditions
-            .iter()
-            .map(|name| json!({"type": name, "status": "True"}))
-            .collect();
+        let conditions: Vec<Value> = conditions.iter().map(|name| json!({"type": name, "status": "True"})).collect();
         let mut job = plain();
         job["status"] = more;
         job["status"]["conditions"] = conditions.into();
@@ -163,18 +144,12 @@ fn job_complete_and_failed_conditions_need_their_interim_condition_and_cannot_be
             "status.conditions: Invalid value: cannot set Complete=True condition without the SuccessCriteriaMet=true condition",
         ),
         (
-            &status(
-                &["SuccessCriteriaMet", "Complete"],
-                json!({"startTime": start}),
-            ),
+            &status(&["SuccessCriteriaMet", "Complete"], json!({"startTime": start})),
             &running,
             "status.completionTime: Required value: completionTime is required for Complete jobs",
         ),
         (
-            &status(
-                &["FailureTarget", "Failed"],
-                json!({"startTime": start, "active": 2}),
-            ),
+            &status(&["FailureTarget", "Failed"], json!({"startTime": start, "active": 2})),
             &running,
             "status.active: Invalid value: 2: active>0 is invalid for finished job",
         ),

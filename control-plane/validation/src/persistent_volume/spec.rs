@@ -12,12 +12,7 @@ use crate::volume_sources::{self, VolumeOwner};
 const RECLAIM_POLICIES: [&str; 3] = ["Delete", "Recycle", "Retain"];
 
 /// Validates the `spec` of the volume called `name`, or, without a name, of a volume inlined in a VolumeAttachment.
-pub(crate) fn volume_spec(
-    spec: &Value,
-    name: Option<&str>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(crate) fn volume_spec(spec: &Value, name: Option<&str>, path: &FieldPath<'_>, errors: &mut Errors) {
     if name.is_none() {
         inline_only(spec, path, errors);
     }
@@ -33,19 +28,15 @@ pub(crate) fn volume_spec(
         let path = path.child("nodeAffinity");
         match affinity.field(&["required"]) {
             _ if name.is_none() => errors.push(FieldError::forbidden(&path, INLINE)),
-            None => errors.push(FieldError::required(
-                &path.child("required"),
-                "must specify required node constraints",
-            )),
+            None => {
+                errors.push(FieldError::required(&path.child("required"), "must specify required node constraints"))
+            }
             Some(nodes) => node_selector(nodes, false, &path.child("required"), errors),
         }
     }
     source(spec, name, path, errors);
-    let is_root =
-        |text: &str| text.starts_with('/') && text.split('/').all(|s| s.is_empty() || s == ".");
-    if is_root(spec.text(&["hostPath", "path"]))
-        && spec.text(&["persistentVolumeReclaimPolicy"]) == "Recycle"
-    {
+    let is_root = |text: &str| text.starts_with('/') && text.split('/').all(|s| s.is_empty() || s == ".");
+    if is_root(spec.text(&["hostPath", "path"])) && spec.text(&["persistentVolumeReclaimPolicy"]) == "Recycle" {
         let path = path.child("persistentVolumeReclaimPolicy");
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
         errors.push(FieldError::forbidden(&path, detail));
@@ -79,11 +70,7 @@ fn capacity(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     for (resource, amount) in amounts.into_iter().flatten() {
         let path = path.key(resource);
         let parsed = Quantity::parse(amount.as_str().unwrap_or_default());
-        if let Some(amount) = parsed
-            .ok()
-            .map(Quantity::value)
-            .filter(|amount| *amount < 0)
-        {
+        if let Some(amount) = parsed.ok().map(Quantity::value).filter(|amount| *amount < 0) {
             let detail = "must be a valid resource quantity";
             errors.push(FieldError::invalid(&path, amount, detail));
         }
@@ -95,10 +82,7 @@ fn reclaim_policy(spec: &Value, inline: bool, path: &FieldPath<'_>, errors: &mut
     let path = path.child("persistentVolumeReclaimPolicy");
     match spec.text(&["persistentVolumeReclaimPolicy"]) {
         "" | "Retain" => {}
-        _ if inline => errors.push(FieldError::forbidden(
-            &path,
-            "may only be Retain in the context of inline volumes",
-        )),
+        _ if inline => errors.push(FieldError::forbidden(&path, "may only be Retain in the context of inline volumes")),
         policy if RECLAIM_POLICIES.contains(&policy) => {}
         policy => errors.push(FieldError::not_supported(&path, policy, &RECLAIM_POLICIES)),
     }
@@ -106,9 +90,7 @@ fn reclaim_policy(spec: &Value, inline: bool, path: &FieldPath<'_>, errors: &mut
 
 /// Checks that a volume has exactly one source, and validates it.
 fn source(spec: &Value, name: Option<&str>, path: &FieldPath<'_>, errors: &mut Errors) {
-    let holder = VolumeOwner::PersistentVolume {
-        name: name.unwrap_or_default(),
-    };
+    let holder = VolumeOwner::PersistentVolume { name: name.unwrap_or_default() };
     let mut found = false;
     for field in volume_sources::fields() {
         let Some(source) = spec.field(&[field]) else {
@@ -143,24 +125,17 @@ fn classes_and_mode(spec: &Value, inline: bool, path: &FieldPath<'_>, errors: &m
     match spec.field(&["volumeMode"]) {
         Some(mode) if !inline => volume_mode(mode, path, errors),
         Some(mode) if mode != "Filesystem" => {
-            let detail =
-                "may not specify volumeMode other than Filesystem in the context of inline volumes";
+            let detail = "may not specify volumeMode other than Filesystem in the context of inline volumes";
             errors.push(FieldError::forbidden(&path.child("volumeMode"), detail));
         }
         _ => {}
     }
-    let Some(class) = spec
-        .field(&["volumeAttributesClassName"])
-        .filter(|_| !inline)
-    else {
+    let Some(class) = spec.field(&["volumeAttributesClassName"]).filter(|_| !inline) else {
         return;
     };
     let class_path = path.child("volumeAttributesClassName");
     match class.as_str().unwrap_or_default() {
-        "" => errors.push(FieldError::required(
-            &class_path,
-            "an empty string is disallowed",
-        )),
+        "" => errors.push(FieldError::required(&class_path, "an empty string is disallowed")),
         class => names::subdomain(class, &class_path, errors),
     }
     if spec.field(&["csi"]).is_none() {

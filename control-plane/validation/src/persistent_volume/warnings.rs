@@ -7,47 +7,17 @@ use crate::node_selectors::term_warnings;
 
 pub(super) const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 const DEPRECATED_ANNOTATIONS: [(&str, &str); 2] = [
-    (
-        "volume.beta.kubernetes.io/storage-class",
-        r#"deprecated since v1.8; use "storageClassName" attribute instead"#,
-    ),
-    (
-        MOUNT_OPTIONS,
-        r#"deprecated since v1.31; use "mountOptions" attribute instead"#,
-    ),
+    ("volume.beta.kubernetes.io/storage-class", r#"deprecated since v1.8; use "storageClassName" attribute instead"#),
+    (MOUNT_OPTIONS, r#"deprecated since v1.31; use "mountOptions" attribute instead"#),
 ];
 /// The deprecated volume sources, each as its field, its name in warnings, and the warning's text.
 const DEPRECATED_SOURCES: [(&str, &str, &str); 6] = [
-    (
-        "cephfs",
-        "cephfs",
-        "deprecated in v1.28, non-functional in v1.31+",
-    ),
-    (
-        "photonPersistentDisk",
-        "photonPersistentDisk",
-        "deprecated in v1.11, non-functional in v1.16+",
-    ),
-    (
-        "scaleIO",
-        "scaleIO",
-        "deprecated in v1.16, non-functional in v1.22+",
-    ),
-    (
-        "storageos",
-        "storageOS",
-        "deprecated in v1.22, non-functional in v1.25+",
-    ),
-    (
-        "glusterfs",
-        "glusterfs",
-        "deprecated in v1.25, non-functional in v1.26+",
-    ),
-    (
-        "rbd",
-        "rbd",
-        "deprecated in v1.28, non-functional in v1.31+",
-    ),
+    ("cephfs", "cephfs", "deprecated in v1.28, non-functional in v1.31+"),
+    ("photonPersistentDisk", "photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
+    ("scaleIO", "scaleIO", "deprecated in v1.16, non-functional in v1.22+"),
+    ("storageos", "storageOS", "deprecated in v1.22, non-functional in v1.25+"),
+    ("glusterfs", "glusterfs", "deprecated in v1.25, non-functional in v1.26+"),
+    ("rbd", "rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
 pub(super) fn warnings(object: &Value) -> Vec<String> {
@@ -58,10 +28,10 @@ pub(super) fn warnings(object: &Value) -> Vec<String> {
         .collect();
     if object.text(&["spec", "persistentVolumeReclaimPolicy"]) == "Recycle" {
         warnings.push(
-        "spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. Instead, the recommended \
+            "spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. Instead, the recommended \
          approach is to use dynamic provisioning."
-            .to_owned(),
-    );
+                .to_owned(),
+        );
     }
     let terms = ["spec", "nodeAffinity", "required", "nodeSelectorTerms"];
     let path = FieldPath::root("spec.nodeAffinity.required.nodeSelectorTerms");

@@ -37,9 +37,7 @@ pub(super) fn select_by_own_labels(pod: &mut Value) {
             continue;
         };
         let preferred = each(affinity, PREFERRED);
-        preferred
-            .filter_map(|term| term.get_mut("podAffinityTerm"))
-            .for_each(|term| add_labels(term, &labels));
+        preferred.filter_map(|term| term.get_mut("podAffinityTerm")).for_each(|term| add_labels(term, &labels));
         each(affinity, REQUIRED).for_each(|term| add_labels(term, &labels));
     }
     if let Some(spec) = pod.get_mut("spec") {
@@ -61,10 +59,7 @@ fn add_labels(term: &mut Value, labels: &Map<String, Value>) {
     }
     let expressions = term.list(&["labelSelector", "matchExpressions"]).to_vec();
     let all = expressions.into_iter().chain(added);
-    term.set(
-        &["labelSelector", "matchExpressions"],
-        all.collect::<Vec<_>>(),
-    );
+    term.set(&["labelSelector", "matchExpressions"], all.collect::<Vec<_>>());
 }
 
 /// A container whose AppArmor profile is set only by an annotation.
@@ -78,11 +73,7 @@ struct OldProfile {
 }
 
 fn old_profiles(pod: &Value) -> Vec<OldProfile> {
-    let has_any = pod
-        .annotations()
-        .into_iter()
-        .flatten()
-        .any(|(key, _)| key.starts_with(APP_ARMOR));
+    let has_any = pod.annotations().into_iter().flatten().any(|(key, _)| key.starts_with(APP_ARMOR));
     if !has_any || pod.text(&["spec", "os", "name"]) == "windows" {
         return Vec::new();
     }
@@ -95,17 +86,10 @@ fn old_profiles(pod: &Value) -> Vec<OldProfile> {
                 continue;
             };
             let profile = from_annotation(stated);
-            let is_stated = container
-                .field(&["securityContext", "appArmorProfile"])
-                .is_some()
+            let is_stated = container.field(&["securityContext", "appArmorProfile"]).is_some()
                 || profile.is_some() && profile.as_ref() == whole;
             if !is_stated {
-                found.push(OldProfile {
-                    annotation,
-                    list,
-                    index,
-                    profile,
-                });
+                found.push(OldProfile { annotation, list, index, profile });
             }
         }
     }
@@ -147,22 +131,12 @@ mod tests {
             "affinity": {"podAntiAffinity": {REQUIRED: [term], PREFERRED: [{"podAffinityTerm": {"matchLabelKeys": ["hash"]}}]}},
             "topologySpreadConstraints": [constraint]}});
         select_by_own_labels(&mut pod);
-        let added =
-            |operator: &str| json!([{"key": "hash", "operator": operator, "values": ["1"]}]);
+        let added = |operator: &str| json!([{"key": "hash", "operator": operator, "values": ["1"]}]);
         let spec = &pod["spec"];
         let side = &spec["affinity"]["podAntiAffinity"];
-        assert_eq!(
-            side[REQUIRED][0]["labelSelector"]["matchExpressions"],
-            added("NotIn")
-        );
-        assert_eq!(
-            side[PREFERRED][0]["podAffinityTerm"].get("labelSelector"),
-            None
-        );
-        assert_eq!(
-            spec["topologySpreadConstraints"][0]["labelSelector"]["matchExpressions"],
-            added("In")
-        );
+        assert_eq!(side[REQUIRED][0]["labelSelector"]["matchExpressions"], added("NotIn"));
+        assert_eq!(side[PREFERRED][0]["podAffinityTerm"].get("labelSelector"), None);
+        assert_eq!(spec["topologySpreadConstraints"][0]["labelSelector"]["matchExpressions"], added("In"));
     }
 
     #[test]
@@ -180,10 +154,7 @@ mod tests {
             let mut pod = pod(stated, context);
             assert_eq!(app_armor_warnings(&pod).len(), warnings, "{pod}");
             write_app_armor_fields(&mut pod);
-            assert_eq!(
-                pod["spec"]["containers"][0]["securityContext"], expect,
-                "{stated}"
-            );
+            assert_eq!(pod["spec"]["containers"][0]["securityContext"], expect, "{stated}");
         }
     }
 }

@@ -20,11 +20,8 @@ use crate::values::{each, set};
 const OLD_CONDITIONS: [&str; 3] = ["PodScheduled", "Ready", "Initialized"];
 const GENERATION: &str = "observedGeneration";
 /// The pod status fields about device claims, which older clients that do not know them omit.
-const CLAIM_STATUSES: [&str; 3] = [
-    "resourceClaimStatuses",
-    "extendedResourceClaimStatus",
-    "nodeAllocatableResourceClaimStatuses",
-];
+const CLAIM_STATUSES: [&str; 3] =
+    ["resourceClaimStatuses", "extendedResourceClaimStatus", "nodeAllocatableResourceClaimStatuses"];
 const NEGATIVE: &str = "must be a non-negative integer";
 
 /// Fills in the status fields that node agents may omit, such as `qosClass` and the observed generations, from the old status.
@@ -47,9 +44,7 @@ pub(super) fn complete(pod: &mut Value, old: &Value) {
         return;
     };
     for condition in each(status, "conditions") {
-        let old = before
-            .get_mut(condition.text(&["type"]))
-            .and_then(VecDeque::pop_front);
+        let old = before.get_mut(condition.text(&["type"])).and_then(VecDeque::pop_front);
         let is_unset = condition.number(&[GENERATION]).unwrap_or_default() == 0;
         if let Some(generation) = old.filter(|generation| is_unset && *generation != 0) {
             set(condition, GENERATION, generation);
@@ -60,10 +55,7 @@ pub(super) fn complete(pod: &mut Value, old: &Value) {
 /// Keeps `podIP` equal to the first of `podIPs`. If they differ, the write came from an agent that knows only `podIP`.
 fn addresses(pod: &mut Value) {
     let alone = pod.text(&["status", "podIP"]).to_owned();
-    let first = pod
-        .list(&["status", "podIPs"])
-        .first()
-        .map(|ip| ip.text(&["ip"]).to_owned());
+    let first = pod.list(&["status", "podIPs"]).first().map(|ip| ip.text(&["ip"]).to_owned());
     match first {
         Some(first) if alone.is_empty() => pod.set(&["status", "podIP"], first),
         Some(first) if alone == first => {}
@@ -188,21 +180,12 @@ mod tests {
         for (ips, expect) in [
             (vec!["10.0.0.1"], ""),
             (vec!["10.0.0.1", "fd00::1"], ""),
-            (
-                vec!["10.0.0.1", "10.0.0.2"],
-                "status.podIPs: may specify no more than one IP for each IP family",
-            ),
-            (
-                vec!["web"],
-                "status.podIPs[0]: must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",
-            ),
+            (vec!["10.0.0.1", "10.0.0.2"], "status.podIPs: may specify no more than one IP for each IP family"),
+            (vec!["web"], "status.podIPs[0]: must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"),
         ] {
             let mut errors = Errors::new();
             check(&status(&ips), &json!({}), &mut errors);
-            let texts: Vec<String> = errors
-                .iter()
-                .map(|error| format!("{}: {}", error.field, error.detail))
-                .collect();
+            let texts: Vec<String> = errors.iter().map(|error| format!("{}: {}", error.field, error.detail)).collect();
             assert_eq!(texts.concat(), expect, "{ips:?}");
         }
     }
@@ -210,8 +193,7 @@ mod tests {
     #[test]
     fn pod_condition_updated_without_an_observed_generation_keeps_its_old_generation() {
         let pod = |generations: [i64; 2]| {
-            let condition =
-                |generation: i64| json!({"type": "Ready", "observedGeneration": generation});
+            let condition = |generation: i64| json!({"type": "Ready", "observedGeneration": generation});
             json!({"status": {"conditions": generations.map(condition)}})
         };
         let mut new = pod([0, 7]);

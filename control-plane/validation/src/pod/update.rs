@@ -15,12 +15,7 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 pub(super) fn check(spec: &Value, old: &Value, errors: &mut Errors) {
     let path = FieldPath::root("spec");
     for list in ["containers", "initContainers"] {
-        if !images(
-            spec.list(&[list]),
-            old.list(&[list]),
-            &path.child(list),
-            errors,
-        ) {
+        if !images(spec.list(&[list]), old.list(&[list]), &path.child(list), errors) {
             return;
         }
     }
@@ -87,9 +82,7 @@ fn deadline(spec: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut Errors
     let seconds = |spec: &Value| spec.number(&["activeDeadlineSeconds"]);
     let (new, old) = (seconds(spec), seconds(old));
     let detail = match (new, old) {
-        (Some(new), _) if !(0..=i64::from(i32::MAX)).contains(&new) => {
-            "must be between 0 and 2147483647, inclusive"
-        }
+        (Some(new), _) if !(0..=i64::from(i32::MAX)).contains(&new) => "must be between 0 and 2147483647, inclusive",
         (Some(new), Some(old)) if new > old => "must be less than or equal to previous value",
         (None, Some(_)) => "must not update from a positive integer to nil value",
         _ => return true,
@@ -107,10 +100,7 @@ fn kept_tolerations(spec: &Value, old: &Value, path: &FieldPath<'_>, errors: &mu
     let old = old.list(&["tolerations"]);
     if new != old {
         let known: HashSet<_> = new.iter().map(what).collect();
-        if !old
-            .iter()
-            .all(|toleration| known.contains(&what(toleration)))
-        {
+        if !old.iter().all(|toleration| known.contains(&what(toleration))) {
             let detail = "existing toleration can not be modified except its tolerationSeconds";
             errors.push(FieldError::forbidden(path, detail));
             return;
@@ -177,9 +167,7 @@ fn narrowed_affinity(allowed: &mut Value, old: &Value, path: &FieldPath<'_>, err
     }
     copy_field(allowed, old, FIELD);
     // A change that is validated leaves no trace.
-    let is_empty = allowed
-        .map(&["affinity"])
-        .is_some_and(|affinity| affinity.is_empty());
+    let is_empty = allowed.map(&["affinity"]).is_some_and(|affinity| affinity.is_empty());
     if is_empty && old.field(&["affinity"]).is_none() {
         allowed.remove_field(&["affinity"]);
     }
@@ -192,9 +180,7 @@ fn has_only_additions(new: &Value, old: &Value) -> bool {
     if lists.iter().all(|list| old.list(&[list]).is_empty()) {
         return lists.iter().all(|list| new.list(&[list]).is_empty());
     }
-    lists
-        .iter()
-        .all(|list| new.list(&[list]).starts_with(old.list(&[list])))
+    lists.iter().all(|list| new.list(&[list]).starts_with(old.list(&[list])))
 }
 
 #[cfg(test)]
@@ -206,10 +192,7 @@ mod tests {
     fn errors(new: &Value, old: &Value) -> Vec<String> {
         let mut errors = Errors::new();
         check(new, old, &mut errors);
-        errors
-            .iter()
-            .map(|error| format!("{}: {}", error.field, error.detail))
-            .collect()
+        errors.iter().map(|error| format!("{}: {}", error.field, error.detail)).collect()
     }
 
     #[test]
@@ -229,22 +212,14 @@ mod tests {
         let tolerate = |seconds: i64, key: &str| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
         for (field, value, expect) in [
             ("containers", json!([{"name": "a", "image": "j"}]), ""),
-            (
-                "containers",
-                json!([]),
-                "spec.containers: pod updates may not add or remove containers",
-            ),
+            ("containers", json!([]), "spec.containers: pod updates may not add or remove containers"),
             ("activeDeadlineSeconds", json!(4), ""),
             (
                 "activeDeadlineSeconds",
                 json!(6),
                 "spec.activeDeadlineSeconds: must be less than or equal to previous value",
             ),
-            (
-                "tolerations",
-                json!([tolerate(9, "a"), tolerate(1, "b")]),
-                "",
-            ),
+            ("tolerations", json!([tolerate(9, "a"), tolerate(1, "b")]), ""),
             (
                 "tolerations",
                 json!([tolerate(1, "b")]),
@@ -255,32 +230,18 @@ mod tests {
                 json!([{"name": "x"}]),
                 "spec.schedulingGates[0].name: only deletion is allowed, but found new scheduling gate 'x'",
             ),
-            (
-                "hostname",
-                json!("db"),
-                "spec: pod updates may not change fields other than",
-            ),
+            ("hostname", json!("db"), "spec: pod updates may not change fields other than"),
         ] {
             let found = with(field, value.clone());
-            assert_eq!(
-                found.len(),
-                usize::from(!expect.is_empty()),
-                "{field} {value}: {found:?}"
-            );
-            assert!(
-                found.concat().starts_with(expect),
-                "{field} {value}: {found:?}"
-            );
+            assert_eq!(found.len(), usize::from(!expect.is_empty()), "{field} {value}: {found:?}");
+            assert!(found.concat().starts_with(expect), "{field} {value}: {found:?}");
         }
     }
 
     #[test]
     fn node_selection_of_a_pod_with_scheduling_gates_may_only_be_narrowed() {
         let terms = |values: &[&str]| {
-            let expressions: Vec<Value> = values
-                .iter()
-                .map(|v| json!({"key": v, "operator": "Exists"}))
-                .collect();
+            let expressions: Vec<Value> = values.iter().map(|v| json!({"key": v, "operator": "Exists"})).collect();
             json!({"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{"matchExpressions": expressions}]}}})
         };
         let spec = |selector: Value, affinity: Value| json!({"schedulingGates": [{"name": "g"}], "nodeSelector": selector, "affinity": affinity});
@@ -296,19 +257,12 @@ mod tests {
                 "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[0]: only additions",
             ),
             (
-                spec(
-                    json!({"a": "1"}),
-                    json!({"podAffinity": {}, "nodeAffinity": terms(&["x"])["nodeAffinity"]}),
-                ),
+                spec(json!({"a": "1"}), json!({"podAffinity": {}, "nodeAffinity": terms(&["x"])["nodeAffinity"]})),
                 "spec: pod updates may not change",
             ),
         ] {
             let found = errors(&new, &old);
-            assert_eq!(
-                found.len(),
-                usize::from(!expect.is_empty()),
-                "{new}: {found:?}"
-            );
+            assert_eq!(found.len(), usize::from(!expect.is_empty()), "{new}: {found:?}");
             assert!(found.concat().starts_with(expect), "{new}: {found:?}");
         }
         let mut free = old.clone();

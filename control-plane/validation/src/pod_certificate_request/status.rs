@@ -10,12 +10,7 @@ use crate::checks::{Errors, supported};
 use crate::{conditions, pem, signers};
 
 const OUTCOMES: [&str; 3] = ["Issued", "Denied", "Failed"];
-const ISSUED_FIELDS: [&str; 4] = [
-    "certificateChain",
-    "notBefore",
-    "notAfter",
-    "beginRefreshAt",
-];
+const ISSUED_FIELDS: [&str; 4] = ["certificateChain", "notBefore", "notAfter", "beginRefreshAt"];
 const STATUS: FieldPath<'static> = FieldPath::root("status");
 const CHAIN: FieldPath<'static> = FieldPath::root("status.certificateChain");
 const MAX_CHAIN_BYTES: usize = 100 * 1024;
@@ -30,8 +25,7 @@ pub(super) fn check(object: &Value, old: &Value, now: Timestamp, errors: &mut Er
     if errors.len() > before {
         return;
     }
-    let is_unchanged =
-        |field: &&str| object.field(&["status", field]) == old.field(&["status", field]);
+    let is_unchanged = |field: &&str| object.field(&["status", field]) == old.field(&["status", field]);
     let is_rest_unchanged = ISSUED_FIELDS.iter().all(is_unchanged);
     let why = match (outcome(old), outcome(object)) {
         (Some(_), _) if is_rest_unchanged && is_unchanged(&"conditions") => return,
@@ -41,9 +35,7 @@ pub(super) fn check(object: &Value, old: &Value, now: Timestamp, errors: &mut Er
         (None, Some(_)) => {
             "non-condition status fields must be empty when denying or failing the PodCertificateRequest"
         }
-        (None, None) => {
-            r#"status is immutable unless transitioning to "Issued", "Denied", or "Failed""#
-        }
+        (None, None) => r#"status is immutable unless transitioning to "Issued", "Denied", or "Failed""#,
     };
     errors.push(FieldError::invalid(&STATUS, "", why).without_value());
 }
@@ -62,25 +54,15 @@ fn check_conditions(list: &[Value], errors: &mut Errors) {
         let name = format!("status.conditions.[{index}]");
         let (path, kind) = (FieldPath::root(&name), condition.text(&["type"]));
         if !OUTCOMES.contains(&kind) {
-            errors.push(FieldError::not_supported(
-                &path.child("type"),
-                kind,
-                &OUTCOMES,
-            ));
+            errors.push(FieldError::not_supported(&path.child("type"), kind, &OUTCOMES));
             continue;
         }
         outcomes += 1;
         if outcomes > 1 {
-            let why =
-                r#"There may be at most one condition with type "Issued", "Denied", or "Failed""#;
+            let why = r#"There may be at most one condition with type "Issued", "Denied", or "Failed""#;
             errors.push(FieldError::invalid(&path.child("type"), kind, why));
         }
-        supported(
-            condition.text(&["status"]),
-            &["True"],
-            &path.child("status"),
-            errors,
-        );
+        supported(condition.text(&["status"]), &["True"], &path.child("status"), errors);
     }
     conditions::check(list, &STATUS.child("conditions"), errors);
 }
@@ -113,10 +95,7 @@ fn check_certificate(object: &Value, now: Timestamp, errors: &mut Errors) {
 
 fn has_requested_key(leaf: &X509Certificate<'_>, request: &[u8]) -> bool {
     X509CertificationRequest::from_der(request).is_ok_and(|(_, request)| {
-        let (requested, issued) = (
-            &request.certification_request_info.subject_pki,
-            leaf.public_key(),
-        );
+        let (requested, issued) = (&request.certification_request_info.subject_pki, leaf.public_key());
         requested.algorithm.algorithm == issued.algorithm.algorithm
             && requested.subject_public_key.data == issued.subject_public_key.data
     })
@@ -124,23 +103,18 @@ fn has_requested_key(leaf: &X509Certificate<'_>, request: &[u8]) -> bool {
 
 fn check_names(leaf: &X509Certificate<'_>, errors: &mut Errors) {
     let extension = leaf.subject_alternative_name().ok().flatten();
-    for name in extension
-        .iter()
-        .flat_map(|extension| &extension.value.general_names)
-    {
+    for name in extension.iter().flat_map(|extension| &extension.value.general_names) {
         let (name, why) = match *name {
             GeneralName::DNSName("") => ("", "leaf certificate should not contain empty DNSName"),
             GeneralName::DNSName(name) if name.contains("..") => {
                 (name, "leaf certificate's DNSName should not contain '..'")
             }
-            GeneralName::DNSName(name) if name.starts_with('.') || name.ends_with('.') => (
-                name,
-                "leaf certificate's DNSName should not start or end with '.'",
-            ),
-            GeneralName::RFC822Name(address) if !is_email_address(address) => (
-                address,
-                "leaf certificate should not contain invalid EmailAddress",
-            ),
+            GeneralName::DNSName(name) if name.starts_with('.') || name.ends_with('.') => {
+                (name, "leaf certificate's DNSName should not start or end with '.'")
+            }
+            GeneralName::RFC822Name(address) if !is_email_address(address) => {
+                (address, "leaf certificate should not contain invalid EmailAddress")
+            }
             _ => continue,
         };
         errors.push(FieldError::invalid(&CHAIN, name, why));
@@ -154,75 +128,36 @@ fn is_email_address(text: &str) -> bool {
 
 /// Checks that `notBefore` and `notAfter` in a PodCertificateRequest's status match the issued certificate `leaf`, and that the
 /// certificate's lifetime is what the request asked for.
-fn validity_error(
-    object: &Value,
-    leaf: &X509Certificate<'_>,
-    now: Timestamp,
-) -> Option<FieldError> {
+fn validity_error(object: &Value, leaf: &X509Certificate<'_>, now: Timestamp) -> Option<FieldError> {
     let text = |field: &str| object.text(&["status", field]);
     let seconds = |field: &str| parse_time(text(field)).ok().map(Timestamp::as_second);
-    let invalid =
-        |field: &str, why: &str| Some(FieldError::invalid(&STATUS.child(field), text(field), why));
+    let invalid = |field: &str, why: &str| Some(FieldError::invalid(&STATUS.child(field), text(field), why));
     let required = |field: &str, why: &str| Some(FieldError::required(&STATUS.child(field), why));
     let mut stated = ["notBefore", "notAfter"].into_iter();
     if let Some(field) = stated.find(|field| seconds(field).is_none()) {
-        return required(
-            field,
-            "must be present and consistent with the issued certificate",
-        );
+        return required(field, "must be present and consistent with the issued certificate");
     }
     let Some(refresh) = seconds("beginRefreshAt") else {
-        return required(
-            "beginRefreshAt",
-            "must be present and in the range [notbefore+10min, notafter-10min]",
-        );
+        return required("beginRefreshAt", "must be present and in the range [notbefore+10min, notafter-10min]");
     };
     let validity = leaf.validity();
-    let (start, end) = (
-        validity.not_before.timestamp(),
-        validity.not_after.timestamp(),
-    );
-    let lifetime = |why: &str| {
-        Some(FieldError::invalid(
-            &CHAIN,
-            format!("{}s", end - start),
-            why,
-        ))
-    };
-    let most = object
-        .number(&["spec", "maxExpirationSeconds"])
-        .unwrap_or_default();
+    let (start, end) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    let lifetime = |why: &str| Some(FieldError::invalid(&CHAIN, format!("{}s", end - start), why));
+    let most = object.number(&["spec", "maxExpirationSeconds"]).unwrap_or_default();
     if seconds("notBefore") != Some(start) {
-        invalid(
-            "notBefore",
-            "must be set to the NotBefore time encoded in the leaf certificate",
-        )
+        invalid("notBefore", "must be set to the NotBefore time encoded in the leaf certificate")
     } else if (start - now.as_second()).abs() >= MAX_SKEW_SECONDS {
-        invalid(
-            "notBefore",
-            "must be set to within 5 minutes of kube-apiserver's current time",
-        )
+        invalid("notBefore", "must be set to within 5 minutes of kube-apiserver's current time")
     } else if seconds("notAfter") != Some(end) {
-        invalid(
-            "notAfter",
-            "must be set to the NotAfter time encoded in the leaf certificate",
-        )
+        invalid("notAfter", "must be set to the NotAfter time encoded in the leaf certificate")
     } else if end - start < signers::MIN_LIFETIME_SECONDS {
         lifetime("leaf certificate lifetime must be >= 1 hour")
     } else if end - start > most {
-        lifetime(&format!(
-            "leaf certificate lifetime must be <= spec.maxExpirationSeconds ({most})"
-        ))
+        lifetime(&format!("leaf certificate lifetime must be <= spec.maxExpirationSeconds ({most})"))
     } else if refresh < start + REFRESH_MARGIN_SECONDS {
-        invalid(
-            "beginRefreshAt",
-            "must be at least 10 minutes after status.notBefore",
-        )
+        invalid("beginRefreshAt", "must be at least 10 minutes after status.notBefore")
     } else if refresh > end - REFRESH_MARGIN_SECONDS {
-        invalid(
-            "beginRefreshAt",
-            "must be at least 10 minutes before status.notAfter",
-        )
+        invalid("beginRefreshAt", "must be at least 10 minutes before status.notAfter")
     } else {
         None
     }

@@ -37,11 +37,7 @@ fn condition(kind: &str, status: &str) -> Value {
 
 #[track_caller]
 fn assert_only(errors: &[String], expected: &str) {
-    assert_eq!(
-        errors.len(),
-        usize::from(!expected.is_empty()),
-        "{errors:?}"
-    );
+    assert_eq!(errors.len(), usize::from(!expected.is_empty()), "{errors:?}");
     assert!(errors.concat().contains(expected), "{errors:?}");
 }
 
@@ -80,10 +76,7 @@ fn spec_of_a_pod_certificate_request_is_validated_and_immutable() {
     for (spec, expected) in cases {
         let changed = patched(valid.clone(), &json!({"spec": spec}));
         assert_only(&created(&PodCertificateRequest, changed.clone()), expected);
-        assert_only(
-            &updated(&PodCertificateRequest, changed, &valid),
-            "field is immutable",
-        );
+        assert_only(&updated(&PodCertificateRequest, changed, &valid), "field is immutable");
     }
 }
 
@@ -124,8 +117,5 @@ fn pod_certificate_request_is_issued_only_once_and_only_with_a_matching_certific
     let later = "2026-01-01T00:05:00Z";
     assert_only(&answer(&pending, json!({}), later), "within 5 minutes");
     assert_only(&answer(&issued, json!({}), later), "");
-    assert_only(
-        &answer(&issued, json!({"conditions": denied}), START),
-        "immutable after",
-    );
+    assert_only(&answer(&issued, json!({"conditions": denied}), START), "immutable after");
 }

@@ -35,13 +35,7 @@ pub(super) fn check(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
             pod_term(term, &list.index(i), errors);
         }
         let terms = affinity.list(&[side, PREFERRED]);
-        weighted(
-            terms,
-            "podAffinityTerm",
-            &path.child(PREFERRED),
-            errors,
-            pod_term,
-        );
+        weighted(terms, "podAffinityTerm", &path.child(PREFERRED), errors, pod_term);
     }
 }
 

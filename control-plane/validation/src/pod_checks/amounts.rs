@@ -9,28 +9,16 @@ use super::context::PodContext;
 use crate::checks::Errors;
 use crate::names;
 use crate::resources::{
-    amount, container_resource_name, huge_pages_alone, huge_pages_error, may_overcommit,
-    resource_amount,
+    amount, container_resource_name, huge_pages_alone, huge_pages_error, may_overcommit, resource_amount,
 };
 
 /// A function that validates the name of a resource.
 pub(super) type NameCheck = fn(&str, &FieldPath<'_>, &mut Errors);
 type Amounts<'a> = Option<&'a Map<String, Value>>;
 
-pub(super) fn of_container(
-    pod_context: &PodContext<'_>,
-    container: &Value,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn of_container(pod_context: &PodContext<'_>, container: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if let Some(resources) = container.field(&["resources"]) {
-        check(
-            pod_context,
-            resources,
-            container_resource_name,
-            path,
-            errors,
-        );
+        check(pod_context, resources, container_resource_name, path, errors);
     }
 }
 
@@ -55,13 +43,7 @@ pub(super) fn check(
     claims(pod_context, resources, &path.child("claims"), errors);
 }
 
-fn compare(
-    limits: Amounts<'_>,
-    requests: Amounts<'_>,
-    name: NameCheck,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn compare(limits: Amounts<'_>, requests: Amounts<'_>, name: NameCheck, path: &FieldPath<'_>, errors: &mut Errors) {
     let (limits_path, requests_path) = (path.child("limits"), path.child("requests"));
     for (resource, value) in limits.into_iter().flatten() {
         let path = limits_path.key(resource);
@@ -77,12 +59,9 @@ fn compare(
         match (amount(value), limit.and_then(amount)) {
             (Some(request), Some(limit)) => {
                 let detail = if may_overcommit(resource) {
-                    (request > limit).then(|| {
-                        format!("must be less than or equal to {resource} limit of {limit}")
-                    })
+                    (request > limit).then(|| format!("must be less than or equal to {resource} limit of {limit}"))
                 } else {
-                    (request != limit)
-                        .then(|| format!("must be equal to {resource} limit of {limit}"))
+                    (request != limit).then(|| format!("must be equal to {resource} limit of {limit}"))
                 };
                 let shown = || request.to_string();
                 errors.extend(detail.map(|why| FieldError::invalid(&requests_path, shown(), why)));
@@ -107,12 +86,7 @@ fn whole_pages(resource: &str, value: &Value, path: &FieldPath<'_>, errors: &mut
 }
 
 /// Validates `resources.claims`. Each entry refers to a whole claim of the pod, or to one request of a claim.
-fn claims(
-    pod_context: &PodContext<'_>,
-    resources: &Value,
-    list: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn claims(pod_context: &PodContext<'_>, resources: &Value, list: &FieldPath<'_>, errors: &mut Errors) {
     let mut whole = HashSet::new();
     let mut parts: HashMap<&str, HashSet<&str>> = HashMap::new();
     for (i, claim) in resources.list(&["claims"]).iter().enumerate() {
@@ -162,10 +136,7 @@ mod tests {
         let holder = json!({"spec": {"resourceClaims": [{"name": "gpu"}]}});
         let pod_context = PodContext::of(&holder, true, None);
         for (resources, expect) in [
-            (
-                json!({"limits": {"cpu": "1"}, "requests": {"cpu": "500m"}}),
-                "",
-            ),
+            (json!({"limits": {"cpu": "1"}, "requests": {"cpu": "500m"}}), ""),
             (
                 json!({"limits": {"cpu": "1"}, "requests": {"cpu": "2"}}),
                 "requests: Invalid value: \"2\": must be less than or equal to cpu limit of 1",
@@ -178,14 +149,8 @@ mod tests {
                 json!({"requests": {"a.b/c": "1"}}),
                 "limits: Required value: Limit must be set for non overcommitable resources",
             ),
-            (
-                json!({"limits": {"hugepages-2Mi": "2Mi"}}),
-                "resources: Forbidden: HugePages require cpu or memory",
-            ),
-            (
-                json!({"claims": [{"name": "gpu", "request": "a"}, {"name": "gpu", "request": "b"}]}),
-                "",
-            ),
+            (json!({"limits": {"hugepages-2Mi": "2Mi"}}), "resources: Forbidden: HugePages require cpu or memory"),
+            (json!({"claims": [{"name": "gpu", "request": "a"}, {"name": "gpu", "request": "b"}]}), ""),
             (
                 json!({"claims": [{"name": "gpu", "request": "a"}, {"name": "gpu"}]}),
                 "claims[1]: Duplicate value: \"gpu\"",
@@ -197,18 +162,9 @@ mod tests {
         ] {
             let container = json!({"resources": resources});
             let mut errors = Errors::new();
-            of_container(
-                &pod_context,
-                &container,
-                &FieldPath::root("resources"),
-                &mut errors,
-            );
+            of_container(&pod_context, &container, &FieldPath::root("resources"), &mut errors);
             let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            assert_eq!(
-                texts.concat().trim_start_matches("resources."),
-                expect,
-                "{container}"
-            );
+            assert_eq!(texts.concat().trim_start_matches("resources."), expect, "{container}");
         }
     }
 }

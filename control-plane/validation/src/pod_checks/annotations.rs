@@ -3,10 +3,7 @@
 //! The mirror pod annotation is part of what prevents a node from reading objects that its pods do not need. So no kind of write may change
 //! it after the pod is created.
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, TOTAL_ANNOTATION_SIZE_LIMIT, parse_json,
-    qualified_name_errors,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, TOTAL_ANNOTATION_SIZE_LIMIT, parse_json, qualified_name_errors};
 use serde_json::{Map, Value};
 
 use super::profiles::{self, APP_ARMOR};
@@ -21,12 +18,7 @@ const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 pub(super) fn annotation_keys(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let mut bytes = 0;
     for (key, value) in holder.annotations().into_iter().flatten() {
-        invalid_each(
-            path,
-            key,
-            qualified_name_errors(&key.to_lowercase()),
-            errors,
-        );
+        invalid_each(path, key, qualified_name_errors(&key.to_lowercase()), errors);
         bytes += key.len() + value.as_str().map_or(0, str::len);
     }
     if bytes > TOTAL_ANNOTATION_SIZE_LIMIT {
@@ -45,10 +37,7 @@ pub(super) fn check(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         let detail = "must set spec.nodeName if mirror pod annotation is set";
         errors.push(FieldError::invalid(&path.key(MIRROR), value, detail));
     }
-    if let Some(text) = holder
-        .annotation(TOLERATIONS)
-        .filter(|text| !text.is_empty())
-    {
+    if let Some(text) = holder.annotation(TOLERATIONS).filter(|text| !text.is_empty()) {
         match parse_json(text.as_bytes()) {
             Ok(parsed) => {
                 let list = parsed.value.as_array().map_or(&[][..], Vec::as_slice);
@@ -88,10 +77,7 @@ pub(crate) fn check_update(pod: &Value, old: &Value, errors: &mut Errors) {
     }
     for key in new.keys().filter(|key| !old.contains_key(*key)) {
         if let Some(what) = immutable_annotation(key) {
-            errors.push(FieldError::forbidden(
-                &path.key(key),
-                format!("may not add {what}"),
-            ));
+            errors.push(FieldError::forbidden(&path.key(key), format!("may not add {what}")));
         }
     }
     check(pod, &path, errors);
@@ -123,8 +109,7 @@ mod tests {
     /// Asserts that every way of updating a pod gives the expected errors for this change of annotations.
     fn changed(new: Value, old: Value, expect: &[&str]) {
         let (new, old) = (pod(new), pod(old));
-        let ways: [fn(&Pod, &Value, &Value, &mut Errors); 2] =
-            [Pod::validate_update, Pod::validate_status_update];
+        let ways: [fn(&Pod, &Value, &Value, &mut Errors); 2] = [Pod::validate_update, Pod::validate_status_update];
         for validate in ways {
             let mut errors = Errors::new();
             validate(&Pod, &new, &old, &mut errors);
@@ -138,8 +123,7 @@ mod tests {
         let removed = "metadata.annotations[kubernetes.io/config.mirror]: Forbidden: may not remove or update mirror pod annotation";
         let added = "metadata.annotations[kubernetes.io/config.mirror]: Forbidden: may not add mirror pod annotation";
         let profile = format!("{APP_ARMOR}c");
-        let app_armor =
-            format!("metadata.annotations[{profile}]: Forbidden: may not add AppArmor annotations");
+        let app_armor = format!("metadata.annotations[{profile}]: Forbidden: may not add AppArmor annotations");
         changed(json!({MIRROR: "a"}), json!({MIRROR: "a"}), &[]);
         changed(json!({"x": "y"}), json!({"x": "z"}), &[]);
         changed(json!({"x": "y"}), json!({MIRROR: "a"}), &[removed]);

@@ -6,43 +6,22 @@ use serde_json::Value;
 use crate::checks::{Errors, invalid_each, label_selector, supported};
 use crate::signers;
 
-const KEY_TYPES: [&str; 6] = [
-    "RSA3072",
-    "RSA4096",
-    "ECDSAP256",
-    "ECDSAP384",
-    "ECDSAP521",
-    "ED25519",
-];
+const KEY_TYPES: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
 
 /// Validates the `clusterTrustBundle` source of a projected volume, which selects bundles either by name, or by signer and labels.
 pub(super) fn trust_bundle(source: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let [name, signer] = ["name", "signerName"].map(|field| source.field(&[field])?.as_str());
-    let (selector, selector_path) = (
-        source.field(&["labelSelector"]),
-        path.child("labelSelector"),
-    );
+    let (selector, selector_path) = (source.field(&["labelSelector"]), path.child("labelSelector"));
     match (name, signer) {
         (Some(_), Some(_)) => {
             let shown = as_internal("core.ClusterTrustBundleProjection", source);
-            errors.push(FieldError::invalid(
-                path,
-                shown,
-                "only one of name and signerName may be used",
-            ));
+            errors.push(FieldError::invalid(path, shown, "only one of name and signerName may be used"));
         }
         (Some(name), None) => {
             if name.is_empty() {
-                errors.push(FieldError::required(
-                    &path.child("name"),
-                    "must be a valid object name",
-                ));
+                errors.push(FieldError::required(&path.child("name"), "must be a valid object name"));
             }
-            let signer = name
-                .rsplit_once(':')
-                .unwrap_or_default()
-                .0
-                .replace(':', "/");
+            let signer = name.rsplit_once(':').unwrap_or_default().0.replace(':', "/");
             let messages = signers::bundle_name_errors(name, &signer).into_iter();
             let messages = messages.map(|why| format!("not a valid clustertrustbundlename: {why}"));
             invalid_each(&path.child("name"), name, messages.collect(), errors);
@@ -56,10 +35,7 @@ pub(super) fn trust_bundle(source: &Value, path: &FieldPath<'_>, errors: &mut Er
             label_selector(selector.unwrap_or(&Value::Null), &selector_path, errors);
         }
         (None, None) => {
-            errors.push(FieldError::required(
-                path,
-                "either name or signerName must be specified",
-            ));
+            errors.push(FieldError::required(path, "either name or signerName must be specified"));
         }
     }
 }
@@ -69,27 +45,15 @@ pub(super) fn pod_certificate(source: &Value, path: &FieldPath<'_>, errors: &mut
     signers::signer_name(signer, &path.child("signerName"), errors);
     let annotations = source.map(&["userAnnotations"]);
     signers::user_annotations(annotations, &path.child("userAnnotations"), errors);
-    supported(
-        source.text(&["keyType"]),
-        &KEY_TYPES,
-        &path.child("keyType"),
-        errors,
-    );
-    let (least, most) = (
-        signers::MIN_LIFETIME_SECONDS,
-        signers::max_lifetime_seconds(signer),
-    );
+    supported(source.text(&["keyType"]), &KEY_TYPES, &path.child("keyType"), errors);
+    let (least, most) = (signers::MIN_LIFETIME_SECONDS, signers::max_lifetime_seconds(signer));
     let (seconds, bound) = match source.number(&["maxExpirationSeconds"]) {
         Some(seconds) if seconds < least => (seconds, format!(">= {least}")),
         Some(seconds) if seconds > most => (seconds, format!("<= {most}")),
         _ => return,
     };
     let why = format!("if provided, maxExpirationSeconds must be {bound}");
-    errors.push(FieldError::invalid(
-        &path.child("maxExpirationSeconds"),
-        seconds,
-        why,
-    ));
+    errors.push(FieldError::invalid(&path.child("maxExpirationSeconds"), seconds, why));
 }
 
 #[cfg(test)]
@@ -103,8 +67,7 @@ mod tests {
     fn invalid_cluster_trust_bundle_and_pod_certificate_projections_are_rejected() {
         let bundle = |source: Value| json!({"clusterTrustBundle": source});
         let certificate = |changes: Value| {
-            let mut source =
-                json!({"signerName": "a.io/b", "keyType": "ED25519", "keyPath": "key"});
+            let mut source = json!({"signerName": "a.io/b", "keyType": "ED25519", "keyPath": "key"});
             json_patch::merge(&mut source, &changes);
             json!({"podCertificate": source})
         };
@@ -126,22 +89,9 @@ mod tests {
         ];
         for (source, expected) in cases {
             let mut errors = Errors::new();
-            projected(
-                &json!({"sources": [source]}),
-                &FieldPath::root("v"),
-                &mut errors,
-            );
-            assert_eq!(
-                errors.len(),
-                usize::from(!expected.is_empty()),
-                "{errors:?}"
-            );
-            assert!(
-                errors
-                    .iter()
-                    .all(|error| error.to_string().ends_with(expected)),
-                "{errors:?}"
-            );
+            projected(&json!({"sources": [source]}), &FieldPath::root("v"), &mut errors);
+            assert_eq!(errors.len(), usize::from(!expected.is_empty()), "{errors:?}");
+            assert!(errors.iter().all(|error| error.to_string().ends_with(expected)), "{errors:?}");
         }
     }
 }

@@ -10,15 +10,9 @@ use crate::names;
 use api_machinery::MIRROR_ANNOTATION;
 
 pub(super) fn check(pod_context: &PodContext<'_>, list: &FieldPath<'_>, errors: &mut Errors) {
-    let is_static =
-        pod_context.is_pod && pod_context.holder.annotation(MIRROR_ANNOTATION).is_some();
+    let is_static = pod_context.is_pod && pod_context.holder.annotation(MIRROR_ANNOTATION).is_some();
     let mut known = HashSet::new();
-    for (i, claim) in pod_context
-        .spec
-        .list(&["resourceClaims"])
-        .iter()
-        .enumerate()
-    {
+    for (i, claim) in pod_context.spec.list(&["resourceClaims"]).iter().enumerate() {
         if is_static {
             let detail = "static pods do not support resource claims";
             errors.push(FieldError::forbidden(&FieldPath::root(""), detail));
@@ -34,12 +28,8 @@ pub(super) fn check(pod_context: &PodContext<'_>, list: &FieldPath<'_>, errors: 
         let sources = ["resourceClaimName", "resourceClaimTemplateName"];
         let given = sources.map(|field| claim.field(&[field]).is_some());
         let detail = match given {
-            [true, true] => {
-                "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"
-            }
-            [false, false] => {
-                "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`"
-            }
+            [true, true] => "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified",
+            [false, false] => "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`",
             _ => "",
         };
         if !detail.is_empty() {

@@ -10,12 +10,7 @@ use super::{amounts, env, mounts, ports, security};
 use crate::checks::{Errors, one_of};
 use crate::names;
 
-pub(super) fn check(
-    pod_context: &PodContext<'_>,
-    container: &Value,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn check(pod_context: &PodContext<'_>, container: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     match container.text(&["name"]) {
         "" => errors.push(FieldError::required(&path.child("name"), "")),
         name => names::label(name, &path.child("name"), errors),
@@ -24,13 +19,7 @@ pub(super) fn check(
         errors.push(FieldError::required(&path.child("image"), ""));
     }
     let policies = ["File", "FallbackToLogsOnError"];
-    one_of(
-        container,
-        "terminationMessagePolicy",
-        &policies,
-        path,
-        errors,
-    );
+    one_of(container, "terminationMessagePolicy", &policies, path, errors);
     ports::check(container, &path.child("ports"), errors);
     env::variables(container, &path.child("env"), errors);
     env::sources(container, &path.child("envFrom"), errors);
@@ -60,25 +49,14 @@ pub(crate) fn image_text(container: &Value, path: &FieldPath<'_>, errors: &mut E
 }
 
 /// Validates `resizePolicy`, which says whether a container is restarted when its CPU or memory changes.
-fn resize_policy(
-    pod_context: &PodContext<'_>,
-    container: &Value,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn resize_policy(pod_context: &PodContext<'_>, container: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let mut names = HashSet::new();
     for (i, policy) in container.list(&["resizePolicy"]).iter().enumerate() {
-        let (name, restart) = (
-            policy.text(&["resourceName"]),
-            policy.text(&["restartPolicy"]),
-        );
+        let (name, restart) = (policy.text(&["resourceName"]), policy.text(&["restartPolicy"]));
         if !names.insert(name) {
             errors.push(FieldError::duplicate(&path.index(i), name));
         }
-        for (value, supported) in [
-            (name, ["cpu", "memory"]),
-            (restart, ["NotRequired", "RestartContainer"]),
-        ] {
+        for (value, supported) in [(name, ["cpu", "memory"]), (restart, ["NotRequired", "RestartContainer"])] {
             match value {
                 "" => errors.push(FieldError::required(path, "")),
                 value if supported.contains(&value) => {}

@@ -24,25 +24,11 @@ const NOT_EPHEMERAL: [&str; 9] = [
 
 pub(super) fn check(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     let mut names = regular(pod_context, &path.child("containers"), errors);
-    init(
-        pod_context,
-        &mut names,
-        &path.child("initContainers"),
-        errors,
-    );
-    ephemeral(
-        pod_context,
-        names,
-        &path.child("ephemeralContainers"),
-        errors,
-    );
+    init(pod_context, &mut names, &path.child("initContainers"), errors);
+    ephemeral(pod_context, names, &path.child("ephemeralContainers"), errors);
 }
 
-fn regular<'s>(
-    pod_context: &PodContext<'s>,
-    list: &FieldPath<'_>,
-    errors: &mut Errors,
-) -> HashSet<&'s str> {
+fn regular<'s>(pod_context: &PodContext<'s>, list: &FieldPath<'_>, errors: &mut Errors) -> HashSet<&'s str> {
     let containers = pod_context.spec.list(&["containers"]);
     if containers.is_empty() {
         errors.push(FieldError::required(list, ""));
@@ -62,18 +48,8 @@ fn regular<'s>(
     names
 }
 
-fn init<'s>(
-    pod_context: &PodContext<'s>,
-    names: &mut HashSet<&'s str>,
-    list: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
-    for (i, container) in pod_context
-        .spec
-        .list(&["initContainers"])
-        .iter()
-        .enumerate()
-    {
+fn init<'s>(pod_context: &PodContext<'s>, names: &mut HashSet<&'s str>, list: &FieldPath<'_>, errors: &mut Errors) {
+    for (i, container) in pod_context.spec.list(&["initContainers"]).iter().enumerate() {
         let path = list.index(i);
         container::check(pod_context, container, &path, errors);
         restart::check_init(container, &path, errors);
@@ -95,12 +71,7 @@ fn init<'s>(
 
 /// Validates an init container that runs to completion before the pod starts, and therefore cannot have probes.
 fn runs_to_its_end(container: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
-    for field in [
-        "lifecycle",
-        "livenessProbe",
-        "readinessProbe",
-        "startupProbe",
-    ] {
+    for field in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {
         if container.field(&[field]).is_some() {
             let detail = "may not be set for init containers without restartPolicy=Always";
             errors.push(FieldError::forbidden(&path.child(field), detail));
@@ -118,12 +89,7 @@ fn runs_to_its_end(container: &Value, path: &FieldPath<'_>, errors: &mut Errors)
     }
 }
 
-fn ephemeral<'s>(
-    pod_context: &PodContext<'s>,
-    others: HashSet<&'s str>,
-    list: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn ephemeral<'s>(pod_context: &PodContext<'s>, others: HashSet<&'s str>, list: &FieldPath<'_>, errors: &mut Errors) {
     const DETAIL: &str = "cannot be set for an Ephemeral Container";
     let containers = pod_context.spec.list(&["ephemeralContainers"]);
     let mut own = HashSet::new();
@@ -142,8 +108,7 @@ fn ephemeral<'s>(
         }
         for field in NOT_EPHEMERAL {
             let value = container.field(&[field]);
-            let is_nothing =
-                field == "resources" && container.map(&[field]).is_some_and(Map::is_empty);
+            let is_nothing = field == "resources" && container.map(&[field]).is_some_and(Map::is_empty);
             if value.is_some() && !is_nothing {
                 errors.push(FieldError::forbidden(&path.child(field), DETAIL));
             }

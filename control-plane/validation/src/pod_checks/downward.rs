@@ -18,13 +18,8 @@ pub(super) const IN_VARIABLES: &[&str] = &[
     "status.podIPs",
 ];
 /// The pod fields that the downward API can expose in a file.
-pub(super) const IN_FILES: &[&str] = &[
-    "metadata.annotations",
-    "metadata.labels",
-    "metadata.name",
-    "metadata.namespace",
-    "metadata.uid",
-];
+pub(super) const IN_FILES: &[&str] =
+    &["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
 /// The pod fields that are valid field paths, but that neither an environment variable nor a file can expose.
 const UNSUPPORTED_FIELDS: [&str; 3] = ["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 
@@ -37,9 +32,7 @@ const RESOURCES: [&str; 6] = [
     "requests.memory",
 ];
 /// The values of `divisor` that a downward API `resourceFieldRef` may have for a resource that is measured in bytes.
-const BYTES: [&str; 13] = [
-    "1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei",
-];
+const BYTES: [&str; 13] = ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
 /// Validates a downward API reference to a pod field. `facts` are the fields that are allowed here.
 pub(super) fn field(reference: &Value, facts: &[&str], path: &FieldPath<'_>, errors: &mut Errors) {
@@ -49,20 +42,14 @@ pub(super) fn field(reference: &Value, facts: &[&str], path: &FieldPath<'_>, err
             return;
         }
     }
-    let (version, given) = (
-        reference.text(&["apiVersion"]),
-        reference.text(&["fieldPath"]),
-    );
+    let (version, given) = (reference.text(&["apiVersion"]), reference.text(&["fieldPath"]));
     let name_path = path.child("fieldPath");
     let name = match given {
         // As the first clients called it.
         "spec.host" => "spec.nodeName",
         name => name,
     };
-    let mut known = IN_VARIABLES
-        .iter()
-        .chain(IN_FILES)
-        .chain(&UNSUPPORTED_FIELDS);
+    let mut known = IN_VARIABLES.iter().chain(IN_FILES).chain(&UNSUPPORTED_FIELDS);
     let why = match subscripted(name) {
         _ if version != "v1" => format!("unsupported pod version: {version}"),
         Some(("metadata.annotations", key)) => {
@@ -92,16 +79,9 @@ fn subscripted(name: &str) -> Option<(&str, &str)> {
 
 /// Validates a downward API reference to a container's resource. `in_file` says that the reference is for a file in a volume and not for an
 /// environment variable. The container's name is then required.
-pub(super) fn resource(
-    reference: &Value,
-    in_file: bool,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn resource(reference: &Value, in_file: bool, path: &FieldPath<'_>, errors: &mut Errors) {
     let name = reference.text(&["resource"]);
-    let is_huge = ["requests.hugepages-", "limits.hugepages-"]
-        .iter()
-        .any(|prefix| name.starts_with(prefix));
+    let is_huge = ["requests.hugepages-", "limits.hugepages-"].iter().any(|prefix| name.starts_with(prefix));
     if in_file && reference.text(&["containerName"]).is_empty() {
         errors.push(FieldError::required(&path.child("containerName"), ""));
     } else if name.is_empty() {
@@ -123,8 +103,7 @@ pub(super) fn resource(
             "cpu" => "1m and 1".to_owned(),
             _ => units.join(", "),
         };
-        let detail =
-            format!("only divisor's values {units} are supported with the {what} resource");
+        let detail = format!("only divisor's values {units} are supported with the {what} resource");
         errors.push(FieldError::invalid(&path.child("divisor"), name, detail));
     }
 }
@@ -149,32 +128,16 @@ mod tests {
             ("spec.host", IN_VARIABLES, ""),
             ("metadata.labels['a.b/c']", IN_VARIABLES, ""),
             ("metadata.annotations['A']", IN_FILES, ""),
-            (
-                "metadata.labels['a b']",
-                IN_FILES,
-                "ref: Invalid value: \"a b\"",
-            ),
+            ("metadata.labels['a b']", IN_FILES, "ref: Invalid value: \"a b\""),
             ("metadata.nam", IN_FILES, wrong),
             ("metadata.name['a']", IN_FILES, wrong),
-            (
-                "status.phase",
-                IN_VARIABLES,
-                "ref.fieldPath: Unsupported value",
-            ),
-            (
-                "spec.host",
-                IN_FILES,
-                "ref.fieldPath: Unsupported value: \"spec.nodeName\"",
-            ),
+            ("status.phase", IN_VARIABLES, "ref.fieldPath: Unsupported value"),
+            ("spec.host", IN_FILES, "ref.fieldPath: Unsupported value: \"spec.nodeName\""),
             ("", IN_FILES, "ref.fieldPath: Required value"),
         ] {
             let reference = json!({"apiVersion": "v1", "fieldPath": name});
             let found = texts(|path, errors| field(&reference, facts, path, errors));
-            assert_eq!(
-                found.len(),
-                usize::from(!expect.is_empty()),
-                "{name}: {found:?}"
-            );
+            assert_eq!(found.len(), usize::from(!expect.is_empty()), "{name}: {found:?}");
             assert!(found.concat().starts_with(expect), "{name}: {found:?}");
         }
     }
@@ -184,22 +147,14 @@ mod tests {
         for (name, unit, expect) in [
             ("limits.cpu", "1m", ""),
             ("limits.cpu", "0", ""),
-            (
-                "limits.cpu",
-                "1k",
-                "ref.divisor: Invalid value: \"limits.cpu\": only divisor's values 1m and 1",
-            ),
+            ("limits.cpu", "1k", "ref.divisor: Invalid value: \"limits.cpu\": only divisor's values 1m and 1"),
             ("requests.memory", "1Mi", ""),
             ("requests.hugepages-2Mi", "2", "ref.divisor: Invalid value"),
             ("limits.gpu", "2", "ref.resource: Unsupported value"),
         ] {
             let reference = json!({"resource": name, "divisor": unit, "containerName": "c"});
             let found = texts(|path, errors| resource(&reference, true, path, errors));
-            assert_eq!(
-                found.len(),
-                usize::from(!expect.is_empty()),
-                "{name}: {found:?}"
-            );
+            assert_eq!(found.len(), usize::from(!expect.is_empty()), "{name}: {found:?}");
             assert!(found.concat().starts_with(expect), "{name}: {found:?}");
         }
     }

@@ -4,8 +4,7 @@ use std::cell::LazyCell;
 use std::collections::HashMap;
 
 use api_machinery::{
-    FieldError, FieldPath, ObjectExt, config_map_key_errors, dns_subdomain_errors,
-    env_var_name_errors,
+    FieldError, FieldPath, ObjectExt, config_map_key_errors, dns_subdomain_errors, env_var_name_errors,
 };
 use serde_json::Value;
 
@@ -33,13 +32,7 @@ pub(super) fn variables(container: &Value, path: &FieldPath<'_>, errors: &mut Er
 
 fn value_from(source: &Value, has_value: bool, path: &FieldPath<'_>, errors: &mut Errors) {
     let mut sources = 0;
-    for kind in [
-        "fieldRef",
-        "resourceFieldRef",
-        "configMapKeyRef",
-        "secretKeyRef",
-        "fileKeyRef",
-    ] {
+    for kind in ["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef"] {
         let Some(reference) = source.field(&[kind]) else {
             continue;
         };
@@ -53,9 +46,7 @@ fn value_from(source: &Value, has_value: bool, path: &FieldPath<'_>, errors: &mu
         }
     }
     let detail = match sources {
-        0 => {
-            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`"
-        }
+        0 => "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`",
         _ if has_value => "may not be specified when `value` is not empty",
         1 => return,
         _ => SECOND,
@@ -131,11 +122,7 @@ fn beginning_errors(name: &str) -> Vec<String> {
 }
 
 /// Checks that each `fileKeyRef` of an environment variable refers to an `emptyDir` volume of the pod.
-pub(super) fn file_volumes(
-    pod_context: &PodContext<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn file_volumes(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     let volumes = LazyCell::new(|| {
         let volumes = pod_context.spec.list(&["volumes"]).iter();
         let named = volumes.map(|volume| (volume.text(&["name"]), volume));

@@ -143,13 +143,12 @@ fn certificate_sources<'s>(
     volume: &FieldPath<'_>,
     errors: &mut Errors,
 ) {
-    let mut has_file =
-        |source: &'s Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors| {
-            let name = source.text(&[field]);
-            not_reserved(name, &path.child(field), errors);
-            unique(name, name, paths, volume, errors);
-            !name.is_empty()
-        };
+    let mut has_file = |source: &'s Value, field: &str, path: &FieldPath<'_>, errors: &mut Errors| {
+        let name = source.text(&[field]);
+        not_reserved(name, &path.child(field), errors);
+        unique(name, name, paths, volume, errors);
+        !name.is_empty()
+    };
     if let Some(bundle) = source.field(&["clusterTrustBundle"]) {
         let path = path.child("clusterTrustBundle");
         certificates::trust_bundle(bundle, &path, errors);
@@ -162,8 +161,7 @@ fn certificate_sources<'s>(
         certificates::pod_certificate(certificate, &path, errors);
         let fields = ["credentialBundlePath", "keyPath", "certificateChainPath"];
         if fields.map(|field| has_file(certificate, field, &path, errors)) == [false; 3] {
-            let why =
-                "specify at least one of credentialBundlePath, keyPath, and certificateChainPath";
+            let why = "specify at least one of credentialBundlePath, keyPath, and certificateChainPath";
             errors.push(FieldError::required(&path, why));
         }
     }
@@ -171,13 +169,7 @@ fn certificate_sources<'s>(
 
 /// Adds the file path `name` to `paths`, and reports an error if it is already there. `shown` is the value that the error shows, which
 /// names either the object that the file comes from or the file itself.
-fn unique<'s>(
-    name: &'s str,
-    shown: &str,
-    paths: &mut HashSet<&'s str>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn unique<'s>(name: &'s str, shown: &str, paths: &mut HashSet<&'s str>, path: &FieldPath<'_>, errors: &mut Errors) {
     if !name.is_empty() && !paths.insert(name) {
         let detail = "conflicting duplicate paths";
         errors.push(FieldError::invalid(path, shown, detail));

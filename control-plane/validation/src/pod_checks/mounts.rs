@@ -23,23 +23,12 @@ impl<'c> UsedMounts<'c> {
         let pairs = list.iter();
         let pairs = pairs.map(|element| (element.text(&["name"]), element.text(&[location])));
         let locations: HashMap<&str, &str> = pairs.collect();
-        Self {
-            names: locations.keys().copied().collect(),
-            locations: locations.into_values().collect(),
-        }
+        Self { names: locations.keys().copied().collect(), locations: locations.into_values().collect() }
     }
 }
 
-pub(super) fn check(
-    pod_context: &PodContext<'_>,
-    container: &Value,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
-    let (mounts, devices) = (
-        container.list(&["volumeMounts"]),
-        container.list(&["volumeDevices"]),
-    );
+pub(super) fn check(pod_context: &PodContext<'_>, container: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    let (mounts, devices) = (container.list(&["volumeMounts"]), container.list(&["volumeDevices"]));
     let taken = UsedMounts::by(devices, "devicePath");
     let list = path.child("volumeMounts");
     let mut locations = HashSet::new();
@@ -72,13 +61,7 @@ pub(super) fn check(
         propagation(container, mount, &list, errors);
         recursion(mount, &list.child("recursiveReadOnly"), errors);
     }
-    volume_devices(
-        pod_context,
-        devices,
-        mounts,
-        &path.child("volumeDevices"),
-        errors,
-    );
+    volume_devices(pod_context, devices, mounts, &path.child("volumeDevices"), errors);
 }
 
 /// Validates a volume mount's `subPath` and `subPathExpr`. An invalid value is reported under `list`, the field path of the whole list of
@@ -199,29 +182,17 @@ mod tests {
         let volumes = json!([{"name": "files", "emptyDir": {}}, {"name": "disk", "persistentVolumeClaim": {}}]);
         let mut pod_context = PodContext::of(&holder, true, None);
         let named = volumes.as_array().into_iter().flatten();
-        pod_context.volumes = named
-            .map(|volume| (volume.text(&["name"]), volume))
-            .collect();
+        pod_context.volumes = named.map(|volume| (volume.text(&["name"]), volume)).collect();
         let mount = |more: Value| {
             let mut mount = json!({"name": "files", "mountPath": "/a"});
-            more.as_object()
-                .into_iter()
-                .flatten()
-                .for_each(|(k, v)| mount[k] = v.clone());
+            more.as_object().into_iter().flatten().for_each(|(k, v)| mount[k] = v.clone());
             json!({"volumeMounts": [mount]})
         };
-        let device =
-            |name: &str| json!({"volumeDevices": [{"name": name, "devicePath": "/dev/a"}]});
+        let device = |name: &str| json!({"volumeDevices": [{"name": name, "devicePath": "/dev/a"}]});
         for (container, expect) in [
             (mount(json!({})), ""),
-            (
-                mount(json!({"name": "x"})),
-                "volumeMounts[0].name: Not found: \"x\"",
-            ),
-            (
-                mount(json!({"subPath": "../b"})),
-                "volumeMounts.subPath: Invalid value: \"../b\": must not contain '..'",
-            ),
+            (mount(json!({"name": "x"})), "volumeMounts[0].name: Not found: \"x\""),
+            (mount(json!({"subPath": "../b"})), "volumeMounts.subPath: Invalid value: \"../b\": must not contain '..'"),
             (
                 mount(json!({"mountPropagation": "Both"})),
                 "volumeMounts.mountPropagation: Unsupported value: \"Both\": \

@@ -18,10 +18,9 @@ pub(super) fn dns(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     if spec.text(&["dnsPolicy"]) == "None" {
         let missing = match config {
             None => Some((*path, "must provide `dnsConfig` when `dnsPolicy` is None")),
-            Some(config) if config.list(&["nameservers"]).is_empty() => Some((
-                path.child("nameservers"),
-                "must provide at least one DNS nameserver when `dnsPolicy` is None",
-            )),
+            Some(config) if config.list(&["nameservers"]).is_empty() => {
+                Some((path.child("nameservers"), "must provide at least one DNS nameserver when `dnsPolicy` is None"))
+            }
             Some(_) => None,
         };
         if let Some((path, detail)) = missing {
@@ -36,11 +35,7 @@ pub(super) fn dns(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         errors.push(FieldError::invalid(&servers_path, servers, detail));
     }
     for (i, server) in servers.iter().enumerate() {
-        legacy_ip(
-            server.as_str().unwrap_or_default(),
-            &servers_path.index(i),
-            errors,
-        );
+        legacy_ip(server.as_str().unwrap_or_default(), &servers_path.index(i), errors);
     }
     searches(config.list(&["searches"]), &path.child("searches"), errors);
     let list = path.child("options");
@@ -59,9 +54,8 @@ fn searches(searches: &[Value], path: &FieldPath<'_>, errors: &mut Errors) {
     let texts = || searches.iter().filter_map(Value::as_str);
     let spaces = searches.len().saturating_sub(1);
     if texts().map(str::len).sum::<usize>() + spaces > MAX_SEARCH_CHARACTERS {
-        let detail = format!(
-            "must not have more than {MAX_SEARCH_CHARACTERS} characters (including spaces) in the search list"
-        );
+        let detail =
+            format!("must not have more than {MAX_SEARCH_CHARACTERS} characters (including spaces) in the search list");
         errors.push(FieldError::invalid(path, searches, detail));
     }
     for (i, search) in texts().enumerate().filter(|(_, search)| *search != ".") {
@@ -111,27 +105,18 @@ mod tests {
     fn pod_dns_policy_and_config_are_validated() {
         let servers = |count: usize| vec!["192.0.2.1"; count];
         for (spec, expect) in [
-            (
-                json!({"dnsPolicy": "None"}),
-                "dns: Required value: must provide `dnsConfig` when `dnsPolicy` is None",
-            ),
+            (json!({"dnsPolicy": "None"}), "dns: Required value: must provide `dnsConfig` when `dnsPolicy` is None"),
             (
                 json!({"dnsPolicy": "None", "dnsConfig": {}}),
                 "dns.nameservers: Required value: must provide at least one DNS nameserver when `dnsPolicy` is None",
             ),
-            (
-                json!({"dnsConfig": {"nameservers": servers(3), "searches": [".", "_a.b."]}}),
-                "",
-            ),
+            (json!({"dnsConfig": {"nameservers": servers(3), "searches": [".", "_a.b."]}}), ""),
             (
                 json!({"dnsConfig": {"nameservers": servers(4)}}),
                 "dns.nameservers: Invalid value: [\"192.0.2.1\",\"192.0.2.1\",\"192.0.2.1\",\"192.0.2.1\"]: must not have more \
                  than 3 nameservers",
             ),
-            (
-                json!({"dnsConfig": {"options": [{"value": "2"}]}}),
-                "dns.options[0]: Required value: must not be empty",
-            ),
+            (json!({"dnsConfig": {"options": [{"value": "2"}]}}), "dns.options[0]: Required value: must not be empty"),
         ] {
             let mut errors = Errors::new();
             dns(&spec, &FieldPath::root("dns"), &mut errors);

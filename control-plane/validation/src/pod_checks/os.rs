@@ -123,9 +123,7 @@ mod tests {
             (
                 "plan9",
                 &options,
-                vec![
-                    "spec.os: Unsupported value: \"plan9\": supported values: \"linux\", \"windows\"",
-                ],
+                vec!["spec.os: Unsupported value: \"plan9\": supported values: \"linux\", \"windows\""],
             ),
         ] {
             let spec = json!({"os": {"name": os}, "hostPID": false, "containers": [{"name": "c", "securityContext": context}]});

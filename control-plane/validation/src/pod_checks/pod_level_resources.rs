@@ -16,10 +16,7 @@ pub(super) fn check(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors: 
         return;
     };
     if pod_context.spec.text(&["os", "name"]) == "windows" {
-        errors.push(FieldError::forbidden(
-            path,
-            "may not be set for a windows pod",
-        ));
+        errors.push(FieldError::forbidden(path, "may not be set for a windows pod"));
         return;
     }
     if resources.field(&["claims"]).is_some() {
@@ -37,33 +34,21 @@ fn name(name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
 }
 
 /// Checks that the containers together request no more than the pod, and that no container's limit exceeds the pod's.
-fn containers_fit(
-    pod_context: &PodContext<'_>,
-    resources: &Value,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
-    let (requests, limits) = (
-        quantities(resources.get("requests")),
-        quantities(resources.get("limits")),
-    );
+fn containers_fit(pod_context: &PodContext<'_>, resources: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
+    let (requests, limits) = (quantities(resources.get("requests")), quantities(resources.get("limits")));
     let requests_path = path.child("requests");
-    for (name, sum) in aggregate_containers(pod_context.holder, Field::Requests, Options::default())
-    {
+    for (name, sum) in aggregate_containers(pod_context.holder, Field::Requests, Options::default()) {
         if let Some(whole) = requests.get(&name).filter(|whole| sum > **whole) {
-            let detail =
-                format!("must be greater than or equal to aggregate container requests of {sum}");
+            let detail = format!("must be greater than or equal to aggregate container requests of {sum}");
             let path = requests_path.key(&name);
             errors.push(FieldError::invalid(&path, whole.to_string(), detail));
         }
     }
     let limits_path = path.child("limits");
-    let huge_pages =
-        aggregate_containers(pod_context.holder, Field::Limits, Options::default()).into_iter();
+    let huge_pages = aggregate_containers(pod_context.holder, Field::Limits, Options::default()).into_iter();
     for (name, sum) in huge_pages.filter(|(name, _)| is_huge_pages(name)) {
         if let Some(whole) = limits.get(&name).filter(|whole| sum > **whole) {
-            let detail =
-                format!("must be greater than or equal to aggregate container limits of {sum}");
+            let detail = format!("must be greater than or equal to aggregate container limits of {sum}");
             let path = limits_path.key(&name);
             errors.push(FieldError::invalid(&path, whole.to_string(), detail));
         }
@@ -95,11 +80,7 @@ mod tests {
             "containers": [{"name": "c", "resources": {"limits": {"cpu": "3"}, "requests": {"cpu": "2"}}}]}});
         let mut errors = Errors::new();
         let pod_context = PodContext::of(&pod, true, None);
-        check(
-            &pod_context,
-            &FieldPath::root("spec.resources"),
-            &mut errors,
-        );
+        check(&pod_context, &FieldPath::root("spec.resources"), &mut errors);
         let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(
             texts,

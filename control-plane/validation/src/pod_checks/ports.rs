@@ -53,21 +53,14 @@ pub(super) fn taken_twice(containers: &[Value], path: &FieldPath<'_>, errors: &m
             let (protocol, ip) = (port.text(&["protocol"]), port.text(&["hostIP"]));
             if !taken.insert((protocol, ip, number)) {
                 let location = format!("{protocol}/{ip}/{number}");
-                errors.push(FieldError::duplicate(
-                    &path.index(j).child("hostPort"),
-                    location,
-                ));
+                errors.push(FieldError::duplicate(&path.index(j).child("hostPort"), location));
             }
         }
     }
 }
 
 /// Checks that, in the host's network, a container's host ports equal its container ports.
-pub(super) fn in_host_network(
-    pod_context: &PodContext<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn in_host_network(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     if !pod_context.spec.flag(&["hostNetwork"]) {
         return;
     }
@@ -81,11 +74,7 @@ pub(super) fn in_host_network(
             if is_given && host_port != number(port, "containerPort") {
                 let detail = "must match `containerPort` when `hostNetwork` is true";
                 let path = path.index(j);
-                errors.push(FieldError::invalid(
-                    &path.child("hostPort"),
-                    host_port,
-                    detail,
-                ));
+                errors.push(FieldError::invalid(&path.child("hostPort"), host_port, detail));
             }
         }
     }

@@ -7,12 +7,7 @@ use super::context::PodContext;
 use crate::checks::{Errors, invalid_each, not_negative, port, supported};
 
 /// Validates the probes and lifecycle hooks of one container.
-pub(super) fn check(
-    pod_context: &PodContext<'_>,
-    container: &Value,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn check(pod_context: &PodContext<'_>, container: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let lifecycle = path.child("lifecycle");
     for name in ["postStart", "preStop"] {
         if let Some(hook) = container.field(&["lifecycle", name]) {
@@ -29,13 +24,7 @@ pub(super) fn check(
 
 fn probe(probe: &Value, name: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     handler(probe, i64::MAX, path, errors);
-    for field in [
-        "initialDelaySeconds",
-        "timeoutSeconds",
-        "periodSeconds",
-        "successThreshold",
-        "failureThreshold",
-    ] {
+    for field in ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"] {
         not_negative(probe, field, path, errors);
     }
     let grace = probe.number(&["terminationGracePeriodSeconds"]);
@@ -80,13 +69,7 @@ fn handler(handler: &Value, grace_seconds: i64, path: &FieldPath<'_>, errors: &m
     }
 }
 
-fn action(
-    action: &Value,
-    kind: &str,
-    grace_seconds: i64,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn action(action: &Value, kind: &str, grace_seconds: i64, path: &FieldPath<'_>, errors: &mut Errors) {
     match kind {
         "exec" if action.list(&["command"]).is_empty() => {
             errors.push(FieldError::required(&path.child("command"), ""));
@@ -108,9 +91,8 @@ fn action(
         "sleep" => {
             let seconds = action.number(&["seconds"]).unwrap_or_default();
             if !(0..=grace_seconds).contains(&seconds) {
-                let detail = format!(
-                    "must be non-negative and less than terminationGracePeriodSeconds ({grace_seconds})"
-                );
+                let detail =
+                    format!("must be non-negative and less than terminationGracePeriodSeconds ({grace_seconds})");
                 errors.push(FieldError::invalid(path, seconds, detail));
             }
         }

@@ -24,12 +24,7 @@ pub(super) fn seccomp(context: &Value, path: &FieldPath<'_>, errors: &mut Errors
         return;
     };
     let path = path.child("seccompProfile");
-    profile_type(
-        profile,
-        "type is required when seccompProfile is set",
-        &path,
-        errors,
-    );
+    profile_type(profile, "type is required when seccompProfile is set", &path, errors);
     let local_path = path.child("localhostProfile");
     let local = profile.field(&["localhostProfile"]);
     match (profile.text(&["type"]), local) {
@@ -145,24 +140,18 @@ pub(crate) fn agree(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let spec = holder.field(&["spec"]).unwrap_or(&Value::Null);
     let whole = spec.field(&["securityContext"]);
     let field = |context: Option<&Value>, name: &str| context?.field(&[name]).cloned();
-    let seccomp =
-        |annotation: &str, context: Option<&Value>, path: &FieldPath<'_>, errors: &mut Errors| {
-            let stated = holder.annotation(annotation);
-            if let (Some(stated), Some(profile)) = (stated, field(context, "seccompProfile")) {
-                let path = path.child("securityContext.seccompProfile");
-                let default = ["runtime/default", "docker/default"];
-                same(stated, &profile, &default, "seccomp", &path, errors);
-            }
-        };
+    let seccomp = |annotation: &str, context: Option<&Value>, path: &FieldPath<'_>, errors: &mut Errors| {
+        let stated = holder.annotation(annotation);
+        if let (Some(stated), Some(profile)) = (stated, field(context, "seccompProfile")) {
+            let path = path.child("securityContext.seccompProfile");
+            let default = ["runtime/default", "docker/default"];
+            same(stated, &profile, &default, "seccomp", &path, errors);
+        }
+    };
     seccomp(SECCOMP_OF_POD, whole, path, errors);
     each_container(spec, path, |container, path| {
         let annotation = format!("{SECCOMP_OF_CONTAINER}{}", container.text(&["name"]));
-        seccomp(
-            &annotation,
-            container.field(&["securityContext"]),
-            path,
-            errors,
-        );
+        seccomp(&annotation, container.field(&["securityContext"]), path, errors);
     });
     if spec.text(&["os", "name"]) == "windows" {
         return;
@@ -173,26 +162,12 @@ pub(crate) fn agree(holder: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
         let profile = own.or_else(|| field(whole, "appArmorProfile"));
         if let (Some(stated), Some(profile)) = (stated, profile) {
             let path = path.child("securityContext.appArmorProfile");
-            same(
-                stated,
-                &profile,
-                &["runtime/default"],
-                "apparmor",
-                &path,
-                errors,
-            );
+            same(stated, &profile, &["runtime/default"], "apparmor", &path, errors);
         }
     });
 }
 
-fn same(
-    stated: &str,
-    profile: &Value,
-    default: &[&str],
-    what: &str,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn same(stated: &str, profile: &Value, default: &[&str], what: &str, path: &FieldPath<'_>, errors: &mut Errors) {
     let file = stated.strip_prefix(ON_NODE);
     let is_type = match profile.text(&["type"]) {
         "Unconfined" => stated == "unconfined",
@@ -206,10 +181,7 @@ fn same(
         errors.push(FieldError::forbidden(&path.child("type"), detail));
     } else if profile.text(&["type"]) == "Localhost" && file != local {
         let detail = format!("{what} profile in annotation and field must match");
-        errors.push(FieldError::forbidden(
-            &path.child("localhostProfile"),
-            detail,
-        ));
+        errors.push(FieldError::forbidden(&path.child("localhostProfile"), detail));
     }
 }
 
@@ -233,9 +205,7 @@ mod tests {
     fn details(check: impl Fn(&FieldPath<'_>, &mut Errors)) -> String {
         let mut errors = Errors::new();
         check(&FieldPath::root("x"), &mut errors);
-        let texts = errors
-            .iter()
-            .map(|error| format!("{}: {}", error.field, error.detail));
+        let texts = errors.iter().map(|error| format!("{}: {}", error.field, error.detail));
         texts.collect::<Vec<_>>().join("; ")
     }
 
@@ -243,11 +213,7 @@ mod tests {
     fn security_profile_types_are_validated() {
         for (profile, seccomp_says, app_armor_says) in [
             (json!({"type": "RuntimeDefault"}), "", ""),
-            (
-                json!({"type": "Localhost", "localhostProfile": "a/b"}),
-                "",
-                "",
-            ),
+            (json!({"type": "Localhost", "localhostProfile": "a/b"}), "", ""),
             (
                 json!({}),
                 "type: type is required when seccompProfile is set",
@@ -263,25 +229,13 @@ mod tests {
                 "localhostProfile: can only be set when seccomp type is Localhost",
                 "localhostProfile: can only be set when AppArmor type is Localhost",
             ),
-            (
-                json!({"type": "Localhost", "localhostProfile": "/a"}),
-                "localhostProfile: must be a relative path",
-                "",
-            ),
+            (json!({"type": "Localhost", "localhostProfile": "/a"}), "localhostProfile: must be a relative path", ""),
         ] {
             let context = json!({"seccompProfile": profile, "appArmorProfile": profile});
             let found = details(|path, errors| seccomp(&context, path, errors));
-            assert_eq!(
-                found.trim_start_matches("x.seccompProfile."),
-                seccomp_says,
-                "{profile}"
-            );
+            assert_eq!(found.trim_start_matches("x.seccompProfile."), seccomp_says, "{profile}");
             let found = details(|path, errors| app_armor(&context, path, errors));
-            assert_eq!(
-                found.trim_start_matches("x.appArmorProfile."),
-                app_armor_says,
-                "{profile}"
-            );
+            assert_eq!(found.trim_start_matches("x.appArmorProfile."), app_armor_says, "{profile}");
         }
     }
 
@@ -296,31 +250,18 @@ mod tests {
         for (annotation, context, expect) in [
             ("localhost/web", local.clone(), String::new()),
             ("localhost/web", json!({}), String::new()),
-            (
-                "unconfined",
-                local.clone(),
-                format!("{PATH}.type: apparmor type in annotation and field must match"),
-            ),
+            ("unconfined", local.clone(), format!("{PATH}.type: apparmor type in annotation and field must match")),
             (
                 "localhost/db",
                 local,
-                format!(
-                    "{PATH}.localhostProfile: apparmor profile in annotation and field must match"
-                ),
+                format!("{PATH}.localhostProfile: apparmor profile in annotation and field must match"),
             ),
         ] {
             let pod = pod(annotation, context);
-            assert_eq!(
-                details(|path, errors| agree(&pod, path, errors)),
-                expect,
-                "{pod}"
-            );
+            assert_eq!(details(|path, errors| agree(&pod, path, errors)), expect, "{pod}");
         }
         let unknown = json!({"metadata": {"annotations": {format!("{APP_ARMOR}d"): "x"}}});
         let found = details(|path, errors| annotations(&unknown, path, errors));
-        assert!(
-            found.contains("container not found") && found.contains("invalid AppArmor"),
-            "{found}"
-        );
+        assert!(found.contains("container not found") && found.contains("invalid AppArmor"), "{found}");
     }
 }

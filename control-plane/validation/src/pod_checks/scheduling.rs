@@ -15,11 +15,7 @@ pub(super) fn gates(spec: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let list = path.child("readinessGates");
     for (i, gate) in spec.list(&["readinessGates"]).iter().enumerate() {
         let path = list.index(i);
-        names::qualified(
-            gate.text(&["conditionType"]),
-            &path.child("conditionType"),
-            errors,
-        );
+        names::qualified(gate.text(&["conditionType"]), &path.child("conditionType"), errors);
     }
     let list = path.child("schedulingGates");
     let mut known = HashSet::new();
@@ -37,15 +33,8 @@ pub(super) fn spread(spec: &Value, list: &FieldPath<'_>, errors: &mut Errors) {
     let repeated = repeated(constraints);
     for (i, constraint) in constraints.iter().enumerate() {
         let path = list.index(i);
-        let (key, action) = (
-            constraint.text(&["topologyKey"]),
-            constraint.text(&["whenUnsatisfiable"]),
-        );
-        positive(
-            constraint.number(&["maxSkew"]).or(Some(0)),
-            &path.child("maxSkew"),
-            errors,
-        );
+        let (key, action) = (constraint.text(&["topologyKey"]), constraint.text(&["whenUnsatisfiable"]));
+        positive(constraint.number(&["maxSkew"]).or(Some(0)), &path.child("maxSkew"), errors);
         if key.is_empty() {
             let path = path.child("topologyKey");
             errors.push(FieldError::required(&path, "can not be empty"));
@@ -59,8 +48,7 @@ pub(super) fn spread(spec: &Value, list: &FieldPath<'_>, errors: &mut Errors) {
         let domains_path = path.child("minDomains");
         positive(domains, &domains_path, errors);
         if let Some(domains) = domains.filter(|_| action != "DoNotSchedule") {
-            let detail =
-                format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}");
+            let detail = format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}");
             errors.push(FieldError::invalid(&domains_path, domains, detail));
         }
         for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
@@ -75,11 +63,7 @@ pub(super) fn spread(spec: &Value, list: &FieldPath<'_>, errors: &mut Errors) {
 
 fn positive(number: Option<i64>, path: &FieldPath<'_>, errors: &mut Errors) {
     if let Some(number) = number.filter(|number| *number <= 0) {
-        errors.push(FieldError::invalid(
-            path,
-            number,
-            "must be greater than zero",
-        ));
+        errors.push(FieldError::invalid(path, number, "must be greater than zero"));
     }
 }
 
@@ -91,10 +75,7 @@ fn repeated(constraints: &[Value]) -> HashSet<usize> {
         let kind = ["topologyKey", "whenUnsatisfiable"].map(|field| constraint.text(&[field]));
         (i, kind)
     });
-    kinds
-        .filter(|(_, kind)| !later.insert(*kind))
-        .map(|(i, _)| i)
-        .collect()
+    kinds.filter(|(_, kind)| !later.insert(*kind)).map(|(i, _)| i).collect()
 }
 
 #[cfg(test)]
@@ -106,28 +87,19 @@ mod tests {
     #[test]
     fn topology_spread_constraints_are_validated() {
         let zone = |more: Value| {
-            let mut constraint =
-                json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"});
-            more.as_object()
-                .into_iter()
-                .flatten()
-                .for_each(|(k, v)| constraint[k] = v.clone());
+            let mut constraint = json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"});
+            more.as_object().into_iter().flatten().for_each(|(k, v)| constraint[k] = v.clone());
             constraint
         };
         for (constraints, expect) in [
             (vec![zone(json!({"topologyKey": "Not valid!"}))], ""),
-            (
-                vec![zone(json!({"maxSkew": 0}))],
-                "x[0].maxSkew: Invalid value: 0: must be greater than zero",
-            ),
+            (vec![zone(json!({"maxSkew": 0}))], "x[0].maxSkew: Invalid value: 0: must be greater than zero"),
             (
                 vec![zone(json!({})), zone(json!({}))],
                 "x[0].{topologyKey, whenUnsatisfiable}: Duplicate value: \"{zone, DoNotSchedule}\"",
             ),
             (
-                vec![zone(
-                    json!({"whenUnsatisfiable": "ScheduleAnyway", "minDomains": 2}),
-                )],
+                vec![zone(json!({"whenUnsatisfiable": "ScheduleAnyway", "minDomains": 2}))],
                 "x[0].minDomains: Invalid value: 2: can only use minDomains if whenUnsatisfiable=DoNotSchedule, not ScheduleAnyway",
             ),
             (
@@ -139,10 +111,8 @@ mod tests {
                 "x[0].matchLabelKeys: Forbidden: must not be specified when labelSelector is not set",
             ),
             (
-                vec![zone(
-                    json!({"matchLabelKeys": ["a"], "labelSelector": {"matchLabels": {"a": "b"},
-                "matchExpressions": [{"key": "a", "operator": "Exists"}]}}),
-                )],
+                vec![zone(json!({"matchLabelKeys": ["a"], "labelSelector": {"matchLabels": {"a": "b"},
+                "matchExpressions": [{"key": "a", "operator": "Exists"}]}}))],
                 "x[0][0]: Invalid value: \"a\": exists in both matchLabelKeys and labelSelector",
             ),
         ] {

@@ -44,27 +44,13 @@ pub(super) fn of_pod(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors:
         errors.push(FieldError::invalid(&path, true, detail));
     }
     kernel_parameters(spec, context, &path.child("sysctls"), errors);
-    one_of_if_set(
-        context,
-        "fsGroupChangePolicy",
-        &["Always", "OnRootMismatch"],
-        path,
-        errors,
-    );
+    one_of_if_set(context, "fsGroupChangePolicy", &["Always", "OnRootMismatch"], path, errors);
     profiles::seccomp(context, path, errors);
     windows::options(context, path, errors);
     profiles::app_armor(context, path, errors);
-    one_of_if_set(
-        context,
-        "supplementalGroupsPolicy",
-        &["Merge", "Strict"],
-        path,
-        errors,
-    );
+    one_of_if_set(context, "supplementalGroupsPolicy", &["Merge", "Strict"], path, errors);
     // Without the gate, an object that already has a policy must remain updatable.
-    let old = pod_context
-        .old
-        .and_then(|old| old.field(&["securityContext", "seLinuxChangePolicy"]));
+    let old = pod_context.old.and_then(|old| old.field(&["securityContext", "seLinuxChangePolicy"]));
     let policies: &[&str] = if old.is_some() || features::enabled(Gate::SELinuxMount) {
         &["MountOption", "Recursive"]
     } else {
@@ -109,10 +95,7 @@ fn is_kernel_parameter(name: &str) -> bool {
     let is_part = |part: &str| {
         let ends = [part.bytes().next(), part.bytes().last()];
         let ends_well = ends.iter().all(|end| end.as_ref().is_some_and(is_end));
-        ends_well
-            && part
-                .bytes()
-                .all(|byte| is_end(&byte) || b"-_".contains(&byte))
+        ends_well && part.bytes().all(|byte| is_end(&byte) || b"-_".contains(&byte))
     };
     name.len() <= SYSCTL_BYTES && name.split(['.', '/']).all(is_part)
 }
@@ -149,40 +132,26 @@ fn keeps_sys_admin(pod_context: &PodContext<'_>) -> bool {
         each_container(old, &FieldPath::root("spec"), |container, _| {
             let context = &container["securityContext"];
             let mut added = context.list(&["capabilities", "add"]).iter();
-            found |=
-                context["allowPrivilegeEscalation"] == false && added.any(|one| one == SYS_ADMIN);
+            found |= context["allowPrivilegeEscalation"] == false && added.any(|one| one == SYS_ADMIN);
         });
     }
     found
 }
 
-pub(super) fn of_container(
-    pod_context: &PodContext<'_>,
-    context: &Value,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn of_container(pod_context: &PodContext<'_>, context: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     for field in ["runAsUser", "runAsGroup"] {
         identity(context.number(&[field]), &path.child(field), errors);
     }
     one_of_if_set(context, "procMount", &["Default", "Unmasked"], path, errors);
     if context.text(&["procMount"]) == "Unmasked" && pod_context.shares_users() {
         let detail = "`hostUsers` must be false to use `Unmasked`";
-        errors.push(FieldError::invalid(
-            &path.child("procMount"),
-            "Unmasked",
-            detail,
-        ));
+        errors.push(FieldError::invalid(&path.child("procMount"), "Unmasked", detail));
     }
     profiles::seccomp(context, path, errors);
     if context.field(&["allowPrivilegeEscalation"]) == Some(&Value::Bool(false)) {
         let mut reject = |detail: &str| {
             // The context is as long as the list that is walked below: it is not shown for what nobody reads.
-            let shown = if errors.is_full() {
-                Value::Null
-            } else {
-                as_internal("*core.SecurityContext", context)
-            };
+            let shown = if errors.is_full() { Value::Null } else { as_internal("*core.SecurityContext", context) };
             errors.push(FieldError::invalid(path, shown, detail));
         };
         if context.flag(&["privileged"]) {
@@ -190,9 +159,7 @@ pub(super) fn of_container(
         }
         let added = context.list(&["capabilities", "add"]).iter();
         for _ in added.filter(|added| *added == SYS_ADMIN && !keeps_sys_admin(pod_context)) {
-            reject(
-                "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN",
-            );
+            reject("cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN");
         }
     }
     windows::options(context, path, errors);
@@ -205,11 +172,7 @@ pub(super) fn own_users(pod_context: &PodContext<'_>, path: &FieldPath<'_>, erro
     if pod_context.shares_users() {
         return;
     }
-    for (field, shown) in [
-        ("hostNetwork", "hostNetwork"),
-        ("hostPID", "HostPID"),
-        ("hostIPC", "HostIPC"),
-    ] {
+    for (field, shown) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
         if pod_context.spec.flag(&[field]) {
             errors.push(FieldError::forbidden(&path.child(shown), DETAIL));
         }
@@ -233,10 +196,7 @@ mod tests {
         let mut errors = Errors::new();
         of_pod(&pod_context, &FieldPath::root("context"), &mut errors);
         own_users(&pod_context, &FieldPath::root("spec"), &mut errors);
-        errors
-            .iter()
-            .map(|error| format!("{}: {}", error.field, error.detail))
-            .collect()
+        errors.iter().map(|error| format!("{}: {}", error.field, error.detail)).collect()
     }
 
     #[test]
@@ -256,27 +216,14 @@ mod tests {
                 json!({"hostPID": true, "shareProcessNamespace": true}),
                 "context.shareProcessNamespace: ShareProcessNamespace and HostPID cannot both be enabled",
             ),
-            (
-                json!({"hostPID": true, "hostUsers": false}),
-                "spec.HostPID: when `hostUsers` is false",
-            ),
+            (json!({"hostPID": true, "hostUsers": false}), "spec.HostPID: when `hostUsers` is false"),
             (sysctl("kernel.panic"), ""),
-            (
-                sysctl("net/core/somaxconn"),
-                "context.sysctls[0].name: may not be specified when 'hostNetwork' is true",
-            ),
-            (
-                sysctl("kernel.msgmax"),
-                "context.sysctls[0].name: may not be specified when 'hostIPC' is true",
-            ),
+            (sysctl("net/core/somaxconn"), "context.sysctls[0].name: may not be specified when 'hostNetwork' is true"),
+            (sysctl("kernel.msgmax"), "context.sysctls[0].name: may not be specified when 'hostIPC' is true"),
         ] {
             assert_eq!(pod(spec.clone()).concat(), expect, "{spec}");
         }
-        assert!(
-            !is_kernel_parameter("a..b")
-                && !is_kernel_parameter("A")
-                && is_kernel_parameter("a.b-c/d_e")
-        );
+        assert!(!is_kernel_parameter("a..b") && !is_kernel_parameter("A") && is_kernel_parameter("a.b-c/d_e"));
     }
 
     #[test]
@@ -284,22 +231,13 @@ mod tests {
         let holder = json!({"spec": {}});
         let pod_context = PodContext::of(&holder, true, None);
         for (context, expect) in [
-            (
-                json!({"privileged": true, "allowPrivilegeEscalation": true}),
-                "",
-            ),
+            (json!({"privileged": true, "allowPrivilegeEscalation": true}), ""),
             (
                 json!({"privileged": true, "allowPrivilegeEscalation": false}),
                 "cannot set `allowPrivilegeEscalation` to false and `privileged` to true",
             ),
-            (
-                json!({"procMount": "Unmasked"}),
-                "`hostUsers` must be false to use `Unmasked`",
-            ),
-            (
-                json!({"procMount": "None"}),
-                "supported values: \"Default\", \"Unmasked\"",
-            ),
+            (json!({"procMount": "Unmasked"}), "`hostUsers` must be false to use `Unmasked`"),
+            (json!({"procMount": "None"}), "supported values: \"Default\", \"Unmasked\""),
         ] {
             let mut errors = Errors::new();
             of_container(&pod_context, &context, &FieldPath::root("c"), &mut errors);

@@ -97,12 +97,7 @@ fn created_claims(pod_context: &PodContext<'_>, volumes: &[Value]) -> HashSet<St
         .collect()
 }
 
-fn sources(
-    pod_context: &PodContext<'_>,
-    volume: &Value,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+fn sources(pod_context: &PodContext<'_>, volume: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     let rank = |field: &str| SOURCES.iter().position(|(known, _)| *known == field);
     let fields = volume.as_object().into_iter().flatten();
     let mut found: Vec<(usize, &Value)> = fields
@@ -213,11 +208,7 @@ fn ephemeral(
         let claim = format!("{pod}-{name}");
         for message in dns_subdomain_errors(&claim) {
             let detail = format!("PVC name {}: {message}", go_quote(&claim));
-            errors.push(FieldError::invalid(
-                &volume_path.child("name"),
-                name,
-                detail,
-            ));
+            errors.push(FieldError::invalid(&volume_path.child("name"), name, detail));
         }
     }
 }

@@ -61,9 +61,7 @@ fn account_errors(name: &str) -> Vec<String> {
     };
     let mut problems = Vec::new();
     if domain.is_some_and(|domain| domain.len() >= DOMAIN_BYTES) {
-        problems.push(format!(
-            "runAsUserName's Domain length must be under {DOMAIN_BYTES} characters"
-        ));
+        problems.push(format!("runAsUserName's Domain length must be under {DOMAIN_BYTES} characters"));
     }
     if domain.is_some_and(|domain| !is_netbios(domain) && !is_dns(domain)) {
         problems.push("runAsUserName's Domain doesn't match the NetBios nor the DNS format".into());
@@ -71,9 +69,7 @@ fn account_errors(name: &str) -> Vec<String> {
     if user.is_empty() {
         problems.push("runAsUserName's User cannot be empty".into());
     } else if user.len() > USER_BYTES {
-        problems.push(format!(
-            "runAsUserName's User length must not be longer than {USER_BYTES} characters"
-        ));
+        problems.push(format!("runAsUserName's User length must not be longer than {USER_BYTES} characters"));
     }
     if !user.is_empty() && user.bytes().all(|byte| b". ".contains(&byte)) {
         problems.push("runAsUserName's User cannot contain only periods or spaces".into());
@@ -102,11 +98,7 @@ fn is_dns(domain: &str) -> bool {
 }
 
 /// Checks that either all containers or none are host processes, and that host processes use the node's network.
-pub(super) fn host_processes(
-    pod_context: &PodContext<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn host_processes(pod_context: &PodContext<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     const FIELD: [&str; 3] = ["securityContext", "windowsOptions", "hostProcess"];
     let of_pod = pod_context.spec.field(&FIELD).and_then(Value::as_bool);
     let (mut all, mut on_host) = (0, 0);
@@ -115,9 +107,7 @@ pub(super) fn host_processes(
         if let (Some(of_pod), Some(own)) = (of_pod, own)
             && of_pod != own
         {
-            let detail = format!(
-                "pod hostProcess value must be identical if both are specified, was {of_pod}"
-            );
+            let detail = format!("pod hostProcess value must be identical if both are specified, was {of_pod}");
             let path = path.child("securityContext.windowsOptions.hostProcess");
             errors.push(FieldError::invalid(&path, own, detail));
         }
@@ -133,11 +123,7 @@ pub(super) fn host_processes(
     }
     if !pod_context.spec.flag(&["hostNetwork"]) {
         let detail = "hostNetwork must be true if pod contains any hostProcess containers";
-        errors.push(FieldError::invalid(
-            &path.child("hostNetwork"),
-            false,
-            detail,
-        ));
+        errors.push(FieldError::invalid(&path.child("hostNetwork"), false, detail));
     }
 }
 
@@ -160,11 +146,7 @@ mod tests {
             ("a@b", "following characters"),
         ] {
             let problems = account_errors(name);
-            assert_eq!(
-                problems.len(),
-                usize::from(!expect.is_empty()),
-                "{name}: {problems:?}"
-            );
+            assert_eq!(problems.len(), usize::from(!expect.is_empty()), "{name}: {problems:?}");
             assert!(problems.concat().contains(expect), "{name}: {problems:?}");
         }
     }

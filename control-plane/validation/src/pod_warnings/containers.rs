@@ -8,9 +8,7 @@ use serde_json::Value;
 
 use super::{Warnings, fraction};
 use crate::pod_checks::each_container;
-use crate::pod_checks::profiles::{
-    APP_ARMOR, SECCOMP_OF_CONTAINER, SECCOMP_OF_POD, from_annotation,
-};
+use crate::pod_checks::profiles::{APP_ARMOR, SECCOMP_OF_CONTAINER, SECCOMP_OF_POD, from_annotation};
 
 pub(super) fn check(holder: &Value, is_pod: bool, path: &FieldPath<'_>, warnings: &mut Warnings) {
     const SECCOMP: &str = r#"non-functional in v1.27+; use the "seccompProfile" field instead"#;
@@ -65,10 +63,8 @@ fn hidden_variables(container: &Value, list: &FieldPath<'_>, warnings: &mut Warn
         let (value, earlier) = (variable.text(&["value"]), format!("$({name})"));
         let is_built_on = value.contains(&earlier) && value != earlier;
         if !is_built_on || variable.field(&["valueFrom"]).is_some() {
-            let what = format!(
-                "hides previous definition of {}, which may be dropped when using apply",
-                go_quote(name)
-            );
+            let what =
+                format!("hides previous definition of {}, which may be dropped when using apply", go_quote(name));
             warnings.add(&list.index(i), what);
         }
     }
@@ -86,12 +82,9 @@ mod tests {
             let pod = json!({"spec": {"containers": [{"name": "c", "env": [{"name": "A", "value": "a"}, {"name": "A", "value": value}]}]}});
             let mut warnings = Warnings(Vec::new());
             check(&pod, true, &FieldPath::root(""), &mut warnings);
-            let expect = r#"spec.containers[0].env[1]: hides previous definition of "A", which may be dropped when using apply"#;
-            assert_eq!(
-                warnings.0.concat(),
-                if is_reported { expect } else { "" },
-                "{value}"
-            );
+            let expect =
+                r#"spec.containers[0].env[1]: hides previous definition of "A", which may be dropped when using apply"#;
+            assert_eq!(warnings.0.concat(), if is_reported { expect } else { "" }, "{value}");
         }
     }
 }

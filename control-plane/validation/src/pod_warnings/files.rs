@@ -37,21 +37,10 @@ impl File<'_> {
 pub(super) fn overlaps(spec: &Value, warnings: &mut Warnings) {
     for volume in spec.list(&["volumes"]) {
         let named = |kind: &str, field: &str| {
-            let name = volume.text(&[
-                field,
-                if field == "secret" {
-                    "secretName"
-                } else {
-                    "name"
-                },
-            ]);
+            let name = volume.text(&[field, if field == "secret" { "secretName" } else { "name" }]);
             format!("{kind} {}", go_quote(name))
         };
-        for (field, kind) in [
-            ("configMap", "ConfigMap"),
-            ("secret", "Secret"),
-            ("downwardAPI", "DownwardAPI"),
-        ] {
+        for (field, kind) in [("configMap", "ConfigMap"), ("secret", "Secret"), ("downwardAPI", "DownwardAPI")] {
             let items = volume.list(&[field, "items"]);
             if items.len() > 1 {
                 let what = match field {
@@ -78,10 +67,7 @@ pub(super) fn overlaps(spec: &Value, warnings: &mut Warnings) {
 }
 
 fn items_of<'v>(items: &'v [Value], source: &str) -> Vec<File<'v>> {
-    let file = |item: &'v Value| File {
-        path: item.text(&["path"]),
-        source: source.to_owned(),
-    };
+    let file = |item: &'v Value| File { path: item.text(&["path"]), source: source.to_owned() };
     items.iter().map(file).collect()
 }
 
@@ -98,10 +84,9 @@ fn files_of(source: &Value) -> Vec<File<'_>> {
     if !items.is_empty() {
         return items_of(items, "DownwardAPI");
     }
-    let token = source.field(&["serviceAccountToken"]).map(|token| File {
-        path: token.text(&["path"]),
-        source: "ServiceAccountToken".to_owned(),
-    });
+    let token = source
+        .field(&["serviceAccountToken"])
+        .map(|token| File { path: token.text(&["path"]), source: "ServiceAccountToken".to_owned() });
     token.into_iter().collect()
 }
 
@@ -131,17 +116,9 @@ mod tests {
 
     #[test]
     fn overlapping_file_paths_in_a_volume_cause_warnings() {
-        let items = |paths: &[&str]| {
-            paths
-                .iter()
-                .map(|path| json!({"key": "k", "path": path}))
-                .collect::<Vec<_>>()
-        };
+        let items = |paths: &[&str]| paths.iter().map(|path| json!({"key": "k", "path": path})).collect::<Vec<_>>();
         for (volume, expect) in [
-            (
-                json!({"configMap": {"name": "c", "items": items(&["a", "ab", "b/c"])}}),
-                "",
-            ),
+            (json!({"configMap": {"name": "c", "items": items(&["a", "ab", "b/c"])}}), ""),
             (
                 json!({"configMap": {"name": "c", "items": items(&["a", "a/b"])}}),
                 r#"volume "v" (ConfigMap "c"): overlapping paths: "a/b" with "a""#,
@@ -150,10 +127,7 @@ mod tests {
                 json!({"secret": {"secretName": "s", "items": items(&["a", "a/"])}}),
                 r#"volume "v" (Secret "s"): overlapping paths: "a" with "a""#,
             ),
-            (
-                json!({"projected": {"sources": [{}]}}),
-                r#"volume "v" (Projected) has no sources provided"#,
-            ),
+            (json!({"projected": {"sources": [{}]}}), r#"volume "v" (Projected) has no sources provided"#),
             (
                 json!({"projected": {"sources": [{"secret": {"name": "s", "items": items(&["a"])}}, {"serviceAccountToken": {"path": "a"}}]}}),
                 r#"volume "v" (Projected): overlapping paths: "a" (ServiceAccountToken) with "a" (Secret "s")"#,

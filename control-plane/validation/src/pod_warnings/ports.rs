@@ -93,10 +93,7 @@ mod tests {
     fn overlapping_container_ports_cause_warnings() {
         let port = |more: Value| {
             let mut port = json!({"containerPort": 80, "protocol": "TCP"});
-            more.as_object()
-                .into_iter()
-                .flatten()
-                .for_each(|(k, v)| port[k] = v.clone());
+            more.as_object().into_iter().flatten().for_each(|(k, v)| port[k] = v.clone());
             port
         };
         for (first, second, expect) in [

@@ -9,29 +9,21 @@ fn service(spec: Value) -> Value {
 
 #[test]
 fn service_defaults_match_upstream() {
-    let object = stored(
-        &Service,
-        service(json!({"selector": {"a": "b"}, "ports": [{"port": 80}]})),
-    );
+    let object = stored(&Service, service(json!({"selector": {"a": "b"}, "ports": [{"port": 80}]})));
     assert_eq!(
         object["spec"],
         json!({"selector": {"a": "b"}, "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}],
             "sessionAffinity": "None", "type": "ClusterIP", "internalTrafficPolicy": "Cluster"})
     );
-    let node = stored(
-        &Service,
-        service(json!({"type": "NodePort", "ports": [{"port": 80, "targetPort": "http"}]})),
-    );
+    let node = stored(&Service, service(json!({"type": "NodePort", "ports": [{"port": 80, "targetPort": "http"}]})));
     assert_eq!(node["spec"]["externalTrafficPolicy"], "Cluster");
     assert_eq!(node["spec"]["ports"][0]["targetPort"], "http");
     let headless = stored(&Service, service(json!({"clusterIP": "None"})));
     assert_eq!(headless["spec"]["clusterIPs"], json!(["None"]));
-    let mut balanced = json!({"spec": {"type": "LoadBalancer"}, "status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}});
+    let mut balanced =
+        json!({"spec": {"type": "LoadBalancer"}, "status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}});
     Service.default(&mut balanced);
-    assert_eq!(
-        balanced["status"]["loadBalancer"]["ingress"][0]["ipMode"],
-        "VIP"
-    );
+    assert_eq!(balanced["status"]["loadBalancer"]["ingress"][0]["ipMode"], "VIP");
 }
 
 #[test]
@@ -43,10 +35,7 @@ fn service_validation_errors_match_upstream() {
             "ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive\
              ports[0].targetPort: Invalid value: 0: must be between 1 and 65535, inclusive",
         ),
-        (
-            json!({"ports": [{"port": 1}, {"port": 2}]}),
-            "ports[0].name: Required valueports[1].name: Required value",
-        ),
+        (json!({"ports": [{"port": 1}, {"port": 2}]}), "ports[0].name: Required valueports[1].name: Required value"),
         (
             json!({"ports": [{"name": "a", "port": 1}, {"name": "b", "port": 1}]}),
             "ports[1]: Duplicate value: {\"Name\":\"\",\"Protocol\":\"TCP\",\"AppProtocol\":null,\"Port\":1,\"TargetPort\":0,\
@@ -60,10 +49,7 @@ fn service_validation_errors_match_upstream() {
             json!({"ports": [{"port": 1, "nodePort": 30000}]}),
             "ports[0].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'",
         ),
-        (
-            json!({"type": "ExternalName"}),
-            "externalName: Required value",
-        ),
+        (json!({"type": "ExternalName"}), "externalName: Required value"),
         (
             json!({"ports": [{"port": 1}], "loadBalancerSourceRanges": ["10.0.0.0/8"]}),
             "LoadBalancerSourceRanges: Forbidden: may only be used when `type` is 'LoadBalancer'",
@@ -95,8 +81,7 @@ fn service_validation_errors_match_upstream() {
 fn service_updates_keep_allocated_addresses_and_ports() {
     let allocated = json!({"type": "NodePort", "clusterIP": "10.43.0.9", "ports": [{"port": 80, "nodePort": 30080}]});
     let old = stored(&Service, service(allocated));
-    let mut new =
-        service(json!({"type": "NodePort", "ports": [{"port": 81}, {"name": "b", "port": 80}]}));
+    let mut new = service(json!({"type": "NodePort", "ports": [{"port": 81}, {"name": "b", "port": 80}]}));
     Service.default(&mut new);
     Service.prepare_update(&mut new, &old);
     assert_eq!(new["spec"]["clusterIPs"], json!(["10.43.0.9"]));
@@ -146,10 +131,7 @@ fn load_balancer_ingress_points_must_be_addresses_or_host_names() {
             json!({"ip": "x", "ipMode": "VIP"}),
             "ip: Invalid value: \"x\": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",
         ),
-        (
-            json!({"ipMode": "VIP"}),
-            "ipMode: Forbidden: may not be specified when `ip` is not set",
-        ),
+        (json!({"ipMode": "VIP"}), "ipMode: Forbidden: may not be specified when `ip` is not set"),
         (
             json!({"ip": "10.0.0.1", "ipMode": ""}),
             "ipMode: Unsupported value: \"\": supported values: \"Proxy\", \"VIP\"",
@@ -163,10 +145,7 @@ fn load_balancer_ingress_points_must_be_addresses_or_host_names() {
         let mut errors = Errors::new();
         Service.validate_status_update(&object, &object, &mut errors);
         let texts: String = errors.iter().map(ToString::to_string).collect();
-        assert_eq!(
-            texts.replace("status.loadBalancer.ingress[0].", ""),
-            expected
-        );
+        assert_eq!(texts.replace("status.loadBalancer.ingress[0].", ""), expected);
     }
 }
 
@@ -185,10 +164,7 @@ fn service_fields_without_effect_cause_warnings() {
                 "spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"",
             ],
         ),
-        (
-            json!({"externalName": "a"}),
-            vec!["spec.externalName is ignored when spec.type is not \"ExternalName\""],
-        ),
+        (json!({"externalName": "a"}), vec!["spec.externalName is ignored when spec.type is not \"ExternalName\""]),
     ] {
         let object = stored(&Service, service(spec));
         assert_eq!(Service.warnings(&object, None), expected);

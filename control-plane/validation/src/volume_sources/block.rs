@@ -8,20 +8,11 @@ use super::{Errors, VolumeOwner};
 /// The maximum combined length of an iSCSI volume's name and its target portal. It applies only if `initiatorName` is set.
 const NAMED_INITIATOR_LIMIT: usize = 64;
 
-pub(super) fn partition(
-    value: &Value,
-    _: VolumeOwner<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn partition(value: &Value, _: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     let number = value.number(&["partition"]).unwrap_or_default();
     if !(0..=255).contains(&number) {
         let detail = "must be between 1 and 255, inclusive";
-        errors.push(FieldError::invalid(
-            &path.child("partition"),
-            number,
-            detail,
-        ));
+        errors.push(FieldError::invalid(&path.child("partition"), number, detail));
     }
 }
 
@@ -32,12 +23,7 @@ fn unit_number(number: i64, path: &FieldPath<'_>, errors: &mut Errors) {
     }
 }
 
-pub(super) fn fibre_channel(
-    value: &Value,
-    _: VolumeOwner<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn fibre_channel(value: &Value, _: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     let names = value.list(&["targetWWNs"]);
     let names_path = path.child("targetWWNs");
     match (names.is_empty(), value.list(&["wwids"]).is_empty()) {
@@ -54,19 +40,11 @@ pub(super) fn fibre_channel(
     match value.number(&["lun"]) {
         _ if names.is_empty() => {}
         Some(number) => unit_number(number, path, errors),
-        None => errors.push(FieldError::required(
-            &path.child("lun"),
-            "lun is required if targetWWNs is specified",
-        )),
+        None => errors.push(FieldError::required(&path.child("lun"), "lun is required if targetWWNs is specified")),
     }
 }
 
-pub(super) fn iscsi(
-    value: &Value,
-    holder: VolumeOwner<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn iscsi(value: &Value, holder: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     let initiator = value.field(&["initiatorName"]).and_then(Value::as_str);
     if let (VolumeOwner::PersistentVolume { name }, Some(_)) = (holder, initiator) {
         let portal = value.text(&["targetPortal"]);
@@ -127,10 +105,7 @@ fn is_qualified(name: &str) -> bool {
                 7 => *byte == b'.',
                 _ => byte.is_ascii_digit(),
             });
-        is_dated
-            && date[8..].iter().copied().all(owner)
-            && !right.is_empty()
-            && right.chars().all(unique)
+        is_dated && date[8..].iter().copied().all(owner) && !right.is_empty() && right.chars().all(unique)
     })
 }
 

@@ -11,24 +11,14 @@ const KINDS: [&str; 3] = ["Dedicated", "Managed", "Shared"];
 const MANAGED: &str = "/subscriptions/{sub-id}/resourcegroups/{group-name}/providers/microsoft.compute/disks/{disk-id}";
 const BLOB: &str = "https://{account-name}.blob.core.windows.net/{container-name}/{disk-name}.vhd";
 
-pub(super) fn azure_file(
-    value: &Value,
-    holder: VolumeOwner<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn azure_file(value: &Value, holder: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     let namespace = value.field(&["secretNamespace"]).and_then(Value::as_str);
     if !holder.is_pod() && namespace == Some("") {
         errors.push(FieldError::required(&path.child("secretNamespace"), ""));
     }
 }
 
-pub(super) fn azure_disk(
-    value: &Value,
-    _: VolumeOwner<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn azure_disk(value: &Value, _: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     for (field, supported) in [("cachingMode", CACHING), ("kind", KINDS)] {
         one_of_if_set(value, field, &supported, path, errors);
     }

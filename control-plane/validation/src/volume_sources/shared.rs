@@ -15,12 +15,7 @@ pub(super) fn nfs(value: &Value, _: VolumeOwner<'_>, path: &FieldPath<'_>, error
     }
 }
 
-pub(super) fn glusterfs(
-    value: &Value,
-    holder: VolumeOwner<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn glusterfs(value: &Value, holder: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     if holder.is_pod() {
         return;
     }
@@ -36,12 +31,7 @@ pub(super) fn glusterfs(
     }
 }
 
-pub(super) fn flocker(
-    value: &Value,
-    _: VolumeOwner<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn flocker(value: &Value, _: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     let name = value.text(&["datasetName"]);
     match (name.is_empty(), value.text(&["datasetUUID"]).is_empty()) {
         (true, true) => {
@@ -60,12 +50,7 @@ pub(super) fn flocker(
     }
 }
 
-pub(super) fn quobyte(
-    value: &Value,
-    _: VolumeOwner<'_>,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) {
+pub(super) fn quobyte(value: &Value, _: VolumeOwner<'_>, path: &FieldPath<'_>, errors: &mut Errors) {
     const PAIRS: &str = "must be a host:port pair or multiple pairs separated by commas";
     let registry = value.text(&["registry"]);
     let registry_path = path.child("registry");

@@ -28,15 +28,10 @@ fn check(changes: &Value, expect: &[&str]) {
 
 #[test]
 fn webhook_defaults_are_applied() {
-    let kept = stored(
-        &Webhooks { mutating: true },
-        json!({"webhooks": [{"rules": [{}], "clientConfig": {"service": {}}}]}),
-    );
+    let kept =
+        stored(&Webhooks { mutating: true }, json!({"webhooks": [{"rules": [{}], "clientConfig": {"service": {}}}]}));
     let webhook = &kept["webhooks"][0];
-    assert_eq!(
-        (&webhook["timeoutSeconds"], &webhook["rules"][0]["scope"]),
-        (&json!(10), &json!("*"))
-    );
+    assert_eq!((&webhook["timeoutSeconds"], &webhook["rules"][0]["scope"]), (&json!(10), &json!("*")));
     assert_eq!(webhook["clientConfig"]["service"]["port"], 443);
     assert_eq!(webhook["reinvocationPolicy"], "Never");
 }
@@ -46,9 +41,7 @@ fn webhook_fields_are_validated() {
     check(&json!({}), &[]);
     check(
         &json!({"name": "a.b"}),
-        &[
-            "name: Invalid value: \"a.b\": should be a domain with at least three segments separated by dots",
-        ],
+        &["name: Invalid value: \"a.b\": should be a domain with at least three segments separated by dots"],
     );
     check(
         &json!({"failurePolicy": "Maybe", "timeoutSeconds": 31, "reinvocationPolicy": "Always"}),
@@ -75,10 +68,7 @@ fn webhook_fields_are_validated() {
     );
     check(
         &json!({"matchConditions": [{"name": "a", "expression": " "}, {"name": "a", "expression": "true"}]}),
-        &[
-            "matchConditions[0].expression: Required value",
-            "matchConditions[1].name: Duplicate value: \"a\"",
-        ],
+        &["matchConditions[0].expression: Required value", "matchConditions[1].name: Duplicate value: \"a\""],
     );
 }
 
@@ -118,10 +108,7 @@ fn webhook_rules_are_validated() {
 #[test]
 fn webhook_client_config_is_validated() {
     let config = |config: Value| json!({"clientConfig": config});
-    check(
-        &config(json!({})),
-        &["clientConfig: Required value: exactly one of url or service is required"],
-    );
+    check(&config(json!({})), &["clientConfig: Required value: exactly one of url or service is required"]);
     check(
         &config(json!({"url": "http://u@a/?q#f"})),
         &[

@@ -7,9 +7,7 @@ use super::{Field, Fields, Rule};
 use crate::duration::{DurationError, parse_duration};
 use crate::go_quote;
 
-const MONTHS: [&str; 12] = [
-    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
-];
+const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
 /// The reason why a text is not a valid cron schedule.
@@ -111,17 +109,8 @@ pub(super) fn rule(text: &str) -> Result<Rule, ScheduleError> {
 }
 
 /// Parses a cron field, which is a comma-separated list of ranges.
-fn field(
-    text: &str,
-    lowest: i64,
-    highest: i64,
-    names: &'static [&'static str],
-) -> Result<Field, ScheduleError> {
-    let bounds = Bounds {
-        lowest,
-        highest,
-        names,
-    };
+fn field(text: &str, lowest: i64, highest: i64, names: &'static [&'static str]) -> Result<Field, ScheduleError> {
+    let bounds = Bounds { lowest, highest, names };
     let mut field = Field::default();
     for part in text.split(',').filter(|part| !part.is_empty()) {
         let range = range(part, &bounds)?;
@@ -133,17 +122,11 @@ fn field(
 
 /// Parses one range of a cron field: `*`, `N` or `N-M`, with an optional `/STEP`.
 fn range(part: &str, bounds: &Bounds) -> Result<Field, ScheduleError> {
-    let Bounds {
-        lowest, highest, ..
-    } = *bounds;
+    let Bounds { lowest, highest, .. } = *bounds;
     let pieces: Vec<&str> = part.split('/').collect();
     let ends: Vec<&str> = pieces[0].split('-').collect();
     let star = matches!(ends[0], "*" | "?");
-    let start = if star {
-        lowest
-    } else {
-        value(ends[0], bounds)?
-    };
+    let start = if star { lowest } else { value(ends[0], bounds)? };
     let end = match ends[..] {
         _ if star => highest,
         [_] if pieces.len() == 1 => start,

@@ -48,13 +48,11 @@ impl PodView for Value {
         let regular = regular.map(|c| (c, ContainerType::Regular));
         let init = items(&spec["initContainers"]).iter();
         let init = init.map(|c| (c, ContainerType::of_init(c["restartPolicy"].as_str())));
-        regular
-            .chain(init)
-            .map(move |(container, kind)| ContainerResources {
-                name: name(container),
-                kind,
-                list: resources(container, field).unwrap_or_default(),
-            })
+        regular.chain(init).map(move |(container, kind)| ContainerResources {
+            name: name(container),
+            kind,
+            list: resources(container, field).unwrap_or_default(),
+        })
     }
 
     fn pod_level(&self, field: Field) -> Option<ResourceList> {
@@ -66,8 +64,7 @@ impl PodView for Value {
     }
 
     fn container_statuses(&self, field: Field) -> impl Iterator<Item = (&str, StatusResources)> {
-        let lists =
-            ["containerStatuses", "initContainerStatuses"].map(|list| items(&self["status"][list]));
+        let lists = ["containerStatuses", "initContainerStatuses"].map(|list| items(&self["status"][list]));
         let statuses = lists.into_iter().flatten();
         statuses.filter_map(move |status| Some((name(status), status_resources(status, field)?)))
     }

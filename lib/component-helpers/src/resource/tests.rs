@@ -4,12 +4,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-const WITH_STATUS: Options<'static> = Options {
-    use_status_resources: true,
-    use_pod_level_status: true,
-    exclude_overhead: false,
-    non_missing: &[],
-};
+const WITH_STATUS: Options<'static> =
+    Options { use_status_resources: true, use_pod_level_status: true, exclude_overhead: false, non_missing: &[] };
 
 fn text(list: &ResourceList) -> String {
     let pairs = list.iter().map(|(name, amount)| format!("{name}={amount}"));
@@ -34,11 +30,7 @@ fn resizing_pod_counts_as_the_larger_of_spec_and_status_unless_the_resize_is_inf
         });
         let [container, pod_level] = [container, pod_level].map(|pod| {
             let spec = pod_requests(&pod, Options::default());
-            let lists = [
-                spec,
-                pod_requests(&pod, WITH_STATUS),
-                pod_limits(&pod, WITH_STATUS),
-            ];
+            let lists = [spec, pod_requests(&pod, WITH_STATUS), pod_limits(&pod, WITH_STATUS)];
             lists.map(|list| list["cpu"].to_string())
         });
         assert_eq!(container, pod_level);
@@ -53,13 +45,10 @@ fn resizing_pod_counts_as_the_larger_of_spec_and_status_unless_the_resize_is_inf
 fn init_container_counts_together_with_the_sidecars_before_it() {
     let sidecar = json!({"restartPolicy": "Always", "resources": cpu("2")});
     let init = json!({"resources": cpu("4")});
-    for (order, expected) in [
-        (json!([sidecar, init]), "cpu=6"),
-        (json!([init, sidecar]), "cpu=4"),
-        (json!([sidecar, sidecar]), "cpu=5"),
-    ] {
-        let pod =
-            json!({"spec": {"initContainers": order, "containers": [{"resources": cpu("1")}]}});
+    for (order, expected) in
+        [(json!([sidecar, init]), "cpu=6"), (json!([init, sidecar]), "cpu=4"), (json!([sidecar, sidecar]), "cpu=5")]
+    {
+        let pod = json!({"spec": {"initContainers": order, "containers": [{"resources": cpu("1")}]}});
         assert_eq!(text(&pod_requests(&pod, Options::default())), expected);
     }
 }
@@ -67,8 +56,7 @@ fn init_container_counts_together_with_the_sidecars_before_it() {
 #[test]
 fn pod_level_requests_replace_the_containers_sum_for_cpu_and_huge_pages() {
     let requests = |amount| json!({"requests": {"cpu": amount, "hugepages-2Mi": amount, "example.com/gpu": amount}});
-    let pod =
-        json!({"spec": {"resources": requests("4"), "containers": [{"resources": requests("1")}]}});
+    let pod = json!({"spec": {"resources": requests("4"), "containers": [{"resources": requests("1")}]}});
     let found = text(&pod_requests(&pod, Options::default()));
     assert_eq!(found, "cpu=4 example.com/gpu=1 hugepages-2Mi=4");
 }
@@ -77,10 +65,7 @@ fn pod_level_requests_replace_the_containers_sum_for_cpu_and_huge_pages() {
 fn pod_overhead_is_added_only_to_limits_that_are_set() {
     let pod = json!({"spec": {"overhead": {"cpu": "1", "memory": "1", "ephemeral-storage": "1"},
         "containers": [{"resources": {"limits": {"cpu": "1", "memory": "0"}}}]}});
-    assert_eq!(
-        text(&pod_limits(&pod, Options::default())),
-        "cpu=2 memory=0"
-    );
+    assert_eq!(text(&pod_limits(&pod, Options::default())), "cpu=2 memory=0");
     let requests = text(&pod_requests(&pod, Options::default()));
     assert_eq!(requests, "cpu=1 ephemeral-storage=1 memory=1");
 }

@@ -27,17 +27,11 @@ fn record(pod: Value) -> Pod {
 
 /// Builds a test cluster with the given policy specs for the pod `a/db`.
 fn cluster(specs: &[Value]) -> State {
-    let pods = [
-        ("a", "db", DB),
-        ("a", "api", API),
-        ("b", "api", FOREIGN_API),
-    ];
+    let pods = [("a", "db", DB), ("a", "api", API), ("b", "api", FOREIGN_API)];
     let pods = pods.map(|(namespace, name, ip)| record(pod(namespace, name, ip)));
     let dns = Pod::cluster_dns(vec![DNS.parse().unwrap()]);
-    let namespaces = ["a", "b", "kube-system"].map(|name| Namespace {
-        name: name.into(),
-        labels: [("team".into(), name.into())].into(),
-    });
+    let namespaces = ["a", "b", "kube-system"]
+        .map(|name| Namespace { name: name.into(), labels: [("team".into(), name.into())].into() });
     let policies = specs.iter().enumerate().map(|(index, spec)| {
         let metadata = json!({"namespace": "a", "name": format!("p{index}")});
         let mut policy = json!({"metadata": metadata, "spec": spec});
@@ -46,10 +40,7 @@ fn cluster(specs: &[Value]) -> State {
     });
     let mut state = State::default();
     let pods = pods.into_iter().chain([dns]).map(Update::Pod);
-    for update in pods
-        .chain(namespaces.map(Update::Namespace))
-        .chain(policies)
-    {
+    for update in pods.chain(namespaces.map(Update::Namespace)).chain(policies) {
         let sent = from_value(serde_json::to_value(&update).unwrap()).unwrap();
         assert!(state.apply(sent));
         assert!(!state.apply(update), "it was sent whole");
@@ -63,38 +54,21 @@ fn explain<'a>(state: &'a State, from: &str, to: &str, port: u16) -> Explanation
         let pod = state.pods.values().find(|pod| pod.ips.contains(&ip));
         Endpoint { ip, pod }
     };
-    state.explain(Connection {
-        from: at(from),
-        to: at(to),
-        protocol: Protocol::Tcp,
-        port,
-        is_from_own_node: false,
-    })
+    state.explain(Connection { from: at(from), to: at(to), protocol: Protocol::Tcp, port, is_from_own_node: false })
 }
 
 #[test]
 fn policy_peers_select_the_same_pods_and_addresses_in_ingress_and_egress_rules() {
-    let (api, b) = (
-        json!({"matchLabels": {"app": "api"}}),
-        json!({"matchLabels": {"team": "b"}}),
-    );
-    let not_a =
-        json!({"matchExpressions": [{"key": "team", "operator": "NotIn", "values": ["a"]}]});
-    let block =
-        |cidr: &str, except: &[&str]| json!([{"ipBlock": {"cidr": cidr, "except": except}}]);
+    let (api, b) = (json!({"matchLabels": {"app": "api"}}), json!({"matchLabels": {"team": "b"}}));
+    let not_a = json!({"matchExpressions": [{"key": "team", "operator": "NotIn", "values": ["a"]}]});
+    let block = |cidr: &str, except: &[&str]| json!([{"ipBlock": {"cidr": cidr, "except": except}}]);
     let table: [(Value, &[&str]); 12] = [
         (json!([]), &[API, FOREIGN_API, OUTSIDE, DNS]),
         (json!([{"podSelector": {}}]), &[API]),
         (json!([{"namespaceSelector": {}}]), &[API, FOREIGN_API, DNS]),
         (json!([{"namespaceSelector": not_a}]), &[FOREIGN_API, DNS]),
-        (
-            json!([{"namespaceSelector": b, "podSelector": api}]),
-            &[FOREIGN_API],
-        ),
-        (
-            json!([{"namespaceSelector": b}, {"podSelector": api}]),
-            &[API, FOREIGN_API],
-        ),
+        (json!([{"namespaceSelector": b, "podSelector": api}]), &[FOREIGN_API]),
+        (json!([{"namespaceSelector": b}, {"podSelector": api}]), &[API, FOREIGN_API]),
         (block("0.0.0.0/0", &["10.0.0.0/8"]), &[OUTSIDE]),
         (block("010.0.0.9/24", &[]), &[API]),
         (block("::/0", &[]), &[]),
@@ -108,11 +82,7 @@ fn policy_peers_select_the_same_pods_and_addresses_in_ingress_and_egress_rules()
         for other in [API, FOREIGN_API, OUTSIDE, DNS] {
             for (from, to) in [(other, DB), (DB, other)] {
                 let found = explain(&state, from, to, 80);
-                assert_eq!(
-                    found.is_allowed(),
-                    allowed.contains(&other),
-                    "{peers}: {found}"
-                );
+                assert_eq!(found.is_allowed(), allowed.contains(&other), "{peers}: {found}");
             }
         }
     }
@@ -144,11 +114,7 @@ fn a_policy_isolates_only_the_directions_in_its_policy_types() {
         (json!({}), false, true),
         (json!({"policyTypes": ["Egress"]}), true, false),
         (json!({"policyTypes": ["Ingress", "Egress"]}), false, false),
-        (
-            json!({"policyTypes": ["Ingress"], "egress": [{"to": [{}]}]}),
-            false,
-            true,
-        ),
+        (json!({"policyTypes": ["Ingress"], "egress": [{"to": [{}]}]}), false, true),
     ];
     for (spec, into, out) in table {
         let state = cluster(&[spec]);

@@ -2,8 +2,8 @@
 
 use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
 use rcgen::{
-    BasicConstraints, CertificateParams, CustomExtension, DnType, GeneralSubtree, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
+    BasicConstraints, CertificateParams, CustomExtension, DnType, GeneralSubtree, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, NameConstraints, date_time_ymd,
 };
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
@@ -33,9 +33,7 @@ fn verdicts(changed: Part, change: Change) -> (bool, bool) {
     let params = |part: Part| {
         let names = Vec::from_iter((part == Leaf).then(|| "hook.example.org".to_owned()));
         let mut params = CertificateParams::new(names).expect("a name");
-        params
-            .distinguished_name
-            .push(DnType::CommonName, format!("{part:?}"));
+        params.distinguished_name.push(DnType::CommonName, format!("{part:?}"));
         if part != Leaf {
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         }
@@ -48,19 +46,12 @@ fn verdicts(changed: Part, change: Change) -> (bool, bool) {
     let root = params(Root).self_signed(&root_key).expect("signed");
     let middle = params(Intermediate).signed_by(&middle_key, &Issuer::new(params(Root), root_key));
     let leaf = params(Leaf).signed_by(&leaf_key, &Issuer::new(params(Intermediate), middle_key));
-    let (middle, leaf) = (
-        [middle.expect("signed").der().clone()],
-        leaf.expect("signed"),
-    );
+    let (middle, leaf) = ([middle.expect("signed").der().clone()], leaf.expect("signed"));
 
-    let (name, now) = (
-        ServerName::try_from("hook.example.org").expect("a name"),
-        UnixTime::now(),
-    );
+    let (name, now) = (ServerName::try_from("hook.example.org").expect("a name"), UnixTime::now());
     let verifier = CaVerifier::new(root.pem().as_bytes()).expect("a bundle");
     let server = verifier.verify_server_cert(leaf.der(), &middle, &name, &[], now);
-    let client =
-        TrustedCas::new([root.der().clone()]).verify(leaf.der(), &middle, Usage::Client, now);
+    let client = TrustedCas::new([root.der().clone()]).verify(leaf.der(), &middle, Usage::Client, now);
     (server.is_ok(), client.is_ok())
 }
 
@@ -119,10 +110,6 @@ fn certificates_of_version_one_are_verified() {
     for at in 0..user.len() {
         let mut changed = user.to_vec();
         changed[at] ^= 1;
-        assert!(
-            cas.verify(&changed.into(), &[], Usage::Client, now)
-                .is_err(),
-            "byte {at}"
-        );
+        assert!(cas.verify(&changed.into(), &[], Usage::Client, now).is_err(), "byte {at}");
     }
 }

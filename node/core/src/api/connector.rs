@@ -33,11 +33,7 @@ pub(super) struct Connector {
 impl Connector {
     /// Creates a connector to the API servers. Fails if the certificates are unusable now. They are read again for each connection.
     pub(super) fn new(servers: Servers, ca: Pem, identity: Identity) -> Result<Self, AgentError> {
-        let connector = Connector {
-            servers,
-            ca,
-            identity,
-        };
+        let connector = Connector { servers, ca, identity };
         connector.tls()?;
         Ok(connector)
     }
@@ -85,11 +81,7 @@ async fn open(tls: &TlsConnector, server: Server) -> io::Result<ApiStream> {
     connect::any_address(&server.host, server.port, CONNECT_TIMEOUT, open).await
 }
 
-async fn open_at(
-    tls: TlsConnector,
-    name: ServerName<'static>,
-    address: SocketAddr,
-) -> io::Result<ApiStream> {
+async fn open_at(tls: TlsConnector, name: ServerName<'static>, address: SocketAddr) -> io::Result<ApiStream> {
     let tcp = TcpStream::connect(address).await?;
     tcp.set_nodelay(true)?;
     let socket = tcp.into_std()?;
@@ -111,11 +103,7 @@ impl hyper::rt::Read for ApiStream {
 }
 
 impl hyper::rt::Write for ApiStream {
-    fn poll_write(
-        self: std::pin::Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(self: std::pin::Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         std::pin::Pin::new(&mut self.get_mut().0).poll_write(cx, buf)
     }
 
@@ -145,17 +133,12 @@ mod tests {
             }
         };
         let started = tokio::time::Instant::now();
-        let outcome =
-            first_to_connect(Servers::parse(&urls).unwrap().in_failover_order(), open).await;
-        (
-            outcome.map(|(server, ())| server.host),
-            started.elapsed().as_secs(),
-        )
+        let outcome = first_to_connect(Servers::parse(&urls).unwrap().in_failover_order(), open).await;
+        (outcome.map(|(server, ())| server.host), started.elapsed().as_secs())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn next_api_server_is_tried_after_a_second_of_silence_or_at_once_after_a_certificate_error()
-     {
+    async fn next_api_server_is_tried_after_a_second_of_silence_or_at_once_after_a_certificate_error() {
         let (host, seconds) = try_all(&["silent", "foreign", "silent", "good"]).await;
         assert_eq!((host.unwrap(), seconds), ("good".into(), 2));
         let (error, seconds) = try_all(&["silent", "foreign"]).await;

@@ -46,15 +46,9 @@ impl Pool {
             // A task of its own, so that the attempt ends in time even if every request has given up.
             let attempt = tokio::spawn(handshake(connect()));
             let outcome = async { attempt.await.unwrap_or_else(|error| Err(error.into())) };
-            outcome
-                .map(|outcome| outcome.map_err(Arc::new))
-                .boxed()
-                .shared()
+            outcome.map(|outcome| outcome.map_err(Arc::new)).boxed().shared()
         };
-        Pool {
-            open: Box::new(open),
-            connections: Mutex::default(),
-        }
+        Pool { open: Box::new(open), connections: Mutex::default() }
     }
 
     pub(super) async fn send(
@@ -93,9 +87,7 @@ impl Pool {
         let streams = |connection: &Arc<Connection>| Arc::strong_count(connection) - 1;
         let mut connections = self.connections.lock();
         connections.retain(|connection| !has_ended(connection));
-        let free = connections
-            .iter()
-            .find(|connection| streams(connection) < STREAMS_PER_CONNECTION);
+        let free = connections.iter().find(|connection| streams(connection) < STREAMS_PER_CONNECTION);
         let chosen = free.cloned().unwrap_or_else(|| {
             let new = Arc::new((self.open)());
             connections.push(new.clone());

@@ -24,14 +24,8 @@ impl Server {
             return Err(bad());
         }
         let host = uri.host().ok_or_else(bad)?;
-        let host = host
-            .trim_start_matches('[')
-            .trim_end_matches(']')
-            .to_string();
-        Ok(Server {
-            host,
-            port: uri.port_u16().unwrap_or(443),
-        })
+        let host = host.trim_start_matches('[').trim_end_matches(']').to_string();
+        Ok(Server { host, port: uri.port_u16().unwrap_or(443) })
     }
 
     pub(super) fn url(&self) -> String {
@@ -70,10 +64,7 @@ impl OpenConnections {
 
 impl Servers {
     pub fn parse(urls: &[String]) -> Result<Self, AgentError> {
-        let list = urls
-            .iter()
-            .map(|url| Server::parse(url))
-            .collect::<Result<Vec<_>, _>>()?;
+        let list = urls.iter().map(|url| Server::parse(url)).collect::<Result<Vec<_>, _>>()?;
         if list.is_empty() {
             return Err(AgentError::ServerAddress(String::new()));
         }
@@ -89,10 +80,7 @@ impl Servers {
     /// Replaces the list of known API servers with `found`, the addresses that were learned from the cluster. The configured servers are
     /// appended as a last resort. Returns whether the list changed.
     pub fn learn(&self, found: Vec<(std::net::IpAddr, u16)>) -> bool {
-        let server = |(ip, port): (std::net::IpAddr, u16)| Server {
-            host: ip.to_string(),
-            port,
-        };
+        let server = |(ip, port): (std::net::IpAddr, u16)| Server { host: ip.to_string(), port };
         let mut next: Vec<Server> = found.into_iter().map(server).collect();
         let missing = self.configured.iter().filter(|s| !next.contains(s));
         next.extend(missing.cloned().collect::<Vec<_>>());
@@ -163,9 +151,7 @@ impl Servers {
     pub(super) fn in_failover_order(&self) -> Vec<Server> {
         let list = self.list.read();
         let start = self.current.load(Ordering::Relaxed) % list.len();
-        (0..list.len())
-            .map(|i| list[(start + i) % list.len()].clone())
-            .collect()
+        (0..list.len()).map(|i| list[(start + i) % list.len()].clone()).collect()
     }
 }
 
@@ -176,13 +162,7 @@ mod tests {
     #[test]
     fn server_urls_are_parsed_and_must_be_https() {
         let server = Server::parse("https://[::1]:6443").expect("valid");
-        assert_eq!(
-            server,
-            Server {
-                host: "::1".into(),
-                port: 6443
-            }
-        );
+        assert_eq!(server, Server { host: "::1".into(), port: 6443 });
         for url in ["https://[::1]:6443", "https://master-1:443"] {
             assert_eq!(Server::parse(url).expect("valid").url(), url);
         }
@@ -194,33 +174,18 @@ mod tests {
     fn server_that_answered_last_is_tried_first() {
         let servers = Servers::parse(&["https://a:1".into(), "https://b:2".into()]).expect("valid");
         servers.current.store(1, Ordering::Relaxed);
-        let hosts: Vec<String> = servers
-            .in_failover_order()
-            .into_iter()
-            .map(|s| s.host)
-            .collect();
+        let hosts: Vec<String> = servers.in_failover_order().into_iter().map(|s| s.host).collect();
         assert_eq!(hosts, ["b", "a"]);
     }
 
     #[test]
     fn updating_the_discovered_api_servers_keeps_the_current_server_and_the_configured_ones() {
         let servers = Servers::parse(&["https://10.0.0.2:6443".into()]).expect("valid");
-        servers.learn(vec![
-            ([10, 0, 0, 1].into(), 6443),
-            ([10, 0, 0, 2].into(), 6443),
-        ]);
-        let hosts: Vec<String> = servers
-            .in_failover_order()
-            .into_iter()
-            .map(|s| s.host)
-            .collect();
+        servers.learn(vec![([10, 0, 0, 1].into(), 6443), ([10, 0, 0, 2].into(), 6443)]);
+        let hosts: Vec<String> = servers.in_failover_order().into_iter().map(|s| s.host).collect();
         assert_eq!(hosts, ["10.0.0.2", "10.0.0.1"]);
         servers.learn(vec![([10, 0, 0, 3].into(), 6443)]);
-        let hosts: Vec<String> = servers
-            .in_failover_order()
-            .into_iter()
-            .map(|s| s.host)
-            .collect();
+        let hosts: Vec<String> = servers.in_failover_order().into_iter().map(|s| s.host).collect();
         assert_eq!(hosts, ["10.0.0.2", "10.0.0.3"]);
     }
 
@@ -255,11 +220,7 @@ mod tests {
         let servers = Servers::parse(&["https://10.0.0.1:6444".into()]).expect("valid");
         let ip = std::net::IpAddr::from([10, 0, 0, 1]);
         servers.learn(vec![(ip, 6443), (ip, 6444), (ip, 6445)]);
-        let ports: Vec<u16> = servers
-            .in_failover_order()
-            .into_iter()
-            .map(|s| s.port)
-            .collect();
+        let ports: Vec<u16> = servers.in_failover_order().into_iter().map(|s| s.port).collect();
         assert_eq!(ports, [6444, 6445, 6443]);
     }
 }

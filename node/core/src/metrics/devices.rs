@@ -8,11 +8,8 @@ use tonic::Code;
 
 use super::{SHORT_BUCKETS, code_name};
 
-static REGISTRATIONS: CounterVec<1> = Kubelet.counter(
-    "kubelet_device_plugin_registration_total",
-    "Registrations of device plugins",
-    ["resource_name"],
-);
+static REGISTRATIONS: CounterVec<1> =
+    Kubelet.counter("kubelet_device_plugin_registration_total", "Registrations of device plugins", ["resource_name"]);
 static ALLOCATIONS: HistogramVec<1> = Kubelet.histogram(
     "kubelet_device_plugin_alloc_duration_seconds",
     "Duration of a device plugin's Allocate",
@@ -50,13 +47,9 @@ pub fn pod_resources_requested() {
 }
 
 pub fn dra_operation(name: &str, failed: bool, took: Duration) {
-    DRA_OPERATIONS
-        .with([&failed.to_string(), name])
-        .observe(took.as_secs_f64());
+    DRA_OPERATIONS.with([&failed.to_string(), name]).observe(took.as_secs_f64());
 }
 
 pub fn dra_called(driver: &str, method: String, code: Code, took: Duration) {
-    DRA_CALLS
-        .with([driver, &code_name(code), &method])
-        .observe(took.as_secs_f64());
+    DRA_CALLS.with([driver, &code_name(code), &method]).observe(took.as_secs_f64());
 }

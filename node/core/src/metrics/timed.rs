@@ -21,18 +21,12 @@ pub struct Timed<S> {
 impl<S> Timed<S> {
     /// Wraps a client of the container runtime so that its calls are recorded in the metrics.
     pub fn runtime(client: S) -> Timed<S> {
-        Timed {
-            client,
-            on_response: runtime,
-        }
+        Timed { client, on_response: runtime }
     }
 
     /// Wraps a client of the API server so that its calls are recorded in the metrics.
     pub fn api(client: S) -> Timed<S> {
-        Timed {
-            client,
-            on_response: api,
-        }
+        Timed { client, on_response: api }
     }
 }
 

@@ -15,17 +15,9 @@ pub enum MountError {
     #[error("read /proc/self/mountinfo: {0}")]
     MountInfo(#[source] io::Error),
     #[error("mount {fs_type} on {}: {source}", target.display())]
-    Mount {
-        fs_type: String,
-        target: PathBuf,
-        source: Errno,
-    },
+    Mount { fs_type: String, target: PathBuf, source: Errno },
     #[error("bind {} to {}: {source}", from.display(), to.display())]
-    Bind {
-        from: PathBuf,
-        to: PathBuf,
-        source: Errno,
-    },
+    Bind { from: PathBuf, to: PathBuf, source: Errno },
     #[error("bind the subPath \"{subpath}\": {source}")]
     SubPath { subpath: String, source: Cause },
     #[error("snapshots of type {0} cannot be mounted")]

@@ -26,11 +26,7 @@ where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
 {
     /// Starts the watch. `changed` is called after the initial list and after each change.
-    pub fn start(
-        api: Api<K>,
-        config: watcher::Config,
-        changed: impl Fn() + Send + 'static,
-    ) -> Self {
+    pub fn start(api: Api<K>, config: watcher::Config, changed: impl Fn() + Send + 'static) -> Self {
         let (sender, objects) = watch::channel(None);
         let task = tokio::spawn(async move {
             let mut events = retrying_watch(api, config, |failure| {
@@ -43,10 +39,7 @@ where
                 }
             }
         });
-        Self {
-            objects,
-            _watching: AbortOnDropHandle::new(task),
-        }
+        Self { objects, _watching: AbortOnDropHandle::new(task) }
     }
 
     /// Returns a receiver of the objects, which are `None` until the initial list has arrived.
@@ -57,28 +50,17 @@ where
 
 /// Applies a watch event to `known`, the current objects, and returns whether they may have changed. During a relist, `listed` collects the
 /// objects until the list is complete, and then replaces `known`.
-fn apply<K: Resource>(
-    event: Event<K>,
-    listed: &mut ByName<K>,
-    known: &mut Option<ByName<K>>,
-) -> bool {
+fn apply<K: Resource>(event: Event<K>, listed: &mut ByName<K>, known: &mut Option<ByName<K>>) -> bool {
     let key = |object: &K| {
         let meta = object.meta();
-        (
-            meta.namespace.clone().unwrap_or_default(),
-            meta.name.clone().unwrap_or_default(),
-        )
+        (meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default())
     };
     let is_visible = !matches!(event, Event::Init | Event::InitApply(_));
     match event {
         Event::Init => listed.clear(),
         Event::InitApply(object) => drop(listed.insert(key(&object), Arc::new(object))),
         Event::InitDone => *known = Some(std::mem::take(listed)),
-        Event::Apply(object) => drop(
-            known
-                .get_or_insert_default()
-                .insert(key(&object), Arc::new(object)),
-        ),
+        Event::Apply(object) => drop(known.get_or_insert_default().insert(key(&object), Arc::new(object))),
         Event::Delete(object) => drop(known.get_or_insert_default().remove(&key(&object))),
     }
     is_visible

@@ -52,8 +52,7 @@ impl SourceCache {
     pub fn register(&self, pod: &Pod, changed: &Arc<Notify>) {
         let found = references(pod);
         let (uid, namespace) = (spec::uid(pod), spec::namespace(pod));
-        self.config_maps
-            .hold(uid, namespace, &found.config_maps, changed);
+        self.config_maps.hold(uid, namespace, &found.config_maps, changed);
         self.secrets.hold(uid, namespace, &found.secrets, changed);
         self.claims.hold(uid, namespace, &found.claims, changed);
         if found.has_trust_bundles {
@@ -72,12 +71,7 @@ impl SourceCache {
     /// Returns the current ConfigMaps, Secrets, claims and ClusterTrustBundles that the pod refers to. `register` must have been called for
     /// the pod before.
     pub async fn get(&self, pod: &Pod) -> Result<Sources, CacheError> {
-        let References {
-            config_maps,
-            secrets,
-            claims,
-            has_trust_bundles,
-        } = references(pod);
+        let References { config_maps, secrets, claims, has_trust_bundles } = references(pod);
         let namespace = spec::namespace(pod);
         let mut sources = Sources::default();
         for name in config_maps {

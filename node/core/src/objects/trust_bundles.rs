@@ -23,24 +23,15 @@ pub(super) struct TrustBundles {
 
 impl TrustBundles {
     pub(super) fn new(client: kube::Client) -> Self {
-        Self {
-            api: Api::all(client),
-            list: Mutex::default(),
-            holders: Arc::default(),
-        }
+        Self { api: Api::all(client), list: Mutex::default(), holders: Arc::default() }
     }
 
     pub(super) fn hold(&self, pod_uid: &str, changed: &Arc<Notify>) {
         let mut list = self.list.lock();
-        self.holders
-            .lock()
-            .insert(pod_uid.to_owned(), changed.clone());
+        self.holders.lock().insert(pod_uid.to_owned(), changed.clone());
         list.get_or_insert_with(|| {
             // The list comes in one page, so that the node can store it for the time when it is offline.
-            let config = watcher::Config {
-                page_size: None,
-                ..watcher::Config::default()
-            };
+            let config = watcher::Config { page_size: None, ..watcher::Config::default() };
             let holders = self.holders.clone();
             let notify = move || holders.lock().values().for_each(|pod| pod.notify_one());
             WatchedList::start(self.api.clone(), config, notify)
@@ -64,8 +55,6 @@ impl TrustBundles {
             Some(bundles.as_ref()?.values().cloned().collect())
         };
         let bundles = timeout(SYNC_TIMEOUT, synced).await.ok().flatten();
-        bundles.ok_or_else(|| CacheError::NotSynced {
-            kind: "clustertrustbundle".into(),
-        })
+        bundles.ok_or_else(|| CacheError::NotSynced { kind: "clustertrustbundle".into() })
     }
 }

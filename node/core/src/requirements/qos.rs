@@ -20,10 +20,7 @@ pub fn qos_class(pod: &Pod) -> QosClass {
 
 /// Returns the container's OOM score adjustment, which sets how readily the kernel kills it when memory runs out.
 pub fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: i64) -> i64 {
-    let class = pod
-        .spec
-        .as_ref()
-        .and_then(|s| s.priority_class_name.as_deref());
+    let class = pod.spec.as_ref().and_then(|s| s.priority_class_name.as_deref());
     if spec::is_critical(pod) && class == Some("system-node-critical") {
         return LAST;
     }
@@ -73,14 +70,8 @@ mod tests {
             assert_eq!(qos_class(&pod(whole)), expect, "{resources} for the pod");
         };
         check(json!({}), QosClass::BestEffort);
-        check(
-            json!({"limits": {"cpu": "1", "memory": "1Gi"}}),
-            QosClass::Guaranteed,
-        );
-        check(
-            json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1000m"}}),
-            QosClass::Guaranteed,
-        );
+        check(json!({"limits": {"cpu": "1", "memory": "1Gi"}}), QosClass::Guaranteed);
+        check(json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1000m"}}), QosClass::Guaranteed);
         check(json!({"limits": {"cpu": "1"}}), QosClass::Burstable);
         check(json!({"requests": {"memory": "1"}}), QosClass::Burstable);
         let guaranteed = json!({"limits": {"cpu": "1", "memory": "1"}});
@@ -98,16 +89,10 @@ mod tests {
         let asks = |name: &str, bytes: &str| json!({"name": name, "resources": {"requests": {"memory": bytes}}});
         let two = json!([asks("a", "100"), asks("b", "300")]);
         check(json!({"containers": two}), &[900, 700]);
-        check(
-            json!({"containers": two, "resources": {"requests": {"memory": "600"}}}),
-            &[800, 600],
-        );
+        check(json!({"containers": two, "resources": {"requests": {"memory": "600"}}}), &[800, 600]);
         let mut sidecar = asks("s", "10");
         sidecar["restartPolicy"] = "Always".into();
-        check(
-            json!({"initContainers": [sidecar], "containers": two}),
-            &[900, 900, 700],
-        );
+        check(json!({"initContainers": [sidecar], "containers": two}), &[900, 900, 700]);
         let critical = |class: &str| json!({"priority": 2_000_000_000, "priorityClassName": class, "containers": two});
         check(critical("system-node-critical"), &[-997, -997]);
         check(critical("system-cluster-critical"), &[900, 700]);

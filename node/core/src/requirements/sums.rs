@@ -14,21 +14,13 @@ use crate::spec;
 
 /// Converts a quantity to millicores for CPU, and to whole units for other resources.
 pub fn amount(name: &str, quantity: &Quantity) -> i64 {
-    if name == "cpu" {
-        milli(quantity)
-    } else {
-        value(quantity)
-    }
+    if name == "cpu" { milli(quantity) } else { value(quantity) }
 }
 
 /// Returns the [`amount`] of the resource `name` in a resource list.
 fn amount_in(list: &ResourceList, name: &str) -> Option<i64> {
     let quantity = list.get(name)?;
-    Some(if name == "cpu" {
-        quantity.milli_value()
-    } else {
-        quantity.value()
-    })
+    Some(if name == "cpu" { quantity.milli_value() } else { quantity.value() })
 }
 
 /// Returns the pod-level request or limit for the resource `name`. Returns `None` if it is not set, or if the resource is not supported at
@@ -40,11 +32,7 @@ fn pod_level(pod: &Pod, field: Field, name: &str) -> Option<i64> {
 
 /// Returns the total of the containers' requests for the resource `name`.
 pub(super) fn requested_by_containers(pod: &Pod, name: &str) -> i64 {
-    let sum = aggregate_containers(
-        &TypedPod::defaulted(pod),
-        Field::Requests,
-        Options::default(),
-    );
+    let sum = aggregate_containers(&TypedPod::defaulted(pod), Field::Requests, Options::default());
     amount_in(&sum, name).unwrap_or(0)
 }
 
@@ -60,11 +48,7 @@ pub fn limit_as_a_whole(pod: &Pod, name: &str) -> i64 {
 
 /// Returns the pod's effective request for the resource `name`, which the node must have available.
 pub fn requested(pod: &Pod, name: &str) -> i64 {
-    let total = pod_total(
-        &TypedPod::defaulted(pod),
-        Field::Requests,
-        Options::default(),
-    );
+    let total = pod_total(&TypedPod::defaulted(pod), Field::Requests, Options::default());
     amount_in(&total, name).unwrap_or(0)
 }
 
@@ -132,10 +116,7 @@ impl Amount {
 
 /// Returns the CPU and memory requests of the whole pod.
 pub fn pod_requests(pod: &Pod) -> Amount {
-    Amount {
-        cpu: requested(pod, "cpu"),
-        memory: requested(pod, "memory"),
-    }
+    Amount { cpu: requested(pod, "cpu"), memory: requested(pod, "memory") }
 }
 
 #[cfg(test)]
@@ -160,29 +141,13 @@ mod tests {
         check(json!({"containers": [a, b]}), [1500, 0, 0]);
         check(json!({"containers": [a, a]}), [2000, 2000, 2048]);
         let whole = json!({"requests": {"cpu": "3"}, "limits": {"memory": "4Ki"}});
-        check(
-            json!({"containers": [a, b], "resources": whole}),
-            [3000, 0, 4096],
-        );
-        check(
-            json!({"containers": [a], "overhead": {"cpu": "100m", "memory": "1"}}),
-            [1100, 1100, 1025],
-        );
-        check(
-            json!({"containers": [b], "overhead": {"memory": "1"}}),
-            [500, 0, 0],
-        );
+        check(json!({"containers": [a, b], "resources": whole}), [3000, 0, 4096]);
+        check(json!({"containers": [a], "overhead": {"cpu": "100m", "memory": "1"}}), [1100, 1100, 1025]);
+        check(json!({"containers": [b], "overhead": {"memory": "1"}}), [500, 0, 0]);
         // An init container runs beside the sidecars before it, and before the others.
-        let sidecar =
-            json!({"name": "s", "restartPolicy": "Always", "resources": limits("1", "1")});
+        let sidecar = json!({"name": "s", "restartPolicy": "Always", "resources": limits("1", "1")});
         let init = json!({"name": "i", "resources": limits("3", "1")});
-        check(
-            json!({"initContainers": [sidecar, init], "containers": [a]}),
-            [4000, 4000, 1025],
-        );
-        check(
-            json!({"initContainers": [init, sidecar], "containers": [a]}),
-            [3000, 3000, 1025],
-        );
+        check(json!({"initContainers": [sidecar, init], "containers": [a]}), [4000, 4000, 1025]);
+        check(json!({"initContainers": [init, sidecar], "containers": [a]}), [3000, 3000, 1025]);
     }
 }

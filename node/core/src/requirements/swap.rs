@@ -23,18 +23,13 @@ impl Swap {
     /// memory.
     pub fn limit(self, pod: &Pod, container: &Container) -> u64 {
         let requested = memory_request(container);
-        let is_fixed =
-            limit(container, "memory").is_some_and(|q| amount("memory", &q) == requested);
+        let is_fixed = limit(container, "memory").is_some_and(|q| amount("memory", &q) == requested);
         let requested = requested.unsigned_abs();
-        if requested > self.memory_bytes
-            || is_fixed
-            || spec::is_critical(pod)
-            || qos_class(pod) != QosClass::Burstable
+        if requested > self.memory_bytes || is_fixed || spec::is_critical(pod) || qos_class(pod) != QosClass::Burstable
         {
             return 0;
         }
-        let share = u128::from(requested) * u128::from(self.swap_bytes)
-            / u128::from(self.memory_bytes.max(1));
+        let share = u128::from(requested) * u128::from(self.swap_bytes) / u128::from(self.memory_bytes.max(1));
         u64::try_from(share).unwrap_or(0)
     }
 
@@ -43,8 +38,7 @@ impl Swap {
         let mut pairs = spec::all_containers(allocated).zip(spec::all_containers(desired));
         let is_forbidden = pairs.any(|(old, new)| {
             let mut policies = old.resize_policy.iter().flatten();
-            let restarts = policies
-                .any(|p| p.resource_name == "memory" && p.restart_policy == "RestartContainer");
+            let restarts = policies.any(|p| p.resource_name == "memory" && p.restart_policy == "RestartContainer");
             let swaps = self.limit(allocated, old) > 0 || self.limit(desired, new) > 0;
             swaps && !restarts && memory_request(old) != memory_request(new)
         });
@@ -58,15 +52,11 @@ mod tests {
 
     use super::*;
 
-    const SWAP: Swap = Swap {
-        swap_bytes: 500,
-        memory_bytes: 1000,
-    };
+    const SWAP: Swap = Swap { swap_bytes: 500, memory_bytes: 1000 };
 
     fn pod(request: &str, limit: &str, priority: i32) -> Pod {
         let resources = json!({"requests": {"memory": request}, "limits": {"memory": limit}});
-        let spec =
-            json!({"priority": priority, "containers": [{"name": "c", "resources": resources}]});
+        let spec = json!({"priority": priority, "containers": [{"name": "c", "resources": resources}]});
         serde_json::from_value(json!({"spec": spec})).unwrap()
     }
 

@@ -22,9 +22,8 @@ pub struct Throttling {
 impl Throttling {
     /// Returns a container's `memory.high` in bytes, or `None` if the container's own cgroup is not throttled.
     pub fn of_container(self, pod: &Pod, container: &Container) -> Option<u64> {
-        let [request, limit] = [request, limit].map(|read| {
-            read(container, "memory").map_or(0, |q| amount("memory", &q).unsigned_abs())
-        });
+        let [request, limit] =
+            [request, limit].map(|read| read(container, "memory").map_or(0, |q| amount("memory", &q).unsigned_abs()));
         match limit {
             0 if limit_as_a_whole(pod, "memory") > 0 => None,
             0 => self.between(request, self.node_bytes),
@@ -58,35 +57,20 @@ mod tests {
 
     #[test]
     fn the_memory_throttling_threshold_is_between_the_request_and_the_limit() {
-        let throttling = Throttling {
-            factor: 0.5,
-            node_bytes: 100 << 20,
-        };
-        let both =
-            |request, limit| json!({"requests": {"memory": request}, "limits": {"memory": limit}});
+        let throttling = Throttling { factor: 0.5, node_bytes: 100 << 20 };
+        let both = |request, limit| json!({"requests": {"memory": request}, "limits": {"memory": limit}});
         for (of_container, of_pod, expected) in [
             (both("10Mi", "20Mi"), json!(null), [Some(15), None]),
             (both("20Mi", "20Mi"), json!(null), [None, None]),
-            (
-                json!({"requests": {"memory": "20Mi"}}),
-                json!(null),
-                [Some(60), None],
-            ),
-            (
-                json!({"requests": {"memory": "200Mi"}}),
-                json!(null),
-                [None, None],
-            ),
+            (json!({"requests": {"memory": "20Mi"}}), json!(null), [Some(60), None]),
+            (json!({"requests": {"memory": "200Mi"}}), json!(null), [None, None]),
             (json!({}), json!(null), [Some(50), None]),
             (json!({}), both("10Mi", "30Mi"), [None, Some(20)]),
             (json!({}), both("30Mi", "30Mi"), [None, None]),
-            (
-                both("10Mi", "20Mi"),
-                both("10Mi", "30Mi"),
-                [Some(15), Some(20)],
-            ),
+            (both("10Mi", "20Mi"), both("10Mi", "30Mi"), [Some(15), Some(20)]),
         ] {
-            let given = json!({"spec": {"containers": [{"name": "c", "resources": of_container}], "resources": of_pod}});
+            let given =
+                json!({"spec": {"containers": [{"name": "c", "resources": of_container}], "resources": of_pod}});
             let pod: Pod = serde_json::from_value(given.clone()).expect("a pod");
             let found = [
                 throttling.of_container(&pod, &spec::containers(&pod)[0]),

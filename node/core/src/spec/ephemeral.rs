@@ -3,10 +3,7 @@
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
 
 fn ephemeral_containers(pod: &Pod) -> &[EphemeralContainer] {
-    pod.spec
-        .as_ref()
-        .and_then(|s| s.ephemeral_containers.as_deref())
-        .unwrap_or_default()
+    pod.spec.as_ref().and_then(|s| s.ephemeral_containers.as_deref()).unwrap_or_default()
 }
 
 /// Returns the pod's ephemeral containers as regular `Container` values.
@@ -72,9 +69,6 @@ mod tests {
         )
         .expect("a pod");
         assert_eq!(target(&pod, "e"), Some("a"));
-        assert_eq!(
-            serde_json::to_value(&containers(&pod)[0]).expect("json"),
-            container_spec
-        );
+        assert_eq!(serde_json::to_value(&containers(&pod)[0]).expect("json"), container_spec);
     }
 }

@@ -32,9 +32,7 @@ impl ServerCertVerifier for MasterVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let name = ServerName::try_from(MASTER_NAME).expect("it is a DNS name");
-        let verified = self
-            .0
-            .verify_server_cert(own, intermediates, &name, ocsp_response, now);
+        let verified = self.0.verify_server_cert(own, intermediates, &name, ocsp_response, now);
         verified.map_err(|error| match error {
             Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
@@ -49,8 +47,7 @@ impl ServerCertVerifier for MasterVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0
-            .verify_tls12_signature(message, certificate, signature)
+        self.0.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -59,8 +56,7 @@ impl ServerCertVerifier for MasterVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0
-            .verify_tls13_signature(message, certificate, signature)
+        self.0.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -91,15 +87,10 @@ mod tests {
         ] {
             let params = CertificateParams::new([name.to_owned()]).unwrap();
             let certificate = params.signed_by(&KeyPair::generate().unwrap(), ca).unwrap();
-            let verified =
-                verifier.verify_server_cert(certificate.der(), &[], &dialled, &[], UnixTime::now());
+            let verified = verifier.verify_server_cert(certificate.der(), &[], &dialled, &[], UnixTime::now());
             let found = verified.err().map(|error| error.to_string());
             assert_eq!(found.is_some(), error.is_some(), "{name}: {found:?}");
-            assert!(
-                found
-                    .unwrap_or_default()
-                    .contains(error.unwrap_or_default())
-            );
+            assert!(found.unwrap_or_default().contains(error.unwrap_or_default()));
         }
     }
 }

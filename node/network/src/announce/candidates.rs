@@ -43,9 +43,7 @@ pub(super) struct OwnState<'a> {
 /// Returns the load balancer IPs that Services have been given from the address pool, regardless of which node may announce them.
 pub(super) fn pool_addresses(state: &ServiceState) -> BTreeSet<IpAddr> {
     let services = state.services().filter(|service| service.pool_address);
-    services
-        .flat_map(|service| service.load_balancer_ips.iter().copied())
-        .collect()
+    services.flat_map(|service| service.load_balancer_ips.iter().copied()).collect()
 }
 
 /// Returns the load balancer pool addresses that this node may hold. If several Services share an address, the node must be able to serve
@@ -74,37 +72,21 @@ impl OwnState<'_> {
     /// Rates how suitable this node is to announce a Service's load balancer address, or returns `None` if it cannot serve the Service.
     /// With `externalTrafficPolicy: Local` the node needs an endpoint that is still serving (KEP-1669).
     fn fitness(&self, service: &ServiceInfo, mut endpoints: Vec<&Endpoint>) -> Option<Fitness> {
-        let fails = |checks: &[&str]| {
-            self.problems
-                .iter()
-                .any(|problem| checks.contains(&&*problem.check))
-        };
-        let mut penalty = WITHOUT_MASTERS
-            * u8::from(!self.is_synced || fails(&["api-server", "node"]))
+        let fails = |checks: &[&str]| self.problems.iter().any(|problem| checks.contains(&&*problem.check));
+        let mut penalty = WITHOUT_MASTERS * u8::from(!self.is_synced || fails(&["api-server", "node"]))
             + NOT_FORWARDING * u8::from(fails(&["proxy", "proxy-task", "pod-network", "routes"]));
         if service.external_local {
-            endpoints.retain(|e| {
-                (e.ready || e.serving && e.terminating) && e.node.as_deref() == Some(self.name)
-            });
+            endpoints.retain(|e| (e.ready || e.serving && e.terminating) && e.node.as_deref() == Some(self.name));
             let is_draining = endpoints.iter().all(|e| !e.ready);
-            return (!endpoints.is_empty()).then_some(Fitness {
-                penalty,
-                is_draining,
-            });
+            return (!endpoints.is_empty()).then_some(Fitness { penalty, is_draining });
         }
         endpoints.retain(|e| e.ready);
         let nodes = endpoints.iter().filter_map(|e| e.node.as_ref());
-        penalty += match nodes
-            .filter(|node| self.silent_nodes.contains(*node))
-            .count()
-        {
+        penalty += match nodes.filter(|node| self.silent_nodes.contains(*node)).count() {
             lost if 2 * lost <= endpoints.len() => 0,
             lost if lost < endpoints.len() => MOST_ENDPOINTS_UNREACHABLE,
             _ => ALL_ENDPOINTS_UNREACHABLE,
         };
-        Some(Fitness {
-            penalty,
-            is_draining: false,
-        })
+        Some(Fitness { penalty, is_draining: false })
     }
 }

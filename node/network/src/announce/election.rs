@@ -65,11 +65,7 @@ enum State {
 
 impl State {
     fn holder(now: Instant) -> State {
-        State::Holder {
-            since: now,
-            announce_at: now,
-            defended: now,
-        }
+        State::Holder { since: now, announce_at: now, defended: now }
     }
 }
 
@@ -91,10 +87,7 @@ impl Candidacy {
     fn wait(&mut self, free_at: Instant, better_since: Option<Instant>) {
         let rank = 1.0 - self.priority as f64 / u64::MAX as f64;
         let rank = rank + f64::from(self.fitness != Fitness::default());
-        self.state = State::Backup {
-            probe_at: free_at + MAX_DELAY.mul_f64(rank),
-            better_since,
-        };
+        self.state = State::Backup { probe_at: free_at + MAX_DELAY.mul_f64(rank), better_since };
     }
 
     /// Returns whether this node may take a load balancer address from the node that holds it. `penalty` is that holder's score of
@@ -130,13 +123,7 @@ pub(super) struct Election {
 
 impl Election {
     pub(super) fn new(node: u64, now: Instant) -> Election {
-        Election {
-            node,
-            addresses: BTreeMap::new(),
-            released: Vec::new(),
-            advertise_at: now,
-            last_step: now,
-        }
+        Election { node, addresses: BTreeMap::new(), released: Vec::new(), advertise_at: now, last_step: now }
     }
 
     /// Sets the load balancer addresses for which this node runs in the election. `had_holder` returns whether any node has recently
@@ -149,8 +136,7 @@ impl Election {
     ) {
         let released: Vec<IpAddr> = self.held().filter(|a| !wanted.contains_key(a)).collect();
         self.released.extend(released);
-        self.addresses
-            .retain(|address, _| wanted.contains_key(address));
+        self.addresses.retain(|address, _| wanted.contains_key(address));
         for (&address, &fitness) in wanted {
             let own = self.addresses.entry(address).or_insert_with(|| {
                 let mut new = Candidacy {
@@ -176,19 +162,15 @@ impl Election {
             };
             own.had_holder = true;
             // What was taken while this node did not run stays with its new holder.
-            let wins = |theirs| {
-                !was_frozen
-                    && (theirs, own.priority) >= (own.fitness.penalty, priority(sender, address))
-            };
+            let wins =
+                |theirs| !was_frozen && (theirs, own.priority) >= (own.fitness.penalty, priority(sender, address));
             let better_since = match own.state {
                 State::Backup { better_since, .. } => better_since.unwrap_or(now),
                 _ => now,
             };
             let is_better = penalty.is_some_and(|theirs| own.may_preempt(theirs));
             // A holder announces again, since neighbours may have believed the other one.
-            if own.is_held() && penalty.is_none_or(wins)
-                || is_better && now - better_since >= PREEMPT_DELAY
-            {
+            if own.is_held() && penalty.is_none_or(wins) || is_better && now - better_since >= PREEMPT_DELAY {
                 (own.state, self.advertise_at) = (State::holder(now), now);
             } else if penalty.is_some() {
                 own.wait(now + TIMEOUT, is_better.then_some(better_since));
@@ -225,11 +207,9 @@ impl Election {
         };
         match &mut own.state {
             State::Backup { .. } => return false,
-            State::Holder {
-                announce_at,
-                defended,
-                ..
-            } if now - *defended >= DEFEND_INTERVAL => (*announce_at, *defended) = (now, now),
+            State::Holder { announce_at, defended, .. } if now - *defended >= DEFEND_INTERVAL => {
+                (*announce_at, *defended) = (now, now)
+            }
             _ => {
                 own.had_holder = false;
                 own.wait(now + CONFLICT_RETRY, None);
@@ -255,40 +235,21 @@ impl Election {
                         (PROBE_TIMEOUT, 0)
                     };
                     let next_at = now + wait;
-                    own.state = State::Probing {
-                        next_at,
-                        probes_left,
-                    };
+                    own.state = State::Probing { next_at, probes_left };
                     outgoing.probe.push(*address);
                 }
-                State::Probing {
-                    next_at,
-                    probes_left: 0,
-                } if next_at <= now => {
+                State::Probing { next_at, probes_left: 0 } if next_at <= now => {
                     (own.state, own.had_holder, self.advertise_at) = (State::holder(now), true, now)
                 }
-                State::Probing {
-                    next_at,
-                    probes_left,
-                } if next_at <= now => {
+                State::Probing { next_at, probes_left } if next_at <= now => {
                     let probes_left = probes_left - 1;
-                    let next_at = now
-                        + if probes_left == 0 {
-                            ANNOUNCE_WAIT
-                        } else {
-                            PROBE_INTERVAL
-                        };
-                    own.state = State::Probing {
-                        next_at,
-                        probes_left,
-                    };
+                    let next_at = now + if probes_left == 0 { ANNOUNCE_WAIT } else { PROBE_INTERVAL };
+                    own.state = State::Probing { next_at, probes_left };
                     outgoing.probe.push(*address);
                 }
                 _ => {}
             }
-            if let State::Holder {
-                since, announce_at, ..
-            } = &mut own.state
+            if let State::Holder { since, announce_at, .. } = &mut own.state
                 && *announce_at <= now
             {
                 *announce_at = now + announcement_interval(now - *since);
@@ -296,16 +257,12 @@ impl Election {
             }
         }
         let claims = &mut outgoing.claims;
-        claims.extend(self.released.drain(..).map(|address| Claim {
-            address,
-            penalty: None,
-        }));
+        claims.extend(self.released.drain(..).map(|address| Claim { address, penalty: None }));
         if self.advertise_at <= now {
             self.advertise_at = now + ADVERTISEMENT_INTERVAL;
-            claims.extend(self.held().map(|address| Claim {
-                address,
-                penalty: Some(self.addresses[&address].fitness.penalty),
-            }));
+            claims.extend(
+                self.held().map(|address| Claim { address, penalty: Some(self.addresses[&address].fitness.penalty) }),
+            );
         }
         outgoing
     }
@@ -321,16 +278,13 @@ impl Election {
     }
 
     pub(super) fn held(&self) -> impl Iterator<Item = IpAddr> {
-        self.addresses
-            .iter()
-            .filter_map(|(address, own)| own.is_held().then_some(*address))
+        self.addresses.iter().filter_map(|(address, own)| own.is_held().then_some(*address))
     }
 
     /// Returns the load balancer addresses that this node currently announces and for which its service proxy rules forward traffic. Those
     /// rules keep working while the agent is not running.
     pub(super) fn forwarded(&self) -> impl Iterator<Item = IpAddr> {
-        let is_forwarded =
-            |address: &IpAddr| self.addresses[address].fitness.penalty < NOT_FORWARDING;
+        let is_forwarded = |address: &IpAddr| self.addresses[address].fitness.penalty < NOT_FORWARDING;
         self.held().filter(is_forwarded)
     }
 

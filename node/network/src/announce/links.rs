@@ -52,11 +52,7 @@ pub(super) struct Links {
 
 impl Links {
     pub(super) fn new() -> Result<Links, NetworkError> {
-        Ok(Links {
-            watch: LinkWatch::new()?,
-            current: read(),
-            reading: None,
-        })
+        Ok(Links { watch: LinkWatch::new()?, current: read(), reading: None })
     }
 
     /// Waits until the machine's network interfaces have changed and have been listed again. It is cancel safe.
@@ -118,11 +114,7 @@ fn ip(address: Option<SockaddrStorage>) -> Option<IpAddr> {
 }
 
 /// Returns the interface on which to announce `address`: the one in the same subnet, or else the one named by `--network-interface`.
-pub(super) fn find<'a>(
-    links: &'a [Link],
-    address: IpAddr,
-    interface: Option<&str>,
-) -> Result<&'a Link, AnnounceError> {
+pub(super) fn find<'a>(links: &'a [Link], address: IpAddr, interface: Option<&str>) -> Result<&'a Link, AnnounceError> {
     // An IPv6 address that is held has the longest prefix; one of IPv4 is listed under its label.
     let is_own = |own: &IpNet| own.addr() == address && own.prefix_len() < 128;
     if let Some(link) = links.iter().find(|link| link.addresses.iter().any(is_own)) {
@@ -131,9 +123,7 @@ pub(super) fn find<'a>(
     let is_named = |link: &Link| Some(&*link.name) == interface;
     let near = links.iter().filter_map(|l| Some((l, l.subnet(address)?)));
     match near.min_by_key(|(link, _)| (!is_named(link), link.check().is_err())) {
-        Some((_, subnet)) if is_reserved(address, subnet) => {
-            Err(AnnounceError::Reserved(address, subnet.trunc()))
-        }
+        Some((_, subnet)) if is_reserved(address, subnet) => Err(AnnounceError::Reserved(address, subnet.trunc())),
         Some((link, _)) => Ok(link),
         None => {
             let named = links.iter().find(|link| is_named(link));

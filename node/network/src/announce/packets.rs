@@ -97,23 +97,14 @@ pub(super) fn asserted_address(bytes: &[u8]) -> Option<IpAddr> {
 /// duplicate address detection.
 pub(super) fn probe(address: IpAddr, own: Mac) -> Packet {
     match address {
-        IpAddr::V4(address) => Packet {
-            to: BROADCAST,
-            ..arp(ARP_REQUEST, (own, Ipv4Addr::UNSPECIFIED), ([0; 6], address))
-        },
+        IpAddr::V4(address) => {
+            Packet { to: BROADCAST, ..arp(ARP_REQUEST, (own, Ipv4Addr::UNSPECIFIED), ([0; 6], address)) }
+        }
         IpAddr::V6(address) => {
             let group = solicited_node_group(address);
             let [.., a, b, c, d] = group.octets();
-            let message = [
-                &[NEIGHBOUR_SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..],
-                &address.octets(),
-            ]
-            .concat();
-            icmpv6(
-                Ipv6Addr::UNSPECIFIED,
-                ([0x33, 0x33, a, b, c, d], group),
-                &message,
-            )
+            let message = [&[NEIGHBOUR_SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..], &address.octets()].concat();
+            icmpv6(Ipv6Addr::UNSPECIFIED, ([0x33, 0x33, a, b, c, d], group), &message)
         }
     }
 }
@@ -121,24 +112,15 @@ pub(super) fn probe(address: IpAddr, own: Mac) -> Packet {
 /// A gratuitous ARP request, or an unsolicited neighbour advertisement.
 pub(super) fn announcement(address: IpAddr, own: Mac) -> Packet {
     match address {
-        IpAddr::V4(address) => Packet {
-            to: BROADCAST,
-            ..arp(ARP_REQUEST, (own, address), ([0; 6], address))
-        },
-        IpAddr::V6(address) => {
-            neighbour_advertisement((own, address), ([0x33, 0x33, 0, 0, 0, 1], ALL_NODES))
-        }
+        IpAddr::V4(address) => Packet { to: BROADCAST, ..arp(ARP_REQUEST, (own, address), ([0; 6], address)) },
+        IpAddr::V6(address) => neighbour_advertisement((own, address), ([0x33, 0x33, 0, 0, 0, 1], ALL_NODES)),
     }
 }
 
 fn arp(operation: u8, from: (Mac, Ipv4Addr), to: (Mac, Ipv4Addr)) -> Packet {
     let (sender, target) = (from.1.octets(), to.1.octets());
     let parts: [&[u8]; 6] = [&ARP_HEADER, &[operation], &from.0, &sender, &to.0, &target];
-    Packet {
-        ether_type: ARP,
-        to: to.0,
-        payload: parts.concat(),
-    }
+    Packet { ether_type: ARP, to: to.0, payload: parts.concat() }
 }
 
 fn neighbour_advertisement(from: (Mac, Ipv6Addr), to: (Mac, Ipv6Addr)) -> Packet {
@@ -158,24 +140,14 @@ fn neighbour_advertisement(from: (Mac, Ipv6Addr), to: (Mac, Ipv6Addr)) -> Packet
 
 fn icmpv6(from: Ipv6Addr, to: (Mac, Ipv6Addr), message: &[u8]) -> Packet {
     let length = message.len() as u8;
-    let mut payload = [
-        &[0x60, 0, 0, 0, 0, length, ICMPV6, 255][..],
-        &from.octets(),
-        &to.1.octets(),
-        message,
-    ]
-    .concat();
+    let mut payload = [&[0x60, 0, 0, 0, 0, length, ICMPV6, 255][..], &from.octets(), &to.1.octets(), message].concat();
     let words = payload[8..].as_chunks::<2>().0.iter();
     let sum: u32 = words.map(|word| u32::from(u16::from_be_bytes(*word))).sum();
     let sum = sum + u32::from(length) + u32::from(ICMPV6);
     let sum = (sum & 0xffff) + (sum >> 16);
     let checksum = !((sum + (sum >> 16)) as u16);
     payload[42..44].copy_from_slice(&checksum.to_be_bytes());
-    Packet {
-        ether_type: IPV6,
-        to: to.0,
-        payload,
-    }
+    Packet { ether_type: IPV6, to: to.0, payload }
 }
 
 /// The multicast group to which solicitations for an address are sent.
@@ -206,11 +178,7 @@ pub(super) fn advertisements(node: u64, claims: &[Claim]) -> impl Iterator<Item 
             payload.push(claim.penalty.map_or(0, |penalty| penalty + 1));
             payload.extend(as_ipv6(claim.address).octets());
         }
-        Packet {
-            ether_type: ELECTION,
-            to: BROADCAST,
-            payload,
-        }
+        Packet { ether_type: ELECTION, to: BROADCAST, payload }
     })
 }
 

@@ -52,10 +52,7 @@ pub(super) async fn park(addresses: &Parked, checkpoint: &Checkpoint) {
         Ok::<_, std::io::Error>(())
     };
     match parking.await {
-        Ok(()) => tracing::info!(
-            ?addresses,
-            "left the load balancer addresses to the kernel for {LIFETIME_SECONDS} s"
-        ),
+        Ok(()) => tracing::info!(?addresses, "left the load balancer addresses to the kernel for {LIFETIME_SECONDS} s"),
         Err(error) => {
             tracing::warn!(%error, "failed to keep the load balancer addresses through a restart")
         }

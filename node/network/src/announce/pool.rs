@@ -94,11 +94,7 @@ pub(crate) async fn run(mut pool: Pool, stop: &CancellationToken) -> Result<(), 
     Ok(())
 }
 
-async fn serve(
-    pool: &mut Pool,
-    announcer: &mut Option<Announcer>,
-    mut resumed: Parked,
-) -> Result<(), AnnounceError> {
+async fn serve(pool: &mut Pool, announcer: &mut Option<Announcer>, mut resumed: Parked) -> Result<(), AnnounceError> {
     let mut progress = pool.services.progress();
     loop {
         let problems = pool.health.problems();
@@ -229,10 +225,7 @@ impl Announcer {
             match links::find(links, *address, pool.interface.as_deref()) {
                 Ok(link) if link.check().is_err() => {}
                 Ok(link) => {
-                    placed
-                        .entry(link.index)
-                        .or_default()
-                        .insert(*address, *fitness);
+                    placed.entry(link.index).or_default().insert(*address, *fitness);
                     let segment = self.segments.entry(link.index).or_insert_with(|| Segment {
                         link: link.clone(),
                         election: Election::new(self.node, now),
@@ -294,12 +287,8 @@ impl Announcer {
         if let Some((sender, claims)) = packets::parse_advertisement(&packet.payload)
             && sender != self.node
         {
-            for claim in claims
-                .iter()
-                .filter(|c| self.addresses.contains(&c.address))
-            {
-                self.holders
-                    .insert(claim.address, (packet.from, Instant::now()));
+            for claim in claims.iter().filter(|c| self.addresses.contains(&c.address)) {
+                self.holders.insert(claim.address, (packet.from, Instant::now()));
             }
             if let Some(segment) = self.segments.get_mut(&packet.link) {
                 segment.election.receive(sender, &claims, Instant::now());
@@ -322,10 +311,7 @@ impl Announcer {
         let (address, now) = (packets::asserted_address(&packet.payload)?, Instant::now());
         let (service, _) = self.candidates.get(&address)?;
         let Segment { link, election, .. } = self.segments.get_mut(&packet.link)?;
-        let is_holder = self
-            .holders
-            .get(&address)
-            .is_some_and(|(mac, _)| *mac == packet.from);
+        let is_holder = self.holders.get(&address).is_some_and(|(mac, _)| *mac == packet.from);
         if packet.from == link.mac {
             return None;
         } else if is_holder || self.peers.contains_key(&packet.from) {
@@ -340,8 +326,7 @@ impl Announcer {
                 packets::ELECTION
             );
             tracing::warn!("{message}");
-            self.agent
-                .record_warning(service.reference(), "AddressConflict", message);
+            self.agent.record_warning(service.reference(), "AddressConflict", message);
         }
         Some(())
     }
@@ -364,54 +349,33 @@ impl Announcer {
         for packet in self.arp.waiting() {
             self.respond(&packet, Request::from_arp);
         }
-        for packet in self
-            .ndp
-            .as_ref()
-            .map(PacketSocket::waiting)
-            .unwrap_or_default()
-        {
+        for packet in self.ndp.as_ref().map(PacketSocket::waiting).unwrap_or_default() {
             self.respond(&packet, Request::from_ipv6);
         }
         self.peers.retain(|_, heard| heard.elapsed() < PEER_TIMEOUT);
-        self.holders
-            .retain(|_, (_, heard)| heard.elapsed() < HOLDER_TIMEOUT);
-        self.conflicts
-            .retain(|_, reported| reported.elapsed() < REPORT_INTERVAL);
+        self.holders.retain(|_, (_, heard)| heard.elapsed() < HOLDER_TIMEOUT);
+        self.conflicts.retain(|_, reported| reported.elapsed() < REPORT_INTERVAL);
         for segment in self.segments.values_mut() {
             let outgoing = segment.election.step(Instant::now());
             segment.record_held()?;
             let own = (segment.link.mac, Instant::now());
-            self.holders
-                .extend(segment.election.held().map(|address| (address, own)));
+            self.holders.extend(segment.election.held().map(|address| (address, own)));
             let announcements = outgoing.announce.iter();
             let announcements = announcements.map(|a| packets::announcement(*a, segment.link.mac));
-            let probes = outgoing
-                .probe
-                .iter()
-                .map(|a| packets::probe(*a, segment.link.mac));
+            let probes = outgoing.probe.iter().map(|a| packets::probe(*a, segment.link.mac));
             // What drops the holder's broadcasts drops ours too.
             let direct = outgoing.probe.iter().filter_map(|address| {
                 let (to, _) = *self.holders.get(address).filter(|(to, _)| *to != own.0)?;
-                Some(Packet {
-                    to,
-                    ..packets::probe(*address, segment.link.mac)
-                })
+                Some(Packet { to, ..packets::probe(*address, segment.link.mac) })
             });
-            for packet in packets::advertisements(self.node, &outgoing.claims)
-                .chain(announcements)
-                .chain(direct)
-                .chain(probes)
+            for packet in
+                packets::advertisements(self.node, &outgoing.claims).chain(announcements).chain(direct).chain(probes)
             {
                 self.advertisements.send(segment.link.index, &packet);
             }
         }
-        let held = self
-            .segments
-            .values()
-            .flat_map(|segment| segment.election.held())
-            .collect();
-        self.balancing
-            .send_if_modified(|own| std::mem::replace(&mut own.announced, held) != own.announced);
+        let held = self.segments.values().flat_map(|segment| segment.election.held()).collect();
+        self.balancing.send_if_modified(|own| std::mem::replace(&mut own.announced, held) != own.announced);
         let forwarded = self.forwarded();
         if let Some(standby) = &mut self.standby {
             standby.set(forwarded);
@@ -423,9 +387,7 @@ impl Announcer {
     /// comes with its network interface.
     fn forwarded(&self) -> Parked {
         let segments = self.segments.iter();
-        segments
-            .flat_map(|(link, segment)| segment.election.forwarded().map(|ip| (*link, ip)))
-            .collect()
+        segments.flat_map(|(link, segment)| segment.election.forwarded().map(|ip| (*link, ip))).collect()
     }
 }
 

@@ -5,8 +5,7 @@ use std::net::{Ipv6Addr, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::sys::socket::{
-    AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrLike, bind, recvfrom, sendto,
-    socket,
+    AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrLike, bind, recvfrom, sendto, socket,
 };
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -46,9 +45,7 @@ impl PacketSocket {
 
     /// Returns the packets that are already queued, up to a limit so that a flood cannot block the caller.
     pub(super) fn waiting(&self) -> Vec<Received> {
-        std::iter::from_fn(|| self.read().ok())
-            .take(MAX_WAITING)
-            .collect()
+        std::iter::from_fn(|| self.read().ok()).take(MAX_WAITING).collect()
     }
 
     fn read(&self) -> io::Result<Received> {
@@ -59,11 +56,7 @@ impl PacketSocket {
             if let Some(sender) = sender.filter(|s| s.pkttype() <= libc::PACKET_MULTICAST)
                 && let Some(from) = sender.addr()
             {
-                return Ok(Received {
-                    link: sender.ifindex() as u32,
-                    from,
-                    payload: buffer[..length].to_vec(),
-                });
+                return Ok(Received { link: sender.ifindex() as u32, from, payload: buffer[..length].to_vec() });
             }
         }
     }
@@ -101,30 +94,19 @@ fn link_address(link: u32, ether_type: u16, [a, b, c, d, e, f]: Mac) -> LinkAddr
 /// Attaches a filter that passes only NDP packets to the socket, so that all other IPv6 traffic stays in the kernel.
 #[expect(unsafe_code, reason = "`nix` does not attach socket filters")]
 fn accept_only_ndp(socket: &OwnedFd) -> io::Result<()> {
-    let instruction = |code: u32, jf: u8, k: u32| libc::sock_filter {
-        code: code as u16,
-        jt: 0,
-        jf,
-        k,
-    };
+    let instruction = |code: u32, jf: u8, k: u32| libc::sock_filter { code: code as u16, jt: 0, jf, k };
     let load = |offset| instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 0, offset);
     let skip_unless = |byte: u8, n| instruction(libc::BPF_JMP | libc::BPF_JEQ, n, byte.into());
     let mut filter = [
         load(6),
         skip_unless(packets::ICMPV6, 4),
         load(40),
-        libc::sock_filter {
-            jt: 1,
-            ..skip_unless(packets::NEIGHBOUR_ADVERTISEMENT, 0)
-        },
+        libc::sock_filter { jt: 1, ..skip_unless(packets::NEIGHBOUR_ADVERTISEMENT, 0) },
         skip_unless(packets::NEIGHBOUR_SOLICITATION, 1),
         instruction(libc::BPF_RET, 0, u32::MAX),
         instruction(libc::BPF_RET, 0, 0),
     ];
-    let program = libc::sock_fprog {
-        len: filter.len() as u16,
-        filter: filter.as_mut_ptr(),
-    };
+    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     let (value, size) = ((&raw const program).cast(), size_of_val(&program) as u32);
     let (socket, option) = (socket.as_raw_fd(), libc::SO_ATTACH_FILTER);
     // SAFETY: the kernel copies the program and its instructions, which outlive the call.

@@ -40,11 +40,7 @@ impl Standby {
     /// first kills the standby process of a previous agent.
     pub(crate) async fn new(agent_dir: &Path) -> Standby {
         end(agent_dir).await;
-        Standby {
-            agent_dir: agent_dir.to_owned(),
-            held: Parked::new(),
-            process: None,
-        }
+        Standby { agent_dir: agent_dir.to_owned(), held: Parked::new(), process: None }
     }
 
     /// Sets the load balancer addresses that the standby process, a helper next to the agent, assigns to their interfaces if the agent

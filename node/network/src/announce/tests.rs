@@ -24,20 +24,12 @@ struct Warnings;
 
 #[dyn_async::dyn_async]
 impl crate::NodeAgent for Warnings {
-    async fn update_pod_cidr(
-        &self,
-        _: &str,
-    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    async fn update_pod_cidr(&self, _: &str) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         Ok(())
     }
     fn set_dns_redirects(&self, _: Vec<crate::HostPort>) {}
     async fn host_network_port_declared(&self, _: u16) {}
-    fn record_warning(
-        &self,
-        _: k8s_openapi::api::core::v1::ObjectReference,
-        _: &'static str,
-        message: String,
-    ) {
+    fn record_warning(&self, _: k8s_openapi::api::core::v1::ObjectReference, _: &'static str, message: String) {
         WARNINGS.lock().push(message);
     }
 }
@@ -46,9 +38,7 @@ impl crate::NodeAgent for Warnings {
 fn lan() -> (Namespace, [Namespace; 2]) {
     let (client, nodes) = (Namespace::new(), [Namespace::new(), Namespace::new()]);
     let configure = |host: &Namespace, device: &str, last: usize| {
-        host.ip(&format!(
-            "link set {device} address 02:00:00:00:00:{last} up"
-        ));
+        host.ip(&format!("link set {device} address 02:00:00:00:00:{last} up"));
         host.ip(&format!("addr add 192.0.2.{last}/24 dev {device}"));
         host.ip(&format!("addr add 2001:db8::{last}/64 dev {device} nodad"));
     };
@@ -85,14 +75,8 @@ fn cached(client: &Namespace, address: &str) -> Option<usize> {
 fn resolve(client: &Namespace, address: &'static str) -> usize {
     eventually("a node responds", || {
         client.sh(&format!("ip neigh del {address} dev lan || true"));
-        let any = if address.contains(':') {
-            "::"
-        } else {
-            "0.0.0.0"
-        };
-        client
-            .run(move || UdpSocket::bind((any, 0))?.send_to(b"", (address, 9)))
-            .unwrap();
+        let any = if address.contains(':') { "::" } else { "0.0.0.0" };
+        client.run(move || UdpSocket::bind((any, 0))?.send_to(b"", (address, 9))).unwrap();
         cached(client, address)
     })
 }
@@ -100,18 +84,8 @@ fn resolve(client: &Namespace, address: &'static str) -> usize {
 /// Runs the announcer on a thread in the node's namespace until the guard is dropped. Dropping it acts like `kill -9` of the agent and its
 /// standby process.
 fn announce(node: &Namespace, name: &str, services: &Arc<ServiceCache>) -> DropGuard {
-    let (kill, no_dir) = (
-        CancellationToken::new(),
-        std::path::Path::new("/nonexistent"),
-    );
-    start_agent(
-        node,
-        name,
-        services,
-        no_dir,
-        &CancellationToken::new(),
-        &kill,
-    );
+    let (kill, no_dir) = (CancellationToken::new(), std::path::Path::new("/nonexistent"));
+    start_agent(node, name, services, no_dir, &CancellationToken::new(), &kill);
     kill.drop_guard()
 }
 
@@ -137,13 +111,8 @@ fn start_agent(
         standby: None,
     };
     let stop = stop.clone();
-    let running = kill
-        .clone()
-        .run_until_cancelled_owned(async move { run(pool, &stop).await });
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let running = kill.clone().run_until_cancelled_owned(async move { run(pool, &stop).await });
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     node.run(|| std::thread::spawn(move || _ = runtime.block_on(running).transpose().unwrap()))
 }
 
@@ -195,18 +164,11 @@ fn load_balancer_ip_moves_to_another_node_when_its_node_is_disconnected_or_stops
 
     let listener = nodes[0].run(|| TcpListener::bind("[::]:0")).unwrap();
     let connect = |address: &str| {
-        let to = SocketAddr::new(
-            address.parse().unwrap(),
-            listener.local_addr().unwrap().port(),
-        );
+        let to = SocketAddr::new(address.parse().unwrap(), listener.local_addr().unwrap().port());
         client.run(move || TcpStream::connect_timeout(&to, Duration::from_secs(2)).is_ok())
     };
     assert!(connect("192.0.2.10") && connect("2001:db8::10"));
-    assert_eq!(
-        ADDRESSES.map(connect),
-        [false; 2],
-        "a port of the node is exposed"
-    );
+    assert_eq!(ADDRESSES.map(connect), [false; 2], "a port of the node is exposed");
     drop(first);
 }
 
@@ -225,9 +187,7 @@ fn load_balancer_ip_moves_to_the_node_of_the_endpoint_with_external_traffic_poli
     }
     services.change(|state| _ = state.delete_service(&("default".into(), "web".into())));
     let has_none = |node: &Namespace| node.sh("cat /proc/net/packet").lines().count() == 1;
-    eventually("the sockets are closed", || {
-        nodes.iter().all(has_none).then_some(())
-    });
+    eventually("the sockets are closed", || nodes.iter().all(has_none).then_some(()));
 }
 
 #[test]
@@ -249,9 +209,7 @@ fn a_virtual_ip_is_announced_and_not_used_as_a_source_address_and_expires_unless
             });
         };
         let has = |node: usize| nodes[node].sh("ip address").contains(text);
-        eventually("the link is up", || {
-            nodes[0].run(move || VirtualIp::check(address, None)).ok()
-        });
+        eventually("the link is up", || nodes[0].run(move || VirtualIp::check(address, None)).ok());
         hold(0, false);
         assert!(!nodes[0].sh(&format!("ip route get {peer}")).contains(text));
         let first = nodes[0].sh("ip -4 -o address show dev eth0 | head -1");
@@ -260,16 +218,12 @@ fn a_virtual_ip_is_announced_and_not_used_as_a_source_address_and_expires_unless
             hold(0, false);
             let to = SocketAddr::new(address, 9);
             let tried = client.run(move || TcpStream::connect_timeout(&to, Duration::from_secs(1)));
-            tried
-                .err()
-                .filter(|error| error.kind() == ErrorKind::ConnectionRefused)
+            tried.err().filter(|error| error.kind() == ErrorKind::ConnectionRefused)
         });
         eventually("it expires", || (!has(0)).then_some(()));
         hold(1, true);
         assert!(!has(1));
-        eventually("it is announced", || {
-            cached(&client, text).filter(|node| *node == 1)
-        });
+        eventually("it is announced", || cached(&client, text).filter(|node| *node == 1));
     }
     for (address, why) in [
         ("192.0.2.10", "own address on eth0"),
@@ -284,14 +238,8 @@ fn a_virtual_ip_is_announced_and_not_used_as_a_source_address_and_expires_unless
 
 fn conflicts_are_reported(node: usize) {
     for address in ADDRESSES {
-        let expected =
-            format!("{address} is in use by the host with the MAC address 02:00:00:00:00:1{node}");
-        eventually(&expected, || {
-            WARNINGS
-                .lock()
-                .iter()
-                .position(|one| one.starts_with(&expected))
-        });
+        let expected = format!("{address} is in use by the host with the MAC address 02:00:00:00:00:1{node}");
+        eventually(&expected, || WARNINGS.lock().iter().position(|one| one.starts_with(&expected)));
     }
 }
 
@@ -309,20 +257,12 @@ fn load_balancer_ip_in_use_by_another_host_is_announced_only_after_that_host_rel
     let _running = announce(&nodes[0], NAMES[0], &services);
     conflicts_are_reported(1);
     for address in ADDRESSES {
-        let held = nodes[0].block_on(move || async move {
-            VirtualIp::open(address.parse().unwrap(), None)?
-                .hold()
-                .await
-        });
-        assert!(
-            matches!(held, Err(super::AnnounceError::InUse(..))),
-            "{held:?}"
-        );
+        let held =
+            nodes[0].block_on(move || async move { VirtualIp::open(address.parse().unwrap(), None)?.hold().await });
+        assert!(matches!(held, Err(super::AnnounceError::InUse(..))), "{held:?}");
         assert_eq!(cached(&client, address), Some(1));
         nodes[1].ip(&format!("addr del {address} dev eth0"));
-        eventually("it is taken", || {
-            cached(&client, address).filter(|node| *node == 0)
-        });
+        eventually("it is taken", || cached(&client, address).filter(|node| *node == 0));
     }
 }
 
@@ -340,9 +280,7 @@ fn load_balancer_ip_stays_on_one_node_and_a_conflict_is_reported_if_election_pac
     conflicts_are_reported(0);
     drop(first);
     for address in ADDRESSES {
-        eventually("it moves", || {
-            cached(&client, address).filter(|node| *node == 1)
-        });
+        eventually("it moves", || cached(&client, address).filter(|node| *node == 1));
     }
 }
 
@@ -350,11 +288,12 @@ fn load_balancer_ip_stays_on_one_node_and_a_conflict_is_reported_if_election_pac
 /// both test addresses still resolve to the first node.
 fn stays_at_first_node(client: &Namespace, probes: usize) {
     let rules = "iifname node1 arp saddr ip 0.0.0.0 ether daddr ff:ff:ff:ff:ff:ff counter";
-    client.sh(&format!("nft 'table bridge probes {{ chain c {{ type filter hook prerouting priority 0; {rules}; }}; }}'"));
+    client.sh(&format!(
+        "nft 'table bridge probes {{ chain c {{ type filter hook prerouting priority 0; {rules}; }}; }}'"
+    ));
     eventually("the other node probes", || {
         assert_eq!(ADDRESSES.map(|address| resolve(client, address)), [0, 0]);
-        let counted =
-            client.sh("nft list table bridge probes | grep -o 'packets [0-9]*' | cut -c9-");
+        let counted = client.sh("nft list table bridge probes | grep -o 'packets [0-9]*' | cut -c9-");
         (counted.trim().parse::<usize>().unwrap() >= probes).then_some(())
     });
     client.sh("nft delete table bridge probes");
@@ -363,15 +302,12 @@ fn stays_at_first_node(client: &Namespace, probes: usize) {
 /// Starts the second node, and waits until it has heard the advertisements of the first.
 fn second_node(client: &Namespace, node: &Namespace, services: &Arc<ServiceCache>) -> DropGuard {
     let running = announce(node, NAMES[1], services);
-    eventually("it listens", || {
-        node.sh("cat /proc/net/packet")
-            .contains("88b5")
-            .then_some(())
-    });
-    client.sh("nft 'table bridge heard { chain c { type filter hook forward priority 0; ether type 0x88b5 counter; }; }'");
+    eventually("it listens", || node.sh("cat /proc/net/packet").contains("88b5").then_some(()));
+    client.sh(
+        "nft 'table bridge heard { chain c { type filter hook forward priority 0; ether type 0x88b5 counter; }; }'",
+    );
     eventually("it hears the holder", || {
-        let counted =
-            client.sh("nft list table bridge heard | grep -o 'packets [0-9]*' | cut -c9-");
+        let counted = client.sh("nft list table bridge heard | grep -o 'packets [0-9]*' | cut -c9-");
         (counted.trim().parse::<usize>().unwrap() >= 2).then_some(())
     });
     running
@@ -386,16 +322,7 @@ fn load_balancer_ip_stays_on_its_node_despite_lost_broadcasts_and_an_agent_resta
     put_service(&services, "Cluster");
     let (directory, kill) = (tempfile::tempdir().unwrap(), CancellationToken::new());
     let _kill = kill.clone().drop_guard();
-    let start = |stop| {
-        start_agent(
-            &nodes[0],
-            NAMES[0],
-            &services,
-            directory.path(),
-            stop,
-            &kill,
-        )
-    };
+    let start = |stop| start_agent(&nodes[0], NAMES[0], &services, directory.path(), stop, &kill);
     let (stop, never) = (CancellationToken::new(), CancellationToken::new());
     let agent = start(&stop);
     assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
@@ -409,11 +336,7 @@ fn load_balancer_ip_stays_on_its_node_despite_lost_broadcasts_and_an_agent_resta
     agent.join().unwrap();
     stays_at_first_node(&client, 7);
     start(&never);
-    let is_parked = || {
-        ADDRESSES
-            .iter()
-            .any(|a| nodes[0].sh("ip address").contains(a))
-    };
+    let is_parked = || ADDRESSES.iter().any(|a| nodes[0].sh("ip address").contains(a));
     eventually("the agent takes over", || (!is_parked()).then_some(()));
     assert_eq!(ADDRESSES.map(|address| resolve(&client, address)), [0, 0]);
 }

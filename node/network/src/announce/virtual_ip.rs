@@ -57,11 +57,7 @@ impl VirtualIp {
             address,
             interface,
             netlink: connect()?,
-            socket: PacketSocket::open(if address.is_ipv4() {
-                packets::ARP
-            } else {
-                packets::IPV6
-            })?,
+            socket: PacketSocket::open(if address.is_ipv4() { packets::ARP } else { packets::IPV6 })?,
             held: None,
             is_handover: false,
         })
@@ -84,8 +80,7 @@ impl VirtualIp {
     async fn probe(&self, link: &Link, links: &[Link]) -> Result<(), AnnounceError> {
         self.socket.waiting();
         for _ in 0..PROBES {
-            self.socket
-                .send(link.index, &packets::probe(self.address, link.mac));
+            self.socket.send(link.index, &packets::probe(self.address, link.mac));
             tokio::time::sleep(PROBE_TIMEOUT).await;
             if let Some(mac) = self.other_holder(link, links) {
                 return Err(AnnounceError::InUse(self.address, mac));
@@ -99,12 +94,9 @@ impl VirtualIp {
     fn other_holder(&self, link: &Link, links: &[Link]) -> Option<Mac> {
         let all = self.socket.waiting().into_iter();
         let asserted = all.filter(|packet| {
-            packet.link == link.index
-                && packets::asserted_address(&packet.payload) == Some(self.address)
+            packet.link == link.index && packets::asserted_address(&packet.payload) == Some(self.address)
         });
-        asserted
-            .map(|packet| packet.from)
-            .find(|mac| links.iter().all(|own| own.mac != *mac))
+        asserted.map(|packet| packet.from).find(|mac| links.iter().all(|own| own.mac != *mac))
     }
 
     /// Adds the virtual IP to the interface or renews it there, and announces it on the network when an announcement is due.
@@ -117,11 +109,7 @@ impl VirtualIp {
         let (links, address, now) = (links::read(), self.address, Instant::now());
         let link = links::find(&links, address, self.interface.as_deref())?;
         link.check()?;
-        if self
-            .held
-            .as_ref()
-            .is_some_and(|held| held.link != link.index)
-        {
+        if self.held.as_ref().is_some_and(|held| held.link != link.index) {
             self.release().await;
         }
         if self.held.is_none() && !std::mem::take(&mut self.is_handover) {
@@ -131,12 +119,7 @@ impl VirtualIp {
         added.map_err(step(format!("add {address} to {}", link.name)))?;
         let held = self.held.get_or_insert_with(|| {
             tracing::info!(%address, interface = link.name, "holding the virtual IP address");
-            Held {
-                link: link.index,
-                since: now,
-                announce_at: now,
-                is_confirmed: false,
-            }
+            Held { link: link.index, since: now, announce_at: now, is_confirmed: false }
         });
         if held.announce_at <= now + Self::RENEW_INTERVAL / 2 {
             held.announce_at = now + announcement_interval(now - held.since);
@@ -153,9 +136,7 @@ impl VirtualIp {
             (Ok(()), _) => {}
             (Err(_), false) => self.release().await,
             // The reply keeps the conflict in sight for the next call.
-            (Err(_), true) => self
-                .socket
-                .send(link.index, &packets::probe(address, link.mac)),
+            (Err(_), true) => self.socket.send(link.index, &packets::probe(address, link.mac)),
         }
         probed
     }

@@ -65,8 +65,7 @@ impl Cache {
         if response.len() > MAX_RESPONSE_BYTES {
             return;
         }
-        let (Some(key), Ok(mut response)) = (key(query, transport), Message::from_vec(response))
-        else {
+        let (Some(key), Ok(mut response)) = (key(query, transport), Message::from_vec(response)) else {
             return;
         };
         let Some(lifetime) = lifetime(&mut response) else {
@@ -80,23 +79,12 @@ impl Cache {
             }
         }
         let until = now + lifetime;
-        entries.insert(
-            key,
-            Entry {
-                response,
-                since: now,
-                until,
-            },
-        );
+        entries.insert(key, Entry { response, since: now, until });
     }
 }
 
 fn records(response: &mut Message) -> impl Iterator<Item = &mut Record> {
-    let sections = [
-        &mut response.answers,
-        &mut response.authorities,
-        &mut response.additionals,
-    ];
+    let sections = [&mut response.answers, &mut response.authorities, &mut response.additionals];
     sections.into_iter().flatten()
 }
 
@@ -104,9 +92,7 @@ fn records(response: &mut Message) -> impl Iterator<Item = &mut Record> {
 /// specifies. The result is at most `MAX_TTL_SECONDS`.
 fn lifetime(response: &mut Message) -> Option<Duration> {
     let code = response.metadata.response_code;
-    if response.metadata.truncation
-        || !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain)
-    {
+    if response.metadata.truncation || !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
         return None;
     }
     let lives = records(response).map(|record| match &record.data {
@@ -140,11 +126,7 @@ mod tests {
         let query = Message::from_vec(&query(1)).expect("a message");
         let mut message = Message::response(1, query.metadata.op_code);
         message.add_queries(query.queries);
-        message.add_answer(Record::from_rdata(
-            name(),
-            seconds,
-            RData::A(A::new(192, 0, 2, 1)),
-        ));
+        message.add_answer(Record::from_rdata(name(), seconds, RData::A(A::new(192, 0, 2, 1))));
         change(&mut message);
         message.to_vec().expect("bytes")
     }

@@ -29,20 +29,11 @@ const RETRY_PERIOD: Duration = Duration::from_secs(10);
 
 /// Watches the ConfigMap `coredns-custom` forever and publishes its data to `files`, which starts with the content of `saved`. `own` are
 /// the addresses of the cluster DNS.
-pub(super) async fn follow(
-    client: Client,
-    own: &[IpAddr],
-    saved: &Checkpoint,
-    files: &watch::Sender<Files>,
-) {
+pub(super) async fn follow(client: Client, own: &[IpAddr], saved: &Checkpoint, files: &watch::Sender<Files>) {
     let object = watch::Sender::new(None);
     tokio::join!(
         keep_saved(files.subscribe(), saved),
-        report(
-            Api::namespaced(client.clone(), NAMESPACE),
-            object.subscribe(),
-            own
-        ),
+        report(Api::namespaced(client.clone(), NAMESPACE), object.subscribe(), own),
         watch_config_map(Api::namespaced(client, NAMESPACE), |found| {
             let data = found.as_ref().and_then(|found| found.data.clone());
             let data = data.unwrap_or_default();
@@ -86,11 +77,7 @@ async fn keep_saved(mut files: watch::Receiver<Files>, saved: &Checkpoint) {
 async fn report(api: Api<Event>, mut object: watch::Receiver<Option<ConfigMap>>, own: &[IpAddr]) {
     while object.changed().await.is_ok() {
         let found = object.borrow_and_update().clone();
-        for event in found
-            .iter()
-            .flat_map(|found| events(found, own))
-            .collect::<Vec<_>>()
-        {
+        for event in found.iter().flat_map(|found| events(found, own)).collect::<Vec<_>>() {
             match api.create(&Default::default(), &event).await {
                 Ok(_) => {}
                 // Mostly another node was faster.
@@ -131,10 +118,7 @@ fn events(config_map: &ConfigMap, own: &[IpAddr]) -> Vec<Event> {
         type_: Some(kind.to_owned()),
         reason: Some(reason.to_owned()),
         message: Some(message.chars().take(MAX_MESSAGE).collect()),
-        source: Some(EventSource {
-            component: Some("cluster-dns".to_owned()),
-            host: None,
-        }),
+        source: Some(EventSource { component: Some("cluster-dns".to_owned()), host: None }),
         count: Some(1),
         first_timestamp: Some(now.clone()),
         last_timestamp: Some(now.clone()),

@@ -48,13 +48,9 @@ pub(super) struct Problem {
 enum ConfigError {
     #[error("{0}. The whole key is ignored")]
     Syntax(SyntaxError),
-    #[error(
-        "the key is ignored: its name must end in .server or .override, or a directive must name it as a file"
-    )]
+    #[error("the key is ignored: its name must end in .server or .override, or a directive must name it as a file")]
     UnusedKey,
-    #[error(
-        "{0:?} is ignored: the directives are file, forward, hosts, kubernetes, rewrite and template"
-    )]
+    #[error("{0:?} is ignored: the directives are file, forward, hosts, kubernetes, rewrite and template")]
     Directive(String),
     #[error("the option {0:?} is not supported and has no effect")]
     Option(String),
@@ -68,9 +64,7 @@ enum ConfigError {
         "{0:?} is ignored: expected `ZONE {{ DIRECTIVES }}`; directives alone go into a key that ends in .override"
     )]
     NoBlock(String),
-    #[error(
-        "the zone {0} is ignored: an earlier block has it; for \".\" use a key that ends in .override"
-    )]
+    #[error("the zone {0} is ignored: an earlier block has it; for \".\" use a key that ends in .override")]
     DuplicateZone(Name),
     #[error("the file {0:?} is not in the ConfigMap: add it as a key, and name it {MOUNT}KEY")]
     NoFile(String),
@@ -78,17 +72,13 @@ enum ConfigError {
     ZoneFile(String, file::RecordError),
     #[error("the hosts entry {0:?} is ignored: expected an IP address and names")]
     HostsEntry(String),
-    #[error(
-        "forward is ignored: {0:?} is not IP, IP:PORT or /etc/resolv.conf (TLS is not supported)"
-    )]
+    #[error("forward is ignored: {0:?} is not IP, IP:PORT or /etc/resolv.conf (TLS is not supported)")]
     Resolver(String),
     #[error("forward is ignored: {0} is the cluster DNS itself")]
     Loop(IpAddr),
     #[error("the directive is ignored: {0}")]
     Regex(#[from] regex::Error),
-    #[error(
-        "template is ignored: {0:?} is not one of .Name, .Zone, .Type, .Class, .Group.NAME and `index .Match N`"
-    )]
+    #[error("template is ignored: {0:?} is not one of .Name, .Zone, .Type, .Class, .Group.NAME and `index .Match N`")]
     Expression(String),
     #[error("template is ignored: {0:?} is not a record: {1}")]
     Record(String, file::RecordError),
@@ -119,9 +109,7 @@ impl<'a> Context<'a> {
     }
 
     fn file(&mut self, path: &str) -> Result<&'a str, ConfigError> {
-        let found = self
-            .files
-            .get_key_value(path.strip_prefix(MOUNT).unwrap_or(path));
+        let found = self.files.get_key_value(path.strip_prefix(MOUNT).unwrap_or(path));
         let (key, text) = found.ok_or_else(|| ConfigError::NoFile(path.to_owned()))?;
         self.used.push(key);
         Ok(text)
@@ -144,9 +132,7 @@ impl<'a> Context<'a> {
 }
 
 fn name(text: &str) -> Result<Name, ConfigError> {
-    let name = Name::from_str_relaxed(text)
-        .ok()
-        .filter(|_| !text.is_empty());
+    let name = Name::from_str_relaxed(text).ok().filter(|_| !text.is_empty());
     let mut name = name.ok_or_else(|| ConfigError::Name(text.to_owned()))?;
     name.set_fqdn(true);
     Ok(name.to_lowercase())
@@ -244,13 +230,7 @@ impl Block {
         name
     }
 
-    fn answer(
-        &self,
-        name: &Name,
-        kind: RecordType,
-        domain: &Name,
-        cluster: ClusterLookup<'_>,
-    ) -> Option<Outcome> {
+    fn answer(&self, name: &Name, kind: RecordType, domain: &Name, cluster: ClusterLookup<'_>) -> Option<Outcome> {
         let from_file = || {
             let files = self.files.iter().filter(|file| file.origin.zone_of(name));
             let closest = files.max_by_key(|file| file.origin.iter().len())?;
@@ -259,11 +239,7 @@ impl Block {
         let from_template = self.templates.iter().find_map(|t| t.answer(name, kind));
         from_template
             .or_else(|| self.hosts.iter().find_map(|hosts| hosts.answer(name, kind)))
-            .or_else(|| {
-                self.kubernetes
-                    .iter()
-                    .find_map(|one| one.answer(name, domain, cluster))
-            })
+            .or_else(|| self.kubernetes.iter().find_map(|one| one.answer(name, domain, cluster)))
             .or_else(from_file)
     }
 
@@ -286,15 +262,8 @@ pub(super) struct Custom {
 
 impl Default for Custom {
     fn default() -> Custom {
-        let main = Block {
-            kubernetes: vec![Kubernetes::default()],
-            ..Block::default()
-        };
-        Custom {
-            main,
-            blocks: Vec::new(),
-            zones: BTreeMap::new(),
-        }
+        let main = Block { kubernetes: vec![Kubernetes::default()], ..Block::default() };
+        Custom { main, blocks: Vec::new(), zones: BTreeMap::new() }
     }
 }
 
@@ -303,15 +272,8 @@ impl Custom {
     /// DNS.
     pub(super) fn read(files: &Files, own: &[IpAddr]) -> (Custom, Vec<Problem>) {
         let mut custom = Custom::default();
-        let mut context = Context {
-            files,
-            own,
-            key: "",
-            zones: Vec::new(),
-            is_main: false,
-            used: Vec::new(),
-            problems: Vec::new(),
-        };
+        let mut context =
+            Context { files, own, key: "", zones: Vec::new(), is_main: false, used: Vec::new(), problems: Vec::new() };
         for (key, text) in files {
             context.key = key;
             context.is_main = key.ends_with(".override");
@@ -372,11 +334,7 @@ impl Custom {
         if self.zones.is_empty() {
             return None;
         }
-        let least = if domain.zone_of(name) {
-            domain.iter().len()
-        } else {
-            1
-        };
+        let least = if domain.zone_of(name) { domain.iter().len() } else { 1 };
         let mut lengths = (least..=name.iter().len()).rev();
         let (zone, index) = lengths.find_map(|n| self.zones.get_key_value(&name.trim_to(n)))?;
         Some((zone, self.blocks.get(*index)?))

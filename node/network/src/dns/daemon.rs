@@ -36,12 +36,8 @@ const METRICS_PERIOD: Duration = Duration::from_secs(2);
 /// Fails if the process was started in another way, or if `cluster_domain` is not a valid domain name.
 pub fn serve_cluster_dns(cluster_domain: &str) -> Result<(), DnsError> {
     let _ = nix::sys::prctl::set_name(c"xebec-dns");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime
-        .map_err(DnsError::Start)?
-        .block_on(serve(cluster_domain))
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(DnsError::Start)?.block_on(serve(cluster_domain))
 }
 
 async fn serve(cluster_domain: &str) -> Result<(), DnsError> {

@@ -50,10 +50,7 @@ impl Forwarder {
 
     /// Creates a forwarder that uses the host's resolvers, in the order of its `resolv.conf`.
     pub(super) fn host() -> Forwarder {
-        let options = Options {
-            sequential: true,
-            force_tcp: false,
-        };
+        let options = Options { sequential: true, force_tcp: false };
         Forwarder::new(&[], true, options)
     }
 
@@ -68,52 +65,31 @@ impl Forwarder {
         let (down, mut up): (Vec<_>, Vec<_>) = all.into_iter().partition(|r| r.is_down());
         if up.is_empty() {
             Metric::AllResolversDown.count(&[]);
-            let one = turn
-                .checked_rem(down.len())
-                .map(|index| down[index].clone());
+            let one = turn.checked_rem(down.len()).map(|index| down[index].clone());
             return one.into_iter().collect();
         }
         if !self.options.sequential {
             let first = turn % up.len();
             up.rotate_left(first);
         }
-        up.iter()
-            .cycle()
-            .take(ATTEMPTS * up.len())
-            .cloned()
-            .collect()
+        up.iter().cycle().take(ATTEMPTS * up.len()).cloned().collect()
     }
 
     fn transport(&self, of_client: Transport) -> Transport {
-        if self.options.force_tcp {
-            Transport::Tcp
-        } else {
-            of_client
-        }
+        if self.options.force_tcp { Transport::Tcp } else { of_client }
     }
 
     /// Returns the cached response to a query, with the query's id.
     pub(super) fn cached(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        let known = self
-            .answers
-            .find(query, self.transport(transport), Instant::now())?;
-        let kind = if code_label(&known) == "NOERROR" {
-            "success"
-        } else {
-            "denial"
-        };
+        let known = self.answers.find(query, self.transport(transport), Instant::now())?;
+        let kind = if code_label(&known) == "NOERROR" { "success" } else { "denial" };
         Metric::CacheHits.count(&[SERVER, kind, "."]);
         Some(known)
     }
 
     /// Answers `query` from the cache, or else by asking the upstream resolvers one after the other. Returns `None` if none of them
     /// answers. The response has the query's ID.
-    pub(super) async fn ask(
-        &self,
-        query: &[u8],
-        transport: Transport,
-        host: &ResolvConf,
-    ) -> Option<Vec<u8>> {
+    pub(super) async fn ask(&self, query: &[u8], transport: Transport, host: &ResolvConf) -> Option<Vec<u8>> {
         if let Some(known) = self.cached(query, transport) {
             return Some(known);
         }
@@ -129,8 +105,7 @@ impl Forwarder {
             if let Some(mut response) = response {
                 // As with CoreDNS's `cache 30`, clients keep it no longer than the cache does.
                 limit_ttls(&mut response, MAX_TTL_SECONDS);
-                self.answers
-                    .insert(query, transport, &response, Instant::now());
+                self.answers.insert(query, transport, &response, Instant::now());
                 return Some(response);
             }
             if begun.elapsed() > DEADLINE {

@@ -11,12 +11,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 const SECONDS: &[f64] = &[
-    0.00025, 0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024,
-    2.048, 4.096, 8.192,
+    0.00025, 0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048, 4.096, 8.192,
 ];
-const BYTES: &[f64] = &[
-    0.0, 100.0, 200.0, 300.0, 400.0, 511.0, 1023.0, 2047.0, 4095.0, 8291.0, 16e3, 32e3, 48e3, 64e3,
-];
+const BYTES: &[f64] = &[0.0, 100.0, 200.0, 300.0, 400.0, 511.0, 1023.0, 2047.0, 4095.0, 8291.0, 16e3, 32e3, 48e3, 64e3];
 
 /// The DNS metrics: in a DNS process, the counts not yet sent to the agent; in the agent, the totals.
 static COUNTS: Mutex<Counts> = Mutex::new(Counts(BTreeMap::new()));
@@ -97,19 +94,14 @@ struct Counts(BTreeMap<Metric, BTreeMap<String, Series>>);
 impl Counts {
     fn series(&mut self, metric: Metric, labels: String) -> &mut Series {
         let series = self.0.entry(metric).or_default().entry(labels);
-        series.or_insert_with(|| Series {
-            buckets: vec![0; metric.describe().2.len() + 1],
-            ..Series::default()
-        })
+        series.or_insert_with(|| Series { buckets: vec![0; metric.describe().2.len() + 1], ..Series::default() })
     }
 }
 
 /// Returns the DNS metrics that were counted since the last call, as JSON, and resets them. Returns `None` if nothing was counted.
 pub(super) fn take() -> Option<String> {
     let counts = std::mem::take(&mut *COUNTS.lock());
-    serde_json::to_string(&counts)
-        .ok()
-        .filter(|_| !counts.0.is_empty())
+    serde_json::to_string(&counts).ok().filter(|_| !counts.0.is_empty())
 }
 
 /// Adds the DNS metrics of another process to those of this process. `json` is what [`take`] returned in the other process.
@@ -133,22 +125,9 @@ pub fn cluster_dns_metrics() -> String {
     for (metric, all) in &COUNTS.lock().0 {
         let (name, help, bounds) = metric.describe();
         let (name, is_counter) = (format!("coredns_{name}"), bounds.is_empty());
-        page.family(
-            &name,
-            if is_counter {
-                Kind::Counter
-            } else {
-                Kind::Histogram
-            },
-            help,
-        );
+        page.family(&name, if is_counter { Kind::Counter } else { Kind::Histogram }, help);
         for (values, Series { sum, buckets }) in all {
-            let labels: Vec<_> = metric
-                .labels()
-                .iter()
-                .copied()
-                .zip(values.lines())
-                .collect();
+            let labels: Vec<_> = metric.labels().iter().copied().zip(values.lines()).collect();
             if is_counter {
                 page.series(&name, &labels, buckets[0] as f64, None)
             } else {
@@ -164,10 +143,7 @@ pub(super) const SERVER: &str = "dns://:53";
 
 /// Returns the value of the metric label `rcode` for a raw DNS response.
 pub(super) fn code_label(response: &[u8]) -> &'static str {
-    match response
-        .get(3)
-        .map(|flags| ResponseCode::from_low(flags & 0xf))
-    {
+    match response.get(3).map(|flags| ResponseCode::from_low(flags & 0xf)) {
         Some(ResponseCode::NoError) => "NOERROR",
         Some(ResponseCode::FormErr) => "FORMERR",
         Some(ResponseCode::ServFail) => "SERVFAIL",

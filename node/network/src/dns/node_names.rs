@@ -26,10 +26,7 @@ impl NodeNames {
                 continue;
             };
             for address in addresses.iter().copied() {
-                records
-                    .entry(name.clone())
-                    .or_default()
-                    .push(address.into());
+                records.entry(name.clone()).or_default().push(address.into());
                 let pointer = RData::PTR(PTR(name.clone()));
                 records.entry(address.into()).or_default().push(pointer);
             }

@@ -36,17 +36,10 @@ impl Outcome {
 
     /// Returns a negative answer (no such name, or no such record), which clients may cache for as long as the SOA record specifies.
     pub(super) fn negative(code: ResponseCode, soa: Option<Record>) -> Outcome {
-        Outcome::Answer(Answer {
-            code,
-            authorities: soa.into_iter().collect(),
-            ..Answer::default()
-        })
+        Outcome::Answer(Answer { code, authorities: soa.into_iter().collect(), ..Answer::default() })
     }
 
     pub(super) fn records(answers: Vec<Record>) -> Outcome {
-        Outcome::Answer(Answer {
-            answers,
-            ..Answer::default()
-        })
+        Outcome::Answer(Answer { answers, ..Answer::default() })
     }
 }

@@ -16,10 +16,7 @@ const ATTEMPTS: u32 = 4;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProbeError {
     #[error("the node does not have the address {}: {source}", address.ip())]
-    NoAddress {
-        address: SocketAddr,
-        source: std::io::Error,
-    },
+    NoAddress { address: SocketAddr, source: std::io::Error },
     #[error("no response from {0} within {limit:?}", limit = PROBE_TIMEOUT * ATTEMPTS)]
     Silent(SocketAddr),
 }
@@ -56,10 +53,7 @@ pub(super) async fn probe(address: SocketAddr, zone: &Name) -> Result<(), ProbeE
     query.add_query(Query::query(zone.clone(), RecordType::SOA));
     let query = query.to_vec().unwrap_or_default();
     for _ in 0..ATTEMPTS {
-        let either = select_ok([
-            Box::pin(ask(&own, &query)),
-            Box::pin(ask(&loopback, &query)),
-        ]);
+        let either = select_ok([Box::pin(ask(&own, &query)), Box::pin(ask(&loopback, &query))]);
         let deadline = Instant::now() + PROBE_TIMEOUT;
         if let Ok(Ok(_)) = timeout_at(deadline, either).await {
             return Ok(());

@@ -58,16 +58,10 @@ pub(super) fn sockets_of(process: &Process, address: IpAddr) -> Option<Sockets> 
         let is_roots = |socket: &OwnedFd| rustix::fs::fstat(socket).is_ok_and(|s| s.st_uid == 0);
         socket.ok().filter(is_roots)
     };
-    let sockets = Sockets {
-        udp: copy(0)?.into(),
-        tcp: copy(1)?.into(),
-    };
+    let sockets = Sockets { udp: copy(0)?.into(), tcp: copy(1)?.into() };
     let namespace = PathBuf::from(format!("/proc/{}/ns/net", process.pid()));
     let is_here = same_file(&namespace, Path::new("/proc/thread-self/ns/net"));
-    let addresses = [
-        sockets.udp.local_addr().ok()?,
-        sockets.tcp.local_addr().ok()?,
-    ];
+    let addresses = [sockets.udp.local_addr().ok()?, sockets.tcp.local_addr().ok()?];
     let fits = addresses.iter().all(|found| found.ip() == address);
     (is_here && fits).then_some(sockets)
 }
@@ -89,8 +83,6 @@ pub(super) async fn end(processes: Vec<Process>) {
 /// Kills the cluster DNS process that belongs to the agent with the directory `agent_dir`.
 pub async fn halt(agent_dir: &Path) {
     let found = find(agent_dir);
-    found
-        .iter()
-        .for_each(|process| process.signal(Signal::KILL));
+    found.iter().for_each(|process| process.signal(Signal::KILL));
     end(found).await;
 }

@@ -23,10 +23,7 @@ const MAX_RECORDS: usize = 1000;
 pub(super) enum Lookup {
     /// The DNS name exists, and these are the answer and additional records for it. There are no answers if the name has no record of the
     /// queried type.
-    Records {
-        answers: Vec<Record>,
-        additionals: Vec<Record>,
-    },
+    Records { answers: Vec<Record>, additionals: Vec<Record> },
     /// The name is an alias (CNAME) of a name outside the cluster, which must be looked up next.
     Alias(Name),
     /// There is no such name.
@@ -43,18 +40,11 @@ pub(super) struct Zone<'a> {
 }
 
 fn records(answers: Vec<Record>) -> Lookup {
-    Lookup::Records {
-        answers,
-        additionals: Vec::new(),
-    }
+    Lookup::Records { answers, additionals: Vec::new() }
 }
 
 /// Builds the A or AAAA records for those addresses that match the query's record type.
-fn addresses(
-    name: &Name,
-    kind: RecordType,
-    addresses: impl Iterator<Item = IpAddr>,
-) -> Vec<Record> {
+fn addresses(name: &Name, kind: RecordType, addresses: impl Iterator<Item = IpAddr>) -> Vec<Record> {
     let matches = |address: &IpAddr| match kind {
         RecordType::A => address.is_ipv4(),
         RecordType::AAAA => address.is_ipv6(),
@@ -83,30 +73,20 @@ impl Zone<'_> {
             NameKind::Apex => records(self.apex(name, kind)),
             NameKind::Version => {
                 let text = RData::TXT(TXT::new(vec![SPECIFICATION.to_owned()]));
-                let answer = asks(kind, RecordType::TXT)
-                    .then(|| Record::from_rdata(name.clone(), TTL_SECONDS, text));
+                let answer = asks(kind, RecordType::TXT).then(|| Record::from_rdata(name.clone(), TTL_SECONDS, text));
                 records(answer.into_iter().collect())
             }
             NameKind::Server => records(addresses(name, kind, std::iter::once(self.server))),
             NameKind::Empty => records(Vec::new()),
-            NameKind::Namespace(namespace) if self.state.has_namespace(namespace) => {
-                records(Vec::new())
-            }
+            NameKind::Namespace(namespace) if self.state.has_namespace(namespace) => records(Vec::new()),
             NameKind::Namespace(_) | NameKind::Nothing => Lookup::NoName,
-            NameKind::Service { namespace, service } => {
-                self.service(name, namespace, service, kind)
+            NameKind::Service { namespace, service } => self.service(name, namespace, service, kind),
+            NameKind::Port { namespace, service, port, protocol } => {
+                self.port(name, namespace, service, port, protocol, kind)
             }
-            NameKind::Port {
-                namespace,
-                service,
-                port,
-                protocol,
-            } => self.port(name, namespace, service, port, protocol, kind),
-            NameKind::Endpoint {
-                namespace,
-                service,
-                hostname,
-            } => self.endpoint(name, namespace, service, hostname, kind),
+            NameKind::Endpoint { namespace, service, hostname } => {
+                self.endpoint(name, namespace, service, hostname, kind)
+            }
             NameKind::Pod { address } => records(addresses(name, kind, std::iter::once(*address))),
             NameKind::Reverse(address) => self.reverse(name, *address, kind),
             NameKind::Outside => Lookup::Elsewhere,
@@ -115,27 +95,13 @@ impl Zone<'_> {
 
     /// Returns the zone's SOA record, which also sets how long negative answers may be cached.
     pub(super) fn soa(&self) -> Record {
-        let hostmaster = self
-            .name
-            .prepend_label("hostmaster")
-            .unwrap_or_else(|_| self.name.clone());
-        let soa = SOA::new(
-            self.server_name(),
-            hostmaster,
-            1,
-            7200,
-            1800,
-            86_400,
-            TTL_SECONDS,
-        );
+        let hostmaster = self.name.prepend_label("hostmaster").unwrap_or_else(|_| self.name.clone());
+        let soa = SOA::new(self.server_name(), hostmaster, 1, 7200, 1800, 86_400, TTL_SECONDS);
         Record::from_rdata(self.name.clone(), TTL_SECONDS, RData::SOA(soa))
     }
 
     fn server_name(&self) -> Name {
-        let dns = self
-            .name
-            .prepend_label("dns")
-            .and_then(|dns| dns.prepend_label("ns"));
+        let dns = self.name.prepend_label("dns").and_then(|dns| dns.prepend_label("ns"));
         dns.unwrap_or_else(|_| self.name.clone())
     }
 
@@ -145,11 +111,7 @@ impl Zone<'_> {
             answers.push(self.soa());
         }
         if asks(kind, RecordType::NS) {
-            answers.push(Record::from_rdata(
-                name.clone(),
-                TTL_SECONDS,
-                RData::NS(NS(self.server_name())),
-            ));
+            answers.push(Record::from_rdata(name.clone(), TTL_SECONDS, RData::NS(NS(self.server_name()))));
         }
         answers
     }
@@ -169,11 +131,7 @@ impl Zone<'_> {
             return self.ports(name, service, |_, _| true);
         }
         if service.headless {
-            records(addresses(
-                name,
-                kind,
-                self.endpoints(service).map(|endpoint| endpoint.address),
-            ))
+            records(addresses(name, kind, self.endpoints(service).map(|endpoint| endpoint.address)))
         } else {
             records(addresses(name, kind, service.cluster_ips.iter().copied()))
         }
@@ -219,63 +177,34 @@ impl Zone<'_> {
 
     /// Returns the SRV records of the Service's ports whose name and protocol `matches` accepts, together with the address records of their
     /// targets.
-    fn ports(
-        &self,
-        name: &Name,
-        service: &ServiceInfo,
-        matches: impl Fn(&str, &str) -> bool,
-    ) -> Lookup {
+    fn ports(&self, name: &Name, service: &ServiceInfo, matches: impl Fn(&str, &str) -> bool) -> Lookup {
         let Some(base) = self.service_name(service) else {
             return Lookup::NoName;
         };
         let mut targets: Vec<(Name, u16, Vec<IpAddr>)> = Vec::new();
         if service.headless {
             for slice in self.state.slices(&service.key()) {
-                let ports = slice
-                    .ports
-                    .iter()
-                    .filter(|port| matches(&port.name, port.protocol.lowercase()));
+                let ports = slice.ports.iter().filter(|port| matches(&port.name, port.protocol.lowercase()));
                 let mut ports = ports.peekable();
                 if ports.peek().is_none() {
                     continue;
                 }
-                let named = slice
-                    .endpoints
-                    .iter()
-                    .filter(|e| e.ready || service.publish_not_ready);
-                let named = named
-                    .filter_map(|e| Some((base.prepend_label(endpoint_label(e)).ok()?, e.address)));
+                let named = slice.endpoints.iter().filter(|e| e.ready || service.publish_not_ready);
+                let named = named.filter_map(|e| Some((base.prepend_label(endpoint_label(e)).ok()?, e.address)));
                 let room = MAX_RECORDS - targets.len();
                 let named: Vec<_> = named.take(room).collect();
-                let all = ports.flat_map(|port| {
-                    named
-                        .iter()
-                        .map(|(target, ip)| (target.clone(), port.port, vec![*ip]))
-                });
+                let all =
+                    ports.flat_map(|port| named.iter().map(|(target, ip)| (target.clone(), port.port, vec![*ip])));
                 targets.extend(all.take(room));
             }
         } else {
-            let ports = service
-                .ports
-                .iter()
-                .filter(|port| matches(&port.name, port.protocol.lowercase()));
-            targets.extend(
-                ports
-                    .take(MAX_RECORDS)
-                    .map(|port| (base.clone(), port.port, service.cluster_ips.clone())),
-            );
+            let ports = service.ports.iter().filter(|port| matches(&port.name, port.protocol.lowercase()));
+            targets.extend(ports.take(MAX_RECORDS).map(|port| (base.clone(), port.port, service.cluster_ips.clone())));
         }
         srv_records(name, targets)
     }
 
-    fn endpoint(
-        &self,
-        name: &Name,
-        namespace: &str,
-        service: &str,
-        hostname: &str,
-        kind: RecordType,
-    ) -> Lookup {
+    fn endpoint(&self, name: &Name, namespace: &str, service: &str, hostname: &str, kind: RecordType) -> Lookup {
         let Some(service) = self.state.service(namespace, service) else {
             return Lookup::NoName;
         };
@@ -283,11 +212,7 @@ impl Zone<'_> {
             Some(own) => own.eq_ignore_ascii_case(hostname),
             None => dashed_address(hostname) == Some(endpoint.address),
         };
-        let found: Vec<IpAddr> = self
-            .endpoints(service)
-            .filter(named)
-            .map(|endpoint| endpoint.address)
-            .collect();
+        let found: Vec<IpAddr> = self.endpoints(service).filter(named).map(|endpoint| endpoint.address).collect();
         if found.is_empty() {
             return Lookup::NoName;
         }
@@ -297,14 +222,8 @@ impl Zone<'_> {
         let key = service.key();
         let slices = self.state.slices(&key);
         let own = slices.filter(|slice| slice.endpoints.iter().any(|endpoint| named(&endpoint)));
-        let ports: BTreeSet<u16> = own
-            .flat_map(|slice| &slice.ports)
-            .map(|port| port.port)
-            .collect();
-        let targets = ports
-            .into_iter()
-            .take(MAX_RECORDS)
-            .map(|port| (name.clone(), port, found.clone()));
+        let ports: BTreeSet<u16> = own.flat_map(|slice| &slice.ports).map(|port| port.port).collect();
+        let targets = ports.into_iter().take(MAX_RECORDS).map(|port| (name.clone(), port, found.clone()));
         srv_records(name, targets.collect())
     }
 
@@ -317,10 +236,7 @@ impl Zone<'_> {
                 let Some(base) = self.service_name(service) else {
                     continue;
                 };
-                for endpoint in self
-                    .endpoints(service)
-                    .filter(|endpoint| endpoint.address == address)
-                {
+                for endpoint in self.endpoints(service).filter(|endpoint| endpoint.address == address) {
                     targets.extend(base.prepend_label(endpoint_label(endpoint)));
                 }
             }
@@ -328,19 +244,14 @@ impl Zone<'_> {
         if targets.is_empty() {
             return Lookup::Elsewhere;
         }
-        let pointer =
-            |target| Record::from_rdata(name.clone(), TTL_SECONDS, RData::PTR(PTR(target)));
+        let pointer = |target| Record::from_rdata(name.clone(), TTL_SECONDS, RData::PTR(PTR(target)));
         let targets = targets.into_iter().filter(|_| asks(kind, RecordType::PTR));
         records(targets.take(MAX_RECORDS).map(pointer).collect())
     }
 
     fn service_name(&self, service: &ServiceInfo) -> Option<Name> {
         let labels = [service.name.as_str(), service.namespace.as_str(), "svc"];
-        labels
-            .iter()
-            .rev()
-            .try_fold(self.name.clone(), |name, label| name.prepend_label(*label))
-            .ok()
+        labels.iter().rev().try_fold(self.name.clone(), |name, label| name.prepend_label(*label)).ok()
     }
 }
 
@@ -357,21 +268,13 @@ fn srv_records(name: &Name, targets: Vec<(Name, u16, Vec<IpAddr>)>) -> Lookup {
         let data = RData::SRV(SRV::new(0, weight, port, target));
         Record::from_rdata(name.clone(), TTL_SECONDS, data)
     });
-    let additionals = hosts
-        .into_iter()
-        .flat_map(|(target, ips)| addresses(&target, RecordType::ANY, ips.into_iter()));
+    let additionals = hosts.into_iter().flat_map(|(target, ips)| addresses(&target, RecordType::ANY, ips.into_iter()));
     let (answers, additionals) = (answers.collect(), additionals.collect());
-    Lookup::Records {
-        answers,
-        additionals,
-    }
+    Lookup::Records { answers, additionals }
 }
 
 fn endpoint_label(endpoint: &Endpoint) -> String {
-    endpoint
-        .hostname
-        .clone()
-        .unwrap_or_else(|| dashed(endpoint.address))
+    endpoint.hostname.clone().unwrap_or_else(|| dashed(endpoint.address))
 }
 
 fn alias(target: &str) -> Lookup {

@@ -23,14 +23,9 @@ const SYSTEMD_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 pub fn host_resolv_conf() -> PathBuf {
     let usual = PathBuf::from("/etc/resolv.conf");
     let text = std::fs::read_to_string(&usual).unwrap_or_default();
-    let only_stub =
-        !text.is_empty() && nameservers(&text).all(|address| address.ip() == SYSTEMD_STUB);
+    let only_stub = !text.is_empty() && nameservers(&text).all(|address| address.ip() == SYSTEMD_STUB);
     let systemd = Path::new(SYSTEMD_RESOLV_CONF);
-    if only_stub && systemd.exists() {
-        systemd.to_owned()
-    } else {
-        usual
-    }
+    if only_stub && systemd.exists() { systemd.to_owned() } else { usual }
 }
 
 pub(super) fn nameservers(text: &str) -> impl Iterator<Item = SocketAddr> {
@@ -45,9 +40,7 @@ fn nameserver(word: &str) -> Option<SocketAddr> {
     let Some((address, interface)) = word.split_once('%') else {
         return Some(SocketAddr::new(word.parse().ok()?, PORT));
     };
-    let scope = if_nametoindex(interface)
-        .or_else(|_| interface.parse())
-        .ok()?;
+    let scope = if_nametoindex(interface).or_else(|_| interface.parse()).ok()?;
     Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, scope).into())
 }
 
@@ -108,9 +101,7 @@ mod tests {
     #[test]
     fn link_local_nameserver_keeps_its_interface_as_the_scope_id() {
         let text = "nameserver fe80::53%lo\nnameserver fe80::53%7\nnameserver fe80::53%absent0";
-        let found: Vec<_> = nameservers(text)
-            .map(|address| address.to_string())
-            .collect();
+        let found: Vec<_> = nameservers(text).map(|address| address.to_string()).collect();
         assert_eq!(found, ["[fe80::53%1]:53", "[fe80::53%7]:53"]);
     }
 
@@ -119,17 +110,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary directory");
         let file = dir.path().join("resolv.conf");
         let own = "10.43.0.10".parse().expect("address");
-        std::fs::write(
-            &file,
-            "search a\nnameserver 10.43.0.10\nnameserver 192.0.2.53 \n#nameserver 1.1.1.1\n",
-        )
-        .expect("write");
+        std::fs::write(&file, "search a\nnameserver 10.43.0.10\nnameserver 192.0.2.53 \n#nameserver 1.1.1.1\n")
+            .expect("write");
         let read = ResolvConf::new(file.clone(), vec![own]);
         assert_eq!(
-            read.resolvers()
-                .iter()
-                .map(|r| r.address)
-                .collect::<Vec<_>>(),
+            read.resolvers().iter().map(|r| r.address).collect::<Vec<_>>(),
             ["192.0.2.53:53".parse().expect("address")]
         );
         std::fs::remove_file(&file).expect("remove");

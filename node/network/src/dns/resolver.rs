@@ -38,22 +38,14 @@ pub(super) struct Resolver {
 
 impl Resolver {
     pub(super) fn new(address: SocketAddr) -> Arc<Resolver> {
-        Arc::new(Resolver {
-            address,
-            fails: AtomicU32::new(0),
-            checking: AtomicBool::new(false),
-        })
+        Arc::new(Resolver { address, fails: AtomicU32::new(0), checking: AtomicBool::new(false) })
     }
 
     pub(super) fn is_down(&self) -> bool {
         self.fails.load(Relaxed) >= MAX_FAILS
     }
 
-    pub(super) async fn ask(
-        self: &Arc<Self>,
-        query: &[u8],
-        transport: Transport,
-    ) -> Option<Vec<u8>> {
+    pub(super) async fn ask(self: &Arc<Self>, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let begun = Instant::now();
         match self.exchange(query, transport, QUERY_TIMEOUT).await {
             Ok(response) => {
@@ -72,12 +64,7 @@ impl Resolver {
         }
     }
 
-    async fn exchange(
-        &self,
-        query: &[u8],
-        transport: Transport,
-        limit: Duration,
-    ) -> std::io::Result<Vec<u8>> {
+    async fn exchange(&self, query: &[u8], transport: Transport, limit: Duration) -> std::io::Result<Vec<u8>> {
         match transport {
             Transport::Udp => timeout(limit, ask_udp(self.address, query)).await?,
             Transport::Tcp => timeout(limit, ask_tcp(self.address, query)).await?,
@@ -92,16 +79,9 @@ async fn check_health(resolver: Weak<Resolver>, transport: Transport) {
         query.metadata.recursion_desired = true;
         query.add_query(Query::query(Name::root(), RecordType::NS));
         let query = query.to_vec().unwrap_or_default();
-        let answers = async |transport| {
-            resolver
-                .exchange(&query, transport, CHECK_TIMEOUT)
-                .await
-                .is_ok()
-        };
+        let answers = async |transport| resolver.exchange(&query, transport, CHECK_TIMEOUT).await.is_ok();
         // One that only refuses TCP must go on serving the many queries over UDP.
-        if answers(transport).await
-            || (transport == Transport::Tcp && answers(Transport::Udp).await)
-        {
+        if answers(transport).await || (transport == Transport::Tcp && answers(Transport::Udp).await) {
             resolver.fails.store(0, Relaxed);
             resolver.checking.store(false, Relaxed);
             return;
@@ -141,9 +121,7 @@ async fn ask_tcp(resolver: SocketAddr, query: &[u8]) -> std::io::Result<Vec<u8>>
     if is_response_to(&response, query) {
         Ok(response)
     } else {
-        Err(std::io::Error::other(
-            "the response does not match the query",
-        ))
+        Err(std::io::Error::other("the response does not match the query"))
     }
 }
 

@@ -44,10 +44,7 @@ pub(super) enum Decision {
     ///
     /// If `chase` is `None`, the query is forwarded unchanged. Otherwise `chase` holds a partial response, and the resolvers are asked for
     /// the name that is needed to complete it: the target of a CNAME, or a rewritten name.
-    Forward {
-        to: Option<Arc<Forwarder>>,
-        chase: Option<Box<Chase>>,
-    },
+    Forward { to: Option<Arc<Forwarder>>, chase: Option<Box<Chase>> },
     /// Send no DNS response. The received message is itself a response, and answering it could loop forever.
     Silence,
 }
@@ -105,29 +102,17 @@ impl Cluster<'_> {
             // Unknown is not the same as absent.
             return Some(Outcome::empty(ResponseCode::ServFail));
         };
-        let zone = Zone {
-            name: self.zone,
-            server: self.server,
-            state,
-        };
+        let zone = Zone { name: self.zone, server: self.server, state };
         Some(match zone.find(name, &shape, kind) {
             Lookup::Elsewhere => return None,
             Lookup::NoName => Outcome::negative(ResponseCode::NXDomain, Some(zone.soa())),
             Lookup::Records { answers, .. } if answers.is_empty() => {
                 Outcome::negative(ResponseCode::NoError, Some(zone.soa()))
             }
-            Lookup::Records {
-                answers,
-                additionals,
-            } => Outcome::Answer(Answer {
-                answers,
-                additionals,
-                ..Answer::default()
-            }),
-            Lookup::Alias(target) => Outcome::Alias {
-                target,
-                ttl: TTL_SECONDS,
-            },
+            Lookup::Records { answers, additionals } => {
+                Outcome::Answer(Answer { answers, additionals, ..Answer::default() })
+            }
+            Lookup::Alias(target) => Outcome::Alias { target, ttl: TTL_SECONDS },
         })
     }
 }
@@ -150,18 +135,11 @@ pub(super) fn decide(request: &Message, cluster: &Cluster<'_>) -> Decision {
     let [query] = request.queries.as_slice() else {
         return reply(failure(request, ResponseCode::FormErr));
     };
-    if request
-        .edns
-        .as_ref()
-        .is_some_and(|edns| edns.version() != 0)
-    {
+    if request.edns.as_ref().is_some_and(|edns| edns.version() != 0) {
         return reply(failure(request, ResponseCode::BADVERS));
     }
     if !matches!(query.query_class(), DNSClass::IN | DNSClass::ANY) {
-        return Decision::Forward {
-            to: None,
-            chase: None,
-        };
+        return Decision::Forward { to: None, chase: None };
     }
     let (name, kind) = (query.name().clone(), query.query_type());
     if is_probe(request, cluster.zone) {
@@ -173,18 +151,11 @@ pub(super) fn decide(request: &Message, cluster: &Cluster<'_>) -> Decision {
 
 /// Resolves a DNS query for `name`, and decides how to respond. It follows CNAME aliases for as long as this server can resolve their
 /// targets itself.
-fn resolve(
-    request: &Message,
-    mut name: Name,
-    kind: RecordType,
-    cluster: &Cluster<'_>,
-    custom: &Custom,
-) -> Decision {
+fn resolve(request: &Message, mut name: Name, kind: RecordType, cluster: &Cluster<'_>, custom: &Custom) -> Decision {
     let mut message = response(request);
     message.metadata.authoritative = true;
     for _ in 0..MAX_ALIASES {
-        let (asked, outcome) =
-            custom.find(&name, kind, cluster.zone, &|name| cluster.find(name, kind));
+        let (asked, outcome) = custom.find(&name, kind, cluster.zone, &|name| cluster.find(name, kind));
         match outcome {
             Outcome::Answer(answer) => return reply(complete(message, answer, &asked, &name)),
             Outcome::Alias { target, ttl } => {
@@ -198,12 +169,7 @@ fn resolve(
             }
             Outcome::Forward(to) => {
                 let is_as_asked = message.answers.is_empty() && asked == name;
-                let chase = Chase {
-                    reply: message,
-                    name,
-                    target: asked,
-                    kind,
-                };
+                let chase = Chase { reply: message, name, target: asked, kind };
                 let chase = (!is_as_asked).then(|| Box::new(chase));
                 return Decision::Forward { to, chase };
             }
@@ -231,8 +197,7 @@ fn complete(mut message: Message, mut answer: Answer, asked: &Name, name: &Name)
 /// Rotates the answer records by the query's id, as CoreDNS's `loadbalance` does, since clients use the first record. Aliases stay in
 /// front.
 fn rotate(answers: &mut [Record], id: u16) {
-    let is_same_set =
-        |a: &Record, b: &Record| a.record_type() == b.record_type() && a.name == b.name;
+    let is_same_set = |a: &Record, b: &Record| a.record_type() == b.record_type() && a.name == b.name;
     for set in answers.chunk_by_mut(is_same_set) {
         set.rotate_left(usize::from(id) % set.len());
     }
@@ -279,10 +244,7 @@ fn limit(request: &Message, transport: Transport) -> u16 {
 pub(super) fn fit(response: Vec<u8>, request: &Message, transport: Transport) -> Option<Vec<u8>> {
     let fits = response.len() <= usize::from(limit(request, transport));
     let kind = request.queries.first().map(|query| query.query_type());
-    let is_balanced = matches!(
-        kind,
-        Some(RecordType::A | RecordType::AAAA | RecordType::MX)
-    );
+    let is_balanced = matches!(kind, Some(RecordType::A | RecordType::AAAA | RecordType::MX));
     if fits && !(is_balanced && has_several_answers(&response)) {
         return Some(response);
     }
@@ -295,11 +257,7 @@ pub(super) fn fit(response: Vec<u8>, request: &Message, transport: Transport) ->
 
 /// Encodes a response. A response that is too large gets the truncation flag but keeps as many records as fit, since some clients cannot
 /// retry over TCP.
-pub(super) fn encode(
-    message: &Message,
-    request: &Message,
-    transport: Transport,
-) -> Option<Vec<u8>> {
+pub(super) fn encode(message: &Message, request: &Message, transport: Transport) -> Option<Vec<u8>> {
     let limit = limit(request, transport);
     let bytes = message.to_vec().ok()?;
     if bytes.len() <= usize::from(limit) {
@@ -364,13 +322,10 @@ mod tests {
 
     fn crowded(endpoints: usize) -> ServiceState {
         let mut state = ServiceState::default();
-        let service =
-            json!({"metadata": {"namespace": "ns", "name": "db"}, "spec": {"clusterIP": "None"}});
+        let service = json!({"metadata": {"namespace": "ns", "name": "db"}, "spec": {"clusterIP": "None"}});
         let service = serde_json::from_value(service).expect("a Service");
         state.apply_service(ServiceInfo::from_api(&service).expect("complete"));
-        let endpoints: Vec<_> = (0..endpoints)
-            .map(|i| json!({"addresses": [format!("10.42.1.{i}")]}))
-            .collect();
+        let endpoints: Vec<_> = (0..endpoints).map(|i| json!({"addresses": [format!("10.42.1.{i}")]})).collect();
         let slice = json!({
             "metadata": {"namespace": "ns", "name": "db-1", "labels": {"kubernetes.io/service-name": "db"}},
             "addressType": "IPv4", "endpoints": endpoints,
@@ -383,18 +338,12 @@ mod tests {
     #[test]
     fn unknown_cluster_names_get_nxdomain_with_the_soa_record() {
         let state = ServiceState::default();
-        let message = replied(
-            &question("a.b.svc.cluster.local.", RecordType::A),
-            Some(&state),
-        );
+        let message = replied(&question("a.b.svc.cluster.local.", RecordType::A), Some(&state));
         assert_eq!(message.metadata.response_code, ResponseCode::NXDomain);
         assert_eq!(message.authorities[0].record_type(), RecordType::SOA);
         let unsynced = replied(&question("a.b.svc.cluster.local.", RecordType::A), None);
         assert_eq!(unsynced.metadata.response_code, ResponseCode::ServFail);
-        assert!(matches!(
-            decided(&question("example.org.", RecordType::A), None),
-            Decision::Forward { .. }
-        ));
+        assert!(matches!(decided(&question("example.org.", RecordType::A), None), Decision::Forward { .. }));
     }
 
     #[test]
@@ -407,29 +356,21 @@ mod tests {
         assert!(udp.metadata.truncation && udp.answers.len() > 25, "{udp}");
         // Not one more fits.
         assert!((512 - 15..=512).contains(&bytes.len()), "{}", bytes.len());
-        let tcp = Message::from_vec(&encode(&message, &request, Transport::Tcp).expect("bytes"))
-            .expect("message");
+        let tcp = Message::from_vec(&encode(&message, &request, Transport::Tcp).expect("bytes")).expect("message");
         assert!(!tcp.metadata.truncation && tcp.answers.len() == 200);
         let state = crowded(40);
         let mut edns = Edns::new();
         edns.set_max_payload(4096);
         request.set_edns(edns);
         let message = replied(&request, Some(&state));
-        let udp = Message::from_vec(&encode(&message, &request, Transport::Udp).expect("bytes"))
-            .expect("message");
+        let udp = Message::from_vec(&encode(&message, &request, Transport::Udp).expect("bytes")).expect("message");
         assert!(!udp.metadata.truncation && udp.answers.len() == 40 && udp.edns.is_some());
     }
 
     #[test]
     fn chains_of_external_name_services_are_resolved_and_cycles_terminate() {
         let mut state = crowded(1);
-        for (name, to) in [
-            ("a", "b"),
-            ("b", "db"),
-            ("x", "y"),
-            ("y", "x"),
-            ("out", "far"),
-        ] {
+        for (name, to) in [("a", "b"), ("b", "db"), ("x", "y"), ("y", "x"), ("out", "far")] {
             let spec = json!({"type": "ExternalName", "externalName": format!("{to}.ns.svc.cluster.local")});
             let service = json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec});
             let service = serde_json::from_value(service).expect("a Service");

@@ -21,9 +21,7 @@ use super::metrics::{Metric, SERVER, code_label, type_label};
 use super::node_names::NodeNames;
 use super::resolv_conf::ResolvConf;
 use super::resolver::{read_message, write_message};
-use super::response::{
-    Chase, Cluster, Decision, MAX_UDP_BYTES, Transport, decide, encode, failure, fit, is_probe,
-};
+use super::response::{Chase, Cluster, Decision, MAX_UDP_BYTES, Transport, decide, encode, failure, fit, is_probe};
 use super::slots::Slots;
 use super::socket::Sockets;
 use super::{DnsError, wire, zone};
@@ -73,12 +71,7 @@ impl Request {
                 .and_then(|plain| Some((Message::from_vec(&plain).ok()?, plain)))
                 .ok_or_else(|| wire::format_error(&bytes))?,
         };
-        Ok(Request {
-            received: Instant::now(),
-            message,
-            bytes,
-            transport,
-        })
+        Ok(Request { received: Instant::now(), message, bytes, transport })
     }
 
     fn encode(&self, reply: &Message) -> Option<Vec<u8>> {
@@ -92,10 +85,7 @@ impl Request {
 
 async fn serve_udp(server: &Arc<Server>, socket: Arc<UdpSocket>, stop: &CancellationToken) {
     let mut buffer = vec![0; MAX_QUERY_BYTES];
-    while let Some(received) = stop
-        .run_until_cancelled(socket.recv_from(&mut buffer))
-        .await
-    {
+    while let Some(received) = stop.run_until_cancelled(socket.recv_from(&mut buffer)).await {
         // Errors are those of earlier responses that could not be delivered.
         let Ok((length, client)) = received else {
             continue;
@@ -121,12 +111,9 @@ async fn serve_udp(server: &Arc<Server>, socket: Arc<UdpSocket>, stop: &Cancella
                     continue;
                 }
                 None => {
-                    let to = chase
-                        .is_none()
-                        .then(|| to.as_deref().unwrap_or(&server.host));
+                    let to = chase.is_none().then(|| to.as_deref().unwrap_or(&server.host));
                     let cached = to.and_then(|to| to.cached(&request.bytes, Transport::Udp));
-                    let cached =
-                        cached.and_then(|found| fit(found, &request.message, Transport::Udp));
+                    let cached = cached.and_then(|found| fit(found, &request.message, Transport::Udp));
                     cached.or_else(|| {
                         Metric::ForwardRejects.count(&[]);
                         request.failure()
@@ -170,11 +157,7 @@ async fn serve_tcp(server: &Arc<Server>, listener: TcpListener) {
 }
 
 impl Server {
-    pub(super) fn new(
-        domain: &str,
-        address: IpAddr,
-        settings: Settings,
-    ) -> Result<Server, DnsError> {
+    pub(super) fn new(domain: &str, address: IpAddr, settings: Settings) -> Result<Server, DnsError> {
         Ok(Server {
             services: RwLock::default(),
             zone: zone(domain)?,
@@ -199,11 +182,7 @@ impl Server {
     }
 
     /// Serves queries until `stop`, and then finishes those in flight. Unread queries stay in the sockets for the next process.
-    pub(super) async fn serve(
-        self: Arc<Self>,
-        sockets: Sockets,
-        stop: &CancellationToken,
-    ) -> std::io::Result<()> {
+    pub(super) async fn serve(self: Arc<Self>, sockets: Sockets, stop: &CancellationToken) -> std::io::Result<()> {
         let udp = Arc::new(UdpSocket::from_std(sockets.udp)?);
         let tcp = serve_tcp(&self, TcpListener::from_std(sockets.tcp)?);
         tokio::join!(serve_udp(&self, udp, stop), stop.run_until_cancelled(tcp));
@@ -226,9 +205,7 @@ impl Server {
 
     /// Serves DNS queries on one TCP connection until the client is idle or sends an invalid message.
     async fn serve_connection(&self, mut stream: TcpStream) {
-        while let Ok(Ok(query)) =
-            tokio::time::timeout(IDLE_TIMEOUT, read_message(&mut stream)).await
-        {
+        while let Ok(Ok(query)) = tokio::time::timeout(IDLE_TIMEOUT, read_message(&mut stream)).await {
             let request = match Request::parse(query, Transport::Tcp) {
                 Ok(request) => request,
                 Err(None) => return,
@@ -245,10 +222,7 @@ impl Server {
             let Some(bytes) = self.counted(&request, response) else {
                 return;
             };
-            if !matches!(
-                tokio::time::timeout(IDLE_TIMEOUT, write_message(&mut stream, &bytes)).await,
-                Ok(Ok(()))
-            ) {
+            if !matches!(tokio::time::timeout(IDLE_TIMEOUT, write_message(&mut stream, &bytes)).await, Ok(Ok(()))) {
                 return;
             }
         }
@@ -277,21 +251,15 @@ impl Server {
 
     /// Asks the upstream resolvers for the name that is needed to complete the partial response `chase`, such as the target of a CNAME. If
     /// their response is truncated, this server repeats the query over TCP itself, because its own client may not support TCP.
-    async fn resolve(
-        &self,
-        to: &Forwarder,
-        chase: &Chase,
-        transport: Transport,
-    ) -> Option<Message> {
+    async fn resolve(&self, to: &Forwarder, chase: &Chase, transport: Transport) -> Option<Message> {
         let (mut query, mut edns) = (Message::query(), Edns::new());
         query.metadata.recursion_desired = true;
         query.add_query(Query::query(chase.target.clone(), chase.kind));
         edns.set_max_payload(MAX_UDP_BYTES);
         query.set_edns(edns);
         let query = &query.to_vec().ok()?;
-        let ask = |transport| async move {
-            Message::from_vec(&to.ask(query, transport, &self.resolv_conf).await?).ok()
-        };
+        let ask =
+            |transport| async move { Message::from_vec(&to.ask(query, transport, &self.resolv_conf).await?).ok() };
         let response = ask(transport).await?;
         if response.metadata.truncation && transport == Transport::Udp {
             return ask(Transport::Tcp).await.or(Some(response));

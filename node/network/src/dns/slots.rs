@@ -18,10 +18,7 @@ pub(super) struct Slot(Arc<Slots>, IpAddr);
 
 impl Slots {
     pub(super) fn new(limit: usize) -> Arc<Slots> {
-        Arc::new(Slots {
-            limit,
-            taken: Mutex::default(),
-        })
+        Arc::new(Slots { limit, taken: Mutex::default() })
     }
 
     pub(super) fn take(self: &Arc<Self>, client: IpAddr) -> Option<Slot> {

@@ -6,9 +6,7 @@
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use nix::sys::socket::{
-    self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, sockopt,
-};
+use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, sockopt};
 
 use super::DnsError;
 
@@ -24,13 +22,7 @@ pub(super) struct Sockets {
 impl Sockets {
     /// Binds the UDP and TCP sockets. If another program uses the port, other ports are chosen.
     pub(super) fn bind(address: SocketAddr) -> Result<Sockets, DnsError> {
-        let failed = |protocol| {
-            move |source| DnsError::Listen {
-                address,
-                protocol,
-                source,
-            }
-        };
+        let failed = |protocol| move |source| DnsError::Listen { address, protocol, source };
         Ok(Sockets {
             udp: or_elsewhere(address, udp).map_err(failed("UDP"))?,
             tcp: or_elsewhere(address, tcp).map_err(failed("TCP"))?,
@@ -45,24 +37,15 @@ impl Sockets {
 
 /// Opens a socket at `address` with `open`. If another program already uses that port, for example by listening on all addresses of the
 /// machine, it opens the socket at a free port of the same IP address instead.
-fn or_elsewhere<T>(
-    address: SocketAddr,
-    open: fn(SocketAddr) -> std::io::Result<T>,
-) -> std::io::Result<T> {
+fn or_elsewhere<T>(address: SocketAddr, open: fn(SocketAddr) -> std::io::Result<T>) -> std::io::Result<T> {
     match open(address) {
-        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
-            open(SocketAddr::new(address.ip(), 0))
-        }
+        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => open(SocketAddr::new(address.ip(), 0)),
         other => other,
     }
 }
 
 fn bound(address: SocketAddr, kind: SockType) -> std::io::Result<OwnedFd> {
-    let family = if address.is_ipv4() {
-        AddressFamily::Inet
-    } else {
-        AddressFamily::Inet6
-    };
+    let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
     let fd = socket::socket(family, kind, flags, None)?;
     socket::setsockopt(&fd, sockopt::IpFreebind, &true)?;
@@ -102,10 +85,7 @@ mod tests {
         let preferred = SocketAddr::from(([127, 0, 0, 1], taken));
         let found = or_elsewhere(preferred, udp).expect("another port");
         let found = found.local_addr().expect("its address");
-        assert!(
-            found.ip() == preferred.ip() && found.port() != taken,
-            "{found}"
-        );
+        assert!(found.ip() == preferred.ip() && found.port() != taken, "{found}");
         drop(everywhere);
         let found = or_elsewhere(preferred, udp).expect("the port");
         assert_eq!(found.local_addr().expect("its address"), preferred);

@@ -63,24 +63,13 @@ pub(crate) struct Sources<'a> {
 
 impl Sources<'_> {
     fn snapshot(&self) -> Option<Snapshot> {
-        if self.services.synced() {
-            Some(self.services.state().snapshot())
-        } else {
-            (self.saved)()
-        }
+        if self.services.synced() { Some(self.services.state().snapshot()) } else { (self.saved)() }
     }
 
     fn node_addresses(&self) -> NodeAddresses {
-        let of = |nodes: &Nodes| {
-            nodes
-                .iter()
-                .map(|(name, node)| (name.clone(), node.internal_ips()))
-                .collect()
-        };
+        let of = |nodes: &Nodes| nodes.iter().map(|(name, node)| (name.clone(), node.internal_ips())).collect();
         let listed = self.nodes.borrow().as_ref().map(of);
-        listed
-            .or_else(|| self.saved_nodes.load().as_ref().map(of))
-            .unwrap_or_default()
+        listed.or_else(|| self.saved_nodes.load().as_ref().map(of)).unwrap_or_default()
     }
 
     /// Returns whether `address` is the cluster IP of a Service with a selector, which means that the user's own DNS pods replace the
@@ -94,10 +83,7 @@ impl Sources<'_> {
             return selects_pods(&self.services.state());
         }
         let mut state = ServiceState::default();
-        let changes = self
-            .snapshot()
-            .unwrap_or_default()
-            .changes_since(&Snapshot::default());
+        let changes = self.snapshot().unwrap_or_default().changes_since(&Snapshot::default());
         changes.into_iter().for_each(|change| state.apply(change));
         selects_pods(&state)
     }
@@ -133,17 +119,10 @@ impl Supervisor {
             let mut taken = None;
             let former: Vec<_> = others
                 .extract_if(.., |other| {
-                    process::sockets_of(other, *address)
-                        .map(|sockets| taken = Some(sockets))
-                        .is_some()
+                    process::sockets_of(other, *address).map(|sockets| taken = Some(sockets)).is_some()
                 })
                 .collect();
-            taken.take_if(|sockets| {
-                leave_port
-                    && sockets
-                        .ports()
-                        .is_ok_and(|(udp, tcp)| udp == PORT || tcp == PORT)
-            });
+            taken.take_if(|sockets| leave_port && sockets.ports().is_ok_and(|(udp, tcp)| udp == PORT || tcp == PORT));
             let port = if leave_port { 0 } else { PORT };
             inherited.push((SocketAddr::new(*address, port), taken, former));
         }
@@ -178,10 +157,7 @@ impl Supervisor {
     /// Supervises the DNS processes forever. They keep running when this future is dropped.
     pub(crate) async fn run(&self, sources: &Sources<'_>) {
         let (client, own) = (sources.client.clone(), &self.config.addresses);
-        let each = self
-            .listeners
-            .iter()
-            .map(|one| self.keep_serving(one, sources));
+        let each = self.listeners.iter().map(|one| self.keep_serving(one, sources));
         tokio::join!(
             config_map::follow(client, own, &self.saved_custom, &self.custom),
             futures::future::join_all(each),
@@ -256,11 +232,7 @@ impl Supervisor {
         let is_replaced = || sources.is_replaced(address.ip());
         loop {
             let was_replaced = sources.services.synced() && is_replaced();
-            let probed = if was_replaced {
-                Ok(())
-            } else {
-                probe(address, &self.zone).await
-            };
+            let probed = if was_replaced { Ok(()) } else { probe(address, &self.zone).await };
             match probed.or_else(|error| is_replaced().then_some(()).ok_or(error)) {
                 Ok(()) => {
                     let mut failing = self.failing.lock();
@@ -288,19 +260,13 @@ impl Supervisor {
         let settings = Settings {
             addresses: self.config.addresses.clone(),
             // The process runs in `/`.
-            resolv_conf: std::path::absolute(
-                self.config
-                    .resolv_conf
-                    .clone()
-                    .unwrap_or_else(host_resolv_conf),
-            )?,
+            resolv_conf: std::path::absolute(self.config.resolv_conf.clone().unwrap_or_else(host_resolv_conf))?,
         };
         feed.send_line(&settings).await?;
         let files = custom.borrow_and_update().clone();
         feed.send_line(&Update::Custom(files)).await?;
         let mut nodes = sources.nodes.clone();
-        feed.send_line(&Update::Nodes(sources.node_addresses()))
-            .await?;
+        feed.send_line(&Update::Nodes(sources.node_addresses())).await?;
         feed.send(sources.snapshot()).await?;
         loop {
             tokio::select! {
@@ -330,10 +296,7 @@ struct Log {
 
 impl Log {
     fn new(from: OwnedReadHalf) -> Log {
-        Log {
-            lines: BufReader::new(from).lines(),
-            last_words: String::new(),
-        }
+        Log { lines: BufReader::new(from).lines(), last_words: String::new() }
     }
 
     /// Forwards the DNS process's output lines to the agent's log, until the process reports that it is ready. Fails if the process exits

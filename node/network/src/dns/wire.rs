@@ -13,9 +13,7 @@ const POINTER: u8 = 0xc0;
 
 /// Returns the bytes of a DNS message's question: its name, type and class. Returns `None` unless the message has exactly one question.
 fn question(message: &[u8]) -> Option<&[u8]> {
-    let rest = message
-        .get(HEADER_BYTES..)
-        .filter(|_| message[4..6] == [0, 1])?;
+    let rest = message.get(HEADER_BYTES..).filter(|_| message[4..6] == [0, 1])?;
     let mut end = 0;
     while let length @ 1.. = *rest.get(end)? {
         end += usize::from(length) + 1;
@@ -31,9 +29,7 @@ pub(super) fn is_response_to(response: &[u8], query: &[u8]) -> bool {
     match (question(response), question(query)) {
         (Some(answered), Some(asked)) => {
             let (name, kind) = asked.split_at(asked.len() - 4);
-            answered
-                .strip_suffix(kind)
-                .is_some_and(|theirs| theirs.eq_ignore_ascii_case(name))
+            answered.strip_suffix(kind).is_some_and(|theirs| theirs.eq_ignore_ascii_case(name))
         }
         _ => response[6..8] == [0, 0] && (response[3] & 0x0f != 0 || is_truncated(response)),
     }
@@ -78,9 +74,7 @@ pub(super) fn without_options(query: &[u8]) -> Option<Vec<u8>> {
 
 /// Returns the FORMERR response to a query that cannot be decoded (RFC 1035, 4.1.1), or `None` if the message is not a query.
 pub(super) fn format_error(query: &[u8]) -> Option<Vec<u8>> {
-    let header = query
-        .first_chunk::<HEADER_BYTES>()
-        .filter(|header| header[2] & RESPONSE == 0)?;
+    let header = query.first_chunk::<HEADER_BYTES>().filter(|header| header[2] & RESPONSE == 0)?;
     let flags = [header[2] & OPCODE_AND_RECURSION | RESPONSE, FORMERR];
     Some([&header[..2], &flags, &[0; 8]].concat())
 }

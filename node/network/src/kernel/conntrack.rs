@@ -49,10 +49,7 @@ pub(crate) struct Flow {
 /// Sets kube-proxy's timeouts for TCP. With the kernel's 60 s in CLOSE_WAIT, a half-closed connection through NAT loses a late response.
 /// A timeout that the host's owner has changed stays.
 pub(crate) fn set_tcp_timeouts() {
-    for (state, default, seconds) in [
-        ("established", "432000", "86400"),
-        ("close_wait", "60", "3600"),
-    ] {
+    for (state, default, seconds) in [("established", "432000", "86400"), ("close_wait", "60", "3600")] {
         let path = format!("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_{state}");
         let is_changed = std::fs::read_to_string(&path).is_ok_and(|now| now.trim() != default);
         if !is_changed && let Err(error) = std::fs::write(&path, seconds) {
@@ -62,10 +59,7 @@ pub(crate) fn set_tcp_timeouts() {
 }
 
 /// Deletes the UDP flows for which `stale` is true, and returns their number. Blocks while the kernel lists its entries.
-pub(crate) fn delete_udp_flows(
-    family: IpFamily,
-    stale: impl Fn(&Flow) -> bool,
-) -> std::io::Result<usize> {
+pub(crate) fn delete_udp_flows(family: IpFamily, stale: impl Fn(&Flow) -> bool) -> std::io::Result<usize> {
     delete(family, |payload| {
         let (flow, tuple) = parse_entry(payload)?;
         stale(&flow).then(|| tuple.to_vec())
@@ -114,10 +108,7 @@ fn delete(family: IpFamily, pick: impl Fn(&[u8]) -> Option<Vec<u8>>) -> std::io:
     }
     for tuple in &tuples {
         let attribute = attribute(CTA_TUPLE_ORIG | 0x8000, tuple);
-        socket.send(
-            &message(CT_DELETE, NLM_F_REQUEST | NLM_F_ACK, &attribute),
-            0,
-        )?;
+        socket.send(&message(CT_DELETE, NLM_F_REQUEST | NLM_F_ACK, &attribute), 0)?;
         let (bytes, _) = socket.recv_from_full()?;
         for (kind, payload) in messages(&bytes) {
             // An entry that has gone meanwhile is as good as deleted.
@@ -154,14 +145,8 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
 }
 
 fn error_of(payload: &[u8]) -> std::io::Result<()> {
-    let code = payload
-        .first_chunk::<4>()
-        .map_or(0, |bytes| i32::from_ne_bytes(*bytes));
-    if code == 0 {
-        Ok(())
-    } else {
-        Err(std::io::Error::from_raw_os_error(-code))
-    }
+    let code = payload.first_chunk::<4>().map_or(0, |bytes| i32::from_ne_bytes(*bytes));
+    if code == 0 { Ok(()) } else { Err(std::io::Error::from_raw_os_error(-code)) }
 }
 
 /// Splits a netlink datagram into its messages, each as its type and the payload after the header.
@@ -187,9 +172,7 @@ fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
 }
 
 pub(super) fn find(bytes: &[u8], kind: u16) -> Option<&[u8]> {
-    attributes(bytes)
-        .find(|(found, _)| *found == kind)
-        .map(|(_, value)| value)
+    attributes(bytes).find(|(found, _)| *found == kind).map(|(_, value)| value)
 }
 
 /// Parses a UDP conntrack entry. Returns the entry's flow and its original-direction tuple (`CTA_TUPLE_ORIG`), which identifies the entry
@@ -245,11 +228,7 @@ mod tests {
     }
 
     fn tuple(source: ([u8; 4], u16), destination: ([u8; 4], u16), protocol: u8) -> Vec<u8> {
-        let ip = [
-            padded(attribute(1, &source.0)),
-            padded(attribute(2, &destination.0)),
-        ]
-        .concat();
+        let ip = [padded(attribute(1, &source.0)), padded(attribute(2, &destination.0))].concat();
         let ports = [
             padded(attribute(1, &[protocol])),
             padded(attribute(2, &source.1.to_be_bytes())),
@@ -263,12 +242,7 @@ mod tests {
         let endpoint = ([10, 42, 0, 5], 5353);
         let original = tuple(client, ([10, 43, 0, 9], 53), protocol);
         let reply = tuple(endpoint, client, protocol);
-        [
-            vec![2, 0, 0, 0],
-            attribute(0x8001, &original),
-            attribute(0x8002, &reply),
-        ]
-        .concat()
+        [vec![2, 0, 0, 0], attribute(0x8001, &original), attribute(0x8002, &reply)].concat()
     }
 
     #[test]
@@ -278,10 +252,7 @@ mod tests {
         assert_eq!(flow.destination.to_string(), "10.43.0.9:53");
         assert_eq!(flow.endpoint.to_string(), "10.42.0.5:5353");
         assert!(parse_entry(&entry(6)).is_none());
-        assert!(
-            parse_entry(&bytes[..20]).is_none(),
-            "a cut message is no entry"
-        );
+        assert!(parse_entry(&bytes[..20]).is_none(), "a cut message is no entry");
     }
 
     #[test]

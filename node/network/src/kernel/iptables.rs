@@ -31,9 +31,7 @@ fn programs(family: IpFamily) -> [&'static str; 3] {
 
 /// Whether iptables is installed.
 pub(crate) fn is_installed(family: IpFamily) -> bool {
-    programs(family)
-        .iter()
-        .all(|program| find_program(program).is_some())
+    programs(family).iter().all(|program| find_program(program).is_some())
 }
 
 async fn run(
@@ -41,13 +39,8 @@ async fn run(
     arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
     input: &str,
 ) -> Result<Output, NetworkError> {
-    let path = find_program(program).ok_or(NetworkError::NotInstalled {
-        program,
-        package: "iptables",
-    })?;
-    let refused = |error: std::io::Error| NetworkError::Iptables {
-        reason: format!("{program}: {error}"),
-    };
+    let path = find_program(program).ok_or(NetworkError::NotInstalled { program, package: "iptables" })?;
+    let refused = |error: std::io::Error| NetworkError::Iptables { reason: format!("{program}: {error}") };
     let mut command = Command::new(path);
     command.args(arguments).stdout(Stdio::piped());
     let (_, output) = feed(&mut command, input).await.map_err(refused)?;
@@ -58,9 +51,7 @@ fn checked(output: Output) -> Result<String, NetworkError> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    Err(NetworkError::Iptables {
-        reason: complaint(&output),
-    })
+    Err(NetworkError::Iptables { reason: complaint(&output) })
 }
 
 /// Applies text as `iptables-restore` reads it; chains that are not in it stay.
@@ -87,20 +78,9 @@ pub(crate) enum RulePosition {
     Last,
 }
 
-async fn change(
-    family: IpFamily,
-    verb: &str,
-    [table, chain, rule]: [&str; 3],
-) -> Result<Output, NetworkError> {
+async fn change(family: IpFamily, verb: &str, [table, chain, rule]: [&str; 3]) -> Result<Output, NetworkError> {
     let rule = rule.split(' ');
-    run(
-        programs(family)[0],
-        [WAIT_FLAG, "-t", table, verb, chain]
-            .into_iter()
-            .chain(rule),
-        "",
-    )
-    .await
+    run(programs(family)[0], [WAIT_FLAG, "-t", table, verb, chain].into_iter().chain(rule), "").await
 }
 
 /// Returns whether a chain that Xebec does not own has a rule, given as table, chain and rule.
@@ -153,9 +133,9 @@ impl RuleWatch {
 }
 
 fn has_legacy_tables() -> bool {
-    ["ip_tables_names", "ip6_tables_names"].iter().any(|file| {
-        std::fs::read(format!("/proc/thread-self/net/{file}")).is_ok_and(|names| !names.is_empty())
-    })
+    ["ip_tables_names", "ip6_tables_names"]
+        .iter()
+        .any(|file| std::fs::read(format!("/proc/thread-self/net/{file}")).is_ok_and(|names| !names.is_empty()))
 }
 
 /// The parsed output of `iptables-save`: the rules of each chain, keyed by table and chain.
@@ -168,9 +148,7 @@ impl<'a> Saved<'a> {
         for line in text.lines() {
             if let Some(name) = line.strip_prefix('*') {
                 table = name;
-            } else if let Some((chain, rule)) =
-                line.strip_prefix("-A ").and_then(|l| l.split_once(' '))
-            {
+            } else if let Some((chain, rule)) = line.strip_prefix("-A ").and_then(|l| l.split_once(' ')) {
                 saved.0.entry((table, chain)).or_default().push(rule);
             }
         }
@@ -197,17 +175,13 @@ impl<'a> Saved<'a> {
     /// Returns the index of the first rule in a `filter` chain that drops or rejects all remaining packets, directly or in the chain that
     /// it jumps to. The recursion ends because the kernel allows no cycles of jumps between chains.
     pub(crate) fn catch_all(&self, chain: &str) -> Option<usize> {
-        self.rules("filter", chain)
-            .iter()
-            .position(|rule| match unconditional_target(rule) {
-                Some("DROP" | "REJECT") => true,
-                Some(other) => self.catch_all(other).is_some_and(|end| {
-                    !self.rules("filter", other)[..end]
-                        .iter()
-                        .any(|rule| rule.ends_with("-j RETURN"))
-                }),
-                None => false,
-            })
+        self.rules("filter", chain).iter().position(|rule| match unconditional_target(rule) {
+            Some("DROP" | "REJECT") => true,
+            Some(other) => self
+                .catch_all(other)
+                .is_some_and(|end| !self.rules("filter", other)[..end].iter().any(|rule| rule.ends_with("-j RETURN"))),
+            None => false,
+        })
     }
 
     /// Returns whether a chain consists of the `desired` rules. Only the number of rules and their `-j` targets are compared, because
@@ -237,11 +211,7 @@ pub fn iptables_drops_input(saved: &str) -> bool {
 }
 
 /// Inserts a rule into a chain that Xebec does not own, unless it is already there.
-pub(crate) async fn ensure(
-    family: IpFamily,
-    rule: [&str; 3],
-    position: RulePosition,
-) -> Result<(), NetworkError> {
+pub(crate) async fn ensure(family: IpFamily, rule: [&str; 3], position: RulePosition) -> Result<(), NetworkError> {
     if has(family, rule).await? {
         return Ok(());
     }

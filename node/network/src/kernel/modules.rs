@@ -8,28 +8,13 @@ use crate::error::NetworkError;
 
 /// The names of nftables kernel modules, each with a sample ruleset that needs the module.
 const RULES: [(&str, &str); 7] = [
-    (
-        "nf_tables",
-        "table bridge t { chain c { type filter hook prerouting priority 0; }; }",
-    ),
-    (
-        "nft_ct",
-        "table ip t { chain a { ct state invalid drop; }; }",
-    ),
-    (
-        "nft_fib_ipv4",
-        "table ip t { chain e { fib daddr type local accept; }; }",
-    ),
+    ("nf_tables", "table bridge t { chain c { type filter hook prerouting priority 0; }; }"),
+    ("nft_ct", "table ip t { chain a { ct state invalid drop; }; }"),
+    ("nft_fib_ipv4", "table ip t { chain e { fib daddr type local accept; }; }"),
     ("nft_reject_ipv4", "table ip t { chain f { reject; }; }"),
     ("nft_nat", "table ip t { chain b { dnat to 192.0.2.1; }; }"),
-    (
-        "nft_masq",
-        "table ip t { chain c { type nat hook postrouting priority 0; masquerade; }; }",
-    ),
-    (
-        "nft_numgen",
-        "table ip t { chain d { numgen random mod 2 == 0 accept; }; }",
-    ),
+    ("nft_masq", "table ip t { chain c { type nat hook postrouting priority 0; masquerade; }; }"),
+    ("nft_numgen", "table ip t { chain d { numgen random mod 2 == 0 accept; }; }"),
 ];
 
 /// Returns the required kernel modules that are neither present in the kernel nor loaded automatically on demand.
@@ -43,14 +28,10 @@ pub(crate) fn in_new_namespace<F: Future<Output: Send + 'static>>(
 ) -> std::io::Result<F::Output> {
     let probe = std::thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         Ok(runtime.block_on(work()))
     });
-    probe
-        .join()
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    probe.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 async fn try_all() -> Result<Vec<&'static str>, NetworkError> {

@@ -9,9 +9,7 @@ use futures::TryStreamExt;
 use ipnet::IpNet;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
-use rtnetlink::packet_route::link::{
-    InfoBridgePort, InfoPortData, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
-};
+use rtnetlink::packet_route::link::{InfoBridgePort, InfoPortData, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol,
 };
@@ -90,11 +88,7 @@ impl Observed {
     /// Returns the network device of the default route. The IPv4 default route is preferred over that of IPv6.
     pub(crate) fn uplink(&self) -> Option<&Link> {
         let defaults = self.routes.iter().filter(|r| r.to.prefix_len() == 0);
-        self.link(
-            defaults
-                .min_by_key(|r| (r.to.addr().is_ipv6(), r.metric))?
-                .device?,
-        )
+        self.link(defaults.min_by_key(|r| (r.to.addr().is_ipv6(), r.metric))?.device?)
     }
 }
 
@@ -153,15 +147,10 @@ fn address(message: &AddressMessage) -> Option<Address> {
     let mut attributes = message.attributes.iter();
     let ip = attributes.find_map(|attribute| match attribute {
         AddressAttribute::Local(ip) => Some(*ip),
-        AddressAttribute::Address(IpAddr::V6(ip)) if !ip.is_unicast_link_local() => {
-            Some((*ip).into())
-        }
+        AddressAttribute::Address(IpAddr::V6(ip)) if !ip.is_unicast_link_local() => Some((*ip).into()),
         _ => None,
     })?;
-    Some(Address {
-        device: message.header.index,
-        address: IpNet::new(ip, message.header.prefix_len).ok()?,
-    })
+    Some(Address { device: message.header.index, address: IpNet::new(ip, message.header.prefix_len).ok()? })
 }
 
 fn route(message: &RouteMessage) -> Option<Route> {
@@ -217,11 +206,7 @@ pub(crate) fn step(action: impl Into<String>) -> impl FnOnce(Error) -> NetworkEr
 }
 
 pub(crate) fn socket_error(source: std::io::Error) -> NetworkError {
-    NetworkError::File {
-        action: "cannot open",
-        path: "netlink socket".into(),
-        source,
-    }
+    NetworkError::File { action: "cannot open", path: "netlink socket".into(), source }
 }
 
 pub(crate) fn connect() -> Result<Handle, NetworkError> {

@@ -33,9 +33,7 @@ fn prepare_at(directory: &Path) -> Result<(), NetworkError> {
     }
     if top(&mounts()?, directory).is_none() {
         let all = MsFlags::MS_BIND | MsFlags::MS_REC;
-        call(directory, || {
-            mount(Some(directory), directory, NONE, all, NONE)
-        })?;
+        call(directory, || mount(Some(directory), directory, NONE, all, NONE))?;
     }
     let shared = MsFlags::MS_SHARED | MsFlags::MS_REC;
     call(directory, || mount(NONE, directory, NONE, shared, NONE))?;
@@ -43,9 +41,7 @@ fn prepare_at(directory: &Path) -> Result<(), NetworkError> {
     if !hidden.is_empty() {
         std::fs::create_dir_all(&aside).map_err(failed("cannot create", &aside))?;
         relocate(directory, &aside)?;
-        let cleared = hidden
-            .iter()
-            .try_for_each(|name| call(name, || umount2(name, MntFlags::MNT_DETACH)));
+        let cleared = hidden.iter().try_for_each(|name| call(name, || umount2(name, MntFlags::MNT_DETACH)));
         relocate(&aside, directory)?;
         cleared?;
     }
@@ -56,11 +52,7 @@ fn prepare_at(directory: &Path) -> Result<(), NetworkError> {
 const NONE: Option<&str> = None;
 
 fn failed(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> NetworkError {
-    move |source| NetworkError::File {
-        action,
-        path: path.into(),
-        source,
-    }
+    move |source| NetworkError::File { action, path: path.into(), source }
 }
 
 fn call(path: &Path, system: impl FnOnce() -> nix::Result<()>) -> Result<(), NetworkError> {
@@ -121,10 +113,7 @@ fn hidden(mounts: &[Mount], directory: &Path) -> Vec<PathBuf> {
         return Vec::new();
     }
     let names = mounts.iter().filter(|m| m.parent == top.parent);
-    names
-        .filter(|m| m.point.parent() == Some(directory))
-        .map(|m| m.point.clone())
-        .collect()
+    names.filter(|m| m.point.parent() == Some(directory)).map(|m| m.point.clone()).collect()
 }
 
 #[cfg(test)]

@@ -58,18 +58,13 @@ async fn list(what: &str) -> String {
     let mut command = Command::new(program);
     command.args(["--terse", "list"]);
     command.args(what.split_whitespace()).stdout(Stdio::piped());
-    let printed = feed(&mut command, "")
-        .await
-        .map(|(_, output)| output.stdout);
+    let printed = feed(&mut command, "").await.map(|(_, output)| output.stdout);
     String::from_utf8_lossy(&printed.unwrap_or_default()).into_owned()
 }
 
 /// Applies a ruleset atomically. `table` names it in errors.
 pub(crate) async fn apply(table: &'static str, ruleset: &str) -> Result<(), NetworkError> {
-    let program = find_program("nft").ok_or(NetworkError::NotInstalled {
-        program: "nft",
-        package: "nftables",
-    })?;
+    let program = find_program("nft").ok_or(NetworkError::NotInstalled { program: "nft", package: "nftables" })?;
     let refused = |reason: String| NetworkError::Nft { table, reason };
     let mut command = Command::new(program);
     command.args(["-f", "-"]).stdout(Stdio::null());
@@ -92,9 +87,6 @@ pub(crate) async fn is_at_least(version: [u32; 3]) -> bool {
         // `nftables v1.0.6 (Lester Gooch #5)`
         let text = String::from_utf8_lossy(&output.stdout);
         let numbers = text.split(|c: char| !c.is_ascii_digit());
-        numbers
-            .filter_map(|number| number.parse::<u32>().ok())
-            .take(3)
-            .ge(version)
+        numbers.filter_map(|number| number.parse::<u32>().ok()).take(3).ge(version)
     })
 }

@@ -110,10 +110,7 @@ impl LinkWatch {
         let Some(bytes) = received else {
             return Some(DEBOUNCE);
         };
-        messages(&bytes)
-            .filter(|message| self.counts(*message))
-            .map(debounce)
-            .min()
+        messages(&bytes).filter(|message| self.counts(*message)).map(debounce).min()
     }
 
     fn counts(&self, (kind, payload): (u16, &[u8])) -> bool {
@@ -124,8 +121,7 @@ impl LinkWatch {
         let is_neighbour = matches!(kind, libc::RTM_NEWNEIGH | libc::RTM_DELNEIGH);
         // `struct ndmsg` has the device's index after four bytes.
         let device = payload.get(4..).and_then(<[u8]>::first_chunk);
-        !is_neighbour
-            || device.is_some_and(|bytes| self.neighbours_of.contains(&u32::from_ne_bytes(*bytes)))
+        !is_neighbour || device.is_some_and(|bytes| self.neighbours_of.contains(&u32::from_ne_bytes(*bytes)))
     }
 }
 
@@ -133,9 +129,7 @@ impl LinkWatch {
 fn debounce((kind, payload): (u16, &[u8])) -> Duration {
     let attribute = |header_bytes, wanted| find(payload.get(header_bytes..)?, wanted);
     let comes_with_pods = match kind {
-        libc::RTM_NEWLINK | libc::RTM_DELLINK => {
-            attribute(16, libc::IFLA_IFNAME).is_some_and(is_named_by_cni)
-        }
+        libc::RTM_NEWLINK | libc::RTM_DELLINK => attribute(16, libc::IFLA_IFNAME).is_some_and(is_named_by_cni),
         // `struct ifaddrmsg` has the scope after three bytes.
         libc::RTM_NEWADDR | libc::RTM_DELADDR => payload.get(3) == Some(&libc::RT_SCOPE_LINK),
         // Each device has IPv6 routes to link-local and multicast addresses.
@@ -148,11 +142,7 @@ fn debounce((kind, payload): (u16, &[u8])) -> Duration {
         }
         _ => false,
     };
-    if comes_with_pods {
-        POD_DEBOUNCE
-    } else {
-        DEBOUNCE
-    }
+    if comes_with_pods { POD_DEBOUNCE } else { DEBOUNCE }
 }
 
 /// Returns whether a device name is `veth` and eight hexadecimal digits, as CNI plugins name a pod's device.
@@ -183,16 +173,10 @@ mod tests {
             let shortest = node.block_on(move || async move {
                 let mut watch = LinkWatch::new().unwrap();
                 let mut shell = std::process::Command::new("sh");
-                shell
-                    .args(["-c", script])
-                    .env("FORWARD", "/proc/sys/net/ipv4/ip_forward");
+                shell.args(["-c", script]).env("FORWARD", "/proc/sys/net/ipv4/ip_forward");
                 assert!(shell.status().unwrap().success(), "{script}");
-                let received =
-                    std::iter::from_fn(|| watch.notifications.waiting()).collect::<Vec<_>>();
-                received
-                    .into_iter()
-                    .filter_map(|received| watch.wait_after(received))
-                    .min()
+                let received = std::iter::from_fn(|| watch.notifications.waiting()).collect::<Vec<_>>();
+                received.into_iter().filter_map(|received| watch.wait_after(received)).min()
             });
             assert_eq!(shortest, Some(expected), "{script}");
         }

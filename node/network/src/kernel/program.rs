@@ -17,15 +17,8 @@ const EXEC_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs a command with `input` on its standard input. Returns whether the whole input was written, and the command's output and exit
 /// status.
-pub(crate) async fn feed(
-    command: &mut Command,
-    input: &str,
-) -> std::io::Result<(std::io::Result<()>, Output)> {
-    let mut child = command
-        .stdin(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()?;
+pub(crate) async fn feed(command: &mut Command, input: &str) -> std::io::Result<(std::io::Result<()>, Output)> {
+    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     let mut stdin = child.stdin.take().expect("its input was asked for");
     // It may complain before it has read everything: both ends must be served at once.
     let write = async {

@@ -81,11 +81,7 @@ impl Ruleset {
     }
 
     pub(crate) fn set(&mut self, kind: &'static str, name: &str, specification: &str) {
-        let set = Set {
-            kind,
-            specification: specification.to_owned(),
-            elements: BTreeMap::new(),
-        };
+        let set = Set { kind, specification: specification.to_owned(), elements: BTreeMap::new() };
         self.sets.insert(name.to_owned(), set);
     }
 
@@ -111,13 +107,7 @@ impl Ruleset {
     }
 
     pub(crate) fn hook(&mut self, name: &str, hook: &str, rules: Vec<String>) {
-        self.chains.insert(
-            name.to_owned(),
-            Chain {
-                hook: hook.to_owned(),
-                rules,
-            },
-        );
+        self.chains.insert(name.to_owned(), Chain { hook: hook.to_owned(), rules });
     }
 }
 
@@ -133,11 +123,7 @@ pub(crate) fn full(table: &str, new: &Ruleset) -> String {
 ///
 /// Stale objects are deleted in the second transaction, because some kernels count the references of flushed rules until their transaction
 /// has ended.
-pub(crate) fn full_keeping_dynamic_sets(
-    table: &str,
-    present: &Ruleset,
-    new: &Ruleset,
-) -> [String; 2] {
+pub(crate) fn full_keeping_dynamic_sets(table: &str, present: &Ruleset, new: &Ruleset) -> [String; 2] {
     let mut out = format!("add table {table}\nflush table {table}\n");
     for (name, set) in present.sets.iter().filter(|(_, set)| set.kind != "counter") {
         let wanted = new.sets.get(name);
@@ -194,9 +180,7 @@ fn switch(table: &str, old: &Ruleset, new: &Ruleset) -> String {
         }
     }
     let changed = new.sets.iter();
-    let changed: Vec<_> = changed
-        .filter(|(name, set)| old.sets.get(*name) != Some(set))
-        .collect();
+    let changed: Vec<_> = changed.filter(|(name, set)| old.sets.get(*name) != Some(set)).collect();
     for (name, set) in changed.iter().copied() {
         let before = old.sets.get(name).map(|set| &set.elements);
         let gone = before
@@ -221,11 +205,7 @@ fn switch(table: &str, old: &Ruleset, new: &Ruleset) -> String {
 /// Returns the nftables transaction that deletes the chains and sets that `old` has and `new` lacks. Nothing refers to them any more.
 fn remove(table: &str, old: &Ruleset, new: &Ruleset) -> String {
     let mut out = String::new();
-    let chains = || {
-        old.chains
-            .keys()
-            .filter(|name| !new.chains.contains_key(*name))
-    };
+    let chains = || old.chains.keys().filter(|name| !new.chains.contains_key(*name));
     // They may refer to each other.
     for name in chains() {
         line(&mut out, format_args!("flush chain {table} {name}"));
@@ -242,24 +222,10 @@ fn remove(table: &str, old: &Ruleset, new: &Ruleset) -> String {
 }
 
 fn declare(out: &mut String, table: &str, old: &Ruleset, new: &Ruleset) {
-    for (name, set) in new
-        .sets
-        .iter()
-        .filter(|(name, _)| !old.sets.contains_key(*name))
-    {
-        line(
-            out,
-            format_args!(
-                "add {} {table} {name} {{ {} }}",
-                set.kind, set.specification
-            ),
-        );
+    for (name, set) in new.sets.iter().filter(|(name, _)| !old.sets.contains_key(*name)) {
+        line(out, format_args!("add {} {table} {name} {{ {} }}", set.kind, set.specification));
     }
-    for (name, chain) in new
-        .chains
-        .iter()
-        .filter(|(name, _)| !old.chains.contains_key(*name))
-    {
+    for (name, chain) in new.chains.iter().filter(|(name, _)| !old.chains.contains_key(*name)) {
         match chain.hook.as_str() {
             "" => line(out, format_args!("add chain {table} {name}")),
             hook => line(out, format_args!("add chain {table} {name} {{ {hook} }}")),
@@ -274,20 +240,10 @@ fn elements<'a>(
     set: &str,
     elements: impl Iterator<Item = (&'a String, &'a str)>,
 ) {
-    let texts: Vec<String> = elements
-        .map(|(key, value)| {
-            if value.is_empty() {
-                key.clone()
-            } else {
-                format!("{key} : {value}")
-            }
-        })
-        .collect();
+    let texts: Vec<String> =
+        elements.map(|(key, value)| if value.is_empty() { key.clone() } else { format!("{key} : {value}") }).collect();
     if !texts.is_empty() {
-        line(
-            out,
-            format_args!("{verb} element {table} {set} {{ {} }}", texts.join(", ")),
-        );
+        line(out, format_args!("{verb} element {table} {set} {{ {} }}", texts.join(", ")));
     }
 }
 
@@ -305,18 +261,10 @@ mod tests {
     fn ruleset(services: &[(&str, &str)]) -> Ruleset {
         let mut ruleset = Ruleset::default();
         ruleset.set("map", "ips", "type ipv4_addr : verdict;");
-        ruleset.hook(
-            "prerouting",
-            "type nat hook prerouting priority dstnat;",
-            vec!["ip daddr vmap @ips".into()],
-        );
+        ruleset.hook("prerouting", "type nat hook prerouting priority dstnat;", vec!["ip daddr vmap @ips".into()]);
         for (name, to) in services {
             let chain = ruleset.chain(name, vec![format!("dnat to {to}")]);
-            ruleset.element(
-                "ips",
-                format!("10.43.0.{}", name.len()),
-                format!("goto {chain}"),
-            );
+            ruleset.element("ips", format!("10.43.0.{}", name.len()), format!("goto {chain}"));
         }
         ruleset
     }

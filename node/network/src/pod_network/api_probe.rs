@@ -54,13 +54,8 @@ pub(crate) async fn run(config: &NetworkConfig, check: &Check, on_failure: impl 
             check.pass();
             continue;
         };
-        let connections = if failures == 0 {
-            1
-        } else {
-            CONNECTIONS_AFTER_FAILURE
-        };
-        let from_node =
-            move || async move { connect_all(sockets(target, connections)?, target).await };
+        let connections = if failures == 0 { 1 } else { CONNECTIONS_AFTER_FAILURE };
+        let from_node = move || async move { connect_all(sockets(target, connections)?, target).await };
         match probe(&mut sandbox, &subnet, source, target, connections).await {
             Ok(Err(error)) if from_node().await.is_ok() => {
                 (failures, pause) = (failures.saturating_add(1), RETRY);
@@ -130,19 +125,12 @@ async fn probe(
         None => sandbox.insert(Sandbox::new().await?),
     };
     sandbox.attach().await?;
-    let address = Address {
-        device: sandbox.device,
-        address: IpNet::new_assert(source, subnet.pod_cidr.prefix_len()),
-    };
+    let address = Address { device: sandbox.device, address: IpNet::new_assert(source, subnet.pod_cidr.prefix_len()) };
     let (inner, action) = (&sandbox.inner, "configure the probe of the pod network");
     address.add(inner).await.map_err(step(action))?;
     let route = match subnet.gateway {
-        IpAddr::V4(gateway) => RouteMessageBuilder::<Ipv4Addr>::new()
-            .gateway(gateway)
-            .build(),
-        IpAddr::V6(gateway) => RouteMessageBuilder::<Ipv6Addr>::new()
-            .gateway(gateway)
-            .build(),
+        IpAddr::V4(gateway) => RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build(),
+        IpAddr::V6(gateway) => RouteMessageBuilder::<Ipv6Addr>::new().gateway(gateway).build(),
     };
     let routed = inner.route().add(route).replace().execute().await;
     routed.map_err(step(action))?;
@@ -180,25 +168,14 @@ impl Sandbox {
         })?;
         let peer = LinkUnspec::new_with_name(INNER_DEVICE).setns_by_fd(namespace.as_raw_fd());
         let peer = InfoData::Veth(InfoVeth::Peer(peer.mtu(mtu).build()));
-        let link = LinkVeth::new(DEVICE, INNER_DEVICE)
-            .set_info_data(peer)
-            .mtu(mtu);
-        host.link()
-            .add(link.build())
-            .execute()
-            .await
-            .map_err(step(action))?;
+        let link = LinkVeth::new(DEVICE, INNER_DEVICE).set_info_data(peer).mtu(mtu);
+        host.link().add(link.build()).execute().await.map_err(step(action))?;
         let inner = inside(&namespace, connect)??;
         let observed = Observed::read(&inner).await?;
         let device = observed.named(INNER_DEVICE).ok_or_else(missing)?.index;
         let up = LinkUnspec::new_with_index(device).up().build();
         inner.link().set(up).execute().await.map_err(step(action))?;
-        Ok(Sandbox {
-            namespace,
-            host,
-            inner,
-            device,
-        })
+        Ok(Sandbox { namespace, host, inner, device })
     }
 
     /// Attaches the network interface of the probe's network namespace to the pod bridge, unless it is already attached and up. This also
@@ -211,15 +188,8 @@ impl Sandbox {
         if own.up && own.bridge == Some(bridge.index) {
             return Ok(());
         }
-        let change = LinkUnspec::new_with_index(own.index)
-            .controller(bridge.index)
-            .up();
-        self.host
-            .link()
-            .set(change.build())
-            .execute()
-            .await
-            .map_err(step(action))
+        let change = LinkUnspec::new_with_index(own.index).controller(bridge.index).up();
+        self.host.link().set(change.build()).execute().await.map_err(step(action))
     }
 }
 
@@ -237,17 +207,11 @@ fn inside<T: Send>(namespace: &File, open: impl FnOnce() -> T + Send) -> Result<
 fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> Result<T, NetworkError> {
     let outcome = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, work)?;
-        thread
-            .join()
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     });
     outcome.map_err(namespace_error)
 }
 
 fn namespace_error(source: io::Error) -> NetworkError {
-    NetworkError::File {
-        action: "cannot use",
-        path: "network namespace".into(),
-        source,
-    }
+    NetworkError::File { action: "cannot use", path: "network namespace".into(), source }
 }

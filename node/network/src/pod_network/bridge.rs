@@ -74,15 +74,10 @@ pub(super) async fn reconcile(
     let mtu = pod_mtu(&observed).or(last_mtu);
     let mtu = mtu.or(observed.named(BRIDGE).map(|bridge| bridge.mtu));
     let has_ipv6 = plan.subnet(IpFamily::V6).is_some();
-    let mtu = mtu
-        .unwrap_or(DEFAULT_MTU)
-        .max(if has_ipv6 { MIN_IPV6_MTU } else { 0 });
+    let mtu = mtu.unwrap_or(DEFAULT_MTU).max(if has_ipv6 { MIN_IPV6_MTU } else { 0 });
     if observed.named(BRIDGE).is_none() {
         tracing::info!(bridge = BRIDGE, "creating the pod bridge");
-        let bridge = LinkBridge::new(BRIDGE)
-            .address(plan.mac.to_vec())
-            .mtu(mtu)
-            .down();
+        let bridge = LinkBridge::new(BRIDGE).address(plan.mac.to_vec()).mtu(mtu).down();
         let created = handle.link().add(bridge.build()).execute().await;
         observed = Observed::read(handle).await?;
         // The CNI plugin may have been faster.
@@ -97,18 +92,12 @@ pub(super) async fn reconcile(
         sysctls::enable_ipv6_on_bridge()?;
     }
     let is_loose = |link: &Link| link.bridge.is_none() && link.name.starts_with(POD_DEVICE);
-    let recorded = if observed.links.iter().any(is_loose) {
-        cni::recorded_devices(cni_results)
-    } else {
-        BTreeSet::new()
-    };
+    let recorded =
+        if observed.links.iter().any(is_loose) { cni::recorded_devices(cni_results) } else { BTreeSet::new() };
     let mut outcome = Ok(mtu);
     for repair in repairs(plan, mtu, bridge, &observed, &recorded) {
         match apply(handle, plan, bridge.index, &repair).await {
-            Ok(()) => tracing::info!(
-                change = repair.describe(&observed),
-                "changed the pod network"
-            ),
+            Ok(()) => tracing::info!(change = repair.describe(&observed), "changed the pod network"),
             // It went meanwhile, as a pod's device does; the kernel's notification starts another round.
             Err(Error::NetlinkError(error)) if error.raw_code() == -nix::libc::ENODEV => {}
             Err(error) => {
@@ -121,13 +110,7 @@ pub(super) async fn reconcile(
 
 /// Returns the changes that bring the pod bridge from its `observed` state to the desired state in `plan`, in the order in which they can
 /// be applied. `recorded` holds the names of the pods' network devices.
-fn repairs(
-    plan: &Plan,
-    mtu: u32,
-    bridge: &Link,
-    observed: &Observed,
-    recorded: &BTreeSet<String>,
-) -> Vec<Repair> {
+fn repairs(plan: &Plan, mtu: u32, bridge: &Link, observed: &Observed, recorded: &BTreeSet<String>) -> Vec<Repair> {
     let is_port = |link: &&Link| match link.bridge {
         Some(index) => index == bridge.index && link.name != api_probe::DEVICE,
         None => link.name.starts_with(POD_DEVICE) && recorded.contains(&link.name),
@@ -151,17 +134,12 @@ fn repairs(
     let is_stale = |found: &Address| found.device == bridge.index && !gateways.contains(found);
     let stale = observed.addresses.iter().copied().filter(is_stale);
     repairs.extend(stale.map(Repair::RemoveAddress));
-    let missing = gateways
-        .iter()
-        .filter(|gateway| !observed.addresses.contains(gateway));
+    let missing = gateways.iter().filter(|gateway| !observed.addresses.contains(gateway));
     repairs.extend(missing.copied().map(Repair::AddAddress));
 
     for subnet in &plan.subnets {
         // The others make Services reachable from a host without a default route, from an address that pods can answer to.
-        for to in [subnet.pod_cidr]
-            .into_iter()
-            .chain(subnet.service_cidrs.iter().copied())
-        {
+        for to in [subnet.pod_cidr].into_iter().chain(subnet.service_cidrs.iter().copied()) {
             let mut routes = observed.routes.iter();
             if !routes.any(|route| route.to == to && route.device == Some(bridge.index)) {
                 let source = subnet.gateway;
@@ -175,9 +153,7 @@ fn repairs(
     };
     // `ip route add` and the kernel mark theirs with other protocols.
     let own = observed.routes.iter().filter(|route| {
-        route.device == Some(bridge.index)
-            && route.protocol == RouteProtocol::Static
-            && route.via.is_none()
+        route.device == Some(bridge.index) && route.protocol == RouteProtocol::Static && route.via.is_none()
     });
     let stale = own.map(|route| route.to).filter(|to| !is_wanted(to));
     repairs.extend(stale.map(Repair::RemoveRoute));
@@ -202,16 +178,9 @@ async fn apply(handle: &Handle, plan: &Plan, bridge: u32, repair: &Repair) -> Re
         Repair::RemoveAddress(address) => return address.remove(handle).await,
         Repair::AddAddress(address) => return address.add(handle).await,
         Repair::RemoveRoute(to) => {
-            let route = RouteMessageBuilder::<IpAddr>::new()
-                .destination_prefix(to.network(), to.prefix_len());
-            let route = route
-                .map_err(|_| Error::RequestFailed)?
-                .output_interface(bridge);
-            return handle
-                .route()
-                .del(route.scope(RouteScope::NoWhere).build())
-                .execute()
-                .await;
+            let route = RouteMessageBuilder::<IpAddr>::new().destination_prefix(to.network(), to.prefix_len());
+            let route = route.map_err(|_| Error::RequestFailed)?.output_interface(bridge);
+            return handle.route().del(route.scope(RouteScope::NoWhere).build()).execute().await;
         }
         Repair::Route { to, source } => {
             let route = route(to, source, bridge).ok_or(Error::RequestFailed)?;
@@ -222,13 +191,8 @@ async fn apply(handle: &Handle, plan: &Plan, bridge: u32, repair: &Repair) -> Re
 }
 
 fn route(to: IpNet, source: IpAddr, bridge: u32) -> Option<RouteMessage> {
-    let route =
-        RouteMessageBuilder::<IpAddr>::new().destination_prefix(to.network(), to.prefix_len());
-    let mut route = route
-        .ok()?
-        .pref_source(source)
-        .ok()?
-        .output_interface(bridge);
+    let route = RouteMessageBuilder::<IpAddr>::new().destination_prefix(to.network(), to.prefix_len());
+    let mut route = route.ok()?.pref_source(source).ok()?.output_interface(bridge);
     route = match source {
         IpAddr::V4(_) => route.scope(RouteScope::Link),
         IpAddr::V6(_) => route.priority(IPV6_SUBNET_METRIC),
@@ -258,10 +222,7 @@ mod tests {
             bridge,
             hairpin: bridge.is_some(),
         };
-        let address = |device, text: &str| Address {
-            device,
-            address: text.parse().expect("an address"),
-        };
+        let address = |device, text: &str| Address { device, address: text.parse().expect("an address") };
         let route = |to: &str| crate::kernel::netlink::Route {
             to: to.parse().expect("a network"),
             via: None,
@@ -286,9 +247,6 @@ mod tests {
         assert_eq!(found(1500, &observed), [gone], "a ServiceCIDR was deleted");
         observed.routes.pop();
         observed.links[0] = link(3, "veth1", None);
-        assert_eq!(
-            found(1500, &observed),
-            [Repair::Attach(3), Repair::Hairpin(3)]
-        );
+        assert_eq!(found(1500, &observed), [Repair::Attach(3), Repair::Hairpin(3)]);
     }
 }

@@ -27,11 +27,7 @@ pub(super) async fn remove_if_left(agent_dir: &Path) -> Result<(), NetworkError>
     }
     remove_network(&connect()?, agent_dir).await?;
     tracing::info!("removed the pod network, which is turned off");
-    std::fs::remove_file(&path).map_err(|source| NetworkError::File {
-        action: "cannot remove",
-        path,
-        source,
-    })
+    std::fs::remove_file(&path).map_err(|source| NetworkError::File { action: "cannot remove", path, source })
 }
 
 async fn remove_network(handle: &Handle, agent_dir: &Path) -> Result<(), NetworkError> {

@@ -31,9 +31,7 @@ const SPARE_SEARCH_BITS: u8 = 10;
 /// Renders the CNI configuration without chained plugins. The node's own rules, and not CNI, handle host ports and masquerading.
 fn render(plan: &Plan, agent_dir: &Path, mtu: u32) -> Value {
     let subnets = plan.subnets.iter();
-    let ranges = subnets
-        .clone()
-        .map(|s| json!([{"subnet": s.pod_cidr.to_string(), "gateway": s.gateway.to_string()}]));
+    let ranges = subnets.clone().map(|s| json!([{"subnet": s.pod_cidr.to_string(), "gateway": s.gateway.to_string()}]));
     let routes = subnets.map(|subnet| match subnet.family {
         IpFamily::V4 => json!({"dst": "0.0.0.0/0"}),
         IpFamily::V6 => json!({"dst": "::/0"}),
@@ -89,9 +87,8 @@ pub(super) fn write(plan: &Plan, config: &NetworkConfig, mtu: u32) -> Result<(),
     let old = std::fs::read(&path).unwrap_or_default();
     let old: Value = serde_json::from_slice(&old).unwrap_or_default();
     let mut list = render(plan, agent_dir, mtu);
-    list["plugins"] = std::iter::once(list["plugins"][0].take())
-        .chain(chained(&old, config.has_bandwidth_plugin))
-        .collect();
+    list["plugins"] =
+        std::iter::once(list["plugins"][0].take()).chain(chained(&old, config.has_bandwidth_plugin)).collect();
     if list == old {
         return Ok(());
     }
@@ -99,11 +96,7 @@ pub(super) fn write(plan: &Plan, config: &NetworkConfig, mtu: u32) -> Result<(),
     // containerd reads the folder whenever it changes: it must never see half a file.
     let written = atomic_file::private_folder(&dir);
     let written = written.and_then(|()| atomic_file::write(&path, text, 0o644));
-    written.map_err(|error| NetworkError::File {
-        action: "cannot write",
-        path: error.path,
-        source: error.source,
-    })
+    written.map_err(|error| NetworkError::File { action: "cannot write", path: error.path, source: error.source })
 }
 
 /// Returns the names of the network devices in the CNI results that the runtime has cached in `results` for sandboxes of this network. They
@@ -131,8 +124,7 @@ pub(super) fn spare_address(agent_dir: &Path, index: usize, cidr: IpNet) -> Opti
     let last: Option<IpAddr> = last.ok().and_then(|text| text.trim().parse().ok());
     let position = order.iter().position(|address| Some(*address) == last);
     order.rotate_left(position.unwrap_or(0));
-    let is_free =
-        |address: &IpAddr| Some(*address) != last && !leases.join(address.to_string()).exists();
+    let is_free = |address: &IpAddr| Some(*address) != last && !leases.join(address.to_string()).exists();
     let mut free = order.into_iter().rev().filter(is_free);
     free.next().filter(|_| free.nth(SPARE_MARGIN).is_some())
 }

@@ -15,17 +15,10 @@ pub(super) const LOOPBACK: u32 = 1;
 
 /// Adds the cluster DNS addresses to the loopback device if `is_served`. Otherwise removes them, since they would keep queries from
 /// reaching another server.
-pub(super) async fn reconcile(
-    handle: &Handle,
-    ips: &[IpAddr],
-    is_served: bool,
-) -> Result<(), NetworkError> {
+pub(super) async fn reconcile(handle: &Handle, ips: &[IpAddr], is_served: bool) -> Result<(), NetworkError> {
     let found = addresses(handle).await?;
     for &ip in ips {
-        let address = Address {
-            device: LOOPBACK,
-            address: ip.into(),
-        };
+        let address = Address { device: LOOPBACK, address: ip.into() };
         let (changed, action) = match (is_served, found.contains(&address)) {
             (true, false) => (address.add(handle).await, "add"),
             (false, true) => (address.remove(handle).await, "remove"),

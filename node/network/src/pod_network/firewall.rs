@@ -15,16 +15,8 @@ use crate::kernel::iptables::{self, RulePosition, Saved};
 
 /// The jump rules from the host's chains to ours, each as table, chain and rule.
 const JUMPS: [[&str; 3]; 2] = [
-    [
-        "filter",
-        "FORWARD",
-        "-m comment --comment xebec-pods -j XEBEC-FORWARD",
-    ],
-    [
-        "filter",
-        "INPUT",
-        "-m comment --comment xebec-pods -j XEBEC-INPUT",
-    ],
+    ["filter", "FORWARD", "-m comment --comment xebec-pods -j XEBEC-FORWARD"],
+    ["filter", "INPUT", "-m comment --comment xebec-pods -j XEBEC-INPUT"],
 ];
 
 /// Returns the name and the rules of each chain that Xebec adds to the iptables table `filter`.
@@ -37,20 +29,15 @@ fn chains(subnet: &Subnet) -> [(&'static str, Vec<String>); 2] {
         "-m mark --mark 0x4000/0x4000 -j ACCEPT".to_owned(),
         "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT".to_owned(),
     ];
-    let dns = subnet
-        .cluster_dns
-        .map(|dns| format!("-s {pods} -d {} -j ACCEPT", IpNet::from(dns)));
+    let dns = subnet.cluster_dns.map(|dns| format!("-s {pods} -d {} -j ACCEPT", IpNet::from(dns)));
     // What a pod sends to its own node is not masqueraded, so rules that admit the cluster's machines do not match it.
     let mut input = vec![format!("-s {pods} -i {BRIDGE} -j ACCEPT")];
     input.extend(dns);
     // Nodes probe each other between their bridges' addresses.
-    input.push(format!(
-        "-s {pods} -d {pods} -p udp -m udp --dport {PROBE_PORT} -j ACCEPT"
-    ));
+    input.push(format!("-s {pods} -d {pods} -p udp -m udp --dport {PROBE_PORT} -j ACCEPT"));
     if subnet.family == IpFamily::V6 {
         // Unlike ARP, neighbour solicitations and advertisements pass the firewall.
-        let accept =
-            |kind| format!("-i {BRIDGE} -p ipv6-icmp -m icmp6 --icmpv6-type {kind} -j ACCEPT");
+        let accept = |kind| format!("-i {BRIDGE} -p ipv6-icmp -m icmp6 --icmpv6-type {kind} -j ACCEPT");
         input.extend([135, 136].map(accept));
     }
     [("XEBEC-FORWARD", forward), ("XEBEC-INPUT", input)]
@@ -62,16 +49,11 @@ pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
     if !iptables::is_installed(subnet.family) {
         return Ok(());
     }
-    let text = iptables::save_table(subnet.family, "filter")
-        .await
-        .unwrap_or_default();
+    let text = iptables::save_table(subnet.family, "filter").await.unwrap_or_default();
     let saved = Saved::parse(&text);
     // The first rule of each chain has the addresses, as iptables shows them.
     let is_whole = |(chain, rules): &(&str, Vec<String>)| {
-        saved.matches("filter", chain, rules)
-            && rules
-                .first()
-                .is_none_or(|rule| saved.has(["filter", chain, rule]))
+        saved.matches("filter", chain, rules) && rules.first().is_none_or(|rule| saved.has(["filter", chain, rule]))
     };
     if chains(subnet).iter().all(is_whole) && JUMPS.iter().all(|jump| is_in_place(*jump, &saved)) {
         return Ok(());
@@ -91,9 +73,7 @@ pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
 /// apply first, even those appended later, as by `ufw enable`.
 fn is_in_place(jump: [&str; 3], saved: &Saved<'_>) -> bool {
     let [table, chain, _] = jump;
-    let end = saved
-        .catch_all(chain)
-        .unwrap_or(saved.rules(table, chain).len());
+    let end = saved.catch_all(chain).unwrap_or(saved.rules(table, chain).len());
     saved.position(jump).is_some_and(|position| match chain {
         "INPUT" => position + 1 == end,
         _ => position < end,
@@ -108,9 +88,7 @@ async fn apply(subnet: &Subnet, saved: &Saved<'_>) -> Result<(), NetworkError> {
     iptables::restore(subnet.family, &(text + "COMMIT\n")).await?;
     for jump in JUMPS.into_iter().filter(|jump| !is_in_place(*jump, saved)) {
         let is_before = |end: usize| saved.position(jump).is_some_and(|own| own < end);
-        let others = saved
-            .catch_all(jump[1])
-            .map(|end| end - usize::from(is_before(end)));
+        let others = saved.catch_all(jump[1]).map(|end| end - usize::from(is_before(end)));
         let position = others.map_or(RulePosition::Last, RulePosition::Behind);
         iptables::remove(subnet.family, jump).await?;
         iptables::ensure(subnet.family, jump, position).await?;
@@ -121,23 +99,15 @@ async fn apply(subnet: &Subnet, saved: &Saved<'_>) -> Result<(), NetworkError> {
 /// Creates the empty chain `KUBE-IPTABLES-HINT`, from which kube-proxy and CNI providers detect which iptables backend the host uses. Like
 /// the chain that the kubelet creates, it stays until a reboot.
 pub(crate) async fn add_iptables_hint(families: &[IpFamily]) {
-    for family in families
-        .iter()
-        .filter(|family| iptables::is_installed(**family))
-    {
-        if let Err(error) =
-            iptables::restore(*family, "*mangle\n:KUBE-IPTABLES-HINT - [0:0]\nCOMMIT\n").await
-        {
+    for family in families.iter().filter(|family| iptables::is_installed(**family)) {
+        if let Err(error) = iptables::restore(*family, "*mangle\n:KUBE-IPTABLES-HINT - [0:0]\nCOMMIT\n").await {
             tracing::warn!(%error, "failed to create the iptables chain KUBE-IPTABLES-HINT");
         }
     }
 }
 
 pub(super) async fn remove(family: IpFamily) -> Result<(), NetworkError> {
-    if !iptables::save(family)
-        .await
-        .is_ok_and(|saved| saved.contains(":XEBEC-FORWARD "))
-    {
+    if !iptables::save(family).await.is_ok_and(|saved| saved.contains(":XEBEC-FORWARD ")) {
         return Ok(());
     }
     for jump in JUMPS {

@@ -24,8 +24,7 @@ const ZONE: &str = "--zone=trusted";
 
 /// Returns whether firewalld filters this network namespace.
 async fn is_active() -> bool {
-    find_program("firewall-cmd").is_some()
-        && nft::has_rules("inet firewalld", "filter_FORWARD", "hook forward").await
+    find_program("firewall-cmd").is_some() && nft::has_rules("inet firewalld", "filter_FORWARD", "hook forward").await
 }
 
 /// Returns whether firewalld's nftables rules have `cidr` as a source. This avoids running `firewall-cmd`, which takes seconds on a small
@@ -44,11 +43,7 @@ async fn firewall_cmd(arguments: &[&str]) -> Result<Output, NetworkError> {
 
 async fn change(argument: &str) -> Result<(), NetworkError> {
     let output = firewall_cmd(&[ZONE, argument]).await?;
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(NetworkError::Firewalld(complaint(&output)))
-    }
+    if output.status.success() { Ok(()) } else { Err(NetworkError::Firewalld(complaint(&output))) }
 }
 
 fn added(agent_dir: &Path) -> BTreeSet<String> {

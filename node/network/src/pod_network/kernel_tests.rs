@@ -37,9 +37,7 @@ fn pod(node: &Namespace, last: u8) -> Namespace {
 fn source(from: &Namespace, to: &Namespace, address: &'static str) -> String {
     let server = to.run(move || UdpSocket::bind(address)).expect("bound");
     let client = from.run(|| UdpSocket::bind("[::]:0")).expect("bound");
-    server
-        .set_read_timeout(Some(Duration::from_secs(1)))
-        .expect("a timeout");
+    server.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
     let mut attempts = (0..20).filter_map(|_| {
         client.send_to(b"x", address).ok()?;
         server.recv_from(&mut [0]).ok()
@@ -60,7 +58,9 @@ fn ipv6_pod_traffic_is_routed_between_pods_and_masqueraded_when_it_leaves_the_cl
     assert!(!addresses.contains("tentative"), "{addresses}");
 
     // What was routed has lost one hop.
-    second.sh("nft 'table inet t { chain c { type filter hook input priority 0; udp dport 7 ip6 hoplimit != 63 drop; }; }'");
+    second.sh(
+        "nft 'table inet t { chain c { type filter hook input priority 0; udp dport 7 ip6 hoplimit != 63 drop; }; }'",
+    );
     assert_eq!(source(&first, &second, "[fd42::3]:7"), "fd42::2");
     assert_eq!(source(&first, &outside, "[2001:db8::1]:7"), "2001:db8::2");
     assert_eq!(source(&first, &node, "[fd43::a]:53"), "fd42::2");
@@ -68,22 +68,12 @@ fn ipv6_pod_traffic_is_routed_between_pods_and_masqueraded_when_it_leaves_the_cl
     assert!(redirects.ends_with("\t0\n"), "{redirects}");
 
     let accept_ra = |device| node.sh(&format!("cat /proc/sys/net/ipv6/conf/{device}/accept_ra"));
-    assert_eq!(
-        ["uplink", "xebec0", "default"].map(accept_ra),
-        ["2\n", "0\n", "1\n"]
-    );
+    assert_eq!(["uplink", "xebec0", "default"].map(accept_ra), ["2\n", "0\n", "1\n"]);
 
-    let (agent_dir, dns) = (
-        dir.path().to_owned(),
-        testbed::network(dir.path(), &["10.42.0.0/24", "fd42::/64"]).cluster_dns,
-    );
+    let (agent_dir, dns) =
+        (dir.path().to_owned(), testbed::network(dir.path(), &["10.42.0.0/24", "fd42::/64"]).cluster_dns);
     let removed = node.block_on(|| async move { super::remove(&agent_dir, &dns).await });
     removed.expect("removed");
-    let left = node
-        .sh("ip address; nft list tables; ip6tables-save")
-        .to_lowercase();
-    assert!(
-        !left.contains("xebec") && !left.contains("fd43::a"),
-        "{left}"
-    );
+    let left = node.sh("ip address; nft list tables; ip6tables-save").to_lowercase();
+    assert!(!left.contains("xebec") && !left.contains("fd43::a"), "{left}");
 }

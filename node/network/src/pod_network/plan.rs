@@ -32,10 +32,7 @@ pub(super) struct Subnet {
 
 impl Plan {
     pub(super) fn new(config: &NetworkConfig) -> Result<Plan, NetworkError> {
-        let subnets = config
-            .pod_cidrs
-            .iter()
-            .map(|cidr| Subnet::new(*cidr, config));
+        let subnets = config.pod_cidrs.iter().map(|cidr| Subnet::new(*cidr, config));
         let subnets = subnets.collect::<Result<Vec<_>, _>>()?;
         // By the first alone: running pods know it, also when the node gains a family.
         let [a, b, c, d] = match subnets.first().map(|subnet| subnet.gateway) {
@@ -43,9 +40,7 @@ impl Plan {
             Some(IpAddr::V6(gateway)) => {
                 let words = gateway.octets();
                 let words = words.chunks_exact(4);
-                words.fold([0; 4], |sum, word| {
-                    std::array::from_fn(|i| sum[i] ^ word[i])
-                })
+                words.fold([0; 4], |sum, word| std::array::from_fn(|i| sum[i] ^ word[i]))
             }
             None => [0; 4],
         };
@@ -74,10 +69,7 @@ impl Subnet {
             family,
             pod_cidr,
             // A node may learn its range before the cluster's new settings.
-            cluster_cidr: family
-                .cidr(&config.cluster_cidrs)
-                .unwrap_or(pod_cidr)
-                .trunc(),
+            cluster_cidr: family.cidr(&config.cluster_cidrs).unwrap_or(pod_cidr).trunc(),
             service_cidrs: family.cidrs(&config.service_cidrs),
             cluster_dns: family.address(&config.cluster_dns).filter(|_| config.dns),
             gateway: nth_address(pod_cidr, 1),

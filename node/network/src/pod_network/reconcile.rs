@@ -26,11 +26,7 @@ use crate::report::{POLL_PERIOD, report};
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reconciles the pod network forever. Fails only if netlink cannot be opened or the configuration is unusable.
-pub(crate) async fn run(
-    config: &NetworkConfig,
-    pod_mtu: PodMtu<'_>,
-    check: &Check,
-) -> Result<(), NetworkError> {
+pub(crate) async fn run(config: &NetworkConfig, pod_mtu: PodMtu<'_>, check: &Check) -> Result<(), NetworkError> {
     let mut reconciler = Reconciler::new(config, pod_mtu)?;
     let mut links = LinkWatch::new()?;
     loop {
@@ -53,10 +49,7 @@ pub(crate) async fn run_without_bridge(config: &Config, check: &Check) -> Result
     let handle = connect()?;
     loop {
         let round = async {
-            config
-                .families()
-                .into_iter()
-                .try_for_each(sysctls::allow_routing)?;
+            config.families().into_iter().try_for_each(sysctls::allow_routing)?;
             dns_addresses::reconcile(&handle, &config.cluster_dns, config.dns).await?;
             match config.backend {
                 Backend::None => cleanup::remove_if_left(&config.agent_dir).await,
@@ -71,9 +64,7 @@ pub(crate) async fn run_without_bridge(config: &Config, check: &Check) -> Result
 /// Reconciles the pod network once, for tests that need a network.
 #[cfg(any(test, feature = "testbed"))]
 pub async fn configure(config: &NetworkConfig) -> Result<(), NetworkError> {
-    Reconciler::new(config, &|observed| observed.uplink().map(|link| link.mtu))?
-        .round()
-        .await
+    Reconciler::new(config, &|observed| observed.uplink().map(|link| link.mtu))?.round().await
 }
 
 struct Reconciler<'a> {
@@ -117,8 +108,7 @@ impl<'a> Reconciler<'a> {
         let rules = self.rules().await;
         let devices = self.devices().await;
         let mut families = self.plan.subnets.iter().map(|subnet| subnet.family);
-        let sysctls =
-            families.try_for_each(|family| sysctls::configure_kernel(family, rules.is_ok()));
+        let sysctls = families.try_for_each(|family| sysctls::configure_kernel(family, rules.is_ok()));
         let firewall = self.firewall().await.and(self.firewalld().await);
         rules.and(devices).and(sysctls)?;
         // Last: with this file containerd reports the network ready.
@@ -145,10 +135,8 @@ impl<'a> Reconciler<'a> {
     async fn devices(&mut self) -> Result<(), NetworkError> {
         if self.device_rounds > 0 {
             let results = &self.config.cni_results;
-            let mtu =
-                bridge::reconcile(&self.handle, &self.plan, results, self.pod_mtu, self.mtu).await;
-            dns_addresses::reconcile(&self.handle, &self.config.cluster_dns, self.config.dns)
-                .await?;
+            let mtu = bridge::reconcile(&self.handle, &self.plan, results, self.pod_mtu, self.mtu).await;
+            dns_addresses::reconcile(&self.handle, &self.config.cluster_dns, self.config.dns).await?;
             self.mtu = Some(mtu?);
             self.device_rounds -= 1;
         }

@@ -21,11 +21,7 @@ const KEEP_NDP: &str = "    icmpv6 type { nd-neighbor-solicit, nd-neighbor-adver
 fn deletion() -> String {
     let delete = |family| format!("table {family} {TABLE}\ndelete table {family} {TABLE}\n");
     let ipv6 = sysctls::has_ipv6().then_some("ip6");
-    ["bridge", "ip"]
-        .into_iter()
-        .chain(ipv6)
-        .map(delete)
-        .collect()
+    ["bridge", "ip"].into_iter().chain(ipv6).map(delete).collect()
 }
 
 /// Renders the pod network's nftables rules as text that replaces the previous rules.

@@ -38,9 +38,7 @@ pub(super) fn configure_kernel(family: IpFamily, has_rules: bool) -> Result<(), 
 /// to the host.
 pub(super) fn enable_ipv6_on_bridge() -> Result<(), NetworkError> {
     let names = ["accept_dad", "accept_ra", "disable_ipv6"];
-    names
-        .into_iter()
-        .try_for_each(|name| set_on_device("ipv6", BRIDGE, name, "0"))
+    names.into_iter().try_for_each(|name| set_on_device("ipv6", BRIDGE, name, "0"))
 }
 
 pub(super) fn has_ipv6() -> bool {
@@ -62,15 +60,10 @@ pub(super) fn allow_routing(family: IpFamily) -> Result<(), NetworkError> {
 /// Keeps router advertisements working on a forwarding host. With forwarding on, the kernel ignores them and drops their default route
 /// unless `accept_ra` is 2. The default for new devices is not changed, since they may belong to pods.
 fn keep_router_advertisements() -> Result<(), NetworkError> {
-    for entry in std::fs::read_dir(IPV6_DEVICES)
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
+    for entry in std::fs::read_dir(IPV6_DEVICES).into_iter().flatten().flatten() {
         let device = entry.file_name().to_string_lossy().into_owned();
         let has = |name, value| is(&format!("net/ipv6/conf/{device}/{name}"), value);
-        let is_hosts =
-            !matches!(&*device, "all" | "default" | "lo") && !device.starts_with(OWN_DEVICE);
+        let is_hosts = !matches!(&*device, "all" | "default" | "lo") && !device.starts_with(OWN_DEVICE);
         if is_hosts && has("accept_ra", "1") && has("forwarding", "0") {
             set_on_device("ipv6", &device, "accept_ra", "2")?;
         }
@@ -113,11 +106,7 @@ fn set(name: &str, value: &str) -> Result<(), NetworkError> {
     let path = PathBuf::from("/proc/sys").join(name);
     let error = |action| {
         let path = path.clone();
-        move |source| NetworkError::File {
-            action,
-            path,
-            source,
-        }
+        move |source| NetworkError::File { action, path, source }
     };
     let old = std::fs::read_to_string(&path).map_err(error("cannot read"))?;
     if old.trim() == value {

@@ -74,18 +74,12 @@ fn ipv6_rules(ip: Ipv6Addr, link_local: Ipv6Addr) -> Vec<String> {
         // The target address, which older versions of nft have no word for.
         let target = format!("@th,64,128 {:#x}", own.to_bits());
         let source = format!("ip6 saddr {{ {ip}, {link_local} }}");
-        rules.push(format!(
-            "{source} icmpv6 type nd-neighbor-advert {target} accept"
-        ));
-        rules.push(format!(
-            "ip6 saddr {own} icmpv6 type nd-neighbor-solicit accept"
-        ));
+        rules.push(format!("{source} icmpv6 type nd-neighbor-advert {target} accept"));
+        rules.push(format!("ip6 saddr {own} icmpv6 type nd-neighbor-solicit accept"));
     }
     rules.push("icmpv6 type nd-neighbor-advert drop".to_owned());
     // A bridge with a multicast querier sends solicitations only to those who have reported.
-    rules.push(format!(
-        "ip6 saddr {link_local} icmpv6 type mld2-listener-report accept"
-    ));
+    rules.push(format!("ip6 saddr {link_local} icmpv6 type mld2-listener-report accept"));
     rules.push(format!("ip6 saddr {ip} meta pkttype host accept"));
     rules
 }

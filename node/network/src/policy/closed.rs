@@ -29,36 +29,19 @@ impl ClosedPods {
         if self.retry_at.is_none_or(|at| Instant::now() < at) {
             return BTreeSet::new();
         }
-        std::mem::take(self)
-            .reported
-            .into_values()
-            .map(|key| key.namespace)
-            .collect()
+        std::mem::take(self).reported.into_values().map(|key| key.namespace).collect()
     }
 
-    pub(super) fn report<'a>(
-        &mut self,
-        pods: impl Iterator<Item = &'a Pod>,
-        agent: &dyn NodeAgent,
-    ) {
+    pub(super) fn report<'a>(&mut self, pods: impl Iterator<Item = &'a Pod>, agent: &dyn NodeAgent) {
         let now = pods.map(|pod| (pod.uid.clone(), pod.key.clone())).collect();
         let before = std::mem::replace(&mut self.reported, now);
-        for (uid, Key { namespace, name }) in self
-            .reported
-            .iter()
-            .filter(|(uid, _)| !before.contains_key(*uid))
-        {
+        for (uid, Key { namespace, name }) in self.reported.iter().filter(|(uid, _)| !before.contains_key(*uid)) {
             let message = format!(
                 "The pod's traffic is denied: the NetworkPolicies of namespace {namespace} have more than {MAX_NAMESPACE_ENTRIES} entries, or \
                  their rules and the pods that they select cost more than {MAX_COST} on this node. Delete or merge some of them"
             );
-            agent.record_warning(
-                reference("Pod", namespace, name, uid),
-                "NetworkPoliciesTooLarge",
-                message,
-            );
-            self.retry_at
-                .get_or_insert_with(|| Instant::now() + RETRY_PERIOD);
+            agent.record_warning(reference("Pod", namespace, name, uid), "NetworkPoliciesTooLarge", message);
+            self.retry_at.get_or_insert_with(|| Instant::now() + RETRY_PERIOD);
         }
     }
 }

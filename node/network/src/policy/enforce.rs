@@ -72,12 +72,7 @@ impl Enforcer {
     }
 
     /// Enforces the NetworkPolicies from `events` until that stream ends.
-    pub(crate) async fn run(
-        &self,
-        mut events: BoxStream<'static, Event>,
-        check: &Check,
-        agent: &dyn NodeAgent,
-    ) {
+    pub(crate) async fn run(&self, mut events: BoxStream<'static, Event>, check: &Check, agent: &dyn NodeAgent) {
         let mut own = self.gate.own.subscribe();
         let mut kernel = Kernel::inspect().await;
         let mut outage = None;
@@ -97,9 +92,7 @@ impl Enforcer {
                 if is_due && !report(check, kernel.sync(difference, self)).await {
                     wake = Some(Instant::now() + POLL_PERIOD);
                 }
-                kernel
-                    .closed
-                    .report(kernel.plan.iter().flat_map(Plan::closed_pods), agent);
+                kernel.closed.report(kernel.plan.iter().flat_map(Plan::closed_pods), agent);
             }
             if wake.is_none() {
                 if !is_listed && !kernel.is_inherited {
@@ -258,11 +251,7 @@ impl Kernel {
         }
     }
 
-    async fn sync(
-        &mut self,
-        change: Option<Difference>,
-        of: &Enforcer,
-    ) -> Result<(), NetworkError> {
+    async fn sync(&mut self, change: Option<Difference>, of: &Enforcer) -> Result<(), NetworkError> {
         let was_exact = std::mem::take(&mut self.is_exact);
         if let Some(mut change) = change {
             self.vacated.append(&mut change.vacated);
@@ -296,11 +285,7 @@ impl Kernel {
 
     /// Writes a change of the two NetworkPolicy nftables tables to the kernel. Each transaction covers both tables. If `change` is `None`,
     /// both tables are replaced in full.
-    async fn write(
-        &mut self,
-        change: Option<Difference>,
-        config: &PolicyConfig,
-    ) -> Result<(), NetworkError> {
+    async fn write(&mut self, change: Option<Difference>, config: &PolicyConfig) -> Result<(), NetworkError> {
         if self.watch.is_none() {
             self.watch = Some(TableWatch::new(&[NAME])?);
         }
@@ -350,9 +335,5 @@ pub(crate) async fn remove_rules() -> Result<(), NetworkError> {
             text += &delete(table);
         }
     }
-    if text.is_empty() {
-        Ok(())
-    } else {
-        nft::apply(NAME, &text).await
-    }
+    if text.is_empty() { Ok(()) } else { nft::apply(NAME, &text).await }
 }

@@ -19,9 +19,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The error for a pod whose NetworkPolicy rules were not installed in the kernel in time.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "NetworkPolicies are not enforced for this pod yet; the agent's health check network-policy says why"
-)]
+#[error("NetworkPolicies are not enforced for this pod yet; the agent's health check network-policy says why")]
 pub struct NotEnforced;
 
 /// The number of packets that were dropped in one direction for the pods that one NetworkPolicy isolates.
@@ -86,11 +84,7 @@ impl PolicyGate {
             let changes = old.is_none_or(|old| *old.pod != pod || old.sandbox != sandbox);
             if changes {
                 own.generation += 1;
-                let new = OwnPod {
-                    generation: own.generation,
-                    sandbox: sandbox.to_owned(),
-                    pod: Arc::new(pod),
-                };
+                let new = OwnPod { generation: own.generation, sandbox: sandbox.to_owned(), pod: Arc::new(pod) };
                 own.pods.insert(new.pod.uid.clone(), new);
             }
             changes
@@ -131,12 +125,7 @@ impl PolicyGate {
     }
 
     async fn wait_for(&self, uid: &str, enforced: &watch::Sender<u64>) -> Result<(), NotEnforced> {
-        let needed = self
-            .own
-            .borrow()
-            .pods
-            .get(uid)
-            .map_or(0, |pod| pod.generation);
+        let needed = self.own.borrow().pods.get(uid).map_or(0, |pod| pod.generation);
         let mut enforced = enforced.subscribe();
         let reached = enforced.wait_for(|generation| *generation >= needed);
         match tokio::time::timeout(WAIT_TIMEOUT, reached).await {
@@ -158,11 +147,7 @@ impl PolicyGate {
         let (listed, counters) = (nft::counters(FILTER_TABLE).await, self.counters.lock());
         let known = listed.into_iter().filter_map(|(name, packets)| {
             let (policy, direction) = counters.get(&name)?.clone();
-            Some(Denied {
-                policy,
-                direction,
-                packets,
-            })
+            Some(Denied { policy, direction, packets })
         });
         known.collect()
     }

@@ -68,21 +68,13 @@ impl Plan {
                 }
             }
         }
-        let owners = Owners {
-            cluster,
-            local: &local,
-        };
+        let owners = Owners { cluster, local: &local };
         let mut difference = Difference::default();
         let (filter, was_isolating) = (&mut difference.filter, !self.namespaces.is_empty());
         let addresses = Some(&changes.addresses).filter(|_| is_partial);
         self.sets.follow(owners, addresses, filter);
-        let grown = self
-            .namespaces
-            .iter()
-            .filter(|(_, rules)| !self.fits(rules, owners));
-        changes
-            .namespaces
-            .extend(grown.map(|(name, _)| name.clone()));
+        let grown = self.namespaces.iter().filter(|(_, rules)| !self.fits(rules, owners));
+        changes.namespaces.extend(grown.map(|(name, _)| name.clone()));
         if self.replace_rules(&changes.namespaces, owners, config, filter) {
             let all = self.namespaces.values();
             difference.counters = Some(all.flat_map(|rules| rules.counters.clone()).collect());
@@ -122,16 +114,12 @@ impl Plan {
     /// may appear more than once.
     pub(super) fn closed_pods(&self) -> impl Iterator<Item = &network_policy::Pod> {
         let closed = self.namespaces.values().filter(|rules| rules.is_closed);
-        closed
-            .flat_map(|rules| &rules.isolated)
-            .filter_map(|(ip, _)| self.local.get(ip)?.pod.as_ref())
+        closed.flat_map(|rules| &rules.isolated).filter_map(|(ip, _)| self.local.get(ip)?.pod.as_ref())
     }
 
     fn fits(&self, rules: &NamespaceRules, owners: Owners<'_>) -> bool {
         let free = FREE_SETS * owners.cluster.remote_addresses().len();
-        MAX_COST
-            .checked_sub(rules.cost)
-            .is_some_and(|left| self.sets.fit(&rules.sets, left + free, owners))
+        MAX_COST.checked_sub(rules.cost).is_some_and(|left| self.sets.fit(&rules.sets, left + free, owners))
     }
 
     /// Rebuilds the NetworkPolicy rules of the given `namespaces`, and records the changes in `edit`. Returns whether any of these
@@ -179,11 +167,7 @@ impl Plan {
 
     /// Updates the record of which pod has each of `addresses`, by looking them up in `owners`. Returns the addresses whose previous pod no
     /// longer has them.
-    fn follow_uids(
-        &mut self,
-        addresses: &BTreeSet<IpAddr>,
-        owners: Owners<'_>,
-    ) -> BTreeSet<IpAddr> {
+    fn follow_uids(&mut self, addresses: &BTreeSet<IpAddr>, owners: Owners<'_>) -> BTreeSet<IpAddr> {
         let mut vacated = addresses.clone();
         vacated.retain(|ip| {
             let new = owners.uid(*ip);

@@ -23,8 +23,7 @@ pub(crate) async fn check_support(config: &Config) -> Result<(), NetworkError> {
     let ports = json!([{"port": "web"}, {"port": 80, "endPort": 90}, {"protocol": "UDP"}]);
     let spec = json!({"ingress": [{"from": peers, "ports": ports}], "egress": [{"to": peers, "ports": ports}]});
     let policy: NetworkPolicy =
-        serde_json::from_value(json!({"metadata": {"name": "trial"}, "spec": spec}))
-            .expect("it is a NetworkPolicy");
+        serde_json::from_value(json!({"metadata": {"name": "trial"}, "spec": spec})).expect("it is a NetworkPolicy");
     let mut cluster = Cluster::new(Arc::default(), &config.node_name);
     cluster.apply(Update::Policy((&policy).into()));
     let sandboxes = [Sandbox {
@@ -32,11 +31,7 @@ pub(crate) async fn check_support(config: &Config) -> Result<(), NetworkError> {
         namespace: String::new(),
         port: "veth0".to_owned(),
         mac: [2; 6],
-        ips: config
-            .cluster_cidrs
-            .iter()
-            .map(|cidr| cidr.network())
-            .collect(),
+        ips: config.cluster_cidrs.iter().map(|cidr| cidr.network()).collect(),
     }];
     let local = local_pods(&cluster, &[Arc::new(Pod::default())], &sandboxes);
     let (mut plan, config) = (Plan::default(), PolicyConfig::from(config));

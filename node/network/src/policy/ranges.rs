@@ -17,10 +17,7 @@ pub(super) fn of_block(cidr: Cidr, except: &[Cidr]) -> Vec<Range> {
     let ((first, last), mut left) = (bounds(cidr.0), Vec::new());
     let mut next = Some(first);
     for (from, to) in merged(holes.map(|hole| bounds(hole.0)).collect()) {
-        left.extend(
-            next.filter(|next| *next < from)
-                .map(|next| (next, last.min(from - 1))),
-        );
+        left.extend(next.filter(|next| *next < from).map(|next| (next, last.min(from - 1))));
         next = to.checked_add(1).map(|next| next.max(first));
     }
     left.extend(next.map(|next| (next, last)));
@@ -50,9 +47,7 @@ pub(super) fn address(family: IpFamily, number: u128) -> String {
     match (family, u32::try_from(number)) {
         (IpFamily::V4, Ok(bits)) => Ipv4Addr::from_bits(bits).to_string(),
         // All eight groups: nft does not read every short form.
-        _ => (Ipv6Addr::from_bits(number).segments())
-            .map(|group| format!("{group:x}"))
-            .join(":"),
+        _ => (Ipv6Addr::from_bits(number).segments()).map(|group| format!("{group:x}")).join(":"),
     }
 }
 
@@ -71,13 +66,9 @@ pub(super) fn merged(mut ranges: Vec<Range>) -> Vec<Range> {
 
 /// Formats the union of the ranges as the right side of an nftables match, or returns `None` if it is empty.
 pub(super) fn text(ranges: Vec<Range>, show: impl Fn(u128) -> String) -> Option<String> {
-    let each = merged(ranges).into_iter().map(|(first, last)| {
-        if first == last {
-            show(first)
-        } else {
-            format!("{}-{}", show(first), show(last))
-        }
-    });
+    let each = merged(ranges)
+        .into_iter()
+        .map(|(first, last)| if first == last { show(first) } else { format!("{}-{}", show(first), show(last)) });
     match each.collect::<Vec<_>>().as_slice() {
         [] => None,
         [one] => Some(one.clone()),

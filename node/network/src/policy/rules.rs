@@ -22,8 +22,7 @@ const DIRECTIONS: [Direction; 2] = [Direction::Ingress, Direction::Egress];
 const PROTOCOLS: [Protocol; 3] = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
 /// The nftables rule that accepts IPv6 neighbor discovery. The forward hook needs it too, since `br_netfilter` passes such bridged packets
 /// through that hook. Routed packets have a lower hop limit and do not match.
-const NEIGHBOR_DISCOVERY: &str =
-    "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept";
+const NEIGHBOR_DISCOVERY: &str = "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept";
 
 /// The limit on the total size of one namespace's NetworkPolicy rules on a node. An element of an nftables set counts as 1, and a rule or a
 /// chain as [`RULE_COST`].
@@ -54,9 +53,7 @@ pub(super) fn base(config: &PolicyConfig) -> Ruleset {
             base.set("map", &map, &format!("type {kind} : verdict;"));
             base.set("set", &hairpins, &format!("type {kind} . {kind};"));
             // A pod cannot block access to itself.
-            rules.push(format!(
-                "{from_pod}{ip} saddr . {ip} daddr @{hairpins} accept"
-            ));
+            rules.push(format!("{from_pod}{ip} saddr . {ip} daddr @{hairpins} accept"));
             rules.push(format!("{ip} {end} vmap @{map}"));
         }
         // After the proxy has refused connections to Services without endpoints.
@@ -91,12 +88,8 @@ impl NamespaceRules {
         let state = &*owners.cluster.state;
         let first = state.policies.range(Key::new(namespace, "")..).next();
         first.filter(|(key, _)| key.namespace == namespace)?;
-        let mut builder = Builder {
-            cluster: owners.cluster,
-            config,
-            chains: HashMap::new(),
-            rules: NamespaceRules::default(),
-        };
+        let mut builder =
+            Builder { cluster: owners.cluster, config, chains: HashMap::new(), rules: NamespaceRules::default() };
         builder.rules.filter = base(config);
         for (ip, local) in owners.local {
             if local.namespace == namespace && config.families.contains(&IpFamily::of(*ip)) {
@@ -110,11 +103,7 @@ impl NamespaceRules {
     /// Replaces a namespace's NetworkPolicy rules with rules that deny all traffic of the pods that they isolate, in the directions in
     /// which those pods are isolated.
     pub(super) fn closed(self, config: &PolicyConfig) -> Self {
-        let mut closed = NamespaceRules {
-            filter: base(config),
-            is_closed: true,
-            ..Self::default()
-        };
+        let mut closed = NamespaceRules { filter: base(config), is_closed: true, ..Self::default() };
         for (ip, direction) in self.isolated {
             closed.dispatch(ip, direction, "drop".to_owned());
         }
@@ -198,9 +187,9 @@ impl<'a> Builder<'a> {
             if direction == Direction::Egress {
                 rules.extend(self.cluster_dns(rule));
             }
-            let costs = rules[known..].iter().map(|text| {
-                RULE_COST * (1 + text.matches('{').count()) + text.matches(',').count()
-            });
+            let costs = rules[known..]
+                .iter()
+                .map(|text| RULE_COST * (1 + text.matches('{').count()) + text.matches(',').count());
             self.rules.cost += costs.sum::<usize>();
         }
         let key = policy.key.to_string();
@@ -304,9 +293,8 @@ impl<'a> Builder<'a> {
             {
                 continue;
             }
-            let is_allowed = |own: &&NamedPort| {
-                rule.ports.is_empty() || rule.ports.iter().any(|port| covers(port, own))
-            };
+            let is_allowed =
+                |own: &&NamedPort| rule.ports.is_empty() || rule.ports.iter().any(|port| covers(port, own));
             rules.extend(pod.ports.iter().filter(is_allowed).map(|own| {
                 let (family, word) = (IpFamily::of(*ip).nft(), word(own.protocol));
                 format!("{family} daddr {ip} meta l4proto {word} ct original proto-dst 53 accept")

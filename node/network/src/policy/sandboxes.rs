@@ -32,8 +32,7 @@ pub(super) fn read(results: &Path) -> Vec<Sandbox> {
     let ours = files.filter(|file| file.file_name().to_string_lossy().starts_with(FILE_PREFIX));
     let records = ours.filter_map(|file| std::fs::read(file.path()).ok());
     let all = records.filter_map(|bytes| parse(&serde_json::from_slice(&bytes).ok()?));
-    all.filter(|sandbox| nix::net::if_::if_nametoindex(sandbox.port.as_str()).is_ok())
-        .collect()
+    all.filter(|sandbox| nix::net::if_::if_nametoindex(sandbox.port.as_str()).is_ok()).collect()
 }
 
 fn parse(record: &Value) -> Option<Sandbox> {

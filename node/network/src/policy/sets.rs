@@ -34,10 +34,7 @@ impl AddressSet {
             }
             Self::Ports(family, direction, protocol, port) => {
                 let (ip, word) = (family.nft(), word(*protocol));
-                format!(
-                    "ports-{direction}-{ip}-{word}-{}",
-                    hash(&format!("{port:?}"))
-                )
+                format!("ports-{direction}-{ip}-{word}-{}", hash(&format!("{port:?}")))
             }
         }
     }
@@ -61,19 +58,13 @@ impl AddressSet {
         match self {
             Self::Peers(family, _) | Self::Ports(family, ..) if *family != IpFamily::of(ip) => {}
             Self::Peers(_, peers) => {
-                if peers
-                    .iter()
-                    .any(|peer| owners.cluster.state.peer_selects(peer, pod))
-                {
+                if peers.iter().any(|peer| owners.cluster.state.peer_selects(peer, pod)) {
                     to.insert((ip, None));
                 }
             }
             Self::Ports(_, Direction::Ingress, ..) if !owners.local.contains_key(&ip) => {}
             Self::Ports(_, _, protocol, names) => {
-                let named = pod
-                    .ports
-                    .iter()
-                    .filter(|port| port.protocol == *protocol && names.contains(&port.name));
+                let named = pod.ports.iter().filter(|port| port.protocol == *protocol && names.contains(&port.name));
                 to.extend(named.map(|named| (ip, Some(named.port))));
             }
         }
@@ -89,18 +80,14 @@ impl AddressSet {
                     match peer {
                         Peer::Pods { namespace, .. } => names.extend([namespace]),
                         Peer::Namespaces { namespaces, .. } => {
-                            let matching = state
-                                .namespaces
-                                .values()
-                                .filter(|one| namespaces.matches(&one.labels));
+                            let matching = state.namespaces.values().filter(|one| namespaces.matches(&one.labels));
                             names.extend(matching.map(|one| &one.name));
                         }
                         Peer::Any | Peer::Block { .. } => {}
                     }
                 }
                 let pods = names.into_iter().flat_map(|name| state.pods_in(name));
-                let pods =
-                    pods.filter(|pod| peers.iter().any(|peer| state.peer_selects(peer, pod)));
+                let pods = pods.filter(|pod| peers.iter().any(|peer| state.peer_selects(peer, pod)));
                 candidates.extend(pods.flat_map(|pod| &pod.ips));
             }
             Self::Ports(_, Direction::Ingress, ..) => {}
@@ -143,16 +130,9 @@ impl Sets {
 
     /// Updates the elements of the nftables address sets for the pod IPs in `addresses`, which have changed, or for all pod IPs if
     /// `addresses` is `None`. The removals and additions are written to `edit`.
-    pub(super) fn follow(
-        &mut self,
-        owners: Owners<'_>,
-        addresses: Option<&BTreeSet<IpAddr>>,
-        edit: &mut Edit,
-    ) {
+    pub(super) fn follow(&mut self, owners: Owners<'_>, addresses: Option<&BTreeSet<IpAddr>>, edit: &mut Edit) {
         let pods = addresses.into_iter().flatten();
-        let pods: Vec<_> = pods
-            .filter_map(|ip| Some((*ip, owners.pod(*ip)?)))
-            .collect();
+        let pods: Vec<_> = pods.filter_map(|ip| Some((*ip, owners.pod(*ip)?))).collect();
         for (name, Filled { set, elements, .. }) in &mut self.0 {
             let (mut old, mut new) = (BTreeSet::new(), BTreeSet::new());
             match addresses {
@@ -177,12 +157,7 @@ impl Sets {
 
     /// Returns whether the address sets in `sets` have at most `limit` elements in total. Sets that are not cached yet are computed only to
     /// count them, and are not added to the cache.
-    pub(super) fn fit(
-        &self,
-        sets: &BTreeMap<String, AddressSet>,
-        limit: usize,
-        owners: Owners<'_>,
-    ) -> bool {
+    pub(super) fn fit(&self, sets: &BTreeMap<String, AddressSet>, limit: usize, owners: Owners<'_>) -> bool {
         let mut sizes = sets.iter().map(|(name, set)| match self.0.get(name) {
             Some(filled) => filled.elements.len(),
             None => set.elements(owners).len(),
@@ -195,11 +170,7 @@ impl Sets {
         let filled = self.0.entry(name.to_owned()).or_insert_with(|| {
             let (set, elements) = (set.clone(), set.elements(of));
             set.write(&mut edit.after, name, elements.iter());
-            Filled {
-                set,
-                users: 0,
-                elements,
-            }
+            Filled { set, users: 0, elements }
         });
         filled.users += 1;
     }

@@ -34,26 +34,18 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const SILENCE: Duration = Duration::from_millis(40);
 
 fn can_run() -> bool {
-    missing(&["nft", "ip"])
-        .map(testbed_core::skip::because)
-        .is_none()
+    missing(&["nft", "ip"]).map(testbed_core::skip::because).is_none()
 }
 
 /// Returns the IPv4 and the IPv6 address with the host number `host` in the pod network of the test node with the index `node`. Host number
 /// 1 is the gateway.
 fn addresses(node: usize, host: usize) -> [IpAddr; 2] {
-    let both = [
-        format!("10.42.{node}.{host}"),
-        format!("fd42:0:0:{node}::{host}"),
-    ];
+    let both = [format!("10.42.{node}.{host}"), format!("fd42:0:0:{node}::{host}")];
     both.map(|text| text.parse().expect("an address"))
 }
 
 /// Runs the future that `make` creates on a new thread inside the network namespace `inside`.
-fn spawn<F: Future>(
-    inside: &Namespace,
-    make: impl FnOnce() -> F + Send + 'static,
-) -> std::thread::JoinHandle<()> {
+fn spawn<F: Future>(inside: &Namespace, make: impl FnOnce() -> F + Send + 'static) -> std::thread::JoinHandle<()> {
     inside.run(|| {
         std::thread::spawn(|| {
             let mut builder = tokio::runtime::Builder::new_current_thread();
@@ -156,10 +148,7 @@ struct Node {
 impl Node {
     fn new(index: usize, bridge_netfilter: bool) -> Node {
         let (host, dir) = (Host::new(), tempfile::tempdir().expect("a directory"));
-        let cidrs = [
-            format!("10.42.{index}.0/24"),
-            format!("fd42:0:0:{index}::/64"),
-        ];
+        let cidrs = [format!("10.42.{index}.0/24"), format!("fd42:0:0:{index}::/64")];
         let network = testbed::network(dir.path(), &[&cidrs[0], &cidrs[1]]);
         let configure = || async move { testbed::configure(&network).await };
         host.net.block_on(configure).expect("the pod network");
@@ -175,19 +164,13 @@ impl Node {
     fn sandbox(&self, host: usize, pod: &Value) -> Host {
         let (sandbox, port) = (Host::new(), format!("veth{host}"));
         self.host.net.plug(&port, &sandbox.net);
-        self.host.net.sh(&format!(
-            "ip link set {port} master xebec0; ip link set {port} type bridge_slave hairpin on"
-        ));
+        self.host.net.sh(&format!("ip link set {port} master xebec0; ip link set {port} type bridge_slave hairpin on"));
         let ([v4, v6], [via4, via6]) = (addresses(self.index, host), addresses(self.index, 1));
         let link = sandbox.net.sh(&format!(
             "set -e; ip addr add {v4}/24 dev eth0; ip addr add {v6}/64 dev eth0 nodad
              ip route add default via {via4}; ip route add default via {via6}; ip -brief link show eth0"
         ));
-        self.record(
-            host,
-            link.split_whitespace().nth(2).expect("a MAC address"),
-            pod,
-        );
+        self.record(host, link.split_whitespace().nth(2).expect("a MAC address"), pod);
         sandbox
     }
 
@@ -210,9 +193,7 @@ impl Node {
             node_name: format!("node-{}", self.index),
             families: vec![IpFamily::V4, IpFamily::V6],
             cluster_cidrs: Vec::new(),
-            cluster_dns: ["10.43.0.10", "fd43::a"]
-                .map(|ip| ip.parse().expect("an address"))
-                .into(),
+            cluster_dns: ["10.43.0.10", "fd43::a"].map(|ip| ip.parse().expect("an address")).into(),
             cni_results: Some(self.dir.path().to_owned()),
         };
         let (gate, stop) = (Arc::new(PolicyGate::default()), CancellationToken::new());
@@ -220,20 +201,10 @@ impl Node {
         let ((events, stream), health) = (unbounded(), health::Health::default());
         let (check, stopped) = (health.check("network-policy", ""), stop.clone());
         let thread = spawn(&self.host.net, move || async move {
-            let run = stopped.run_until_cancelled(enforcer.run(
-                stream.boxed(),
-                &check,
-                &testbed::NoAgent,
-            ));
+            let run = stopped.run_until_cancelled(enforcer.run(stream.boxed(), &check, &testbed::NoAgent));
             tokio::join!(run, enforcer.keep_saved(&stopped));
         });
-        Agent {
-            gate,
-            events,
-            health,
-            stop,
-            thread: Some(thread),
-        }
+        Agent { gate, events, health, stop, thread: Some(thread) }
     }
 }
 
@@ -262,9 +233,7 @@ impl Agent {
     fn send_alone(&self, updates: Vec<Update>) {
         for updates in [updates, Vec::new()] {
             let enforced = self.gate.enforced.subscribe();
-            self.events
-                .unbounded_send(Event::Changes(updates))
-                .expect("it runs");
+            self.events.unbounded_send(Event::Changes(updates)).expect("it runs");
             eventually("a round ends", || enforced.has_changed().expect("it runs"));
         }
     }
@@ -280,8 +249,7 @@ impl Agent {
     /// Registers a pod and its addresses with the `PolicyGate`, as the pod's worker does once the sandbox runs.
     fn hand_in(&self, pod: &Value, ips: [IpAddr; 2]) {
         let pod = from_value(pod.clone()).expect("a pod");
-        self.gate
-            .set(&pod, "sandbox", &ips.map(|ip| ip.to_string()));
+        self.gate.set(&pod, "sandbox", &ips.map(|ip| ip.to_string()));
     }
 
     fn admits(&self, uid: &str, limit: Duration) -> bool {
@@ -303,9 +271,7 @@ fn update(object: &Value) -> Update {
     let object = object.clone();
     match object["kind"].as_str() {
         Some("Pod") => Update::Pod((&from_value::<core::Pod>(object).expect("a pod")).into()),
-        Some("Namespace") => {
-            Update::Namespace((&from_value::<core::Namespace>(object).expect("a namespace")).into())
-        }
+        Some("Namespace") => Update::Namespace((&from_value::<core::Namespace>(object).expect("a namespace")).into()),
         _ => Update::Policy((&from_value::<NetworkPolicy>(object).expect("a policy")).into()),
     }
 }

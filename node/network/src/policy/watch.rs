@@ -43,12 +43,7 @@ pub(crate) enum WatchError {
 
 /// Returns an endless stream of policy events, which reconnects to the masters when necessary.
 pub(crate) fn watch(client: kube::Client) -> BoxStream<'static, Event> {
-    let watch = Watch {
-        client,
-        connection: None,
-        backoff: Backoff::new(FIRST_BACKOFF, MAX_BACKOFF),
-        has_tried: false,
-    };
+    let watch = Watch { client, connection: None, backoff: Backoff::new(FIRST_BACKOFF, MAX_BACKOFF), has_tried: false };
     let steps = futures::stream::unfold(watch, |mut watch| async move {
         let events = watch.step().await.unwrap_or_else(|error| {
             watch.connection = None;
@@ -100,11 +95,7 @@ impl Watch {
         };
         let mut events = Vec::new();
         for line in lines {
-            read(
-                serde_json::from_str(&line?)?,
-                &mut connection.partial,
-                &mut events,
-            );
+            read(serde_json::from_str(&line?)?, &mut connection.partial, &mut events);
         }
         if connection.partial.is_none() {
             self.backoff.reset();
@@ -131,10 +122,7 @@ async fn connect(client: &kube::Client) -> Result<Connection, WatchError> {
     let request = http::Request::get(format!("{PATH}?watch=true")).body(Vec::new());
     let request = request.map_err(|error| Box::new(kube::Error::HttpError(error)))?;
     let body = client.request_stream(request).await.map_err(Box::new)?;
-    Ok(Connection {
-        lines: body.lines().ready_chunks(BATCH).boxed(),
-        partial: Some(State::default()),
-    })
+    Ok(Connection { lines: body.lines().ready_chunks(BATCH).boxed(), partial: Some(State::default()) })
 }
 
 #[cfg(test)]

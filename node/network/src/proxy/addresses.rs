@@ -8,14 +8,11 @@ use tokio::time::Interval;
 use crate::services::ServiceCache;
 
 pub(super) fn all() -> impl Iterator<Item = IpAddr> {
-    nix::ifaddrs::getifaddrs()
-        .into_iter()
-        .flatten()
-        .filter_map(|interface| {
-            let address = interface.address?;
-            let v4 = address.as_sockaddr_in().map(|a| IpAddr::from(a.ip()));
-            v4.or_else(|| address.as_sockaddr_in6().map(|a| IpAddr::from(a.ip())))
-        })
+    nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|interface| {
+        let address = interface.address?;
+        let v4 = address.as_sockaddr_in().map(|a| IpAddr::from(a.ip()));
+        v4.or_else(|| address.as_sockaddr_in6().map(|a| IpAddr::from(a.ip())))
+    })
 }
 
 /// Returns the addresses at which other machines can reach this one, including the masters' virtual IP.
@@ -37,10 +34,7 @@ pub(super) async fn changed(
 ) -> BTreeSet<IpAddr> {
     loop {
         timer.tick().await;
-        let are_needed = services
-            .state()
-            .services()
-            .any(|service| service.at_node_addresses);
+        let are_needed = services.state().services().any(|service| service.at_node_addresses);
         if let Some(now) = are_needed.then(reachable).filter(|now| now != known) {
             return now;
         }

@@ -33,10 +33,7 @@ const RESTORE_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// Until Services and EndpointSlices have been listed, the rules of the agent's previous run are left unchanged, so that a restart does not
 /// interrupt traffic. If those rules are lost in the meantime, they are restored from the checkpoint.
-pub(crate) async fn run(
-    configs: Vec<ProxyConfig>,
-    mut inputs: ProxyInputs,
-) -> Result<(), NetworkError> {
+pub(crate) async fn run(configs: Vec<ProxyConfig>, mut inputs: ProxyInputs) -> Result<(), NetworkError> {
     let Some(first) = configs.first().cloned() else {
         return Ok(());
     };
@@ -60,10 +57,7 @@ pub(crate) async fn run(
             tracing::warn!("another program changed the service rules; restoring them");
             sleep_until(next_restore).await;
             next_restore = tokio::time::Instant::now() + RESTORE_INTERVAL;
-            proxy
-                .kernels
-                .iter_mut()
-                .for_each(|kernel| kernel.rules = None);
+            proxy.kernels.iter_mut().for_each(|kernel| kernel.rules = None);
             if !start.rules_lost() && !inputs.services.synced() {
                 let cause = "the service rules were changed, and no checkpoint has the Services";
                 inputs.check.fail_with_fix(cause, "make a master reachable");
@@ -114,40 +108,23 @@ struct Proxy {
 impl Proxy {
     fn rules(&self) -> Vec<(IpFamily, Option<&Rules>)> {
         let kernels = self.kernels.iter();
-        kernels
-            .map(|kernel| (kernel.config.family(), kernel.rules.as_ref()))
-            .collect()
+        kernels.map(|kernel| (kernel.config.family(), kernel.rules.as_ref())).collect()
     }
 
     /// Computes the service proxy's desired rules for the Services that changed, as one plan for each IP family. Returns `None` while the
     /// kernel's rules must be left alone: the Services are not synced yet, and either there is no checkpoint or the previous run's rules
     /// still apply.
-    fn plans(
-        &mut self,
-        inputs: &mut ProxyInputs,
-        start: &mut Startup,
-        synced: bool,
-    ) -> Option<Vec<Plan>> {
+    fn plans(&mut self, inputs: &mut ProxyInputs, start: &mut Startup, synced: bool) -> Option<Vec<Plan>> {
         let configs = || self.kernels.iter().map(|kernel| &kernel.config);
         let known = inputs.host_ports.borrow_and_update().clone();
         let dns: Vec<IpAddr> = configs().filter_map(|config| config.cluster_dns).collect();
         let host_ports = start.host_ports(&known, &dns);
         let node = inputs.node.borrow_and_update().clone();
-        let changed = inputs
-            .services
-            .take_changed()
-            .filter(|_| self.planned.is_some());
+        let changed = inputs.services.take_changed().filter(|_| self.planned.is_some());
         let listed = inputs.services.state();
-        let state = if synced {
-            &*listed
-        } else {
-            start.services(&known)?
-        };
+        let state = if synced { &*listed } else { start.services(&known)? };
         let first = configs().next()?;
-        let mut own = NodeState {
-            zone: node.zone,
-            ..NodeState::default()
-        };
+        let mut own = NodeState { zone: node.zone, ..NodeState::default() };
         if first.services {
             own.rejected = self.budget.rejected(state, changed.as_ref(), first.mode);
             if !node.excluded {
@@ -165,9 +142,7 @@ impl Proxy {
             warn(&*inputs.agent, state, &before, &own);
         }
         let scope = changed.filter(|_| own == before);
-        let plans = configs()
-            .map(|config| Plan::new(state, scope.as_ref(), config, &own, &host_ports))
-            .collect();
+        let plans = configs().map(|config| Plan::new(state, scope.as_ref(), config, &own, &host_ports)).collect();
         self.planned = synced.then_some(own);
         Some(plans)
     }
@@ -186,11 +161,7 @@ impl Proxy {
     /// numbers of local endpoints are not added up, because a pod has an endpoint in each family.
     fn health_checks(&self) -> BTreeMap<Key, HealthCheck> {
         let mut all = BTreeMap::new();
-        for (key, check) in self
-            .kernels
-            .iter()
-            .flat_map(|kernel| &kernel.plan.health_checks)
-        {
+        for (key, check) in self.kernels.iter().flat_map(|kernel| &kernel.plan.health_checks) {
             let known = all.entry(key.clone()).or_insert(*check);
             known.endpoints = known.endpoints.max(check.endpoints);
         }
@@ -208,10 +179,7 @@ fn warn(agent: &dyn NodeAgent, state: &ServiceState, before: &NodeState, now: &N
         );
         agent.record_warning(service.reference(), "ServiceTooLarge", message);
     }
-    let new = now
-        .conflicts
-        .keys()
-        .filter(|key| before.conflicts.get(*key) != now.conflicts.get(*key));
+    let new = now.conflicts.keys().filter(|key| before.conflicts.get(*key) != now.conflicts.get(*key));
     for service in state.some_services(Some(&new.cloned().collect())) {
         if let Some(message) = now.conflicts[&service.key()].message() {
             agent.record_warning(service.reference(), "PortUnavailable", message);
@@ -229,11 +197,7 @@ pub(super) struct Kernel {
 
 impl Kernel {
     pub(super) fn new(config: ProxyConfig) -> Kernel {
-        Kernel {
-            config,
-            plan: Plan::default(),
-            rules: None,
-        }
+        Kernel { config, plan: Plan::default(), rules: None }
     }
 
     /// Merges a newer plan and writes it to the kernel. If the current rules are unknown or a change is rejected, all rules are replaced.
@@ -268,9 +232,7 @@ impl Kernel {
 async fn clear_flows(family: IpFamily, before: UdpFrontends, now: UdpFrontends) {
     let forget = move || {
         let own = addresses::all().collect();
-        delete_udp_flows(family, |flow| {
-            now.is_stale(&before, &own, flow.destination, flow.endpoint)
-        })
+        delete_udp_flows(family, |flow| now.is_stale(&before, &own, flow.destination, flow.endpoint))
     };
     match tokio::task::spawn_blocking(forget).await {
         Ok(Ok(0)) => {}

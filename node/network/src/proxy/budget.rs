@@ -32,12 +32,8 @@ impl Budget {
         changed: Option<&BTreeSet<Key>>,
         mode: ProxyMode,
     ) -> BTreeSet<Key> {
-        self.0
-            .retain(|key, _| changed.is_some_and(|changed| !changed.contains(key)));
-        let services = state
-            .some_services(changed)
-            .into_iter()
-            .filter(|s| s.proxied && !s.cluster_ips.is_empty());
+        self.0.retain(|key, _| changed.is_some_and(|changed| !changed.contains(key)));
+        let services = state.some_services(changed).into_iter().filter(|s| s.proxied && !s.cluster_ips.is_empty());
         let costs = services.map(|service| (service.key(), cost(service, state, mode)));
         self.0.extend(costs.filter(|(_, cost)| *cost > SMALL_COST));
         let mut large: Vec<_> = self.0.iter().collect();
@@ -58,8 +54,7 @@ fn cost(service: &ServiceInfo, state: &ServiceState, mode: ProxyMode) -> usize {
         (ProxyMode::Nftables, Some(_)) => (1, SET_COST),
         (ProxyMode::Iptables, _) => (2, RULE_COST),
     };
-    let addresses =
-        service.cluster_ips.len() + service.external_ips.len() + service.load_balancer_ips.len();
+    let addresses = service.cluster_ips.len() + service.external_ips.len() + service.load_balancer_ips.len();
     // With source ranges, the load balancer's own addresses may become further ones.
     let ranges = match service.source_ranges.len() {
         0 => 0,
@@ -70,8 +65,7 @@ fn cost(service: &ServiceInfo, state: &ServiceState, mode: ProxyMode) -> usize {
         targets += slice.ports.len().min(ports) * slice.endpoints.len();
         slice_ports += 1 + slice.ports.len();
     }
-    ports * (addresses * of_address + (2 + ranges) * RULE_COST + slice_ports / COMPARISONS)
-        + targets * of_endpoint
+    ports * (addresses * of_address + (2 + ranges) * RULE_COST + slice_ports / COMPARISONS) + targets * of_endpoint
 }
 
 #[cfg(test)]
@@ -82,16 +76,9 @@ mod tests {
     use crate::services::SliceInfo;
 
     /// Adds a Service with the given numbers of ports, external addresses, source ranges and endpoints.
-    fn put(
-        state: &mut ServiceState,
-        namespace: &str,
-        name: &str,
-        [ports, external, ranges, endpoints]: [u32; 4],
-    ) {
+    fn put(state: &mut ServiceState, namespace: &str, name: &str, [ports, external, ranges, endpoints]: [u32; 4]) {
         let many = |count, one: fn(u32, std::net::Ipv4Addr) -> Value| -> Value {
-            (1..=count)
-                .map(|n| one(n, (0x0a00_0000 + n).into()))
-                .collect()
+            (1..=count).map(|n| one(n, (0x0a00_0000 + n).into())).collect()
         };
         let ports = many(ports, |n, _| json!({"name": format!("p{n}"), "port": n}));
         let metadata = json!({"namespace": namespace, "name": name, "labels": {"kubernetes.io/service-name": name}});
@@ -99,10 +86,7 @@ mod tests {
             "loadBalancerSourceRanges": many(ranges, |_, ip| json!(format!("{ip}/32")))});
         let slice = json!({"metadata": metadata, "ports": ports, "endpoints": many(endpoints, |_, ip| json!({"addresses": [ip]}))});
         state.apply_service(
-            ServiceInfo::from_api(
-                &from_value(json!({"metadata": metadata, "spec": spec})).unwrap(),
-            )
-            .unwrap(),
+            ServiceInfo::from_api(&from_value(json!({"metadata": metadata, "spec": spec})).unwrap()).unwrap(),
         );
         state.apply_slice(SliceInfo::from_api(&from_value(slice).unwrap()).unwrap());
     }
@@ -116,17 +100,9 @@ mod tests {
             for (namespace, name) in [("a", "first"), ("a", "second"), ("b", "other")] {
                 put(&mut state, namespace, name, shape);
             }
-            assert_eq!(
-                budget.rejected(&state, None, ProxyMode::Nftables),
-                key("second"),
-                "{shape:?}"
-            );
+            assert_eq!(budget.rejected(&state, None, ProxyMode::Nftables), key("second"), "{shape:?}");
             put(&mut state, "a", "first", [1; 4]);
-            assert!(
-                budget
-                    .rejected(&state, Some(&key("first")), ProxyMode::Nftables)
-                    .is_empty()
-            );
+            assert!(budget.rejected(&state, Some(&key("first")), ProxyMode::Nftables).is_empty());
         }
     }
 }

@@ -50,11 +50,7 @@ pub(super) fn endpoints(
     };
     let usable = |accept: &dyn Fn(&Endpoint) -> bool, ready: &dyn Fn(&Endpoint) -> bool| {
         let ready = pick(&|e| accept(e) && e.ready && ready(e));
-        if ready.is_empty() {
-            pick(&|e| accept(e) && is_ending(e))
-        } else {
-            ready
-        }
+        if ready.is_empty() { pick(&|e| accept(e) && is_ending(e)) } else { ready }
     };
     PortEndpoints {
         cluster: usable(&|_| true, &|e| near.includes(e, here)),
@@ -64,24 +60,14 @@ pub(super) fn endpoints(
 }
 
 /// Returns the endpoints of one Service port and IP family, from all of the Service's slices. Each address appears once.
-fn find<'a>(
-    state: &'a ServiceState,
-    service: &ServiceInfo,
-    port: &ServicePort,
-    family: IpFamily,
-) -> Vec<Found<'a>> {
+fn find<'a>(state: &'a ServiceState, service: &ServiceInfo, port: &ServicePort, family: IpFamily) -> Vec<Found<'a>> {
     let mut found: BTreeMap<SocketAddr, &Endpoint> = BTreeMap::new();
     for slice in state.slices(&service.key()).filter(|slice| !slice.headless) {
         let ports = slice.ports.iter();
-        for number in ports
-            .filter(|p| p.name == port.name && p.protocol == port.protocol)
-            .map(|p| p.port)
-        {
+        for number in ports.filter(|p| p.name == port.name && p.protocol == port.protocol).map(|p| p.port) {
             for endpoint in &slice.endpoints {
                 if IpFamily::of(endpoint.address) == family {
-                    let known = found
-                        .entry(SocketAddr::new(endpoint.address, number))
-                        .or_insert(endpoint);
+                    let known = found.entry(SocketAddr::new(endpoint.address, number)).or_insert(endpoint);
                     // While a pod moves between slices both list it: the better news is the newer one.
                     if endpoint.ready && !known.ready {
                         *known = endpoint;
@@ -107,8 +93,7 @@ enum Locality {
 /// would get all the traffic, or this node would have none.
 fn near<'a>(ready: impl Iterator<Item = &'a Endpoint> + Clone, here: NodeTopology<'_>) -> Locality {
     let hinted = |advice: fn(&Endpoint) -> &[String], own: &str| {
-        ready.clone().all(|e| !advice(e).is_empty())
-            && ready.clone().any(|e| advice(e).iter().any(|a| a == own))
+        ready.clone().all(|e| !advice(e).is_empty()) && ready.clone().any(|e| advice(e).iter().any(|a| a == own))
     };
     if hinted(|e| &e.for_nodes, here.node) {
         Locality::Node
@@ -130,16 +115,9 @@ impl Locality {
 }
 
 /// How many ready endpoints of a Service are on this node, whatever their ports.
-pub(super) fn ready_here(
-    state: &ServiceState,
-    service: &ServiceInfo,
-    here: NodeTopology<'_>,
-) -> usize {
+pub(super) fn ready_here(state: &ServiceState, service: &ServiceInfo, here: NodeTopology<'_>) -> usize {
     let key = service.key();
-    let all = state
-        .slices(&key)
-        .filter(|slice| !slice.headless)
-        .flat_map(|slice| &slice.endpoints);
+    let all = state.slices(&key).filter(|slice| !slice.headless).flat_map(|slice| &slice.endpoints);
     let all = all.filter(|e| IpFamily::of(e.address) == here.family);
     let ready = all.filter(|e| e.ready && e.node.as_deref() == Some(here.node));
     ready.map(|e| e.address).collect::<BTreeSet<_>>().len()

@@ -26,46 +26,25 @@ impl Conflict {
 /// Returns the conflicts between a Service's `externalIPs` and the addresses of load balancers, keyed by Service. Services that are too
 /// large to get proxy rules are skipped, so the size limit for proxy rules also bounds the work of this function.
 pub(super) fn conflicts(state: &ServiceState, own: &NodeState) -> BTreeMap<Key, Conflict> {
-    let external = state
-        .services()
-        .filter(|s| !s.external_ips.is_empty() && !own.rejected.contains(&s.key()));
-    let external: Vec<_> = external
-        .filter(|s| s.proxied && !s.cluster_ips.is_empty())
-        .collect();
+    let external = state.services().filter(|s| !s.external_ips.is_empty() && !own.rejected.contains(&s.key()));
+    let external: Vec<_> = external.filter(|s| s.proxied && !s.cluster_ips.is_empty()).collect();
     let wanted: BTreeSet<_> = external.iter().flat_map(|s| &s.external_ips).collect();
     let mut conflicts = BTreeMap::<Key, Conflict>::new();
     if wanted.is_empty() {
         return conflicts;
     }
     let mut owners = BTreeMap::<IpAddr, BTreeMap<_, &str>>::new();
-    for balancer in state
-        .services()
-        .filter(|s| s.granted_ports.is_some() && !own.rejected.contains(&s.key()))
-    {
+    for balancer in state.services().filter(|s| s.granted_ports.is_some() && !own.rejected.contains(&s.key())) {
         let unlisted = own.addresses.iter().filter(|_| balancer.at_node_addresses);
-        for address in unlisted
-            .chain(&balancer.load_balancer_ips)
-            .filter(|ip| wanted.contains(ip))
-        {
+        for address in unlisted.chain(&balancer.load_balancer_ips).filter(|ip| wanted.contains(ip)) {
             let ports = balancer.granted_ports.iter().flatten();
-            owners
-                .entry(*address)
-                .or_default()
-                .extend(ports.map(|port| (*port, balancer.namespace.as_str())));
+            owners.entry(*address).or_default().extend(ports.map(|port| (*port, balancer.namespace.as_str())));
         }
     }
     for service in external {
-        for (address, owners) in service
-            .external_ips
-            .iter()
-            .filter_map(|ip| owners.get_key_value(ip))
-        {
+        for (address, owners) in service.external_ips.iter().filter_map(|ip| owners.get_key_value(ip)) {
             let ports = service.ports.iter().map(|port| (port.protocol, port.port));
-            for port in ports.filter(|port| {
-                owners
-                    .get(port)
-                    .is_some_and(|owner| *owner != service.namespace)
-            }) {
+            for port in ports.filter(|port| owners.get(port).is_some_and(|owner| *owner != service.namespace)) {
                 let conflict = conflicts.entry(service.key()).or_default();
                 conflict.addresses.insert(*address);
                 conflict.ports.insert(port);

@@ -13,9 +13,7 @@ use super::nftables::{Table, table_name};
 use super::plan::Plan;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
-use crate::kernel::iptables::{
-    RulePosition, RuleWatch, Saved, ensure, is_installed, remove, restore, save,
-};
+use crate::kernel::iptables::{RulePosition, RuleWatch, Saved, ensure, is_installed, remove, restore, save};
 use crate::kernel::nft;
 use crate::kernel::ruleset::{Ruleset, Set, full, full_keeping_dynamic_sets};
 use crate::kernel::table_watch::TableWatch;
@@ -89,11 +87,7 @@ impl Rules {
 
 /// Replaces the proxy's nftables table. Clients with session affinity keep their endpoints, unless another program has made the table
 /// unusable.
-async fn replace_table(
-    table: &str,
-    new: &Ruleset,
-    transactions: &mut u32,
-) -> Result<(), NetworkError> {
+async fn replace_table(table: &str, new: &Ruleset, transactions: &mut u32) -> Result<(), NetworkError> {
     if new.sets.values().any(Set::is_dynamic) {
         let steps = full_keeping_dynamic_sets(table, &nft::outline(table).await, new);
         let kept = async {
@@ -134,11 +128,7 @@ pub(super) async fn remove_other_families(kept: &[IpFamily]) {
 /// Removes the iptables rules that a previous run in iptables mode has left.
 async fn remove_iptables(family: IpFamily) {
     // Without a listing, as on a kernel without IPv6, there are no rules either.
-    let saved = if is_installed(family) {
-        save(family).await.unwrap_or_default()
-    } else {
-        String::new()
-    };
+    let saved = if is_installed(family) { save(family).await.unwrap_or_default() } else { String::new() };
     if !saved.contains(MARKER_COMMENT) {
         return;
     }
@@ -146,11 +136,7 @@ async fn remove_iptables(family: IpFamily) {
         for jump in JUMPS {
             remove(family, jump).await?;
         }
-        restore(
-            family,
-            &Tables::default().since(&Tables::left_behind(&saved)),
-        )
-        .await
+        restore(family, &Tables::default().since(&Tables::left_behind(&saved))).await
     };
     if let Err(error) = removed.await {
         tracing::warn!(%error, "failed to remove the rules of proxy mode iptables");
@@ -159,12 +145,7 @@ async fn remove_iptables(family: IpFamily) {
 
 async fn remove_nftables(family: IpFamily) {
     let table = table_name(family);
-    if let Err(error) = nft::apply(
-        "xebec",
-        &format!("add table {table}\ndelete table {table}\n"),
-    )
-    .await
-    {
+    if let Err(error) = nft::apply("xebec", &format!("add table {table}\ndelete table {table}\n")).await {
         tracing::debug!(%error, "failed to remove the rules of proxy mode nftables");
     }
 }
@@ -193,9 +174,7 @@ impl Watch {
     /// mode.
     pub(super) async fn has_rules(&self, family: IpFamily) -> bool {
         match self.kind {
-            Kind::Nftables(_) => {
-                nft::has_rules(&table_name(family), "nat-prerouting", "jump services").await
-            }
+            Kind::Nftables(_) => nft::has_rules(&table_name(family), "nat-prerouting", "jump services").await,
             Kind::Iptables(_) => save(family).await.is_ok_and(|text| is_whole(&text, None)),
         }
     }
@@ -217,9 +196,7 @@ impl Watch {
             Kind::Iptables(watch) => {
                 let (due, mut changed) = (watch.take(), false);
                 for (family, rules) in if due { rules } else { &[] } {
-                    changed |= save(*family)
-                        .await
-                        .is_ok_and(|text| !is_whole(&text, *rules));
+                    changed |= save(*family).await.is_ok_and(|text| !is_whole(&text, *rules));
                 }
                 changed
             }

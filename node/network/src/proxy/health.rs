@@ -96,19 +96,9 @@ fn respond(health: &Health, node_eligible: Option<bool>) -> Response {
     let last_updated = health.0.lock().last_change;
     let families = health.0.lock().families.clone();
     let status = |family| {
-        let name = if family == IpFamily::V4 {
-            "IPv4"
-        } else {
-            "IPv6"
-        };
+        let name = if family == IpFamily::V4 { "IPv4" } else { "IPv6" };
         let last_updated = last_updated.to_string();
-        (
-            name,
-            Family {
-                last_updated,
-                healthy,
-            },
-        )
+        (name, Family { last_updated, healthy })
     };
     let good = healthy && node_eligible != Some(false);
     let report = HealthResponse {
@@ -119,11 +109,7 @@ fn respond(health: &Health, node_eligible: Option<bool>) -> Response {
         healthy,
         status: families.into_iter().map(status).collect(),
     };
-    let code = if good {
-        StatusCode::OK
-    } else {
-        StatusCode::SERVICE_UNAVAILABLE
-    };
+    let code = if good { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let headers = [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
     (code, headers, Json(report)).into_response()
 }
@@ -137,10 +123,7 @@ pub(crate) fn router(health: Health, node: watch::Receiver<LocalNode>) -> Router
         respond(&health, Some(eligible))
     };
     let livez = |State((health, _)): State<HandlerState>| async move { respond(&health, None) };
-    Router::new()
-        .route("/healthz", get(healthz))
-        .route("/livez", get(livez))
-        .with_state((health, node))
+    Router::new().route("/healthz", get(healthz)).route("/livez", get(livez)).with_state((health, node))
 }
 
 #[cfg(test)]
@@ -158,10 +141,7 @@ mod tests {
         let response = response.expect("a response");
         let code = response.status().as_u16();
         let body = response.into_body().collect().await.expect("a body");
-        (
-            code,
-            serde_json::from_slice(&body.to_bytes()).expect("JSON"),
-        )
+        (code, serde_json::from_slice(&body.to_bytes()).expect("JSON"))
     }
 
     #[tokio::test]
@@ -177,10 +157,7 @@ mod tests {
         assert_eq!((code, body.get("nodeEligible")), (200, None), "{body}");
         health.0.lock().waiting = Instant::now().checked_sub(SYNC_TIMEOUT);
         let (code, body) = ask(&router, "/livez").await;
-        assert_eq!(
-            (code, &body["status"]["IPv4"]["healthy"]),
-            (503, &false.into())
-        );
+        assert_eq!((code, &body["status"]["IPv4"]["healthy"]), (503, &false.into()));
         health.changed();
         assert_eq!(ask(&router, "/livez").await.0, 200);
     }

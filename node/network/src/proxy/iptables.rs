@@ -30,36 +30,20 @@ const REJECT: &str = "KUBE-REJECT";
 
 /// The jump rules from the host's chains to ours, each as table, chain and rule.
 pub(super) const JUMPS: [[&str; 3]; 6] = [
-    [
-        "nat",
-        "PREROUTING",
-        "-m comment --comment xebec-services -j KUBE-SERVICES",
-    ],
-    [
-        "nat",
-        "OUTPUT",
-        "-m comment --comment xebec-services -j KUBE-SERVICES",
-    ],
-    [
-        "nat",
-        "POSTROUTING",
-        "-m comment --comment xebec-services -j KUBE-POSTROUTING",
-    ],
+    ["nat", "PREROUTING", "-m comment --comment xebec-services -j KUBE-SERVICES"],
+    ["nat", "OUTPUT", "-m comment --comment xebec-services -j KUBE-SERVICES"],
+    ["nat", "POSTROUTING", "-m comment --comment xebec-services -j KUBE-POSTROUTING"],
     ["filter", "INPUT", NEW_CONNECTIONS],
     ["filter", "FORWARD", NEW_CONNECTIONS],
     ["filter", "OUTPUT", NEW_CONNECTIONS],
 ];
-const NEW_CONNECTIONS: &str =
-    "-m conntrack --ctstate NEW -m comment --comment xebec-services -j KUBE-SERVICES";
+const NEW_CONNECTIONS: &str = "-m conntrack --ctstate NEW -m comment --comment xebec-services -j KUBE-SERVICES";
 /// The iptables comment that marks rules as those of Xebec's service proxy, and not those of a kube-proxy.
 pub(super) const MARKER_COMMENT: &str = "xebec-services";
 
 /// Returns the iptables rules that implement `plan`. The same input always gives the same rules.
 pub(super) fn rules_of(plan: &Plan, config: &ProxyConfig) -> Tables {
-    let mut builder = Builder {
-        config,
-        tables: Tables::default(),
-    };
+    let mut builder = Builder { config, tables: Tables::default() };
     builder.begin();
     for port in plan.services.values().flatten() {
         builder.port(port);
@@ -68,12 +52,7 @@ pub(super) fn rules_of(plan: &Plan, config: &ProxyConfig) -> Tables {
         builder.host_port(port);
     }
     let ports = plan.services.values().flatten();
-    builder.end(
-        &ports
-            .flat_map(PlannedPort::pool_addresses)
-            .copied()
-            .collect(),
-    );
+    builder.end(&ports.flat_map(PlannedPort::pool_addresses).copied().collect());
     builder.tables
 }
 
@@ -117,10 +96,7 @@ impl Builder<'_> {
         let cluster = self.config.cluster_cidr;
         // From outside to a cluster IP: the response must come back through this node.
         for services in &self.config.service_cidrs {
-            self.nat(
-                SERVICES,
-                format!("! -s {cluster} -d {services} -j {MARK_MASQUERADE}"),
-            );
+            self.nat(SERVICES, format!("! -s {cluster} -d {services} -j {MARK_MASQUERADE}"));
         }
         self.tables.nat.entry(NODE_PORTS.into()).or_default();
         self.nat(MARK_MASQUERADE, "-j MARK --or-mark 0x4000".into());
@@ -144,10 +120,7 @@ impl Builder<'_> {
         }
         // The cluster DNS has an address of this node, and ports of its own.
         let not_dns = dns.map_or_else(String::new, |dns| format!("! -d {dns} "));
-        self.nat(
-            SERVICES,
-            format!("{not_dns}-m addrtype --dst-type LOCAL -j {NODE_PORTS}"),
-        );
+        self.nat(SERVICES, format!("{not_dns}-m addrtype --dst-type LOCAL -j {NODE_PORTS}"));
         self.tables.filter.entry(SERVICES.into()).or_default();
         for address in pool_addresses {
             for protocol in ["tcp", "udp", "sctp"] {
@@ -165,13 +138,8 @@ impl Builder<'_> {
     fn port(&mut self, planned: &PlannedPort) {
         let (service, endpoints) = (&planned.service, &planned.endpoints);
         if planned.is_unavailable() {
-            let all = [
-                &service.cluster_ips,
-                &service.external_ips,
-                &service.load_balancer_ips,
-            ];
-            all.into_iter()
-                .for_each(|ips| self.stop(planned, ips, REJECT));
+            let all = [&service.cluster_ips, &service.external_ips, &service.load_balancer_ips];
+            all.into_iter().for_each(|ips| self.stop(planned, ips, REJECT));
             self.stop_node_port(planned, REJECT);
             return;
         }
@@ -220,23 +188,14 @@ impl Builder<'_> {
     }
 
     /// Adds the rules for traffic to NodePorts, external addresses and load balancer addresses.
-    fn external(
-        &mut self,
-        names: &Names,
-        planned: &PlannedPort,
-        cluster: &str,
-        local: Option<&str>,
-    ) {
+    fn external(&mut self, names: &Names, planned: &PlannedPort, cluster: &str, local: Option<&str>) {
         let service = &planned.service;
         let entry = names.chain("EXT");
         if service.external_local {
             // Pods and this node itself are no outsiders: they may use every endpoint.
             let pods = self.config.cluster_cidr;
             self.nat(&entry, format!("-s {pods} -j {cluster}"));
-            self.nat(
-                &entry,
-                format!("-m addrtype --src-type LOCAL -j {MARK_MASQUERADE}"),
-            );
+            self.nat(&entry, format!("-m addrtype --src-type LOCAL -j {MARK_MASQUERADE}"));
             self.nat(&entry, format!("-m addrtype --src-type LOCAL -j {cluster}"));
             match local {
                 Some(local) => self.nat(&entry, format!("-j {local}")),
@@ -271,33 +230,21 @@ impl Builder<'_> {
     }
 
     /// Adds rules that spread new connections over endpoints. A client with session affinity is first sent to its previous endpoint.
-    fn balance(
-        &mut self,
-        names: &Names,
-        chain: &str,
-        planned: &PlannedPort,
-        endpoints: &[SocketAddr],
-    ) {
+    fn balance(&mut self, names: &Names, chain: &str, planned: &PlannedPort, endpoints: &[SocketAddr]) {
         let affinity = planned.service.affinity;
-        let targets = endpoints
-            .iter()
-            .map(|address| (names.endpoint(*address), address));
+        let targets = endpoints.iter().map(|address| (names.endpoint(*address), address));
         let targets: Vec<_> = targets.collect();
         if let Some(affinity) = affinity {
             let seconds = affinity.timeout_seconds;
             for (target, _) in &targets {
-                let known =
-                    format!("-m recent --name {target} --rcheck --seconds {seconds} --reap");
+                let known = format!("-m recent --name {target} --rcheck --seconds {seconds} --reap");
                 self.nat(chain, format!("{known} -j {target}"));
             }
         }
         for (i, (target, address)) in targets.iter().enumerate() {
             let rule = match targets.len() - i {
                 1 => format!("-j {target}"),
-                left => format!(
-                    "-m statistic --mode random --probability {} -j {target}",
-                    part(left)
-                ),
+                left => format!("-m statistic --mode random --probability {} -j {target}", part(left)),
             };
             self.nat(chain, rule);
             // The cluster's chain and the local one share it.

@@ -40,8 +40,7 @@ fn config(mode: ProxyMode) -> ProxyConfig {
 }
 
 async fn as_in_production(mut config: ProxyConfig) -> ProxyConfig {
-    config.endpoint_maps =
-        crate::kernel::nft::is_at_least(super::nftables::ENDPOINT_MAPS_SINCE).await;
+    config.endpoint_maps = crate::kernel::nft::is_at_least(super::nftables::ENDPOINT_MAPS_SINCE).await;
     config
 }
 
@@ -57,8 +56,7 @@ impl Testbed {
         let network = crate::testbed::network(dir.path(), &["10.42.0.0/24"]);
         // Twice: it may be repeated.
         for network in [network.clone(), network.clone()] {
-            node.block_on(|| async move { pod_network::configure(&network).await })
-                .expect("network");
+            node.block_on(|| async move { pod_network::configure(&network).await }).expect("network");
         }
         node.run(move || {
             let setting = "/proc/sys/net/bridge/bridge-nf-call-iptables";
@@ -67,15 +65,7 @@ impl Testbed {
             }
         });
         let pods = (0..3).map(|i| pod(&node, i)).collect();
-        Testbed {
-            mode,
-            network,
-            node,
-            pods,
-            outside,
-            kernel: Arc::default(),
-            _dir: dir,
-        }
+        Testbed { mode, network, node, pods, outside, kernel: Arc::default(), _dir: dir }
     }
 
     /// Applies the rules of a Service `10.43.0.5:80` (NodePort 30080) whose endpoints are these pods.
@@ -84,10 +74,7 @@ impl Testbed {
         let (kernel, config) = (self.kernel.clone(), config(self.mode));
         self.node.block_on(move || async move {
             let config = as_in_production(config).await;
-            let mut current = kernel
-                .lock()
-                .take()
-                .unwrap_or_else(|| Kernel::new(config.clone()));
+            let mut current = kernel.lock().take().unwrap_or_else(|| Kernel::new(config.clone()));
             let plan = Plan::new(&state, None, &config, &Default::default(), &host_ports);
             let applied = current.sync_rules(plan).await;
             applied.expect("rules are accepted");
@@ -101,17 +88,13 @@ impl Testbed {
 fn services(spec: &serde_json::Value, pods: &[usize]) -> ServiceState {
     let mut state = ServiceState::default();
     let mut base = json!({"clusterIP": "10.43.0.5"});
-    base.as_object_mut()
-        .expect("object")
-        .extend(spec.as_object().expect("object").clone());
+    base.as_object_mut().expect("object").extend(spec.as_object().expect("object").clone());
     let protocol = base["ports"][0]["protocol"].clone();
     let service = json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": base});
     let service = serde_json::from_value(service).expect("a Service");
     state.apply_service(ServiceInfo::from_api(&service).expect("complete"));
-    let endpoints: Vec<_> = pods
-        .iter()
-        .map(|i| json!({"addresses": [pod_ip(*i).to_string()], "nodeName": "a"}))
-        .collect();
+    let endpoints: Vec<_> =
+        pods.iter().map(|i| json!({"addresses": [pod_ip(*i).to_string()], "nodeName": "a"})).collect();
     let slice = json!({
         "metadata": {"namespace": "ns", "name": "web-1", "labels": {"kubernetes.io/service-name": "web"}},
         "addressType": "IPv4", "ports": [{"name": "", "port": 8080, "protocol": protocol}], "endpoints": endpoints,
@@ -123,10 +106,7 @@ fn services(spec: &serde_json::Value, pods: &[usize]) -> ServiceState {
 
 /// Runs `test` once for each proxy mode, nftables and iptables, whose programs this machine has.
 fn each_mode(bridge_netfilter: bool, test: impl Fn(&Testbed)) {
-    for (mode, program) in [
-        (ProxyMode::Nftables, "nft"),
-        (ProxyMode::Iptables, "iptables"),
-    ] {
+    for (mode, program) in [(ProxyMode::Nftables, "nft"), (ProxyMode::Iptables, "iptables")] {
         match missing(&["nft", "ip", program]) {
             Some(reason) => testbed_core::skip::because(format!("{mode:?}: {reason}")),
             None => test(&Testbed::new(mode, bridge_netfilter)),
@@ -144,9 +124,7 @@ fn pod(node: &Namespace, index: usize) -> Namespace {
     node.plug(&format!("veth{index}"), &pod);
     node.ip(&format!("link set veth{index} master xebec0"));
     // As the CNI plugin does: with bridge netfilter a pod that reaches itself never leaves the bridge.
-    node.ip(&format!(
-        "link set veth{index} type bridge_slave hairpin on"
-    ));
+    node.ip(&format!("link set veth{index} type bridge_slave hairpin on"));
     pod.ip(&format!("addr add {}/24 dev eth0", pod_ip(index)));
     pod.ip("route add default via 10.42.0.1");
     pod.run(move || {
@@ -166,10 +144,7 @@ fn pod(node: &Namespace, index: usize) -> Namespace {
         std::thread::spawn(move || {
             let mut buffer = [0; 16];
             while let Ok((_, client)) = udp.recv_from(&mut buffer) {
-                let _ = udp.send_to(
-                    format!("{index} {}\n", client.ip().to_canonical()).as_bytes(),
-                    client,
-                );
+                let _ = udp.send_to(format!("{index} {}\n", client.ip().to_canonical()).as_bytes(), client);
             }
         });
     });
@@ -193,10 +168,7 @@ fn ask_over(stream: &mut TcpStream) -> std::io::Result<(usize, IpAddr)> {
         text.push(char::from(byte[0]));
     }
     let (pod, client) = text.trim().split_once(' ').expect("two words");
-    Ok((
-        pod.parse().expect("number"),
-        client.parse().expect("address"),
-    ))
+    Ok((pod.parse().expect("number"), client.parse().expect("address")))
 }
 
 /// Sends one request over a new connection from a namespace. Returns the index of the pod that responds, and the client address that it
@@ -208,13 +180,8 @@ fn ask(from: &Namespace, to: &str) -> std::io::Result<(usize, IpAddr)> {
 
 /// Connects many times, and returns the indexes of the pods that respond.
 fn answering(from: &Namespace, to: &str) -> Vec<usize> {
-    let mut pods: Vec<usize> = (0..40)
-        .map(|_| {
-            ask(from, to)
-                .unwrap_or_else(|error| panic!("{to}: {error}"))
-                .0
-        })
-        .collect();
+    let mut pods: Vec<usize> =
+        (0..40).map(|_| ask(from, to).unwrap_or_else(|error| panic!("{to}: {error}")).0).collect();
     pods.sort_unstable();
     pods.dedup();
     pods
@@ -234,21 +201,9 @@ fn cluster_ip_works_with_and_without_bridge_netfilter() {
                 [0, 1, 2],
                 "from a pod, itself among the endpoints"
             );
-            assert_eq!(
-                answering(&testbed.node, "10.43.0.5:80"),
-                [0, 1, 2],
-                "from the node"
-            );
-            assert_eq!(
-                answering(&testbed.outside, "10.43.0.5:80"),
-                [0, 1, 2],
-                "from outside"
-            );
-            assert_eq!(
-                ask(&testbed.pods[0], "10.42.0.3:8080").expect("a response"),
-                (1, pod_ip(0)),
-                "from pod to pod"
-            );
+            assert_eq!(answering(&testbed.node, "10.43.0.5:80"), [0, 1, 2], "from the node");
+            assert_eq!(answering(&testbed.outside, "10.43.0.5:80"), [0, 1, 2], "from outside");
+            assert_eq!(ask(&testbed.pods[0], "10.42.0.3:8080").expect("a response"), (1, pod_ip(0)), "from pod to pod");
             testbed.serve(web(), &[1], Vec::new());
             let (_, client) = ask(&testbed.pods[0], "10.43.0.5:80").expect("a response");
             assert_eq!(client, pod_ip(0), "a pod is seen with its own address");
@@ -280,11 +235,7 @@ fn no_connection_is_refused_while_endpoints_change() {
             for change in 0..CHANGES {
                 let pods: &[usize] = if change % 2 == 0 { &[0, 1] } else { &[0, 1, 2] };
                 // With a chain of its own, and in the maps that Services share.
-                let spec = if change % 10 < 5 {
-                    web()
-                } else {
-                    plain.clone()
-                };
+                let spec = if change % 10 < 5 { web() } else { plain.clone() };
                 testbed.serve(spec, pods, Vec::new());
             }
             done.store(true, Ordering::Relaxed);
@@ -300,30 +251,15 @@ fn node_ports_work_on_every_node_address() {
     each_mode(false, |testbed| {
         testbed.serve(web(), &[0, 1], Vec::new());
         for address in ["192.0.2.2:30080", "127.0.0.1:30080", "10.42.0.1:30080"] {
-            assert_eq!(
-                answering(&testbed.node, address),
-                [0, 1],
-                "from the node to {address}"
-            );
+            assert_eq!(answering(&testbed.node, address), [0, 1], "from the node to {address}");
         }
-        assert_eq!(
-            answering(&testbed.pods[0], "192.0.2.2:30080"),
-            [0, 1],
-            "from a pod"
-        );
-        assert_eq!(
-            answering(&testbed.outside, "192.0.2.2:30080"),
-            [0, 1],
-            "from outside"
-        );
-        let local = json!({"type": "NodePort", "externalTrafficPolicy": "Local", "ports": [{"port": 80, "nodePort": 30080}]});
+        assert_eq!(answering(&testbed.pods[0], "192.0.2.2:30080"), [0, 1], "from a pod");
+        assert_eq!(answering(&testbed.outside, "192.0.2.2:30080"), [0, 1], "from outside");
+        let local =
+            json!({"type": "NodePort", "externalTrafficPolicy": "Local", "ports": [{"port": 80, "nodePort": 30080}]});
         testbed.serve(local, &[0], Vec::new());
         let (_, client) = ask(&testbed.outside, "192.0.2.2:30080").expect("a response");
-        assert_eq!(
-            client.to_string(),
-            "192.0.2.1",
-            "policy Local keeps the client's address"
-        );
+        assert_eq!(client.to_string(), "192.0.2.1", "policy Local keeps the client's address");
     });
 }
 
@@ -358,11 +294,7 @@ fn clients_with_session_affinity_keep_their_endpoint() {
         let second = answering(&testbed.outside, "10.43.0.5:80");
         assert_eq!(second.len(), 1);
         testbed.serve(sticky, &[0, 1, 2], Vec::new());
-        assert_eq!(
-            answering(&testbed.outside, "10.43.0.5:80"),
-            second,
-            "other endpoints that come change nothing"
-        );
+        assert_eq!(answering(&testbed.outside, "10.43.0.5:80"), second, "other endpoints that come change nothing");
     });
 }
 
@@ -370,17 +302,11 @@ fn clients_with_session_affinity_keep_their_endpoint() {
 fn established_connection_survives_changes_of_the_services_endpoints() {
     each_mode(false, |testbed| {
         testbed.serve(web(), &[0], Vec::new());
-        let mut stream = testbed
-            .outside
-            .run(|| connect("192.0.2.2:30080").expect("connection"));
+        let mut stream = testbed.outside.run(|| connect("192.0.2.2:30080").expect("connection"));
         assert_eq!(ask_over(&mut stream).expect("a response").0, 0);
         for endpoints in [&[0, 1, 2][..], &[1, 2], &[]] {
             testbed.serve(web(), endpoints, Vec::new());
-            assert_eq!(
-                ask_over(&mut stream).expect("a response").0,
-                0,
-                "the connection goes on"
-            );
+            assert_eq!(ask_over(&mut stream).expect("a response").0, 0, "the connection goes on");
         }
     });
 }
@@ -396,19 +322,9 @@ fn traffic_to_a_host_port_reaches_the_pod_that_declares_it() {
             container_port: 8080,
         };
         testbed.serve(web(), &[0], vec![host_port]);
-        assert_eq!(
-            ask(&testbed.outside, "192.0.2.2:8888")
-                .expect("a response")
-                .1
-                .to_string(),
-            "192.0.2.1"
-        );
+        assert_eq!(ask(&testbed.outside, "192.0.2.2:8888").expect("a response").1.to_string(), "192.0.2.1");
         assert_eq!(answering(&testbed.node, "127.0.0.1:8888"), [1]);
-        assert_eq!(
-            answering(&testbed.pods[1], "192.0.2.2:8888"),
-            [1],
-            "a pod reaches itself"
-        );
+        assert_eq!(answering(&testbed.pods[1], "192.0.2.2:8888"), [1], "a pod reaches itself");
         testbed.serve(web(), &[0], Vec::new());
         let error = ask(&testbed.outside, "192.0.2.2:8888").expect_err("closed");
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
@@ -419,11 +335,7 @@ fn traffic_to_a_host_port_reaches_the_pod_that_declares_it() {
 fn talker(from: &Namespace, to: &str) -> UdpSocket {
     let to = to.to_owned();
     from.run(move || {
-        let any = if to.starts_with('[') {
-            "[::]:0"
-        } else {
-            "0.0.0.0:0"
-        };
+        let any = if to.starts_with('[') { "[::]:0" } else { "0.0.0.0:0" };
         let socket = UdpSocket::bind(any).expect("bind");
         socket.set_read_timeout(Some(IO_TIMEOUT)).expect("timeout");
         socket.connect(to).expect("connect");
@@ -440,13 +352,7 @@ fn talk(socket: &UdpSocket) -> String {
 }
 
 fn udp_host_port(host_port: u16, pod: usize) -> HostPort {
-    HostPort {
-        host_ip: None,
-        host_port,
-        protocol: Protocol::Udp,
-        pod_ip: pod_ip(pod),
-        container_port: 8080,
-    }
+    HostPort { host_ip: None, host_port, protocol: Protocol::Udp, pod_ip: pod_ip(pod), container_port: 8080 }
 }
 
 #[test]
@@ -457,25 +363,13 @@ fn udp_clients_reach_a_new_endpoint_through_a_cluster_ip_and_a_node_port_and_a_h
         let early = talker(&testbed.outside, "192.0.2.2:30080");
         early.send(b"?").expect("send");
         testbed.serve(udp.clone(), &[1], vec![udp_host_port(5140, 1)]);
-        let clients = [
-            early,
-            talker(&testbed.pods[0], "10.43.0.5:80"),
-            talker(&testbed.outside, "192.0.2.2:5140"),
-        ];
-        let answers = || {
-            clients
-                .each_ref()
-                .map(|client| talk(client)[..1].to_owned())
-        };
+        let clients = [early, talker(&testbed.pods[0], "10.43.0.5:80"), talker(&testbed.outside, "192.0.2.2:5140")];
+        let answers = || clients.each_ref().map(|client| talk(client)[..1].to_owned());
         // What was refused before is reported to the socket once.
         let _ = clients[0].take_error();
         assert_eq!(answers(), ["1", "1", "1"]);
         testbed.serve(udp, &[2], vec![udp_host_port(5140, 2)]);
-        assert_eq!(
-            answers(),
-            ["2", "2", "2"],
-            "the same client ports reach the new pod"
-        );
+        assert_eq!(answers(), ["2", "2", "2"], "the same client ports reach the new pod");
     });
 }
 
@@ -489,9 +383,7 @@ fn host_port_53_does_not_capture_queries_to_the_cluster_dns() {
             socket
         });
         testbed.serve(web(), &[0], vec![udp_host_port(53, 1)]);
-        talker(&testbed.pods[0], "10.43.0.10:53")
-            .send(b"?")
-            .expect("send");
+        talker(&testbed.pods[0], "10.43.0.10:53").send(b"?").expect("send");
         let mut buffer = [0; 16];
         let (_, client) = dns.recv_from(&mut buffer).expect("the question arrives");
         assert_eq!(client.ip(), pod_ip(0));
@@ -510,9 +402,7 @@ fn pod_traffic_passes_a_firewall_that_drops_by_default() {
         for chain in ["FORWARD", "INPUT"] {
             let status = testbed.node.run(move || {
                 let program = node_io::find_program("iptables").expect("checked before");
-                std::process::Command::new(program)
-                    .args(["-P", chain, "DROP"])
-                    .status()
+                std::process::Command::new(program).args(["-P", chain, "DROP"]).status()
             });
             assert!(status.expect("iptables runs").success());
         }
@@ -539,24 +429,12 @@ fn switching_the_proxy_mode_removes_the_rules_of_the_other_mode() {
         }
         let left = testbed.node.block_on(move || async move {
             let config = config(other);
-            let plan = Plan::new(
-                &ServiceState::default(),
-                None,
-                &config,
-                &Default::default(),
-                &[],
-            );
+            let plan = Plan::new(&ServiceState::default(), None, &config, &Default::default(), &[]);
             let applied = Kernel::new(config).sync_rules(plan).await;
             applied.expect("rules are accepted");
-            let chains = crate::kernel::iptables::save(IpFamily::V4)
-                .await
-                .expect("iptables-save");
+            let chains = crate::kernel::iptables::save(IpFamily::V4).await.expect("iptables-save");
             let table = crate::kernel::nft::has_rules("ip xebec", "services", "vmap").await;
-            (
-                table,
-                chains.contains("KUBE-"),
-                chains.contains("KUBE-SVC-"),
-            )
+            (table, chains.contains("KUBE-"), chains.contains("KUBE-SVC-"))
         });
         let nftables = other == ProxyMode::Nftables;
         assert_eq!(left, (nftables, !nftables, false));

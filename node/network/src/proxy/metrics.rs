@@ -60,12 +60,7 @@ pub(crate) fn router(mode: ProxyMode) -> Router {
         ProxyMode::Nftables => "nftables",
         ProxyMode::Iptables => "iptables",
     };
-    let metrics = || async {
-        (
-            [(header::CONTENT_TYPE, CONTENT_TYPE)],
-            Proxy.page().finish(),
-        )
-    };
+    let metrics = || async { ([(header::CONTENT_TYPE, CONTENT_TYPE)], Proxy.page().finish()) };
     Router::new()
         .route("/proxyMode", get(move || async move { mode }))
         .route("/healthz", get(|| async { "ok" }))

@@ -58,18 +58,13 @@ fn rules<const N: usize>(rules: [String; N]) -> Vec<String> {
 
 impl Builder<'_> {
     fn new(config: &ProxyConfig) -> Builder<'_> {
-        Builder {
-            config,
-            ip: config.family().nft(),
-            ruleset: base::sets(config.family()),
-        }
+        Builder { config, ip: config.family().nft(), ruleset: base::sets(config.family()) }
     }
 
     /// Adds the address of an endpoint on this node to the nftables set `hairpins`, so that the endpoint can reach itself through a
     /// Service.
     fn hairpin(&mut self, ip: IpAddr) {
-        self.ruleset
-            .element("hairpins", format!("{ip} . {ip}"), String::new());
+        self.ruleset.element("hairpins", format!("{ip} . {ip}"), String::new());
     }
 
     /// Adds the endpoints of a cluster IP to the nftables map that all cluster IPs with the same number of endpoints share. The cluster IP
@@ -80,43 +75,24 @@ impl Builder<'_> {
         let name = format!("{ENDPOINT_MAP}{count}");
         let key = format!("{ip} daddr . meta l4proto . th dport . numgen random mod {count}");
         if !self.ruleset.sets.contains_key(&name) {
-            self.ruleset.set(
-                "map",
-                &name,
-                &format!("typeof {key} : {ip} daddr . th dport;"),
-            );
+            self.ruleset.set("map", &name, &format!("typeof {key} : {ip} daddr . th dport;"));
             let rule = format!("meta l4proto {{ tcp, udp, sctp }} dnat {ip} to {key} map @{name}");
             // Twice: a lookup may miss an element that is replaced at that moment.
             self.ruleset.fixed_chain(&name, rules([rule.clone(), rule]));
         }
         for address in &planned.service.cluster_ips {
             for (i, to) in endpoints.iter().enumerate() {
-                let key = format!(
-                    "{address} . {} . {} . {i}",
-                    port.protocol.lowercase(),
-                    port.port
-                );
-                self.ruleset
-                    .element(&name, key, format!("{} . {}", to.ip(), to.port()));
+                let key = format!("{address} . {} . {} . {i}", port.protocol.lowercase(), port.port);
+                self.ruleset.element(&name, key, format!("{} . {}", to.ip(), to.port()));
             }
         }
-        self.dispatch(
-            "service-ips",
-            &planned.service.cluster_ips,
-            port,
-            &format!("goto {name}"),
-        );
+        self.dispatch("service-ips", &planned.service.cluster_ips, port, &format!("goto {name}"));
     }
 
     fn port(&mut self, planned: &PlannedPort) {
-        let PlannedPort {
-            service,
-            port,
-            endpoints,
-        } = planned;
+        let PlannedPort { service, port, endpoints } = planned;
         for ip in planned.pool_addresses() {
-            self.ruleset
-                .element("pool-addresses", ip.to_string(), String::new());
+            self.ruleset.element("pool-addresses", ip.to_string(), String::new());
         }
         if planned.is_unavailable() {
             self.unavailable(service, port);
@@ -126,8 +102,7 @@ impl Builder<'_> {
         for local in &endpoints.local {
             self.hairpin(local.ip());
         }
-        let is_plain =
-            service.affinity.is_none() && !planned.has_external() && !planned.uses_local();
+        let is_plain = service.affinity.is_none() && !planned.has_external() && !planned.uses_local();
         if self.config.endpoint_maps && is_plain && !endpoints.cluster.is_empty() {
             self.map_endpoints(planned, &endpoints.cluster);
             return;
@@ -139,11 +114,7 @@ impl Builder<'_> {
         } else {
             String::new()
         };
-        let internal = if service.internal_local {
-            &local
-        } else {
-            &cluster
-        };
+        let internal = if service.internal_local { &local } else { &cluster };
         self.dispatch("service-ips", &service.cluster_ips, port, internal);
         if !planned.has_external() {
             return;
@@ -159,11 +130,7 @@ impl Builder<'_> {
 
     /// Makes every address of a Service without endpoints refuse connections.
     fn unavailable(&mut self, service: &ServiceInfo, port: &ServicePort) {
-        let addresses = [
-            &service.cluster_ips,
-            &service.external_ips,
-            &service.load_balancer_ips,
-        ];
+        let addresses = [&service.cluster_ips, &service.external_ips, &service.load_balancer_ips];
         for addresses in addresses {
             self.dispatch("no-endpoint-ips", addresses, port, "");
         }
@@ -216,29 +183,20 @@ impl Builder<'_> {
         let count = endpoints.len();
         let rules = match service.affinity {
             None => {
-                let targets: Vec<String> = endpoints
-                    .iter()
-                    .enumerate()
-                    .map(|(i, a)| format!("{i} : {} . {}", a.ip(), a.port()))
-                    .collect();
+                let targets: Vec<String> =
+                    endpoints.iter().enumerate().map(|(i, a)| format!("{i} : {} . {}", a.ip(), a.port())).collect();
                 let targets = targets.join(", ");
-                vec![format!(
-                    "meta l4proto {protocol} dnat to numgen random mod {count} map {{ {targets} }}"
-                )]
+                vec![format!("meta l4proto {protocol} dnat to numgen random mod {count} map {{ {targets} }}")]
             }
             Some(affinity) => {
                 let mut rules = Vec::with_capacity(count + 1);
                 let mut targets = Vec::with_capacity(count);
                 for (i, address) in endpoints.iter().enumerate() {
-                    let (remembered, target) =
-                        self.sticky(names, protocol, *address, affinity.timeout_seconds);
+                    let (remembered, target) = self.sticky(names, protocol, *address, affinity.timeout_seconds);
                     rules.push(format!("{} saddr @{remembered} goto {target}", self.ip));
                     targets.push(format!("{i} : goto {target}"));
                 }
-                rules.push(format!(
-                    "numgen random mod {count} vmap {{ {} }}",
-                    targets.join(", ")
-                ));
+                rules.push(format!("numgen random mod {count} vmap {{ {} }}", targets.join(", ")));
                 rules
             }
         };
@@ -248,13 +206,7 @@ impl Builder<'_> {
 
     /// Adds the session affinity set of an endpoint, and the chain that records the client in that set and forwards to the endpoint.
     /// Returns the names of the set and of the chain. `seconds` is the affinity timeout.
-    fn sticky(
-        &mut self,
-        names: &Names,
-        protocol: &str,
-        address: SocketAddr,
-        seconds: u32,
-    ) -> (String, String) {
+    fn sticky(&mut self, names: &Names, protocol: &str, address: SocketAddr, seconds: u32) -> (String, String) {
         let endpoint_id = format!("{}/{}", identifier(address.ip()), address.port());
         // The timeout is part of the name, since a set's specification cannot be changed.
         let remembered = names.endpoint(&format!("clients{seconds}s"), &endpoint_id);
@@ -273,13 +225,7 @@ impl Builder<'_> {
     /// Adds the chain that handles a Service's traffic to NodePorts, external addresses and load balancer addresses, and returns the `goto`
     /// statement that leads to it. `cluster` and `local` are the statements that send traffic to all endpoints and to this node's
     /// endpoints.
-    fn external(
-        &mut self,
-        names: &Names,
-        service: &ServiceInfo,
-        cluster: &str,
-        local: &str,
-    ) -> String {
+    fn external(&mut self, names: &Names, service: &ServiceInfo, cluster: &str, local: &str) -> String {
         let chain = names.chain("ext");
         let cluster_cidr = self.config.cluster_cidr;
         let rules = if service.external_local {
@@ -305,10 +251,7 @@ impl Builder<'_> {
         }
         let chain = names.chain("lb");
         // One rule per range: the ranges of a set may not overlap.
-        let mut rules: Vec<String> = ranges
-            .iter()
-            .map(|range| format!("{} saddr {range} {entry}", self.ip))
-            .collect();
+        let mut rules: Vec<String> = ranges.iter().map(|range| format!("{} saddr {range} {entry}", self.ip)).collect();
         rules.push("drop".to_owned());
         let chain = self.ruleset.chain(&chain, rules);
         format!("goto {chain}")
@@ -317,11 +260,7 @@ impl Builder<'_> {
     fn host_port(&mut self, host_port: &HostPort) {
         let (protocol, port) = (host_port.protocol.lowercase(), host_port.host_port);
         let pod = SocketAddr::new(host_port.pod_ip, host_port.container_port);
-        let chain = format!(
-            "host-{protocol}/{port}-{}/{}",
-            identifier(pod.ip()),
-            pod.port()
-        );
+        let chain = format!("host-{protocol}/{port}-{}/{}", identifier(pod.ip()), pod.port());
         let rule = format!("meta l4proto {protocol} dnat to {pod}");
         let chain = self.ruleset.chain(&chain, rules([rule]));
         self.hairpin(pod.ip());

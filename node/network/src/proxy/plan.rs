@@ -75,40 +75,20 @@ impl Plan {
         host_ports: &[HostPort],
     ) -> Plan {
         let (node, family) = (config.node_name.as_str(), config.family());
-        let here = NodeTopology {
-            node,
-            zone: &own.zone,
-            family,
-        };
+        let here = NodeTopology { node, zone: &own.zone, family };
         // The redirects of the cluster DNS end while its Service selects pods.
-        let replaced_dns = config.cluster_dns.filter(|ip| {
-            state
-                .service_of_cluster_ip(*ip)
-                .is_some_and(|s| s.has_selector)
-        });
-        let host_ports = host_ports
-            .iter()
-            .filter(|port| port.is_in(family) && Some(port.pod_ip) != replaced_dns);
-        let mut plan = Plan {
-            host_ports: host_ports.cloned().collect(),
-            scope: scope.cloned(),
-            ..Plan::default()
-        };
+        let replaced_dns =
+            config.cluster_dns.filter(|ip| state.service_of_cluster_ip(*ip).is_some_and(|s| s.has_selector));
+        let host_ports = host_ports.iter().filter(|port| port.is_in(family) && Some(port.pod_ip) != replaced_dns);
+        let mut plan = Plan { host_ports: host_ports.cloned().collect(), scope: scope.cloned(), ..Plan::default() };
         let services = state.some_services(scope).into_iter();
-        for service in
-            services.filter(|s| is_proxied(s, config) && !own.rejected.contains(&s.key()))
-        {
+        for service in services.filter(|s| is_proxied(s, config) && !own.rejected.contains(&s.key())) {
             let service = in_family(service, config, own);
             let conflict = own.conflicts.get(&service.key());
             let mut variants = BTreeMap::from([(Frontends::default(), service.clone())]);
             let ports = service.ports.iter().map(|port| PlannedPort {
                 service: variants
-                    .entry(Frontends::of(
-                        &service,
-                        port,
-                        own.at_localhost && family == IpFamily::V4,
-                        conflict,
-                    ))
+                    .entry(Frontends::of(&service, port, own.at_localhost && family == IpFamily::V4, conflict))
                     .or_insert_with_key(|frontends| frontends.apply(&service, conflict))
                     .clone(),
                 port: port.clone(),
@@ -116,10 +96,8 @@ impl Plan {
             });
             plan.services.insert(service.key(), compact(ports));
             if service.health_check_node_port != 0 {
-                let check = HealthCheck {
-                    port: service.health_check_node_port,
-                    endpoints: ready_here(state, &service, here),
-                };
+                let check =
+                    HealthCheck { port: service.health_check_node_port, endpoints: ready_here(state, &service, here) };
                 plan.health_checks.insert(service.key(), check);
             }
         }
@@ -129,18 +107,10 @@ impl Plan {
     /// Merges `newer`, a plan of proxy rules for some or all Services, into this plan. The time that it takes depends only on the number of
     /// Services in `newer`. Returns what was replaced: the previous entries of the Services that changed, and the previous host ports.
     pub(super) fn merge(&mut self, mut newer: Plan) -> Plan {
-        let all = || {
-            self.services
-                .keys()
-                .chain(newer.services.keys())
-                .cloned()
-                .collect()
-        };
+        let all = || self.services.keys().chain(newer.services.keys()).cloned().collect();
         let scope = newer.scope.take().unwrap_or_else(all);
-        let mut before = Plan {
-            host_ports: std::mem::replace(&mut self.host_ports, newer.host_ports),
-            ..Plan::default()
-        };
+        let mut before =
+            Plan { host_ports: std::mem::replace(&mut self.host_ports, newer.host_ports), ..Plan::default() };
         for key in scope {
             match newer.health_checks.remove(&key) {
                 Some(check) => self.health_checks.insert(key.clone(), check),
@@ -190,21 +160,11 @@ struct Frontends {
 }
 
 impl Frontends {
-    fn of(
-        service: &ServiceInfo,
-        port: &ServicePort,
-        at_localhost: bool,
-        conflict: Option<&Conflict>,
-    ) -> Self {
+    fn of(service: &ServiceInfo, port: &ServicePort, at_localhost: bool, conflict: Option<&Conflict>) -> Self {
         let key = (port.protocol, port.port);
         Self {
-            without_balancer: service
-                .granted_ports
-                .as_ref()
-                .is_some_and(|granted| !granted.contains(&key)),
-            with_localhost: at_localhost
-                && service.at_node_addresses
-                && is_free_at_localhost(port.port),
+            without_balancer: service.granted_ports.as_ref().is_some_and(|granted| !granted.contains(&key)),
+            with_localhost: at_localhost && service.at_node_addresses && is_free_at_localhost(port.port),
             is_in_conflict: conflict.is_some_and(|conflict| conflict.ports.contains(&key)),
         }
     }
@@ -217,20 +177,14 @@ impl Frontends {
             service.load_balancer_ips.push(Ipv4Addr::LOCALHOST.into());
         }
         if let Some(conflict) = conflict.filter(|_| self.is_in_conflict) {
-            service
-                .external_ips
-                .retain(|ip| !conflict.addresses.contains(ip));
+            service.external_ips.retain(|ip| !conflict.addresses.contains(ip));
         }
         Arc::new(service)
     }
 }
 
 /// Returns the Service reduced to the addresses of one IP family. As with kube-proxy, source ranges restrict only their own family.
-fn in_family(
-    service: &Arc<ServiceInfo>,
-    config: &ProxyConfig,
-    own: &NodeState,
-) -> Arc<ServiceInfo> {
+fn in_family(service: &Arc<ServiceInfo>, config: &ProxyConfig, own: &NodeState) -> Arc<ServiceInfo> {
     let ours = |ip: &IpAddr| IpFamily::of(*ip) == config.family();
     let mut seen = ServiceInfo::clone(service);
     seen.cluster_ips.retain(ours);
@@ -242,32 +196,18 @@ fn in_family(
         ranges.clear();
     }
     // A node that holds a load balancer's address uses it as the source of its own connections there.
-    if config
-        .node_ip
-        .is_some_and(|ip| ranges.iter().any(|range| range.contains(&ip)))
-    {
+    if config.node_ip.is_some_and(|ip| ranges.iter().any(|range| range.contains(&ip))) {
         ranges.extend(seen.load_balancer_ips.iter().copied().map(IpNet::from));
     }
     if seen.at_node_addresses {
         // The bridge, the tunnels and the cluster DNS have addresses of this node too.
-        let is_inside = |ip: &IpAddr| {
-            config
-                .service_cidrs
-                .iter()
-                .chain([&config.cluster_cidr])
-                .any(|cidr| cidr.contains(ip))
-        };
-        let further = own
-            .addresses
-            .iter()
-            .filter(|ip| ours(ip) && !is_inside(ip) && !service.load_balancer_ips.contains(ip));
+        let is_inside =
+            |ip: &IpAddr| config.service_cidrs.iter().chain([&config.cluster_cidr]).any(|cidr| cidr.contains(ip));
+        let further =
+            own.addresses.iter().filter(|ip| ours(ip) && !is_inside(ip) && !service.load_balancer_ips.contains(ip));
         seen.load_balancer_ips.extend(further);
     }
-    if seen == **service {
-        service.clone()
-    } else {
-        Arc::new(seen)
-    }
+    if seen == **service { service.clone() } else { Arc::new(seen) }
 }
 
 impl HostPort {
@@ -285,9 +225,7 @@ impl HostPort {
 impl PlannedPort {
     /// Returns whether this port is reachable by anything other than its cluster IP.
     pub(super) fn has_external(&self) -> bool {
-        !self.service.external_ips.is_empty()
-            || !self.service.load_balancer_ips.is_empty()
-            || self.port.node_port != 0
+        !self.service.external_ips.is_empty() || !self.service.load_balancer_ips.is_empty() || self.port.node_port != 0
     }
 
     /// Returns whether a `Local` traffic policy, internal or external, restricts some of this port's traffic to endpoints on this node.
@@ -309,10 +247,6 @@ impl PlannedPort {
     /// Returns the Service's addresses from the load balancer pool, which a node holds for this Service alone. Traffic to them must not
     /// reach the node's own ports.
     pub(super) fn pool_addresses(&self) -> &[IpAddr] {
-        if self.service.pool_address {
-            &self.service.load_balancer_ips
-        } else {
-            &[]
-        }
+        if self.service.pool_address { &self.service.load_balancer_ips } else { &[] }
     }
 }

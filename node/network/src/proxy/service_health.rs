@@ -46,18 +46,13 @@ impl Drop for Listener {
 
 impl HealthChecks {
     pub(super) fn new(health: Health, agent: Arc<dyn NodeAgent>) -> HealthChecks {
-        HealthChecks {
-            health,
-            agent,
-            open: BTreeMap::new(),
-        }
+        HealthChecks { health, agent, open: BTreeMap::new() }
     }
 
     /// Opens and closes the Services' health check node ports to match `desired`. If a port cannot be opened because it is in use, the next
     /// call tries again.
     pub(super) async fn sync(&mut self, desired: &BTreeMap<Key, HealthCheck>) {
-        let stays =
-            |key: &Key, open: &Listener| desired.get(key).is_some_and(|w| w.port == open.port);
+        let stays = |key: &Key, open: &Listener| desired.get(key).is_some_and(|w| w.port == open.port);
         let gone = self.open.iter().filter(|(key, open)| !stays(key, open));
         let gone: Vec<Key> = gone.map(|(key, _)| key.clone()).collect();
         for mut open in gone.iter().filter_map(|key| self.open.remove(key)) {
@@ -76,45 +71,25 @@ impl HealthChecks {
                 }
                 Err(error) => {
                     let (namespace, name) = key;
-                    let message = format!(
-                        "failed to start healthcheck \"{namespace}/{name}\" on port {}: {error}",
-                        check.port
-                    );
+                    let message =
+                        format!("failed to start healthcheck \"{namespace}/{name}\" on port {}: {error}", check.port);
                     tracing::warn!("{message}");
                     let reason = "FailedToStartServiceHealthcheck";
-                    let service = crate::agent::reference(
-                        "Service",
-                        namespace,
-                        name,
-                        &format!("{namespace}/{name}"),
-                    );
+                    let service = crate::agent::reference("Service", namespace, name, &format!("{namespace}/{name}"));
                     self.agent.record_warning(service, reason, message);
                 }
             }
         }
     }
 
-    async fn listen(
-        &self,
-        key: &Key,
-        check: HealthCheck,
-    ) -> Result<Listener, connections::ListenError> {
+    async fn listen(&self, key: &Key, check: HealthCheck) -> Result<Listener, connections::ListenError> {
         let listener = connections::bind(connections::all_addresses(check.port)).await?;
         let endpoints = Arc::new(AtomicUsize::new(check.endpoints));
-        let state = HandlerState {
-            service: key.clone(),
-            endpoints: endpoints.clone(),
-            health: self.health.clone(),
-        };
+        let state = HandlerState { service: key.clone(), endpoints: endpoints.clone(), health: self.health.clone() };
         let router = Router::new().fallback(respond).with_state(state);
         let stop = CancellationToken::new();
         let server = connections::serve(listener, router, stop.clone());
-        Ok(Listener {
-            port: check.port,
-            endpoints,
-            server: tokio::spawn(server),
-            _stop: stop.drop_guard(),
-        })
+        Ok(Listener { port: check.port, endpoints, server: tokio::spawn(server), _stop: stop.drop_guard() })
     }
 }
 
@@ -129,11 +104,7 @@ struct HandlerState {
 async fn respond(State(state): State<HandlerState>) -> Response {
     let endpoints = state.endpoints.load(Ordering::Relaxed);
     let healthy = state.health.is_healthy();
-    let code = if endpoints > 0 && healthy {
-        StatusCode::OK
-    } else {
-        StatusCode::SERVICE_UNAVAILABLE
-    };
+    let code = if endpoints > 0 && healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let headers = [
         (header::CONTENT_TYPE, "application/json".to_owned()),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
@@ -176,21 +147,12 @@ mod tests {
 
     async fn open_move_and_close() {
         let mut checks = HealthChecks::new(Health::new(), Arc::new(NoAgent));
-        let (port, key) = (
-            testbed_core::free_port().expect("a port"),
-            ("ns".to_owned(), "web".to_owned()),
-        );
+        let (port, key) = (testbed_core::free_port().expect("a port"), ("ns".to_owned(), "web".to_owned()));
         let desired = |endpoints| BTreeMap::from([(key.clone(), HealthCheck { port, endpoints })]);
         checks.sync(&desired(2)).await;
         let good = ask(port).await.expect("a response");
-        assert!(
-            good.starts_with("HTTP/1.0 200") && good.contains("\"localEndpoints\": 2"),
-            "{good}"
-        );
-        assert!(
-            good.contains("x-load-balancing-endpoint-weight: 2"),
-            "{good}"
-        );
+        assert!(good.starts_with("HTTP/1.0 200") && good.contains("\"localEndpoints\": 2"), "{good}");
+        assert!(good.contains("x-load-balancing-endpoint-weight: 2"), "{good}");
         checks.sync(&desired(0)).await;
         let bad = ask(port).await.expect("a response");
         assert!(bad.starts_with("HTTP/1.0 503"), "{bad}");

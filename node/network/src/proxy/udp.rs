@@ -27,20 +27,11 @@ pub(super) struct UdpFrontends(BTreeMap<Frontend, BTreeSet<SocketAddr>>);
 impl UdpFrontends {
     /// Records the addresses and the node port of a UDP Service port, each with the endpoints that serve it. Ports of other protocols are
     /// ignored.
-    pub(super) fn service(
-        &mut self,
-        service: &ServiceInfo,
-        port: &ServicePort,
-        endpoints: &PortEndpoints,
-    ) {
+    pub(super) fn service(&mut self, service: &ServiceInfo, port: &ServicePort, endpoints: &PortEndpoints) {
         if port.protocol != Protocol::Udp {
             return;
         }
-        let addresses = [
-            &service.cluster_ips,
-            &service.external_ips,
-            &service.load_balancer_ips,
-        ];
+        let addresses = [&service.cluster_ips, &service.external_ips, &service.load_balancer_ips];
         let addresses = addresses.into_iter().flatten();
         let fronts = addresses.map(|ip| Frontend::Address(SocketAddr::new(*ip, port.port)));
         let node = (port.node_port != 0).then_some(Frontend::Node(port.node_port));
@@ -74,8 +65,7 @@ impl UdpFrontends {
     /// flows would bypass.
     pub(super) fn leaves_flows(&self, before: &UdpFrontends) -> bool {
         let mut old = before.0.iter();
-        let lost =
-            old.any(|(front, old)| !self.0.get(front).is_some_and(|new| new.is_superset(old)));
+        let lost = old.any(|(front, old)| !self.0.get(front).is_some_and(|new| new.is_superset(old)));
         let had_some = |front| before.0.get(front).is_some_and(|old| !old.is_empty());
         let mut new = self.0.iter();
         lost || new.any(|(front, endpoints)| !endpoints.is_empty() && !had_some(front))
@@ -90,9 +80,7 @@ impl UdpFrontends {
         destination: SocketAddr,
         endpoint: SocketAddr,
     ) -> bool {
-        let node = own
-            .contains(&destination.ip())
-            .then_some(Frontend::Node(destination.port()));
+        let node = own.contains(&destination.ip()).then_some(Frontend::Node(destination.port()));
         let fronts = || [Frontend::Address(destination)].into_iter().chain(node);
         if let Some(allowed) = fronts().find_map(|front| self.0.get(&front)) {
             // One that was never translated began before there was an endpoint.
@@ -148,11 +136,7 @@ mod tests {
         check(&now, ["192.0.2.2:5140", "10.42.0.8:514"], false);
         // Began before there was an endpoint.
         check(&now, ["192.0.2.2:30053", "192.0.2.2:30053"], true);
-        check(
-            &frontends(&[], None),
-            ["10.43.0.5:53", "10.43.0.5:53"],
-            false,
-        );
+        check(&frontends(&[], None), ["10.43.0.5:53", "10.43.0.5:53"], false);
         // The same port of another machine, and another's translation.
         check(&now, ["198.51.100.8:30053", "198.51.100.8:30053"], false);
         check(&now, ["10.43.0.6:99", "10.42.0.1:53"], false);
@@ -162,12 +146,8 @@ mod tests {
 
     #[test]
     fn conntrack_table_is_scanned_only_when_an_endpoint_change_may_leave_stale_udp_flows() {
-        let [none, one, two] = [
-            &[][..],
-            &["10.42.0.1:53"],
-            &["10.42.0.1:53", "10.42.0.2:53"],
-        ]
-        .map(|endpoints| frontends(endpoints, None));
+        let [none, one, two] =
+            [&[][..], &["10.42.0.1:53"], &["10.42.0.1:53", "10.42.0.2:53"]].map(|endpoints| frontends(endpoints, None));
         for (before, now, expect) in [
             (&two, &one, true),
             (&one, &two, false),

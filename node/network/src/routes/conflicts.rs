@@ -10,39 +10,24 @@ use crate::error::NetworkError;
 use crate::kernel::netlink::Observed;
 
 /// Returns the first network conflict that affects this node, either with another network on the host or with another node.
-pub(super) fn find(
-    config: &RoutesConfig,
-    nodes: &Nodes,
-    observed: &Observed,
-) -> Option<NetworkError> {
+pub(super) fn find(config: &RoutesConfig, nodes: &Nodes, observed: &Observed) -> Option<NetworkError> {
     if config.backend == Backend::None {
         return None;
     }
     // Without our bridge, the container runtime has one of its own with the pods' addresses.
-    let on_host = observed
-        .named(BRIDGE)
-        .and_then(|_| overlapping_network(config, observed));
+    let on_host = observed.named(BRIDGE).and_then(|_| overlapping_network(config, observed));
     on_host.or_else(|| with_another_node(config, nodes))
 }
 
 /// Returns an error if a network of this machine is inside one of the cluster's pod or Service ranges. Single addresses without a subnet
 /// are ignored, because proxies and DNS caches assign Service addresses to devices in that form.
-pub(crate) fn overlapping_network(
-    config: &RoutesConfig,
-    observed: &Observed,
-) -> Option<NetworkError> {
+pub(crate) fn overlapping_network(config: &RoutesConfig, observed: &Observed) -> Option<NetworkError> {
     observed.addresses.iter().find_map(|found| {
         let (link, network) = (observed.link(found.device)?, found.address);
         let mut ranges = config.cluster_cidrs.iter().chain(&config.service_cidrs);
         let range = *ranges.find(|range| range.contains(&network.addr()))?;
-        let counts = link.up
-            && !link.name.starts_with("xebec")
-            && network.prefix_len() < network.max_prefix_len();
-        counts.then(|| NetworkError::OverlappingNetwork {
-            device: link.name.clone(),
-            network,
-            range,
-        })
+        let counts = link.up && !link.name.starts_with("xebec") && network.prefix_len() < network.max_prefix_len();
+        counts.then(|| NetworkError::OverlappingNetwork { device: link.name.clone(), network, range })
     })
 }
 
@@ -53,9 +38,7 @@ fn with_another_node(config: &RoutesConfig, nodes: &Nodes) -> Option<NetworkErro
     let reached: Vec<&String> = others(nodes, config).map(|(name, ..)| name).collect();
     let own_cidrs = own.pod_cidrs();
     let overlaps = |a: &IpNet| own_cidrs.iter().any(|b| a.contains(b) || b.contains(a));
-    let mut ready = nodes
-        .iter()
-        .filter(|(name, node)| node.is_ready && **name != config.node_name);
+    let mut ready = nodes.iter().filter(|(name, node)| node.is_ready && **name != config.node_name);
     ready.find_map(|(name, other)| {
         let node = name.clone();
         if reached.binary_search(&name).is_err() {

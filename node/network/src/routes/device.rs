@@ -25,11 +25,7 @@ pub(super) struct Device<'a> {
 
 impl Device<'_> {
     /// Creates the tunnel device, or corrects those of its settings that differ from the desired state. Returns its interface index.
-    pub(super) async fn ensure(
-        self,
-        handle: &Handle,
-        observed: &mut Observed,
-    ) -> Result<u32, NetworkError> {
+    pub(super) async fn ensure(self, handle: &Handle, observed: &mut Observed) -> Result<u32, NetworkError> {
         let name = self.name;
         if observed.named(name).is_none() {
             match handle.link().add(self.request).execute().await {
@@ -49,17 +45,14 @@ impl Device<'_> {
                 change = change.address(mac.to_vec());
             }
             let changed = handle.link().set(change.build()).execute().await;
-            if matches!(&changed, Err(Error::NetlinkError(error)) if error.raw_code() == -nix::libc::EADDRINUSE)
-            {
+            if matches!(&changed, Err(Error::NetlinkError(error)) if error.raw_code() == -nix::libc::EADDRINUSE) {
                 return Err(NetworkError::TunnelPortInUse(name));
             }
             changed.map_err(step(format!("bring up {name}")))?;
             *observed = Observed::read(handle).await?;
         }
-        let desired = IpFamily::V4.cidr(self.own).map(|own| Address {
-            device: link.index,
-            address: own.network().into(),
-        });
+        let desired =
+            IpFamily::V4.cidr(self.own).map(|own| Address { device: link.index, address: own.network().into() });
         let failed = || step(format!("set the address of {name}"));
         if let Some(desired) = desired.filter(|desired| !observed.addresses.contains(desired)) {
             desired.add(handle).await.map_err(failed())?;

@@ -11,8 +11,7 @@ use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::nodes::{NodeNetwork, one_per_family};
 use super::plan::{
-    Findings, PROTOCOL, Path, Plan, Source, UNREACHABLE_METRIC, Underlay, clear_text_changes,
-    others, usable_mtu,
+    Findings, PROTOCOL, Path, Plan, Source, UNREACHABLE_METRIC, Underlay, clear_text_changes, others, usable_mtu,
 };
 use super::probe::{self, Targets};
 use super::wireguard::{self, WireGuard};
@@ -68,20 +67,12 @@ impl Reconciler<'_> {
         findings: &Findings,
     ) -> Result<(), NetworkError> {
         let mut observed = Observed::read(&self.handle).await?;
-        let encrypted = self
-            .change_routes(clear_text_changes(self.config, &observed))
-            .await;
+        let encrypted = self.change_routes(clear_text_changes(self.config, &observed)).await;
         let guard = encrypted.and(self.guard().await);
         let mut underlay = Underlay::new();
-        let addresses: Vec<_> = others(nodes, self.config)
-            .flat_map(|(.., all)| all)
-            .collect();
+        let addresses: Vec<_> = others(nodes, self.config).flat_map(|(.., all)| all).collect();
         for address in addresses {
-            underlay.extend(
-                route_to(&self.handle, address)
-                    .await
-                    .map(|route| (address, route)),
-            );
+            underlay.extend(route_to(&self.handle, address).await.map(|route| (address, route)));
         }
         let own = nodes.get(&self.config.node_name);
         self.own = own.map(NodeNetwork::pod_cidrs).unwrap_or_default();
@@ -93,22 +84,15 @@ impl Reconciler<'_> {
             // A device is first needed when a peer joins or falls silent.
             of_peers = of_peers.and(self.vxlan(family, &mut observed, source, findings).await);
         }
-        let tunnels = FAMILIES
-            .iter()
-            .filter_map(|family| observed.named(vxlan::device(*family)));
+        let tunnels = FAMILIES.iter().filter_map(|family| observed.named(vxlan::device(*family)));
         self.tunnels = tunnels.map(|link| link.index).collect();
         outcome = outcome.and(self.wireguard(&mut observed, source, findings).await);
-        let routed = self
-            .change_routes(self.plan.changes(findings, &observed, source))
-            .await;
+        let routed = self.change_routes(self.plan.changes(findings, &observed, source)).await;
         self.plan.unreachable = self.plan.unreachable.take().or(of_peers.and(routed).err());
         outcome.and(guard)
     }
 
-    async fn change_routes(
-        &self,
-        (stale, missing): (Vec<Route>, Vec<Route>),
-    ) -> Result<(), NetworkError> {
+    async fn change_routes(&self, (stale, missing): (Vec<Route>, Vec<Route>)) -> Result<(), NetworkError> {
         let mut outcome = Ok(());
         for route in stale {
             remove_route(&self.handle, route).await;
@@ -124,10 +108,7 @@ impl Reconciler<'_> {
             return Targets::default();
         }
         let peers = self.plan.peers.iter().filter(|peer| peer.is_probed);
-        Targets {
-            own: self.own.clone(),
-            peers: peers.cloned().collect(),
-        }
+        Targets { own: self.own.clone(), peers: peers.cloned().collect() }
     }
 
     fn annotate(&mut self, observed: &Observed) -> Result<(), NetworkError> {
@@ -136,37 +117,20 @@ impl Reconciler<'_> {
             return Ok(());
         }
         annotations.backend = Some(format!("{:?}", self.config.backend).to_lowercase());
-        let is_local = |ip: IpAddr| {
-            observed
-                .addresses
-                .iter()
-                .any(|found| found.address.addr() == ip)
-        };
+        let is_local = |ip: IpAddr| observed.addresses.iter().any(|found| found.address.addr() == ip);
         annotations.answers_probes =
             !self.own.is_empty() && self.own.iter().all(|cidr| is_local(probe::address(*cidr)));
         let Some(name) = &self.config.interface else {
             return Ok(());
         };
         let device = observed.named(name).map(|link| link.index);
-        let mut found: Vec<_> = observed
-            .addresses
-            .iter()
-            .filter(|a| Some(a.device) == device)
-            .map(|a| a.address)
-            .collect();
+        let mut found: Vec<_> =
+            observed.addresses.iter().filter(|a| Some(a.device) == device).map(|a| a.address).collect();
         // An address stays while the device has it; one without a subnet is likely a virtual one, which moves.
-        found.sort_by_key(|a| {
-            (
-                !annotations.addresses.contains(&a.addr()),
-                a.prefix_len() == a.max_prefix_len(),
-            )
-        });
+        found.sort_by_key(|a| (!annotations.addresses.contains(&a.addr()), a.prefix_len() == a.max_prefix_len()));
         if found.is_empty() {
             // A network manager removes the addresses of a link that has lost its carrier.
-            if observed
-                .named(name)
-                .is_some_and(|link| link.up && !link.carrier)
-            {
+            if observed.named(name).is_some_and(|link| link.up && !link.carrier) {
                 self.plan.unreachable = Some(NetworkError::NoCarrier(name.clone()));
                 return Ok(());
             }
@@ -206,17 +170,11 @@ impl Reconciler<'_> {
         let Some(mtu) = mtu.filter(|_| !self.own.is_empty()) else {
             return Ok(());
         };
-        let device = vxlan::desired(family, &self.own, mtu)
-            .ensure(&self.handle, observed)
-            .await?;
-        let peers = self
-            .plan
-            .peers
-            .iter()
-            .filter_map(|peer| match peer.chosen(findings)?.path {
-                Path::Vxlan(ip) if IpFamily::of(ip) == family => Some((peer, ip)),
-                _ => None,
-            });
+        let device = vxlan::desired(family, &self.own, mtu).ensure(&self.handle, observed).await?;
+        let peers = self.plan.peers.iter().filter_map(|peer| match peer.chosen(findings)?.path {
+            Path::Vxlan(ip) if IpFamily::of(ip) == family => Some((peer, ip)),
+            _ => None,
+        });
         let peers: Vec<_> = peers.collect();
         let set = vxlan::set_peers(&self.handle, device, &peers, source == Source::Api).await;
         set.map_err(step(format!("set the peers of {name}")))
@@ -234,17 +192,13 @@ impl Reconciler<'_> {
         // Also on a node alone, which so shows a missing module before another joins.
         let mtu = self.plan.devices(findings).get(wireguard::DEVICE).copied();
         let mtu = usable_mtu(mtu.unwrap_or(1500 - wireguard::OVERHEAD), &self.own);
-        wireguard::desired(&self.own, mtu)
-            .ensure(&self.handle, observed)
-            .await?;
+        wireguard::desired(&self.own, mtu).ensure(&self.handle, observed).await?;
         let own = match &mut self.wireguard {
             Some(own) => own,
             none => none.insert(WireGuard::open(&self.config.agent_dir).await?),
         };
         self.published.annotations.public_key = Some(own.public_key.clone());
-        self.awaits_handshake = own
-            .set_peers(&self.plan.peers, source == Source::Api)
-            .await?;
+        self.awaits_handshake = own.set_peers(&self.plan.peers, source == Source::Api).await?;
         Ok(())
     }
 }
@@ -256,17 +210,10 @@ pub(crate) async fn check_support(config: &RoutesConfig) -> Result<(), NetworkEr
     nft::apply(rules::TABLE, &rules::render(config)).await?;
     let (own, mtu) = (&config.cluster_cidrs, super::plan::MIN_IPV6_MTU);
     match config.backend {
-        Backend::Vxlan => vxlan::desired(IpFamily::V4, own, mtu)
-            .ensure(&handle, &mut observed)
-            .await
-            .map(drop),
+        Backend::Vxlan => vxlan::desired(IpFamily::V4, own, mtu).ensure(&handle, &mut observed).await.map(drop),
         Backend::WireGuard => {
-            wireguard::desired(own, mtu)
-                .ensure(&handle, &mut observed)
-                .await?;
-            wireguard::wg(&["show", wireguard::DEVICE], "")
-                .await
-                .map(drop)
+            wireguard::desired(own, mtu).ensure(&handle, &mut observed).await?;
+            wireguard::wg(&["show", wireguard::DEVICE], "").await.map(drop)
         }
         Backend::Auto | Backend::Routes | Backend::None => Ok(()),
     }
@@ -275,18 +222,10 @@ pub(crate) async fn check_support(config: &RoutesConfig) -> Result<(), NetworkEr
 /// Removes the routes to all other nodes, the tunnel devices and their rules.
 pub(crate) async fn remove(handle: &Handle) -> Result<(), NetworkError> {
     let observed = Observed::read(handle).await?;
-    for route in observed
-        .routes
-        .iter()
-        .filter(|route| route.protocol == PROTOCOL)
-    {
+    for route in observed.routes.iter().filter(|route| route.protocol == PROTOCOL) {
         remove_route(handle, *route).await;
     }
-    for name in FAMILIES
-        .map(vxlan::device)
-        .into_iter()
-        .chain([wireguard::DEVICE])
-    {
+    for name in FAMILIES.map(vxlan::device).into_iter().chain([wireguard::DEVICE]) {
         remove_device(handle, &observed, name).await?;
     }
     remove_guard().await
@@ -299,11 +238,7 @@ async fn remove_guard() -> Result<(), NetworkError> {
     }
 }
 
-async fn remove_device(
-    handle: &Handle,
-    observed: &Observed,
-    name: &str,
-) -> Result<(), NetworkError> {
+async fn remove_device(handle: &Handle, observed: &Observed, name: &str) -> Result<(), NetworkError> {
     let Some(device) = observed.named(name) else {
         return Ok(());
     };
@@ -313,14 +248,7 @@ async fn remove_device(
 
 async fn add_route(handle: &Handle, route: Route) -> Result<(), NetworkError> {
     let Route { to, via, mtu, .. } = route;
-    let added = async {
-        handle
-            .route()
-            .add(message(route)?)
-            .replace()
-            .execute()
-            .await
-    };
+    let added = async { handle.route().add(message(route)?).replace().execute().await };
     let by = match (via, route.metric) {
         (Some(via), _) => via.to_string(),
         (None, UNREACHABLE_METRIC) => "unreachable".to_owned(),
@@ -341,14 +269,10 @@ async fn remove_route(handle: &Handle, route: Route) {
 
 fn message(route: Route) -> Result<RouteMessage, rtnetlink::Error> {
     let invalid = |_| rtnetlink::Error::RequestFailed;
-    let message = RouteMessageBuilder::<IpAddr>::new()
-        .destination_prefix(route.to.network(), route.to.prefix_len());
+    let message = RouteMessageBuilder::<IpAddr>::new().destination_prefix(route.to.network(), route.to.prefix_len());
     let mut message = message.map_err(invalid)?.protocol(PROTOCOL);
     if route.metric == UNREACHABLE_METRIC {
-        return Ok(message
-            .kind(RouteType::Unreachable)
-            .priority(route.metric)
-            .build());
+        return Ok(message.kind(RouteType::Unreachable).priority(route.metric).build());
     }
     if let Some(via) = route.via {
         message = message.gateway(via).map_err(invalid)?;
@@ -363,13 +287,7 @@ fn message(route: Route) -> Result<RouteMessage, rtnetlink::Error> {
     if let Some(mtu) = route.mtu {
         let mut metrics = vec![RouteMetric::Mtu(mtu)];
         // Older kernels forward IPv6 by a route's MTU only if it is locked (the bit of `RTAX_MTU`).
-        metrics.extend(
-            route
-                .to
-                .addr()
-                .is_ipv6()
-                .then_some(RouteMetric::Lock(1 << 2)),
-        );
+        metrics.extend(route.to.addr().is_ipv6().then_some(RouteMetric::Lock(1 << 2)));
         message.attributes.push(RouteAttribute::Metrics(metrics));
     }
     Ok(message)

@@ -49,10 +49,7 @@ impl NodeNetwork {
 
     /// Returns the node's InternalIPs, IPv4 first.
     pub(crate) fn internal_ips(&self) -> Vec<IpAddr> {
-        once(&self.address)
-            .chain(&self.other_addresses)
-            .copied()
-            .collect()
+        once(&self.address).chain(&self.other_addresses).copied().collect()
     }
 
     /// Returns the addresses of the node's `--network-interface`, or else its InternalIPs; IPv4 first.
@@ -100,17 +97,12 @@ pub(crate) struct NodeAliases {
 /// these addresses to pods.
 pub(crate) fn aliases(nodes: &Nodes) -> NodeAliases {
     let mut aliases = NodeAliases::default();
-    for node in nodes
-        .values()
-        .filter(|node| node.annotations.answers_probes)
-    {
+    for node in nodes.values().filter(|node| node.annotations.answers_probes) {
         let of_dns = Vec::from_iter(node.pod_cidrs().into_iter().filter_map(dns_source));
         aliases.of_dns.extend(&of_dns);
         for own in once(&node.address).chain(&node.other_addresses) {
             let family = crate::IpFamily::of(*own);
-            let of_pods = family
-                .cidr(&node.pod_cidrs())
-                .map(|cidr| [cidr.network(), super::probe::address(cidr)]);
+            let of_pods = family.cidr(&node.pod_cidrs()).map(|cidr| [cidr.network(), super::probe::address(cidr)]);
             let others = of_pods
                 .into_iter()
                 .flatten()

@@ -124,8 +124,7 @@ impl Peer {
     pub(super) fn chosen(&self, findings: &Findings) -> Option<Candidate> {
         let found = findings.get(&self.name).and_then(|finding| finding.path);
         let mut all = self.candidates.iter().copied();
-        all.find(|c| Some(c.path) == found)
-            .or(self.candidates.first().copied())
+        all.find(|c| Some(c.path) == found).or(self.candidates.first().copied())
     }
 }
 
@@ -143,25 +142,17 @@ pub(super) struct Plan {
 /// Returns the MTU for new pods. It is the MTU of the link to the other nodes, minus the tunnel overhead if all traffic between nodes is
 /// tunneled. If only some paths have a smaller MTU, the node tells the pod when a packet is too large for them, as any router would.
 pub(crate) fn pod_mtu(config: &Config, observed: &Observed) -> Option<u32> {
-    let named = config
-        .interface
-        .as_ref()
-        .and_then(|name| observed.named(name));
+    let named = config.interface.as_ref().and_then(|name| observed.named(name));
     // An address on the loopback device says nothing about the way out.
     let own = link_with(&config.node_ips, observed).filter(|link| link.name != "lo");
     let link = named.or(own).or(observed.uplink())?;
     let overhead = match config.backend {
-        Backend::Vxlan if config.node_ips.iter().any(IpAddr::is_ipv4) => {
-            vxlan::overhead(IpFamily::V4)
-        }
+        Backend::Vxlan if config.node_ips.iter().any(IpAddr::is_ipv4) => vxlan::overhead(IpFamily::V4),
         Backend::Vxlan => vxlan::overhead(IpFamily::V6),
         Backend::WireGuard => wireguard::OVERHEAD,
         Backend::Auto | Backend::Routes | Backend::None => 0,
     };
-    Some(usable_mtu(
-        link.mtu.saturating_sub(overhead),
-        &config.cluster_cidrs,
-    ))
+    Some(usable_mtu(link.mtu.saturating_sub(overhead), &config.cluster_cidrs))
 }
 
 /// Returns the MTU to use for a network path whose own MTU is `mtu`. If pods have IPv6, the result is at least the minimum MTU of IPv6. If
@@ -175,10 +166,7 @@ pub(super) fn usable_mtu(mtu: u32, pod_cidrs: &[IpNet]) -> u32 {
 
 fn link_with<'a>(addresses: &[IpAddr], observed: &'a Observed) -> Option<&'a Link> {
     let mut all = observed.addresses.iter();
-    observed.link(
-        all.find(|found| addresses.contains(&found.address.addr()))?
-            .device,
-    )
+    observed.link(all.find(|found| addresses.contains(&found.address.addr()))?.device)
 }
 
 /// Returns the other nodes, each with its addresses. An address that this node has too is left out: two nodes behind NAT may have the same
@@ -207,28 +195,16 @@ pub(super) fn others<'a>(
 }
 
 impl Plan {
-    pub(super) fn new(
-        config: &RoutesConfig,
-        nodes: &Nodes,
-        underlay: &Underlay,
-        observed: &Observed,
-    ) -> Plan {
+    pub(super) fn new(config: &RoutesConfig, nodes: &Nodes, underlay: &Underlay, observed: &Observed) -> Plan {
         let own = nodes.get(&config.node_name);
         let own_cidrs = own.map_or(config.cluster_cidrs.clone(), NodeNetwork::pod_cidrs);
         let own_link = own.and_then(|own| link_with(&own.addresses(), observed));
         let mut plan = Plan::default();
         for (name, node, addresses) in others(nodes, config) {
-            let routed = addresses
-                .iter()
-                .filter_map(|ip| Some((*ip, *underlay.get(ip)?)));
+            let routed = addresses.iter().filter_map(|ip| Some((*ip, *underlay.get(ip)?)));
             let routed: Vec<_> = routed.collect();
             if let Some(address) = addresses.first() {
-                plan.diagnose(
-                    (name, *address),
-                    routed.first().map(|(_, route)| route),
-                    own_link,
-                    observed,
-                );
+                plan.diagnose((name, *address), routed.first().map(|(_, route)| route), own_link, observed);
             }
             let mut peer = peer(config.backend, node, &own_cidrs, &routed, observed);
             peer.name.clone_from(name);
@@ -253,12 +229,8 @@ impl Plan {
         // A device that is down has no routes: that with this node's address is the likely one.
         let link = route.map_or(own, |route| observed.link(route.device?));
         match (link, route) {
-            (Some(link), _) if !link.up => {
-                self.problem = Some(NetworkError::LinkDown(link.name.clone()))
-            }
-            (Some(link), _) if !link.carrier => {
-                self.unreachable = Some(NetworkError::NoCarrier(link.name.clone()))
-            }
+            (Some(link), _) if !link.up => self.problem = Some(NetworkError::LinkDown(link.name.clone())),
+            (Some(link), _) if !link.carrier => self.unreachable = Some(NetworkError::NoCarrier(link.name.clone())),
             (_, None) => {
                 let node = name.to_owned();
                 self.unreachable = Some(NetworkError::NoRoute { node, address });
@@ -272,16 +244,9 @@ impl Plan {
     pub(super) fn devices(&self, findings: &Findings) -> BTreeMap<&'static str, u32> {
         let mut devices = BTreeMap::new();
         for peer in &self.peers {
-            let (chosen, state) = (
-                peer.chosen(findings),
-                findings.get(&peer.name).map(|f| f.state),
-            );
+            let (chosen, state) = (peer.chosen(findings), findings.get(&peer.name).map(|f| f.state));
             let is_silent = matches!(state, Some(State::Silent | State::Broken));
-            for candidate in peer
-                .candidates
-                .iter()
-                .filter(|c| is_silent || Some(**c) == chosen)
-            {
+            for candidate in peer.candidates.iter().filter(|c| is_silent || Some(**c) == chosen) {
                 if let Some(device) = candidate.path.device() {
                     let mtu = devices.entry(device).or_insert(candidate.mtu);
                     *mtu = candidate.mtu.min(*mtu);
@@ -292,33 +257,16 @@ impl Plan {
     }
 
     /// Returns the routes to remove, and the routes to add or replace, so that the `observed` kernel routes match this plan.
-    pub(super) fn changes(
-        &self,
-        findings: &Findings,
-        observed: &Observed,
-        source: Source,
-    ) -> (Vec<Route>, Vec<Route>) {
-        let found = observed
-            .routes
-            .iter()
-            .filter(|r| r.protocol == PROTOCOL && r.metric != UNREACHABLE_METRIC);
+    pub(super) fn changes(&self, findings: &Findings, observed: &Observed, source: Source) -> (Vec<Route>, Vec<Route>) {
+        let found = observed.routes.iter().filter(|r| r.protocol == PROTOCOL && r.metric != UNREACHABLE_METRIC);
         let found: BTreeMap<IpNet, Route> = found.map(|route| (route.to, *route)).collect();
         let routes = |peer| routes(peer, findings, observed).unwrap_or_default();
         let mut desired: Vec<Route> = self.peers.iter().flat_map(routes).collect();
         let needed: BTreeSet<IpNet> = desired.iter().map(|route| route.to).collect();
         let is_stale = |route: &&Route| source == Source::Api && !needed.contains(&route.to);
         // What probes have shown is newer than the kernel's routes, whichever the source.
-        let works = |peer: &&Peer| {
-            findings
-                .get(&peer.name)
-                .is_some_and(|f| f.state == State::Working)
-        };
-        let proven: BTreeSet<_> = self
-            .peers
-            .iter()
-            .filter(works)
-            .flat_map(|peer| &peer.pod_cidrs)
-            .collect();
+        let works = |peer: &&Peer| findings.get(&peer.name).is_some_and(|f| f.state == State::Working);
+        let proven: BTreeSet<_> = self.peers.iter().filter(works).flat_map(|peer| &peer.pod_cidrs).collect();
         desired.retain(|route| match found.get(&route.to) {
             Some(found) => found != route && (source == Source::Api || proven.contains(&route.to)),
             None => true,
@@ -329,38 +277,17 @@ impl Plan {
 
 /// Returns the routes to remove and the routes to add so that, with WireGuard, pod traffic never leaves unencrypted through another device.
 /// Whatever else fails, the traffic must follow neither a route of a former backend nor the default route.
-pub(super) fn clear_text_changes(
-    config: &RoutesConfig,
-    observed: &Observed,
-) -> (Vec<Route>, Vec<Route>) {
+pub(super) fn clear_text_changes(config: &RoutesConfig, observed: &Observed) -> (Vec<Route>, Vec<Route>) {
     let encrypts = config.backend == Backend::WireGuard;
     let tunnel = observed.named(wireguard::DEVICE).map(|link| link.index);
-    let ours = || {
-        observed
-            .routes
-            .iter()
-            .copied()
-            .filter(|route| route.protocol == PROTOCOL)
-    };
+    let ours = || observed.routes.iter().copied().filter(|route| route.protocol == PROTOCOL);
     let stale = ours().filter(|route| match route.metric {
         UNREACHABLE_METRIC => !encrypts,
         _ => encrypts && route.device != tunnel,
     });
-    let cidrs = config
-        .cluster_cidrs
-        .iter()
-        .map(IpNet::trunc)
-        .filter(|_| encrypts);
-    let missing = cidrs
-        .filter(|to| !ours().any(|route| (route.to, route.metric) == (*to, UNREACHABLE_METRIC)));
-    let route = |to| Route {
-        to,
-        via: None,
-        device: None,
-        protocol: PROTOCOL,
-        metric: UNREACHABLE_METRIC,
-        mtu: None,
-    };
+    let cidrs = config.cluster_cidrs.iter().map(IpNet::trunc).filter(|_| encrypts);
+    let missing = cidrs.filter(|to| !ours().any(|route| (route.to, route.metric) == (*to, UNREACHABLE_METRIC)));
+    let route = |to| Route { to, via: None, device: None, protocol: PROTOCOL, metric: UNREACHABLE_METRIC, mtu: None };
     (stale.collect(), missing.map(route).collect())
 }
 
@@ -383,11 +310,7 @@ fn peer(
         name: String::new(),
         pod_cidrs,
         mac,
-        next_hops: routed
-            .iter()
-            .filter(is_near)
-            .map(|(ip, route)| (*ip, route.device))
-            .collect(),
+        next_hops: routed.iter().filter(is_near).map(|(ip, route)| (*ip, route.device)).collect(),
         candidates: Vec::new(),
         endpoints: endpoints.iter().map(|(ip, _)| *ip).collect(),
         public_key: node.annotations.public_key.clone(),
@@ -396,19 +319,10 @@ fn peer(
     };
     let candidate = |path: Path, route: Option<&Route>| {
         let link = route.and_then(|route| observed.link(route.device?));
-        let mtu = link
-            .map_or(1500, |link| link.mtu)
-            .saturating_sub(path.overhead());
-        Candidate {
-            path,
-            mtu: usable_mtu(mtu, own_cidrs),
-        }
+        let mtu = link.map_or(1500, |link| link.mtu).saturating_sub(path.overhead());
+        Candidate { path, mtu: usable_mtu(mtu, own_cidrs) }
     };
-    let near = peer
-        .pod_cidrs
-        .iter()
-        .filter(|cidr| peer.next_hop(**cidr).is_some())
-        .count();
+    let near = peer.pod_cidrs.iter().filter(|cidr| peer.next_hop(**cidr).is_some()).count();
     // A node that has not published its backend may have no tunnel.
     let is_backend_unknown = node.annotations.backend.is_none();
     let is_direct = near > 0
@@ -417,15 +331,10 @@ fn peer(
             || (backend == Backend::Auto && near == peer.pod_cidrs.len()));
     let direct = routed.iter().find(is_near).filter(|_| is_direct);
     let direct = direct.map(|(_, route)| candidate(Path::Direct, Some(route)));
-    let tunnels = routed
-        .iter()
-        .map(|(ip, route)| candidate(Path::Vxlan(*ip), Some(route)));
+    let tunnels = routed.iter().map(|(ip, route)| candidate(Path::Vxlan(*ip), Some(route)));
     peer.candidates = match backend {
         // Also without a key or a route: nothing leaves in clear text.
-        Backend::WireGuard => vec![candidate(
-            Path::WireGuard,
-            endpoints.first().map(|(_, route)| route),
-        )],
+        Backend::WireGuard => vec![candidate(Path::WireGuard, endpoints.first().map(|(_, route)| route))],
         Backend::Routes | Backend::None => direct.into_iter().collect(),
         Backend::Auto | Backend::Vxlan => direct.into_iter().chain(tunnels).collect(),
     };
@@ -439,9 +348,7 @@ fn routes(peer: &Peer, findings: &Findings, observed: &Observed) -> Option<Vec<R
         Some(name) => Some(observed.named(name).filter(|link| link.up)?),
         None => None,
     };
-    let found = findings
-        .get(&peer.name)
-        .filter(|f| f.path == Some(chosen.path));
+    let found = findings.get(&peer.name).filter(|f| f.path == Some(chosen.path));
     let limit = tunnel.map_or(chosen.mtu, |link| link.mtu);
     let routes = peer.pod_cidrs.iter().filter_map(|to| {
         let device = tunnel.map(|link| link.index);

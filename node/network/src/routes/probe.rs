@@ -11,9 +11,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use nix::sys::socket::{
-    AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt,
-};
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
 use tokio::io::ReadBuf;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
@@ -83,11 +81,7 @@ impl Message {
     fn parse(bytes: &[u8]) -> Option<Message> {
         let ([kind, option], rest) = bytes.strip_prefix(&MAGIC)?.split_first_chunk()?;
         let nonce = u64::from_be_bytes(*rest.first_chunk()?);
-        Some(Message {
-            kind: *kind,
-            option: *option,
-            nonce,
-        })
+        Some(Message { kind: *kind, option: *option, nonce })
     }
 
     /// Builds the IP packet of a connectivity probe or its answer. The packet is padded to `size` bytes, and must not be fragmented.
@@ -99,9 +93,7 @@ impl Message {
         };
         let addresses = [octets(from), octets(to)].concat();
         let header_bytes: u16 = if to.is_ipv4() { 20 } else { 40 };
-        let total = u16::try_from(size)
-            .unwrap_or(u16::MAX)
-            .max(header_bytes + 8 + MESSAGE_BYTES as u16);
+        let total = u16::try_from(size).unwrap_or(u16::MAX).max(header_bytes + 8 + MESSAGE_BYTES as u16);
         let (length, port) = ((total - header_bytes).to_be_bytes(), PORT.to_be_bytes());
         let source = FIRST_SOURCE_PORT | RandomState::new().hash_one(self.nonce) as u16;
         let mut udp = [
@@ -118,13 +110,8 @@ impl Message {
         let sum = checksum(&[&addresses[..], &[0, UDP], &length, &udp].concat());
         udp[6..8].copy_from_slice(&if sum == [0, 0] { [0xff, 0xff] } else { sum });
         let mut packet = if to.is_ipv4() {
-            let mut header = [
-                &[0x45, 0][..],
-                &total.to_be_bytes(),
-                &[0, 0, 0x40, 0, 64, UDP, 0, 0],
-                &addresses,
-            ]
-            .concat();
+            let mut header =
+                [&[0x45, 0][..], &total.to_be_bytes(), &[0, 0, 0x40, 0, 64, UDP, 0, 0], &addresses].concat();
             let sum = checksum(&header);
             header[10..12].copy_from_slice(&sum);
             header
@@ -139,9 +126,7 @@ impl Message {
 
 /// The Internet checksum of an even number of bytes.
 fn checksum(bytes: &[u8]) -> [u8; 2] {
-    let words = bytes
-        .chunks_exact(2)
-        .map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
+    let words = bytes.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
     let sum = words.fold(0_u16, |sum, word| {
         let (sum, carry) = sum.overflowing_add(word);
         sum + u16::from(carry)
@@ -160,35 +145,21 @@ struct Sockets {
 
 impl Sockets {
     async fn open(own: &[IpNet]) -> std::io::Result<Sockets> {
-        let mut sockets = Sockets {
-            own: own.to_vec(),
-            ..Sockets::default()
-        };
+        let mut sockets = Sockets { own: own.to_vec(), ..Sockets::default() };
         for cidr in own {
             let listener = UdpSocket::bind((address(*cidr), PORT)).await?;
             let _ = setsockopt(&listener, sockopt::RcvBufForce, &BUFFER_BYTES);
             sockets.listeners.push(listener);
         }
-        for (family, domain) in [
-            (IpFamily::V4, AddressFamily::Inet),
-            (IpFamily::V6, AddressFamily::Inet6),
-        ] {
+        for (family, domain) in [(IpFamily::V4, AddressFamily::Inet), (IpFamily::V6, AddressFamily::Inet6)] {
             let open = |kind, protocol| {
-                let socket = socket(
-                    domain,
-                    kind,
-                    SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC,
-                    protocol,
-                )?;
+                let socket = socket(domain, kind, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, protocol)?;
                 let _ = setsockopt(&socket, sockopt::SndBufForce, &BUFFER_BYTES);
                 // It is never read.
                 let _ = setsockopt(&socket, sockopt::RcvBuf, &0);
                 Ok::<_, nix::Error>(std::net::UdpSocket::from(socket))
             };
-            match (
-                open(SockType::Raw, SockProtocol::Raw),
-                open(SockType::Datagram, SockProtocol::Udp),
-            ) {
+            match (open(SockType::Raw, SockProtocol::Raw), open(SockType::Datagram, SockProtocol::Udp)) {
                 (Ok(raw), Ok(udp)) => drop(sockets.senders.insert(family, [raw, udp])),
                 (Err(nix::Error::EAFNOSUPPORT), _) => {}
                 (Err(error), _) | (_, Err(error)) => return Err(error.into()),
@@ -205,16 +176,10 @@ impl Sockets {
         let (via, port, bytes) = match by.path {
             Path::Direct => (peer.next_hop(pods)?.0, 0, packet),
             Path::WireGuard => (address(pods), 0, packet),
-            Path::Vxlan(ip) => (
-                ip,
-                vxlan::PORT,
-                vxlan::encapsulate(vxlan::mac(&self.own), peer.mac, &packet),
-            ),
+            Path::Vxlan(ip) => (ip, vxlan::PORT, vxlan::encapsulate(vxlan::mac(&self.own), peer.mac, &packet)),
         };
         let [raw, udp] = self.senders.get(&IpFamily::of(via))?;
-        if port == 0 { raw } else { udp }
-            .send_to(&bytes, SocketAddr::new(via, port))
-            .ok()
+        if port == 0 { raw } else { udp }.send_to(&bytes, SocketAddr::new(via, port)).ok()
     }
 
     async fn receive(&self) -> Option<(Message, IpAddr)> {
@@ -223,9 +188,7 @@ impl Sockets {
                 let mut bytes = [0; MESSAGE_BYTES];
                 let mut buffer = ReadBuf::new(&mut bytes);
                 if let Poll::Ready(from) = listener.poll_recv_from(context, &mut buffer) {
-                    return Poll::Ready(
-                        Message::parse(buffer.filled()).zip(from.ok().map(|from| from.ip())),
-                    );
+                    return Poll::Ready(Message::parse(buffer.filled()).zip(from.ok().map(|from| from.ip())));
                 }
             }
             Poll::Pending
@@ -250,24 +213,15 @@ impl Prober {
         self.senders.clear();
         for peer in peers {
             let name = peer.name.clone();
-            let senders = peer
-                .pod_cidrs
-                .iter()
-                .map(|cidr| (address(*cidr), (name.clone(), *cidr)));
+            let senders = peer.pod_cidrs.iter().map(|cidr| (address(*cidr), (name.clone(), *cidr)));
             self.senders.extend(senders);
             let kept = old.remove(&name).filter(|survey| survey.peer == peer);
             let mut finding = known.get(&name).copied().unwrap_or_default();
             if !peer.is_ready {
                 // Its silence was no fault of the path.
-                finding = Finding {
-                    state: Default::default(),
-                    ..finding
-                };
+                finding = Finding { state: Default::default(), ..finding };
             }
-            self.surveys.insert(
-                name,
-                kept.unwrap_or_else(|| Survey::new(peer, finding, now)),
-            );
+            self.surveys.insert(name, kept.unwrap_or_else(|| Survey::new(peer, finding, now)));
         }
     }
 
@@ -282,11 +236,7 @@ impl Prober {
             let nonce = self.random.hash_one((now, &survey.peer.name));
             let probes = survey.advance(now, period, nonce).to_vec();
             for (option, by) in (0..).zip(probes) {
-                let message = Message {
-                    kind: Message::kind_of(by.path),
-                    option,
-                    nonce: survey.nonce,
-                };
+                let message = Message { kind: Message::kind_of(by.path), option, nonce: survey.nonce };
                 for pods in &survey.peer.pod_cidrs {
                     self.sockets.send(&survey.peer, *pods, by, message);
                 }
@@ -305,12 +255,8 @@ impl Prober {
         // Behind NAT the probe does not tell which address leads back: each gets the answer.
         for by in &survey.peer.candidates {
             if Message::kind_of(by.path) == message.kind {
-                let answer = Message {
-                    kind: ANSWER,
-                    ..message
-                };
-                self.sockets
-                    .send(&survey.peer, *pods, Candidate { mtu: 0, ..*by }, answer);
+                let answer = Message { kind: ANSWER, ..message };
+                self.sockets.send(&survey.peer, *pods, Candidate { mtu: 0, ..*by }, answer);
             }
         }
         Some(())
@@ -353,25 +299,16 @@ pub(super) async fn run(
 }
 
 async fn record(prober: &Prober, findings: &watch::Sender<Findings>, checkpoint: &Checkpoint) {
-    let current = prober
-        .surveys
-        .iter()
-        .map(|(name, survey)| (name, &survey.finding));
+    let current = prober.surveys.iter().map(|(name, survey)| (name, &survey.finding));
     if current.eq(findings.borrow().iter()) {
         return;
     }
-    let new: Findings = prober
-        .surveys
-        .iter()
-        .map(|(name, s)| (name.clone(), s.finding))
-        .collect();
+    let new: Findings = prober.surveys.iter().map(|(name, s)| (name.clone(), s.finding)).collect();
     let old = findings.send_replace(new.clone());
     let mut has_moved = false;
     for (node, Finding { path, mtu, .. }) in &new {
         if let Some(path) = path
-            && old
-                .get(node)
-                .is_none_or(|old| (old.path, old.mtu) != (Some(*path), *mtu))
+            && old.get(node).is_none_or(|old| (old.path, old.mtu) != (Some(*path), *mtu))
         {
             tracing::info!(node, ?path, mtu, "found the path to a node's pods");
             has_moved = true;
@@ -394,13 +331,8 @@ mod tests {
     fn a_node_in_a_large_cluster_sends_about_one_probe_per_second_to_test_paths_to_other_nodes() {
         let peers = (0..2000_u32).map(|n| Peer {
             name: n.to_string(),
-            pod_cidrs: vec![
-                IpNet::new(Ipv4Addr::from(0x0a00_0000 + (n << 8)).into(), 24).expect("a network"),
-            ],
-            candidates: vec![Candidate {
-                path: Path::Direct,
-                mtu: 1500,
-            }],
+            pod_cidrs: vec![IpNet::new(Ipv4Addr::from(0x0a00_0000 + (n << 8)).into(), 24).expect("a network")],
+            candidates: vec![Candidate { path: Path::Direct, mtu: 1500 }],
             ..Peer::default()
         });
         let (mut prober, mut now) = (Prober::default(), Instant::now());
@@ -411,19 +343,10 @@ mod tests {
             prober.tick(now);
             let all = prober.surveys.values_mut().zip(before);
             let probed = all.filter(|(survey, before)| survey.nonce != *before);
-            counts.push(
-                probed
-                    .map(|(survey, _)| survey.answer(survey.nonce, 0, true))
-                    .count(),
-            );
+            counts.push(probed.map(|(survey, _)| survey.answer(survey.nonce, 0, true)).count());
             now += TIMEOUT;
         }
-        assert!(
-            prober
-                .surveys
-                .values()
-                .all(|survey| survey.finding.state == State::Working)
-        );
+        assert!(prober.surveys.values().all(|survey| survey.finding.state == State::Working));
         assert_eq!(counts.iter().max(), Some(&MAX_PER_SECOND));
         assert_eq!(counts[300..].iter().sum::<usize>(), 2000);
     }

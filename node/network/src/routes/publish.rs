@@ -56,9 +56,7 @@ impl Annotations {
             backend: get(BACKEND).cloned(),
             answers_probes: get(PROBES).is_some_and(|value| value == "true"),
             addresses: one_per_family(addresses.filter_map(|a| a.parse().ok()), |ip| *ip),
-            public_key: get(PUBLIC_KEY)
-                .filter(|key| wireguard::is_key(key))
-                .cloned(),
+            public_key: get(PUBLIC_KEY).filter(|key| wireguard::is_key(key)).cloned(),
         }
     }
 
@@ -132,11 +130,7 @@ impl Published {
         let (status, reason, message) = match &self.broken {
             _ if self.broken == stored.broken => return None,
             Some(message) => ("True", "PeerUnreachable", message.as_str()),
-            None if self.is_settled => (
-                "False",
-                "PeersReachable",
-                "no path to a Ready node is broken",
-            ),
+            None if self.is_settled => ("False", "PeersReachable", "no path to a Ready node is broken"),
             None => return None,
         };
         let now = Time(Timestamp::now());
@@ -153,10 +147,7 @@ impl Published {
 /// Returns the message of the Node condition that reports unreachable nodes, or `None` if that condition is false.
 pub(super) fn degradation(plan: &Plan, findings: &Findings) -> Option<String> {
     // Every node lacks its key for a moment when it joins.
-    let error = plan
-        .unreachable
-        .as_ref()
-        .filter(|error| !matches!(error, NetworkError::NoPublicKey(_)));
+    let error = plan.unreachable.as_ref().filter(|error| !matches!(error, NetworkError::NoPublicKey(_)));
     let cause = error.map(|error| match fix(error) {
         Some(fix) => format!("{error}. Fix: {fix}"),
         None => error.to_string(),
@@ -182,9 +173,8 @@ fn broken_paths(peers: &[Peer], findings: &Findings) -> Option<String> {
         parts.push(format!("nor do {} more", broken.len() - MAX_NAMED));
     }
     let (text, port) = (parts.join("; "), probe::PORT);
-    (!broken.is_empty()).then(|| {
-        format!("{text}. Let firewalls pass these, and UDP port {port} between addresses of the pod network")
-    })
+    (!broken.is_empty())
+        .then(|| format!("{text}. Let firewalls pass these, and UDP port {port} between addresses of the pod network"))
 }
 
 fn describe(path: Path, peer: &Peer) -> String {
@@ -220,10 +210,7 @@ pub(crate) async fn publish(
                 Err(_) => Some("timed out".to_owned()),
             };
             if let Some(error) = error {
-                tracing::warn!(
-                    error,
-                    "failed to update the Node's network annotations or condition; retrying"
-                );
+                tracing::warn!(error, "failed to update the Node's network annotations or condition; retrying");
                 sleep(backoff.next_delay()).await;
                 continue;
             }
@@ -243,26 +230,17 @@ pub(crate) async fn publish(
 
 /// Patches the Node object where the values that this node wants to publish (`own`) differ from those that the Node has (`stored`). Returns
 /// whether anything differed.
-async fn write(
-    nodes: &Api<Node>,
-    name: &str,
-    own: &Published,
-    stored: &Published,
-) -> kube::Result<bool> {
+async fn write(nodes: &Api<Node>, name: &str, own: &Published, stored: &Published) -> kube::Result<bool> {
     let params = PatchParams::default();
-    let (differ, condition) = (
-        own.annotations != stored.annotations || own.balancing != stored.balancing,
-        own.condition_patch(stored),
-    );
+    let (differ, condition) =
+        (own.annotations != stored.annotations || own.balancing != stored.balancing, own.condition_patch(stored));
     if differ {
         let mut patch = own.annotations.patch();
         own.balancing.add_to(&mut patch);
         nodes.patch(name, &params, &Patch::Merge(patch)).await?;
     }
     if let Some(patch) = &condition {
-        nodes
-            .patch_status(name, &params, &Patch::Strategic(patch))
-            .await?;
+        nodes.patch_status(name, &params, &Patch::Strategic(patch)).await?;
     }
     Ok(differ || condition.is_some())
 }

@@ -20,9 +20,7 @@ const BROKEN_AFTER: Duration = Duration::from_secs(15);
 /// The number of routine checks of the path to another node after which this node searches again for a better path or a larger MTU.
 const CHECKS_PER_SURVEY: u8 = 30;
 /// Common MTUs of networks: jumbo frames of clouds, Ethernet, PPPoE, and the usual tunnels.
-const MTUS: [u32; 14] = [
-    9000, 8896, 1500, 1492, 1480, 1460, 1450, 1440, 1420, 1400, 1380, 1350, 1300, 1280,
-];
+const MTUS: [u32; 14] = [9000, 8896, 1500, 1492, 1480, 1460, 1450, 1440, 1420, 1400, 1380, 1350, 1300, 1280];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -114,31 +112,20 @@ impl Survey {
 
     fn conclude(&mut self, now: Instant, period: Duration) {
         let best = (0..self.options.len()).find(|option| self.works(*option));
-        match (
-            self.phase,
-            best.map(|option| (option, self.options[option])),
-        ) {
+        match (self.phase, best.map(|option| (option, self.options[option]))) {
             (Phase::Paths, Some((option, Candidate { path, .. }))) => {
                 if self.finding.path != Some(path) {
                     self.finding.mtu = None;
                 }
                 (self.finding.path, self.finding.state) = (Some(path), State::Working);
                 self.silent_since = None;
-                self.begin(
-                    Phase::Sizes,
-                    sizes(path, self.peer.candidates[option].mtu),
-                    now,
-                );
+                self.begin(Phase::Sizes, sizes(path, self.peer.candidates[option].mtu), now);
             }
             // The route stays as it is: only the other agent may be down.
             (Phase::Paths, None) => {
                 let silent = now - *self.silent_since.get_or_insert(now);
                 let is_broken = silent >= BROKEN_AFTER || self.finding.state == State::Broken;
-                self.finding.state = if is_broken {
-                    State::Broken
-                } else {
-                    State::Silent
-                };
+                self.finding.state = if is_broken { State::Broken } else { State::Silent };
                 self.try_paths(now + silent.clamp(TIMEOUT, period.max(TIMEOUT)));
             }
             (Phase::Sizes, Some((option, found))) => {
@@ -158,11 +145,7 @@ impl Survey {
     }
 
     fn try_paths(&mut self, due: Instant) {
-        let small = self
-            .peer
-            .candidates
-            .iter()
-            .map(|c| Candidate { mtu: 0, ..*c });
+        let small = self.peer.candidates.iter().map(|c| Candidate { mtu: 0, ..*c });
         self.begin(Phase::Paths, small.collect(), due);
     }
 
@@ -175,10 +158,7 @@ impl Survey {
 /// Returns the packet sizes with which to probe the MTU of a network path to another node, in descending order. The first is `largest`, the
 /// most that the link can carry, and the last is a probe without padding.
 fn sizes(path: Path, largest: u32) -> Vec<Candidate> {
-    let smaller = MTUS
-        .iter()
-        .map(|mtu| mtu - path.overhead())
-        .filter(|mtu| *mtu < largest);
+    let smaller = MTUS.iter().map(|mtu| mtu - path.overhead()).filter(|mtu| *mtu < largest);
     let all = [largest].into_iter().chain(smaller).chain([0]);
     all.map(|mtu| Candidate { path, mtu }).collect()
 }

@@ -24,14 +24,9 @@ fn nodes(all: &[(&str, &str, &str)]) -> Nodes {
 /// unreachable peer node, or else an empty string.
 fn round(node: &Namespace, own: &'static str, nodes: Nodes, source: Source) -> String {
     node.block_on(move || async move {
-        let config = RoutesConfig {
-            node_name: own.into(),
-            ..RoutesConfig::default()
-        };
+        let config = RoutesConfig { node_name: own.into(), ..RoutesConfig::default() };
         let mut reconciler = Reconciler::new(&config).expect("netlink");
-        let outcome = reconciler
-            .round(&nodes, source, &plan::Findings::new())
-            .await;
+        let outcome = reconciler.round(&nodes, source, &plan::Findings::new()).await;
         match (outcome, reconciler.plan.unreachable.take()) {
             (Err(error), _) => error.to_string(),
             (_, Some(error)) => format!("peer: {error}"),
@@ -63,38 +58,24 @@ fn kernel_routes_follow_changes_of_nodes_and_links() {
     let far = ("far", "10.42.9.0/24", "203.0.113.1");
     let same_machine = ("same", "10.42.2.0/24", "192.0.2.1");
     let listed = |all: &[_]| round(&node, "a", nodes(all), Source::Api);
-    let shown = || {
-        node.sh("ip route show proto 88 | cut -d ' ' -f 1,3,5; bridge fdb show | grep -o 'dst [0-9.]*' || true")
-    };
+    let shown =
+        || node.sh("ip route show proto 88 | cut -d ' ' -f 1,3,5; bridge fdb show | grep -o 'dst [0-9.]*' || true");
 
-    assert_eq!(
-        listed(&[a, near, far, same_machine]),
-        "peer: no route to the node far at 203.0.113.1"
-    );
+    assert_eq!(listed(&[a, near, far, same_machine]), "peer: no route to the node far at 203.0.113.1");
     assert_eq!(shown(), "10.42.1.0/24 192.0.2.2 uplink\n");
     node.ip("route add default via 192.0.2.9");
     assert_eq!(listed(&[a, near, far]), "");
-    let both =
-        "10.42.1.0/24 192.0.2.2 uplink\n10.42.9.0/24 10.42.9.0 xebec-vxlan\ndst 203.0.113.1\n";
+    let both = "10.42.1.0/24 192.0.2.2 uplink\n10.42.9.0/24 10.42.9.0 xebec-vxlan\ndst 203.0.113.1\n";
     assert_eq!(shown(), both);
 
     // A stale checkpoint changes nothing that is there.
     let moved = [("near", near.1, "192.0.2.3"), ("far", far.1, "203.0.113.2")];
-    assert_eq!(
-        round(&node, "a", nodes(&[a, moved[0]]), Source::Checkpoint),
-        ""
-    );
-    assert_eq!(
-        round(&node, "a", nodes(&[a, moved[1]]), Source::Checkpoint),
-        ""
-    );
+    assert_eq!(round(&node, "a", nodes(&[a, moved[0]]), Source::Checkpoint), "");
+    assert_eq!(round(&node, "a", nodes(&[a, moved[1]]), Source::Checkpoint), "");
     assert_eq!(shown(), both);
     node.ip("link set uplink mtu 1400");
     assert_eq!(listed(&[a, moved[0], moved[1]]), "");
-    assert_eq!(
-        shown(),
-        both.replace("2.2", "2.3").replace("113.1", "113.2")
-    );
+    assert_eq!(shown(), both.replace("2.2", "2.3").replace("113.1", "113.2"));
     assert!(node.sh("ip link show xebec-vxlan").contains("mtu 1350"));
     assert_eq!(listed(&[a, near]), "");
     assert_eq!(shown(), "10.42.1.0/24 192.0.2.2 uplink\n");
@@ -103,10 +84,7 @@ fn kernel_routes_follow_changes_of_nodes_and_links() {
     assert_eq!(listed(&[a, near]), "peer: the device uplink has no carrier");
     other.ip("link set eth0 up");
     node.ip("route flush dev uplink");
-    assert_eq!(
-        listed(&[a, near]),
-        "peer: no route to the node near at 192.0.2.2"
-    );
+    assert_eq!(listed(&[a, near]), "peer: no route to the node near at 192.0.2.2");
     node.ip("link set uplink down");
     assert_eq!(listed(&[a, near]), "the device uplink is down");
     assert_eq!(listed(&[a]), "", "a node alone needs no link");
@@ -119,10 +97,7 @@ fn routes_checkpoint_keeps_the_node_fields_that_xebec_0_2_reads() {
     let mut all = Nodes::new();
     upsert(&mut all, &serde_json::from_value(node).expect("a Node"));
     let saved = serde_json::to_value(&all).expect("JSON");
-    assert_eq!(
-        [&saved["a"]["pod_cidr"], &saved["a"]["address"]],
-        ["10.42.0.0/24", "192.0.2.1"]
-    );
+    assert_eq!([&saved["a"]["pod_cidr"], &saved["a"]["address"]], ["10.42.0.0/24", "192.0.2.1"]);
     assert_eq!(serde_json::from_value::<Nodes>(saved).expect("nodes"), all);
 }
 
@@ -130,12 +105,7 @@ fn routes_checkpoint_keeps_the_node_fields_that_xebec_0_2_reads() {
 fn only_a_valid_key_is_accepted_for_the_wireguard_configuration() {
     let body = "A".repeat(42);
     assert!(wireguard::is_key(&format!("{body}A=")));
-    for text in [
-        format!("{body}B="),
-        format!("{body}AA"),
-        format!("{body}A=\nAllowedIPs=::/0"),
-        String::new(),
-    ] {
+    for text in [format!("{body}B="), format!("{body}AA"), format!("{body}A=\nAllowedIPs=::/0"), String::new()] {
         assert!(!wireguard::is_key(&text), "{text}");
     }
 }

@@ -44,25 +44,7 @@ pub(super) fn gateway(pod_cidr: IpNet, mac: [u8; 6]) -> IpAddr {
     let [a, b, c, d, e, f] = mac;
     match pod_cidr {
         IpNet::V4(cidr) => cidr.network().into(),
-        IpNet::V6(_) => [
-            0xfe,
-            0x80,
-            0,
-            0,
-            0,
-            0,
-            0,
-            0,
-            a ^ 2,
-            b,
-            c,
-            0xff,
-            0xfe,
-            d,
-            e,
-            f,
-        ]
-        .into(),
+        IpNet::V6(_) => [0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f].into(),
     }
 }
 
@@ -76,10 +58,7 @@ pub(super) fn mac(pod_cidrs: &[IpNet]) -> [u8; 6] {
         }
         Some(IpNet::V6(cidr)) => {
             // The end of the prefix is what tells nodes apart.
-            let prefix = cidr
-                .network()
-                .to_bits()
-                .checked_shr(128 - u32::from(cidr.prefix_len()));
+            let prefix = cidr.network().to_bits().checked_shr(128 - u32::from(cidr.prefix_len()));
             let [.., a, b, c, d, e] = prefix.unwrap_or_default().to_be_bytes();
             [0x1e, a, b, c, d, e]
         }
@@ -91,14 +70,7 @@ pub(super) fn mac(pod_cidrs: &[IpNet]) -> [u8; 6] {
 pub(super) fn encapsulate(from: [u8; 6], to: [u8; 6], packet: &[u8]) -> Vec<u8> {
     let is_ipv4 = packet.first().is_some_and(|byte| byte >> 4 == 4);
     let ether_type = if is_ipv4 { [0x08, 0x00] } else { [0x86, 0xdd] };
-    [
-        &[8, 0, 0, 0, 0, 0, VNI, 0][..],
-        &to,
-        &from,
-        &ether_type,
-        packet,
-    ]
-    .concat()
+    [&[8, 0, 0, 0, 0, 0, VNI, 0][..], &to, &from, &ether_type, packet].concat()
 }
 
 /// Returns the desired VXLAN device of the node whose pod CIDRs are `own`.
@@ -108,14 +80,7 @@ pub(super) fn desired(underlay: IpFamily, own: &[IpNet], mtu: u32) -> Device<'_>
     if underlay == IpFamily::V6 {
         request = request.local6(Ipv6Addr::UNSPECIFIED);
     }
-    Device {
-        name,
-        module: "vxlan",
-        request: request.build(),
-        mac: Some(mac(own)),
-        mtu,
-        own,
-    }
+    Device { name, module: "vxlan", request: request.build(), mac: Some(mac(own)), mtu, own }
 }
 
 /// A permanent neighbour entry or forwarding database (FDB) entry of a VXLAN device, as a MAC address and an IP address. In a neighbour
@@ -131,20 +96,10 @@ pub(super) async fn set_peers(
     prune: bool,
 ) -> Result<(), Error> {
     let neighbours = handle.neighbours();
-    for family in [
-        AddressFamily::Bridge,
-        AddressFamily::Inet,
-        AddressFamily::Inet6,
-    ] {
+    for family in [AddressFamily::Bridge, AddressFamily::Inet, AddressFamily::Inet6] {
         let request = |(mac, ip): &Entry| match family {
-            AddressFamily::Bridge => neighbours
-                .add_bridge(device, mac)
-                .flags(NeighbourFlags::Own)
-                .destination(*ip),
-            _ => neighbours
-                .add(device, *ip)
-                .link_layer_address(mac)
-                .state(NeighbourState::Permanent),
+            AddressFamily::Bridge => neighbours.add_bridge(device, mac).flags(NeighbourFlags::Own).destination(*ip),
+            _ => neighbours.add(device, *ip).link_layer_address(mac).state(NeighbourState::Permanent),
         };
         let desired = peers.iter().filter_map(|(peer, node)| {
             let ip = match family {
@@ -157,25 +112,13 @@ pub(super) async fn set_peers(
         let desired: BTreeSet<Entry> = desired.collect();
         let all = neighbours.get().set_address_family(family).execute();
         let all: Vec<NeighbourMessage> = all.try_collect().await?;
-        let ours = all
-            .iter()
-            .filter(|found| found.header.ifindex == device && found.header.family == family);
+        let ours = all.iter().filter(|found| found.header.ifindex == device && found.header.family == family);
         let found: BTreeSet<Entry> = ours.filter_map(entry).collect();
         for stale in found.difference(&desired).filter(|_| prune) {
-            neighbours
-                .del(request(stale).message_mut().clone())
-                .execute()
-                .await?;
+            neighbours.del(request(stale).message_mut().clone()).execute().await?;
         }
-        let kept: BTreeSet<_> = found
-            .iter()
-            .filter(|_| !prune)
-            .map(|(mac, _)| mac)
-            .collect();
-        for missing in desired
-            .difference(&found)
-            .filter(|(mac, _)| !kept.contains(mac))
-        {
+        let kept: BTreeSet<_> = found.iter().filter(|_| !prune).map(|(mac, _)| mac).collect();
+        for missing in desired.difference(&found).filter(|(mac, _)| !kept.contains(mac)) {
             request(missing).replace().execute().await?;
         }
     }
@@ -187,17 +130,11 @@ fn entry(message: &NeighbourMessage) -> Option<Entry> {
     for attribute in &message.attributes {
         match attribute {
             NeighbourAttribute::LinkLayerAddress(address) => mac = Some(address.clone()),
-            NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => {
-                ip = Some((*address).into())
-            }
-            NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => {
-                ip = Some((*address).into())
-            }
+            NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => ip = Some((*address).into()),
+            NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => ip = Some((*address).into()),
             NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => {
                 let v4 = <[u8; 4]>::try_from(bytes.as_slice()).map(IpAddr::from);
-                ip = v4
-                    .or(<[u8; 16]>::try_from(bytes.as_slice()).map(IpAddr::from))
-                    .ok();
+                ip = v4.or(<[u8; 16]>::try_from(bytes.as_slice()).map(IpAddr::from)).ok();
             }
             _ => {}
         }
@@ -212,8 +149,7 @@ mod tests {
 
     #[test]
     fn tunnel_mac_and_gateway_are_derived_from_the_pod_cidr() {
-        let [v4, v6] =
-            ["10.42.3.0/24", "fd42:0:0:3::/64"].map(|cidr| cidr.parse().expect("a network"));
+        let [v4, v6] = ["10.42.3.0/24", "fd42:0:0:3::/64"].map(|cidr| cidr.parse().expect("a network"));
         assert_eq!(mac(&[v4, v6]), [0x0e, 0x58, 10, 42, 3, 0]);
         assert_eq!(gateway(v4, mac(&[v4])).to_string(), "10.42.3.0");
         assert_eq!(gateway(v6, mac(&[v6])).to_string(), "fe80::1c00:ff:fe00:3");

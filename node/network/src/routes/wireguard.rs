@@ -45,21 +45,12 @@ pub(super) fn is_key(text: &str) -> bool {
 /// Returns the desired WireGuard device of the node whose pod CIDRs are `own`.
 pub(super) fn desired(own: &[IpNet], mtu: u32) -> Device<'_> {
     let request = LinkWireguard::new(DEVICE).build();
-    Device {
-        name: DEVICE,
-        module: "wireguard",
-        request,
-        mac: None,
-        mtu,
-        own,
-    }
+    Device { name: DEVICE, module: "wireguard", request, mac: None, mtu, own }
 }
 
 pub(super) async fn wg(arguments: &[&str], input: &str) -> Result<String, NetworkError> {
-    let program = node_io::find_program("wg").ok_or(NetworkError::NotInstalled {
-        program: "wg",
-        package: "wireguard-tools",
-    })?;
+    let program =
+        node_io::find_program("wg").ok_or(NetworkError::NotInstalled { program: "wg", package: "wireguard-tools" })?;
     let mut command = Command::new(program);
     let fed = feed(command.args(arguments).stdout(Stdio::piped()), input).await;
     let (_, output) = fed.map_err(|error| NetworkError::WireGuard(error.to_string()))?;
@@ -82,44 +73,24 @@ impl WireGuard {
     /// this Node's annotation.
     pub(super) async fn open(agent_dir: &Path) -> Result<WireGuard, NetworkError> {
         let path = agent_dir.join("network/wireguard.key");
-        let mut private_key = std::fs::read_to_string(&path)
-            .unwrap_or_default()
-            .trim()
-            .to_owned();
+        let mut private_key = std::fs::read_to_string(&path).unwrap_or_default().trim().to_owned();
         if !is_key(&private_key) {
             private_key = wg(&["genkey"], "").await?;
             let written = atomic_file::write_private(&path, private_key.as_bytes());
-            written.map_err(|error| NetworkError::File {
-                action: "cannot write",
-                path,
-                source: error.source,
-            })?;
+            written.map_err(|error| NetworkError::File { action: "cannot write", path, source: error.source })?;
         }
         let public_key = wg(&["pubkey"], &private_key).await?;
-        Ok(WireGuard {
-            private_key,
-            public_key,
-            rotated: Instant::now(),
-        })
+        Ok(WireGuard { private_key, public_key, rotated: Instant::now() })
     }
 
     /// Updates the kernel's WireGuard peers that differ from `peers`, and removes all others if `prune` is set. Returns whether any peer
     /// still awaits a handshake.
-    pub(super) async fn set_peers(
-        &mut self,
-        peers: &[Peer],
-        prune: bool,
-    ) -> Result<bool, NetworkError> {
+    pub(super) async fn set_peers(&mut self, peers: &[Peer], prune: bool) -> Result<bool, NetworkError> {
         let dump = wg(&["show", DEVICE, "dump"], "").await?;
-        let mut lines = dump
-            .lines()
-            .map(|line| line.split('\t').collect::<Vec<_>>());
+        let mut lines = dump.lines().map(|line| line.split('\t').collect::<Vec<_>>());
         let (interface, mut text) = (lines.next().unwrap_or_default(), String::new());
         if interface.get(1..3) != Some(&[self.public_key.as_str(), &PORT.to_string()]) {
-            text = format!(
-                "[Interface]\nPrivateKey={}\nListenPort={PORT}\n",
-                self.private_key
-            );
+            text = format!("[Interface]\nPrivateKey={}\nListenPort={PORT}\n", self.private_key);
         }
         let found: BTreeMap<_, _> = lines.filter_map(Found::parse).collect();
         let rotate = self.rotated.elapsed() >= ENDPOINT_TIMEOUT;
@@ -161,19 +132,11 @@ impl Found {
         let [key, _, endpoint, allowed, handshake, _, _, keepalive] = fields[..] else {
             return None;
         };
-        let now = SystemTime::UNIX_EPOCH
-            .elapsed()
-            .unwrap_or_default()
-            .as_secs();
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let found = Found {
             endpoint: endpoint.parse().ok(),
-            allowed: allowed
-                .split(',')
-                .filter_map(|cidr| cidr.parse().ok())
-                .collect(),
-            has_session: handshake
-                .parse()
-                .is_ok_and(|at| now.abs_diff(at) < SESSION_SECONDS),
+            allowed: allowed.split(',').filter_map(|cidr| cidr.parse().ok()).collect(),
+            has_session: handshake.parse().is_ok_and(|at| now.abs_diff(at) < SESSION_SECONDS),
             has_keepalive: keepalive == KEEPALIVE_SECONDS,
         };
         Some((key, found))
@@ -185,18 +148,10 @@ fn section(key: &str, peer: &Peer, found: Option<&Found>, rotate: bool) -> Optio
     let current = found.and_then(|found| found.endpoint);
     let stays = current.is_some() && (!rotate || found.is_some_and(|found| found.has_session));
     let all = peer.endpoints.iter().map(|ip| SocketAddr::new(*ip, PORT));
-    let mut after_current = all
-        .clone()
-        .skip_while(|endpoint| Some(*endpoint) != current)
-        .skip(1)
-        .chain(all);
-    let endpoint = after_current
-        .next()
-        .filter(|next| !stays && Some(*next) != current);
+    let mut after_current = all.clone().skip_while(|endpoint| Some(*endpoint) != current).skip(1).chain(all);
+    let endpoint = after_current.next().filter(|next| !stays && Some(*next) != current);
     let allowed: BTreeSet<_> = peer.pod_cidrs.iter().copied().collect();
-    if endpoint.is_none()
-        && found.is_some_and(|found| found.has_keepalive && found.allowed == allowed)
-    {
+    if endpoint.is_none() && found.is_some_and(|found| found.has_keepalive && found.allowed == allowed) {
         return None;
     }
     let mut text = format!("[Peer]\nPublicKey={key}\nPersistentKeepalive={KEEPALIVE_SECONDS}\n");

@@ -62,9 +62,8 @@ async fn run(shared: Arc<Shared>) -> TaskResult {
 /// Returns the host port rules that redirect DNS queries to the port on which the cluster DNS really listens. They are needed if another
 /// program, such as a DNS server for the local network, already uses the standard DNS port.
 fn redirects(dns: &Supervisor) -> Vec<HostPort> {
-    let all = dns.ports().flat_map(|(address, (udp, tcp))| {
-        [(address, Protocol::Udp, udp), (address, Protocol::Tcp, tcp)]
-    });
+    let all =
+        dns.ports().flat_map(|(address, (udp, tcp))| [(address, Protocol::Udp, udp), (address, Protocol::Tcp, tcp)]);
     let moved = all.filter(|(_, _, own)| *own != PORT);
     let redirects = moved.map(|(address, protocol, own)| {
         tracing::info!(%address, port = PORT, own, ?protocol, "cluster DNS port is in use by another program; redirecting queries");

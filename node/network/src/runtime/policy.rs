@@ -21,11 +21,7 @@ pub(super) fn start(tasks: &TaskTracker, shared: &Arc<Shared>) {
         };
         return supervise(tasks, shared, TASK, remove);
     }
-    let enforcer = Arc::new(Enforcer::new(
-        config.into(),
-        &config.agent_dir,
-        gate.clone(),
-    ));
+    let enforcer = Arc::new(Enforcer::new(config.into(), &config.agent_dir, gate.clone()));
     let (saved, stop) = (enforcer.clone(), shared.stop.clone());
     tasks.spawn(async move { saved.keep_saved(&stop).await });
     let (check, stop) = (shared.check(TASK, TASK_FIX), shared.stop.clone());
@@ -37,18 +33,13 @@ pub(super) fn start(tasks: &TaskTracker, shared: &Arc<Shared>) {
 
 async fn enforce(shared: Arc<Shared>, enforcer: Arc<Enforcer>) -> TaskResult {
     let mut nodes = shared.nodes.subscribe();
-    let known = nodes
-        .borrow_and_update()
-        .clone()
-        .or_else(|| shared.saved_nodes.load());
+    let known = nodes.borrow_and_update().clone().or_else(|| shared.saved_nodes.load());
     let changes = stream::unfold(nodes, |mut nodes| async {
         nodes.changed().await.ok()?;
         let now = aliases(nodes.borrow_and_update().as_ref()?);
         Some((now, nodes))
     });
-    let nodes = stream::iter(known.as_ref().map(aliases))
-        .chain(changes)
-        .map(Event::Nodes);
+    let nodes = stream::iter(known.as_ref().map(aliases)).chain(changes).map(Event::Nodes);
     let events = stream::select(nodes, policy::watch(shared.network.client.clone())).boxed();
     let check = shared.check("network-policy", KERNEL_FIX);
     enforcer.run(events, &check, &*shared.network.agent).await;

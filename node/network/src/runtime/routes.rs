@@ -7,8 +7,7 @@ use tokio::sync::watch;
 use super::{KERNEL_FIX, Shared, TaskResult};
 use crate::routes::{self, Outputs, RoutesConfig};
 
-const PEERS_FIX: &str =
-    "add a route to it, or correct its --node-ip or the cluster's --network-backend";
+const PEERS_FIX: &str = "add a route to it, or correct its --node-ip or the cluster's --network-backend";
 
 impl Shared {
     pub(super) async fn watch_nodes(self: Arc<Self>) -> TaskResult {
@@ -16,13 +15,7 @@ impl Shared {
         let (stored, seen) = watch::channel(None);
         tokio::join!(
             routes::watch_nodes(client.clone(), name, &self.nodes, &stored),
-            routes::publish(
-                client.clone(),
-                name,
-                self.published.subscribe(),
-                self.balancing.subscribe(),
-                seen
-            ),
+            routes::publish(client.clone(), name, self.published.subscribe(), self.balancing.subscribe(), seen),
         );
         Ok(())
     }

@@ -85,10 +85,7 @@ impl ServiceCache {
         let services = retrying_watch(services, watcher::Config::default(), report());
         let slices = kube::Api::<EndpointSlice>::all(client);
         let slices = retrying_watch(slices, watcher::Config::default(), report());
-        tokio::join!(
-            watch_resource(self, services, Services),
-            watch_resource(self, slices, Slices)
-        );
+        tokio::join!(watch_resource(self, services, Services), watch_resource(self, slices, Slices));
     }
 
     pub fn empty() -> ServiceCache {
@@ -130,11 +127,7 @@ impl ServiceCache {
     /// Applies `change` to the cached state for one Service or EndpointSlice, and returns whether anything changed. It marks both the
     /// Service that the object belonged to before and the one that it belongs to now as changed, because a slice may move from one Service
     /// to another.
-    fn update<F: Watched>(
-        &self,
-        object: &F::Object,
-        change: impl FnOnce(&mut ServiceState, &Key) -> bool,
-    ) -> bool {
+    fn update<F: Watched>(&self, object: &F::Object, change: impl FnOnce(&mut ServiceState, &Key) -> bool) -> bool {
         let Some(key) = F::key(object) else {
             return false;
         };
@@ -193,10 +186,7 @@ impl Watched for Services {
         ServiceInfo::from_api(object)
     }
     fn key(object: &Service) -> Option<Key> {
-        Some((
-            object.metadata.namespace.clone()?,
-            object.metadata.name.clone()?,
-        ))
+        Some((object.metadata.namespace.clone()?, object.metadata.name.clone()?))
     }
     fn info_key(info: &ServiceInfo) -> Key {
         info.key()
@@ -225,18 +215,13 @@ impl Watched for Slices {
         SliceInfo::from_api(object)
     }
     fn key(object: &EndpointSlice) -> Option<Key> {
-        Some((
-            object.metadata.namespace.clone()?,
-            object.metadata.name.clone()?,
-        ))
+        Some((object.metadata.namespace.clone()?, object.metadata.name.clone()?))
     }
     fn trigger(slice: &EndpointSlice) -> Option<Trigger> {
         let annotations = slice.metadata.annotations.as_ref()?;
         let at = annotations.get("endpoints.kubernetes.io/last-change-trigger-time")?;
         Some(Trigger {
-            family: ["IPv4", "IPv6"]
-                .into_iter()
-                .find(|family| *family == slice.address_type)?,
+            family: ["IPv4", "IPv6"].into_iter().find(|family| *family == slice.address_type)?,
             at: at.parse().ok()?,
         })
     }
@@ -260,11 +245,7 @@ impl Watched for Slices {
     }
 }
 
-async fn watch_resource<F: Watched>(
-    cache: &ServiceCache,
-    events: impl Stream<Item = Event<F::Object>> + Send,
-    _: F,
-) {
+async fn watch_resource<F: Watched>(cache: &ServiceCache, events: impl Stream<Item = Event<F::Object>> + Send, _: F) {
     let mut events = std::pin::pin!(events);
     let mut listing: Vec<F::Info> = Vec::new();
     while let Some(event) = events.next().await {
@@ -351,12 +332,7 @@ mod tests {
             (Event::InitDone, None),
         ] {
             watch_resource(&cache, futures::stream::iter([event]), Slices).await;
-            let names = |keys: BTreeSet<Key>| {
-                keys.into_iter()
-                    .map(|key| key.1)
-                    .collect::<Vec<_>>()
-                    .join(" ")
-            };
+            let names = |keys: BTreeSet<Key>| keys.into_iter().map(|key| key.1).collect::<Vec<_>>().join(" ");
             assert_eq!(cache.take_changed().map(names).as_deref(), expect);
         }
     }

@@ -53,9 +53,7 @@ impl Selection {
 
     fn matches(&self, pod: &Pod) -> bool {
         let label = |key| pod.metadata.labels.as_ref()?.get(key);
-        self.labels
-            .iter()
-            .all(|(key, value)| label(key) == Some(value))
+        self.labels.iter().all(|(key, value)| label(key) == Some(value))
     }
 }
 
@@ -70,10 +68,8 @@ impl TargetPort {
         let sidecars = init.filter(|c| c.restart_policy.as_deref() == Some("Always"));
         let containers = spec.containers.iter().chain(sidecars);
         let mut ports = containers.flat_map(|c| c.ports.iter().flatten());
-        let port = ports.find(|port| {
-            port.name.as_ref() == name
-                && Protocol::parse(port.protocol.as_deref()) == Some(protocol)
-        });
+        let port = ports
+            .find(|port| port.name.as_ref() == name && Protocol::parse(port.protocol.as_deref()) == Some(protocol));
         port?.container_port.try_into().ok()
     }
 }
@@ -106,26 +102,17 @@ impl LocalEndpoints<'_> {
         endpoint.node.as_deref() == Some(self.node_name)
     }
 
-    fn corrected_slices(
-        &self,
-        service: &ServiceInfo,
-        masters: &ServiceState,
-    ) -> Option<Vec<SliceInfo>> {
+    fn corrected_slices(&self, service: &ServiceInfo, masters: &ServiceState) -> Option<Vec<SliceInfo>> {
         let (selection, key) = (service.selection.as_ref()?, service.key());
-        let pods = self.pods.iter().filter(|pod| {
-            pod.metadata.namespace.as_ref() == Some(&service.namespace) && selection.matches(pod)
-        });
-        let mut slices: Vec<SliceInfo> = pods
-            .filter_map(|pod| self.slice(service, selection, pod))
-            .collect();
+        let pods = self
+            .pods
+            .iter()
+            .filter(|pod| pod.metadata.namespace.as_ref() == Some(&service.namespace) && selection.matches(pod));
+        let mut slices: Vec<SliceInfo> = pods.filter_map(|pod| self.slice(service, selection, pod)).collect();
         let theirs = || masters.slices(&key).flat_map(|slice| &slice.endpoints);
         let state = |e: &Endpoint| (e.address, e.ready, e.serving, e.hostname.clone());
         let told: BTreeSet<_> = theirs().filter(|e| self.is_local(e)).map(state).collect();
-        let real: BTreeSet<_> = slices
-            .iter()
-            .flat_map(|slice| &slice.endpoints)
-            .map(state)
-            .collect();
+        let real: BTreeSet<_> = slices.iter().flat_map(|slice| &slice.endpoints).map(state).collect();
         let prefers = self.are_preferred && !real.is_empty() && theirs().any(|e| !self.is_local(e));
         if told == real && !prefers {
             return None;
@@ -150,11 +137,7 @@ impl LocalEndpoints<'_> {
         let serving = conditions.any(|c| c.type_ == "Ready" && c.status == "True");
         let terminating = pod.metadata.deletion_timestamp.is_some();
         let has_hostname = spec.subdomain.as_ref() == Some(&service.name);
-        let addresses = status
-            .pod_ips
-            .iter()
-            .flatten()
-            .filter_map(|ip| ip.ip.parse().ok());
+        let addresses = status.pod_ips.iter().flatten().filter_map(|ip| ip.ip.parse().ok());
         let addresses = addresses.filter(|address| match address {
             IpAddr::V4(_) => selection.ipv4,
             IpAddr::V6(_) => selection.ipv6,

@@ -37,29 +37,17 @@ impl ServiceStatus {
     /// Returns whether the Service's condition `xebec.io/LoadBalancer` is true and has this `reason`. The reason says at which kind of
     /// address the built-in load balancer serves the Service.
     fn is_served_at(&self, reason: &str) -> bool {
-        self.conditions.iter().flatten().any(|c| {
-            c.r#type == "xebec.io/LoadBalancer" && c.status == "True" && c.reason == reason
-        })
+        self.conditions
+            .iter()
+            .flatten()
+            .any(|c| c.r#type == "xebec.io/LoadBalancer" && c.status == "True" && c.reason == reason)
     }
 
     fn granted_ports(&self) -> Option<BTreeSet<(Protocol, u16)>> {
-        let listed = self
-            .load_balancer
-            .as_ref()?
-            .ingress
-            .as_ref()?
-            .first()?
-            .ports
-            .as_ref()?;
+        let listed = self.load_balancer.as_ref()?.ingress.as_ref()?.first()?.ports.as_ref()?;
         let granted = listed.iter().filter(|port| port.error.is_none());
-        let granted = granted.filter_map(|port| {
-            Some((
-                Protocol::parse(Some(&port.protocol))?,
-                port_number(port.port),
-            ))
-        });
-        (self.is_served_at(POOL_ADDRESS) || self.is_served_at(NODE_ADDRESSES))
-            .then(|| granted.collect())
+        let granted = granted.filter_map(|port| Some((Protocol::parse(Some(&port.protocol))?, port_number(port.port))));
+        (self.is_served_at(POOL_ADDRESS) || self.is_served_at(NODE_ADDRESSES)).then(|| granted.collect())
     }
 }
 
@@ -235,10 +223,7 @@ impl ServiceInfo {
         let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
         let kind = spec.type_.as_deref().unwrap_or("ClusterIP");
         let external = kind == "ExternalName";
-        let ingress = service
-            .status
-            .iter()
-            .filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        let ingress = service.status.iter().filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref());
         // An address of mode Proxy is the load balancer's own: traffic comes back from it, not past it (KEP-1860).
         let load_balancer_ips = ingress
             .flatten()
@@ -246,40 +231,25 @@ impl ServiceInfo {
             .filter_map(|ingress| ingress.ip.as_ref()?.parse().ok())
             .collect();
         let affinity = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
-            let seconds = spec
-                .session_affinity_config
-                .as_ref()
-                .and_then(|c| c.client_ip.as_ref()?.timeout_seconds);
+            let seconds = spec.session_affinity_config.as_ref().and_then(|c| c.client_ip.as_ref()?.timeout_seconds);
             let seconds = seconds.and_then(|seconds| u32::try_from(seconds).ok());
-            Affinity {
-                timeout_seconds: seconds.unwrap_or(DEFAULT_AFFINITY_SECONDS),
-            }
+            Affinity { timeout_seconds: seconds.unwrap_or(DEFAULT_AFFINITY_SECONDS) }
         });
         let labels = metadata.labels.as_ref();
         let external_local = local(&spec.external_traffic_policy);
-        let health_check = spec
-            .health_check_node_port
-            .filter(|_| kind == "LoadBalancer" && external_local);
+        let health_check = spec.health_check_node_port.filter(|_| kind == "LoadBalancer" && external_local);
         let external_ips = spec.external_ips.iter();
-        let external_ips =
-            external_ips.filter(|_| features::enabled(features::Gate::AllowServiceExternalIPs));
+        let external_ips = external_ips.filter(|_| features::enabled(features::Gate::AllowServiceExternalIPs));
         Some(ServiceInfo {
             namespace: metadata.namespace.clone()?,
             name: metadata.name.clone()?,
             headless: !external && spec.cluster_ip.as_deref() == Some("None"),
             cluster_ips: if external { Vec::new() } else { cluster_ips },
-            external_name: if external {
-                spec.external_name.clone()
-            } else {
-                None
-            },
+            external_name: if external { spec.external_name.clone() } else { None },
             ports: compact(spec.ports.iter().flatten().filter_map(service_port)),
             external_ips: addresses(external_ips.flatten()),
             load_balancer_ips,
-            granted_ports: service
-                .status
-                .as_ref()
-                .and_then(ServiceStatus::granted_ports),
+            granted_ports: service.status.as_ref().and_then(ServiceStatus::granted_ports),
             at_node_addresses: is_at_node_addresses(service),
             uid: metadata.uid.clone().unwrap_or_default(),
             source_ranges: source_ranges(service),
@@ -301,14 +271,8 @@ impl ServiceInfo {
 }
 
 fn is_at_node_addresses(service: &Service) -> bool {
-    let is_granted = |status: &ServiceStatus| {
-        status.is_served_at(NODE_ADDRESSES) && status.granted_ports().is_some()
-    };
-    service
-        .spec
-        .load_balancer_ip
-        .as_deref()
-        .is_none_or(str::is_empty)
+    let is_granted = |status: &ServiceStatus| status.is_served_at(NODE_ADDRESSES) && status.granted_ports().is_some();
+    service.spec.load_balancer_ip.as_deref().is_none_or(str::is_empty)
         && service.status.as_ref().is_some_and(is_granted)
 }
 
@@ -316,24 +280,11 @@ fn is_at_node_addresses(service: &Service) -> bool {
 ///
 /// Upstream: `GetLoadBalancerSourceRanges` in `staging/src/k8s.io/cloud-provider/service/helpers`.
 fn source_ranges(service: &Service) -> Vec<IpNet> {
-    let field = service
-        .spec
-        .load_balancer_source_ranges
-        .as_deref()
-        .unwrap_or_default();
-    let annotations = service
-        .metadata
-        .annotations
-        .as_ref()
-        .filter(|_| field.is_empty());
+    let field = service.spec.load_balancer_source_ranges.as_deref().unwrap_or_default();
+    let annotations = service.metadata.annotations.as_ref().filter(|_| field.is_empty());
     let annotation = annotations.and_then(|all| all.get(SOURCE_RANGES_ANNOTATION));
-    let ranges = field
-        .iter()
-        .chain(annotation)
-        .flat_map(|text| text.split(','));
-    ranges
-        .filter_map(|range| range.trim().parse().ok())
-        .collect()
+    let ranges = field.iter().chain(annotation).flat_map(|text| text.split(','));
+    ranges.filter_map(|range| range.trim().parse().ok()).collect()
 }
 
 fn service_port(port: &k8s_openapi::api::core::v1::ServicePort) -> Option<ServicePort> {
@@ -383,21 +334,10 @@ fn endpoint(endpoint: &ApiEndpoint) -> Option<Endpoint> {
         ready,
         serving: conditions.and_then(|c| c.serving).unwrap_or(true),
         terminating: conditions.and_then(|c| c.terminating).unwrap_or(false),
-        hostname: endpoint
-            .hostname
-            .clone()
-            .filter(|hostname| !hostname.is_empty()),
+        hostname: endpoint.hostname.clone().filter(|hostname| !hostname.is_empty()),
         node: endpoint.node_name.clone(),
-        for_nodes: nodes
-            .into_iter()
-            .flatten()
-            .map(|n| n.name.clone())
-            .collect(),
-        for_zones: zones
-            .into_iter()
-            .flatten()
-            .map(|z| z.name.clone())
-            .collect(),
+        for_nodes: nodes.into_iter().flatten().map(|n| n.name.clone()).collect(),
+        for_zones: zones.into_iter().flatten().map(|z| z.name.clone()).collect(),
     })
 }
 

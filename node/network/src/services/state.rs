@@ -44,12 +44,9 @@ impl Snapshot {
     /// Returns the changes that turn `old` into this snapshot. Additions and updates come before deletions, so that no DNS name is
     /// temporarily missing while the changes are applied one by one.
     pub(crate) fn changes_since(&self, old: &Snapshot) -> Vec<Change> {
-        let (services, gone_services) = difference(&old.services, &self.services, |service| {
-            (&service.namespace, &service.name)
-        });
-        let (slices, gone_slices) = difference(&old.slices, &self.slices, |slice| {
-            (&slice.key.0, &slice.key.1)
-        });
+        let (services, gone_services) =
+            difference(&old.services, &self.services, |service| (&service.namespace, &service.name));
+        let (slices, gone_slices) = difference(&old.slices, &self.slices, |slice| (&slice.key.0, &slice.key.1));
         let changes = slices.into_iter().map(Change::Slice);
         let changes = changes.chain(services.into_iter().map(Change::Service));
         let changes = changes.chain(gone_services.into_iter().map(Change::DeleteService));
@@ -58,13 +55,8 @@ impl Snapshot {
     }
 
     /// Returns this snapshot with all EndpointSlices of `services` replaced by `slices`.
-    pub(super) fn with_slices(
-        mut self,
-        services: &BTreeSet<Key>,
-        slices: Vec<Arc<SliceInfo>>,
-    ) -> Snapshot {
-        self.slices
-            .retain(|slice| !services.contains(&slice.service));
+    pub(super) fn with_slices(mut self, services: &BTreeSet<Key>, slices: Vec<Arc<SliceInfo>>) -> Snapshot {
+        self.slices.retain(|slice| !services.contains(&slice.service));
         self.slices.extend(slices);
         self
     }
@@ -91,11 +83,7 @@ impl Snapshot {
 }
 
 /// Compares two lists of objects. Returns the objects that are new or changed in `new`, and the keys of the objects that are only in `old`.
-fn difference<T: Eq>(
-    old: &[Arc<T>],
-    new: &[Arc<T>],
-    key: fn(&T) -> (&String, &String),
-) -> (Vec<Arc<T>>, Vec<Key>) {
+fn difference<T: Eq>(old: &[Arc<T>], new: &[Arc<T>], key: fn(&T) -> (&String, &String)) -> (Vec<Arc<T>>, Vec<Key>) {
     let mut old: HashMap<_, _> = old.iter().map(|object| (key(object), object)).collect();
     let mut changed = Vec::new();
     for object in new {
@@ -131,10 +119,7 @@ impl ServiceState {
     /// Returns the Services with these keys, or all Services if `keys` is `None`.
     pub(crate) fn some_services(&self, keys: Option<&BTreeSet<Key>>) -> Vec<&Arc<ServiceInfo>> {
         match keys {
-            Some(keys) => keys
-                .iter()
-                .filter_map(|key| self.services.get(key))
-                .collect(),
+            Some(keys) => keys.iter().filter_map(|key| self.services.get(key)).collect(),
             None => self.services().collect(),
         }
     }
@@ -146,10 +131,7 @@ impl ServiceState {
     /// Returns whether a namespace has any Service. DNS names below a namespace without Services do not exist.
     pub(crate) fn has_namespace(&self, namespace: &str) -> bool {
         let start = (namespace.to_owned(), String::new());
-        self.services
-            .range(start..)
-            .next()
-            .is_some_and(|((found, _), _)| found == namespace)
+        self.services.range(start..).next().is_some_and(|((found, _), _)| found == namespace)
     }
 
     /// The slices of a Service, in the order of their names.
@@ -166,14 +148,8 @@ impl ServiceState {
     }
 
     /// Returns the Services that have `address` among their endpoints.
-    pub(crate) fn services_of_endpoint(
-        &self,
-        address: IpAddr,
-    ) -> impl Iterator<Item = &Arc<ServiceInfo>> {
-        let slices = self
-            .by_endpoint
-            .get(&address)
-            .map_or(&[][..], Vec::as_slice);
+    pub(crate) fn services_of_endpoint(&self, address: IpAddr) -> impl Iterator<Item = &Arc<ServiceInfo>> {
+        let slices = self.by_endpoint.get(&address).map_or(&[][..], Vec::as_slice);
         let by_service = slices.chunk_by(|a, b| a.service == b.service);
         by_service.filter_map(|slices| self.services.get(&slices[0].service))
     }
@@ -207,11 +183,7 @@ impl ServiceState {
 
     /// Inserts or updates an EndpointSlice, and returns whether that changed anything.
     pub fn apply_slice(&mut self, slice: SliceInfo) -> bool {
-        if self
-            .slices
-            .get(&slice.key)
-            .is_some_and(|old| **old == slice)
-        {
+        if self.slices.get(&slice.key).is_some_and(|old| **old == slice) {
             return false;
         }
         self.delete_slice(&slice.key);

@@ -25,14 +25,8 @@ fn node(responses: Vec<(u16, Value)>) -> (kube::Client, watch::Sender<bool>) {
             }
         }
     });
-    let (master, offline) = (
-        kube::Client::new(master, "default"),
-        watch::Sender::new(false),
-    );
-    (
-        client(master, Store::default(), offline.subscribe()),
-        offline,
-    )
+    let (master, offline) = (kube::Client::new(master, "default"), watch::Sender::new(false));
+    (client(master, Store::default(), offline.subscribe()), offline)
 }
 
 fn map(value: &str) -> Value {
@@ -40,10 +34,7 @@ fn map(value: &str) -> Value {
 }
 
 fn list(value: &str) -> (u16, Value) {
-    (
-        200,
-        json!({"metadata": {"resourceVersion": "1"}, "items": [map(value)]}),
-    )
+    (200, json!({"metadata": {"resourceVersion": "1"}, "items": [map(value)]}))
 }
 
 #[tokio::test(start_paused = true)]
@@ -54,22 +45,13 @@ async fn offline_client_watch_yields_the_stored_object_and_after_reconnecting_th
         let values = || {
             let changes = watch_object(Api::<ConfigMap>::default_namespaced(client.clone()), "a");
             let changes = changes.filter_map(|change| std::future::ready(change.ok()));
-            changes
-                .map(|map| {
-                    map.and_then(|map| map.data?.remove("key"))
-                        .unwrap_or_default()
-                })
-                .boxed()
+            changes.map(|map| map.and_then(|map| map.data?.remove("key")).unwrap_or_default()).boxed()
         };
         assert_eq!(values().take(2).collect::<Vec<_>>().await, ["first", last]);
         offline.send_replace(true);
         let mut values = values();
         assert_eq!(values.next().await.unwrap(), last);
-        assert!(
-            timeout(Duration::from_secs(86_400), values.next())
-                .await
-                .is_err()
-        );
+        assert!(timeout(Duration::from_secs(86_400), values.next()).await.is_err());
         offline.send_replace(false);
         assert_eq!(values.next().await.unwrap(), "third");
     }
@@ -90,11 +72,7 @@ async fn offline_client_serves_saved_object_after_an_error_and_waits_for_an_obje
     });
     assert_eq!(waiting.unwrap().data.unwrap()["key"], "first");
     assert_eq!(maps.get_opt("missing").await.unwrap(), None);
-    assert!(
-        timeout(Duration::from_secs(60), maps.get_opt("unknown"))
-            .await
-            .is_err()
-    );
+    assert!(timeout(Duration::from_secs(60), maps.get_opt("unknown")).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,21 +84,12 @@ async fn offline_node_reuses_a_saved_token_only_for_the_same_pod_and_audience() 
         let request = json!({"spec": {"audiences": [audience], "boundObjectRef": {"uid": pod}}});
         let (request, parameters) = (serde_json::from_value(request).unwrap(), Default::default());
         let response = accounts.create_token_request("default", &parameters, &request);
-        let response = timeout(Duration::from_secs(60), response)
-            .await
-            .ok()?
-            .unwrap();
-        response
-            .status?
-            .token
-            .zip(response.spec?.expiration_seconds)
+        let response = timeout(Duration::from_secs(60), response).await.ok()?.unwrap();
+        response.status?.token.zip(response.spec?.expiration_seconds)
     };
     assert_eq!(ask("a", "vault").await, Some(("secret".into(), 3600)));
     offline.send_replace(true);
-    assert_eq!(
-        ask("a", "vault").await,
-        Some(("secret".into(), REPLAYED_TOKEN_SECONDS))
-    );
+    assert_eq!(ask("a", "vault").await, Some(("secret".into(), REPLAYED_TOKEN_SECONDS)));
     assert_eq!(ask("b", "vault").await, None);
     assert_eq!(ask("a", "api").await, None);
 }
@@ -128,30 +97,16 @@ async fn offline_node_reuses_a_saved_token_only_for_the_same_pod_and_audience() 
 #[tokio::test(start_paused = true)]
 async fn offline_list_of_trust_bundles_includes_the_changes_that_were_watched_while_online() {
     let bundle = |name: &str| json!({"metadata": {"name": name, "resourceVersion": "1"}, "spec": {"trustBundle": ""}});
-    for (kind, name, expected) in [
-        ("ADDED", "c", "abc"),
-        ("MODIFIED", "b", "ab"),
-        ("DELETED", "a", "b"),
-    ] {
-        let list =
-            json!({"metadata": {"resourceVersion": "1"}, "items": [bundle("a"), bundle("b")]});
+    for (kind, name, expected) in [("ADDED", "c", "abc"), ("MODIFIED", "b", "ab"), ("DELETED", "a", "b")] {
+        let list = json!({"metadata": {"resourceVersion": "1"}, "items": [bundle("a"), bundle("b")]});
         let event = json!({"type": kind, "object": bundle(name)});
         let (client, offline) = node(vec![(200, list), (200, event)]);
         let api = Api::<ClusterTrustBundle>::all(client);
         // The start of the list, its two objects, its end, and the event.
-        assert_eq!(
-            watcher(api.clone(), Default::default())
-                .take(5)
-                .count()
-                .await,
-            5
-        );
+        assert_eq!(watcher(api.clone(), Default::default()).take(5).count().await, 5);
         offline.send_replace(true);
         let replayed = api.list(&Default::default()).await.unwrap();
-        let names: String = replayed
-            .into_iter()
-            .filter_map(|bundle| bundle.metadata.name)
-            .collect();
+        let names: String = replayed.into_iter().filter_map(|bundle| bundle.metadata.name).collect();
         assert_eq!(names, expected, "{kind}");
     }
 }

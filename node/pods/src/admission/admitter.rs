@@ -42,21 +42,14 @@ type Victims = Vec<(Arc<Pod>, String)>;
 
 impl Admitter {
     /// Decides whether a pod that is new to the node may run beside the others.
-    pub(crate) async fn admit(
-        &self,
-        pod: &Pod,
-        deps: &Dependencies,
-        pods: &dyn PodSet,
-    ) -> Result<(), Rejection> {
+    pub(crate) async fn admit(&self, pod: &Pod, deps: &Dependencies, pods: &dyn PodSet) -> Result<(), Rejection> {
         if self.shutdown.is_shutting_down() {
             let message = "Pod was rejected as the node is shutting down.";
             return Err(Rejection::new("NodeShutdown", message));
         }
         let mut result = self.check(pod, deps);
         // A label or taint may have changed just before the pod was bound here. A static pod waits for no master.
-        if result
-            .as_ref()
-            .is_err_and(Rejection::depends_on_node_object)
+        if result.as_ref().is_err_and(Rejection::depends_on_node_object)
             && !spec::is_static(pod)
             && let Ok(node) = deps.api.get_node().await
         {
@@ -64,12 +57,7 @@ impl Admitter {
             result = self.check(pod, deps);
         }
         let victims = result?;
-        join_all(
-            victims
-                .iter()
-                .map(|(victim, resource)| preempt(victim, resource, deps, pods)),
-        )
-        .await;
+        join_all(victims.iter().map(|(victim, resource)| preempt(victim, resource, deps, pods))).await;
         let cpus = deps.allocations.cpu_manager.admit(pod);
         cpus.map_err(|error| Rejection::new(error.reason(), error.to_string()))
     }
@@ -92,11 +80,7 @@ impl Admitter {
 
 async fn preempt(victim: &Pod, resource: &str, deps: &Dependencies, pods: &dyn PodSet) {
     let (reason, message) = ("Preempting", "Preempted in order to admit critical pod");
-    tracing::warn!(
-        pod = spec::format_pod(victim),
-        resource,
-        "preempting a pod for a critical pod"
-    );
+    tracing::warn!(pod = spec::format_pod(victim), resource, "preempting a pod for a critical pod");
     deps.recorder.warning(victim, None, reason, message);
     metrics::preempted(resource);
     let termination = Termination {

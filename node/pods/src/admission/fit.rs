@@ -39,10 +39,7 @@ pub(super) fn check(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), R
     }
     let taken: Vec<&ContainerPort> = others.iter().flat_map(|other| host_ports(other)).collect();
     if host_ports(pod).any(|port| taken.iter().any(|other| collide(port, other))) {
-        return failed(
-            "NodePorts",
-            "didn't have free ports for the requested pod ports",
-        );
+        return failed("NodePorts", "didn't have free ports for the requested pod ports");
     }
     let taints = attributes.node.spec.iter();
     let mut taints = taints.flat_map(|s| s.taints.iter().flatten());
@@ -64,14 +61,8 @@ fn names(pod: &Pod) -> Vec<String> {
     let of_pod = asked(pod.spec.as_ref().and_then(|s| s.resources.as_ref()));
     let of_containers = spec::all_containers(pod).flat_map(|c| asked(c.resources.as_ref()));
     let others: BTreeSet<String> = of_pod.chain(of_containers).collect();
-    let others = others
-        .into_iter()
-        .filter(|n| !STANDARD_RESOURCES.contains(&n.as_str()));
-    STANDARD_RESOURCES
-        .map(str::to_string)
-        .into_iter()
-        .chain(others)
-        .collect()
+    let others = others.into_iter().filter(|n| !STANDARD_RESOURCES.contains(&n.as_str()));
+    STANDARD_RESOURCES.map(str::to_string).into_iter().chain(others).collect()
 }
 
 /// A resource of which the node has too little.
@@ -92,10 +83,7 @@ pub(super) fn share(pod: &Pod, name: &str) -> i64 {
 }
 
 /// Returns the resources of which the node has too little for the pod, in the kubelet's order.
-pub(super) fn shortfalls(
-    pod: &Pod,
-    attributes: &AdmitAttributes<'_>,
-) -> impl Iterator<Item = Shortfall> {
+pub(super) fn shortfalls(pod: &Pod, attributes: &AdmitAttributes<'_>) -> impl Iterator<Item = Shortfall> {
     let names = ["pods".to_owned()].into_iter().chain(names(pod));
     names.filter_map(move |name| {
         let used = attributes.others.iter().map(|other| share(other, &name));
@@ -129,19 +117,14 @@ fn capacity(name: &str, attributes: &AdmitAttributes<'_>) -> Option<i64> {
 
 /// Returns the host ports that the pod occupies for as long as it runs.
 fn host_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
-    let sidecars = spec::init_containers(pod)
-        .iter()
-        .filter(|c| spec::is_sidecar(c));
+    let sidecars = spec::init_containers(pod).iter().filter(|c| spec::is_sidecar(c));
     let all = sidecars.chain(spec::containers(pod));
-    all.flat_map(|c| c.ports.iter().flatten())
-        .filter(|p| p.host_port.is_some_and(|port| port > 0))
+    all.flat_map(|c| c.ports.iter().flatten()).filter(|p| p.host_port.is_some_and(|port| port > 0))
 }
 
 fn collide(a: &ContainerPort, b: &ContainerPort) -> bool {
     let protocol = |p: &ContainerPort| p.protocol.clone().unwrap_or_else(|| "TCP".into());
     let any = |ip: &str| ip.is_empty() || ip == "0.0.0.0";
     let ip = |p: &ContainerPort| p.host_ip.clone().unwrap_or_default();
-    a.host_port == b.host_port
-        && protocol(a) == protocol(b)
-        && (any(&ip(a)) || any(&ip(b)) || ip(a) == ip(b))
+    a.host_port == b.host_port && protocol(a) == protocol(b) && (any(&ip(a)) || any(&ip(b)) || ip(a) == ip(b))
 }

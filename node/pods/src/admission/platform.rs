@@ -20,10 +20,7 @@ pub(super) fn system(pod: &Pod, _: &AdmitAttributes<'_>) -> Result<(), Rejection
     }
     let requested = pod.spec.as_ref().and_then(|s| s.os.as_ref());
     if requested.is_some_and(|os| os.name != SYSTEM) {
-        return Err(Rejection::new(
-            "PodOSNotSupported",
-            "Failed to admit pod as the OS field doesn't match node OS",
-        ));
+        return Err(Rejection::new("PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS"));
     }
     Ok(())
 }

@@ -19,16 +19,8 @@ type Needs = Vec<(String, i64)>;
 
 /// Returns the pods to preempt so that `pod` fits on the node. Each is paired with the name of the first resource of which the node has too
 /// little for `pod`. The list is empty if `pod` already fits.
-pub(super) fn victims(
-    pod: &Pod,
-    attributes: &AdmitAttributes<'_>,
-) -> Result<Vec<(Arc<Pod>, String)>, Rejection> {
-    let missing = |short: fit::Shortfall| {
-        (
-            short.name,
-            short.requested.saturating_add(short.used) - short.capacity,
-        )
-    };
+pub(super) fn victims(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<Vec<(Arc<Pod>, String)>, Rejection> {
+    let missing = |short: fit::Shortfall| (short.name, short.requested.saturating_add(short.used) - short.capacity);
     let needs: Needs = fit::shortfalls(pod, attributes).map(missing).collect();
     let Some((first, _)) = needs.first() else {
         return Ok(Vec::new());
@@ -44,13 +36,8 @@ pub(super) fn victims(
         );
         return Err(Rejection::new("UnexpectedAdmissionError", message));
     }
-    for class in [
-        QosClass::Guaranteed,
-        QosClass::Burstable,
-        QosClass::BestEffort,
-    ] {
-        let (of_class, mut rest): (Vec<_>, Vec<_>) =
-            chosen.into_iter().partition(|p| qos_class(p) == class);
+    for class in [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort] {
+        let (of_class, mut rest): (Vec<_>, Vec<_>) = chosen.into_iter().partition(|p| qos_class(p) == class);
         rest.extend(fewest(of_class, without(&needs, &rest)));
         chosen = rest;
     }
@@ -60,10 +47,7 @@ pub(super) fn victims(
 
 fn may_preempt(pod: &Pod, other: &Pod) -> bool {
     let priority = |pod: &Pod| pod.spec.as_ref()?.priority;
-    !spec::is_critical(other)
-        || priority(pod)
-            .zip(priority(other))
-            .is_some_and(|(a, b)| a > b)
+    !spec::is_critical(other) || priority(pod).zip(priority(other)).is_some_and(|(a, b)| a > b)
 }
 
 /// Returns the resources that are still missing once these pods have terminated.

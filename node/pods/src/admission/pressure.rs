@@ -21,11 +21,8 @@ pub(super) fn check(pod: &Pod, attributes: &AdmitAttributes<'_>) -> Result<(), R
         .filter(|c| c.status == "True" && CONDITIONS.contains(&c.type_.as_str()))
         .map(|c| c.type_.as_str())
         .collect();
-    let memory = Taint {
-        key: "node.kubernetes.io/memory-pressure".into(),
-        effect: "NoSchedule".into(),
-        ..Default::default()
-    };
+    let memory =
+        Taint { key: "node.kubernetes.io/memory-pressure".into(), effect: "NoSchedule".into(), ..Default::default() };
     let spared = || qos_class(pod) != QosClass::BestEffort || pod_tolerates(pod, &memory);
     if under.is_empty() || spec::is_critical(pod) || under == [MEMORY] && spared() {
         return Ok(());

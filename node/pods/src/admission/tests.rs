@@ -18,22 +18,13 @@ fn pod(spec: Value) -> Pod {
 #[track_caller]
 fn check_on(node: Value, pod: &Pod, features: bool, expect: &str) {
     let mut all = json!({"metadata": {"name": "n", "labels": {"disk": "ssd"}}});
-    all.as_object_mut()
-        .expect("an object")
-        .extend(node.as_object().expect("an object").clone());
+    all.as_object_mut().expect("an object").extend(node.as_object().expect("an object").clone());
     let other = json!([{"name": "o", "resources": {"requests": {"cpu": "500m", "example.com/gpu": "1"}},
         "ports": [{"containerPort": 80, "hostPort": 81}, {"containerPort": 80, "hostPort": 82, "hostIP": "10.0.0.1"}]}]);
-    let amounts = [
-        ("cpu", 2000),
-        ("memory", 1000),
-        ("ephemeral-storage", 10),
-        ("pods", 2),
-    ];
+    let amounts = [("cpu", 2000), ("memory", 1000), ("ephemeral-storage", 10), ("pods", 2)];
     let attributes = AdmitAttributes {
         node: &serde_json::from_value(all).expect("a node"),
-        allocatable: &amounts
-            .map(|(name, amount)| (name.to_string(), amount))
-            .into(),
+        allocatable: &amounts.map(|(name, amount)| (name.to_string(), amount)).into(),
         devices: &Capacities::new(),
         others: &[Arc::new(self::pod(json!({ "containers": other })))],
         runtime_features: &RuntimeFeatures {
@@ -41,10 +32,7 @@ fn check_on(node: Value, pod: &Pod, features: bool, expect: &str) {
             ..Default::default()
         },
         app_armor: features,
-        sysctls: &Allowlist::new(
-            "6.1.0-18",
-            &"net.core.*,kernel.msgmax".parse().expect("names"),
-        ),
+        sysctls: &Allowlist::new("6.1.0-18", &"net.core.*,kernel.msgmax".parse().expect("names")),
     };
     let found = match admit(pod, &attributes) {
         Ok(()) => "taken".to_string(),
@@ -60,7 +48,8 @@ fn check(spec: Value, expect: &str) {
 
 #[test]
 fn pod_is_rejected_if_its_requests_exceed_the_free_resources_of_the_node() {
-    let asks = |name: &str, amount: &str| json!({"containers": [{"name": "c", "resources": {"requests": {name: amount}}}]});
+    let asks =
+        |name: &str, amount: &str| json!({"containers": [{"name": "c", "resources": {"requests": {name: amount}}}]});
     let short = |name: &str, requested, used, capacity| {
         format!(
             "OutOf{name}: Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
@@ -70,22 +59,10 @@ fn pod_is_rejected_if_its_requests_exceed_the_free_resources_of_the_node() {
     check(asks("cpu", "1500m"), "taken");
     check(asks("cpu", "1501m"), &short("cpu", 1501, 500, 2000));
     check(asks("memory", "1Ki"), &short("memory", 1024, 0, 1000));
-    check(
-        asks("ephemeral-storage", "11"),
-        &short("ephemeral-storage", 11, 0, 10),
-    );
-    check(
-        asks("hugepages-2Mi", "2Mi"),
-        &short("hugepages-2Mi", 2 << 20, 0, 0),
-    );
-    check(
-        json!({"resources": {"requests": {"cpu": "3"}}}),
-        &short("cpu", 3000, 500, 2000),
-    );
-    check(
-        json!({"overhead": {"memory": "2k"}}),
-        &short("memory", 2000, 0, 1000),
-    );
+    check(asks("ephemeral-storage", "11"), &short("ephemeral-storage", 11, 0, 10));
+    check(asks("hugepages-2Mi", "2Mi"), &short("hugepages-2Mi", 2 << 20, 0, 0));
+    check(json!({"resources": {"requests": {"cpu": "3"}}}), &short("cpu", 3000, 500, 2000));
+    check(json!({"overhead": {"memory": "2k"}}), &short("memory", 2000, 0, 1000));
     // Known to the node, or to the cluster alone.
     let gpu = pod(asks("example.com/gpu", "2"));
     check_on(json!({}), &gpu, true, "taken");
@@ -100,8 +77,7 @@ fn admission_checks_node_affinity_host_ports_and_taints() {
     check(json!({"nodeSelector": {"disk": "ssd"}}), "taken");
     check(json!({"nodeSelector": {"disk": "none"}}), affinity);
     check(required(json!([{}])), affinity);
-    let name =
-        json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n"]}]});
+    let name = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n"]}]});
     check(required(json!([{}, name])), "taken");
     let disk = |operator: &str| json!({"matchExpressions": [{"key": "disk", "operator": operator, "values": ["ssd"]}]});
     check(required(json!([disk("In")])), "taken");
@@ -111,26 +87,16 @@ fn admission_checks_node_affinity_host_ports_and_taints() {
     let port = |more: Value| json!({"containers": [{"name": "c", "ports": [more]}]});
     check(port(json!({"containerPort": 81})), "taken");
     check(port(json!({"containerPort": 1, "hostPort": 81})), ports);
-    check(
-        port(json!({"containerPort": 1, "hostPort": 81, "protocol": "UDP"})),
-        "taken",
-    );
-    check(
-        port(json!({"containerPort": 1, "hostPort": 81, "hostIP": "10.0.0.2"})),
-        ports,
-    );
-    check(
-        port(json!({"containerPort": 1, "hostPort": 82, "hostIP": "10.0.0.2"})),
-        "taken",
-    );
+    check(port(json!({"containerPort": 1, "hostPort": 81, "protocol": "UDP"})), "taken");
+    check(port(json!({"containerPort": 1, "hostPort": 81, "hostIP": "10.0.0.2"})), ports);
+    check(port(json!({"containerPort": 1, "hostPort": 82, "hostIP": "10.0.0.2"})), "taken");
     check(port(json!({"containerPort": 1, "hostPort": 82})), ports);
 }
 
 #[test]
 fn admission_rejects_pods_for_untolerated_no_execute_taints_and_for_node_pressure() {
     let taints = "TaintToleration: Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
-    let tainted =
-        |effect: &str| json!({"spec": {"taints": [{"key": "k", "value": "v", "effect": effect}]}});
+    let tainted = |effect: &str| json!({"spec": {"taints": [{"key": "k", "value": "v", "effect": effect}]}});
     let plain = pod(json!({}));
     check_on(tainted("NoSchedule"), &plain, true, "taken");
     check_on(tainted("NoExecute"), &plain, true, taints);
@@ -138,9 +104,7 @@ fn admission_rejects_pods_for_untolerated_no_execute_taints_and_for_node_pressur
     check_on(tainted("NoExecute"), &tolerant, true, "taken");
 
     let short = |of: &[&str]| {
-        let all = of
-            .iter()
-            .map(|kind| json!({"type": kind, "status": "True"}));
+        let all = of.iter().map(|kind| json!({"type": kind, "status": "True"}));
         json!({"status": {"conditions": all.collect::<Vec<_>>()}})
     };
     let burstable = pod(json!({"resources": {"requests": {"memory": "1"}}}));
@@ -150,18 +114,8 @@ fn admission_rejects_pods_for_untolerated_no_execute_taints_and_for_node_pressur
     check_on(short(&["Ready"]), &plain, true, "taken");
     check_on(short(&["MemoryPressure"]), &plain, true, memory);
     check_on(short(&["MemoryPressure"]), &burstable, true, "taken");
-    check_on(
-        short(&["MemoryPressure", "DiskPressure"]),
-        &burstable,
-        true,
-        both,
-    );
-    check_on(
-        short(&["MemoryPressure", "DiskPressure"]),
-        &critical,
-        true,
-        "taken",
-    );
+    check_on(short(&["MemoryPressure", "DiskPressure"]), &burstable, true, both);
+    check_on(short(&["MemoryPressure", "DiskPressure"]), &critical, true, "taken");
 }
 
 #[test]
@@ -174,10 +128,7 @@ fn pod_with_security_settings_that_the_node_cannot_enforce_is_rejected() {
         json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}}),
         "SupplementalGroupsPolicyNotSupported: SupplementalGroupsPolicy=Strict is not supported in this node",
     );
-    check(
-        json!({"securityContext": {"supplementalGroupsPolicy": "Merge"}}),
-        "taken",
-    );
+    check(json!({"securityContext": {"supplementalGroupsPolicy": "Merge"}}), "taken");
     let profile = |kind: &str| json!({"appArmorProfile": {"type": kind}});
     let none = "AppArmor: Cannot enforce AppArmor: AppArmor is not enabled on the host";
     check(json!({"securityContext": profile("RuntimeDefault")}), none);
@@ -202,14 +153,8 @@ fn only_safe_and_allowlisted_sysctls_are_admitted() {
     check(asks("net/ipv4/tcp_syncookies"), "taken");
     check(asks("net.core.somaxconn"), "taken");
     check(asks("kernel.msgmax"), "taken");
-    check(
-        asks("kernel.msgmnb"),
-        &refused("\"kernel.msgmnb\" not allowlisted"),
-    );
-    check(
-        asks("net.ipv4.ip_forward"),
-        &refused("\"net.ipv4.ip_forward\" not allowlisted"),
-    );
+    check(asks("kernel.msgmnb"), &refused("\"kernel.msgmnb\" not allowlisted"));
+    check(asks("net.ipv4.ip_forward"), &refused("\"net.ipv4.ip_forward\" not allowlisted"));
     let on_host = |name: &str, more: &str| {
         let mut spec = asks(name);
         spec[more] = true.into();
@@ -220,10 +165,7 @@ fn only_safe_and_allowlisted_sysctls_are_admitted() {
         on_host("net.core.somaxconn", "hostNetwork"),
         &refused("\"net.core.somaxconn\" not allowed with host Net enabled"),
     );
-    check(
-        on_host("kernel.msgmax", "hostIPC"),
-        &refused("\"kernel.msgmax\" not allowed with host IPC enabled"),
-    );
+    check(on_host("kernel.msgmax", "hostIPC"), &refused("\"kernel.msgmax\" not allowed with host IPC enabled"));
     let old = Allowlist::new("4.4.0", &UnsafeSysctls::default());
     let text = format!("{old:?}");
     assert!(text.contains("ip_local_reserved_ports") && !text.contains("tcp_keepalive_time"));
@@ -236,18 +178,9 @@ fn invalid_entries_of_allowed_unsafe_sysctls_are_rejected() {
         assert_eq!(found.unwrap_or_else(|e| e.to_string()), expect, "{text}");
     };
     check("", "good");
-    check(
-        "kernel.shm*,net.core.somaxconn,net/ipv4/*,fs.mqueue.msg_max",
-        "good",
-    );
-    check(
-        "vm.swappiness",
-        "the sysctls \"vm.swappiness\" are not known to be namespaced",
-    );
-    check(
-        "kernel.*",
-        "the sysctls \"kernel.\" are not known to be namespaced",
-    );
+    check("kernel.shm*,net.core.somaxconn,net/ipv4/*,fs.mqueue.msg_max", "good");
+    check("vm.swappiness", "the sysctls \"vm.swappiness\" are not known to be namespaced");
+    check("kernel.*", "the sysctls \"kernel.\" are not known to be namespaced");
     let form = r"must have at most 253 characters and match regex ([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*([a-z0-9][-_a-z0-9]*)?[a-z0-9*]";
     for bad in ["net.*.x", "Net.core", "net..core", "net.core.", "*.*"] {
         check(bad, &format!("sysctl \"{bad}\" {form}"));

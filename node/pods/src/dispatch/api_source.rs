@@ -98,15 +98,9 @@ impl Pods {
         let uid = spec::uid(&pod).to_owned();
         let is_undeleted = |desired: &Desired| {
             desired.gone
-                || (desired.pod.metadata.deletion_timestamp.is_some()
-                    && pod.metadata.deletion_timestamp.is_none())
+                || (desired.pod.metadata.deletion_timestamp.is_some() && pod.metadata.deletion_timestamp.is_none())
         };
-        if let Some(handle) = self
-            .handles
-            .lock()
-            .get(&uid)
-            .filter(|h| is_undeleted(&h.desired.borrow()))
-        {
+        if let Some(handle) = self.handles.lock().get(&uid).filter(|h| is_undeleted(&h.desired.borrow())) {
             self.gone(handle, None);
             self.returned.lock().insert(uid, pod);
             return;
@@ -127,10 +121,7 @@ impl Pods {
         }
         let mut handles = self.handles.lock();
         if !handles.contains_key(&uid) {
-            let desired = Desired {
-                predecessors: predecessors::of(&pod, &handles),
-                ..Desired::new(pod.clone())
-            };
+            let desired = Desired { predecessors: predecessors::of(&pod, &handles), ..Desired::new(pod.clone()) };
             handles.insert(uid.clone(), self.start(desired, rejection));
         }
         let handle = &handles[&uid];
@@ -156,19 +147,14 @@ impl Pods {
         self.deps.allocations.remove(spec::uid(&pod));
         handle.wakers.object.send_replace(None);
         let pod = last.map_or(pod, Arc::new);
-        handle
-            .desired
-            .send_modify(|desired| (desired.pod, desired.gone) = (pod, true));
+        handle.desired.send_modify(|desired| (desired.pod, desired.gone) = (pod, true));
     }
 }
 
 /// Returns whether the pod's worker must be told of this update. Status changes that the node itself wrote do not count.
 fn needs_sync(old: &Pod, new: &Pod) -> bool {
     let foreign = |pod: &Pod| -> Vec<(String, String)> {
-        let conditions = pod
-            .status
-            .iter()
-            .flat_map(|s| s.conditions.iter().flatten());
+        let conditions = pod.status.iter().flat_map(|s| s.conditions.iter().flatten());
         let gates = conditions.filter(|c| !crate::pod::status::is_own_condition(&c.type_));
         gates.map(|c| (c.type_.clone(), c.status.clone())).collect()
     };

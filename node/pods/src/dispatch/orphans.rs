@@ -26,17 +26,12 @@ impl Pods {
         let sandboxes = self.deps.runtime.list_sandboxes(&[]).await;
         let ready = sandboxes.iter().flatten();
         let ready = ready.filter(|s| s.state() == PodSandboxState::SandboxReady);
-        let running: HashSet<&String> = ready
-            .filter_map(|s| s.labels.get(labels::POD_UID))
-            .collect();
+        let running: HashSet<&String> = ready.filter_map(|s| s.labels.get(labels::POD_UID)).collect();
         let mut handles = self.handles.lock();
         for pod in others {
             let uid = spec::uid(&pod).to_string();
             if running.contains(&uid) {
-                let desired = Desired {
-                    confirmed: false,
-                    ..Desired::new(Arc::new(pod))
-                };
+                let desired = Desired { confirmed: false, ..Desired::new(Arc::new(pod)) };
                 handles.insert(uid, self.start(desired, None));
             }
         }
@@ -56,8 +51,7 @@ impl Pods {
         let containers = containers.into_iter().flatten();
         let sandboxes = sandboxes.map(|s| (s.labels, s.annotations));
         let mut all = sandboxes.chain(containers.map(|c| (c.labels, c.annotations)));
-        if let Some((_, pod)) = all.find_map(|(labels, annotations)| orphan(&labels, &annotations))
-        {
+        if let Some((_, pod)) = all.find_map(|(labels, annotations)| orphan(&labels, &annotations)) {
             self.clean_up(pod);
         }
     }
@@ -71,10 +65,7 @@ impl Pods {
             let pod = saved.filter(|saved| !spec::is_static(saved)).unwrap_or(pod);
             let name = spec::format_pod(&pod);
             tracing::info!(uid, pod = name, "cleaning up an orphaned pod");
-            let desired = Desired {
-                gone: true,
-                ..Desired::new(Arc::new(pod))
-            };
+            let desired = Desired { gone: true, ..Desired::new(Arc::new(pod)) };
             self.start(desired, None)
         });
     }
@@ -84,11 +75,7 @@ impl Pods {
     pub(super) async fn clean_up_unlisted(&self, listed: &HashSet<String>) {
         let mut found: BTreeMap<String, Pod> = BTreeMap::new();
         match self.deps.runtime.list_sandboxes(&[]).await {
-            Ok(sandboxes) => found.extend(
-                sandboxes
-                    .iter()
-                    .filter_map(|s| orphan(&s.labels, &s.annotations)),
-            ),
+            Ok(sandboxes) => found.extend(sandboxes.iter().filter_map(|s| orphan(&s.labels, &s.annotations))),
             Err(error) => tracing::warn!(%error, "failed to list sandboxes"),
         }
 
@@ -114,16 +101,11 @@ impl Pods {
 
 /// Reconstructs an orphaned pod from the labels (`own`) and the annotations that the container runtime has stored for it. Returns the pod's
 /// UID and the pod, or `None` if the labels have no UID.
-fn orphan(
-    own: &HashMap<String, String>,
-    annotations: &HashMap<String, String>,
-) -> Option<(String, Pod)> {
+fn orphan(own: &HashMap<String, String>, annotations: &HashMap<String, String>) -> Option<(String, Pod)> {
     // Without one it would have the directory of all pods.
     let uid = own.get(labels::POD_UID).filter(|uid| !uid.is_empty())?;
     let uid = uid.clone();
-    let grace = annotations
-        .get(labels::POD_TERMINATION_GRACE)
-        .and_then(|s| s.parse().ok());
+    let grace = annotations.get(labels::POD_TERMINATION_GRACE).and_then(|s| s.parse().ok());
     let pod = Pod {
         metadata: ObjectMeta {
             name: own.get(labels::POD_NAME).cloned(),
@@ -131,10 +113,7 @@ fn orphan(
             uid: Some(uid.clone()),
             ..Default::default()
         },
-        spec: Some(PodSpec {
-            termination_grace_period_seconds: grace,
-            ..Default::default()
-        }),
+        spec: Some(PodSpec { termination_grace_period_seconds: grace, ..Default::default() }),
         status: None,
     };
     Some((uid, pod))

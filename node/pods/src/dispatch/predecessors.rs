@@ -27,17 +27,14 @@ pub(super) fn of(pod: &Pod, handles: &BTreeMap<String, Handle>) -> Vec<Predecess
         } else {
             desired.gone && share_a_claim(pod, other)
         };
-        (conflicts && spec::namespace(other) == spec::namespace(pod)).then(|| Predecessor {
-            name: spec::format_pod(other),
-            progress: handle.wakers.progress.subscribe(),
-        })
+        (conflicts && spec::namespace(other) == spec::namespace(pod))
+            .then(|| Predecessor { name: spec::format_pod(other), progress: handle.wakers.progress.subscribe() })
     };
     handles.values().filter_map(predecessor).collect()
 }
 
 pub(super) fn share_a_claim(a: &Pod, b: &Pod) -> bool {
-    spec::namespace(a) == spec::namespace(b)
-        && claims(a).any(|own| claims(b).any(|other| other == own))
+    spec::namespace(a) == spec::namespace(b) && claims(a).any(|own| claims(b).any(|other| other == own))
 }
 
 fn claims(pod: &Pod) -> impl Iterator<Item = String> {

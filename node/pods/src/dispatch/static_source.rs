@@ -80,10 +80,7 @@ impl Pods {
         let _admission = self.admission.lock().await;
         let uid = spec::uid(pod);
         let saved = checkpoint::read(&self.deps.volumes.pod_dir(uid));
-        let pod = Pod {
-            status: saved.and_then(|saved| saved.status),
-            ..pod.clone()
-        };
+        let pod = Pod { status: saved.and_then(|saved| saved.status), ..pod.clone() };
         if self.is_new(&pod) {
             let mut checked = pod.clone();
             let is_node_known = self.admitter.node.borrow().metadata.uid.is_some();

@@ -28,9 +28,7 @@ impl Pods {
     /// been reported to a master yet.
     pub fn serving(&self) -> Vec<Arc<Pod>> {
         let handles = self.handles.lock();
-        let active = handles
-            .values()
-            .filter(|handle| handle.is_active() && !handle.desired.borrow().gone);
+        let active = handles.values().filter(|handle| handle.is_active() && !handle.desired.borrow().gone);
         active.map(Handle::with_local_status).collect()
     }
 
@@ -46,9 +44,7 @@ impl Pods {
         // A pod that runs and is not stored may have been deleted. Only a master can tell, and have it stopped.
         let is_stored = |uid: &str| pods.iter().any(|pod| spec::uid(pod) == uid);
         let unstored = handles.iter().filter(|(uid, _)| !is_stored(uid));
-        let unstored: Vec<Arc<Pod>> = unstored
-            .map(|(_, handle)| handle.desired.borrow().pod.clone())
-            .collect();
+        let unstored: Vec<Arc<Pod>> = unstored.map(|(_, handle)| handle.desired.borrow().pod.clone()).collect();
         for mut pod in pods {
             let uid = spec::uid(&pod).to_owned();
             let directory = self.deps.volumes.pod_dir(&uid);
@@ -57,9 +53,7 @@ impl Pods {
             pod.status = saved.or(pod.status);
             let pod = Arc::new(pod);
             if let Some(handle) = handles.get(&uid) {
-                handle
-                    .desired
-                    .send_modify(|desired| (desired.pod, desired.confirmed) = (pod, true));
+                handle.desired.send_modify(|desired| (desired.pod, desired.confirmed) = (pod, true));
             } else if let Some(other) = unstored.iter().find(|other| share_a_claim(&pod, other)) {
                 tracing::warn!(
                     pod = spec::format_pod(&pod),
@@ -68,14 +62,8 @@ impl Pods {
                 );
             } else if start_stopped && directory.exists() {
                 // A pod that has ended during the outage has no directory any more.
-                tracing::info!(
-                    pod = spec::format_pod(&pod),
-                    "starting a stored pod without a master"
-                );
-                let desired = Desired {
-                    predecessors: predecessors::of(&pod, &handles),
-                    ..Desired::new(pod)
-                };
+                tracing::info!(pod = spec::format_pod(&pod), "starting a stored pod without a master");
+                let desired = Desired { predecessors: predecessors::of(&pod, &handles), ..Desired::new(pod) };
                 handles.insert(uid, self.start(desired, None));
             }
         }

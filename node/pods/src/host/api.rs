@@ -20,8 +20,7 @@ pub struct ApiClient {
 #[dyn_async]
 impl Api for ApiClient {
     fn watch_pods(&self) -> BoxStream<'static, watcher::Event<Pod>> {
-        let config =
-            watcher::Config::default().fields(&format!("spec.nodeName={}", self.node_name));
+        let config = watcher::Config::default().fields(&format!("spec.nodeName={}", self.node_name));
         let pods = kube::Api::<Pod>::all(self.client.clone());
         let events = retrying_watch(pods, config, |failure| {
             tracing::info!(error = %failure.error, "failed to watch pods");
@@ -30,29 +29,20 @@ impl Api for ApiClient {
     }
 
     async fn get_node(&self) -> kube::Result<Node> {
-        kube::Api::all(self.client.clone())
-            .get(&self.node_name)
-            .await
+        kube::Api::all(self.client.clone()).get(&self.node_name).await
     }
 
     async fn patch_status(&self, pod: &Pod, patch: Value) -> kube::Result<Option<PodStatus>> {
         let pods = kube::Api::<Pod>::namespaced(self.client.clone(), spec::namespace(pod));
         let patch = Patch::Strategic(json!({"metadata": {"uid": spec::uid(pod)}, "status": patch}));
-        let patched = pods
-            .patch_status(spec::name(pod), &PatchParams::default(), &patch)
-            .await;
+        let patched = pods.patch_status(spec::name(pod), &PatchParams::default(), &patch).await;
         Ok(unless_gone(patched)?.and_then(|pod| pod.status))
     }
 
     async fn delete_pod(&self, pod: &Pod) -> kube::Result<()> {
         let pods = kube::Api::<Pod>::namespaced(self.client.clone(), spec::namespace(pod));
-        let preconditions = Preconditions {
-            uid: pod.metadata.uid.clone(),
-            resource_version: None,
-        };
-        let parameters = DeleteParams::default()
-            .grace_period(0)
-            .preconditions(preconditions);
+        let preconditions = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
+        let parameters = DeleteParams::default().grace_period(0).preconditions(preconditions);
         unless_gone(pods.delete(spec::name(pod), &parameters).await).map(drop)
     }
 }

@@ -35,22 +35,14 @@ struct TaskExit {
 }
 
 /// Subscribes to containerd's events, and returns a stream with the id of each CRI container or sandbox that exits.
-pub(super) async fn subscribe(
-    channel: Channel,
-) -> Result<impl Stream<Item = String>, tonic::Status> {
+pub(super) async fn subscribe(channel: Channel) -> Result<impl Stream<Item = String>, tonic::Status> {
     let mut client = tonic::client::Grpc::new(channel);
-    client
-        .ready()
-        .await
-        .map_err(|e| tonic::Status::unavailable(e.to_string()))?;
+    client.ready().await.map_err(|e| tonic::Status::unavailable(e.to_string()))?;
     let filters = vec!["topic==\"/tasks/exit\",namespace==k8s.io".into()];
     let codec = tonic_prost::ProstCodec::<SubscribeRequest, Envelope>::default();
     let path = PathAndQuery::from_static("/containerd.services.events.v1.Events/Subscribe");
     let request = tonic::Request::new(SubscribeRequest { filters });
-    let stream = client
-        .server_streaming(request, path, codec)
-        .await?
-        .into_inner();
+    let stream = client.server_streaming(request, path, codec).await?.into_inner();
     Ok(stream
         .take_while(|event| futures::future::ready(event.is_ok()))
         .filter_map(|event| futures::future::ready(event.ok().and_then(|e| ended(&e)))))
@@ -78,13 +70,8 @@ mod tests {
     #[test]
     fn only_the_exit_of_the_init_process_ends_a_container() {
         let check = |id: &str, expect: Option<&str>| {
-            let exit = TaskExit {
-                container_id: "c".into(),
-                id: id.into(),
-            };
-            let event = Any {
-                value: exit.encode_to_vec(),
-            };
+            let exit = TaskExit { container_id: "c".into(), id: id.into() };
+            let event = Any { value: exit.encode_to_vec() };
             let envelope = Envelope { event: Some(event) };
             assert_eq!(ended(&envelope).as_deref(), expect, "{id}");
         };

@@ -39,28 +39,15 @@ fn warns_after_failed_pulls() -> bool {
 }
 
 impl HostLauncher {
-    pub(super) async fn pull_all(
-        &self,
-        launch: &Launch<'_>,
-        backoff: &mut PullBackoff,
-    ) -> Result<Pulled, StartError> {
+    pub(super) async fn pull_all(&self, launch: &Launch<'_>, backoff: &mut PullBackoff) -> Result<Pulled, StartError> {
         let (pod, container) = (launch.pod, launch.container);
-        let sources = self
-            .volumes
-            .sources
-            .get(pod)
-            .await
-            .map_err(StartError::config)?;
+        let sources = self.volumes.sources.get(pod).await.map_err(StartError::config)?;
         if !warns_after_failed_pulls() {
             self.warn_of_missing_secrets(pod, &sources);
         }
         let mut pulled = Pulled::default();
         for volume in spec::volumes(pod) {
-            let is_mounted = container
-                .volume_mounts
-                .iter()
-                .flatten()
-                .any(|m| m.name == volume.name);
+            let is_mounted = container.volume_mounts.iter().flatten().any(|m| m.name == volume.name);
             let Some(asked) = volume.image.as_ref().filter(|_| is_mounted) else {
                 continue;
             };
@@ -70,9 +57,7 @@ impl HostLauncher {
                 container: None,
             };
             let image = self.pull_one(launch, request, &sources, backoff).await?;
-            pulled
-                .volumes
-                .insert(volume.name.clone(), (request.image.into(), image));
+            pulled.volumes.insert(volume.name.clone(), (request.image.into(), image));
         }
         let request = ImageRequest::by_container(container);
         pulled.image = self.pull_one(launch, request, &sources, backoff).await?;
@@ -80,11 +65,7 @@ impl HostLauncher {
     }
 
     fn warn_of_missing_secrets(&self, pod: &Pod, sources: &Sources) {
-        let secrets = pod
-            .spec
-            .iter()
-            .flat_map(|s| &s.image_pull_secrets)
-            .flatten();
+        let secrets = pod.spec.iter().flat_map(|s| &s.image_pull_secrets).flatten();
         let mut missing: Vec<&str> = secrets.map(|secret| secret.name.as_str()).collect();
         missing.retain(|name| !name.is_empty() && !sources.secrets.contains_key(*name));
         if !missing.is_empty() {
@@ -92,8 +73,7 @@ impl HostLauncher {
                 "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
                 missing.join(", ")
             );
-            self.recorder
-                .warning(pod, None, "FailedToRetrieveImagePullSecret", message);
+            self.recorder.warning(pod, None, "FailedToRetrieveImagePullSecret", message);
         }
     }
 
@@ -137,41 +117,25 @@ impl HostLauncher {
                 None if reason == "ErrImagePull" => PULL_RETRY,
                 None => failed.delay,
             };
-            StartError {
-                event: format!("Error: {reason}"),
-                delay,
-                ..failed
-            }
+            StartError { event: format!("Error: {reason}"), delay, ..failed }
         })
     }
 
     /// Validates an image name, so that no registry is asked for an invalid name.
-    fn check_image_name(
-        &self,
-        pod: &Pod,
-        image_request: ImageRequest<'_>,
-    ) -> Result<(), StartError> {
+    fn check_image_name(&self, pod: &Pod, image_request: ImageRequest<'_>) -> Result<(), StartError> {
         const REASON: &str = "InvalidImageName";
         image_reference::check(image_request.image).map_err(|why| {
             let image = quote(image_request.image);
-            let message = format!(
-                "Failed to apply default image tag {image}: couldn't parse image name {image}: {why}"
-            );
+            let message =
+                format!("Failed to apply default image tag {image}: couldn't parse image name {image}: {why}");
             let recorder = &self.recorder;
             recorder.warning(pod, image_request.container, "InspectFailed", &message);
-            StartError {
-                event: format!("Error: {REASON}"),
-                ..StartError::new(REASON, message)
-            }
+            StartError { event: format!("Error: {REASON}"), ..StartError::new(REASON, message) }
         })
     }
 
     /// Prepares the container's image volumes, or returns why the container cannot start.
-    pub(super) async fn mount_images(
-        &self,
-        launch: &Launch<'_>,
-        pulled: &Pulled,
-    ) -> Result<Images, StartError> {
+    pub(super) async fn mount_images(&self, launch: &Launch<'_>, pulled: &Pulled) -> Result<Images, StartError> {
         let (pod, isolation, mut images) = (launch.pod, &launch.isolation, Images::new());
         for (name, (reference, image)) in &pulled.volumes {
             let source = ImageVolume {
@@ -183,12 +147,8 @@ impl HostLauncher {
             };
             let source = self.volumes.image_volumes.set_up(&source).await;
             metrics::image_volume_mounted(source.is_ok());
-            let source = source.map_err(|why| {
-                StartError::new(
-                    "CreateContainerError",
-                    format!("ImageVolumeMountFailed: {why}"),
-                )
-            })?;
+            let source = source
+                .map_err(|why| StartError::new("CreateContainerError", format!("ImageVolumeMountFailed: {why}")))?;
             images.insert(name.clone(), source);
         }
         Ok(images)

@@ -37,13 +37,8 @@ const MAX_FQDN: usize = 64;
 
 /// The paths of the CPUs' thermal throttling counters, which are masked in containers because they are a side channel.
 static THERMAL_PATHS: LazyLock<Vec<String>> = LazyLock::new(|| {
-    let cpus = std::fs::read_dir("/sys/devices/system/cpu")
-        .into_iter()
-        .flatten()
-        .flatten();
-    let paths = cpus
-        .map(|cpu| cpu.path().join("thermal_throttle"))
-        .filter(|path| path.exists());
+    let cpus = std::fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
+    let paths = cpus.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
     paths.map(|path| path.display().to_string()).collect()
 });
 
@@ -77,22 +72,12 @@ impl Launcher for HostLauncher {
         } else {
             user_ids::of_node()
         };
-        Ok(Isolation {
-            handler,
-            users,
-            features: features.unwrap_or_default(),
-        })
+        Ok(Isolation { handler, users, features: features.unwrap_or_default() })
     }
 
-    fn prepare_sandbox(
-        &self,
-        pod: &Pod,
-        attempt: u32,
-        isolation: &Isolation,
-    ) -> cri::PodSandboxConfig {
+    fn prepare_sandbox(&self, pod: &Pod, attempt: u32, isolation: &Isolation) -> cri::PodSandboxConfig {
         for message in resolv::exceeded_limits(pod, &self.dns()) {
-            self.recorder
-                .warning(pod, None, "DNSConfigForming", message);
+            self.recorder.warning(pod, None, "DNSConfigForming", message);
         }
         let config = self.sandbox_config(pod, attempt, isolation);
         if let Err(error) = std::fs::create_dir_all(&config.log_directory) {
@@ -101,11 +86,7 @@ impl Launcher for HostLauncher {
         config
     }
 
-    async fn pull(
-        &self,
-        launch: &Launch<'_>,
-        backoff: &mut PullBackoff,
-    ) -> Result<Pulled, StartError> {
+    async fn pull(&self, launch: &Launch<'_>, backoff: &mut PullBackoff) -> Result<Pulled, StartError> {
         self.pull_all(launch, backoff).await
     }
 
@@ -128,11 +109,7 @@ impl Launcher for HostLauncher {
         })
     }
 
-    fn container_resources(
-        &self,
-        pod: &Pod,
-        container: &Container,
-    ) -> cri::LinuxContainerResources {
+    fn container_resources(&self, pod: &Pod, container: &Container) -> cri::LinuxContainerResources {
         linux_resources(pod, container, &self.kernel)
     }
 
@@ -149,13 +126,7 @@ impl Launcher for HostLauncher {
         if container.log_path.is_empty() {
             return;
         }
-        logs::remove(
-            spec::namespace(pod),
-            spec::name(pod),
-            name,
-            &container.id,
-            log,
-        );
+        logs::remove(spec::namespace(pod), spec::name(pod), name, &container.id, log);
         let pod_dir = self.volumes.pod_dir(spec::uid(pod));
         let message = mounts::termination_log_path(&pod_dir, name, container.restart_count);
         let _ = std::fs::remove_file(message);
@@ -178,10 +149,7 @@ impl HostLauncher {
             if api::is_not_found(&error) {
                 SandboxError::RuntimeClassNotFound(name)
             } else {
-                SandboxError::RuntimeClassLookup {
-                    name,
-                    source: Box::new(error),
-                }
+                SandboxError::RuntimeClassLookup { name, source: Box::new(error) }
             }
         })
     }
@@ -190,10 +158,7 @@ impl HostLauncher {
     /// to another network.
     fn dns(&self) -> ClusterDns {
         let config = &self.config;
-        let file = config
-            .resolv_conf
-            .clone()
-            .unwrap_or_else(node_network::host_resolv_conf);
+        let file = config.resolv_conf.clone().unwrap_or_else(node_network::host_resolv_conf);
         ClusterDns {
             servers: config.cluster_dns.iter().map(ToString::to_string).collect(),
             domain: config.cluster_domain.clone(),
@@ -201,12 +166,7 @@ impl HostLauncher {
         }
     }
 
-    pub(super) fn sandbox_config(
-        &self,
-        pod: &Pod,
-        attempt: u32,
-        isolation: &Isolation,
-    ) -> cri::PodSandboxConfig {
+    pub(super) fn sandbox_config(&self, pod: &Pod, attempt: u32, isolation: &Isolation) -> cri::PodSandboxConfig {
         let inputs = SandboxInputs {
             dns: &self.dns(),
             cgroup_parent: &self.resources.cgroups.pod_parent(pod),
@@ -223,10 +183,7 @@ impl HostLauncher {
     ) -> Result<cri::ContainerConfig, ConfigError> {
         let (pod, container, mounted) = (launch.pod, launch.container, &launch.mounted);
         let sources = self.volumes.sources.get(pod).await?;
-        let fields = NodeFields {
-            pod_ips: launch.pod_ips.clone(),
-            ..self.volumes.node_fields.clone()
-        };
+        let fields = NodeFields { pod_ips: launch.pod_ips.clone(), ..self.volumes.node_fields.clone() };
         let environment = environment(pod, container, &sources, &fields, &mounted.paths)?;
         let inputs = Inputs {
             image_ref: image.id,
@@ -283,16 +240,11 @@ fn log_directory(pod: &Pod) -> String {
 
 /// Returns an error unless the runtime handler supports user namespaces. Without a user namespace, root in the pod would be root on the
 /// node.
-fn check_user_namespaces(
-    handler: &str,
-    features: Option<HandlerFeatures>,
-) -> Result<(), SandboxError> {
+fn check_user_namespaces(handler: &str, features: Option<HandlerFeatures>) -> Result<(), SandboxError> {
     match features {
         Some(features) if features.user_namespaces => Ok(()),
         Some(_) => Err(SandboxError::NoUserNamespaces(handler.into())),
-        None => Err(SandboxError::UnknownHandler {
-            handler: handler.into(),
-        }),
+        None => Err(SandboxError::UnknownHandler { handler: handler.into() }),
     }
 }
 
@@ -303,27 +255,18 @@ mod tests {
     #[test]
     fn user_namespace_pod_is_rejected_if_its_runtime_handler_does_not_support_user_namespaces() {
         let check = |handler, features: Option<bool>, expect: Result<(), &str>| {
-            let features = features.map(|user_namespaces| HandlerFeatures {
-                user_namespaces,
-                ..Default::default()
-            });
+            let features = features.map(|user_namespaces| HandlerFeatures { user_namespaces, ..Default::default() });
             let found = check_user_namespaces(handler, features).map_err(|e| e.to_string());
             assert_eq!(found, expect.map_err(str::to_string));
         };
         check("", Some(true), Ok(()));
         check("x", Some(true), Ok(()));
-        check(
-            "",
-            Some(false),
-            Err("can't set `spec.hostUsers: false`, runtime does not support user namespaces"),
-        );
+        check("", Some(false), Err("can't set `spec.hostUsers: false`, runtime does not support user namespaces"));
         check(
             "x",
             None,
-            Err(
-                "can't set `spec.hostUsers: false`, RuntimeClass handler \"x\" does not support user namespaces: \
-                 the handler \"x\" is not known",
-            ),
+            Err("can't set `spec.hostUsers: false`, RuntimeClass handler \"x\" does not support user namespaces: \
+                 the handler \"x\" is not known"),
         );
     }
 }

@@ -34,15 +34,10 @@ impl Runtime for Cri {
 
     /// Returns the runtime's event stream. It is opened lazily when polled, since containerd sends no response before its first event.
     fn events(&self) -> BoxStream<'static, Vec<Trigger>> {
-        futures::stream::once(events(self.clone()))
-            .flatten()
-            .boxed()
+        futures::stream::once(events(self.clone())).flatten().boxed()
     }
 
-    async fn list_sandboxes(
-        &self,
-        labels: &[(&str, &str)],
-    ) -> Result<Vec<cri::PodSandbox>, Status> {
+    async fn list_sandboxes(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::PodSandbox>, Status> {
         Cri::list_sandboxes(self, labels).await
     }
 
@@ -50,11 +45,7 @@ impl Runtime for Cri {
         Cri::sandbox_status(self, id).await
     }
 
-    async fn run_sandbox(
-        &self,
-        config: cri::PodSandboxConfig,
-        handler: String,
-    ) -> Result<String, Status> {
+    async fn run_sandbox(&self, config: cri::PodSandboxConfig, handler: String) -> Result<String, Status> {
         Cri::run_sandbox(self, config, handler).await
     }
 
@@ -66,10 +57,7 @@ impl Runtime for Cri {
         Cri::remove_sandbox(self, id).await
     }
 
-    async fn list_containers(
-        &self,
-        labels: &[(&str, &str)],
-    ) -> Result<Vec<cri::Container>, Status> {
+    async fn list_containers(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::Container>, Status> {
         Cri::list_containers(self, labels).await
     }
 
@@ -77,10 +65,7 @@ impl Runtime for Cri {
         Cri::container_status(self, id).await
     }
 
-    async fn create_container(
-        &self,
-        request: cri::CreateContainerRequest,
-    ) -> Result<String, Status> {
+    async fn create_container(&self, request: cri::CreateContainerRequest) -> Result<String, Status> {
         Cri::create_container(self, request).await
     }
 
@@ -92,11 +77,7 @@ impl Runtime for Cri {
         Cri::stop_container(self, id, grace_seconds).await
     }
 
-    async fn update_container(
-        &self,
-        id: &str,
-        resources: cri::LinuxContainerResources,
-    ) -> Result<(), Status> {
+    async fn update_container(&self, id: &str, resources: cri::LinuxContainerResources) -> Result<(), Status> {
         Cri::update_container(self, id, resources).await
     }
 
@@ -113,10 +94,7 @@ impl Runtime for Cri {
         Cri::exec_sync(self, id, command, limit).await
     }
 
-    async fn list_container_stats(
-        &self,
-        labels: &[(&str, &str)],
-    ) -> Result<Vec<cri::ContainerStats>, Status> {
+    async fn list_container_stats(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::ContainerStats>, Status> {
         Cri::list_container_stats(self, labels).await
     }
 }

@@ -40,10 +40,11 @@ impl Volumes for HostVolumes {
     }
 
     async fn set_up(&self, pod: &Pod) -> Result<Mounted, VolumeError> {
-        let sources = self.sources.get(pod).await.map_err(|error| VolumeError {
-            reason: "FailedMount",
-            message: error.to_string(),
-        })?;
+        let sources = self
+            .sources
+            .get(pod)
+            .await
+            .map_err(|error| VolumeError { reason: "FailedMount", message: error.to_string() })?;
         self.volumes.set_up(pod, &sources, &self.node_fields).await
     }
 

@@ -24,26 +24,16 @@ const CREATE_RETRY: SignedDuration = SignedDuration::from_secs(10);
 pub trait Launcher: Send + Sync {
     /// Determines the pod's runtime handler and user namespace. This call may be cancelled.
     async fn isolation(&self, pod: &Pod) -> Result<Isolation, SandboxError>;
-    fn prepare_sandbox(
-        &self,
-        pod: &Pod,
-        attempt: u32,
-        isolation: &Isolation,
-    ) -> cri::PodSandboxConfig;
+    fn prepare_sandbox(&self, pod: &Pod, attempt: u32, isolation: &Isolation) -> cri::PodSandboxConfig;
     /// Pulls the images that a container needs. This call may be cancelled.
-    async fn pull(
-        &self,
-        launch: &Launch<'_>,
-        backoff: &mut PullBackoff,
-    ) -> Result<Pulled, StartError>;
+    async fn pull(&self, launch: &Launch<'_>, backoff: &mut PullBackoff) -> Result<Pulled, StartError>;
     /// Builds the request that creates a container. This call mounts subPaths and image volumes, and must not be cancelled.
     async fn prepare_container(
         &self,
         launch: &Launch<'_>,
         pulled: Pulled,
     ) -> Result<cri::CreateContainerRequest, StartError>;
-    fn container_resources(&self, pod: &Pod, container: &Container)
-    -> cri::LinuxContainerResources;
+    fn container_resources(&self, pod: &Pod, container: &Container) -> cri::LinuxContainerResources;
     /// Creates a symbolic link to the log file of the container `id`, in the directory in which log collectors look for container logs.
     fn link_log(&self, launch: &Launch<'_>, id: &str);
     fn remove_container_files(&self, pod: &Pod, container: &observed::Container);
@@ -82,10 +72,7 @@ impl StartError {
     pub(crate) fn new(reason: &str, message: String) -> StartError {
         StartError {
             event: format!("Error: {message}"),
-            waiting: Waiting {
-                reason: reason.into(),
-                message,
-            },
+            waiting: Waiting { reason: reason.into(), message },
             delay: CREATE_RETRY,
         }
     }
@@ -111,16 +98,10 @@ pub enum SandboxError {
     #[error("runtimeclass.node.k8s.io \"{0}\" not found")]
     RuntimeClassNotFound(String),
     #[error("failed to lookup RuntimeClass {name}: {}", api::message(source))]
-    RuntimeClassLookup {
-        name: String,
-        source: Box<kube::Error>,
-    },
+    RuntimeClassLookup { name: String, source: Box<kube::Error> },
     #[error("{}", no_user_namespaces(.0))]
     NoUserNamespaces(String),
-    #[error(
-        "{}: the handler \"{handler}\" is not known",
-        no_user_namespaces(handler)
-    )]
+    #[error("{}: the handler \"{handler}\" is not known", no_user_namespaces(handler))]
     UnknownHandler { handler: String },
     #[error("failed to construct FQDN from pod hostname and cluster domain, FQDN {0} is too long (64 characters is the max, {length} characters requested)", length = .0.len())]
     FqdnTooLong(String),

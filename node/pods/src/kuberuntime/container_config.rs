@@ -3,9 +3,7 @@
 //! Upstream: `pkg/kubelet/kuberuntime/kuberuntime_container.go`.
 
 use k8s_cri::v1 as cri;
-use k8s_openapi::api::core::v1::{
-    AppArmorProfile, Container, Pod, PodSecurityContext, SecurityContext,
-};
+use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSecurityContext, SecurityContext};
 use node_core::{labels, spec};
 use node_resources::devices::RunOptions;
 use node_runtime::logs::log_path;
@@ -50,11 +48,7 @@ pub struct Inputs {
 
 /// Where the container writes its termination message.
 pub(crate) fn termination_message_path(container: &Container) -> &str {
-    container
-        .termination_message_path
-        .as_deref()
-        .filter(|p| !p.is_empty())
-        .unwrap_or(DEFAULT_TERMINATION_MESSAGE_PATH)
+    container.termination_message_path.as_deref().filter(|p| !p.is_empty()).unwrap_or(DEFAULT_TERMINATION_MESSAGE_PATH)
 }
 
 /// The error for a container with `runAsNonRoot` that would or might run as root. Its message is the kubelet's.
@@ -75,9 +69,7 @@ enum NonRootViolation {
     /// The user id is out of range; 4294967296, for example, would wrap around to root.
     #[error("container has runAsNonRoot and image has an invalid user id ({0})")]
     InvalidUser(i64),
-    #[error(
-        "container has runAsNonRoot and image has non-numeric user ({0}), cannot verify user is non-root"
-    )]
+    #[error("container has runAsNonRoot and image has non-numeric user ({0}), cannot verify user is non-root")]
     NonNumericUser(String),
 }
 
@@ -89,21 +81,10 @@ pub(crate) fn container_config(
 ) -> Result<cri::ContainerConfig, NonRootError> {
     check_non_root(pod, container, &inputs)?;
     inputs.run_options.add_environment(&mut inputs.environment);
-    let lookup = |name: &str| {
-        inputs
-            .environment
-            .iter()
-            .rev()
-            .find(|(n, _)| n == name)
-            .map(|(_, v)| v.clone())
-    };
-    let expanded =
-        |list: &Option<Vec<String>>| list.iter().flatten().map(|a| expand(a, lookup)).collect();
+    let lookup = |name: &str| inputs.environment.iter().rev().find(|(n, _)| n == name).map(|(_, v)| v.clone());
+    let expanded = |list: &Option<Vec<String>>| list.iter().flatten().map(|a| expand(a, lookup)).collect();
     let mut config = cri::ContainerConfig {
-        metadata: Some(cri::ContainerMetadata {
-            name: container.name.clone(),
-            attempt: inputs.restart_count,
-        }),
+        metadata: Some(cri::ContainerMetadata { name: container.name.clone(), attempt: inputs.restart_count }),
         image: Some(cri::ImageSpec {
             image: inputs.image_ref.clone(),
             user_specified_image: container.image.clone().unwrap_or_default(),
@@ -122,11 +103,7 @@ pub(crate) fn container_config(
             resources: Some(linux_resources(pod, container, &inputs.kernel)),
             security_context: Some(security_context(pod, container, &inputs)),
         }),
-        envs: inputs
-            .environment
-            .into_iter()
-            .map(|(key, value)| cri::KeyValue { key, value })
-            .collect(),
+        envs: inputs.environment.into_iter().map(|(key, value)| cri::KeyValue { key, value }).collect(),
         mounts: inputs.mounts,
         devices: inputs.devices,
         ..Default::default()
@@ -144,9 +121,7 @@ fn own_context(container: &Container) -> SecurityContext {
 }
 
 fn check_non_root(pod: &Pod, container: &Container, inputs: &Inputs) -> Result<(), NonRootError> {
-    let required = own_context(container)
-        .run_as_non_root
-        .or(pod_context(pod).run_as_non_root);
+    let required = own_context(container).run_as_non_root.or(pod_context(pod).run_as_non_root);
     if required != Some(true) {
         return Ok(());
     }
@@ -156,16 +131,10 @@ fn check_non_root(pod: &Pod, container: &Container, inputs: &Inputs) -> Result<(
             NonRootViolation::NonNumericUser(inputs.image_username.clone())
         }
         (None, None | Some(0)) => NonRootViolation::RootImage,
-        (None, Some(uid)) if !(1..=i64::from(i32::MAX)).contains(&uid) => {
-            NonRootViolation::InvalidUser(uid)
-        }
+        (None, Some(uid)) if !(1..=i64::from(i32::MAX)).contains(&uid) => NonRootViolation::InvalidUser(uid),
         (Some(_), _) | (None, Some(_)) => return Ok(()),
     };
-    Err(NonRootError {
-        violation,
-        pod: spec::format_pod(pod),
-        container: container.name.clone(),
-    })
+    Err(NonRootError { violation, pod: spec::format_pod(pod), container: container.name.clone() })
 }
 
 fn container_labels(pod: &Pod, container: &Container) -> std::collections::HashMap<String, String> {
@@ -180,24 +149,14 @@ fn container_labels(pod: &Pod, container: &Container) -> std::collections::HashM
     .collect()
 }
 
-fn annotations(
-    pod: &Pod,
-    container: &Container,
-    restart_count: u32,
-) -> std::collections::HashMap<String, String> {
+fn annotations(pod: &Pod, container: &Container, restart_count: u32) -> std::collections::HashMap<String, String> {
     let mut map: std::collections::HashMap<String, String> = [
         (labels::CONTAINER_HASH, spec::hash(container)),
         (labels::RESTART_COUNT, restart_count.to_string()),
-        (
-            labels::TERMINATION_MESSAGE_PATH,
-            termination_message_path(container).to_string(),
-        ),
+        (labels::TERMINATION_MESSAGE_PATH, termination_message_path(container).to_string()),
         (
             labels::TERMINATION_MESSAGE_POLICY,
-            container
-                .termination_message_policy
-                .clone()
-                .unwrap_or_else(|| "File".into()),
+            container.termination_message_policy.clone().unwrap_or_else(|| "File".into()),
         ),
     ]
     .into_iter()
@@ -208,42 +167,18 @@ fn annotations(
             map.insert(key.to_string(), value);
         }
     };
-    add(
-        labels::POD_DELETION_GRACE,
-        pod.metadata
-            .deletion_grace_period_seconds
-            .map(|s| s.to_string()),
-    );
-    let grace = pod
-        .spec
-        .as_ref()
-        .and_then(|s| s.termination_grace_period_seconds);
+    add(labels::POD_DELETION_GRACE, pod.metadata.deletion_grace_period_seconds.map(|s| s.to_string()));
+    let grace = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds);
     add(labels::POD_TERMINATION_GRACE, grace.map(|s| s.to_string()));
-    let pre_stop = container
-        .lifecycle
-        .as_ref()
-        .and_then(|l| l.pre_stop.as_ref());
-    add(
-        labels::PRE_STOP,
-        pre_stop.and_then(|hook| serde_json::to_string(hook).ok()),
-    );
-    add(
-        labels::PORTS,
-        container
-            .ports
-            .as_ref()
-            .and_then(|ports| serde_json::to_string(ports).ok()),
-    );
+    let pre_stop = container.lifecycle.as_ref().and_then(|l| l.pre_stop.as_ref());
+    add(labels::PRE_STOP, pre_stop.and_then(|hook| serde_json::to_string(hook).ok()));
+    add(labels::PORTS, container.ports.as_ref().and_then(|ports| serde_json::to_string(ports).ok()));
     map
 }
 
 /// Returns a container's Linux namespace options, which are normally those of its pod. If `target_id` is set, the container joins that
 /// container's PID namespace, unless the pod shares one PID namespace among all containers or with the node.
-fn namespaces(
-    pod: &Pod,
-    users: &cri::UserNamespace,
-    target_id: Option<&str>,
-) -> cri::NamespaceOption {
+fn namespaces(pod: &Pod, users: &cri::UserNamespace, target_id: Option<&str>) -> cri::NamespaceOption {
     let mut options = sandbox_config::namespaces(pod, users);
     if let Some(id) = target_id
         && options.pid() == cri::NamespaceMode::Container
@@ -254,11 +189,7 @@ fn namespaces(
     options
 }
 
-fn security_context(
-    pod: &Pod,
-    container: &Container,
-    inputs: &Inputs,
-) -> cri::LinuxContainerSecurityContext {
+fn security_context(pod: &Pod, container: &Container, inputs: &Inputs) -> cri::LinuxContainerSecurityContext {
     let pod_context = pod_context(pod);
     let own = own_context(container);
     let privileged = own.privileged == Some(true);
@@ -268,20 +199,13 @@ fn security_context(
     let user = own.run_as_user.or(pod_context.run_as_user);
     // CRI refuses a group without a user: it is the image's then, or root.
     let (user, username) = match (user, group) {
-        (None, Some(_)) if !inputs.image_username.is_empty() => {
-            (None, inputs.image_username.clone())
-        }
+        (None, Some(_)) if !inputs.image_username.is_empty() => (None, inputs.image_username.clone()),
         (None, Some(_)) => (Some(inputs.image_uid.unwrap_or(0)), String::new()),
         (user, _) => (user, String::new()),
     };
-    let seccomp = own
-        .seccomp_profile
-        .as_ref()
-        .or(pod_context.seccomp_profile.as_ref());
-    let default = k8s_openapi::api::core::v1::SeccompProfile {
-        type_: "RuntimeDefault".into(),
-        localhost_profile: None,
-    };
+    let seccomp = own.seccomp_profile.as_ref().or(pod_context.seccomp_profile.as_ref());
+    let default =
+        k8s_openapi::api::core::v1::SeccompProfile { type_: "RuntimeDefault".into(), localhost_profile: None };
     let seccomp = seccomp.or(inputs.seccomp_default.then_some(&default));
     let mut supplemental_groups = sandbox_config::supplemental_groups(&pod_context);
     supplemental_groups.extend(&inputs.groups);
@@ -306,16 +230,8 @@ fn security_context(
         supplemental_groups,
         supplemental_groups_policy: sandbox_config::groups_policy(&pod_context).into(),
         no_new_privs: own.allow_privilege_escalation == Some(false),
-        masked_paths: if unmasked {
-            Vec::new()
-        } else {
-            [paths(MASKED_PATHS), inputs.masked_paths.clone()].concat()
-        },
-        readonly_paths: if unmasked {
-            Vec::new()
-        } else {
-            paths(READ_ONLY_PATHS)
-        },
+        masked_paths: if unmasked { Vec::new() } else { [paths(MASKED_PATHS), inputs.masked_paths.clone()].concat() },
+        readonly_paths: if unmasked { Vec::new() } else { paths(READ_ONLY_PATHS) },
         seccomp: Some(sandbox_config::seccomp(seccomp, SECCOMP_ROOT)),
         // None: the runtime's own profile, where the host has AppArmor.
         apparmor: spec::app_armor_profile(pod, container).map(|p| app_armor(&p)),
@@ -333,9 +249,7 @@ fn app_armor(profile: &AppArmorProfile) -> cri::SecurityProfile {
     let name = profile.localhost_profile.clone();
     cri::SecurityProfile {
         profile_type: kind.into(),
-        localhost_ref: name
-            .filter(|_| kind == ProfileType::Localhost)
-            .unwrap_or_default(),
+        localhost_ref: name.filter(|_| kind == ProfileType::Localhost).unwrap_or_default(),
     }
 }
 
@@ -360,13 +274,7 @@ const MASKED_PATHS: &[&str] = &[
 ];
 
 /// Kernel files that containers may only read.
-const READ_ONLY_PATHS: &[&str] = &[
-    "/proc/bus",
-    "/proc/fs",
-    "/proc/irq",
-    "/proc/sys",
-    "/proc/sysrq-trigger",
-];
+const READ_ONLY_PATHS: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 #[cfg(test)]
 #[path = "container_config_tests.rs"]

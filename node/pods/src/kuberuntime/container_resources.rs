@@ -64,12 +64,7 @@ impl Kernel {
             counts_swap: swap,
             swap: cgroups.swap(),
             throttling: cgroups.throttling(),
-            huge_pages: sizes
-                .into_iter()
-                .flatten()
-                .flatten()
-                .filter_map(size)
-                .collect(),
+            huge_pages: sizes.into_iter().flatten().flatten().filter_map(size).collect(),
             ignores_cpu_limits: !cgroups.settings().cpu_cfs_quota,
             cpu_manager: cgroups.cpu_manager().clone(),
         }
@@ -80,23 +75,14 @@ impl Kernel {
 fn may_lower_oom_score() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|l| l.strip_prefix("CapEff:"));
-    mask.and_then(|m| u64::from_str_radix(m.trim(), 16).ok())
-        .is_some_and(|m| m & (1 << 24) != 0)
+    mask.and_then(|m| u64::from_str_radix(m.trim(), 16).ok()).is_some_and(|m| m & (1 << 24) != 0)
 }
 
 /// Returns a container's resources as cgroup settings. A container without a limit gets the limit of its pod.
-pub(crate) fn linux_resources(
-    pod: &Pod,
-    container: &Container,
-    kernel: &Kernel,
-) -> cri::LinuxContainerResources {
+pub(crate) fn linux_resources(pod: &Pod, container: &Container, kernel: &Kernel) -> cri::LinuxContainerResources {
     let limit = |name: &str| {
         let own = requirements::limit(container, name).map_or(0, |q| amount(name, &q));
-        if own > 0 {
-            own
-        } else {
-            limit_as_a_whole(pod, name)
-        }
+        if own > 0 { own } else { limit_as_a_whole(pod, name) }
     };
     let (cpu, memory) = (limit("cpu"), limit("memory"));
     let request = requirements::request(container, "cpu").map_or(cpu, |q| amount("cpu", &q));
@@ -106,11 +92,7 @@ pub(crate) fn linux_resources(
         cpu_quota: requirements::cpu_quota(cpu),
         cpu_shares: requirements::cpu_shares(request),
         memory_limit_in_bytes: memory,
-        oom_score_adj: if kernel.may_lower_oom_score {
-            score
-        } else {
-            score.max(0)
-        },
+        oom_score_adj: if kernel.may_lower_oom_score { score } else { score.max(0) },
         hugepage_limits: huge_pages(kernel, limit),
         unified: unified(kernel, kernel.swap.limit(pod, container)),
         ..Default::default()
@@ -153,10 +135,7 @@ fn huge_pages(kernel: &Kernel, limit: impl Fn(&str) -> i64) -> Vec<cri::Hugepage
             b => (b >> 10, "K"),
         };
         let limit = limit(&format!("hugepages-{number}{unit}i"));
-        cri::HugepageLimit {
-            page_size: format!("{number}{unit}B"),
-            limit: u64::try_from(limit).unwrap_or(0),
-        }
+        cri::HugepageLimit { page_size: format!("{number}{unit}B"), limit: u64::try_from(limit).unwrap_or(0) }
     };
     kernel.huge_pages.iter().map(one).collect()
 }
@@ -176,42 +155,25 @@ mod tests {
     #[test]
     fn containers_without_a_limit_get_the_pod_level_limit() {
         let pod = json!({"limits": {"cpu": "2", "memory": "64Mi", "hugepages-2Mi": "4Mi"}});
-        let kernel = Kernel {
-            huge_pages: vec![2 << 20, 1 << 30],
-            ..Default::default()
-        };
+        let kernel = Kernel { huge_pages: vec![2 << 20, 1 << 30], ..Default::default() };
         let none = of(&kernel, json!({}), pod.clone());
-        assert_eq!(
-            (none.memory_limit_in_bytes, none.cpu_quota, none.cpu_shares),
-            (64 << 20, 200_000, 2048)
-        );
+        assert_eq!((none.memory_limit_in_bytes, none.cpu_quota, none.cpu_shares), (64 << 20, 200_000, 2048));
         let pages = none.hugepage_limits.iter();
         let pages: Vec<_> = pages.map(|p| (p.page_size.as_str(), p.limit)).collect();
         assert_eq!(pages, [("2MB", 4 << 20), ("1GB", 0)]);
         let own = json!({"limits": {"memory": "1Mi"}, "requests": {"cpu": "1"}});
         let own = of(&kernel, own, pod);
-        assert_eq!(
-            (own.memory_limit_in_bytes, own.cpu_quota, own.cpu_shares),
-            (1 << 20, 200_000, 1024)
-        );
+        assert_eq!((own.memory_limit_in_bytes, own.cpu_quota, own.cpu_shares), (1 << 20, 200_000, 1024));
     }
 
     #[test]
     fn container_memory_is_throttled_only_with_a_throttling_factor_and_the_feature_gate() {
-        for (factor, is_on, expected) in [
-            (None, true, None),
-            (Some(0.5), false, Some("max")),
-            (Some(0.5), true, Some("524288")),
-        ] {
+        for (factor, is_on, expected) in
+            [(None, true, None), (Some(0.5), false, Some("max")), (Some(0.5), true, Some("524288"))]
+        {
             features::set(features::current().with(Gate::MemoryQoS, is_on));
-            let throttling = factor.map(|factor| requirements::Throttling {
-                factor,
-                node_bytes: 1 << 20,
-            });
-            let kernel = Kernel {
-                throttling,
-                ..Default::default()
-            };
+            let throttling = factor.map(|factor| requirements::Throttling { factor, node_bytes: 1 << 20 });
+            let kernel = Kernel { throttling, ..Default::default() };
             let found = of(&kernel, json!({}), json!(null)).unified;
             assert_eq!(found.get("memory.high").map(String::as_str), expected);
         }
@@ -220,22 +182,14 @@ mod tests {
     #[test]
     fn all_processes_of_a_container_are_oom_killed_together_and_swap_is_off() {
         let check = |unified, expect: &[(&str, &str)], swap| {
-            let kernel = Kernel {
-                unified,
-                counts_swap: true,
-                ..Default::default()
-            };
+            let kernel = Kernel { unified, counts_swap: true, ..Default::default() };
             let found = of(&kernel, json!({"limits": {"memory": "7"}}), json!(null));
             let expect = expect.iter().map(|(k, v)| (k.to_string(), v.to_string()));
             let expect: HashMap<String, String> = expect.collect();
             assert_eq!(found.unified, expect);
             assert_eq!(found.memory_swap_limit_in_bytes, swap);
         };
-        check(
-            true,
-            &[("memory.oom.group", "1"), ("memory.swap.max", "0")],
-            0,
-        );
+        check(true, &[("memory.oom.group", "1"), ("memory.swap.max", "0")], 0);
         check(false, &[], 7);
     }
 }

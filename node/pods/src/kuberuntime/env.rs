@@ -25,12 +25,7 @@ pub enum EnvError {
     #[error("secret \"{0}\" not found")]
     SecretNotFound(String),
     #[error("couldn't find key {key} in {kind} {namespace}/{name}")]
-    KeyNotFound {
-        key: String,
-        kind: &'static str,
-        namespace: String,
-        name: String,
-    },
+    KeyNotFound { key: String, kind: &'static str, namespace: String, name: String },
     #[error("environment variable {0} has no supported source")]
     UnsupportedSource(String),
     #[error(
@@ -94,9 +89,7 @@ pub(crate) fn environment(
             },
             (value, None) => {
                 let text = value.as_deref().unwrap_or_default();
-                Some(expand(text, |name| {
-                    lookup(&own, name).or_else(|| lookup(&services, name))
-                }))
+                Some(expand(text, |name| lookup(&own, name).or_else(|| lookup(&services, name))))
             }
         };
         if let Some(value) = value {
@@ -118,9 +111,7 @@ pub(crate) fn environment(
 /// it writes the container's configuration as JSON.
 fn text_of(bytes: &[u8]) -> String {
     let parts = bytes.utf8_chunks();
-    parts
-        .map(|part| part.valid().to_owned() + &"\u{fffd}".repeat(part.invalid().len()))
-        .collect()
+    parts.map(|part| part.valid().to_owned() + &"\u{fffd}".repeat(part.invalid().len())).collect()
 }
 
 fn lookup(variables: &Variables, name: &str) -> Option<String> {
@@ -142,12 +133,7 @@ fn env_from(
         return Ok(Vec::new());
     };
     match sources.secrets.get(&reference.name) {
-        Some(secret) => Ok(secret
-            .data
-            .iter()
-            .flatten()
-            .map(|(k, v)| (k.clone(), text_of(&v.0)))
-            .collect()),
+        Some(secret) => Ok(secret.data.iter().flatten().map(|(k, v)| (k.clone(), text_of(&v.0))).collect()),
         None if reference.optional == Some(true) => Ok(Vec::new()),
         None => Err(EnvError::SecretNotFound(reference.name.clone())),
     }
@@ -171,21 +157,12 @@ fn from_source(
         return Ok(Some(fieldref::field(pod, selector, node)?));
     }
     if let Some(selector) = &source.resource_field_ref {
-        return Ok(Some(fieldref::resource(
-            pod,
-            selector,
-            &container.name,
-            node,
-        )?));
+        return Ok(Some(fieldref::resource(pod, selector, &container.name, node)?));
     }
     if let Some(r) = &source.config_map_key_ref {
         let optional = r.optional == Some(true);
         let Some(map) = sources.config_maps.get(&r.name) else {
-            return if optional {
-                Ok(None)
-            } else {
-                Err(EnvError::ConfigMapNotFound(r.name.clone()))
-            };
+            return if optional { Ok(None) } else { Err(EnvError::ConfigMapNotFound(r.name.clone())) };
         };
         return match map.data.as_ref().and_then(|d| d.get(&r.key)) {
             Some(value) => Ok(Some(value.clone())),
@@ -196,11 +173,7 @@ fn from_source(
     if let Some(r) = &source.secret_key_ref {
         let optional = r.optional == Some(true);
         let Some(secret) = sources.secrets.get(&r.name) else {
-            return if optional {
-                Ok(None)
-            } else {
-                Err(EnvError::SecretNotFound(r.name.clone()))
-            };
+            return if optional { Ok(None) } else { Err(EnvError::SecretNotFound(r.name.clone())) };
         };
         return match secret.data.as_ref().and_then(|d| d.get(&r.key)) {
             Some(value) => Ok(Some(text_of(&value.0))),
@@ -213,18 +186,11 @@ fn from_source(
 
 /// Returns the environment variables, in the style of Docker links, for the Services that the pod may see.
 fn service_variables(pod: &Pod, sources: &Sources) -> Variables {
-    let links = pod
-        .spec
-        .as_ref()
-        .and_then(|s| s.enable_service_links)
-        .unwrap_or(true);
+    let links = pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
     let own_namespace = spec::namespace(pod);
     let mut variables = Variables::new();
     let is_own = |service: &ServiceInfo| links && service.namespace == own_namespace;
-    let is_shadowed = sources
-        .services
-        .iter()
-        .any(|s| s.name == "kubernetes" && is_own(s) && !s.cluster_ips.is_empty());
+    let is_shadowed = sources.services.iter().any(|s| s.name == "kubernetes" && is_own(s) && !s.cluster_ips.is_empty());
     for service in &sources.services {
         let master = service.namespace == "default" && service.name == "kubernetes";
         if (master && !is_shadowed) || is_own(service) {
@@ -239,22 +205,11 @@ fn one_service(service: &ServiceInfo, variables: &mut Variables) {
         return;
     };
     let prefix = service.name.to_uppercase().replace('-', "_");
-    let host = if ip.is_ipv6() {
-        format!("[{ip}]")
-    } else {
-        ip.to_string()
-    };
+    let host = if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() };
     set(variables, &format!("{prefix}_SERVICE_HOST"), ip.to_string());
-    set(
-        variables,
-        &format!("{prefix}_SERVICE_PORT"),
-        first.port.to_string(),
-    );
+    set(variables, &format!("{prefix}_SERVICE_PORT"), first.port.to_string());
     for port in service.ports.iter().filter(|p| !p.name.is_empty()) {
-        let key = format!(
-            "{prefix}_SERVICE_PORT_{}",
-            port.name.to_uppercase().replace('-', "_")
-        );
+        let key = format!("{prefix}_SERVICE_PORT_{}", port.name.to_uppercase().replace('-', "_"));
         set(variables, &key, port.port.to_string());
     }
     for (index, port) in service.ports.iter().enumerate() {
@@ -289,34 +244,18 @@ mod tests {
             json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": [container]}}),
         )
         .expect("a pod");
-        let variables = environment(
-            &pod,
-            &spec::containers(&pod)[0],
-            sources,
-            &NodeFields::default(),
-            &BTreeMap::new(),
-        )?;
-        Ok(variables
-            .iter()
-            .map(|(k, v)| format!("{k}={v}"))
-            .collect::<Vec<_>>()
-            .join(" "))
+        let variables =
+            environment(&pod, &spec::containers(&pod)[0], sources, &NodeFields::default(), &BTreeMap::new())?;
+        Ok(variables.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" "))
     }
 
     #[test]
     fn env_is_built_in_order_and_references_are_expanded() {
-        let map: ConfigMap =
-            serde_json::from_value(json!({"data": {"a": "1", "b": "2"}})).expect("a map");
-        let sources = Sources {
-            config_maps: [("m".to_string(), Arc::new(map))].into(),
-            ..Default::default()
-        };
+        let map: ConfigMap = serde_json::from_value(json!({"data": {"a": "1", "b": "2"}})).expect("a map");
+        let sources = Sources { config_maps: [("m".to_string(), Arc::new(map))].into(), ..Default::default() };
         let container = json!({"name": "c", "envFrom": [{"prefix": "x_", "configMapRef": {"name": "m"}}],
             "env": [{"name": "x_b", "value": "3$(x_a)"}, {"name": "n", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]});
-        assert_eq!(
-            run(container, &sources).expect("variables"),
-            "x_a=1 x_b=31 n=p"
-        );
+        assert_eq!(run(container, &sources).expect("variables"), "x_a=1 x_b=31 n=p");
     }
 
     #[test]
@@ -324,23 +263,11 @@ mod tests {
         let env = |source: Value| json!({"name": "c", "env": [{"name": "v", "valueFrom": source}]});
         let check = |source, expect: Result<&str, &str>| {
             let expect = expect.map(str::to_string).map_err(str::to_string);
-            assert_eq!(
-                run(env(source), &Sources::default()).map_err(|e| e.to_string()),
-                expect
-            );
+            assert_eq!(run(env(source), &Sources::default()).map_err(|e| e.to_string()), expect);
         };
-        check(
-            json!({"configMapKeyRef": {"name": "m", "key": "k"}}),
-            Err("configmap \"m\" not found"),
-        );
-        check(
-            json!({"secretKeyRef": {"name": "m", "key": "k"}}),
-            Err("secret \"m\" not found"),
-        );
-        check(
-            json!({"secretKeyRef": {"name": "m", "key": "k", "optional": true}}),
-            Ok(""),
-        );
+        check(json!({"configMapKeyRef": {"name": "m", "key": "k"}}), Err("configmap \"m\" not found"));
+        check(json!({"secretKeyRef": {"name": "m", "key": "k"}}), Err("secret \"m\" not found"));
+        check(json!({"secretKeyRef": {"name": "m", "key": "k", "optional": true}}), Ok(""));
     }
 
     #[test]
@@ -348,10 +275,8 @@ mod tests {
         let service = serde_json::from_value(json!({"metadata": {"name": "my-db", "namespace": "n"},
             "spec": {"clusterIP": "10.43.0.9", "ports": [{"name": "p-q", "port": 80, "protocol": "TCP"}]}}))
         .expect("a service");
-        let sources = Sources {
-            services: vec![Arc::new(ServiceInfo::from_api(&service).expect("valid"))],
-            ..Default::default()
-        };
+        let sources =
+            Sources { services: vec![Arc::new(ServiceInfo::from_api(&service).expect("valid"))], ..Default::default() };
         assert_eq!(
             run(json!({"name": "c"}), &sources).expect("variables"),
             "MY_DB_SERVICE_HOST=10.43.0.9 MY_DB_SERVICE_PORT=80 MY_DB_SERVICE_PORT_P_Q=80 MY_DB_PORT=tcp://10.43.0.9:80 \
@@ -363,15 +288,9 @@ mod tests {
     #[test]
     fn environment_that_grows_exponentially_by_self_reference_is_rejected() {
         let env = vec![serde_json::json!({"name": "A", "value": "$(A)$(A)"}); 64];
-        let container =
-            serde_json::from_value(serde_json::json!({"env": env})).expect("a container");
-        let built = environment(
-            &Pod::default(),
-            &container,
-            &Sources::default(),
-            &NodeFields::default(),
-            &BTreeMap::new(),
-        );
+        let container = serde_json::from_value(serde_json::json!({"env": env})).expect("a container");
+        let built =
+            environment(&Pod::default(), &container, &Sources::default(), &NodeFields::default(), &BTreeMap::new());
         assert!(matches!(built, Err(EnvError::TooLarge)));
     }
 

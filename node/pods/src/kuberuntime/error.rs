@@ -42,24 +42,16 @@ pub(crate) enum VolumeMountError {
     SubPathBacksteps(String),
     #[error("failed to prepare subPath for volumeMount \"{volume}\" of container \"{container}\"")]
     SubPath { volume: String, container: String },
-    #[error(
-        "failed to create subPath directory for volumeMount \"{volume}\" of container \"{container}\""
-    )]
+    #[error("failed to create subPath directory for volumeMount \"{volume}\" of container \"{container}\"")]
     SubPathDirectory { volume: String, container: String },
     #[error("the runtime cannot mount the subPath \"{subpath}\" of the image volume \"{volume}\"")]
     ImageSubPath { subpath: String, volume: String },
     #[error("unable to create nested volume mountpoints in \"{volume}\": {source}")]
-    NestedMountPoints {
-        volume: String,
-        source: std::io::Error,
-    },
+    NestedMountPoints { volume: String, source: std::io::Error },
     #[error("failed to resolve recursive read-only mode: {0}")]
     RecursiveReadOnly(#[from] RecursiveReadOnlyError),
     #[error("failed to write {}: {source}", path.display())]
-    Write {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Write { path: PathBuf, source: std::io::Error },
 }
 
 /// Why a mount's `recursiveReadOnly` cannot be honoured.
@@ -71,9 +63,7 @@ pub(crate) enum RecursiveReadOnlyError {
         "volume \"{volume}\" requested recursive read-only mode, but it is not compatible with propagation \"{propagation}\""
     )]
     Propagation { volume: String, propagation: String },
-    #[error(
-        "volume \"{0}\" requested recursive read-only mode, but it is not supported by the runtime"
-    )]
+    #[error("volume \"{0}\" requested recursive read-only mode, but it is not supported by the runtime")]
     Unsupported(String),
     #[error("unknown recursive read-only mode \"{0}\"")]
     UnknownMode(String),

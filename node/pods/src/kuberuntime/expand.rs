@@ -50,11 +50,7 @@ mod tests {
     #[test]
     fn variable_references_are_expanded_unless_unknown_escaped_or_malformed() {
         let check = |text: &str, expect: &str| {
-            assert_eq!(
-                expand(text, |n| (n == "A").then(|| "1".to_string())),
-                expect,
-                "{text}"
-            );
+            assert_eq!(expand(text, |n| (n == "A").then(|| "1".to_string())), expect, "{text}");
         };
         check("$(A)-$(B)", "1-$(B)");
         check("$$(A) $A $", "$(A) $A $");
@@ -65,8 +61,7 @@ mod tests {
     #[test]
     fn exec_probes_expand_only_literal_env_values() {
         let env = serde_json::json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}, {"name": "B", "valueFrom": {}}]);
-        let container =
-            serde_json::from_value(serde_json::json!({"env": env})).expect("a container");
+        let container = serde_json::from_value(serde_json::json!({"env": env})).expect("a container");
         assert_eq!(expand_static("$(A)/$(B)/$(C)", &container), "2//$(C)");
     }
 }

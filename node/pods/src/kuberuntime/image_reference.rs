@@ -56,9 +56,8 @@ pub(crate) fn check(image: &str) -> Result<(), InvalidName> {
 
 /// Returns the repository path of an image reference: the part between the registry and the first colon.
 fn repository(image: &str) -> String {
-    let is_registry = |first: &str| {
-        first == "localhost" || first.contains(|c: char| c == '.' || c == ':' || c.is_uppercase())
-    };
+    let is_registry =
+        |first: &str| first == "localhost" || first.contains(|c: char| c == '.' || c == ':' || c.is_uppercase());
     let mut rest = match image.split_once('/') {
         None => format!("library/{image}"),
         Some((first, rest)) if is_registry(first) => rest.to_owned(),
@@ -78,11 +77,7 @@ fn check_digest(algorithm: &str, hex: &str) -> Result<(), InvalidName> {
     if hex.len() != digits {
         return Err(InvalidName::DigestLength);
     }
-    if is_lower_hex(hex) {
-        Ok(())
-    } else {
-        Err(InvalidName::DigestFormat)
-    }
+    if is_lower_hex(hex) { Ok(()) } else { Err(InvalidName::DigestFormat) }
 }
 
 fn is_lower_hex(text: &str) -> bool {
@@ -117,10 +112,7 @@ mod tests {
             (&format!("r.example/{}", "a".repeat(256)), Err(TooLong)),
             (&format!("app@md5:{hex}"), Err(DigestAlgorithm)),
             (&format!("app@sha512:{hex}"), Err(DigestLength)),
-            (
-                &format!("app@sha256:{}", "AB".repeat(32)),
-                Err(DigestFormat),
-            ),
+            (&format!("app@sha256:{}", "AB".repeat(32)), Err(DigestFormat)),
         ] {
             assert_eq!(check(image), verdict, "{image}");
         }

@@ -41,20 +41,16 @@ pub(crate) struct Mounts<'a> {
 
 /// Returns whether the mount and all mounts below it must be read-only (KEP-3857). `features` says whether the runtime supports recursive
 /// read-only mounts.
-pub(crate) fn is_recursive_read_only(
-    mount: &VolumeMount,
-    features: bool,
-) -> Result<bool, RecursiveReadOnlyError> {
+pub(crate) fn is_recursive_read_only(mount: &VolumeMount, features: bool) -> Result<bool, RecursiveReadOnlyError> {
     let mode = mount.recursive_read_only.as_deref().unwrap_or("Disabled");
     let volume = || mount.name.clone();
     let propagation = mount.mount_propagation.as_deref().unwrap_or("None");
     match mode {
         "Disabled" => Ok(false),
         _ if mount.read_only != Some(true) => Err(RecursiveReadOnlyError::NotReadOnly(volume())),
-        _ if propagation != "None" => Err(RecursiveReadOnlyError::Propagation {
-            volume: volume(),
-            propagation: propagation.into(),
-        }),
+        _ if propagation != "None" => {
+            Err(RecursiveReadOnlyError::Propagation { volume: volume(), propagation: propagation.into() })
+        }
         "IfPossible" => Ok(features),
         "Enabled" if features => Ok(true),
         "Enabled" => Err(RecursiveReadOnlyError::Unsupported(volume())),
@@ -95,10 +91,7 @@ fn by_runtime(
 }
 
 /// Returns the CRI devices for the raw block volumes in the container's `volumeDevices`.
-pub(crate) fn devices(
-    container: &Container,
-    mounted: &Mounted,
-) -> Result<Vec<cri::Device>, VolumeMountError> {
+pub(crate) fn devices(container: &Container, mounted: &Mounted) -> Result<Vec<cri::Device>, VolumeMountError> {
     let all = container.volume_devices.iter().flatten();
     let device = |volume_device: &VolumeDevice| {
         let (name, path) = (&volume_device.name, &volume_device.device_path);
@@ -148,12 +141,8 @@ impl Mounts<'_> {
         for (volume_mount, outer) in self.container.volume_mounts.iter().flatten().zip(mounts) {
             let name = &volume_mount.name;
             if volumes.iter().any(|v| v.name == *name && is_content(v)) {
-                nested_mounts::make_mount_points(outer, mounts).map_err(|source| {
-                    VolumeMountError::NestedMountPoints {
-                        volume: name.clone(),
-                        source,
-                    }
-                })?;
+                nested_mounts::make_mount_points(outer, mounts)
+                    .map_err(|source| VolumeMountError::NestedMountPoints { volume: name.clone(), source })?;
             }
         }
         Ok(())
@@ -179,9 +168,7 @@ impl Mounts<'_> {
             _ => cri::MountPropagation::PropagationPrivate,
         };
         let recursive = is_recursive_read_only(mount, self.recursive_read_only)?;
-        let volume_spec = spec::volumes(self.pod)
-            .iter()
-            .find(|v| v.name == mount.name);
+        let volume_spec = spec::volumes(self.pod).iter().find(|v| v.name == mount.name);
         let readonly = match volume_spec {
             // A flag would replace those that an image is mounted with, `noexec` among them.
             Some(v) if v.image.is_some() => recursive || !is_read_only_overlay(&path),
@@ -241,12 +228,7 @@ impl Mounts<'_> {
             Some(expression) => {
                 let missing = std::cell::Cell::new(false);
                 let lookup = |name: &str| {
-                    let found = self
-                        .environment
-                        .iter()
-                        .rev()
-                        .find(|(n, _)| n == name)
-                        .map(|(_, v)| v.clone());
+                    let found = self.environment.iter().rev().find(|(n, _)| n == name).map(|(_, v)| v.clone());
                     // An empty value would give the container the whole volume.
                     missing.set(missing.get() || found.as_ref().is_none_or(String::is_empty));
                     found
@@ -261,9 +243,7 @@ impl Mounts<'_> {
         };
         match subpath {
             Some(path) if path.starts_with('/') => Err(VolumeMountError::AbsoluteSubPath(path)),
-            Some(path) if path.split('/').any(|p| p == "..") => {
-                Err(VolumeMountError::SubPathBacksteps(path))
-            }
+            Some(path) if path.split('/').any(|p| p == "..") => Err(VolumeMountError::SubPathBacksteps(path)),
             other => Ok(other),
         }
     }
@@ -272,10 +252,8 @@ impl Mounts<'_> {
         let host = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
         let text = resolv::hosts_file(self.pod, self.pod_ips, &host, self.cluster_domain);
         let path = self.pod_dir.join("etc-hosts");
-        write_if_changed(&path, &text, 0o644).map_err(|source| VolumeMountError::Write {
-            path: path.clone(),
-            source,
-        })?;
+        write_if_changed(&path, &text, 0o644)
+            .map_err(|source| VolumeMountError::Write { path: path.clone(), source })?;
         Ok(cri::Mount {
             container_path: "/etc/hosts".into(),
             selinux_relabel: true,
@@ -288,10 +266,7 @@ impl Mounts<'_> {
         let path = termination_log_path(&self.pod_dir, &self.container.name, self.restart_count);
         // A left-over of a failed start must not speak for this one.
         let _ = std::fs::remove_file(&path);
-        write_if_changed(&path, "", 0o666).map_err(|source| VolumeMountError::Write {
-            path: path.clone(),
-            source,
-        })?;
+        write_if_changed(&path, "", 0o666).map_err(|source| VolumeMountError::Write { path: path.clone(), source })?;
         Ok(cri::Mount {
             container_path: termination_message_path(self.container).to_string(),
             selinux_relabel: true,
@@ -302,9 +277,7 @@ impl Mounts<'_> {
 }
 
 pub(crate) fn termination_log_path(pod_dir: &Path, container: &str, restart_count: u32) -> PathBuf {
-    pod_dir.join(format!(
-        "containers/{container}/termination-{restart_count}"
-    ))
+    pod_dir.join(format!("containers/{container}/termination-{restart_count}"))
 }
 
 fn write_if_changed(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
@@ -319,8 +292,7 @@ fn write_if_changed(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
 
 /// Creates a container's log directory, which the runtime expects to exist.
 pub(crate) fn create_log_directory(pod: &Pod, container: &str) -> std::io::Result<()> {
-    let directory =
-        node_runtime::logs::log_directory(spec::namespace(pod), spec::name(pod), spec::uid(pod));
+    let directory = node_runtime::logs::log_directory(spec::namespace(pod), spec::name(pod), spec::uid(pod));
     std::fs::create_dir_all(Path::new(&directory).join(container))
 }
 
@@ -333,10 +305,7 @@ mod tests {
     fn mount_is_recursively_read_only_only_if_it_asks_for_that_and_the_runtime_supports_it() {
         let check = |more: Value, features, expect: Result<bool, &str>| {
             let mut mount = json!({"name": "v", "mountPath": "/v"});
-            mount
-                .as_object_mut()
-                .expect("an object")
-                .extend(more.as_object().expect("an object").clone());
+            mount.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
             let mount: VolumeMount = serde_json::from_value(mount).expect("a mount");
             let found = is_recursive_read_only(&mount, features).map_err(|e| e.to_string());
             let volume_device = "volume \"v\" requested recursive read-only mode, but it is not";
@@ -349,11 +318,7 @@ mod tests {
         check(mode("IfPossible"), false, Ok(false));
         check(mode("Enabled"), true, Ok(true));
         check(mode("Enabled"), false, Err("supported by the runtime"));
-        check(
-            json!({"recursiveReadOnly": "Enabled"}),
-            true,
-            Err("read-only"),
-        );
+        check(json!({"recursiveReadOnly": "Enabled"}), true, Err("read-only"));
     }
 
     #[test]
@@ -361,10 +326,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let mounts = Mounts {
             pod: &Pod::default(),
-            container: &Container {
-                name: "app".into(),
-                ..Default::default()
-            },
+            container: &Container { name: "app".into(), ..Default::default() },
             pod_dir: directory.path().into(),
             mounted: &Mounted {
                 persistent_volumes: [("data".to_owned(), "pv-1".to_owned())].into(),
@@ -385,10 +347,7 @@ mod tests {
         let volume = directory.path().join("volume");
         std::fs::create_dir(&volume).expect("a directory");
         std::os::unix::fs::symlink(directory.path(), volume.join("out")).expect("a link");
-        for (subpath, step) in [
-            ("out", "prepare subPath"),
-            ("out/new", "create subPath directory"),
-        ] {
+        for (subpath, step) in [("out", "prepare subPath"), ("out/new", "create subPath directory")] {
             let failed = mounts.bind_subpath(0, "data", &volume, subpath);
             assert_eq!(
                 failed.expect_err("it leaves the volume").to_string(),

@@ -28,10 +28,7 @@ pub(super) fn make_mount_points(outer: &cri::Mount, mounts: &[cri::Mount]) -> io
 }
 
 /// The mounts whose nearest enclosing mount is `outer`, with their paths relative to it.
-fn directly_inside<'a>(
-    outer: &cri::Mount,
-    mounts: &'a [cri::Mount],
-) -> Vec<(&'a cri::Mount, PathBuf)> {
+fn directly_inside<'a>(outer: &cri::Mount, mounts: &'a [cri::Mount]) -> Vec<(&'a cri::Mount, PathBuf)> {
     let root = cleaned(&outer.container_path);
     let inside = mounts.iter().filter_map(|mount| {
         let path = cleaned(&mount.container_path);

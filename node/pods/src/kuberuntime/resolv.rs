@@ -35,10 +35,7 @@ fn parse(text: &str) -> DnsConfig {
         match words.next() {
             Some("nameserver") => config.servers.extend(words.next().map(str::to_string)),
             Some("search") => {
-                config.searches = words
-                    .filter(|s| *s != ".")
-                    .map(|s| s.trim_end_matches('.').into())
-                    .collect();
+                config.searches = words.filter(|s| *s != ".").map(|s| s.trim_end_matches('.').into()).collect();
             }
             Some("options") => words.for_each(|option| set_option(&mut config, option)),
             _ => {}
@@ -49,9 +46,7 @@ fn parse(text: &str) -> DnsConfig {
 
 /// Sets a resolver option, replacing an earlier option of the same name.
 fn set_option(config: &mut DnsConfig, option: &str) {
-    config
-        .options
-        .retain(|o| o.split(':').next() != option.split(':').next());
+    config.options.retain(|o| o.split(':').next() != option.split(':').next());
     config.options.push(option.into());
 }
 
@@ -77,7 +72,9 @@ pub(crate) fn exceeded_limits(pod: &Pod, dns: &ClusterDns) -> Vec<String> {
     }
     if wanted.searches != applied.searches {
         let line = applied.searches.join(" ");
-        messages.push(format!("Search Line limits were exceeded, some search paths have been omitted, the applied search line is: {line}"));
+        messages.push(format!(
+            "Search Line limits were exceeded, some search paths have been omitted, the applied search line is: {line}"
+        ));
     }
     messages
 }
@@ -88,11 +85,7 @@ fn unlimited(pod: &Pod, dns: &ClusterDns) -> DnsConfig {
         // An address such as `fe80::1%eth0` names an interface of the host.
         host.servers.retain(|server| !server.contains('%'));
     }
-    let policy = pod
-        .spec
-        .as_ref()
-        .and_then(|s| s.dns_policy.as_deref())
-        .unwrap_or("ClusterFirst");
+    let policy = pod.spec.as_ref().and_then(|s| s.dns_policy.as_deref()).unwrap_or("ClusterFirst");
     let cluster_first = match policy {
         "ClusterFirst" => !spec::host_network(pod),
         "ClusterFirstWithHostNet" => true,
@@ -104,11 +97,7 @@ fn unlimited(pod: &Pod, dns: &ClusterDns) -> DnsConfig {
             let own = format!("{}.svc.{}", spec::namespace(pod), dns.domain);
             let mut searches = vec![own, format!("svc.{}", dns.domain), dns.domain.clone()];
             append(&mut searches, host.searches.iter());
-            DnsConfig {
-                servers: dns.servers.clone(),
-                searches,
-                options: vec!["ndots:5".into()],
-            }
+            DnsConfig { servers: dns.servers.clone(), searches, options: vec!["ndots:5".into()] }
         }
         _ => host,
     };
@@ -118,10 +107,7 @@ fn unlimited(pod: &Pod, dns: &ClusterDns) -> DnsConfig {
         for option in extra.options.iter().flatten() {
             let name = option.name.clone().unwrap_or_default();
             let value = option.value.as_ref().filter(|value| !value.is_empty());
-            set_option(
-                &mut config,
-                &value.map_or(name.clone(), |v| format!("{name}:{v}")),
-            );
+            set_option(&mut config, &value.map_or(name.clone(), |v| format!("{name}:{v}")));
         }
     }
     config
@@ -138,24 +124,15 @@ fn append<'a>(list: &mut Vec<String>, more: impl Iterator<Item = &'a String>) {
 /// The pod's host name, and its domain if it has a subdomain.
 pub fn hostname(pod: &Pod, cluster_domain: &str) -> (String, Option<String>) {
     let spec = pod.spec.as_ref();
-    if let Some(name) = spec
-        .and_then(|s| s.hostname_override.clone())
-        .filter(|n| !n.is_empty())
-    {
+    if let Some(name) = spec.and_then(|s| s.hostname_override.clone()).filter(|n| !n.is_empty()) {
         return (name, None);
     }
-    let name = spec
-        .and_then(|s| s.hostname.clone())
-        .filter(|n| !n.is_empty());
+    let name = spec.and_then(|s| s.hostname.clone()).filter(|n| !n.is_empty());
     let name = name.unwrap_or_else(|| {
         let name = spec::name(pod);
-        name[..name.len().min(MAX_HOSTNAME)]
-            .trim_end_matches(['-', '.'])
-            .to_string()
+        name[..name.len().min(MAX_HOSTNAME)].trim_end_matches(['-', '.']).to_string()
     });
-    let subdomain = spec
-        .and_then(|s| s.subdomain.clone())
-        .filter(|n| !n.is_empty());
+    let subdomain = spec.and_then(|s| s.subdomain.clone()).filter(|n| !n.is_empty());
     let domain = subdomain.map(|s| format!("{s}.{}.svc.{cluster_domain}", spec::namespace(pod)));
     (name, domain)
 }
@@ -182,23 +159,14 @@ pub(crate) fn hosts_file(pod: &Pod, ips: &[String], host: &str, cluster_domain: 
         );
         let (name, domain) = hostname(pod, cluster_domain);
         let names = domain.map_or(name.clone(), |d| format!("{name}.{d}\t{name}"));
-        ips.iter()
-            .for_each(|ip| text += &format!("{ip}\t{names}\n"));
+        ips.iter().for_each(|ip| text += &format!("{ip}\t{names}\n"));
         text
     };
-    let aliases = pod
-        .spec
-        .as_ref()
-        .and_then(|s| s.host_aliases.as_deref())
-        .unwrap_or_default();
+    let aliases = pod.spec.as_ref().and_then(|s| s.host_aliases.as_deref()).unwrap_or_default();
     if !aliases.is_empty() {
         text += "\n# Entries added by HostAliases.\n";
         for alias in aliases {
-            text += &format!(
-                "{}\t{}\n",
-                alias.ip,
-                alias.hostnames.clone().unwrap_or_default().join("\t")
-            );
+            text += &format!("{}\t{}\n", alias.ip, alias.hostnames.clone().unwrap_or_default().join("\t"));
         }
     }
     text
@@ -210,16 +178,12 @@ mod tests {
     use serde_json::{Value, json};
 
     fn pod(spec: Value) -> Pod {
-        serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec}))
-            .expect("a pod")
+        serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec})).expect("a pod")
     }
 
     #[test]
     fn only_host_network_pods_get_link_local_nameservers_with_an_interface_suffix() {
-        let dns = ClusterDns {
-            host: "nameserver fe80::1%3\nnameserver 192.0.2.1".into(),
-            ..Default::default()
-        };
+        let dns = ClusterDns { host: "nameserver fe80::1%3\nnameserver 192.0.2.1".into(), ..Default::default() };
         for (host_network, expected) in [(false, "192.0.2.1"), (true, "fe80::1%3 192.0.2.1")] {
             let pod = json!({"spec": {"containers": [], "dnsPolicy": "Default", "hostNetwork": host_network}});
             let pod: Pod = serde_json::from_value(pod).expect("a pod");
@@ -230,28 +194,16 @@ mod tests {
     #[test]
     fn dns_config_follows_the_dns_policy_of_the_pod() {
         let host = "nameserver 9.9.9.9\nsearch lan\noptions edns0\n".to_string();
-        let dns = ClusterDns {
-            servers: vec!["10.43.0.10".into(), "fd43::a".into()],
-            domain: "cluster.local".into(),
-            host,
-        };
+        let dns =
+            ClusterDns { servers: vec!["10.43.0.10".into(), "fd43::a".into()], domain: "cluster.local".into(), host };
         let check = |spec: Value, expect: &str| {
             let c = dns_config(&pod(spec), &dns);
-            assert_eq!(
-                format!("{:?} {:?} {:?}", c.servers, c.searches, c.options),
-                expect
-            );
+            assert_eq!(format!("{:?} {:?} {:?}", c.servers, c.searches, c.options), expect);
         };
         let cluster = r#"["10.43.0.10", "fd43::a"] ["n.svc.cluster.local", "svc.cluster.local", "cluster.local", "lan"] ["ndots:5"]"#;
         check(json!({"containers": []}), cluster);
-        check(
-            json!({"containers": [], "hostNetwork": true}),
-            r#"["9.9.9.9"] ["lan"] ["edns0"]"#,
-        );
-        check(
-            json!({"containers": [], "hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"}),
-            cluster,
-        );
+        check(json!({"containers": [], "hostNetwork": true}), r#"["9.9.9.9"] ["lan"] ["edns0"]"#);
+        check(json!({"containers": [], "hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"}), cluster);
         check(
             json!({"containers": [], "dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.1.1.1"], "options": [{"name": "ndots", "value": "2"}]}}),
             r#"["1.1.1.1"] [] ["ndots:2"]"#,
@@ -260,17 +212,9 @@ mod tests {
 
     #[test]
     fn hostname_and_domain_come_from_the_pod_spec_and_the_hosts_file_lists_the_pod_ip() {
-        let (name, domain) = hostname(
-            &pod(json!({"containers": [], "hostname": "h", "subdomain": "s"})),
-            "c",
-        );
+        let (name, domain) = hostname(&pod(json!({"containers": [], "hostname": "h", "subdomain": "s"})), "c");
         assert_eq!((name.as_str(), domain.as_deref()), ("h", Some("s.n.svc.c")));
-        let text = hosts_file(
-            &pod(json!({"containers": []})),
-            &["10.0.0.1".into()],
-            "",
-            "c",
-        );
+        let text = hosts_file(&pod(json!({"containers": []})), &["10.0.0.1".into()], "", "c");
         assert!(text.ends_with("10.0.0.1\tp\n"), "{text}");
     }
 
@@ -280,10 +224,7 @@ mod tests {
         let pod = serde_json::json!({"spec": {"dnsPolicy": "Default", "dnsConfig": {"options": options}}});
         let pod: Pod = serde_json::from_value(pod).expect("a pod");
         let host = format!("search a. . {}\noptions ndots:1 ndots:2", "x".repeat(254));
-        let dns = ClusterDns {
-            host,
-            ..Default::default()
-        };
+        let dns = ClusterDns { host, ..Default::default() };
         let config = dns_config(&pod, &dns);
         assert_eq!(config.searches, ["a"]);
         assert_eq!(config.options, ["ndots:2", "edns0"]);

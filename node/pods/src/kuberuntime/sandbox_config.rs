@@ -20,11 +20,7 @@ pub struct SandboxInputs<'a> {
 }
 
 /// Builds the CRI configuration of the pod's sandbox for the creation attempt number `attempt`.
-pub(crate) fn sandbox_config(
-    pod: &Pod,
-    attempt: u32,
-    inputs: &SandboxInputs<'_>,
-) -> cri::PodSandboxConfig {
+pub(crate) fn sandbox_config(pod: &Pod, attempt: u32, inputs: &SandboxInputs<'_>) -> cri::PodSandboxConfig {
     let dns = inputs.dns;
     let (name, namespace, uid) = (spec::name(pod), spec::namespace(pod), spec::uid(pod));
 
@@ -44,13 +40,7 @@ pub(crate) fn sandbox_config(
         dns_config: Some(resolv::dns_config(pod, dns)),
         port_mappings: port_mappings(pod),
         labels: all_labels.into_iter().collect(),
-        annotations: pod
-            .metadata
-            .annotations
-            .clone()
-            .unwrap_or_default()
-            .into_iter()
-            .collect(),
+        annotations: pod.metadata.annotations.clone().unwrap_or_default().into_iter().collect(),
         linux: Some(linux(pod, inputs)),
         windows: None,
     }
@@ -58,9 +48,7 @@ pub(crate) fn sandbox_config(
 
 fn port_mappings(pod: &Pod) -> Vec<cri::PortMapping> {
     let ports = spec::all_containers(pod).flat_map(|c| c.ports.iter().flatten());
-    let mapped = ports
-        .filter(|_| !spec::host_network(pod))
-        .filter(|p| p.host_port.unwrap_or(0) > 0);
+    let mapped = ports.filter(|_| !spec::host_network(pod)).filter(|p| p.host_port.unwrap_or(0) > 0);
     mapped
         .map(|p| cri::PortMapping {
             protocol: match p.protocol.as_deref() {
@@ -79,18 +67,10 @@ fn port_mappings(pod: &Pod) -> Vec<cri::PortMapping> {
 pub(crate) fn namespaces(pod: &Pod, users: &cri::UserNamespace) -> cri::NamespaceOption {
     let spec = pod.spec.as_ref();
     let node_or = |shared: Option<bool>, otherwise: cri::NamespaceMode| -> i32 {
-        if shared == Some(true) {
-            cri::NamespaceMode::Node.into()
-        } else {
-            otherwise.into()
-        }
+        if shared == Some(true) { cri::NamespaceMode::Node.into() } else { otherwise.into() }
     };
     let share_pid = spec.and_then(|s| s.share_process_namespace) == Some(true);
-    let pid = if share_pid {
-        cri::NamespaceMode::Pod
-    } else {
-        cri::NamespaceMode::Container
-    };
+    let pid = if share_pid { cri::NamespaceMode::Pod } else { cri::NamespaceMode::Container };
     cri::NamespaceOption {
         network: node_or(spec.and_then(|s| s.host_network), cri::NamespaceMode::Pod),
         pid: node_or(spec.and_then(|s| s.host_pid), pid),
@@ -102,24 +82,15 @@ pub(crate) fn namespaces(pod: &Pod, users: &cri::UserNamespace) -> cri::Namespac
 
 /// Converts a seccomp profile to its CRI form. As in Kubernetes, a missing profile means unconfined. `profile_root` is the directory of
 /// `Localhost` profiles.
-pub(crate) fn seccomp(
-    profile: Option<&SeccompProfile>,
-    profile_root: &str,
-) -> cri::SecurityProfile {
+pub(crate) fn seccomp(profile: Option<&SeccompProfile>, profile_root: &str) -> cri::SecurityProfile {
     use cri::security_profile::ProfileType;
-    let (kind, localhost_ref) =
-        match profile.map(|p| (p.type_.as_str(), p.localhost_profile.as_deref())) {
-            None | Some(("Unconfined", _)) => (ProfileType::Unconfined, String::new()),
-            Some(("Localhost", Some(path))) => {
-                (ProfileType::Localhost, format!("{profile_root}/{path}"))
-            }
-            // A type that this agent does not know must not leave the container unconfined.
-            Some(_) => (ProfileType::RuntimeDefault, String::new()),
-        };
-    cri::SecurityProfile {
-        profile_type: kind.into(),
-        localhost_ref,
-    }
+    let (kind, localhost_ref) = match profile.map(|p| (p.type_.as_str(), p.localhost_profile.as_deref())) {
+        None | Some(("Unconfined", _)) => (ProfileType::Unconfined, String::new()),
+        Some(("Localhost", Some(path))) => (ProfileType::Localhost, format!("{profile_root}/{path}")),
+        // A type that this agent does not know must not leave the container unconfined.
+        Some(_) => (ProfileType::RuntimeDefault, String::new()),
+    };
+    cri::SecurityProfile { profile_type: kind.into(), localhost_ref }
 }
 
 /// Groups that all of the pod's containers are in.
@@ -177,12 +148,7 @@ fn linux(pod: &Pod, inputs: &SandboxInputs<'_>) -> cri::LinuxPodSandboxConfig {
             }),
             ..Default::default()
         }),
-        sysctls: context
-            .sysctls
-            .iter()
-            .flatten()
-            .map(|s| (normal_name(&s.name), s.value.clone()))
-            .collect(),
+        sysctls: context.sysctls.iter().flatten().map(|s| (normal_name(&s.name), s.value.clone())).collect(),
         resources: Some(cri::LinuxContainerResources {
             cpu_period: requirements::CPU_PERIOD_US,
             cpu_shares: requirements::cpu_shares(sum.cpu_request),
@@ -191,8 +157,8 @@ fn linux(pod: &Pod, inputs: &SandboxInputs<'_>) -> cri::LinuxPodSandboxConfig {
             ..Default::default()
         }),
         overhead: overhead.map(|list| {
-            let [cpu, memory] = ["cpu", "memory"]
-                .map(|name| list.get(name).map_or(0, |q| requirements::amount(name, q)));
+            let [cpu, memory] =
+                ["cpu", "memory"].map(|name| list.get(name).map_or(0, |q| requirements::amount(name, q)));
             cri::LinuxContainerResources {
                 cpu_period: requirements::CPU_PERIOD_US,
                 cpu_shares: requirements::cpu_shares(cpu),
@@ -215,26 +181,12 @@ mod tests {
             "spec": {"hostPID": true, "containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 8080}, {"containerPort": 81}]}]}}))
         .expect("a pod");
         let users = cri::UserNamespace::default();
-        let inputs = SandboxInputs {
-            dns: &ClusterDns::default(),
-            cgroup_parent: "/kubepods/podu",
-            users: &users,
-        };
+        let inputs = SandboxInputs { dns: &ClusterDns::default(), cgroup_parent: "/kubepods/podu", users: &users };
         let config = sandbox_config(&pod, 2, &inputs);
         assert_eq!(config.log_directory, "/var/log/pods/n_p_u");
-        assert_eq!(
-            config.labels.get(labels::POD_UID).map(String::as_str),
-            Some("u")
-        );
+        assert_eq!(config.labels.get(labels::POD_UID).map(String::as_str), Some("u"));
         assert_eq!(config.labels.get("a").map(String::as_str), Some("b"));
-        assert_eq!(
-            config
-                .port_mappings
-                .iter()
-                .map(|p| p.host_port)
-                .collect::<Vec<_>>(),
-            [8080]
-        );
+        assert_eq!(config.port_mappings.iter().map(|p| p.host_port).collect::<Vec<_>>(), [8080]);
         let namespaces = namespaces(&pod, &users);
         assert_eq!(namespaces.pid(), cri::NamespaceMode::Node);
         assert_eq!(namespaces.network(), cri::NamespaceMode::Pod);

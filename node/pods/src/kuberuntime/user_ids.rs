@@ -32,15 +32,8 @@ struct Mappings {
 
 impl Mappings {
     fn starting_at(host_id: u32) -> Mappings {
-        let one = Mapping {
-            host_id,
-            container_id: 0,
-            length: LENGTH,
-        };
-        Mappings {
-            uid_mappings: vec![one.clone()],
-            gid_mappings: vec![one],
-        }
+        let one = Mapping { host_id, container_id: 0, length: LENGTH };
+        Mappings { uid_mappings: vec![one.clone()], gid_mappings: vec![one] }
     }
 
     /// Returns the first host ID of the mapped range, or `None` if the mappings are not in the form that this agent writes.
@@ -69,10 +62,7 @@ pub struct UserIds {
 
 /// Returns the user namespace setting of a pod that shares the node's users.
 pub(crate) fn of_node() -> cri::UserNamespace {
-    cri::UserNamespace {
-        mode: cri::NamespaceMode::Node.into(),
-        ..Default::default()
-    }
+    cri::UserNamespace { mode: cri::NamespaceMode::Node.into(), ..Default::default() }
 }
 
 impl UserIds {
@@ -84,10 +74,7 @@ impl UserIds {
             let mappings: Mappings = serde_json::from_slice(&text).ok()?;
             Some((entry.file_name().into_string().ok()?, mappings.first()?))
         });
-        UserIds {
-            used: Mutex::new(restored.collect()),
-            pods_dir: pods_dir.to_path_buf(),
-        }
+        UserIds { used: Mutex::new(restored.collect()), pods_dir: pods_dir.to_path_buf() }
     }
 
     /// Returns the pod's user id range, allocating a free range if it has none yet.
@@ -107,16 +94,8 @@ impl UserIds {
                 first
             }
         };
-        let ids = vec![cri::IdMapping {
-            host_id: first,
-            container_id: 0,
-            length: LENGTH,
-        }];
-        Ok(cri::UserNamespace {
-            mode: cri::NamespaceMode::Pod.into(),
-            uids: ids.clone(),
-            gids: ids,
-        })
+        let ids = vec![cri::IdMapping { host_id: first, container_id: 0, length: LENGTH }];
+        Ok(cri::UserNamespace { mode: cri::NamespaceMode::Pod.into(), uids: ids.clone(), gids: ids })
     }
 
     /// Releases the user ID range of the pod `uid`, so that another pod may get it. Call it only when nothing of the pod is left on the

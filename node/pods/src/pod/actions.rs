@@ -32,28 +32,15 @@ pub enum Action {
     /// Remove a stopped sandbox.
     RemoveSandbox { id: String },
     /// Kill a container; `message` is the message of the Event.
-    Kill {
-        id: String,
-        name: String,
-        reason: KillReason,
-        message: String,
-    },
+    Kill { id: String, name: String, reason: KillReason, message: String },
     /// Run a postStart hook that was interrupted.
     PostStart { id: String, name: String },
     /// Resize the pod in place, by sending its changed requests and limits to the container runtime.
     Resize,
     /// Start a container that was started `restart_count` times before. `crashed_at` is when its previous instance exited.
-    Start {
-        name: String,
-        restart_count: u32,
-        crashed_at: Option<Timestamp>,
-    },
+    Start { name: String, restart_count: u32, crashed_at: Option<Timestamp> },
     /// Do not start a container before `until`.
-    Hold {
-        name: String,
-        until: Timestamp,
-        waiting: Waiting,
-    },
+    Hold { name: String, until: Timestamp, waiting: Waiting },
     /// Remove a dead container that is no longer needed.
     RemoveContainer { id: String },
     /// The pod has run to completion: stop what is left, and release its resources.

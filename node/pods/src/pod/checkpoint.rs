@@ -39,8 +39,7 @@ pub(crate) fn with_claims(pod: &Pod, status: &PodStatus) -> PodStatus {
     let theirs = pod.status.as_ref();
     PodStatus {
         resource_claim_statuses: theirs.and_then(|s| s.resource_claim_statuses.clone()),
-        extended_resource_claim_status: theirs
-            .and_then(|s| s.extended_resource_claim_status.clone()),
+        extended_resource_claim_status: theirs.and_then(|s| s.extended_resource_claim_status.clone()),
         ..status.clone()
     }
 }

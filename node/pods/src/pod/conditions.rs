@@ -37,22 +37,12 @@ struct ConditionState {
 
 impl ConditionState {
     fn yes(type_: &'static str) -> ConditionState {
-        ConditionState {
-            type_,
-            status: "True",
-            reason: None,
-            message: None,
-        }
+        ConditionState { type_, status: "True", reason: None, message: None }
     }
 
     fn no(type_: &'static str, reason: &'static str, message: String) -> ConditionState {
         let message = (!message.is_empty()).then_some(message);
-        ConditionState {
-            type_,
-            status: "False",
-            reason: Some(reason),
-            message,
-        }
+        ConditionState { type_, status: "False", reason: Some(reason), message }
     }
 }
 
@@ -73,21 +63,13 @@ pub fn conditions(
         containers_ready,
         ConditionState::yes("PodScheduled"),
     ];
-    let written = |type_: &str| {
-        previous
-            .conditions
-            .iter()
-            .flatten()
-            .find(|c| c.type_ == type_)
-    };
+    let written = |type_: &str| previous.conditions.iter().flatten().find(|c| c.type_ == type_);
     let mut list: Vec<PodCondition> = drafts
         .into_iter()
         .chain(restarting(pod, observed, status))
         .map(|d| {
             let old = written(d.type_).filter(|c| c.status == d.status);
-            let transition = old
-                .and_then(|c| c.last_transition_time.clone())
-                .unwrap_or(Time(now));
+            let transition = old.and_then(|c| c.last_transition_time.clone()).unwrap_or(Time(now));
             PodCondition {
                 type_: d.type_.into(),
                 status: d.status.into(),
@@ -105,11 +87,7 @@ pub fn conditions(
         condition.last_transition_time = Some(transition.unwrap_or(Time(now)));
         list.push(condition);
     }
-    let api = pod
-        .status
-        .as_ref()
-        .and_then(|s| s.conditions.as_deref())
-        .unwrap_or_default();
+    let api = pod.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
     let disruption = observed.disruption.as_ref();
     if let Some(disruption) = disruption.filter(|_| status.phase.as_deref() == Some("Failed")) {
         let old = written(DISRUPTION_TARGET).filter(|c| c.status == "True");
@@ -124,9 +102,8 @@ pub fn conditions(
             ..Default::default()
         });
     }
-    let is_foreign = |c: &&PodCondition| {
-        !KUBELET_CONDITIONS.contains(&c.type_.as_str()) && list.iter().all(|o| o.type_ != c.type_)
-    };
+    let is_foreign =
+        |c: &&PodCondition| !KUBELET_CONDITIONS.contains(&c.type_.as_str()) && list.iter().all(|o| o.type_ != c.type_);
     let foreign: Vec<PodCondition> = api.iter().filter(is_foreign).cloned().collect();
     list.extend(foreign);
     list
@@ -142,17 +119,12 @@ fn restarting(pod: &Pod, observed: &Observed, status: &PodStatus) -> Option<Cond
             message: Some("container exited with restart policy rule".into()),
             ..ConditionState::yes(TYPE)
         },
-        _ => ConditionState {
-            status: "False",
-            ..ConditionState::yes(TYPE)
-        },
+        _ => ConditionState { status: "False", ..ConditionState::yes(TYPE) },
     })
 }
 
 fn ready_to_start(pod: &Pod, observed: &Observed) -> ConditionState {
-    let ready = observed
-        .ready_sandbox()
-        .is_some_and(|s| spec::host_network(pod) || !s.ips.is_empty());
+    let ready = observed.ready_sandbox().is_some_and(|s| spec::host_network(pod) || !s.ips.is_empty());
     if ready && !observed.finished {
         return ConditionState::yes("PodReadyToStartContainers");
     }
@@ -162,50 +134,31 @@ fn ready_to_start(pod: &Pod, observed: &Observed) -> ConditionState {
             Some(newest) if newest.ready && !observed.finished => "pod sandbox has no IP address",
             Some(_) => "pod sandbox is not ready",
         };
-        return ConditionState::no(
-            "PodReadyToStartContainers",
-            "PodSandboxNotReady",
-            message.into(),
-        );
+        return ConditionState::no("PodReadyToStartContainers", "PodSandboxNotReady", message.into());
     }
-    ConditionState {
-        type_: "PodReadyToStartContainers",
-        status: "False",
-        reason: None,
-        message: None,
-    }
+    ConditionState { type_: "PodReadyToStartContainers", status: "False", reason: None, message: None }
 }
 
 fn initialized(pod: &Pod, status: &PodStatus, previous: &PodStatus) -> ConditionState {
-    let statuses = status
-        .init_container_statuses
-        .as_deref()
-        .unwrap_or_default();
-    let begun = status.container_statuses.iter().flatten().any(|s| {
-        s.state
-            .as_ref()
-            .is_some_and(|s| s.running.is_some() || s.terminated.is_some())
-    });
+    let statuses = status.init_container_statuses.as_deref().unwrap_or_default();
+    let begun = status
+        .container_statuses
+        .iter()
+        .flatten()
+        .any(|s| s.state.as_ref().is_some_and(|s| s.running.is_some() || s.terminated.is_some()));
     let incomplete: Vec<&str> = spec::init_containers(pod)
         .iter()
         .filter(|c| {
             let found = statuses.iter().find(|s| s.name == c.name);
             let done = |s: &ContainerStatus| {
-                if spec::is_sidecar(c) {
-                    s.started == Some(true)
-                } else {
-                    s.ready
-                }
+                if spec::is_sidecar(c) { s.started == Some(true) } else { s.ready }
             };
             !begun && !found.is_some_and(done)
         })
         .map(|c| c.name.as_str())
         .collect();
     if status.phase.as_deref() == Some("Succeeded") {
-        return ConditionState {
-            reason: Some("PodCompleted"),
-            ..ConditionState::yes("Initialized")
-        };
+        return ConditionState { reason: Some("PodCompleted"), ..ConditionState::yes("Initialized") };
     }
     // Init containers that run again do not undo it.
     let mut before = previous.conditions.iter().flatten();
@@ -213,10 +166,7 @@ fn initialized(pod: &Pod, status: &PodStatus, previous: &PodStatus) -> Condition
     if incomplete.is_empty() || was {
         return ConditionState::yes("Initialized");
     }
-    let message = format!(
-        "containers with incomplete status: [{}]",
-        incomplete.join(" ")
-    );
+    let message = format!("containers with incomplete status: [{}]", incomplete.join(" "));
     ConditionState::no("Initialized", "ContainersNotInitialized", message)
 }
 
@@ -227,16 +177,9 @@ fn containers_ready(pod: &Pod, status: &PodStatus) -> ConditionState {
         Some("Failed") => return ConditionState::no(TYPE, "PodFailed", String::new()),
         _ => {}
     }
-    let statuses = status
-        .container_statuses
-        .iter()
-        .flatten()
-        .chain(status.init_container_statuses.iter().flatten());
-    let by_name: std::collections::HashMap<&str, bool> =
-        statuses.map(|s| (s.name.as_str(), s.ready)).collect();
-    let sidecars = spec::init_containers(pod)
-        .iter()
-        .filter(|c| spec::is_sidecar(c));
+    let statuses = status.container_statuses.iter().flatten().chain(status.init_container_statuses.iter().flatten());
+    let by_name: std::collections::HashMap<&str, bool> = statuses.map(|s| (s.name.as_str(), s.ready)).collect();
+    let sidecars = spec::init_containers(pod).iter().filter(|c| spec::is_sidecar(c));
     let unready: Vec<&str> = sidecars
         .chain(spec::containers(pod))
         .map(|c| c.name.as_str())
@@ -245,46 +188,28 @@ fn containers_ready(pod: &Pod, status: &PodStatus) -> ConditionState {
     if unready.is_empty() {
         return ConditionState::yes(TYPE);
     }
-    ConditionState::no(
-        TYPE,
-        "ContainersNotReady",
-        format!("containers with unready status: [{}]", unready.join(" ")),
-    )
+    ConditionState::no(TYPE, "ContainersNotReady", format!("containers with unready status: [{}]", unready.join(" ")))
 }
 
 fn ready(pod: &Pod, containers: &ConditionState) -> ConditionState {
     if containers.status != "True" {
-        return ConditionState {
-            type_: "Ready",
-            message: containers.message.clone(),
-            ..*containers
-        };
+        return ConditionState { type_: "Ready", message: containers.message.clone(), ..*containers };
     }
-    let conditions = pod
-        .status
-        .as_ref()
-        .and_then(|s| s.conditions.as_deref())
-        .unwrap_or_default();
-    let gates = pod
-        .spec
-        .as_ref()
-        .and_then(|s| s.readiness_gates.as_deref())
-        .unwrap_or_default();
+    let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
+    let gates = pod.spec.as_ref().and_then(|s| s.readiness_gates.as_deref()).unwrap_or_default();
     let unmet: Vec<String> = gates
         .iter()
-        .filter_map(
-            |gate| match conditions.iter().find(|c| c.type_ == gate.condition_type) {
-                None => Some(format!(
-                    "corresponding condition of pod readiness gate \"{}\" does not exist.",
-                    gate.condition_type
-                )),
-                Some(c) if c.status != "True" => Some(format!(
-                    "the status of pod readiness gate \"{}\" is not \"True\", but {}",
-                    gate.condition_type, c.status
-                )),
-                Some(_) => None,
-            },
-        )
+        .filter_map(|gate| match conditions.iter().find(|c| c.type_ == gate.condition_type) {
+            None => Some(format!(
+                "corresponding condition of pod readiness gate \"{}\" does not exist.",
+                gate.condition_type
+            )),
+            Some(c) if c.status != "True" => Some(format!(
+                "the status of pod readiness gate \"{}\" is not \"True\", but {}",
+                gate.condition_type, c.status
+            )),
+            Some(_) => None,
+        })
         .collect();
     if unmet.is_empty() {
         ConditionState::yes("Ready")
@@ -301,21 +226,9 @@ mod tests {
     #[test]
     fn ready_to_start_containers_condition_reports_why_it_is_false() {
         for (version, is_ready, expected) in [
-            (
-                KubernetesVersion::V1_37,
-                None,
-                Some("no pod sandbox exists"),
-            ),
-            (
-                KubernetesVersion::V1_37,
-                Some(false),
-                Some("pod sandbox is not ready"),
-            ),
-            (
-                KubernetesVersion::V1_37,
-                Some(true),
-                Some("pod sandbox has no IP address"),
-            ),
+            (KubernetesVersion::V1_37, None, Some("no pod sandbox exists")),
+            (KubernetesVersion::V1_37, Some(false), Some("pod sandbox is not ready")),
+            (KubernetesVersion::V1_37, Some(true), Some("pod sandbox has no IP address")),
             (KubernetesVersion::V1_36, None, None),
         ] {
             features::set(features::Features::of(version));
@@ -327,15 +240,9 @@ mod tests {
                 ips: Vec::new(),
                 created_at: 1,
             });
-            let observed = Observed {
-                sandboxes: Vec::from_iter(sandbox),
-                ..Default::default()
-            };
+            let observed = Observed { sandboxes: Vec::from_iter(sandbox), ..Default::default() };
             let state = ready_to_start(&Pod::default(), &observed);
-            assert_eq!(
-                (state.status, state.message.as_deref()),
-                ("False", expected)
-            );
+            assert_eq!((state.status, state.message.as_deref()), ("False", expected));
         }
     }
 }

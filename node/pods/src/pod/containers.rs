@@ -31,18 +31,15 @@ pub(super) fn decide(
             }
             Some(unknown) if unknown.state == State::Unknown => {
                 alive = true;
-                let message = format!(
-                    "Container {} is in unknown state, try killing it before restart",
-                    container.name
-                );
+                let message =
+                    format!("Container {} is in unknown state, try killing it before restart", container.name);
                 actions.push(kill(unknown, KillReason::Unknown, message));
             }
             // A container of an earlier sandbox counts as its last end: one that must not run again does not.
             _ => {
                 let ended = last.filter(|c| c.state == State::Exited);
-                let again = |c: &Container| {
-                    observed.has_successor(c) || spec::restarts_after(pod, container, c.exit_code)
-                };
+                let again =
+                    |c: &Container| observed.has_successor(c) || spec::restarts_after(pod, container, c.exit_code);
                 if ended.is_none_or(again) {
                     alive = true;
                     actions.push(start(pod, container, observed, now));
@@ -53,12 +50,7 @@ pub(super) fn decide(
     alive
 }
 
-fn reason_to_kill(
-    pod: &Pod,
-    container: &Spec,
-    running: &Container,
-    observed: &Observed,
-) -> Option<Action> {
+fn reason_to_kill(pod: &Pod, container: &Spec, running: &Container, observed: &Observed) -> Option<Action> {
     let name = &container.name;
     if running.hash != spec::hash(container) && !running.hash.is_empty() {
         let message = format!("Container {name} definition changed, will be restarted");
@@ -70,14 +62,6 @@ fn reason_to_kill(
         (_, Some(false)) => (KillReason::LivenessProbe, "liveness"),
         _ => return None,
     };
-    let again = if spec::restarts_when_unhealthy(pod, container) {
-        ", will be restarted"
-    } else {
-        ""
-    };
-    Some(kill(
-        running,
-        reason,
-        format!("Container {name} failed {what} probe{again}"),
-    ))
+    let again = if spec::restarts_when_unhealthy(pod, container) { ", will be restarted" } else { "" };
+    Some(kill(running, reason, format!("Container {name} failed {what} probe{again}")))
 }

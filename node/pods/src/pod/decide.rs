@@ -60,10 +60,8 @@ fn usable_sandbox<'a>(pod: &Pod, observed: &'a Observed) -> Option<&'a Sandbox> 
     let ready = observed.sandboxes.iter().filter(|s| s.ready).count();
     let newest = observed.sandboxes.first()?;
     let host_network = spec::host_network(pod);
-    let usable = newest.ready
-        && ready == 1
-        && newest.host_network == host_network
-        && (host_network || !newest.ips.is_empty());
+    let usable =
+        newest.ready && ready == 1 && newest.host_network == host_network && (host_network || !newest.ips.is_empty());
     usable.then_some(newest)
 }
 
@@ -75,13 +73,7 @@ fn replace_sandbox(pod: &Pod, observed: &Observed) -> Vec<Action> {
     }
     let mut actions: Vec<Action> = observed
         .running()
-        .map(|c| {
-            kill(
-                c,
-                KillReason::Replaced,
-                "Pod sandbox changed, it will be killed and re-created.".into(),
-            )
-        })
+        .map(|c| kill(c, KillReason::Replaced, "Pod sandbox changed, it will be killed and re-created.".into()))
         .collect();
     actions.extend(stop_sandboxes(&observed.sandboxes, observed));
     actions.push(Action::CreateSandbox { attempt });
@@ -105,15 +97,13 @@ fn anything_to_run(pod: &Pod, observed: &Observed) -> bool {
     if spec::restart_policy(pod) == "Never" && !observed.sandboxes.is_empty() {
         return false;
     }
-    let any = spec::containers(pod)
-        .iter()
-        .any(|c| match observed.latest(&c.name) {
-            Some(last) if last.state == State::Exited => {
-                observed.has_successor(last) || spec::restarts_after(pod, c, last.exit_code)
-            }
-            Some(last) if last.state != State::Created => spec::restarts_when_unhealthy(pod, c),
-            _ => true,
-        });
+    let any = spec::containers(pod).iter().any(|c| match observed.latest(&c.name) {
+        Some(last) if last.state == State::Exited => {
+            observed.has_successor(last) || spec::restarts_after(pod, c, last.exit_code)
+        }
+        Some(last) if last.state != State::Created => spec::restarts_when_unhealthy(pod, c),
+        _ => true,
+    });
     let init_failed = spec::init_containers(pod).iter().any(|c| {
         observed
             .latest(&c.name)
@@ -125,12 +115,7 @@ fn anything_to_run(pod: &Pod, observed: &Observed) -> bool {
 
 /// Returns the action that kills `container`.
 pub(super) fn kill(container: &Container, reason: KillReason, message: String) -> Action {
-    Action::Kill {
-        id: container.id.clone(),
-        name: container.name.clone(),
-        reason,
-        message,
-    }
+    Action::Kill { id: container.id.clone(), name: container.name.clone(), reason, message }
 }
 
 /// Returns the action that starts a container: an immediate start, or a wait if the container is in crash loop backoff.
@@ -149,27 +134,11 @@ pub(super) fn start(pod: &Pod, container: &Spec, observed: &Observed, now: Times
             format_duration(backoff.delay()),
             spec::format_pod(pod)
         );
-        return Action::Hold {
-            name,
-            until,
-            waiting: Waiting {
-                reason: "CrashLoopBackOff".into(),
-                message,
-            },
-        };
+        return Action::Hold { name, until, waiting: Waiting { reason: "CrashLoopBackOff".into(), message } };
     }
-    let restart_count = last.map_or(0, |c| {
-        if c.state == State::Created {
-            c.restart_count
-        } else {
-            c.restart_count + 1
-        }
-    });
-    Action::Start {
-        name,
-        restart_count,
-        crashed_at,
-    }
+    let restart_count =
+        last.map_or(0, |c| if c.state == State::Created { c.restart_count } else { c.restart_count + 1 });
+    Action::Start { name, restart_count, crashed_at }
 }
 
 /// Returns the actions that remove dead containers beyond those that are kept, and old sandboxes that have no containers left.
@@ -178,25 +147,17 @@ fn garbage(observed: &Observed) -> Vec<Action> {
     let mut kept_sandboxes: Vec<&str> = Vec::new();
     let mut actions = Vec::new();
     for (index, container) in observed.containers.iter().enumerate() {
-        let newest = !observed.containers[..index]
-            .iter()
-            .any(|c| c.name == container.name);
+        let newest = !observed.containers[..index].iter().any(|c| c.name == container.name);
         let count = dead.entry(&container.name).or_default();
         let spare = !newest && container.state != State::Running && *count >= DEAD_CONTAINERS_KEPT;
         *count += usize::from(!newest && container.state != State::Running);
         if spare {
-            actions.push(Action::RemoveContainer {
-                id: container.id.clone(),
-            });
+            actions.push(Action::RemoveContainer { id: container.id.clone() });
         } else {
             kept_sandboxes.push(&container.sandbox_id);
         }
     }
-    let old = observed
-        .sandboxes
-        .iter()
-        .skip(1)
-        .filter(|s| !s.ready && !kept_sandboxes.contains(&s.id.as_str()));
+    let old = observed.sandboxes.iter().skip(1).filter(|s| !s.ready && !kept_sandboxes.contains(&s.id.as_str()));
     actions.extend(old.map(|s| Action::RemoveSandbox { id: s.id.clone() }));
     actions
 }

@@ -12,22 +12,13 @@ fn at(seconds: i64) -> Timestamp {
 }
 
 fn pod(spec: Value) -> Pod {
-    serde_json::from_value(
-        json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}),
-    )
-    .expect("a pod")
+    serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}))
+        .expect("a pod")
 }
 
 fn sandbox(ready: bool) -> Sandbox {
     let ips = vec!["10.42.0.2".to_string()];
-    Sandbox {
-        id: "s".into(),
-        attempt: 0,
-        ready,
-        host_network: false,
-        ips,
-        created_at: 1,
-    }
+    Sandbox { id: "s".into(), attempt: 0, ready, host_network: false, ips, created_at: 1 }
 }
 
 /// Builds an observed container from the notation `NAME STATE`. The state is `running`, `created`, or the exit code of a container that
@@ -75,16 +66,8 @@ fn text(actions: &[Action]) -> String {
         Action::StopSandbox { id } => format!("stop {id}"),
         Action::RemoveSandbox { id } => format!("remove sandbox {id}"),
         Action::Kill { name, message, .. } => format!("kill {name} ({message})"),
-        Action::Start {
-            name,
-            restart_count,
-            ..
-        } => format!("start {name} {restart_count}"),
-        Action::Hold {
-            name,
-            until,
-            waiting,
-        } => format!("hold {name} {} {}", until.as_second(), waiting.message),
+        Action::Start { name, restart_count, .. } => format!("start {name} {restart_count}"),
+        Action::Hold { name, until, waiting } => format!("hold {name} {} {}", until.as_second(), waiting.message),
         Action::RemoveContainer { id } => format!("remove {id}"),
         Action::PostStart { name, .. } => format!("postStart {name}"),
         Action::Resize => "resize".into(),
@@ -95,10 +78,7 @@ fn text(actions: &[Action]) -> String {
 
 #[track_caller]
 fn check(spec: Value, containers: &[&str], expect: &str) {
-    assert_eq!(
-        text(&decide(&pod(spec), &observed(containers), at(200))),
-        expect
-    );
+    assert_eq!(text(&decide(&pod(spec), &observed(containers), at(200))), expect);
 }
 
 #[test]
@@ -114,10 +94,7 @@ fn sandbox_is_created_first_and_replaced_when_it_is_not_ready() {
     let mut rebooted = observed(&["a 255"]);
     rebooted.sandboxes[0].ready = false;
     assert_eq!(text(&decide(&p, &rebooted, at(1))), "stop s; sandbox 1");
-    let new = Sandbox {
-        id: "new".into(),
-        ..sandbox(true)
-    };
+    let new = Sandbox { id: "new".into(), ..sandbox(true) };
     rebooted.sandboxes.insert(0, new);
     assert_eq!(text(&decide(&p, &rebooted, at(1))), "start a 1; stop s");
     rebooted.stopped.insert("s".into());
@@ -181,17 +158,8 @@ fn sidecars_keep_running_and_block_later_containers_until_started() {
         "initContainers": [{"name": "s", "restartPolicy": "Always", "startupProbe": {}}]});
     check(spec.clone(), &["s running"], "");
     let mut started = observed(&["s running"]);
-    started.probes.insert(
-        "id-s".into(),
-        ProbeResults {
-            startup: Some(true),
-            ..Default::default()
-        },
-    );
-    assert_eq!(
-        text(&decide(&pod(spec.clone()), &started, at(1))),
-        "start a 0"
-    );
+    started.probes.insert("id-s".into(), ProbeResults { startup: Some(true), ..Default::default() });
+    assert_eq!(text(&decide(&pod(spec.clone()), &started, at(1))), "start a 0");
     check(spec.clone(), &["s 1", "a running"], "start s 1");
     check(spec, &["s running", "a 0"], "finish");
 }
@@ -200,9 +168,7 @@ fn sidecars_keep_running_and_block_later_containers_until_started() {
 fn crash_loop_backoff_delays_the_restart() {
     let spec = json!({"containers": [{"name": "a"}]});
     let mut crashed = observed(&["a 1"]);
-    crashed
-        .backoff
-        .insert("a".into(), Backoff::next(None, at(90), at(90)));
+    crashed.backoff.insert("a".into(), Backoff::next(None, at(90), at(90)));
     assert_eq!(
         text(&decide(&pod(spec.clone()), &crashed, at(105))),
         "hold a 110 back-off 10s restarting failed container=a pod=p_n(u)"
@@ -214,17 +180,8 @@ fn crash_loop_backoff_delays_the_restart() {
 fn failed_probes_kill_the_container() {
     let p = pod(json!({"containers": [{"name": "a"}]}));
     let mut sick = observed(&["a running"]);
-    sick.probes.insert(
-        "id-a".into(),
-        ProbeResults {
-            liveness: Some(false),
-            ..Default::default()
-        },
-    );
-    assert_eq!(
-        text(&decide(&p, &sick, at(1))),
-        "kill a (Container a failed liveness probe, will be restarted)"
-    );
+    sick.probes.insert("id-a".into(), ProbeResults { liveness: Some(false), ..Default::default() });
+    assert_eq!(text(&decide(&p, &sick, at(1))), "kill a (Container a failed liveness probe, will be restarted)");
 }
 
 #[test]
@@ -232,10 +189,7 @@ fn changed_image_restarts_the_container() {
     let p = pod(json!({"containers": [{"name": "a", "image": "new"}]}));
     let mut old = observed(&["a running"]);
     old.containers[0].hash = "0".into();
-    assert_eq!(
-        text(&decide(&p, &old, at(1))),
-        "kill a (Container a definition changed, will be restarted)"
-    );
+    assert_eq!(text(&decide(&p, &old, at(1))), "kill a (Container a definition changed, will be restarted)");
 }
 
 #[test]
@@ -249,10 +203,7 @@ fn dead_containers_are_removed_except_the_newest() {
 #[test]
 fn nothing_starts_in_a_terminating_pod() {
     let p = pod(json!({"containers": [{"name": "a"}]}));
-    let ending = Observed {
-        terminating: true,
-        ..observed(&["a 1"])
-    };
+    let ending = Observed { terminating: true, ..observed(&["a 1"]) };
     assert_eq!(decide(&p, &ending, at(1)), vec![]);
 }
 
@@ -277,9 +228,7 @@ fn container_killed_for_a_spec_change_restarts_at_once_even_after_exit_code_0() 
     let spec = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "a"}]}));
     let mut ended = observed(&["a 0"]);
     ended.intents.replaced.insert("id-a".into());
-    ended
-        .backoff
-        .insert("a".into(), Backoff::next(None, at(90), at(90)));
+    ended.backoff.insert("a".into(), Backoff::next(None, at(90), at(90)));
     assert_eq!(text(&decide(&spec, &ended, at(101))), "start a 1");
 }
 
@@ -288,8 +237,7 @@ fn container_killed_for_a_spec_change_restarts_at_once_even_after_exit_code_0() 
 #[test]
 fn exit_matching_a_restart_all_containers_rule_restarts_every_container_exactly_once() {
     let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}});
-    let ruled =
-        |name| json!({"name": name, "restartPolicy": "Never", "restartPolicyRules": [rule]});
+    let ruled = |name| json!({"name": name, "restartPolicy": "Never", "restartPolicyRules": [rule]});
     let init = json!([{"name": "i"}, {"name": "s", "restartPolicy": "Always"}]);
     let spec = json!({"restartPolicy": "Never", "initContainers": init, "containers": [ruled("a"), ruled("b")]});
     let pod = pod(spec);
@@ -297,10 +245,7 @@ fn exit_matching_a_restart_all_containers_rule_restarts_every_container_exactly_
         let mut seen = observed(&[]);
         for one in found.split(", ") {
             let (state, count) = one.rsplit_once(' ').expect("a count");
-            seen.containers.push(Container {
-                pod_restarts: count.parse().expect("a number"),
-                ..container(state)
-            });
+            seen.containers.push(Container { pod_restarts: count.parse().expect("a number"), ..container(state) });
         }
         seen.pod_restarts = restart_all::count(&pod, &seen);
         let steps = text(&decide(&pod, &seen, at(200)));
@@ -329,13 +274,9 @@ fn on_failure_policy_restarts_a_container_that_the_agent_killed_even_after_exit_
 
 #[test]
 fn an_init_container_in_an_unknown_state_is_not_started_twice() {
-    for init in [
-        json!({"name": "i"}),
-        json!({"name": "i", "restartPolicy": "Always"}),
-    ] {
+    for init in [json!({"name": "i"}), json!({"name": "i", "restartPolicy": "Always"})] {
         let spec = json!({"initContainers": [init], "containers": [{"name": "a"}]});
-        let expected =
-            "kill i (Init container is in \"unknown\" state, try killing it before restart)";
+        let expected = "kill i (Init container is in \"unknown\" state, try killing it before restart)";
         check(spec, &["i unknown"], expected);
     }
 }

@@ -36,14 +36,7 @@ pub(crate) struct Predecessor {
 impl Desired {
     /// Returns the desired state of a pod that should run.
     pub fn new(pod: Arc<Pod>) -> Desired {
-        Desired {
-            pod,
-            gone: false,
-            confirmed: true,
-            termination: None,
-            suspension: None,
-            predecessors: Vec::new(),
-        }
+        Desired { pod, gone: false, confirmed: true, termination: None, suspension: None, predecessors: Vec::new() }
     }
 
     /// Returns whether the pod is to be terminated and removed from the node.
@@ -63,10 +56,7 @@ impl Desired {
 
     /// Returns whether the pod is being stopped, so that none of its containers may start.
     pub(super) fn stopping(&self) -> bool {
-        self.ending()
-            || self.termination.is_some()
-            || self.suspension.is_some()
-            || spec::has_ended(&self.pod)
+        self.ending() || self.termination.is_some() || self.suspension.is_some() || spec::has_ended(&self.pod)
     }
 }
 

@@ -21,14 +21,10 @@ impl Worker {
                 self.fail(&Termination::new(reason, &message));
                 (reason, message)
             }
-            DeviceError::Prepare(_) => (
-                "FailedPrepareDynamicResources",
-                format!("Failed to prepare dynamic resources: {error}"),
-            ),
-            _ => (
-                "FailedAllocateDevices",
-                format!("Failed to allocate devices: {error}"),
-            ),
+            DeviceError::Prepare(_) => {
+                ("FailedPrepareDynamicResources", format!("Failed to prepare dynamic resources: {error}"))
+            }
+            _ => ("FailedAllocateDevices", format!("Failed to allocate devices: {error}")),
         };
         self.deps.recorder.warning(pod, None, reason, message);
         self.sandbox_retry.postpone(self.deps.clock.now());

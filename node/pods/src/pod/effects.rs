@@ -16,11 +16,7 @@ use crate::planted::Fault;
 impl Worker {
     /// Performs the actions in `steps` in order, and stops early if the rest depend on observing the pod's state again. Returns whether any
     /// action changed something.
-    pub(super) async fn effects(
-        &mut self,
-        pod: &Arc<Pod>,
-        steps: Vec<Action>,
-    ) -> Result<bool, Interrupted> {
+    pub(super) async fn effects(&mut self, pod: &Arc<Pod>, steps: Vec<Action>) -> Result<bool, Interrupted> {
         let (runtime, mut acted) = (self.deps.runtime.clone(), false);
         for step in steps {
             acted |= match step {
@@ -32,20 +28,10 @@ impl Worker {
                     }
                     self.observed.stopped.insert(id)
                 }
-                Action::RemoveSandbox { id } => {
-                    succeeded("remove the sandbox", runtime.remove_sandbox(&id).await)
-                }
+                Action::RemoveSandbox { id } => succeeded("remove the sandbox", runtime.remove_sandbox(&id).await),
                 Action::RemoveContainer { id } => self.remove_container(pod, &id).await,
-                Action::Kill {
-                    reason: KillReason::Replaced,
-                    ..
-                } => return self.empty_sandbox(pod).await,
-                Action::Kill {
-                    id,
-                    name,
-                    reason,
-                    message,
-                } => {
+                Action::Kill { reason: KillReason::Replaced, .. } => return self.empty_sandbox(pod).await,
+                Action::Kill { id, name, reason, message } => {
                     self.record_kill(pod, &id, &name, reason);
                     let killer = self.killer(pod, grace(pod, &name, reason));
                     self.wait(pod, killer.one(&id, &name, &message)).await?
@@ -54,11 +40,7 @@ impl Worker {
                 Action::Resize => self.resize(pod).await,
                 // One at a time, so that the status shows each as soon as it runs; but those that restart together start together.
                 Action::Start { .. } if acted && !restart_all::has_rule(pod) => break,
-                Action::Start {
-                    name,
-                    restart_count,
-                    crashed_at,
-                } => {
+                Action::Start { name, restart_count, crashed_at } => {
                     self.start(pod, &name, restart_count, crashed_at).await?;
                     true
                 }
@@ -73,18 +55,9 @@ impl Worker {
     /// Panics if the worker must not create a sandbox or start a container for the pod. That is the case if the pod is known only from its
     /// checkpoint, is deleted, or has been terminated by the node.
     pub(super) fn assert_may_start(&self) {
-        assert!(
-            self.is_confirmed,
-            "nothing starts for a pod that is known only from its checkpoint"
-        );
-        assert!(
-            !self.observed.terminating,
-            "nothing starts for a deleted pod"
-        );
-        assert!(
-            self.termination.is_none(),
-            "nothing starts for a pod that the node has ended"
-        );
+        assert!(self.is_confirmed, "nothing starts for a pod that is known only from its checkpoint");
+        assert!(!self.observed.terminating, "nothing starts for a deleted pod");
+        assert!(self.termination.is_none(), "nothing starts for a pod that the node has ended");
     }
 
     pub(super) fn killer<'a>(&self, pod: &'a Pod, grace_seconds: i64) -> Killer<'a> {
@@ -113,8 +86,7 @@ impl Worker {
     /// Records that a container that is about to be killed must be restarted. This is recorded before the kill, because a hung process may
     /// exit with 0 on SIGTERM and so look as if it had succeeded.
     fn record_kill(&mut self, pod: &Pod, id: &str, name: &str, reason: KillReason) {
-        let restarts =
-            spec::container(pod, name).is_some_and(|c| spec::restarts_when_unhealthy(pod, c));
+        let restarts = spec::container(pod, name).is_some_and(|c| spec::restarts_when_unhealthy(pod, c));
         let intents = &mut self.observed.intents;
         let is_new = match reason {
             KillReason::Changed => intents.replaced.insert(id.into()),
@@ -155,7 +127,5 @@ fn grace(pod: &Pod, name: &str, reason: KillReason) -> i64 {
         KillReason::StartupProbe => c.startup_probe.as_ref(),
         _ => None,
     });
-    of_probe
-        .and_then(|p| p.termination_grace_period_seconds)
-        .unwrap_or_else(|| spec::grace_period_seconds(pod))
+    of_probe.and_then(|p| p.termination_grace_period_seconds).unwrap_or_else(|| spec::grace_period_seconds(pod))
 }

@@ -67,12 +67,8 @@ impl Hook<'_> {
             return Err(error);
         }
         let host = target.authority();
-        let message = format!(
-            "request to HTTPS lifecycle hook {host} got HTTP response, retry with HTTP succeeded"
-        );
-        self.deps
-            .recorder
-            .warning(self.pod, None, "LifecycleHTTPFallback", message);
+        let message = format!("request to HTTPS lifecycle hook {host} got HTTP response, retry with HTTP succeeded");
+        self.deps.recorder.warning(self.pod, None, "LifecycleHTTPFallback", message);
         Ok(())
     }
 }

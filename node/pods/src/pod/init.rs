@@ -31,34 +31,18 @@ pub(super) fn decide(
 ) -> Progress {
     let counts = |c: &&Container| c.sandbox_id == sandbox.id && !observed.is_before_restart(c);
     let here = |name: &str| observed.latest(name).filter(counts);
-    let initialized = spec::containers(pod)
-        .iter()
-        .any(|c| here(&c.name).is_some());
+    let initialized = spec::containers(pod).iter().any(|c| here(&c.name).is_some());
     let specs = spec::init_containers(pod);
     // The last init container that ran shows how far it is: those before it may have been collected as garbage.
     let reached = specs.iter().rposition(|c| here(&c.name).is_some());
     for (index, container) in specs.iter().enumerate() {
         let passed = initialized || reached.is_some_and(|r| index < r);
         let done = if spec::is_sidecar(container) {
-            sidecar(
-                pod,
-                container,
-                here(&container.name),
-                observed,
-                now,
-                actions,
-            ) || passed
+            sidecar(pod, container, here(&container.name), observed, now, actions) || passed
         } else if passed {
             true
         } else {
-            match ordinary(
-                pod,
-                container,
-                here(&container.name),
-                observed,
-                now,
-                actions,
-            ) {
+            match ordinary(pod, container, here(&container.name), observed, now, actions) {
                 Progress::Initialized => true,
                 other => return other,
             }
@@ -134,17 +118,9 @@ fn sidecar(
         return false;
     }
     if running.hash != spec::hash(container) && !running.hash.is_empty() {
-        actions.push(kill(
-            running,
-            KillReason::Changed,
-            format!("Init container {name} definition changed"),
-        ));
+        actions.push(kill(running, KillReason::Changed, format!("Init container {name} definition changed")));
     } else if probes.liveness == Some(false) {
-        actions.push(kill(
-            running,
-            KillReason::LivenessProbe,
-            format!("Init container {name} failed liveness probe"),
-        ));
+        actions.push(kill(running, KillReason::LivenessProbe, format!("Init container {name} failed liveness probe")));
     } else {
         resize::decide(pod, container, running, observed, actions);
     }

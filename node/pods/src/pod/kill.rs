@@ -69,13 +69,7 @@ impl Killer<'_> {
         pre_stop_hooks: PreStopHooks,
         grace_seconds: i64,
     ) -> Killer<'_> {
-        Killer {
-            deps,
-            pod,
-            pod_ip,
-            pre_stop_hooks,
-            deadline: watch::Sender::new(Some(after(grace_seconds))),
-        }
+        Killer { deps, pod, pod_ip, pre_stop_hooks, deadline: watch::Sender::new(Some(after(grace_seconds))) }
     }
 
     /// Shortens the grace period so that it ends within `seconds` from now. If `seconds` is zero, the containers get SIGKILL at once.
@@ -107,17 +101,10 @@ impl Killer<'_> {
 
     /// Kills a container once those before it in the termination order have ended, and returns the error if that fails. `left` holds the
     /// position in the termination order of each container that is still running.
-    async fn in_turn(
-        &self,
-        container: &Container,
-        left: &watch::Sender<Vec<Option<usize>>>,
-    ) -> Option<String> {
+    async fn in_turn(&self, container: &Container, left: &watch::Sender<Vec<Option<usize>>>) -> Option<String> {
         let (name, own) = (&container.name, self.turn(container));
         let turn = async {
-            let _ = left
-                .subscribe()
-                .wait_for(|left| left.iter().all(|turn| *turn >= own))
-                .await;
+            let _ = left.subscribe().wait_for(|left| left.iter().all(|turn| *turn >= own)).await;
         };
         let message = format!("Stopping container {name}");
         let killed = self.kill(&container.id, name, &message, turn).await;
@@ -126,12 +113,7 @@ impl Killer<'_> {
                 left.swap_remove(index);
             }
         });
-        Some(failure(
-            "KillContainer",
-            name,
-            "KillContainerError",
-            &killed.err()?,
-        ))
+        Some(failure("KillContainer", name, "KillContainerError", &killed.err()?))
     }
 
     async fn kill(
@@ -141,24 +123,18 @@ impl Killer<'_> {
         message: &str,
         turn: impl Future<Output = ()>,
     ) -> Result<(), tonic::Status> {
-        self.deps
-            .recorder
-            .normal(self.pod, Some(name), "Killing", message);
+        self.deps.recorder.normal(self.pod, Some(name), "Killing", message);
         tokio::select! {
             biased;
             () = self.expired() => {}
             () = async { self.pre_stop(id, name).await; turn.await } => {}
         }
         let stopped = self.stop(id).await;
-        stopped.inspect_err(
-            |error| tracing::warn!(%error, container = name, "failed to stop the container"),
-        )
+        stopped.inspect_err(|error| tracing::warn!(%error, container = name, "failed to stop the container"))
     }
 
     fn time_left(&self) -> Option<Duration> {
-        self.deadline
-            .borrow()
-            .map(|at| at.saturating_duration_since(Instant::now()))
+        self.deadline.borrow().map(|at| at.saturating_duration_since(Instant::now()))
     }
 
     async fn expired(&self) {
@@ -174,9 +150,7 @@ impl Killer<'_> {
         let mut deadline = self.deadline.subscribe();
         loop {
             let rounded = |left: Duration| left.as_secs() + u64::from(left.subsec_nanos() > 0);
-            let seconds = self
-                .time_left()
-                .map_or(0, |left| rounded(left).max(MINIMUM_GRACE_SECONDS));
+            let seconds = self.time_left().map_or(0, |left| rounded(left).max(MINIMUM_GRACE_SECONDS));
             let stopped = tokio::select! {
                 biased;
                 stopped = self.deps.runtime.stop_container(id, seconds.cast_signed()) => stopped,
@@ -209,13 +183,7 @@ async fn run_pre_stop(deps: Arc<Dependencies>, pod: Pod, pod_ip: String, id: Str
     let Some(container) = spec::container(&pod, &name) else {
         return;
     };
-    let hook = Hook {
-        deps: &deps,
-        pod: &pod,
-        container,
-        id: &id,
-        pod_ip: &pod_ip,
-    };
+    let hook = Hook { deps: &deps, pod: &pod, container, id: &id, pod_ip: &pod_ip };
     let lifecycle = container.lifecycle.as_ref();
     if let Some(handler) = lifecycle.and_then(|lifecycle| lifecycle.pre_stop.as_ref())
         && let Err(error) = hook.run(handler).await

@@ -41,11 +41,7 @@ impl Observer {
     pub fn new(deps: Arc<Dependencies>, pod: &Pod) -> Observer {
         Observer {
             uid: spec::uid(pod).into(),
-            ipv6_first: deps
-                .facts
-                .host_ips
-                .first()
-                .is_some_and(|ip| ip.contains(':')),
+            ipv6_first: deps.facts.host_ips.first().is_some_and(|ip| ip.contains(':')),
             deps,
             dead: HashMap::new(),
             sandboxes: HashMap::new(),
@@ -54,9 +50,7 @@ impl Observer {
     }
 
     /// Reads the pod's current sandboxes and containers from the runtime.
-    pub(crate) async fn observe(
-        &mut self,
-    ) -> Result<(Vec<Sandbox>, Vec<Container>), tonic::Status> {
+    pub(crate) async fn observe(&mut self) -> Result<(Vec<Sandbox>, Vec<Container>), tonic::Status> {
         let is_complete = self.deps.runtime.lists_are_complete();
         let uid = self.uid.clone();
         let selector = [(labels::POD_UID, uid.as_str())];
@@ -77,8 +71,7 @@ impl Observer {
         }
         containers.sort_by_key(|c| Reverse((c.restart_count, c.created_at)));
         self.dead.retain(|id, _| items.iter().any(|c| c.id == *id));
-        self.sandboxes
-            .retain(|id, _| listed.iter().any(|s| s.id == *id));
+        self.sandboxes.retain(|id, _| listed.iter().any(|s| s.id == *id));
         Ok((sandboxes, containers))
     }
 
@@ -88,16 +81,8 @@ impl Observer {
             cached.ready = ready;
             return Ok(cached.clone());
         }
-        let status = self
-            .deps
-            .runtime
-            .sandbox_status(&item.id)
-            .await?
-            .unwrap_or_default();
-        let options = status
-            .linux
-            .and_then(|l| l.namespaces)
-            .and_then(|n| n.options);
+        let status = self.deps.runtime.sandbox_status(&item.id).await?.unwrap_or_default();
+        let options = status.linux.and_then(|l| l.namespaces).and_then(|n| n.options);
         let network = status.network.unwrap_or_default();
         let further = network.additional_ips.into_iter().map(|p| p.ip);
         let mut sandbox = Sandbox {
@@ -105,15 +90,10 @@ impl Observer {
             attempt: item.metadata.as_ref().map_or(0, |m| m.attempt),
             ready,
             host_network: options.is_some_and(|o| o.network() == cri::NamespaceMode::Node),
-            ips: std::iter::once(network.ip)
-                .chain(further)
-                .filter(|ip| !ip.is_empty())
-                .collect(),
+            ips: std::iter::once(network.ip).chain(further).filter(|ip| !ip.is_empty()).collect(),
             created_at: item.created_at,
         };
-        sandbox
-            .ips
-            .sort_by_key(|ip| ip.contains(':') != self.ipv6_first);
+        sandbox.ips.sort_by_key(|ip| ip.contains(':') != self.ipv6_first);
         // The API accepts one address of each family.
         sandbox.ips.dedup_by_key(|ip| ip.contains(':'));
         if sandbox.host_network || !sandbox.ips.is_empty() {
@@ -122,10 +102,7 @@ impl Observer {
         Ok(sandbox)
     }
 
-    async fn container(
-        &mut self,
-        item: &cri::Container,
-    ) -> Result<Option<Container>, tonic::Status> {
+    async fn container(&mut self, item: &cri::Container) -> Result<Option<Container>, tonic::Status> {
         if let Some(cached) = self.dead.get(&item.id) {
             return Ok(Some(cached.clone()));
         }
@@ -150,37 +127,22 @@ impl Observer {
 /// running.
 fn last_reported(pod: &Pod) -> HashMap<String, Container> {
     let status = pod.status.iter().filter(|_| !spec::has_ended(pod));
-    let lists = status.flat_map(|s| {
-        [
-            &s.init_container_statuses,
-            &s.container_statuses,
-            &s.ephemeral_container_statuses,
-        ]
-    });
+    let lists =
+        status.flat_map(|s| [&s.init_container_statuses, &s.container_statuses, &s.ephemeral_container_statuses]);
     let containers = lists.flatten().flatten().filter_map(from_status);
     containers.map(|c| (c.name.clone(), c)).collect()
 }
 
 fn from_status(status: &ContainerStatus) -> Option<Container> {
-    let mut ends = [&status.state, &status.last_state]
-        .into_iter()
-        .flatten()
-        .filter_map(|s| s.terminated.as_ref());
+    let mut ends = [&status.state, &status.last_state].into_iter().flatten().filter_map(|s| s.terminated.as_ref());
     let end = ends.find(|end| end.container_id == status.container_id);
     let state = match end {
         Some(_) => State::Exited,
-        None => status
-            .state
-            .as_ref()?
-            .running
-            .as_ref()
-            .map(|_| State::Running)?,
+        None => status.state.as_ref()?.running.as_ref().map(|_| State::Running)?,
     };
     let end = end.cloned().unwrap_or_default();
-    let [started_at, finished_at] = [end.started_at, end.finished_at].map(|time| {
-        time.and_then(|t| t.0.as_nanosecond().try_into().ok())
-            .unwrap_or(0)
-    });
+    let [started_at, finished_at] = [end.started_at, end.finished_at]
+        .map(|time| time.and_then(|t| t.0.as_nanosecond().try_into().ok()).unwrap_or(0));
     Some(Container {
         id: status.container_id.as_ref()?.split_once("://")?.1.into(),
         name: status.name.clone(),
@@ -199,11 +161,7 @@ fn from_status(status: &ContainerStatus) -> Option<Container> {
 
 /// Adds to `listed` the containers that somebody else has removed from the runtime. Each is listed as exited until its replacement exists.
 /// Otherwise its restart count would start over, and a container that must not be restarted would run twice.
-fn add_removed(
-    newest: &mut HashMap<String, Container>,
-    listed: &mut Vec<Container>,
-    now: Timestamp,
-) {
+fn add_removed(newest: &mut HashMap<String, Container>, listed: &mut Vec<Container>, now: Timestamp) {
     for container in listed.iter().filter(|c| c.state != State::Created) {
         let cached = newest.get(&container.name);
         // What runs is the newest, whatever an older status says.
@@ -231,22 +189,14 @@ fn add_removed(
 /// Returns the termination message that the container wrote, or the end of its log if its policy allows that fallback.
 fn termination_message(status: &cri::ContainerStatus) -> Option<String> {
     let message_path = status.annotations.get(labels::TERMINATION_MESSAGE_PATH)?;
-    let mount = status
-        .mounts
-        .iter()
-        .find(|m| m.container_path == *message_path)?;
+    let mount = status.mounts.iter().find(|m| m.container_path == *message_path)?;
     let message = read_limited(Path::new(&mount.host_path));
     if !message.is_empty() {
         return Some(message);
     }
     let policy = status.annotations.get(labels::TERMINATION_MESSAGE_POLICY)?;
-    (policy == "FallbackToLogsOnError" && status.exit_code != 0).then(|| {
-        node_runtime::logs::tail_text(
-            Path::new(&status.log_path),
-            LOG_MESSAGE_LINES,
-            LOG_MESSAGE_LIMIT,
-        )
-    })
+    (policy == "FallbackToLogsOnError" && status.exit_code != 0)
+        .then(|| node_runtime::logs::tail_text(Path::new(&status.log_path), LOG_MESSAGE_LINES, LOG_MESSAGE_LIMIT))
 }
 
 fn read_limited(path: &Path) -> String {

@@ -21,9 +21,7 @@ struct StateCounts {
 
 fn exit_codes(status: &ContainerStatus) -> (Option<i32>, Option<i32>) {
     let code = |s: &Option<k8s_openapi::api::core::v1::ContainerState>| {
-        s.as_ref()
-            .and_then(|s| s.terminated.as_ref())
-            .map(|t| t.exit_code)
+        s.as_ref().and_then(|s| s.terminated.as_ref()).map(|t| t.exit_code)
     };
     (code(&status.state), code(&status.last_state))
 }
@@ -54,8 +52,7 @@ impl StateCounts {
                 (Some(code), _) | (None, Some(code)) if !is_running(status) && code != 0 => {
                     // A failed one that will be tried again still holds the pod in Pending.
                     self.pending_init += 1;
-                    self.failed_init |=
-                        now.is_some() && !spec::restarts_after(pod, container, code);
+                    self.failed_init |= now.is_some() && !spec::restarts_after(pod, container, code);
                 }
                 _ => self.pending_init += 1,
             }
@@ -98,12 +95,7 @@ impl StateCounts {
 }
 
 /// Returns the pod's phase. `ended` says that nothing of the pod runs or will run.
-pub(crate) fn phase(
-    pod: &Pod,
-    init: &[ContainerStatus],
-    ordinary: &[ContainerStatus],
-    ended: bool,
-) -> &'static str {
+pub(crate) fn phase(pod: &Pod, init: &[ContainerStatus], ordinary: &[ContainerStatus], ended: bool) -> &'static str {
     let mut tally = StateCounts::default();
     tally.count_init(pod, init);
     tally.count_ordinary(pod, ordinary);
@@ -114,11 +106,7 @@ pub(crate) fn phase(
     let begun = tally.stopped > 0 || ordinary.iter().any(is_running);
     if ended {
         let all = spec::containers(pod).len() as u32;
-        return if tally.succeeded == all {
-            "Succeeded"
-        } else {
-            "Failed"
-        };
+        return if tally.succeeded == all { "Succeeded" } else { "Failed" };
     }
     if tally.running_init || (tally.pending_init > 0 && !begun) || tally.waiting > 0 {
         return "Pending";
@@ -127,10 +115,7 @@ pub(crate) fn phase(
         return "Running";
     }
     if tally.running == 0 && tally.stopped > 0 && tally.unknown == 0 {
-        return match (
-            tally.stopped == tally.stopped_for_good,
-            tally.stopped == tally.succeeded,
-        ) {
+        return match (tally.stopped == tally.stopped_for_good, tally.stopped == tally.succeeded) {
             (false, _) => "Running",
             (true, true) => "Succeeded",
             (true, false) => "Failed",

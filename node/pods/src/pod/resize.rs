@@ -9,9 +9,7 @@ use std::collections::BTreeMap;
 
 use component_helpers::resource::{Field, Options, pod_total};
 use corev1_helpers::TypedPod;
-use k8s_openapi::api::core::v1::{
-    Container as Spec, Pod, PodCondition, PodStatus, ResourceRequirements,
-};
+use k8s_openapi::api::core::v1::{Container as Spec, Pod, PodCondition, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use node_core::error::aggregate;
 use node_core::requirements::{Amounts, amounts, pod_resources};
@@ -85,11 +83,8 @@ pub(super) fn report(pod: &Pod, observed: &Observed, status: &mut PodStatus) {
         _ => true,
     });
     status.allocated_resources = some(total(pod, Field::Requests));
-    let resources = ResourceRequirements {
-        requests: some(total(&actuated, Field::Requests)),
-        limits: some(limits),
-        claims: None,
-    };
+    let resources =
+        ResourceRequirements { requests: some(total(&actuated, Field::Requests)), limits: some(limits), claims: None };
     status.resources = Some(resources).filter(|r| *r != ResourceRequirements::default());
 }
 
@@ -108,13 +103,7 @@ fn needs_restart(container: &Spec, (desired, has): (Amounts, Amounts)) -> bool {
 }
 
 /// Adds the actions that bring a running container's resources to those allocated to it.
-pub(super) fn decide(
-    pod: &Pod,
-    container: &Spec,
-    running: &Container,
-    observed: &Observed,
-    actions: &mut Vec<Action>,
-) {
+pub(super) fn decide(pod: &Pod, container: &Spec, running: &Container, observed: &Observed, actions: &mut Vec<Action>) {
     let Some(difference) = difference(pod, container, observed) else {
         return;
     };
@@ -145,12 +134,7 @@ fn outdated<'a>(pod: &'a Pod, observed: &'a Observed) -> Vec<Outdated<'a>> {
     let one = |container: &'a Spec| {
         let (desired, has) = difference(pod, container, observed)?;
         let running = observed.running().find(|r| r.name == container.name)?;
-        Some(Outdated {
-            container,
-            id: &running.id,
-            desired,
-            has,
-        })
+        Some(Outdated { container, id: &running.id, desired, has })
     };
     let mut found: Vec<_> = spec::all_containers(pod).filter_map(one).collect();
     found.sort_by_key(|o| o.desired.limits.exceeds(o.has.limits));
@@ -186,9 +170,7 @@ enum ResizeError {
 enum MemoryError {
     #[error("attempting to set pod memory limit ({limit}) below current usage ({used})")]
     Pod { limit: i64, used: i64 },
-    #[error(
-        "attempting to set container \"{name}\" memory limit ({limit}) below current usage ({used})"
-    )]
+    #[error("attempting to set container \"{name}\" memory limit ({limit}) below current usage ({used})")]
     Container { name: String, limit: i64, used: i64 },
     #[error("missing container \"{0}\" memory usage")]
     MissingUsage(String),
@@ -205,17 +187,11 @@ fn check_memory(pod: &MemoryLimit, containers: &[(&str, MemoryLimit)]) -> Result
         let (name, limit) = ((*name).to_string(), one.limit);
         match one.used {
             None => errors.push(MemoryError::MissingUsage(name)),
-            Some(used) if used >= limit => {
-                errors.push(MemoryError::Container { name, limit, used })
-            }
+            Some(used) if used >= limit => errors.push(MemoryError::Container { name, limit, used }),
             Some(_) => {}
         }
     }
-    if errors.is_empty() {
-        Ok(())
-    } else {
-        Err(ResizeError::Memory(errors))
-    }
+    if errors.is_empty() { Ok(()) } else { Err(ResizeError::Memory(errors)) }
 }
 
 /// Returns the pod conditions that report a pending resize and a resize in progress. The list is empty if there is neither.
@@ -231,10 +207,7 @@ pub(super) fn conditions(resize: &Resize, generation: Option<i64>) -> Vec<PodCon
             ..Default::default()
         }
     };
-    let pending = resize
-        .pending
-        .as_ref()
-        .map(|w| condition(PENDING, Some(&w.reason), Some(&w.message), generation));
+    let pending = resize.pending.as_ref().map(|w| condition(PENDING, Some(&w.reason), Some(&w.message), generation));
     let in_progress = resize.in_progress.map(|since| {
         let error = resize.error.as_deref();
         condition(IN_PROGRESS, error.map(|_| "Error"), error, Some(since))

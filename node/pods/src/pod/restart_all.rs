@@ -29,8 +29,7 @@ pub(super) fn has_rule(pod: &Pod) -> bool {
 /// Returns whether the container's exit triggers a restart of all containers.
 pub(super) fn is_trigger(pod: &Pod, container: &Container) -> bool {
     let rule = |own| spec::restart_rule(own, container.exit_code);
-    container.state == State::Exited
-        && spec::container(pod, &container.name).and_then(rule) == Some(ACTION)
+    container.state == State::Exited && spec::container(pod, &container.name).and_then(rule) == Some(ACTION)
 }
 
 /// Returns the newest observed instance of each container in the pod's spec, except for ephemeral containers.
@@ -51,14 +50,10 @@ pub(super) fn count(pod: &Pod, observed: &Observed) -> u32 {
 /// Returns the kill actions for a restart of all of the pod's containers. They kill each container that is still running from before that
 /// restart, the last container first.
 pub(super) fn decide(pod: &Pod, observed: &Observed) -> Vec<Action> {
-    let is_left = |c: &&Container| {
-        observed.is_before_restart(c) && matches!(c.state, State::Running | State::Unknown)
-    };
+    let is_left = |c: &&Container| observed.is_before_restart(c) && matches!(c.state, State::Running | State::Unknown);
     let message = |c: &Container| format!("Container {} is restarted with all others", c.name);
     let left = latest(pod, observed).filter(is_left);
-    let mut kills: Vec<Action> = left
-        .map(|c| kill(c, KillReason::RestartAll, message(c)))
-        .collect();
+    let mut kills: Vec<Action> = left.map(|c| kill(c, KillReason::RestartAll, message(c))).collect();
     kills.reverse();
     kills
 }

@@ -13,13 +13,7 @@ pub(super) struct Retry {
 
 impl Retry {
     pub(super) const fn new(first_millis: u64, max_seconds: u64) -> Retry {
-        Retry {
-            backoff: Backoff::new(
-                Duration::from_millis(first_millis),
-                Duration::from_secs(max_seconds),
-            ),
-            at: None,
-        }
+        Retry { backoff: Backoff::new(Duration::from_millis(first_millis), Duration::from_secs(max_seconds)), at: None }
     }
 
     /// Schedules the next attempt after the next backoff delay, and returns its time.

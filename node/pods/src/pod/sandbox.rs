@@ -14,10 +14,7 @@ use crate::planted::Fault;
 impl Worker {
     /// Returns the pod's runtime handler and user namespace. If they cannot be determined, it returns the error, which keeps every
     /// container of the pod from starting.
-    pub(super) async fn isolate(
-        &mut self,
-        pod: &Pod,
-    ) -> Result<Result<Isolation, SandboxError>, Interrupted> {
+    pub(super) async fn isolate(&mut self, pod: &Pod) -> Result<Result<Isolation, SandboxError>, Interrupted> {
         if let Some(known) = &self.isolation {
             return Ok(Ok(known.clone()));
         }
@@ -30,11 +27,7 @@ impl Worker {
         Ok(found)
     }
 
-    pub(super) async fn create_sandbox(
-        &mut self,
-        pod: &Pod,
-        attempt: u32,
-    ) -> Result<bool, Interrupted> {
+    pub(super) async fn create_sandbox(&mut self, pod: &Pod, attempt: u32) -> Result<bool, Interrupted> {
         self.assert_may_start();
         let deps = self.deps.clone();
         self.await_predecessors(pod).await?;
@@ -65,11 +58,7 @@ impl Worker {
         }
         let config = deps.launcher.prepare_sandbox(pod, attempt, &isolation);
         let created = deps.runtime.run_sandbox(config, isolation.handler);
-        let created = if Fault::CancelledSandbox.is_planted() {
-            self.wait(pod, created).await?
-        } else {
-            created.await
-        };
+        let created = if Fault::CancelledSandbox.is_planted() { self.wait(pod, created).await? } else { created.await };
         if let Err(status) = created {
             return Ok(self.no_sandbox(pod, &describe(&status)));
         }

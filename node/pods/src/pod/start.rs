@@ -54,8 +54,7 @@ impl Worker {
         crashed_at: Option<Timestamp>,
     ) -> Result<(), Interrupted> {
         self.assert_may_start();
-        let container =
-            spec::any_container(pod, name).expect("`decide` names a container of the pod");
+        let container = spec::any_container(pod, name).expect("`decide` names a container of the pod");
         let started = self.try_start(pod, &container, restart_count).await;
         let now = self.deps.clock.now();
         if let Some(event) = crashed_at {
@@ -70,9 +69,7 @@ impl Worker {
                 self.post_start(pod, &id, name).await.map(drop)
             }
             Err(NotStarted::Failed(error)) => {
-                self.deps
-                    .recorder
-                    .warning(pod, Some(name), "Failed", error.event);
+                self.deps.recorder.warning(pod, Some(name), "Failed", error.event);
                 self.observed.waiting.insert(name.into(), error.waiting);
                 self.not_before.insert(name.into(), now + error.delay);
                 Ok(())
@@ -96,23 +93,12 @@ impl Worker {
             let refreshed = task.refreshed();
             self.wait(pod, refreshed).await?;
         }
-        let sandbox = self
-            .observed
-            .ready_sandbox()
-            .cloned()
-            .expect("`decide` starts containers in a ready sandbox");
-        let has_run = self
-            .observed
-            .containers
-            .iter()
-            .any(|c| c.sandbox_id == sandbox.id && c.state != State::Created);
-        self.wait(pod, deps.network.policies_enforced(pod, has_run))
-            .await??;
+        let sandbox = self.observed.ready_sandbox().cloned().expect("`decide` starts containers in a ready sandbox");
+        let has_run = self.observed.containers.iter().any(|c| c.sandbox_id == sandbox.id && c.state != State::Created);
+        self.wait(pod, deps.network.policies_enforced(pod, has_run)).await??;
         let launch = Launch {
             isolation: self.isolate(pod).await?.map_err(StartError::config)?,
-            target_id: self
-                .target_id(pod, &container.name)
-                .map_err(StartError::config)?,
+            target_id: self.target_id(pod, &container.name).map_err(StartError::config)?,
             mounted: self.mounted().unwrap_or_default(),
             pod_ips: self.pod_ips(pod).to_vec(),
             pod,
@@ -121,43 +107,24 @@ impl Worker {
             sandbox,
         };
         let mut backoff = std::mem::take(&mut self.pulls);
-        let pulled = self
-            .wait(pod, deps.launcher.pull(&launch, &mut backoff))
-            .await;
+        let pulled = self.wait(pod, deps.launcher.pull(&launch, &mut backoff)).await;
         self.pulls = backoff;
         let pulled = pulled??;
-        self.wait(pod, deps.runtime.ready())
-            .await?
-            .map_err(not_created)?;
+        self.wait(pod, deps.runtime.ready()).await?.map_err(not_created)?;
         self.create_and_start(&launch, pulled).await
     }
 
     /// Creates and starts a container in the runtime, and returns its id. None of the calls that this method makes may be cancelled.
-    async fn create_and_start(
-        &mut self,
-        launch: &Launch<'_>,
-        pulled: Pulled,
-    ) -> Result<String, NotStarted> {
-        let (deps, pod, name) = (
-            self.deps.clone(),
-            launch.pod,
-            launch.container.name.as_str(),
-        );
+    async fn create_and_start(&mut self, launch: &Launch<'_>, pulled: Pulled) -> Result<String, NotStarted> {
+        let (deps, pod, name) = (self.deps.clone(), launch.pod, launch.container.name.as_str());
         let mut request = deps.launcher.prepare_container(launch, pulled).await?;
         if let (Some(config), count @ 1..) = (&mut request.config, self.observed.pod_restarts) {
-            config
-                .annotations
-                .insert(POD_RESTARTS.into(), count.to_string());
+            config.annotations.insert(POD_RESTARTS.into(), count.to_string());
         }
         self.remove_unstarted(name).await?;
         self.actuated(pod, launch.container);
-        let id = deps
-            .runtime
-            .create_container(request)
-            .await
-            .map_err(not_created)?;
-        deps.recorder
-            .normal(pod, Some(name), "Created", "Container created");
+        let id = deps.runtime.create_container(request).await.map_err(not_created)?;
+        deps.recorder.normal(pod, Some(name), "Created", "Container created");
         if self.desired.borrow().stopping() {
             return Err(NotStarted::Interrupted);
         }
@@ -167,8 +134,7 @@ impl Worker {
         }
         let started = deps.runtime.start_container(&id).await;
         started.map_err(|s| StartError::new("RunContainerError", s.message().into()))?;
-        deps.recorder
-            .normal(pod, Some(name), "Started", "Container started");
+        deps.recorder.normal(pod, Some(name), "Started", "Container started");
         deps.launcher.link_log(launch, &id);
         Ok(id)
     }
@@ -185,12 +151,7 @@ impl Worker {
     /// Removes the containers of this name that were created but never started, since they would block the name. A container whose start
     /// was interrupted by a killed agent can be removed once the runtime has abandoned that start.
     async fn remove_unstarted(&self, name: &str) -> Result<(), StartError> {
-        for left in self
-            .observed
-            .containers
-            .iter()
-            .filter(|c| c.name == name && c.state == State::Created)
-        {
+        for left in self.observed.containers.iter().filter(|c| c.name == name && c.state == State::Created) {
             if let Err(status) = self.deps.runtime.remove_container(&left.id).await {
                 let message = status.message().to_string();
                 let mut error = StartError::new("CreateContainerError", message);
@@ -202,31 +163,17 @@ impl Worker {
     }
 
     /// Runs the postStart hook, if there is one, and kills the container if the hook fails. Returns false if that kill failed too.
-    pub(super) async fn post_start(
-        &mut self,
-        pod: &Pod,
-        id: &str,
-        name: &str,
-    ) -> Result<bool, Interrupted> {
+    pub(super) async fn post_start(&mut self, pod: &Pod, id: &str, name: &str) -> Result<bool, Interrupted> {
         let (deps, pod_ip) = (self.deps.clone(), self.pod_ip(pod));
         if let Some(container) = spec::container(pod, name)
             && let Some(handler) = post_start_hook(container)
-            && let hook = (Hook {
-                deps: &deps,
-                pod,
-                container,
-                id,
-                pod_ip: &pod_ip,
-            })
+            && let hook = (Hook { deps: &deps, pod, container, id, pod_ip: &pod_ip })
             && let Err(error) = self.wait(pod, hook.run(handler)).await?
         {
             tracing::info!(%error, container = name, "postStart hook failed");
             let (reason, message) = ("FailedPostStartHook", "PostStartHook failed");
             deps.recorder.warning(pod, Some(name), reason, message);
-            let waiting = Waiting {
-                reason: "PostStartHookError".into(),
-                message: format!("{message}: {error}"),
-            };
+            let waiting = Waiting { reason: "PostStartHookError".into(), message: format!("{message}: {error}") };
             self.observed.waiting.insert(name.into(), waiting);
             let killer = self.killer(pod, spec::grace_period_seconds(pod));
             return self.wait(pod, killer.one(id, name, reason)).await;

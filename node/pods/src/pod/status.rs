@@ -5,9 +5,8 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    Container as Spec, ContainerState, ContainerStateRunning, ContainerStateTerminated,
-    ContainerStateWaiting, ContainerStatus, ContainerUser, HostIP, LinuxContainerUser, Pod, PodIP,
-    PodStatus, VolumeMount, VolumeMountStatus,
+    Container as Spec, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting,
+    ContainerStatus, ContainerUser, HostIP, LinuxContainerUser, Pod, PodIP, PodStatus, VolumeMount, VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff;
@@ -33,13 +32,7 @@ enum ContainerType {
 }
 
 /// Computes the pod's status. `previous` is the last status written, whose timestamps are kept where nothing changed.
-pub fn generate(
-    pod: &Pod,
-    observed: &Observed,
-    previous: &PodStatus,
-    facts: &NodeFacts,
-    now: Timestamp,
-) -> PodStatus {
+pub fn generate(pod: &Pod, observed: &Observed, previous: &PodStatus, facts: &NodeFacts, now: Timestamp) -> PodStatus {
     let now = whole_seconds(now);
     let ended_before = spec::is_pod_phase_terminal(previous.phase.as_deref());
     if ended_before && previous.container_statuses.is_none() && observed.containers.is_empty() {
@@ -47,19 +40,15 @@ pub fn generate(
         return previous.clone();
     }
     let statuses = |list: &[Spec], container_type: ContainerType| -> Vec<ContainerStatus> {
-        list.iter()
-            .map(|c| container_status(pod, c, container_type, observed, previous, facts))
-            .collect()
+        list.iter().map(|c| container_status(pod, c, container_type, observed, previous, facts)).collect()
     };
     let init = statuses(spec::init_containers(pod), ContainerType::Init);
     let ordinary = statuses(spec::containers(pod), ContainerType::Ordinary);
     let ephemeral = statuses(&spec::ephemeral::containers(pod), ContainerType::Ephemeral);
     // The sandbox counts too: whoever sees the final phase may reuse the pod's address and delete its volumes.
-    let still_running = observed.holds_devices
-        || observed.running().next().is_some()
-        || observed.sandboxes.iter().any(|s| s.ready);
-    let ended = observed.finished
-        || ((observed.terminating || observed.failure.is_some()) && !still_running);
+    let still_running =
+        observed.holds_devices || observed.running().next().is_some() || observed.sandboxes.iter().any(|s| s.ready);
+    let ended = observed.finished || ((observed.terminating || observed.failure.is_some()) && !still_running);
     let phase = match phase::phase(pod, &init, &ordinary, ended) {
         // What the pod has is not free before all of it has ended.
         phase if still_running && spec::is_pod_phase_terminal(Some(phase)) => {
@@ -72,13 +61,7 @@ pub fn generate(
         qos_class: Some(requirements::qos_class(pod).as_str().to_string()),
         start_time: previous.start_time.clone().or(Some(Time(now))),
         host_ip: facts.host_ips.first().cloned(),
-        host_ips: Some(
-            facts
-                .host_ips
-                .iter()
-                .map(|ip| HostIP { ip: ip.clone() })
-                .collect(),
-        ),
+        host_ips: Some(facts.host_ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect()),
         observed_generation: pod.metadata.generation,
         init_container_statuses: (!init.is_empty()).then_some(init),
         container_statuses: Some(ordinary),
@@ -93,19 +76,13 @@ pub fn generate(
         status.reason = previous.reason.clone();
         status.message = previous.message.clone();
     }
-    if let Some(failure) = observed
-        .failure
-        .as_ref()
-        .filter(|_| !still_running && !ended_before)
-    {
+    if let Some(failure) = observed.failure.as_ref().filter(|_| !still_running && !ended_before) {
         status.phase = Some("Failed".into());
         status.reason = Some(failure.reason.clone());
         status.message = Some(failure.message.clone());
     }
     normalize(&mut status);
-    status.conditions = Some(conditions::conditions(
-        pod, observed, &status, previous, now,
-    ));
+    status.conditions = Some(conditions::conditions(pod, observed, &status, previous, now));
     status
 }
 
@@ -114,29 +91,20 @@ pub fn generate(
 ///
 /// Upstream: `normalizeStatus` and `TerminatePod` in `pkg/kubelet/status/status_manager.go`.
 fn normalize(status: &mut PodStatus) {
-    let [init, ordinary, ephemeral] = [
-        &mut status.init_container_statuses,
-        &mut status.container_statuses,
-        &mut status.ephemeral_container_statuses,
-    ]
-    .map(|list| list.as_deref_mut().unwrap_or_default());
+    let [init, ordinary, ephemeral] =
+        [&mut status.init_container_statuses, &mut status.container_statuses, &mut status.ephemeral_container_statuses]
+            .map(|list| list.as_deref_mut().unwrap_or_default());
     ordinary.sort_by(|a, b| a.name.cmp(&b.name));
     ephemeral.sort_by(|a, b| a.name.cmp(&b.name));
     if spec::is_pod_phase_terminal(status.phase.as_deref()) {
         let waits = |c: &ContainerStatus| c.state.as_ref().is_some_and(|s| s.waiting.is_some());
         let is_initialized = init.last().is_none_or(|c| c.ready) || !ordinary.iter().all(waits);
-        let due = init
-            .iter_mut()
-            .take(1)
-            .chain(ordinary.iter_mut().filter(|_| is_initialized));
-        due.filter(|c| waits(c))
-            .for_each(|c| c.state = Some(lost(None)));
+        let due = init.iter_mut().take(1).chain(ordinary.iter_mut().filter(|_| is_initialized));
+        due.filter(|c| waits(c)).for_each(|c| c.state = Some(lost(None)));
     }
     let limit = MESSAGES_LIMIT / (init.len() + ordinary.len() + ephemeral.len()).max(1);
     let all = init.iter_mut().chain(ordinary).chain(ephemeral);
-    let states = all
-        .flat_map(|c| [&mut c.state, &mut c.last_state])
-        .flatten();
+    let states = all.flat_map(|c| [&mut c.state, &mut c.last_state]).flatten();
     for message in states.filter_map(|s| s.terminated.as_mut()?.message.as_mut()) {
         while message.len() > limit {
             message.pop();
@@ -173,23 +141,12 @@ fn timestamp(nanoseconds: i64) -> Option<Timestamp> {
     crate::observed::timestamp(nanoseconds).map(whole_seconds)
 }
 
-fn addresses(
-    pod: &Pod,
-    observed: &Observed,
-    previous: &PodStatus,
-    facts: &NodeFacts,
-    status: &mut PodStatus,
-) {
+fn addresses(pod: &Pod, observed: &Observed, previous: &PodStatus, facts: &NodeFacts, status: &mut PodStatus) {
     let ips: Vec<String> = match observed.sandboxes.first() {
         _ if spec::host_network(pod) => facts.host_ips.clone(),
         Some(sandbox) if !sandbox.ips.is_empty() => sandbox.ips.clone(),
         // The runtime forgets the address of a stopped sandbox, the API keeps it.
-        _ => previous
-            .pod_ips
-            .iter()
-            .flatten()
-            .map(|p| p.ip.clone())
-            .collect(),
+        _ => previous.pod_ips.iter().flatten().map(|p| p.ip.clone()).collect(),
     };
     if !ips.is_empty() {
         status.pod_ip = ips.first().cloned();
@@ -197,11 +154,7 @@ fn addresses(
     }
 }
 
-fn old_status<'a>(
-    previous: &'a PodStatus,
-    name: &str,
-    container_type: ContainerType,
-) -> Option<&'a ContainerStatus> {
+fn old_status<'a>(previous: &'a PodStatus, name: &str, container_type: ContainerType) -> Option<&'a ContainerStatus> {
     let list = match container_type {
         ContainerType::Init => &previous.init_container_statuses,
         ContainerType::Ordinary => &previous.container_statuses,
@@ -221,9 +174,8 @@ fn container_status(
     let name = &container.name;
     let latest = observed.latest(name);
     let old = old_status(previous, name, container_type);
-    let ended = observed.finished
-        || observed.failure.is_some()
-        || spec::is_pod_phase_terminal(previous.phase.as_deref());
+    let ended =
+        observed.finished || observed.failure.is_some() || spec::is_pod_phase_terminal(previous.phase.as_deref());
     let had_ended = |o: &&ContainerStatus| o.state.as_ref().is_some_and(|s| s.terminated.is_some());
     if let Some(old) = old.filter(had_ended).filter(|_| ended && latest.is_none()) {
         // It was collected as garbage.
@@ -233,17 +185,12 @@ fn container_status(
     let running = latest.filter(|c| c.state == State::Running && state.running.is_some());
     // What the API said of this very container holds until a probe says otherwise: a restart of the agent changes nothing.
     let before = |c: &Container, reported: fn(&ContainerStatus) -> bool| {
-        let same = |o: &&ContainerStatus| {
-            o.container_id
-                .as_deref()
-                .is_some_and(|id| id.ends_with(&c.id))
-        };
+        let same = |o: &&ContainerStatus| o.container_id.as_deref().is_some_and(|id| id.ends_with(&c.id));
         old.filter(same).is_some_and(reported)
     };
     let started = running.is_some_and(|c| {
         let probed = observed.probe(c).startup;
-        container.startup_probe.is_none()
-            || probed.unwrap_or_else(|| before(c, |o| o.started == Some(true)))
+        container.startup_probe.is_none() || probed.unwrap_or_else(|| before(c, |o| o.started == Some(true)))
     });
     let init = container_type == ContainerType::Init;
     let ready = match running {
@@ -251,9 +198,7 @@ fn container_status(
         _ if container_type == ContainerType::Ephemeral => false,
         Some(c) if !init || spec::is_sidecar(container) => {
             let probed = observed.probe(c).readiness;
-            started
-                && (container.readiness_probe.is_none()
-                    || probed.unwrap_or_else(|| before(c, |o| o.ready)))
+            started && (container.readiness_probe.is_none() || probed.unwrap_or_else(|| before(c, |o| o.ready)))
         }
         _ => {
             let is_done = |c: &Container| c.succeeded() && !observed.is_before_restart(c);
@@ -264,15 +209,10 @@ fn container_status(
     ContainerStatus {
         name: name.clone(),
         container_id: latest.map(|c| format!("{}://{}", facts.runtime_name, c.id)),
-        image: latest
-            .map(|c| c.image.clone())
-            .filter(|i| !i.is_empty())
-            .unwrap_or(spec_image),
+        image: latest.map(|c| c.image.clone()).filter(|i| !i.is_empty()).unwrap_or(spec_image),
         image_id: latest.map(|c| c.image_id.clone()).unwrap_or_default(),
         // A container that was created and never started is removed, and its count must not go with it.
-        restart_count: latest
-            .map_or(0, |c| c.restart_count as i32)
-            .max(old.map_or(0, |o| o.restart_count)),
+        restart_count: latest.map_or(0, |c| c.restart_count as i32).max(old.map_or(0, |o| o.restart_count)),
         ready,
         started: (container_type != ContainerType::Ephemeral).then_some(started),
         state: Some(state),
@@ -283,9 +223,7 @@ fn container_status(
             let promised = container.resources.as_ref();
             set.or(promised).cloned().unwrap_or_default()
         }),
-        allocated_resources: latest
-            .and(container.resources.as_ref())
-            .and_then(|r| r.requests.clone()),
+        allocated_resources: latest.and(container.resources.as_ref()).and_then(|r| r.requests.clone()),
         user: latest.and_then(user),
         volume_mounts: volume_mounts(container, observed.recursive_read_only),
         ..Default::default()
@@ -295,13 +233,7 @@ fn container_status(
 fn user(container: &Container) -> Option<ContainerUser> {
     let user = container.user.clone()?;
     let supplemental_groups = Some(user.supplemental_groups).filter(|groups| !groups.is_empty());
-    Some(ContainerUser {
-        linux: Some(LinuxContainerUser {
-            uid: user.uid,
-            gid: user.gid,
-            supplemental_groups,
-        }),
-    })
+    Some(ContainerUser { linux: Some(LinuxContainerUser { uid: user.uid, gid: user.gid, supplemental_groups }) })
 }
 
 fn volume_mounts(container: &Spec, features: bool) -> Option<Vec<VolumeMountStatus>> {
@@ -330,48 +262,28 @@ fn states(
 ) -> (ContainerState, ContainerState) {
     let latest = observed.latest(&container.name);
     let ended = observed.finished || observed.terminating || observed.failure.is_some();
-    let ended_before = observed
-        .previous(&container.name)
-        .filter(|c| c.state == State::Exited);
-    let last = ended_before
-        .map(|c| terminated(c, facts))
-        .or_else(|| old.and_then(|o| o.last_state.clone()));
+    let ended_before = observed.previous(&container.name).filter(|c| c.state == State::Exited);
+    let last = ended_before.map(|c| terminated(c, facts)).or_else(|| old.and_then(|o| o.last_state.clone()));
     let last = last.unwrap_or_default();
     let waiting = observed.waiting.get(&container.name).filter(|_| !ended);
     // Ephemeral containers take no part in a restart of all.
-    let is_replaced =
-        |c: &Container| observed.has_successor(c) && spec::container(pod, &c.name).is_some();
+    let is_replaced = |c: &Container| observed.has_successor(c) && spec::container(pod, &c.name).is_some();
     match latest {
         Some(c) if c.state == State::Running && !observed.awaits_hook(c) => {
-            let running = ContainerStateRunning {
-                started_at: timestamp(c.started_at).map(Time),
-            };
-            (
-                ContainerState {
-                    running: Some(running),
-                    ..Default::default()
-                },
-                last,
-            )
+            let running = ContainerStateRunning { started_at: timestamp(c.started_at).map(Time) };
+            (ContainerState { running: Some(running), ..Default::default() }, last)
         }
         Some(c) if c.state == State::Exited => match waiting {
             Some(w) if is_replaced(c) || spec::restarts_after(pod, container, c.exit_code) => {
                 (waiting_state(&w.reason, &w.message), terminated(c, facts))
             }
             None if is_replaced(c) && !ended => {
-                let reason = if observed.is_before_restart(c) {
-                    restart_all::REASON
-                } else {
-                    "ContainerCreating"
-                };
+                let reason = if observed.is_before_restart(c) { restart_all::REASON } else { "ContainerCreating" };
                 (waiting_state(reason, ""), terminated(c, facts))
             }
             _ => (terminated(c, facts), last),
         },
-        Some(c) if c.state == State::Unknown => (
-            lost(Some(format!("{}://{}", facts.runtime_name, c.id))),
-            last,
-        ),
+        Some(c) if c.state == State::Unknown => (lost(Some(format!("{}://{}", facts.runtime_name, c.id))), last),
         _ if ended && was_running(old) && latest.is_none() => (lost(None), last),
         _ => match (waiting, spec::init_containers(pod).is_empty()) {
             (Some(w), _) => (waiting_state(&w.reason, &w.message), last),
@@ -382,33 +294,18 @@ fn states(
 }
 
 fn was_running(old: Option<&ContainerStatus>) -> bool {
-    old.and_then(|o| o.state.as_ref())
-        .is_some_and(|s| s.running.is_some())
+    old.and_then(|o| o.state.as_ref()).is_some_and(|s| s.running.is_some())
 }
 
 fn waiting_state(reason: &str, message: &str) -> ContainerState {
     let message = (!message.is_empty()).then(|| message.to_string());
-    let waiting = ContainerStateWaiting {
-        reason: Some(reason.to_string()),
-        message,
-    };
-    ContainerState {
-        waiting: Some(waiting),
-        ..Default::default()
-    }
+    let waiting = ContainerStateWaiting { reason: Some(reason.to_string()), message };
+    ContainerState { waiting: Some(waiting), ..Default::default() }
 }
 
 fn terminated(c: &Container, facts: &NodeFacts) -> ContainerState {
-    let default_reason = if c.exit_code == 0 {
-        "Completed"
-    } else {
-        "Error"
-    };
-    let reason = if c.reason.is_empty() {
-        default_reason
-    } else {
-        &c.reason
-    };
+    let default_reason = if c.exit_code == 0 { "Completed" } else { "Error" };
+    let reason = if c.reason.is_empty() { default_reason } else { &c.reason };
     // Clients of the kubelet get a time also for a container that could not start.
     let never_started = (reason == "StartError").then_some(Timestamp::UNIX_EPOCH);
     let terminated = ContainerStateTerminated {
@@ -420,10 +317,7 @@ fn terminated(c: &Container, facts: &NodeFacts) -> ContainerState {
         container_id: Some(format!("{}://{}", facts.runtime_name, c.id)),
         signal: None,
     };
-    ContainerState {
-        terminated: Some(terminated),
-        ..Default::default()
-    }
+    ContainerState { terminated: Some(terminated), ..Default::default() }
 }
 
 fn lost(container_id: Option<String>) -> ContainerState {
@@ -434,10 +328,7 @@ fn lost(container_id: Option<String>) -> ContainerState {
         container_id,
         ..Default::default()
     };
-    ContainerState {
-        terminated: Some(terminated),
-        ..Default::default()
-    }
+    ContainerState { terminated: Some(terminated), ..Default::default() }
 }
 
 #[cfg(test)]

@@ -32,43 +32,18 @@ fn container(name: &str, state: State, exit_code: i32) -> Container {
 
 fn observed(containers: Vec<Container>) -> Observed {
     let ips = vec!["10.42.0.2".to_string()];
-    let sandbox = Sandbox {
-        id: "s".into(),
-        attempt: 0,
-        ready: true,
-        host_network: false,
-        ips,
-        created_at: 1,
-    };
-    Observed {
-        sandboxes: vec![sandbox],
-        containers,
-        ..Default::default()
-    }
+    let sandbox = Sandbox { id: "s".into(), attempt: 0, ready: true, host_network: false, ips, created_at: 1 };
+    Observed { sandboxes: vec![sandbox], containers, ..Default::default() }
 }
 
 #[track_caller]
 fn check(spec: Value, observed: &Observed, expect: Expect) {
-    let pod: Pod = serde_json::from_value(
-        json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}),
-    )
-    .expect("a pod");
-    let facts = NodeFacts {
-        host_ips: vec!["1.2.3.4".into()],
-        runtime_name: "containerd".into(),
-    };
-    let status = generate(
-        &pod,
-        observed,
-        &PodStatus::default(),
-        &facts,
-        Timestamp::UNIX_EPOCH,
-    );
-    let mut text = format!(
-        "{} {}\n",
-        status.phase.unwrap_or_default(),
-        status.pod_ip.unwrap_or_default()
-    );
+    let pod: Pod =
+        serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}))
+            .expect("a pod");
+    let facts = NodeFacts { host_ips: vec!["1.2.3.4".into()], runtime_name: "containerd".into() };
+    let status = generate(&pod, observed, &PodStatus::default(), &facts, Timestamp::UNIX_EPOCH);
+    let mut text = format!("{} {}\n", status.phase.unwrap_or_default(), status.pod_ip.unwrap_or_default());
     for s in status
         .init_container_statuses
         .iter()
@@ -77,24 +52,11 @@ fn check(spec: Value, observed: &Observed, expect: Expect) {
         .chain(status.ephemeral_container_statuses.iter().flatten())
     {
         let state = serde_json::to_value(&s.state).expect("json");
-        let (kind, body) = state
-            .as_object()
-            .and_then(|o| o.iter().next())
-            .expect("a state");
+        let (kind, body) = state.as_object().and_then(|o| o.iter().next()).expect("a state");
         let reason = body.get("reason").and_then(Value::as_str).unwrap_or("-");
-        text += &format!(
-            "{} {kind} {reason} ready={} started={:?}\n",
-            s.name,
-            s.ready,
-            s.started.unwrap_or_default()
-        );
+        text += &format!("{} {kind} {reason} ready={} started={:?}\n", s.name, s.ready, s.started.unwrap_or_default());
     }
-    for c in status
-        .conditions
-        .iter()
-        .flatten()
-        .filter(|c| c.type_ != "PodScheduled")
-    {
+    for c in status.conditions.iter().flatten().filter(|c| c.type_ != "PodScheduled") {
         text += &format!(
             "{}={} {} {}\n",
             c.type_,
@@ -126,10 +88,7 @@ fn pod_without_a_sandbox_or_containers_in_the_runtime_is_pending() {
 #[test]
 fn container_with_a_readiness_probe_is_ready_only_once_it_succeeds() {
     let spec = json!({"containers": [{"name": "a", "readinessProbe": {}}, {"name": "b"}]});
-    let mut seen = observed(vec![
-        container("a", State::Running, 0),
-        container("b", State::Running, 0),
-    ]);
+    let mut seen = observed(vec![container("a", State::Running, 0), container("b", State::Running, 0)]);
     check(
         spec.clone(),
         &seen,
@@ -143,13 +102,7 @@ fn container_with_a_readiness_probe_is_ready_only_once_it_succeeds() {
             ContainersReady=False ContainersNotReady containers with unready status: [a]
         "#]],
     );
-    seen.probes.insert(
-        "id-a".into(),
-        ProbeResults {
-            readiness: Some(true),
-            ..Default::default()
-        },
-    );
+    seen.probes.insert("id-a".into(), ProbeResults { readiness: Some(true), ..Default::default() });
     check(
         spec,
         &seen,
@@ -168,10 +121,7 @@ fn container_with_a_readiness_probe_is_ready_only_once_it_succeeds() {
 #[test]
 fn crash_loop_keeps_the_pod_running() {
     let mut seen = observed(vec![container("a", State::Exited, 1)]);
-    let waiting = Waiting {
-        reason: "CrashLoopBackOff".into(),
-        message: "back-off".into(),
-    };
+    let waiting = Waiting { reason: "CrashLoopBackOff".into(), message: "back-off".into() };
     seen.waiting.insert("a".into(), waiting);
     check(
         json!({"containers": [{"name": "a"}]}),
@@ -191,70 +141,36 @@ fn crash_loop_keeps_the_pod_running() {
 #[test]
 fn pod_is_not_failed_while_one_of_its_containers_runs() {
     let spec = json!({"containers": [{"name": "a"}, {"name": "b"}]});
-    let mut seen = observed(vec![
-        container("a", State::Running, 0),
-        container("b", State::Exited, 0),
-    ]);
-    let deadline = Waiting {
-        reason: "DeadlineExceeded".into(),
-        message: String::new(),
-    };
+    let mut seen = observed(vec![container("a", State::Running, 0), container("b", State::Exited, 0)]);
+    let deadline = Waiting { reason: "DeadlineExceeded".into(), message: String::new() };
     seen.failure = Some(deadline);
     let pod: Pod = serde_json::from_value(json!({ "spec": spec })).expect("a pod");
-    let facts = NodeFacts {
-        host_ips: Vec::new(),
-        runtime_name: String::new(),
-    };
+    let facts = NodeFacts { host_ips: Vec::new(), runtime_name: String::new() };
     let mut phase = |state, sandbox_is_ready| {
         seen.sandboxes[0].ready = sandbox_is_ready;
         seen.containers[0].state = state;
-        let before = PodStatus {
-            phase: Some("Running".into()),
-            ..Default::default()
-        };
+        let before = PodStatus { phase: Some("Running".into()), ..Default::default() };
         let status = generate(&pod, &seen, &before, &facts, Timestamp::UNIX_EPOCH);
-        (
-            status.phase.expect("a phase"),
-            status.reason.unwrap_or_default(),
-        )
+        (status.phase.expect("a phase"), status.reason.unwrap_or_default())
     };
-    assert_eq!(
-        phase(State::Running, true),
-        ("Running".into(), String::new())
-    );
-    assert_eq!(
-        phase(State::Exited, true),
-        ("Running".into(), String::new())
-    );
-    assert_eq!(
-        phase(State::Exited, false),
-        ("Failed".into(), "DeadlineExceeded".into())
-    );
+    assert_eq!(phase(State::Running, true), ("Running".into(), String::new()));
+    assert_eq!(phase(State::Exited, true), ("Running".into(), String::new()));
+    assert_eq!(phase(State::Exited, false), ("Failed".into(), "DeadlineExceeded".into()));
 }
 
 #[test]
 fn status_of_a_rejected_pod_stays_unchanged() {
-    let pod: Pod = serde_json::from_value(
-        json!({"spec": {"containers": [{"name": "a"}]}, "status": {"phase": "Pending"}}),
-    )
-    .expect("a pod");
-    let rejection = Rejection {
-        reason: "OutOfcpu".into(),
-        message: "m".into(),
-    };
+    let pod: Pod =
+        serde_json::from_value(json!({"spec": {"containers": [{"name": "a"}]}, "status": {"phase": "Pending"}}))
+            .expect("a pod");
+    let rejection = Rejection { reason: "OutOfcpu".into(), message: "m".into() };
     let status = rejected(&pod, &rejection, Timestamp::UNIX_EPOCH);
     let expect = json!({"phase": "Failed", "reason": "OutOfcpu", "message": "Pod was rejected: m", "qosClass": "BestEffort",
         "startTime": "1970-01-01T00:00:00Z"});
     assert_eq!(serde_json::to_value(&status).expect("json"), expect);
-    let facts = NodeFacts {
-        host_ips: vec!["1.2.3.4".into()],
-        runtime_name: String::new(),
-    };
+    let facts = NodeFacts { host_ips: vec!["1.2.3.4".into()], runtime_name: String::new() };
     let later = Timestamp::from_second(5).expect("in range");
-    assert_eq!(
-        generate(&pod, &Observed::default(), &status, &facts, later),
-        status
-    );
+    assert_eq!(generate(&pod, &Observed::default(), &status, &facts, later), status);
 }
 
 #[test]
@@ -323,10 +239,7 @@ fn ephemeral_containers_are_reported_but_do_not_affect_phase_or_readiness() {
 
 fn status_of(spec: Value, observed: &Observed, previous: &PodStatus) -> PodStatus {
     let pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
-    let facts = NodeFacts {
-        host_ips: Vec::new(),
-        runtime_name: "containerd".into(),
-    };
+    let facts = NodeFacts { host_ips: Vec::new(), runtime_name: "containerd".into() };
     generate(&pod, observed, previous, &facts, Timestamp::UNIX_EPOCH)
 }
 
@@ -356,10 +269,7 @@ fn an_evicted_pod_fails_once_stopped_and_keeps_that_status_after_its_containers_
 fn a_pod_is_pending_while_an_init_container_runs_again() {
     let spec = json!({"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]});
     for (state, phase) in [(State::Running, "Pending"), (State::Exited, "Running")] {
-        let seen = observed(vec![
-            container("i", state, 0),
-            container("a", State::Exited, 255),
-        ]);
+        let seen = observed(vec![container("i", state, 0), container("a", State::Exited, 255)]);
         let status = status_of(spec.clone(), &seen, &PodStatus::default());
         assert_eq!(status.phase.as_deref(), Some(phase));
     }
@@ -382,26 +292,10 @@ fn container_statuses_are_sorted_by_name_and_all_terminated_once_the_pod_has_end
     let containers = ["d", "c", "b", "a"].map(|name| json!({"name": name}));
     let pod = json!({"spec": {"hostNetwork": true, "containers": containers}});
     let pod: Pod = serde_json::from_value(pod).expect("a pod");
-    let talkative = Container {
-        message: "x".repeat(4096),
-        ..container("a", State::Exited, 0)
-    };
-    let seen = Observed {
-        finished: true,
-        containers: vec![talkative],
-        ..Default::default()
-    };
-    let facts = NodeFacts {
-        host_ips: vec!["1.2.3.4".into()],
-        runtime_name: String::new(),
-    };
-    let status = json!(generate(
-        &pod,
-        &seen,
-        &PodStatus::default(),
-        &facts,
-        Timestamp::UNIX_EPOCH
-    ));
+    let talkative = Container { message: "x".repeat(4096), ..container("a", State::Exited, 0) };
+    let seen = Observed { finished: true, containers: vec![talkative], ..Default::default() };
+    let facts = NodeFacts { host_ips: vec!["1.2.3.4".into()], runtime_name: String::new() };
+    let status = json!(generate(&pod, &seen, &PodStatus::default(), &facts, Timestamp::UNIX_EPOCH));
     let end = |index: usize| &status["containerStatuses"][index]["state"]["terminated"];
     assert_eq!(end(0)["message"], "x".repeat(3072));
     assert_eq!(end(3)["reason"], "ContainerStatusUnknown");

@@ -36,25 +36,11 @@ pub struct StatusWriter {
 impl StatusWriter {
     /// Starts a status writer for `pod`. `object` watches the API object to which the status is written; while there is none, the write
     /// waits.
-    pub fn start(
-        api: Arc<dyn Api>,
-        pod: &Pod,
-        object: watch::Receiver<Option<Arc<Pod>>>,
-    ) -> StatusWriter {
+    pub fn start(api: Arc<dyn Api>, pod: &Pod, object: watch::Receiver<Option<Arc<Pod>>>) -> StatusWriter {
         let (latest, statuses) = watch::channel(None);
         let first = pod.status.clone().unwrap_or_default();
-        let task = Task {
-            api,
-            uid: None,
-            written: PodStatus::default(),
-            object,
-            response_version: None,
-        };
-        StatusWriter {
-            latest,
-            first,
-            task: AbortOnDropHandle::new(tokio::spawn(task.run(statuses).in_current_span())),
-        }
+        let task = Task { api, uid: None, written: PodStatus::default(), object, response_version: None };
+        StatusWriter { latest, first, task: AbortOnDropHandle::new(tokio::spawn(task.run(statuses).in_current_span())) }
     }
 
     /// Queues a status to be written, unless it equals the previous status.
@@ -81,10 +67,7 @@ impl StatusWriter {
 
 /// Returns the terminated state of each container that is terminated in `now` but was not in `before`. Each comes with the container's type
 /// as the kubelet's metrics name it, such as `init_container`.
-fn terminations<'a>(
-    before: &PodStatus,
-    now: &'a PodStatus,
-) -> Vec<(&'static str, &'a ContainerStateTerminated)> {
+fn terminations<'a>(before: &PodStatus, now: &'a PodStatus) -> Vec<(&'static str, &'a ContainerStateTerminated)> {
     fn all(status: &PodStatus) -> impl Iterator<Item = (&'static str, &ContainerStatus)> {
         let lists = [
             ("init_container", &status.init_container_statuses),
@@ -99,9 +82,7 @@ fn terminations<'a>(
     }
     let had_ended = |name: &str| all(before).any(|(_, old)| old.name == name && end(old).is_some());
     let fresh = all(now).filter(|(_, one)| !had_ended(&one.name));
-    fresh
-        .filter_map(|(kind, one)| Some((kind, end(one)?)))
-        .collect()
+    fresh.filter_map(|(kind, one)| Some((kind, end(one)?))).collect()
 }
 
 struct Task {
@@ -167,9 +148,7 @@ impl Task {
             return false;
         };
         let mut known = pod.status.iter().chain([&self.written]);
-        known.any(|known| {
-            spec::is_pod_phase_terminal(known.phase.as_deref()) && known.phase != status.phase
-        })
+        known.any(|known| spec::is_pod_phase_terminal(known.phase.as_deref()) && known.phase != status.phase)
     }
 
     /// Makes the status writer target the Pod object that the API server has now, which may have been created again. Returns whether its
@@ -263,10 +242,7 @@ pub(super) fn patch(from: &PodStatus, to: &PodStatus) -> Option<Value> {
 }
 
 fn list(value: Option<&Value>) -> &[Value] {
-    value
-        .and_then(Value::as_array)
-        .map(Vec::as_slice)
-        .unwrap_or_default()
+    value.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
 /// Returns the `type` field of a pod condition, or an empty string if it has none.
@@ -277,20 +253,19 @@ fn kind(condition: &Value) -> String {
 
 fn changed_conditions(before: Option<&Value>, now: &Value) -> Vec<Value> {
     let is_own = |c: &&Value| {
-        KUBELET_CONDITIONS.contains(&kind(c).as_str())
-            || (kind(c) == DISRUPTION_TARGET && c["reason"] == BY_KUBELET)
+        KUBELET_CONDITIONS.contains(&kind(c).as_str()) || (kind(c) == DISRUPTION_TARGET && c["reason"] == BY_KUBELET)
     };
     let mut changed = Vec::new();
     for condition in list(Some(now)).iter().filter(is_own) {
         let old = list(before).iter().find(|c| kind(c) == kind(condition));
         // The scheduler owns the details of its condition.
         let same = match old {
-            Some(old) if kind(condition) == "PodScheduled" => ["status", "observedGeneration"]
-                .iter()
-                .all(|f| old.get(f) == condition.get(f)),
-            Some(old) => ["status", "reason", "message", "observedGeneration"]
-                .iter()
-                .all(|f| old.get(f) == condition.get(f)),
+            Some(old) if kind(condition) == "PodScheduled" => {
+                ["status", "observedGeneration"].iter().all(|f| old.get(f) == condition.get(f))
+            }
+            Some(old) => {
+                ["status", "reason", "message", "observedGeneration"].iter().all(|f| old.get(f) == condition.get(f))
+            }
             None => false,
         };
         if same {
@@ -305,8 +280,7 @@ fn changed_conditions(before: Option<&Value>, now: &Value) -> Vec<Value> {
         changed.push(condition);
     }
     let gone = list(before).iter().map(kind).filter(|kind| {
-        KUBELET_CONDITIONS.contains(&kind.as_str())
-            && !list(Some(now)).iter().any(|c| self::kind(c) == **kind)
+        KUBELET_CONDITIONS.contains(&kind.as_str()) && !list(Some(now)).iter().any(|c| self::kind(c) == **kind)
     });
     changed.extend(gone.map(|kind| json!({"$patch": "delete", "type": kind})));
     changed
@@ -316,9 +290,7 @@ fn changed_conditions(before: Option<&Value>, now: &Value) -> Vec<Value> {
 /// entries of `now`, and a `$patch: delete` directive for each address that is only in `before`.
 fn replaced_addresses(before: Option<&Value>, now: &Value) -> Vec<Value> {
     let mut entries = list(Some(now)).to_vec();
-    let gone = list(before)
-        .iter()
-        .filter(|old| !list(Some(now)).contains(old));
+    let gone = list(before).iter().filter(|old| !list(Some(now)).contains(old));
     entries.extend(gone.map(|old| json!({"$patch": "delete", "ip": old["ip"]})));
     entries
 }
@@ -333,10 +305,8 @@ mod tests {
 
     #[test]
     fn pod_status_patch_contains_only_the_changes() {
-        let old = status(
-            json!({"phase": "Pending", "reason": "x", "podIPs": [{"ip": "1.1.1.1"}],
-            "conditions": [{"type": "Ready", "status": "False", "reason": "r"}, {"type": "PodResizePending", "status": "True"}, {"type": "Mine", "status": "True"}]}),
-        );
+        let old = status(json!({"phase": "Pending", "reason": "x", "podIPs": [{"ip": "1.1.1.1"}],
+            "conditions": [{"type": "Ready", "status": "False", "reason": "r"}, {"type": "PodResizePending", "status": "True"}, {"type": "Mine", "status": "True"}]}));
         let new = status(json!({"phase": "Running", "podIPs": [{"ip": "2.2.2.2"}],
             "conditions": [{"type": "Ready", "status": "True"}, {"type": "Mine", "status": "False"}]}));
         let expect = json!({"conditions": [{"type": "Ready", "status": "True", "reason": null},

@@ -31,10 +31,7 @@ fn kill_message(errors: &[String]) -> String {
 impl Worker {
     /// Terminates a deleted pod, and finally deletes its object in the API.
     pub(super) async fn terminate(&mut self, desired: &Desired) -> Next {
-        let pod = &with_resources(
-            &desired.pod,
-            &self.deps.allocations.allocate(&desired.pod).0.allocated,
-        );
+        let pod = &with_resources(&desired.pod, &self.deps.allocations.allocate(&desired.pod).0.allocated);
         self.observed.terminating = true;
         if !self.stop_all(pod, desired.gone).await {
             return self.kill_later();
@@ -140,9 +137,7 @@ impl Worker {
 
     /// Kills all of the pod's containers, sidecars last, and stops its sandboxes. Returns `false` if anything may still be running.
     async fn stop_all(&mut self, pod: &Arc<Pod>, gone: bool) -> bool {
-        if self.kill_retry.pending(self.deps.clock.now()).is_some()
-            || !self.refresh_observed().await
-        {
+        if self.kill_retry.pending(self.deps.clock.now()).is_some() || !self.refresh_observed().await {
             return false;
         }
         self.report_unless_deleted(pod, gone);
@@ -155,22 +150,12 @@ impl Worker {
         let mut errors = self.kill_all(pod, gone).await;
         let are_killed = errors.is_empty();
         self.probes.stop();
-        let sandboxes: Vec<String> = self
-            .observed
-            .sandboxes
-            .iter()
-            .map(|s| s.id.clone())
-            .collect();
+        let sandboxes: Vec<String> = self.observed.sandboxes.iter().map(|s| s.id.clone()).collect();
         for id in sandboxes {
             if let Err(error) = self.deps.runtime.stop_sandbox(&id).await {
                 tracing::warn!(%error, "failed to stop the sandbox");
                 let uid = spec::uid(pod);
-                errors.push(failure(
-                    "KillPodSandbox",
-                    uid,
-                    "KillPodSandboxError",
-                    &error,
-                ));
+                errors.push(failure("KillPodSandbox", uid, "KillPodSandboxError", &error));
             }
         }
         if are_killed && self.desired.borrow().ending() {
@@ -178,9 +163,7 @@ impl Worker {
             progress.send_modify(|p| p.containers_ended = true);
         }
         if !errors.is_empty() {
-            self.deps
-                .recorder
-                .warning(pod, None, "FailedKillPod", kill_message(&errors));
+            self.deps.recorder.warning(pod, None, "FailedKillPod", kill_message(&errors));
             self.kill_retry.postpone(self.deps.clock.now());
             return false;
         }
@@ -255,10 +238,7 @@ impl Worker {
 
     /// Releases the resources that the pod used. If that fails, returns the time at which to retry.
     async fn clean_up(&mut self, pod: &Pod) -> Result<(), Timestamp> {
-        assert!(
-            self.observed.running().next().is_none(),
-            "a pod keeps its devices and volumes while a container runs"
-        );
+        assert!(self.observed.running().next().is_none(), "a pod keeps its devices and volumes while a container runs");
         if let Some(at) = self.clean_up_retry.pending(self.deps.clock.now()) {
             return Err(at);
         }

@@ -45,11 +45,7 @@ impl VolumeTask {
         let (requests, requested) = watch::channel((pod, 1));
         let (sender, state) = watch::channel(State::default());
         let task = tokio::spawn(run(deps, requested, sender, worker).in_current_span());
-        VolumeTask {
-            requests,
-            state,
-            task: AbortOnDropHandle::new(task),
-        }
+        VolumeTask { requests, state, task: AbortOnDropHandle::new(task) }
     }
 
     pub(super) fn mounted(&self) -> Option<Arc<Mounted>> {
@@ -61,19 +57,14 @@ impl VolumeTask {
     }
 
     pub(super) fn refresh(&self, pod: &Arc<Pod>) {
-        self.requests
-            .send_modify(|request| *request = (pod.clone(), request.1 + 1));
+        self.requests.send_modify(|request| *request = (pod.clone(), request.1 + 1));
     }
 
     /// Returns a future that waits, for a short time at most, until the last [`Self::refresh`] of the volumes is done.
     pub(super) fn refreshed(&self) -> impl Future<Output = ()> + Send + use<> {
         let (mut state, wanted) = (self.state.clone(), self.requests.borrow().1);
         async move {
-            let _ = timeout(
-                REFRESH_TIMEOUT,
-                state.wait_for(|state| state.attempted >= wanted),
-            )
-            .await;
+            let _ = timeout(REFRESH_TIMEOUT, state.wait_for(|state| state.attempted >= wanted)).await;
         }
     }
 
@@ -105,8 +96,7 @@ async fn run(
                 left.map_or(Duration::MAX, |left| MIN_DELAY.max(left))
             }
             Err(error) => {
-                deps.recorder
-                    .warning(&pod, None, error.reason, error.message);
+                deps.recorder.warning(&pod, None, error.reason, error.message);
                 if Fault::RefreshBlocksStarts.is_planted() {
                     state.send_modify(|state| state.mounted = None);
                 }

@@ -94,11 +94,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    pub(crate) fn new(
-        deps: Arc<Dependencies>,
-        desired: watch::Receiver<Desired>,
-        wakers: Wakers,
-    ) -> Worker {
+    pub(crate) fn new(deps: Arc<Dependencies>, desired: watch::Receiver<Desired>, wakers: Wakers) -> Worker {
         let pod = desired.borrow().pod.clone();
         let is_confirmed = desired.borrow().confirmed;
         let intents = intents::read(&deps.volumes.pod_dir(spec::uid(&pod)));
@@ -106,15 +102,8 @@ impl Worker {
             observer: Observer::new(deps.clone(), &pod),
             probes: Probes::new(deps.clone()),
             pre_stop_hooks: PreStopHooks::default(),
-            status: Some(StatusWriter::start(
-                deps.api.clone(),
-                &pod,
-                wakers.object.subscribe(),
-            )),
-            observed: Observed {
-                intents,
-                ..Observed::default()
-            },
+            status: Some(StatusWriter::start(deps.api.clone(), &pod, wakers.object.subscribe())),
+            observed: Observed { intents, ..Observed::default() },
             last_status: Arc::new(pod.status.clone().unwrap_or_default()),
             is_confirmed,
             is_saved: false,
@@ -182,11 +171,7 @@ impl Worker {
 
     /// Awaits a slow operation, such as an image pull, a hook or a grace period, and keeps reporting the pod's readiness meanwhile. Returns
     /// `Interrupted` if the pod must stop before the operation ends.
-    pub(super) async fn wait<T>(
-        &mut self,
-        pod: &Pod,
-        future: impl Future<Output = T>,
-    ) -> Result<T, Interrupted> {
+    pub(super) async fn wait<T>(&mut self, pod: &Pod, future: impl Future<Output = T>) -> Result<T, Interrupted> {
         let (mut future, mut desired) = (std::pin::pin!(future), self.desired.clone());
         loop {
             let end = self.end_of(pod, self.deps.clock.now());
@@ -234,11 +219,7 @@ impl Worker {
             }
         }
         // A final phase holds, whoever has written it.
-        let theirs = desired
-            .pod
-            .status
-            .as_ref()
-            .filter(|_| spec::has_ended(&desired.pod));
+        let theirs = desired.pod.status.as_ref().filter(|_| spec::has_ended(&desired.pod));
         if let Some(theirs) = theirs.filter(|theirs| theirs.phase != self.last_status.phase) {
             self.last_status = Arc::new(theirs.clone());
             self.observed.finished = false;
@@ -251,15 +232,11 @@ impl Worker {
     /// Records that the pod must terminate with the phase Failed. Does nothing if the pod has finished or the node is already terminating
     /// it.
     pub(super) fn fail(&mut self, termination: &Termination) {
-        if self.termination.is_some()
-            || spec::is_pod_phase_terminal(self.last_status.phase.as_deref())
-        {
+        if self.termination.is_some() || spec::is_pod_phase_terminal(self.last_status.phase.as_deref()) {
             return;
         }
-        self.observed.failure = Some(Waiting {
-            reason: termination.reason.clone(),
-            message: termination.message.clone(),
-        });
+        self.observed.failure =
+            Some(Waiting { reason: termination.reason.clone(), message: termination.message.clone() });
         self.observed.disruption.clone_from(&termination.disruption);
         self.termination = Some(termination.clone());
     }
@@ -314,17 +291,9 @@ impl Worker {
     /// Computes the pod's status, and passes it to the task that writes it to the API server.
     pub(super) fn report(&mut self, pod: &Pod, now: Timestamp) {
         self.observed.holds_devices = self.deps.resources.holds_devices(spec::uid(pod));
-        let mut status = status::generate(
-            pod,
-            &self.observed,
-            &self.last_status,
-            &self.deps.facts,
-            now,
-        );
+        let mut status = status::generate(pod, &self.observed, &self.last_status, &self.deps.facts, now);
         self.deps.resources.add_device_health(pod, &mut status);
-        if spec::is_pod_phase_terminal(status.phase.as_deref())
-            && self.observed.running().next().is_none()
-        {
+        if spec::is_pod_phase_terminal(status.phase.as_deref()) && self.observed.running().next().is_none() {
             // Whoever hears of it may send the next pod at once.
             self.deps.allocations.remove(spec::uid(pod));
             self.wakers.progress.send_modify(|p| p.stopped = true);
@@ -342,9 +311,7 @@ impl Worker {
             (self.last_status, self.is_saved) = (Arc::new(status), false);
         }
         let status = &self.last_status;
-        self.wakers
-            .progress
-            .send_modify(|p| p.status = Some(status.clone()));
+        self.wakers.progress.send_modify(|p| p.status = Some(status.clone()));
         self.wakers.updates.send_replace(());
         if let Some(writer) = &self.status {
             writer.write(status.clone());
@@ -378,9 +345,7 @@ impl Worker {
             // A container that is not listed may well run: the status stays as it is.
             return Next::Wait(Some(now + LOADING_RETRY));
         }
-        self.deps
-            .network
-            .publish(pod, self.observed.ready_sandbox());
+        self.deps.network.publish(pod, self.observed.ready_sandbox());
         if !self.is_confirmed {
             return Next::Wait(end.map(|(at, ..)| at));
         }
@@ -399,14 +364,12 @@ impl Worker {
         self.sync_volumes(pod);
         // The first status has the start time, from which the deadline counts.
         let end = self.end_of(pod, now);
-        self.act(pod, steps, now, [wake_at, end.map(|(at, ..)| at)])
-            .await
+        self.act(pod, steps, now, [wake_at, end.map(|(at, ..)| at)]).await
     }
 
     pub(super) fn sync_probes(&mut self, pod: &Arc<Pod>) {
         let pod_ip = self.pod_ip(pod);
-        self.probes
-            .sync(pod, &self.observed, &self.last_status, &pod_ip);
+        self.probes.sync(pod, &self.observed, &self.last_status, &pod_ip);
         self.observed.probes = self.probes.results();
     }
 
@@ -458,13 +421,10 @@ impl Worker {
             (at, "DeadlineExceeded", message)
         });
         let fence = self.deps.self_fence.as_ref();
-        let fence = fence
-            .filter(|_| !spec::is_static(pod))
-            .and_then(|contact| contact.end_of(pod, now))
-            .map(|at| {
-                let message = "Pod was ended by its node, which could not reach the control plane";
-                (at, self_fence::REASON, message)
-            });
+        let fence = fence.filter(|_| !spec::is_static(pod)).and_then(|contact| contact.end_of(pod, now)).map(|at| {
+            let message = "Pod was ended by its node, which could not reach the control plane";
+            (at, self_fence::REASON, message)
+        });
         deadline.into_iter().chain(fence).min_by_key(|(at, ..)| *at)
     }
 
@@ -484,49 +444,28 @@ impl Worker {
         let unfinished = has_steps.then(|| self.deps.clock.now() + RUNTIME_RETRY);
         let retry_at = self.sandbox_retry.pending(now);
         let earliest = self.not_before.values().copied().filter(|t| *t > now).min();
-        Next::Wait(
-            wake_at
-                .into_iter()
-                .chain([retry_at, earliest, unfinished])
-                .flatten()
-                .min(),
-        )
+        Next::Wait(wake_at.into_iter().chain([retry_at, earliest, unfinished]).flatten().min())
     }
 
     /// Splits a pod's `actions` by when they are due. Returns the actions that are due now, and the time at which the earliest of the
     /// others is due.
-    fn defer_until_due(
-        &mut self,
-        pod: &Pod,
-        actions: Vec<Action>,
-        now: Timestamp,
-    ) -> (Vec<Action>, Option<Timestamp>) {
+    fn defer_until_due(&mut self, pod: &Pod, actions: Vec<Action>, now: Timestamp) -> (Vec<Action>, Option<Timestamp>) {
         let mut wake_at: Option<Timestamp> = None;
         let mut steps = Vec::new();
         for action in actions {
             match action {
-                Action::Hold {
-                    name,
-                    until,
-                    waiting,
-                } => {
+                Action::Hold { name, until, waiting } => {
                     wake_at = [wake_at, Some(until)].into_iter().flatten().min();
                     if self.reported_backoffs.insert(name.clone(), until) != Some(until) {
-                        let message = format!(
-                            "Back-off restarting failed container {name} in pod {}",
-                            spec::format_pod(pod)
-                        );
-                        self.deps
-                            .recorder
-                            .warning(pod, Some(&name), "BackOff", message);
+                        let message =
+                            format!("Back-off restarting failed container {name} in pod {}", spec::format_pod(pod));
+                        self.deps.recorder.warning(pod, Some(&name), "BackOff", message);
                     }
                     self.observed.waiting.insert(name, waiting);
                 }
-                Action::Start { .. } | Action::CreateSandbox { .. } if self.mounted().is_none() => {
-                }
+                Action::Start { .. } | Action::CreateSandbox { .. } if self.mounted().is_none() => {}
                 Action::CreateSandbox { .. } if self.sandbox_retry.pending(now).is_some() => {}
-                Action::Start { ref name, .. }
-                    if self.not_before.get(name).is_some_and(|t| *t > now) => {}
+                Action::Start { ref name, .. } if self.not_before.get(name).is_some_and(|t| *t > now) => {}
                 Action::Resize if self.resize_at.is_some_and(|t| t > now) => {
                     wake_at = [wake_at, self.resize_at].into_iter().flatten().min();
                 }
@@ -539,9 +478,7 @@ impl Worker {
     /// Clears the waiting reasons of the containers that are running.
     fn forget_waiting(&mut self) {
         let running: Vec<String> = self.observed.running().map(|c| c.name.clone()).collect();
-        self.observed
-            .waiting
-            .retain(|name, _| !running.contains(name));
+        self.observed.waiting.retain(|name, _| !running.contains(name));
     }
 }
 

@@ -61,29 +61,16 @@ pub(super) async fn check(
         let Some(port) = http_get::port(container, &action.port) else {
             return Outcome::Unknown("invalid port".into());
         };
-        let host = action
-            .host
-            .as_deref()
-            .filter(|h| !h.is_empty())
-            .unwrap_or(pod_ip);
+        let host = action.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(pod_ip);
         return tcp(host, port, limit).await;
     }
     if let Some(action) = &probe.grpc {
         let Ok(port) = u16::try_from(action.port) else {
             return Outcome::Unknown("invalid port".into());
         };
-        return grpc(
-            pod_ip,
-            port,
-            action.service.clone().unwrap_or_default(),
-            limit,
-        )
-        .await;
+        return grpc(pod_ip, port, action.service.clone().unwrap_or_default(), limit).await;
     }
-    Outcome::Unknown(format!(
-        "missing probe handler for container {}",
-        container.name
-    ))
+    Outcome::Unknown(format!("missing probe handler for container {}", container.name))
 }
 
 async fn exec(runtime: &dyn Runtime, id: &str, command: Vec<String>, limit: Duration) -> Outcome {
@@ -93,15 +80,13 @@ async fn exec(runtime: &dyn Runtime, id: &str, command: Vec<String>, limit: Dura
         Ok(response) => {
             let mut output = String::from_utf8_lossy(&response.stdout).into_owned();
             output.push_str(&String::from_utf8_lossy(&response.stderr));
-            let end = (0..=OUTPUT_LIMIT.min(output.len()))
-                .rev()
-                .find(|i| output.is_char_boundary(*i));
+            let end = (0..=OUTPUT_LIMIT.min(output.len())).rev().find(|i| output.is_char_boundary(*i));
             output.truncate(end.unwrap_or(0));
             Outcome::Failure(output)
         }
-        Err(status) if status.code() == Code::DeadlineExceeded => Outcome::Failure(format!(
-            "command timed out: {line} timed out after {limit:?}"
-        )),
+        Err(status) if status.code() == Code::DeadlineExceeded => {
+            Outcome::Failure(format!("command timed out: {line} timed out after {limit:?}"))
+        }
         Err(status) => Outcome::Unknown(node_runtime::cri::describe(&status)),
     }
 }
@@ -109,14 +94,10 @@ async fn exec(runtime: &dyn Runtime, id: &str, command: Vec<String>, limit: Dura
 async fn http(target: &Target, limit: Duration) -> Outcome {
     match target.get(&user_agent(), limit).await {
         Ok(response) if (200..300).contains(&response.status) => Outcome::Success,
-        Ok(response) if (300..400).contains(&response.status) => Outcome::Warning(format!(
-            "Probe terminated redirects, Response body: {}",
-            response.body
-        )),
-        Ok(response) => Outcome::Failure(format!(
-            "HTTP probe failed with statuscode: {}",
-            response.status
-        )),
+        Ok(response) if (300..400).contains(&response.status) => {
+            Outcome::Warning(format!("Probe terminated redirects, Response body: {}", response.body))
+        }
+        Ok(response) => Outcome::Failure(format!("HTTP probe failed with statuscode: {}", response.status)),
         Err(error) => Outcome::Failure(error.to_string()),
     }
 }
@@ -130,19 +111,10 @@ async fn tcp(host: &str, port: u16, limit: Duration) -> Outcome {
 }
 
 async fn grpc(host: &str, port: u16, service: String, limit: Duration) -> Outcome {
-    match tokio::time::timeout(
-        limit,
-        crate::probes::grpc_health::check(host, port, service),
-    )
-    .await
-    {
+    match tokio::time::timeout(limit, crate::probes::grpc_health::check(host, port, service)).await {
         Ok(Ok("SERVING")) => Outcome::Success,
-        Ok(Ok(status)) => {
-            Outcome::Failure(format!("service unhealthy (responded with {status:?})"))
-        }
+        Ok(Ok(status)) => Outcome::Failure(format!("service unhealthy (responded with {status:?})")),
         Ok(Err(error)) => Outcome::Failure(error.to_string()),
-        Err(_) => Outcome::Failure(format!(
-            "timeout: failed to connect service \"{host}:{port}\" within {limit:?}"
-        )),
+        Err(_) => Outcome::Failure(format!("timeout: failed to connect service \"{host}:{port}\" within {limit:?}")),
     }
 }

@@ -8,9 +8,7 @@ use node_core::spec;
 use parking_lot::Mutex;
 
 /// The upper bounds of the buckets of [`Durations`], in seconds: the defaults of Prometheus' client libraries.
-pub const BUCKETS: [f64; 11] = [
-    0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
-];
+pub const BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// A histogram of the durations of probes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -122,8 +120,7 @@ mod tests {
 
     #[test]
     fn probe_result_metrics_are_removed_when_the_last_probe_that_uses_them_ends() {
-        let pod =
-            serde_json::json!({"metadata": {"name": "p", "namespace": "n", "uid": "counted"}});
+        let pod = serde_json::json!({"metadata": {"name": "p", "namespace": "n", "uid": "counted"}});
         let pod: Pod = serde_json::from_value(pod).expect("a pod");
         let found = || {
             let mut all = probe_counts().into_iter();
@@ -137,10 +134,7 @@ mod tests {
         let second = Counter::new(&pod, "c", "Liveness");
         drop(first);
         let counts = found().expect("one is left");
-        assert_eq!(
-            (counts.successful, counts.failed, counts.unknown),
-            (2, 1, 1)
-        );
+        assert_eq!((counts.successful, counts.failed, counts.unknown), (2, 1, 1));
         assert_eq!((counts.times.within[1], counts.times.within[2]), (0, 4));
         drop(second);
         assert_eq!(found(), None);

@@ -23,10 +23,7 @@ pub enum GrpcHealthError {
     #[error(transparent)]
     Transport(#[from] tonic::transport::Error),
     #[error("timeout: failed to connect service \"{authority}\": {source}")]
-    Connect {
-        authority: String,
-        source: tonic::transport::Error,
-    },
+    Connect { authority: String, source: tonic::transport::Error },
     #[error("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}", .0.message())]
     Unimplemented(tonic::Status),
     #[error("error: health rpc probe failed: {}", node_runtime::cri::describe(.0))]
@@ -34,35 +31,19 @@ pub enum GrpcHealthError {
 }
 
 /// Calls the gRPC health check of `service`, and returns the serving status that it reports.
-pub async fn check(
-    host: &str,
-    port: u16,
-    service: String,
-) -> Result<&'static str, GrpcHealthError> {
-    let authority = if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    };
-    let endpoint = Endpoint::from_shared(format!("http://{authority}"))?
-        .user_agent(super::check::user_agent())?;
-    let channel = endpoint
-        .connect()
-        .await
-        .map_err(|source| GrpcHealthError::Connect { authority, source })?;
+pub async fn check(host: &str, port: u16, service: String) -> Result<&'static str, GrpcHealthError> {
+    let authority = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    let endpoint = Endpoint::from_shared(format!("http://{authority}"))?.user_agent(super::check::user_agent())?;
+    let channel = endpoint.connect().await.map_err(|source| GrpcHealthError::Connect { authority, source })?;
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await?;
     let codec = tonic_prost::ProstCodec::<HealthCheckRequest, HealthCheckResponse>::default();
     let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
     let request = tonic::Request::new(HealthCheckRequest { service });
-    let response =
-        client
-            .unary(request, path, codec)
-            .await
-            .map_err(|status| match status.code() {
-                tonic::Code::Unimplemented => GrpcHealthError::Unimplemented(status),
-                _ => GrpcHealthError::Call(status),
-            })?;
+    let response = client.unary(request, path, codec).await.map_err(|status| match status.code() {
+        tonic::Code::Unimplemented => GrpcHealthError::Unimplemented(status),
+        _ => GrpcHealthError::Call(status),
+    })?;
     Ok(match response.into_inner().status {
         1 => "SERVING",
         2 => "NOT_SERVING",

@@ -43,10 +43,7 @@ impl GetError {
 #[derive(Debug, thiserror::Error)]
 enum RequestError {
     #[error("{}", dial_error(authority, source))]
-    Dial {
-        authority: String,
-        source: std::io::Error,
-    },
+    Dial { authority: String, source: std::io::Error },
     #[error(transparent)]
     ServerName(#[from] rustls::pki_types::InvalidDnsNameError),
     #[error(transparent)]
@@ -58,10 +55,7 @@ enum RequestError {
     #[error(transparent)]
     Http(#[from] hyper::Error),
     #[error("failed to parse Location header \"{location}\": {source}")]
-    Location {
-        location: String,
-        source: url::ParseError,
-    },
+    Location { location: String, source: url::ParseError },
     #[error("unsupported protocol scheme \"{0}\"")]
     Scheme(String),
     #[error("stopped after {MAX_GETS} redirects")]
@@ -108,30 +102,14 @@ impl Target {
     /// Builds the request target of an HTTP GET `action` for a container of the pod at `pod_ip`. Returns `None` if the action's port cannot
     /// be resolved.
     pub fn new(container: &Container, action: &HTTPGetAction, pod_ip: &str) -> Option<Target> {
-        let headers = action
-            .http_headers
-            .iter()
-            .flatten()
-            .map(|h| (h.name.clone(), h.value.clone()))
-            .collect();
+        let headers = action.http_headers.iter().flatten().map(|h| (h.name.clone(), h.value.clone())).collect();
         let path = action.path.as_deref().unwrap_or_default();
         let path = utf8_percent_encode(path, ESCAPED).to_string();
         Some(Target {
-            https: action
-                .scheme
-                .as_deref()
-                .is_some_and(|s| s.eq_ignore_ascii_case("https")),
-            host: action
-                .host
-                .clone()
-                .filter(|h| !h.is_empty())
-                .unwrap_or_else(|| pod_ip.to_string()),
+            https: action.scheme.as_deref().is_some_and(|s| s.eq_ignore_ascii_case("https")),
+            host: action.host.clone().filter(|h| !h.is_empty()).unwrap_or_else(|| pod_ip.to_string()),
             port: port(container, &action.port)?,
-            path: if path.starts_with('/') {
-                path
-            } else {
-                format!("/{path}")
-            },
+            path: if path.starts_with('/') { path } else { format!("/{path}") },
             headers,
         })
     }
@@ -145,13 +123,8 @@ impl Target {
     /// Returns this HTTP request target with plain HTTP instead of HTTPS. The `Authorization` header is removed, so that it is not sent
     /// unencrypted.
     pub(crate) fn without_tls(&self) -> Target {
-        let mut plain = Target {
-            https: false,
-            ..self.clone()
-        };
-        plain
-            .headers
-            .retain(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
+        let mut plain = Target { https: false, ..self.clone() };
+        plain.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
         plain
     }
 
@@ -164,11 +137,7 @@ impl Target {
     }
 
     /// Sends the request and follows redirects to the same host.
-    pub(crate) async fn get(
-        &self,
-        user_agent: &str,
-        timeout: Duration,
-    ) -> Result<Response, GetError> {
+    pub(crate) async fn get(&self, user_agent: &str, timeout: Duration) -> Result<Response, GetError> {
         let all = async {
             let mut target = self.clone();
             for _ in 0..MAX_GETS {
@@ -190,21 +159,13 @@ impl Target {
         work: impl Future<Output = Result<Response, RequestError>>,
     ) -> Result<Response, GetError> {
         let result = tokio::time::timeout(timeout, work).await;
-        result
-            .unwrap_or(Err(RequestError::Timeout))
-            .map_err(|source| GetError {
-                url: self.url(),
-                source,
-            })
+        result.unwrap_or(Err(RequestError::Timeout)).map_err(|source| GetError { url: self.url(), source })
     }
 
     async fn exchange(&self, user_agent: &str) -> Result<Response, RequestError> {
         let tcp = net_util::connect::tcp(&self.host, self.port)
             .await
-            .map_err(|source| RequestError::Dial {
-                authority: self.authority(),
-                source,
-            })?;
+            .map_err(|source| RequestError::Dial { authority: self.authority(), source })?;
         let (response, _driver) = if self.https {
             let mut config = node_core::tls::unverified_client_config();
             config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -224,31 +185,21 @@ impl Target {
             .filter(|l| matches!(status, 301 | 302 | 303 | 307 | 308) && !l.is_empty())
             .map(|l| String::from_utf8_lossy(l).into_owned());
         // A body that is longer than what is read, or never ends, is no failure.
-        let body = Limited::new(response.into_body(), BODY_LIMIT)
-            .collect()
-            .await;
+        let body = Limited::new(response.into_body(), BODY_LIMIT).collect().await;
         let bytes = body.map(|b| b.to_bytes()).unwrap_or_default();
-        Ok(Response {
-            status,
-            body: String::from_utf8_lossy(&bytes).into_owned(),
-            location,
-        })
+        Ok(Response { status, body: String::from_utf8_lossy(&bytes).into_owned(), location })
     }
 
     fn request(&self, user_agent: &str, version: Version) -> http::Result<send::Request> {
         let own = |name: &str| {
             let mut headers = self.headers.iter();
-            headers
-                .find(|(n, _)| n.eq_ignore_ascii_case(name))
-                .map(|(_, v)| v.clone())
+            headers.find(|(n, _)| n.eq_ignore_ascii_case(name)).map(|(_, v)| v.clone())
         };
         let host = own("Host").filter(|host| !host.is_empty());
         let host = host.unwrap_or_else(|| self.authority());
         let mut request = match version {
             Version::HTTP_2 => http::Request::get(format!("https://{host}{}", self.path)),
-            _ => http::Request::get(&self.path)
-                .header("Host", host)
-                .header("Connection", "close"),
+            _ => http::Request::get(&self.path).header("Host", host).header("Connection", "close"),
         };
         for (name, default) in [("User-Agent", user_agent), ("Accept", "*/*")] {
             if own(name).is_none() {
@@ -279,13 +230,8 @@ pub(crate) fn dial_error(authority: &str, error: &std::io::Error) -> String {
 }
 
 fn tls_error(error: std::io::Error) -> RequestError {
-    match error
-        .get_ref()
-        .and_then(|cause| cause.downcast_ref::<rustls::Error>())
-    {
-        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
-            RequestError::PlainHttp
-        }
+    match error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) {
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => RequestError::PlainHttp,
         _ => RequestError::Tls(error),
     }
 }
@@ -299,9 +245,7 @@ mod tests {
 
     #[tokio::test]
     async fn http_probe_sends_the_kubelets_request_and_https_probe_detects_a_plain_http_server() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
-            .await
-            .expect("a port");
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
         let echo = async || {
             let (mut stream, _) = listener.accept().await.expect("a connection");
@@ -312,16 +256,14 @@ mod tests {
         };
         let headers = [("Accept", ""), ("Host", "h"), ("Authorization", "x")]
             .map(|(name, value)| json!({"name": name, "value": value}));
-        let action =
-            json!({"scheme": "HTTPS", "port": port, "path": "a b", "httpHeaders": headers});
+        let action = json!({"scheme": "HTTPS", "port": port, "path": "a b", "httpHeaders": headers});
         let action = serde_json::from_value(action).expect("an action");
         let target = Target::new(&Container::default(), &action, "127.0.0.1").expect("a target");
         let (plain, limit) = (target.without_tls(), Duration::from_secs(60));
         let (response, ()) = tokio::join!(target.get("p", limit), echo());
         assert!(response.is_err_and(|error| error.is_plain_http()));
         let (response, ()) = tokio::join!(plain.get("p", limit), echo());
-        let expected =
-            "GET /a%20b HTTP/1.1\r\nHost: h\r\nConnection: close\r\nUser-Agent: p\r\n\r\n";
+        let expected = "GET /a%20b HTTP/1.1\r\nHost: h\r\nConnection: close\r\nUser-Agent: p\r\n\r\n";
         assert_eq!(response.expect("a response").body, expected);
     }
 }

@@ -12,11 +12,7 @@ use k8s_openapi::jiff::SignedDuration;
 /// can be negative if the clock was set back.
 pub(super) fn until_due(age: SignedDuration, delay: Duration, period: Duration) -> Duration {
     let age_now = Duration::try_from(age);
-    if let Some(left) = age_now
-        .as_ref()
-        .ok()
-        .and_then(|age| delay.checked_sub(*age))
-    {
+    if let Some(left) = age_now.as_ref().ok().and_then(|age| delay.checked_sub(*age)) {
         return left;
     }
     let overdue = age.as_nanos() - delay.as_nanos().cast_signed();

@@ -40,9 +40,7 @@ pub fn start(tasks: &Tasks, config: &AgentConfig, pods: &Arc<Pods>) {
     let shutdown = config.shutdown.clone();
     shutdown.pending.send_replace(Some(plan.timeout()));
     let inhibitor = (shutdown.clone(), plan.timeout());
-    tasks.keep_running("shutdown-inhibitor", inhibitor, |(shutdown, delay)| {
-        logind::run(shutdown, delay)
-    });
+    tasks.keep_running("shutdown-inhibitor", inhibitor, |(shutdown, delay)| logind::run(shutdown, delay));
     let manager = Manager {
         data_dir: config.data_dir.clone(),
         may_boot_offline: config.offline_key_file.is_some(),
@@ -106,10 +104,7 @@ impl Manager {
 
     fn event(&self, message: &str) {
         let name = &self.node_name;
-        self.pods
-            .deps
-            .recorder
-            .node(name, false, "Shutdown", message);
+        self.pods.deps.recorder.node(name, false, "Shutdown", message);
     }
 
     async fn stop_pods(&self) {
@@ -155,10 +150,7 @@ impl Manager {
     fn terminate(&self, uid: &str, period: Duration) -> BoxFuture<'static, ()> {
         let termination = Termination {
             grace_period: Some(period),
-            disruption: Some(Disruption {
-                reason: "TerminationByKubelet".into(),
-                message: MESSAGE.into(),
-            }),
+            disruption: Some(Disruption { reason: "TerminationByKubelet".into(), message: MESSAGE.into() }),
             ..Termination::new("Terminated", MESSAGE)
         };
         let (killed, reclaimed) = (self.pods.kill(uid, termination), self.pods.reclaimed(uid));

@@ -12,11 +12,8 @@ use component_metrics::GaugeVec;
 /// The file that stores the start and end time of the last graceful shutdown, as a JSON array.
 const FILE: &str = "graceful-shutdown.json";
 
-static START: GaugeVec<0> = Kubelet.gauge(
-    "kubelet_graceful_shutdown_start_time_seconds",
-    "Start of the last graceful shutdown since 1970",
-    [],
-);
+static START: GaugeVec<0> =
+    Kubelet.gauge("kubelet_graceful_shutdown_start_time_seconds", "Start of the last graceful shutdown since 1970", []);
 static END: GaugeVec<0> = Kubelet.gauge(
     "kubelet_graceful_shutdown_end_time_seconds",
     "End of the last graceful shutdown since 1970; 0 if it did not end",

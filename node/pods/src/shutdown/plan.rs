@@ -64,9 +64,7 @@ pub(super) fn stays(pod: &Pod, keeps_replicas: bool) -> bool {
     let mut owners = pod.metadata.owner_references.iter().flatten();
     let controller = owners.find(|owner| owner.controller == Some(true));
     let is_movable = controller.is_some_and(|c| !matches!(c.kind.as_str(), "DaemonSet" | "Node"));
-    pod.metadata.deletion_timestamp.is_none()
-        && spec::restart_policy(pod) != "Never"
-        && (keeps_replicas || !is_movable)
+    pod.metadata.deletion_timestamp.is_none() && spec::restart_policy(pod) != "Never" && (keeps_replicas || !is_movable)
 }
 
 #[cfg(test)]
@@ -133,9 +131,8 @@ mod tests {
             (Some("Job"), "Never", [false, false]),
         ];
         for (kind, policy, expected) in cases {
-            let owners = kind.map(|kind| {
-                json!([{"apiVersion": "v1", "kind": kind, "name": "n", "uid": "u", "controller": true}])
-            });
+            let owners = kind
+                .map(|kind| json!([{"apiVersion": "v1", "kind": kind, "name": "n", "uid": "u", "controller": true}]));
             let metadata = json!({"ownerReferences": owners});
             let pod = pod(&metadata, json!({"restartPolicy": policy}));
             let found = [false, true].map(|last| stays(&pod, last));

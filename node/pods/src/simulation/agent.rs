@@ -34,15 +34,9 @@ pub(super) struct Agent {
 
 fn dependencies(world: &World, stop: &CancellationToken) -> Dependencies {
     let fake = Arc::new(world.clone());
-    let runtime: Arc<dyn Runtime> = if world.uses_grpc {
-        Arc::new(cri_server::connect(world.clone(), stop.clone()))
-    } else {
-        fake.clone()
-    };
-    let capacity = Amount {
-        cpu: 1000,
-        memory: MEMORY,
-    };
+    let runtime: Arc<dyn Runtime> =
+        if world.uses_grpc { Arc::new(cri_server::connect(world.clone(), stop.clone())) } else { fake.clone() };
+    let capacity = Amount { cpu: 1000, memory: MEMORY };
     Dependencies {
         runtime,
         volumes: fake.clone(),
@@ -52,16 +46,9 @@ fn dependencies(world: &World, stop: &CancellationToken) -> Dependencies {
         resources: fake.clone(),
         network: fake,
         recorder: Recorder::silent(),
-        allocations: Arc::new(Allocations::new(
-            world.directory.join("pods"),
-            capacity,
-            Default::default(),
-        )),
+        allocations: Arc::new(Allocations::new(world.directory.join("pods"), capacity, Default::default())),
         terminations: Records::new(&world.directory),
-        facts: NodeFacts {
-            host_ips: vec!["192.0.2.1".into()],
-            runtime_name: "fake".into(),
-        },
+        facts: NodeFacts { host_ips: vec!["192.0.2.1".into()], runtime_name: "fake".into() },
         self_fence: None,
     }
 }
@@ -94,13 +81,7 @@ impl Agent {
             pods.restore().await;
             futures::join!(pleg, manager.run(), pods.run());
         });
-        Agent {
-            pods,
-            shutdown,
-            world: world.clone(),
-            stop,
-            task,
-        }
+        Agent { pods, shutdown, world: world.clone(), stop, task }
     }
 }
 
@@ -111,8 +92,6 @@ impl Drop for Agent {
         let mut state = self.world.state();
         state.run += 1;
         // These are in the agent's memory.
-        state
-            .held
-            .retain(|(_, kind)| !matches!(*kind, "watches" | "address"));
+        state.held.retain(|(_, kind)| !matches!(*kind, "watches" | "address"));
     }
 }

@@ -32,11 +32,7 @@ impl State {
         let subject = self.subject(uid);
         if !subject.is_gone {
             change(&mut subject.pod);
-            let version = subject
-                .pod
-                .metadata
-                .resource_version
-                .get_or_insert_default();
+            let version = subject.pod.metadata.resource_version.get_or_insert_default();
             *version = (version.parse::<u64>().unwrap_or(0) + 1).to_string();
             self.send(Event::Apply(self.pods[uid].pod.clone()));
         }
@@ -53,8 +49,7 @@ impl State {
 /// Applies a strategic merge patch to a pod status. The merge is simplified, and is accurate only for the fields that the simulation's
 /// invariant checks read.
 fn merge(status: &mut PodStatus, mut patch: Value) {
-    let changed: Option<Vec<PodCondition>> =
-        serde_json::from_value(patch["conditions"].take()).expect("conditions");
+    let changed: Option<Vec<PodCondition>> = serde_json::from_value(patch["conditions"].take()).expect("conditions");
     let conditions = status.conditions.get_or_insert_default();
     for condition in changed.into_iter().flatten() {
         conditions.retain(|c| c.type_ != condition.type_);
@@ -67,15 +62,9 @@ fn merge(status: &mut PodStatus, mut patch: Value) {
 impl World {
     async fn request<T>(&self, effect: impl FnOnce(&mut State) -> T) -> kube::Result<T> {
         let response = self.change(|state| {
-            if state.faults.no_masters {
-                Err(Status::unavailable("no master"))
-            } else {
-                Ok(effect(state))
-            }
+            if state.faults.no_masters { Err(Status::unavailable("no master")) } else { Ok(effect(state)) }
         });
-        response
-            .await
-            .map_err(|error| kube::Error::Service(error.into()))
+        response.await.map_err(|error| kube::Error::Service(error.into()))
     }
 }
 

@@ -87,8 +87,7 @@ where
         tokio::spawn(builder.serve_connection(TokioIo::new(server), service.clone()));
         ready(io::Result::Ok(TokioIo::new(client)))
     });
-    let channel =
-        Endpoint::from_static("http://cri.invalid").connect_with_connector_lazy(connector);
+    let channel = Endpoint::from_static("http://cri.invalid").connect_with_connector_lazy(connector);
     Cri::with_channel(Path::new(""), channel)
 }
 
@@ -136,10 +135,7 @@ async fn handle(world: &World, method: &str, message: Bytes) -> Outcome {
 }
 
 fn version() -> Vec<u8> {
-    let response = cri::VersionResponse {
-        runtime_name: "containerd".into(),
-        ..Default::default()
-    };
+    let response = cri::VersionResponse { runtime_name: "containerd".into(), ..Default::default() };
     response.encode_to_vec()
 }
 
@@ -161,10 +157,8 @@ async fn sandbox_call(world: &World, method: &str, message: Bytes) -> Result<Vec
         }
         "PodSandboxStatus" => {
             let id = decode::<cri::PodSandboxStatusRequest>(message).pod_sandbox_id;
-            let response = cri::PodSandboxStatusResponse {
-                status: world.sandbox_status(&id).await?,
-                ..Default::default()
-            };
+            let response =
+                cri::PodSandboxStatusResponse { status: world.sandbox_status(&id).await?, ..Default::default() };
             Ok(response.encode_to_vec())
         }
         "RunPodSandbox" => {

@@ -30,11 +30,7 @@ const CALL_BURST: u64 = 2000;
 const CALLS_PER_SECOND: u64 = 40;
 
 fn containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
-    status
-        .init_container_statuses
-        .iter()
-        .chain(&status.container_statuses)
-        .flatten()
+    status.init_container_statuses.iter().chain(&status.container_statuses).flatten()
 }
 
 impl Subject {
@@ -54,10 +50,7 @@ impl Subject {
 impl State {
     /// Returns the started instances of the container `name` in the pod `uid`, the oldest first.
     fn runs(&self, uid: &str, name: &str) -> Vec<&Process> {
-        self.processes
-            .values()
-            .filter(|p| p.uid == uid && p.name == name && p.status.started_at > 0)
-            .collect()
+        self.processes.values().filter(|p| p.uid == uid && p.name == name && p.status.started_at > 0).collect()
     }
 
     fn require_all<const N: usize>(&mut self, subject: &str, rules: [(bool, &str); N]) {
@@ -67,10 +60,7 @@ impl State {
     }
 
     pub(super) fn is_stopped(&self, uid: &str) -> bool {
-        let mut ready = self
-            .sandboxes
-            .values()
-            .filter(|s| s.state() == PodSandboxState::SandboxReady);
+        let mut ready = self.sandboxes.values().filter(|s| s.state() == PodSandboxState::SandboxReady);
         self.running(|p| p.uid == uid).is_empty() && ready.all(|s| s.labels[labels::POD_UID] != uid)
     }
 
@@ -97,34 +87,16 @@ impl State {
                 .any(|p| p.sandbox == new.sandbox && !p.is_running && p.status.exit_code == 0);
         let holds = |kind| self.held.contains(&(new.uid.clone(), kind));
         let rules = [
-            (
-                earlier.iter().all(|p| !p.is_running),
-                "no container runs twice at once",
-            ),
+            (earlier.iter().all(|p| !p.is_running), "no container runs twice at once"),
             (
                 !new.name.starts_with("main") || !earlier.iter().any(is_final),
                 "no container runs again against its policy",
             ),
-            (
-                earlier.iter().all(|p| p.attempt < new.attempt),
-                "each restart is counted",
-            ),
-            (
-                !spec::has_ended(&subject.pod),
-                "nothing starts in a pod that has ended",
-            ),
-            (
-                subject
-                    .replaces
-                    .iter()
-                    .all(|old| self.running(|p| p.uid == *old).is_empty()),
-                SUCCESSOR_WAITS,
-            ),
+            (earlier.iter().all(|p| p.attempt < new.attempt), "each restart is counted"),
+            (!spec::has_ended(&subject.pod), "nothing starts in a pod that has ended"),
+            (subject.replaces.iter().all(|old| self.running(|p| p.uid == *old).is_empty()), SUCCESSOR_WAITS),
             (is_initialized, "init containers come first"),
-            (
-                holds("volumes") && holds("cgroup"),
-                "a container has its volumes and its cgroup",
-            ),
+            (holds("volumes") && holds("cgroup"), "a container has its volumes and its cgroup"),
         ];
         self.require_all(id, rules);
     }
@@ -136,11 +108,7 @@ impl State {
         let process = self.process(id);
         let is_first = process.probed_by.replace(run) != Some(run);
         let phase = (now - process.status.started_at) / 1_000_000 % PROBE_PERIOD_MILLIS;
-        self.require(
-            !is_first || phase <= PROBE_TOLERANCE_MILLIS,
-            PROBES_KEEP_PHASE,
-            id,
-        );
+        self.require(!is_first || phase <= PROBE_TOLERANCE_MILLIS, PROBES_KEEP_PHASE, id);
     }
 
     pub(super) fn check_pre_stop(&mut self, id: &str) {
@@ -167,15 +135,10 @@ impl State {
         let is_last = self.running(|p| p.uid == process.uid).len() == 1;
         let is_sidecar = process.name == "sidecar";
         // Without a hook, the beginning of its grace period is not seen here.
-        let is_early = is_sidecar
-            && process.pre_stop_by.is_some()
-            && !is_last
-            && self.has_grace_until(process, Instant::now());
+        let is_early =
+            is_sidecar && process.pre_stop_by.is_some() && !is_last && self.has_grace_until(process, Instant::now());
         let rules = [
-            (
-                is_faulty || subject.may_end || subject.may_restart || (is_sidecar && is_last),
-                KILL_HAS_CAUSE,
-            ),
+            (is_faulty || subject.may_end || subject.may_restart || (is_sidecar && is_last), KILL_HAS_CAUSE),
             (is_faulty || !is_early, "sidecars stop last"),
         ];
         self.require_all(id, rules);
@@ -186,21 +149,15 @@ impl State {
     pub(super) fn check_sigkill(&mut self, id: &str, seconds: i64) {
         let process = &self.processes[id];
         let subject = &self.pods[&process.uid];
-        let (has_hooks, at) = (
-            subject.has_hooks(&process.name),
-            Instant::now() + Duration::from_secs(seconds.unsigned_abs()),
-        );
-        let has_waited_unseen =
-            process.name == "sidecar" && !has_hooks && process.kill_began.is_some();
+        let (has_hooks, at) =
+            (subject.has_hooks(&process.name), Instant::now() + Duration::from_secs(seconds.unsigned_abs()));
+        let has_waited_unseen = process.name == "sidecar" && !has_hooks && process.kill_began.is_some();
         let rules = [
             (
                 !has_hooks || process.pre_stop_by.is_some() || subject.grace == 0,
                 "every container gets its preStop hook",
             ),
-            (
-                has_waited_unseen || !self.has_grace_until(process, at),
-                "every container gets its grace period",
-            ),
+            (has_waited_unseen || !self.has_grace_until(process, at), "every container gets its grace period"),
         ];
         self.require_all(id, rules);
     }
@@ -213,9 +170,7 @@ impl State {
             !p.is_running
                 && match self.pods[uid].policy() {
                     "Never" => true,
-                    "OnFailure" => {
-                        p.has_completed || (p.has_failed_hook && p.status.exit_code == 0)
-                    }
+                    "OnFailure" => p.has_completed || (p.has_failed_hook && p.status.exit_code == 0),
                     _ => false,
                 }
         })
@@ -223,90 +178,49 @@ impl State {
 
     pub(super) fn check_status(&mut self, uid: &str, new: &PodStatus) {
         let (subject, none) = (&self.pods[uid], PodStatus::default());
-        let (old, phase) = (
-            subject.pod.status.as_ref().unwrap_or(&none),
-            new.phase.as_deref(),
-        );
-        let is_done = || {
-            spec::containers(&subject.pod)
-                .iter()
-                .all(|c| self.is_done(uid, c))
-        };
+        let (old, phase) = (subject.pod.status.as_ref().unwrap_or(&none), new.phase.as_deref());
+        let is_done = || spec::containers(&subject.pod).iter().all(|c| self.is_done(uid, c));
         let had_hook = |c: &ContainerStatus| {
-            let id = c
-                .container_id
-                .as_deref()
-                .unwrap_or_default()
-                .trim_start_matches("fake://");
+            let id = c.container_id.as_deref().unwrap_or_default().trim_start_matches("fake://");
             !c.ready || !subject.has_hooks(&c.name) || self.processes[id].had_post_start
         };
         let rules = [
+            (!spec::has_ended(&subject.pod) || old.phase == new.phase, "no terminal phase reverts"),
+            (!spec::is_pod_phase_terminal(phase) || self.is_stopped(uid), "a pod in a terminal phase does not run"),
+            (phase != Some("Succeeded") || subject.is_deleted() || is_done(), SUCCESS_IS_REAL),
+            (phase != Some("Failed") || subject.may_end || subject.policy() == "Never", "no pod fails without a cause"),
             (
-                !spec::has_ended(&subject.pod) || old.phase == new.phase,
-                "no terminal phase reverts",
-            ),
-            (
-                !spec::is_pod_phase_terminal(phase) || self.is_stopped(uid),
-                "a pod in a terminal phase does not run",
-            ),
-            (
-                phase != Some("Succeeded") || subject.is_deleted() || is_done(),
-                SUCCESS_IS_REAL,
-            ),
-            (
-                phase != Some("Failed") || subject.may_end || subject.policy() == "Never",
-                "no pod fails without a cause",
-            ),
-            (
-                containers(old)
-                    .zip(containers(new))
-                    .all(|(a, b)| a.restart_count <= b.restart_count),
+                containers(old).zip(containers(new)).all(|(a, b)| a.restart_count <= b.restart_count),
                 "restart counts only grow",
             ),
-            (
-                containers(new).all(had_hook),
-                "every container gets its postStart hook",
-            ),
+            (containers(new).all(had_hook), "every container gets its postStart hook"),
         ];
         self.require_all(uid, rules);
     }
 
     pub(super) fn check_deletion(&mut self, uid: &str) {
         let subject = &self.pods[uid];
-        let is_over =
-            spec::has_ended(&subject.pod) && !self.held.contains(&(uid.into(), "volumes"));
-        self.require(
-            subject.is_gone || is_over,
-            "a pod is deleted after its last status and its volumes",
-            uid,
-        );
+        let is_over = spec::has_ended(&subject.pod) && !self.held.contains(&(uid.into(), "volumes"));
+        self.require(subject.is_gone || is_over, "a pod is deleted after its last status and its volumes", uid);
     }
 
     fn healthy_run(&self, uid: &str, container: &Container) -> Option<&Process> {
-        self.runs(uid, &container.name)
-            .pop()
-            .filter(|p| p.is_running && !p.is_faulty)
+        self.runs(uid, &container.name).pop().filter(|p| p.is_running && !p.is_faulty)
     }
 
     /// Returns the UID of a pod that violates its restart policy, if there is one. The current run of the agent has set that pod up, but
     /// one of its containers is neither running healthily nor finished for good.
     pub(super) fn not_restarted(&self) -> Option<String> {
-        let mut pods = self
-            .pods
-            .iter()
-            .filter(|(_, s)| s.mounted_by == Some(self.run) && !s.may_end && s.policy() != "Never");
+        let mut pods =
+            self.pods.iter().filter(|(_, s)| s.mounted_by == Some(self.run) && !s.may_end && s.policy() != "Never");
         let is_fine = |uid, c| self.healthy_run(uid, c).is_some() || self.is_done(uid, c);
-        let (uid, _) =
-            pods.find(|&(uid, s)| !spec::containers(&s.pod).iter().all(|c| is_fine(uid, c)))?;
+        let (uid, _) = pods.find(|&(uid, s)| !spec::containers(&s.pod).iter().all(|c| is_fine(uid, c)))?;
         Some(uid.clone())
     }
 
     /// Returns the UID of a pod whose containers, resources or status have not converged, if there is one.
     pub(super) fn not_converged(&self) -> Option<String> {
-        self.pods
-            .keys()
-            .find(|uid| !self.has_converged(uid))
-            .cloned()
+        self.pods.keys().find(|uid| !self.has_converged(uid)).cloned()
     }
 
     fn has_converged(&self, uid: &str) -> bool {
@@ -316,19 +230,14 @@ impl State {
             return subject.is_gone && self.is_stopped(uid);
         }
         if spec::has_ended(pod) {
-            return self
-                .held
-                .iter()
-                .all(|(of, kind)| of != uid || matches!(*kind, "logs" | "shim"));
+            return self.held.iter().all(|(of, kind)| of != uid || matches!(*kind, "logs" | "shim"));
         }
         let runs_as_specified = |container: &Container| {
             self.healthy_run(uid, container).is_some_and(|p| {
                 let mut reported = pod.status.iter().flat_map(containers);
                 p.memory == memory_limit(container)
                     && p.status.annotations[labels::CONTAINER_HASH] == spec::hash(container)
-                    && reported.any(|c| {
-                        c.name == p.name && c.ready && c.restart_count.unsigned_abs() == p.attempt
-                    })
+                    && reported.any(|c| c.name == p.name && c.ready && c.restart_count.unsigned_abs() == p.attempt)
             })
         };
         let mut ordinary = spec::containers(pod).iter();
@@ -340,25 +249,9 @@ impl State {
 
     /// Returns the name of one pod object, container, sandbox or kernel resource that has not been cleaned up, or `None` if there is none.
     pub(super) fn leftover(&self) -> Option<String> {
-        let objects = self
-            .pods
-            .iter()
-            .filter(|(_, s)| !s.is_gone)
-            .map(|(uid, _)| uid);
-        let containers = self
-            .processes
-            .iter()
-            .filter(|(_, p)| !p.is_removed)
-            .map(|(id, _)| id);
-        let named = objects
-            .chain(containers)
-            .chain(self.sandboxes.keys())
-            .next()
-            .cloned();
-        named.or_else(|| {
-            self.held
-                .first()
-                .map(|(uid, kind)| format!("{kind} of {uid}"))
-        })
+        let objects = self.pods.iter().filter(|(_, s)| !s.is_gone).map(|(uid, _)| uid);
+        let containers = self.processes.iter().filter(|(_, p)| !p.is_removed).map(|(id, _)| id);
+        let named = objects.chain(containers).chain(self.sandboxes.keys()).next().cloned();
+        named.or_else(|| self.held.first().map(|(uid, kind)| format!("{kind} of {uid}")))
     }
 }

@@ -17,18 +17,13 @@ use node_volumes::{Mounted, OperationError, VolumeError};
 use tokio::sync::Notify;
 
 use super::world::World;
-use crate::interfaces::{
-    Isolation, Launch, Launcher, Network, Pulled, Resources, SandboxError, StartError, Volumes,
-};
+use crate::interfaces::{Isolation, Launch, Launcher, Network, Pulled, Resources, SandboxError, StartError, Volumes};
 use crate::observed::{self, Sandbox};
 
 const TOKEN_LIFETIME: Duration = Duration::from_secs(20);
 
 pub(super) fn memory_limit(container: &Container) -> i64 {
-    container
-        .resources
-        .as_ref()
-        .map_or(0, |r| amounts(r).limits.memory)
+    container.resources.as_ref().map_or(0, |r| amounts(r).limits.memory)
 }
 
 fn map<const N: usize>(pairs: [(&str, &str); N]) -> HashMap<String, String> {
@@ -42,11 +37,7 @@ impl World {
 
     fn release(&self, uid: &str, kind: &'static str) {
         let state = &mut *self.state();
-        state.require(
-            state.is_stopped(uid),
-            super::invariants::NOTHING_TAKEN,
-            kind,
-        );
+        state.require(state.is_stopped(uid), super::invariants::NOTHING_TAKEN, kind);
         state.held.remove(&(uid.into(), kind));
     }
 }
@@ -58,12 +49,7 @@ impl Volumes for World {
     }
 
     fn known_pods(&self) -> Vec<String> {
-        self.state()
-            .pods
-            .keys()
-            .filter(|uid| self.pod_dir(uid).exists())
-            .cloned()
-            .collect()
+        self.state().pods.keys().filter(|uid| self.pod_dir(uid).exists()).cloned().collect()
     }
 
     fn watch_objects(&self, pod: &Pod, _: &Arc<Notify>) {
@@ -80,16 +66,10 @@ impl Volumes for World {
         }
         let state = &mut *self.state();
         if arrived.is_err() || state.faults.no_masters || state.faults.no_config_map {
-            return Err(VolumeError {
-                reason: "FailedMount",
-                message: String::new(),
-            });
+            return Err(VolumeError { reason: "FailedMount", message: String::new() });
         }
         state.subject(spec::uid(pod)).mounted_by = Some(state.run);
-        Ok(Mounted {
-            refresh_at: Some(state.now() + TOKEN_LIFETIME),
-            ..Default::default()
-        })
+        Ok(Mounted { refresh_at: Some(state.now() + TOKEN_LIFETIME), ..Default::default() })
     }
 
     async fn unmount(&self, uid: &str) -> Result<(), OperationError> {
@@ -172,11 +152,7 @@ impl Launcher for World {
     fn prepare_sandbox(&self, pod: &Pod, attempt: u32, _: &Isolation) -> cri::PodSandboxConfig {
         let uid = spec::uid(pod);
         cri::PodSandboxConfig {
-            metadata: Some(cri::PodSandboxMetadata {
-                uid: uid.into(),
-                attempt,
-                ..Default::default()
-            }),
+            metadata: Some(cri::PodSandboxMetadata { uid: uid.into(), attempt, ..Default::default() }),
             labels: map([(labels::POD_UID, uid)]),
             ..Default::default()
         }
@@ -195,14 +171,8 @@ impl Launcher for World {
         let (pod, container, attempt) = (launch.pod, launch.container, launch.restart_count);
         self.hold(pod, "logs");
         let config = cri::ContainerConfig {
-            metadata: Some(cri::ContainerMetadata {
-                name: container.name.clone(),
-                attempt,
-            }),
-            labels: map([
-                (labels::POD_UID, spec::uid(pod)),
-                (labels::CONTAINER_NAME, &container.name),
-            ]),
+            metadata: Some(cri::ContainerMetadata { name: container.name.clone(), attempt }),
+            labels: map([(labels::POD_UID, spec::uid(pod)), (labels::CONTAINER_NAME, &container.name)]),
             annotations: map([
                 (labels::RESTART_COUNT, &attempt.to_string()),
                 (labels::CONTAINER_HASH, &spec::hash(container)),
@@ -221,10 +191,7 @@ impl Launcher for World {
     }
 
     fn container_resources(&self, _: &Pod, container: &Container) -> cri::LinuxContainerResources {
-        cri::LinuxContainerResources {
-            memory_limit_in_bytes: memory_limit(container),
-            ..Default::default()
-        }
+        cri::LinuxContainerResources { memory_limit_in_bytes: memory_limit(container), ..Default::default() }
     }
 
     fn link_log(&self, _: &Launch<'_>, _: &str) {}

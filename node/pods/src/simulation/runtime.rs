@@ -20,9 +20,7 @@ fn matches(labels: &HashMap<String, String>, selector: &[(&str, &str)]) -> bool 
 }
 
 fn precondition(holds: bool) -> Result<(), Status> {
-    holds
-        .then_some(())
-        .ok_or_else(|| Status::failed_precondition("the name is taken, or the state is wrong"))
+    holds.then_some(()).ok_or_else(|| Status::failed_precondition("the name is taken, or the state is wrong"))
 }
 
 /// A guard that records in the simulation that a containerd shim has leaked, if the runtime call that holds the guard is cancelled. Shims
@@ -39,11 +37,7 @@ impl Drop for Shim<'_> {
 }
 
 impl World {
-    async fn create<T>(
-        &self,
-        uid: &str,
-        effect: impl FnOnce(&mut State) -> Result<T, Status>,
-    ) -> Result<T, Status> {
+    async fn create<T>(&self, uid: &str, effect: impl FnOnce(&mut State) -> Result<T, Status>) -> Result<T, Status> {
         let shim = Shim(self, uid, self.state().run);
         let result = self.change(effect).await;
         std::mem::forget(shim);
@@ -58,17 +52,11 @@ impl State {
     }
 
     fn is_ready(&self, sandbox: &str) -> bool {
-        self.sandboxes
-            .get(sandbox)
-            .is_some_and(|s| s.state() == PodSandboxState::SandboxReady)
+        self.sandboxes.get(sandbox).is_some_and(|s| s.state() == PodSandboxState::SandboxReady)
     }
 
     pub(super) fn end_sandbox(&mut self, id: &str) {
-        if let Some(sandbox) = self
-            .sandboxes
-            .get_mut(id)
-            .filter(|s| s.state() == PodSandboxState::SandboxReady)
-        {
+        if let Some(sandbox) = self.sandboxes.get_mut(id).filter(|s| s.state() == PodSandboxState::SandboxReady) {
             sandbox.set_state(PodSandboxState::SandboxNotready);
             self.log(format_args!("{id} ends"));
             self.send_event(id);
@@ -103,48 +91,20 @@ impl Runtime for World {
         events.ready_chunks(100).map(|all| all.concat()).boxed()
     }
 
-    async fn list_sandboxes(
-        &self,
-        labels: &[(&str, &str)],
-    ) -> Result<Vec<cri::PodSandbox>, Status> {
-        self.read(|state| {
-            state
-                .sandboxes
-                .values()
-                .filter(|s| matches(&s.labels, labels))
-                .cloned()
-                .collect()
-        })
-        .await
+    async fn list_sandboxes(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::PodSandbox>, Status> {
+        self.read(|state| state.sandboxes.values().filter(|s| matches(&s.labels, labels)).cloned().collect()).await
     }
 
     async fn sandbox_status(&self, id: &str) -> Result<Option<cri::PodSandboxStatus>, Status> {
-        let network = cri::PodSandboxNetworkStatus {
-            ip: "10.42.0.2".into(),
-            ..Default::default()
-        };
-        let network = self
-            .read(|state| state.is_ready(id).then_some(network))
-            .await?;
-        Ok(Some(cri::PodSandboxStatus {
-            network,
-            ..Default::default()
-        }))
+        let network = cri::PodSandboxNetworkStatus { ip: "10.42.0.2".into(), ..Default::default() };
+        let network = self.read(|state| state.is_ready(id).then_some(network)).await?;
+        Ok(Some(cri::PodSandboxStatus { network, ..Default::default() }))
     }
 
-    async fn run_sandbox(
-        &self,
-        config: cri::PodSandboxConfig,
-        _: String,
-    ) -> Result<String, Status> {
+    async fn run_sandbox(&self, config: cri::PodSandboxConfig, _: String) -> Result<String, Status> {
         let uid = config.labels[POD_UID].clone();
         self.create(&uid, |state| {
-            precondition(
-                state
-                    .sandboxes
-                    .values()
-                    .all(|s| s.metadata != config.metadata),
-            )?;
+            precondition(state.sandboxes.values().all(|s| s.metadata != config.metadata))?;
             let id = state.next_id(&uid, "sandbox");
             state.log(format_args!("{id} runs"));
             state.require(state.is_stopped(&uid), "a pod has one sandbox", &uid);
@@ -179,20 +139,14 @@ impl Runtime for World {
     async fn remove_sandbox(&self, id: &str) -> Result<(), Status> {
         self.change(|state| {
             state.kill_at_once(|p| p.sandbox == id);
-            state
-                .processes
-                .values_mut()
-                .for_each(|p| p.is_removed |= p.sandbox == id);
+            state.processes.values_mut().for_each(|p| p.is_removed |= p.sandbox == id);
             state.sandboxes.remove(id);
             Ok(())
         })
         .await
     }
 
-    async fn list_containers(
-        &self,
-        labels: &[(&str, &str)],
-    ) -> Result<Vec<cri::Container>, Status> {
+    async fn list_containers(&self, labels: &[(&str, &str)]) -> Result<Vec<cri::Container>, Status> {
         let item = |p: &Process| cri::Container {
             id: p.status.id.clone(),
             pod_sandbox_id: p.sandbox.clone(),
@@ -201,31 +155,16 @@ impl Runtime for World {
             ..Default::default()
         };
         self.read(|state| {
-            state
-                .processes
-                .values()
-                .filter(|p| !p.is_removed && matches(&p.status.labels, labels))
-                .map(item)
-                .collect()
+            state.processes.values().filter(|p| !p.is_removed && matches(&p.status.labels, labels)).map(item).collect()
         })
         .await
     }
 
     async fn container_status(&self, id: &str) -> Result<Option<cri::ContainerStatus>, Status> {
-        self.read(|state| {
-            state
-                .processes
-                .get(id)
-                .filter(|p| !p.is_removed)
-                .map(|p| p.status.clone())
-        })
-        .await
+        self.read(|state| state.processes.get(id).filter(|p| !p.is_removed).map(|p| p.status.clone())).await
     }
 
-    async fn create_container(
-        &self,
-        request: cri::CreateContainerRequest,
-    ) -> Result<String, Status> {
+    async fn create_container(&self, request: cri::CreateContainerRequest) -> Result<String, Status> {
         let (sandbox, config) = (request.pod_sandbox_id, request.config.unwrap_or_default());
         let cri::ContainerMetadata { name, attempt } = config.metadata.unwrap_or_default();
         let uid = config.labels[POD_UID].clone();
@@ -244,32 +183,17 @@ impl Runtime for World {
                 annotations: config.annotations,
                 ..Default::default()
             };
-            let memory = config
-                .linux
-                .and_then(|l| l.resources)
-                .unwrap_or_default()
-                .memory_limit_in_bytes;
-            state.processes.insert(
-                id.clone(),
-                Process {
-                    status,
-                    sandbox,
-                    uid,
-                    name,
-                    attempt,
-                    memory,
-                    ..Default::default()
-                },
-            );
+            let memory = config.linux.and_then(|l| l.resources).unwrap_or_default().memory_limit_in_bytes;
+            state
+                .processes
+                .insert(id.clone(), Process { status, sandbox, uid, name, attempt, memory, ..Default::default() });
             Ok(id)
         })
         .await
     }
 
     async fn start_container(&self, id: &str) -> Result<(), Status> {
-        let Process {
-            uid, sandbox, name, ..
-        } = self.state().process(id).clone();
+        let Process { uid, sandbox, name, .. } = self.state().process(id).clone();
         self.create(&uid, |state| {
             precondition(state.is_ready(&sandbox))?;
             state.log(format_args!("{id} starts"));
@@ -279,11 +203,7 @@ impl Runtime for World {
             process.status.set_state(ContainerState::ContainerRunning);
             (process.is_running, process.status.started_at) = (true, now);
             if name == "init" {
-                self.exit_later(
-                    id,
-                    state.pick(1..2000),
-                    state.chance(state.faults.failing).into(),
-                );
+                self.exit_later(id, state.pick(1..2000), state.chance(state.faults.failing).into());
             }
             Ok(())
         })
@@ -311,16 +231,9 @@ impl Runtime for World {
         self.transit().await
     }
 
-    async fn update_container(
-        &self,
-        id: &str,
-        resources: cri::LinuxContainerResources,
-    ) -> Result<(), Status> {
+    async fn update_container(&self, id: &str, resources: cri::LinuxContainerResources) -> Result<(), Status> {
         self.change(|state| {
-            state.log(format_args!(
-                "{id} gets {} bytes",
-                resources.memory_limit_in_bytes
-            ));
+            state.log(format_args!("{id} gets {} bytes", resources.memory_limit_in_bytes));
             state.process(id).memory = resources.memory_limit_in_bytes;
             Ok(())
         })
@@ -336,12 +249,7 @@ impl Runtime for World {
         .await
     }
 
-    async fn exec_sync(
-        &self,
-        id: &str,
-        command: Vec<String>,
-        _: Duration,
-    ) -> Result<cri::ExecSyncResponse, Status> {
+    async fn exec_sync(&self, id: &str, command: Vec<String>, _: Duration) -> Result<cri::ExecSyncResponse, Status> {
         let (command, purpose) = (command[0].as_str(), command[1].as_str());
         match purpose {
             "preStop" => self.state().check_pre_stop(id),
@@ -366,28 +274,15 @@ impl Runtime for World {
             "probe" => process.is_faulty,
             _ => true,
         };
-        result.map(|()| cri::ExecSyncResponse {
-            exit_code: fails.into(),
-            ..Default::default()
-        })
+        result.map(|()| cri::ExecSyncResponse { exit_code: fails.into(), ..Default::default() })
     }
 
-    async fn list_container_stats(
-        &self,
-        _: &[(&str, &str)],
-    ) -> Result<Vec<cri::ContainerStats>, Status> {
+    async fn list_container_stats(&self, _: &[(&str, &str)]) -> Result<Vec<cri::ContainerStats>, Status> {
         let stats = |id| cri::ContainerStats {
-            attributes: Some(cri::ContainerAttributes {
-                id,
-                ..Default::default()
-            }),
-            memory: Some(cri::MemoryUsage {
-                usage_bytes: Some(cri::UInt64Value { value: 1 }),
-                ..Default::default()
-            }),
+            attributes: Some(cri::ContainerAttributes { id, ..Default::default() }),
+            memory: Some(cri::MemoryUsage { usage_bytes: Some(cri::UInt64Value { value: 1 }), ..Default::default() }),
             ..Default::default()
         };
-        self.read(|state| state.running(|_| true).into_iter().map(stats).collect())
-            .await
+        self.read(|state| state.running(|_| true).into_iter().map(stats).collect()).await
     }
 }

@@ -70,10 +70,7 @@ const EVENTS: [(Event, usize); 19] = [
 
 pub(super) async fn run(world: &World) {
     let (mut agent, steps) = (Agent::start(world), world.state().begin());
-    let events: Vec<Event> = EVENTS
-        .iter()
-        .flat_map(|(event, weight)| vec![*event; *weight])
-        .collect();
+    let events: Vec<Event> = EVENTS.iter().flat_map(|(event, weight)| vec![*event; *weight]).collect();
     for _ in 0..steps {
         pause(world).await;
         let event = world.state().choose(&events);
@@ -92,9 +89,7 @@ pub(super) async fn run(world: &World) {
     }
     let leftover = || {
         let (pods, on_machine) = (&agent.pods, world.state().leftover());
-        let has_record = uids
-            .iter()
-            .any(|uid| pods.deps.terminations.read(uid).is_some());
+        let has_record = uids.iter().any(|uid| pods.deps.terminations.read(uid).is_some());
         let found = [
             (!pods.list().is_empty(), "a worker"),
             (!pods.deps.allocations.pods().is_empty(), "an allocation"),
@@ -142,9 +137,7 @@ async fn apply(world: &World, agent: Agent, event: Event) -> Agent {
                 agent.shutdown.stop_pods().await;
             }
             drop(agent);
-            world
-                .state()
-                .end_agent(!matches!(event, Event::RestartAgent));
+            world.state().end_agent(!matches!(event, Event::RestartAgent));
             pause(world).await;
             return Agent::start(world);
         }
@@ -159,13 +152,7 @@ fn evict(world: &World, agent: &Agent, uid: &str) {
         let grace = state.choose(&[0, 3]);
         state.subject(uid).end_within(grace);
         let grace_period = Some(Duration::from_secs(grace.unsigned_abs()));
-        drop(agent.pods.kill(
-            uid,
-            Termination {
-                grace_period,
-                ..Termination::new("Evicted", "")
-            },
-        ));
+        drop(agent.pods.kill(uid, Termination { grace_period, ..Termination::new("Evicted", "") }));
     }
 }
 
@@ -182,15 +169,8 @@ fn memory(bytes: u64) -> Value {
 impl State {
     /// Chooses the scenario's initial random settings, and returns the number of events.
     fn begin(&mut self) -> u64 {
-        self.faults = Faults {
-            slow: self.choose(&[0, 2, 10]),
-            failing: self.choose(&[0, 2, 10]),
-            ..Faults::default()
-        };
-        self.log(format!(
-            "{} % of calls are slow, {} % fail",
-            self.faults.slow, self.faults.failing
-        ));
+        self.faults = Faults { slow: self.choose(&[0, 2, 10]), failing: self.choose(&[0, 2, 10]), ..Faults::default() };
+        self.log(format!("{} % of calls are slow, {} % fail", self.faults.slow, self.faults.failing));
         self.create_pod(None);
         self.pick(2..10)
     }
@@ -206,17 +186,14 @@ impl State {
     fn container(&mut self, name: &str) -> Value {
         let exec = |command, purpose| json!({"exec": {"command": [command, purpose]}, "failureThreshold": 1});
         let mut container = json!({"name": name, "env": [{"name": "CHECK", "value": "probe"}]});
-        for (probe, percent) in [
-            ("livenessProbe", 70),
-            ("readinessProbe", 25),
-            ("startupProbe", 20),
-        ] {
+        for (probe, percent) in [("livenessProbe", 70), ("readinessProbe", 25), ("startupProbe", 20)] {
             if self.chance(percent) {
                 container[probe] = exec("$(CHECK)", probe);
             }
         }
         if self.chance(50) {
-            container["lifecycle"] = json!({"postStart": exec("postStart", "postStart"), "preStop": exec("preStop", "preStop")});
+            container["lifecycle"] =
+                json!({"postStart": exec("postStart", "postStart"), "preStop": exec("preStop", "preStop")});
         }
         container
     }
@@ -229,8 +206,7 @@ impl State {
             containers[0]["resources"] = memory(1000);
         }
         if policy != "Never" && self.chance(30) {
-            containers[0]["resizePolicy"] =
-                json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
+            containers[0]["resizePolicy"] = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
         }
         if self.chance(25) {
             containers.push(self.container("main2"));
@@ -245,9 +221,7 @@ impl State {
         }
         let deadline = self.chance(10).then(|| self.pick(1..40));
         let annotations = self.chance(20).then(|| json!({"devices": ""}));
-        let owners = self
-            .chance(30)
-            .then(|| json!([{"kind": "Job", "controller": true}]));
+        let owners = self.chance(30).then(|| json!([{"kind": "Job", "controller": true}]));
         let mut name = uid.clone();
         let mut volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": uid}}]);
         if let Some(old) = replaces.map(|old| self.pods[old].pod.clone()) {
@@ -280,10 +254,7 @@ impl State {
     }
 
     fn delete(&mut self, uid: &str, grace: i64) {
-        let (now, grace) = (
-            self.now(),
-            grace.min(spec::grace_period_seconds(&self.pods[uid].pod)),
-        );
+        let (now, grace) = (self.now(), grace.min(spec::grace_period_seconds(&self.pods[uid].pod)));
         self.subject(uid).end_within(grace);
         self.update(uid, |pod| {
             pod.metadata.deletion_timestamp = Some(Time(now));
@@ -298,8 +269,7 @@ impl State {
         for subject in self.pods.values_mut() {
             subject.may_restart = true;
             // A pod that is new to the agent is rejected.
-            subject.may_end |= subject.pod.metadata.owner_references.is_some()
-                || subject.mounted_by != Some(self.run);
+            subject.may_end |= subject.pod.metadata.owner_references.is_some() || subject.mounted_by != Some(self.run);
             // The machine does not wait for a runtime that is slow or failing.
             if self.faults.slow + self.faults.failing > 0 {
                 subject.grace = 0;
@@ -310,11 +280,7 @@ impl State {
     fn end_agent(&mut self, with_machine: bool) {
         for subject in self.pods.values_mut() {
             // An eviction that was not recorded yet is lost. The next run decides again.
-            subject.must_end = subject
-                .pod
-                .spec
-                .iter()
-                .any(|s| s.active_deadline_seconds.is_some());
+            subject.must_end = subject.pod.spec.iter().any(|s| s.active_deadline_seconds.is_some());
         }
         if with_machine {
             for id in self.running(|_| true) {
@@ -323,8 +289,7 @@ impl State {
             for id in Vec::from_iter(self.sandboxes.keys().cloned()) {
                 self.end_sandbox(&id);
             }
-            self.held
-                .retain(|(_, kind)| !matches!(*kind, "volumes" | "cgroup"));
+            self.held.retain(|(_, kind)| !matches!(*kind, "volumes" | "cgroup"));
         }
     }
 
@@ -348,11 +313,7 @@ impl State {
             Event::ToggleConfigMap => self.faults.no_config_map ^= true,
             Event::LoseSandbox => {
                 self.subject(uid).may_restart = true;
-                if let Some(sandbox) = self
-                    .sandboxes
-                    .values()
-                    .rfind(|s| s.labels[labels::POD_UID] == uid)
-                {
+                if let Some(sandbox) = self.sandboxes.values().rfind(|s| s.labels[labels::POD_UID] == uid) {
                     self.end_sandbox(&sandbox.id.clone());
                 }
             }
@@ -388,13 +349,8 @@ impl State {
         let pod = &self.pods[uid].pod;
         let container = spec::container(pod, &self.processes[id].name);
         let is_probed = container.is_some_and(|c| c.liveness_probe.is_some());
-        let mut statuses = pod
-            .status
-            .iter()
-            .flat_map(|s| &s.container_statuses)
-            .flatten();
-        let is_reported =
-            statuses.any(|c| c.ready && c.container_id.iter().any(|own| own.ends_with(id)));
+        let mut statuses = pod.status.iter().flat_map(|s| &s.container_statuses).flatten();
+        let is_reported = statuses.any(|c| c.ready && c.container_id.iter().any(|own| own.ends_with(id)));
         self.log(format_args!("the container is {id}"));
         let process = self.process(id);
         match event {

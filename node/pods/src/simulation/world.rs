@@ -130,8 +130,7 @@ impl State {
 
     pub fn require(&mut self, holds: bool, invariant: &str, subject: &str) {
         if !holds {
-            self.violation
-                .get_or_insert_with(|| format!("{invariant}: {subject}"));
+            self.violation.get_or_insert_with(|| format!("{invariant}: {subject}"));
         }
     }
 
@@ -140,17 +139,12 @@ impl State {
     }
 
     pub fn process(&mut self, id: &str) -> &mut Process {
-        self.processes
-            .get_mut(id)
-            .expect("containers are never forgotten")
+        self.processes.get_mut(id).expect("containers are never forgotten")
     }
 
     /// The ids of the running containers that match.
     pub fn running(&self, matches: impl Fn(&Process) -> bool) -> Vec<String> {
-        let all = self
-            .processes
-            .values()
-            .filter(|p| p.is_running && matches(p));
+        let all = self.processes.values().filter(|p| p.is_running && matches(p));
         all.map(|p| p.status.id.clone()).collect()
     }
 
@@ -158,9 +152,7 @@ impl State {
         let now = self.nanoseconds();
         let process = self.process(id);
         if std::mem::take(&mut process.is_running) {
-            process
-                .status
-                .set_state(cri::ContainerState::ContainerExited);
+            process.status.set_state(cri::ContainerState::ContainerExited);
             (process.status.exit_code, process.status.finished_at) = (code, now);
             self.log(format_args!("{id} exits with {code}"));
             self.exited.notify_waiters();
@@ -205,11 +197,7 @@ impl World {
             runtime_events: None,
             pod_events: None,
         };
-        World {
-            state: Arc::new(Mutex::new(state)),
-            directory: directory.into(),
-            uses_grpc: seed.is_multiple_of(10),
-        }
+        World { state: Arc::new(Mutex::new(state)), directory: directory.into(), uses_grpc: seed.is_multiple_of(10) }
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
@@ -222,26 +210,15 @@ impl World {
         let (millis, fails) = {
             let state = &mut *self.state();
             state.count_call();
-            let longest = if state.chance(state.faults.slow) {
-                6000
-            } else {
-                20
-            };
+            let longest = if state.chance(state.faults.slow) { 6000 } else { 20 };
             (state.pick(1..longest), state.chance(state.faults.failing))
         };
         sleep(Duration::from_millis(millis)).await;
-        if fails {
-            Err(Status::unavailable("injected"))
-        } else {
-            Ok(())
-        }
+        if fails { Err(Status::unavailable("injected")) } else { Ok(()) }
     }
 
     /// Simulates a call that changes the state through `effect`. The call may fail either before or after `effect` has run.
-    pub async fn change<T>(
-        &self,
-        effect: impl FnOnce(&mut State) -> Result<T, Status>,
-    ) -> Result<T, Status> {
+    pub async fn change<T>(&self, effect: impl FnOnce(&mut State) -> Result<T, Status>) -> Result<T, Status> {
         self.transit().await?;
         let result = effect(&mut self.state());
         self.transit().await.and(result)

@@ -19,25 +19,11 @@ const CONFIG_HASH: &str = "kubernetes.io/config.hash";
 /// The maximum size of a manifest file, the same as the kubelet's.
 const MAX_BYTES: u64 = 10 << 20;
 /// The name endings of the temporary and backup files that editors, `patch` and package managers leave beside a manifest.
-const LEFTOVERS: [&str; 12] = [
-    "~",
-    "#",
-    ".swp",
-    ".bak",
-    ".orig",
-    ".tmp",
-    ".part",
-    ".dpkg-new",
-    ".dpkg-old",
-    ".dpkg-dist",
-    ".rpmnew",
-    ".rpmsave",
-];
+const LEFTOVERS: [&str; 12] =
+    ["~", "#", ".swp", ".bak", ".orig", ".tmp", ".part", ".dpkg-new", ".dpkg-old", ".dpkg-dist", ".rpmnew", ".rpmsave"];
 /// The name and priority of each PriorityClass that every cluster has. A node cannot resolve any other class without a master.
-const SYSTEM_CLASSES: [(&str, i32); 2] = [
-    ("system-cluster-critical", spec::SYSTEM_PRIORITY),
-    ("system-node-critical", spec::SYSTEM_PRIORITY + 1000),
-];
+const SYSTEM_CLASSES: [(&str, i32); 2] =
+    [("system-cluster-critical", spec::SYSTEM_PRIORITY), ("system-node-critical", spec::SYSTEM_PRIORITY + 1000)];
 
 /// A file's inode, length and time of last change, by which changes are detected.
 type Stamp = (u64, u64, i64, i64);
@@ -62,18 +48,10 @@ impl Manifests {
     /// Creates the set of static pod manifests. It initially holds `saved`, the static pods from before the agent's restart.
     pub(super) fn new(read: ReadStaticPod, node_name: &str, saved: &[Pod]) -> Manifests {
         let known = |pod: &Pod| {
-            let manifest = Manifest {
-                pod: Some(Arc::new(pod.clone())),
-                is_in_use: true,
-                ..Manifest::default()
-            };
+            let manifest = Manifest { pod: Some(Arc::new(pod.clone())), is_in_use: true, ..Manifest::default() };
             Some((spec::annotation(pod, FILE)?.into(), manifest))
         };
-        Manifests {
-            read,
-            node_name: node_name.into(),
-            files: saved.iter().filter_map(known).collect(),
-        }
+        Manifests { read, node_name: node_name.into(), files: saved.iter().filter_map(known).collect() }
     }
 
     /// Reads the manifest files that have changed. Returns the pods that should run, and the problems found.
@@ -159,11 +137,7 @@ fn complete(mut pod: Pod, file: &Path) -> Pod {
     annotations.insert(FILE.into(), file.to_string_lossy().into_owned());
     let own = pod.spec.get_or_insert_default();
     // No taint deletes its mirror.
-    let any = Toleration {
-        operator: Some("Exists".into()),
-        effect: Some("NoExecute".into()),
-        ..Default::default()
-    };
+    let any = Toleration { operator: Some("Exists".into()), effect: Some("NoExecute".into()), ..Default::default() };
     let tolerations = own.tolerations.get_or_insert_default();
     tolerations.retain(|t| (&t.key, &t.operator, &t.effect) != (&None, &any.operator, &any.effect));
     tolerations.push(any);

@@ -37,15 +37,11 @@ fn plan<'a>(pods: &'a [StaticPod], mirrors: &'a Mirrors) -> Vec<Change<'a>> {
     };
     // Only finalizers hold such a one.
     let is_deleted = |mirror: &Pod| mirror.metadata.deletion_grace_period_seconds == Some(0);
-    let outdated = mirrors
-        .values()
-        .filter(|m| !is_current(m) && !is_deleted(m));
+    let outdated = mirrors.values().filter(|m| !is_current(m) && !is_deleted(m));
     let lacks_one = |s: &&StaticPod| !s.gone && !mirrors.contains_key(&spec::full_name(&s.pod));
     let missing = pods.iter().filter(lacks_one);
     let deletions = outdated.map(|mirror| Change::Delete(mirror));
-    deletions
-        .chain(missing.map(|s| Change::Create(&s.pod)))
-        .collect()
+    deletions.chain(missing.map(|s| Change::Create(&s.pod))).collect()
 }
 
 /// Reconciles the mirror pods with the static pods. Never returns.
@@ -103,10 +99,7 @@ async fn apply(client: &kube::Client, node: Arc<Node>, change: &Change<'_>) -> k
     }
     let parameters = DeleteParams {
         grace_period_seconds: Some(0),
-        preconditions: Some(Preconditions {
-            uid: pod.metadata.uid.clone(),
-            resource_version: None,
-        }),
+        preconditions: Some(Preconditions { uid: pod.metadata.uid.clone(), resource_version: None }),
         ..Default::default()
     };
     match api::with_heartbeat_timeout(pods.delete(spec::name(pod), &parameters)).await {

@@ -75,20 +75,13 @@ impl Driver {
     /// `expected` is the driver that the agent configures for its own containerd. If the runtime reports another one, this waits for a
     /// limited time, because that containerd may be about to be replaced. If the runtime reports no driver, the result is `expected`, or
     /// else `configured`, or else cgroupfs.
-    pub(super) async fn in_use(
-        runtime: &Cri,
-        expected: Option<Driver>,
-        configured: Option<Driver>,
-    ) -> Driver {
+    pub(super) async fn in_use(runtime: &Cri, expected: Option<Driver>, configured: Option<Driver>) -> Driver {
         let deadline = Instant::now() + REPLACEMENT_TIMEOUT;
         loop {
             let is_late = Instant::now() >= deadline;
             match Driver::reported(runtime).await {
                 Ok(Some(found)) if is_late || expected.is_none_or(|e| e == found) => {
-                    if expected
-                        .or(configured)
-                        .is_some_and(|wanted| wanted != found)
-                    {
+                    if expected.or(configured).is_some_and(|wanted| wanted != found) {
                         tracing::warn!(driver = ?found, "using the runtime's cgroup driver instead of the configured one");
                     }
                     return found;
@@ -112,10 +105,7 @@ impl Driver {
             }));
         }
         let status = runtime.status(true).await?;
-        Ok(status
-            .info
-            .get("config")
-            .and_then(|text| of_containerd(text)))
+        Ok(status.info.get("config").and_then(|text| of_containerd(text)))
     }
 }
 
@@ -184,8 +174,7 @@ mod tests {
                 "crun": {"options": {"SystemdCgroup": false}},
                 "kata": {"options": null},
             });
-            let config =
-                json!({"containerd": {"defaultRuntimeName": default, "runtimes": runtimes}});
+            let config = json!({"containerd": {"defaultRuntimeName": default, "runtimes": runtimes}});
             of_containerd(&config.to_string())
         };
         assert_eq!(found("crun"), Some(Driver::Cgroupfs));

@@ -89,10 +89,7 @@ pub async fn run(deps: Arc<Dependencies>, tasks: Tasks) {
             && let Ok(Some(driver)) = Driver::reported(&deps.cri).await
             && driver != cgroups.driver
         {
-            tracing::warn!(
-                ?driver,
-                "restarting the node agent: the runtime's cgroup driver has changed"
-            );
+            tracing::warn!(?driver, "restarting the node agent: the runtime's cgroup driver has changed");
             tasks.end(Ok(())).await;
         }
     }
@@ -101,19 +98,13 @@ pub async fn run(deps: Arc<Dependencies>, tasks: Tasks) {
 impl Cgroups {
     /// Resets the limits of the `kubepods` cgroup and of the QoS classes' cgroups to the values that the agent has computed. `lower` says
     /// whether a memory or process limit that is already lower is kept.
-    pub(super) async fn restore_shared(
-        &self,
-        burstable_cpu_millis: i64,
-        lower: Lower,
-    ) -> Result<(), CgroupError> {
+    pub(super) async fn restore_shared(&self, burstable_cpu_millis: i64, lower: Lower) -> Result<(), CgroupError> {
         let _writing = self.writing.lock().await;
         let mut outcome = Ok(());
         for (cgroup, mut limits) in self.settings.shared_limits(burstable_cpu_millis) {
             let path = cgroup.path(self.driver);
             let is_lower = |limit: &Limit| match (*limit, self.tree.read(&path, *limit)) {
-                (Limit::Memory(own) | Limit::Pids(own), Some(found)) => {
-                    own.is_none_or(|own| found < own)
-                }
+                (Limit::Memory(own) | Limit::Pids(own), Some(found)) => own.is_none_or(|own| found < own),
                 _ => false,
             };
             limits.retain(|limit| lower == Lower::Raise || !is_lower(limit));
@@ -124,10 +115,7 @@ impl Cgroups {
 
     /// Resets the limits of each pod's cgroup to those that the pod should have. `pods` returns the pods, and is called while the lock for
     /// cgroup writes is held, so that no concurrent pod resize is undone.
-    pub(super) async fn restore_pods(
-        &self,
-        pods: impl FnOnce() -> Vec<Arc<Pod>>,
-    ) -> Result<(), CgroupError> {
+    pub(super) async fn restore_pods(&self, pods: impl FnOnce() -> Vec<Arc<Pod>>) -> Result<(), CgroupError> {
         let _writing = self.writing.lock().await;
         for pod in pods() {
             let cgroup = Cgroup::of(&pod);
@@ -149,12 +137,7 @@ impl Cgroups {
 
     /// Sets each limit of a cgroup that differs from its value in `limits`. A memory limit is not lowered if the cgroup uses so much memory
     /// that the kernel would kill a process at once, and an error is returned for it.
-    async fn restore(
-        &self,
-        cgroup: &Cgroup,
-        driver: Driver,
-        limits: Vec<Limit>,
-    ) -> Result<(), CgroupError> {
+    async fn restore(&self, cgroup: &Cgroup, driver: Driver, limits: Vec<Limit>) -> Result<(), CgroupError> {
         let (tree, path) = (&self.tree, cgroup.path(driver));
         let mut outcome = Ok(());
         let mut limits = self.expressible(driver, limits);

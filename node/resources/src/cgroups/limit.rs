@@ -51,10 +51,7 @@ impl Limit {
             // Weights are 1 to 10000 where shares are 2 to 262144.
             Limit::Shares(shares) if unified => Some(1 + shares.saturating_sub(2) * 9999 / 262_142),
             Limit::Shares(shares) => Some(shares),
-            Limit::Quota(value)
-            | Limit::Memory(value)
-            | Limit::MemoryHigh(value)
-            | Limit::Pids(value) => value,
+            Limit::Quota(value) | Limit::Memory(value) | Limit::MemoryHigh(value) | Limit::Pids(value) => value,
         }
     }
 
@@ -85,9 +82,7 @@ impl Limit {
     /// than the quotas of its containers.
     pub(super) fn rounded_for_systemd(self) -> Limit {
         match self {
-            Limit::Quota(Some(quota)) => {
-                Limit::Quota(Some(quota.next_multiple_of(PERIOD_US / 100)))
-            }
+            Limit::Quota(Some(quota)) => Limit::Quota(Some(quota.next_multiple_of(PERIOD_US / 100))),
             other => other,
         }
     }
@@ -98,10 +93,7 @@ impl Limit {
         match (self, unified) {
             (Limit::Shares(_), true) => ("CPUWeight", value),
             (Limit::Shares(_), false) => ("CPUShares", value),
-            (Limit::Quota(_), _) => (
-                "CPUQuotaPerSecUSec",
-                value.saturating_mul(1_000_000 / PERIOD_US),
-            ),
+            (Limit::Quota(_), _) => ("CPUQuotaPerSecUSec", value.saturating_mul(1_000_000 / PERIOD_US)),
             (Limit::Memory(_), true) => ("MemoryMax", value),
             (Limit::Memory(_), false) => ("MemoryLimit", value),
             (Limit::MemoryHigh(_), _) => ("MemoryHigh", value),
@@ -124,43 +116,13 @@ mod tests {
     fn limits_map_to_files_and_systemd_properties_of_cgroup_v1_and_v2() {
         let none = u64::MAX;
         for (limit, unified, line, property) in [
-            (
-                Limit::Shares(2048),
-                false,
-                "cpu.shares 2048",
-                ("CPUShares", 2048),
-            ),
-            (
-                Limit::Shares(2048),
-                true,
-                "cpu.weight 79",
-                ("CPUWeight", 79),
-            ),
+            (Limit::Shares(2048), false, "cpu.shares 2048", ("CPUShares", 2048)),
+            (Limit::Shares(2048), true, "cpu.weight 79", ("CPUWeight", 79)),
             (Limit::Shares(2), true, "cpu.weight 1", ("CPUWeight", 1)),
-            (
-                Limit::Quota(None),
-                false,
-                "cpu.cfs_quota_us -1",
-                ("CPUQuotaPerSecUSec", none),
-            ),
-            (
-                Limit::Quota(Some(5000)),
-                true,
-                "cpu.max 5000 100000",
-                ("CPUQuotaPerSecUSec", 50_000),
-            ),
-            (
-                Limit::Memory(None),
-                true,
-                "memory.max max",
-                ("MemoryMax", none),
-            ),
-            (
-                Limit::Memory(Some(7)),
-                false,
-                "memory.limit_in_bytes 7",
-                ("MemoryLimit", 7),
-            ),
+            (Limit::Quota(None), false, "cpu.cfs_quota_us -1", ("CPUQuotaPerSecUSec", none)),
+            (Limit::Quota(Some(5000)), true, "cpu.max 5000 100000", ("CPUQuotaPerSecUSec", 50_000)),
+            (Limit::Memory(None), true, "memory.max max", ("MemoryMax", none)),
+            (Limit::Memory(Some(7)), false, "memory.limit_in_bytes 7", ("MemoryLimit", 7)),
             (Limit::Pids(None), false, "pids.max max", ("TasksMax", none)),
         ] {
             let text = limit.text(unified);

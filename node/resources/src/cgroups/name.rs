@@ -9,11 +9,7 @@ use node_core::spec;
 
 use super::Driver;
 
-pub(super) const CLASSES: [QosClass; 3] = [
-    QosClass::Guaranteed,
-    QosClass::Burstable,
-    QosClass::BestEffort,
-];
+pub(super) const CLASSES: [QosClass; 3] = [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
 
 /// A cgroup that the agent manages.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,11 +82,7 @@ mod tests {
                 "/kubepods/poda-b",
                 "/kubepods.slice/kubepods-poda_b.slice",
             ),
-            (
-                Cgroup::Class(QosClass::BestEffort),
-                "/kubepods/besteffort",
-                "/kubepods.slice/kubepods-besteffort.slice",
-            ),
+            (Cgroup::Class(QosClass::BestEffort), "/kubepods/besteffort", "/kubepods.slice/kubepods-besteffort.slice"),
             (
                 Cgroup::Pod(QosClass::Burstable, "a-b".into()),
                 "/kubepods/burstable/poda-b",

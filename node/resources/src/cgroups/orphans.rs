@@ -17,17 +17,11 @@ impl Cgroups {
         suspects: &BTreeSet<String>,
     ) -> BTreeSet<String> {
         let (mut empty, mut in_use) = (BTreeSet::new(), BTreeSet::new());
-        let hierarchies = if self.tree.unified {
-            vec![self.tree.root.clone()]
-        } else {
-            subdirectories(&self.tree.root).collect()
-        };
-        let parents =
-            name::CLASSES.map(|class| Driver::ALL.map(|driver| Cgroup::Class(class).path(driver)));
+        let hierarchies =
+            if self.tree.unified { vec![self.tree.root.clone()] } else { subdirectories(&self.tree.root).collect() };
+        let parents = name::CLASSES.map(|class| Driver::ALL.map(|driver| Cgroup::Class(class).path(driver)));
         for parent in parents.as_flattened() {
-            let below = hierarchies
-                .iter()
-                .flat_map(|root| subdirectories(&root.join(&parent[1..])));
+            let below = hierarchies.iter().flat_map(|root| subdirectories(&root.join(&parent[1..])));
             for directory in below {
                 match pod_uid(&directory).filter(|uid| !is_known(uid)) {
                     Some(uid) if has_processes(&directory) => in_use.insert(uid),
@@ -77,15 +71,10 @@ mod tests {
             std::fs::create_dir_all(path).expect("a cgroup");
         }
         std::fs::write(paths[2].join("cgroup.procs"), "7\n").expect("a process");
-        let cgroups = Cgroups {
-            tree: Tree::at(root.path().into()),
-            ..Cgroups::detect(Driver::Cgroupfs)
-        };
+        let cgroups = Cgroups { tree: Tree::at(root.path().into()), ..Cgroups::detect(Driver::Cgroupfs) };
         let mut suspects = BTreeSet::new();
         for expected in [[true; 4], [false, true, true, true]] {
-            suspects = cgroups
-                .remove_orphans(|uid| uid == "known", &suspects)
-                .await;
+            suspects = cgroups.remove_orphans(|uid| uid == "known", &suspects).await;
             assert_eq!(paths.each_ref().map(|path| path.exists()), expected);
         }
         let slice = Path::new("kubepods-burstable-poda_b.slice");

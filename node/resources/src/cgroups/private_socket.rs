@@ -102,10 +102,7 @@ fn rejection(message: &[u8]) -> zbus::Result<CallError> {
     });
     let body = data(message.get(end.next_multiple_of(8)..).unwrap_or_default());
     let text = body.deserialize::<String>().map(|(text, _)| text);
-    Ok(CallError::Rejected {
-        name: name.unwrap_or_default(),
-        message: text.unwrap_or_default(),
-    })
+    Ok(CallError::Rejected { name: name.unwrap_or_default(), message: text.unwrap_or_default() })
 }
 
 #[cfg(test)]

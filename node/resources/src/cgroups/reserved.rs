@@ -49,10 +49,7 @@ impl Reserve {
         Reserve {
             cpu_millis: with(self.cpu_millis, other.cpu_millis),
             memory_bytes: with(self.memory_bytes, other.memory_bytes),
-            ephemeral_storage_bytes: with(
-                self.ephemeral_storage_bytes,
-                other.ephemeral_storage_bytes,
-            ),
+            ephemeral_storage_bytes: with(self.ephemeral_storage_bytes, other.ephemeral_storage_bytes),
             pids: with(self.pids, other.pids),
         }
     }
@@ -127,12 +124,7 @@ impl Reservations {
             // Pods that request no CPU still run when all of it is reserved.
             let is_too_much = reserved > capacity || reserved == capacity && resource != "cpu";
             if capacity > 0 && is_too_much {
-                return Err(OverReserved {
-                    resource,
-                    unit,
-                    reserved,
-                    capacity,
-                });
+                return Err(OverReserved { resource, unit, reserved, capacity });
             }
         }
         Ok(())
@@ -145,11 +137,7 @@ impl Reservations {
 /// Part of it is proportional to the machine's `capacity`. That part covers what grows with the number of pods: containerd's shims, and the
 /// objects in the store.
 fn default_memory(capacity: u64, is_master: bool) -> u64 {
-    let (base, percent, most) = if is_master {
-        (320 * MI, 8, 2048 * MI)
-    } else {
-        (192 * MI, 4, 1024 * MI)
-    };
+    let (base, percent, most) = if is_master { (320 * MI, 8, 2048 * MI) } else { (192 * MI, 4, 1024 * MI) };
     let bytes = (base + capacity / 100 * percent).min(most);
     bytes.min(capacity / 2) / MI * MI
 }
@@ -177,11 +165,7 @@ pub fn allocatable(machine: &Machine, config: &AgentConfig) -> (u64, u64, u64) {
         (machine.cpus * 1000).saturating_sub(reserve.cpu_millis),
         left(Signal::Memory, machine.memory_bytes, reserve.memory_bytes)
             .saturating_sub(machine.huge_pages.values().sum()),
-        left(
-            Signal::NodeFs,
-            machine.disk_bytes,
-            reserve.ephemeral_storage_bytes,
-        ),
+        left(Signal::NodeFs, machine.disk_bytes, reserve.ephemeral_storage_bytes),
     )
 }
 
@@ -192,38 +176,23 @@ mod tests {
     use super::*;
 
     fn machine(memory_mi: u64) -> Reserve {
-        Reserve {
-            cpu_millis: 2000,
-            memory_bytes: memory_mi * MI,
-            ephemeral_storage_bytes: 10_000 * MI,
-            pids: 32_768,
-        }
+        Reserve { cpu_millis: 2000, memory_bytes: memory_mi * MI, ephemeral_storage_bytes: 10_000 * MI, pids: 32_768 }
     }
 
     fn config(system: &[(&str, &str)], kube: &[(&str, &str)]) -> KubeletConfig {
         let reserved = |pairs: &[(&str, &str)]| {
-            let one = |(name, text): &(&str, &str)| {
-                (name.to_string(), Quantity::parse(text).expect("a quantity"))
-            };
+            let one = |(name, text): &(&str, &str)| (name.to_string(), Quantity::parse(text).expect("a quantity"));
             Reserved(pairs.iter().map(one).collect())
         };
-        KubeletConfig {
-            system_reserved: reserved(system),
-            kube_reserved: reserved(kube),
-            ..Default::default()
-        }
+        KubeletConfig { system_reserved: reserved(system), kube_reserved: reserved(kube), ..Default::default() }
     }
 
     /// Checks the default memory reservation for machines of several sizes against the table in docs/resources.md.
     #[test]
     fn default_reserved_memory_grows_with_the_machine_and_leaves_at_least_half_for_pods() {
-        for (memory, agent, master) in [
-            (256, 128, 128),
-            (1024, 232, 401),
-            (4096, 355, 647),
-            (16_384, 847, 1630),
-            (65_536, 1024, 2048),
-        ] {
+        for (memory, agent, master) in
+            [(256, 128, 128), (1024, 232, 401), (4096, 355, 647), (16_384, 847, 1630), (65_536, 1024, 2048)]
+        {
             let reserved = [false, true].map(|is_master| {
                 let found = Reservations::new(&config(&[], &[]), machine(memory), is_master);
                 assert_eq!(found.check(machine(memory)), Ok(()));
@@ -236,16 +205,9 @@ mod tests {
     #[test]
     fn resource_listed_in_system_reserved_or_kube_reserved_gets_no_default_reservation() {
         let total = |config| Reservations::new(&config, machine(1024), true).total();
-        let both = total(config(
-            &[("memory", "10Mi"), ("cpu", "100m")],
-            &[("cpu", "1"), ("ephemeral-storage", "1Gi")],
-        ));
-        let expected = Reserve {
-            cpu_millis: 1100,
-            memory_bytes: 10 * MI,
-            ephemeral_storage_bytes: 1024 * MI,
-            pids: DEFAULT_PIDS,
-        };
+        let both = total(config(&[("memory", "10Mi"), ("cpu", "100m")], &[("cpu", "1"), ("ephemeral-storage", "1Gi")]));
+        let expected =
+            Reserve { cpu_millis: 1100, memory_bytes: 10 * MI, ephemeral_storage_bytes: 1024 * MI, pids: DEFAULT_PIDS };
         assert_eq!(both, expected);
         let none = total(config(&[], &[("memory", "0"), ("pid", "0")]));
         assert_eq!(none, Reserve::default());

@@ -23,11 +23,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub(super) fn new(
-        config: &KubeletConfig,
-        capacity: Reserve,
-        reservations: Reservations,
-    ) -> Settings {
+    pub(super) fn new(config: &KubeletConfig, capacity: Reserve, reservations: Reservations) -> Settings {
         let left = capacity.without(reservations.total());
         let is_enforced = config.enforce_node_allocatable.iter().any(|e| e == "pods");
         // By default a pod that forks without end leaves the others half.
@@ -54,11 +50,7 @@ impl Settings {
             Limit::Pids(positive(all.pids)),
         ];
         let class = |class, millis| (Cgroup::Class(class), vec![shares(millis)]);
-        [
-            (Cgroup::Pods, of_all),
-            class(QosClass::Burstable, burstable_cpu_millis),
-            class(QosClass::BestEffort, 0),
-        ]
+        [(Cgroup::Pods, of_all), class(QosClass::Burstable, burstable_cpu_millis), class(QosClass::BestEffort, 0)]
     }
 
     /// Returns the limits of a pod's cgroup. A pod with exclusive CPUs gets no CPU quota, which would throttle it on CPUs that nobody else

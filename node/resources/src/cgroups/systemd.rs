@@ -21,10 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(25);
 const UNIT_EXISTS: &str = "org.freedesktop.systemd1.UnitExists";
 const NO_SUCH_UNIT: &str = "org.freedesktop.systemd1.NoSuchUnit";
 /// The systemd drop-in folders for `kubepods.slice`, and for all slices below it.
-const DROP_IN_FOLDERS: [&str; 2] = [
-    "/run/systemd/system/kubepods.slice.d",
-    "/run/systemd/system/kubepods-.slice.d",
-];
+const DROP_IN_FOLDERS: [&str; 2] = ["/run/systemd/system/kubepods.slice.d", "/run/systemd/system/kubepods-.slice.d"];
 
 type Properties = Vec<(&'static str, Variant<'static>)>;
 
@@ -94,12 +91,7 @@ fn properties(unified: bool, limits: &[Limit]) -> Properties {
     let accounting: &[&'static str] = if unified {
         &["MemoryAccounting", "TasksAccounting", "IOAccounting"]
     } else {
-        &[
-            "MemoryAccounting",
-            "TasksAccounting",
-            "BlockIOAccounting",
-            "CPUAccounting",
-        ]
+        &["MemoryAccounting", "TasksAccounting", "BlockIOAccounting", "CPUAccounting"]
     };
     let accounting = accounting.iter().map(|name| (*name, Variant::Bool(true)));
     let limits = limits.iter().map(|limit| limit.property(unified));
@@ -111,15 +103,9 @@ fn is(error: &CallError, wanted: &str) -> bool {
     matches!(error, CallError::Rejected { name, .. } if name == wanted)
 }
 
-async fn in_time(
-    slice: &str,
-    change: impl Future<Output = Result<(), CallError>>,
-) -> Result<(), CgroupError> {
+async fn in_time(slice: &str, change: impl Future<Output = Result<(), CallError>>) -> Result<(), CgroupError> {
     // Boxed: it would be part of every pod's worker.
     let outcome = tokio::time::timeout(TIMEOUT, Box::pin(change)).await;
     let outcome = outcome.unwrap_or_else(|late| Err(std::io::Error::from(late).into()));
-    outcome.map_err(|source| CgroupError::Systemd {
-        slice: slice.to_owned(),
-        source,
-    })
+    outcome.map_err(|source| CgroupError::Systemd { slice: slice.to_owned(), source })
 }

@@ -30,19 +30,13 @@ impl Node {
             ephemeral_storage_bytes: 0,
             pids: 100 * count,
         };
-        let reservations = Reservations {
-            kube: tenths(1),
-            ..Default::default()
-        };
+        let reservations = Reservations { kube: tenths(1), ..Default::default() };
         let cgroups = Cgroups {
             tree: Tree::at(root.path().into()),
             settings: Settings::new(config, tenths(10), reservations),
             ..Cgroups::detect(Driver::Cgroupfs)
         };
-        Node {
-            cgroups,
-            _root: root,
-        }
+        Node { cgroups, _root: root }
     }
 
     fn both() -> [Node; 2] {
@@ -78,19 +72,12 @@ fn pod(uid: &str, resources: Value) -> Arc<Pod> {
     Arc::new(serde_json::from_value(pod).unwrap())
 }
 
-const ALL_PODS: [Limit; 3] = [
-    Limit::Shares(1843),
-    Limit::Memory(Some(900 * MI)),
-    Limit::Pids(Some(900)),
-];
+const ALL_PODS: [Limit; 3] = [Limit::Shares(1843), Limit::Memory(Some(900 * MI)), Limit::Pids(Some(900))];
 
 #[tokio::test]
 async fn kubepods_cgroup_is_limited_to_the_unreserved_resources() {
     for node in Node::both() {
-        node.cgroups
-            .restore_shared(500, Lower::Raise)
-            .await
-            .unwrap();
+        node.cgroups.restore_shared(500, Lower::Raise).await.unwrap();
         node.assert_has("/kubepods", &ALL_PODS);
         node.assert_has("/kubepods/burstable", &[Limit::Shares(512)]);
         node.assert_has("/kubepods/besteffort", &[Limit::Shares(2)]);
@@ -130,12 +117,8 @@ async fn externally_raised_cgroup_limits_are_reset_but_a_lowered_kubepods_limit_
         let cgroups = &node.cgroups;
         let pod = pod("a", json!({"limits": {"cpu": "500m", "memory": "64Mi"}}));
         cgroups.create_pod(&pod).await.expect("a cgroup");
-        let of_pod = [
-            Limit::Shares(512),
-            Limit::Quota(Some(50_000)),
-            Limit::Memory(Some(64 * MI)),
-            Limit::Pids(Some(450)),
-        ];
+        let of_pod =
+            [Limit::Shares(512), Limit::Quota(Some(50_000)), Limit::Memory(Some(64 * MI)), Limit::Pids(Some(450))];
         node.assert_has("/kubepods/poda", &of_pod);
         let lifted = [Limit::Shares(9999), Limit::Quota(None), Limit::Memory(None)];
         node.change("/kubepods/poda", &lifted);
@@ -169,10 +152,7 @@ async fn existing_pod_keeps_its_cgroup_when_the_cgroup_driver_changes() {
         node.cgroups.create_pod(&old).await.expect("a cgroup");
         node.cgroups.driver = Driver::Systemd;
         assert_eq!(node.cgroups.pod_parent(&old), "/kubepods/besteffort/poda");
-        assert_eq!(
-            node.cgroups.pod_parent(&new),
-            "kubepods-besteffort-podb.slice"
-        );
+        assert_eq!(node.cgroups.pod_parent(&new), "kubepods-besteffort-podb.slice");
     }
 }
 
@@ -182,17 +162,12 @@ async fn pod_memory_is_throttled_only_with_a_throttling_factor_and_the_feature_g
     let spec = json!({"containers": [{"name": "c"}], "resources": resources});
     let pod = json!({"metadata": {"uid": "a"}, "spec": spec});
     let pod: Pod = serde_json::from_value(pod).unwrap();
-    for (factor, is_on, expected) in [
-        (None, true, None),
-        (Some(0.5), false, None),
-        (Some(0.5), true, Some("20971520")),
-    ] {
+    for (factor, is_on, expected) in [(None, true, None), (Some(0.5), false, None), (Some(0.5), true, Some("20971520"))]
+    {
         features::set(features::current().with(features::Gate::MemoryQoS, is_on));
         let mut node = Node::new(true, &KubeletConfig::default());
-        node.cgroups.throttling = factor.map(|factor| node_core::requirements::Throttling {
-            factor,
-            node_bytes: 900 * MI,
-        });
+        node.cgroups.throttling =
+            factor.map(|factor| node_core::requirements::Throttling { factor, node_bytes: 900 * MI });
         node.cgroups.create_pod(&pod).await.expect("a cgroup");
         let directory = node.cgroups.directory("memory", "/kubepods/burstable/poda");
         assert!(directory.is_dir());

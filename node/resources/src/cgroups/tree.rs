@@ -30,17 +30,9 @@ impl Tree {
         let listed = std::fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
         let unified = !listed.trim().is_empty();
         let is_there = |name: &&str| {
-            if unified {
-                listed.split_whitespace().any(|has| has == *name)
-            } else {
-                root.join(name).is_dir()
-            }
+            if unified { listed.split_whitespace().any(|has| has == *name) } else { root.join(name).is_dir() }
         };
-        Tree {
-            controllers: CONTROLLERS.into_iter().filter(is_there).collect(),
-            root,
-            unified,
-        }
+        Tree { controllers: CONTROLLERS.into_iter().filter(is_there).collect(), root, unified }
     }
 
     pub(super) fn supports(&self, limit: Limit) -> bool {
@@ -49,11 +41,7 @@ impl Tree {
 
     pub(super) fn directory(&self, controller: &str, path: &str) -> PathBuf {
         let below = path.trim_start_matches('/');
-        if self.unified {
-            self.root.join(below)
-        } else {
-            self.root.join(controller).join(below)
-        }
+        if self.unified { self.root.join(below) } else { self.root.join(controller).join(below) }
     }
 
     pub(super) fn exists(&self, path: &str) -> bool {
@@ -72,11 +60,7 @@ impl Tree {
 
     /// Returns a cgroup's memory usage in bytes, including the page cache.
     pub(super) fn memory_usage(&self, path: &str) -> Option<u64> {
-        let file = if self.unified {
-            "memory.current"
-        } else {
-            "memory.usage_in_bytes"
-        };
+        let file = if self.unified { "memory.current" } else { "memory.usage_in_bytes" };
         let text = std::fs::read_to_string(self.directory("memory", path).join(file)).ok()?;
         text.trim().parse().ok()
     }
@@ -141,10 +125,7 @@ impl Tree {
 }
 
 fn failed(path: &Path) -> impl FnOnce(io::Error) -> CgroupError {
-    move |source| CgroupError::File {
-        path: path.to_owned(),
-        source,
-    }
+    move |source| CgroupError::File { path: path.to_owned(), source }
 }
 
 pub(super) fn subdirectories(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {

@@ -38,14 +38,6 @@ pub fn read(path: &Path) -> Assignments {
 }
 
 pub fn write(path: &Path, shared_pool: CpuSet, entries: Assignments) -> io::Result<()> {
-    let checkpoint = Checkpoint {
-        policy_name: "static".into(),
-        default_cpu_set: shared_pool,
-        entries,
-    };
-    Ok(atomic_file::write(
-        path,
-        serde_json::to_vec(&checkpoint)?,
-        0o644,
-    )?)
+    let checkpoint = Checkpoint { policy_name: "static".into(), default_cpu_set: shared_pool, entries };
+    Ok(atomic_file::write(path, serde_json::to_vec(&checkpoint)?, 0o644)?)
 }

@@ -125,12 +125,7 @@ mod tests {
 
     #[test]
     fn cpu_lists_are_parsed_and_formatted_as_the_kernel_does() {
-        for (text, normal) in [
-            ("\n", ""),
-            ("3", "3"),
-            ("8, 0-2,3\n", "0-3,8"),
-            ("1,2", "1-2"),
-        ] {
+        for (text, normal) in [("\n", ""), ("3", "3"), ("8, 0-2,3\n", "0-3,8"), ("1,2", "1-2")] {
             assert_eq!(text.parse::<CpuSet>().expect(text).to_string(), normal);
         }
         for text in ["a", "2-1", "1,,2", "-1", "0-4000000000"] {

@@ -25,18 +25,12 @@ pub enum AdmitError {
         "Allocate failed due to not enough cpus available to satisfy request: requested={requested}, available={available}, which is unexpected"
     )]
     NotEnough { requested: usize, available: usize },
-    #[error(
-        "SMT Alignment Error: requested {requested} cpus not multiple cpus per core = {per_core}"
-    )]
+    #[error("SMT Alignment Error: requested {requested} cpus not multiple cpus per core = {per_core}")]
     PartialCore { requested: usize, per_core: usize },
     #[error(
         "SMT Alignment Error: not enough free physical CPUs: available physical CPUs = {available}, requested CPUs = {requested}, CPUs per core = {per_core}"
     )]
-    NotEnoughCores {
-        requested: usize,
-        available: usize,
-        per_core: usize,
-    },
+    NotEnoughCores { requested: usize, available: usize, per_core: usize },
 }
 
 impl AdmitError {
@@ -44,9 +38,7 @@ impl AdmitError {
     pub fn reason(&self) -> &'static str {
         match self {
             AdmitError::NotEnough { .. } => "UnexpectedAdmissionError",
-            AdmitError::PartialCore { .. } | AdmitError::NotEnoughCores { .. } => {
-                "SMTAlignmentError"
-            }
+            AdmitError::PartialCore { .. } | AdmitError::NotEnoughCores { .. } => "SMTAlignmentError",
         }
     }
 }
@@ -67,9 +59,7 @@ pub(super) fn wanted(pod: &Pod) -> Vec<(&Container, usize)> {
     if lists.flatten().any(|list| !list.is_empty()) || qos_class(pod) != QosClass::Guaranteed {
         return Vec::new();
     }
-    let containers = spec::init_containers(pod)
-        .iter()
-        .chain(spec::containers(pod));
+    let containers = spec::init_containers(pod).iter().chain(spec::containers(pod));
     let whole = containers.filter_map(|container| {
         let millis = usize::try_from(milli(&request(container, "cpu")?)).ok()?;
         (millis > 0 && millis.is_multiple_of(1000)).then_some((container, millis / 1000))
@@ -102,16 +92,11 @@ impl StaticPolicy {
     }
 
     /// Chooses the exclusive CPUs for a pod's containers. The pod keeps its current CPUs if they still match its requests.
-    pub(super) fn assign(
-        &self,
-        pod: &Pod,
-        assignments: &Assignments,
-    ) -> Result<Assignment, AdmitError> {
+    pub(super) fn assign(&self, pod: &Pod, assignments: &Assignments) -> Result<Assignment, AdmitError> {
         let wanted = wanted(pod);
         let had = assignments.get(spec::uid(pod)).cloned().unwrap_or_default();
-        let has = |(container, count): &(&Container, usize)| {
-            had.get(&container.name).is_some_and(|c| c.len() == *count)
-        };
+        let has =
+            |(container, count): &(&Container, usize)| had.get(&container.name).is_some_and(|c| c.len() == *count);
         if had.len() == wanted.len() && wanted.iter().all(has) {
             return Ok(had);
         }
@@ -122,50 +107,29 @@ impl StaticPolicy {
         for (container, count) in wanted {
             let cpus = self.take(&reusable, &free, count)?;
             free = &free - &cpus;
-            let is_init = spec::init_containers(pod)
-                .iter()
-                .any(|c| c.name == container.name);
-            reusable = if is_init && !spec::is_sidecar(container) {
-                &reusable | &cpus
-            } else {
-                &reusable - &cpus
-            };
+            let is_init = spec::init_containers(pod).iter().any(|c| c.name == container.name);
+            reusable = if is_init && !spec::is_sidecar(container) { &reusable | &cpus } else { &reusable - &cpus };
             assignment.insert(container.name.clone(), cpus);
         }
         Ok(assignment)
     }
 
-    fn take(
-        &self,
-        reusable: &CpuSet,
-        free: &CpuSet,
-        requested: usize,
-    ) -> Result<CpuSet, AdmitError> {
+    fn take(&self, reusable: &CpuSet, free: &CpuSet, requested: usize) -> Result<CpuSet, AdmitError> {
         let topology = &self.topology;
         let take = |free: &CpuSet| match requested.checked_sub(reusable.len()) {
             Some(more) => Some(reusable | &topology.take(free, more)?),
             None => topology.take(reusable, requested),
         };
         if !self.options.full_pcpus_only {
-            return take(free).ok_or(AdmitError::NotEnough {
-                requested,
-                available: free.len() + reusable.len(),
-            });
+            return take(free).ok_or(AdmitError::NotEnough { requested, available: free.len() + reusable.len() });
         }
         let per_core = topology.cpus_per_core();
         if !requested.is_multiple_of(per_core) {
-            return Err(AdmitError::PartialCore {
-                requested,
-                per_core,
-            });
+            return Err(AdmitError::PartialCore { requested, per_core });
         }
         let free = topology.whole_cores(free);
         let whole = take(&free).filter(|cpus| topology.whole_cores(cpus) == *cpus);
-        whole.ok_or(AdmitError::NotEnoughCores {
-            requested,
-            available: free.len() + reusable.len(),
-            per_core,
-        })
+        whole.ok_or(AdmitError::NotEnoughCores { requested, available: free.len() + reusable.len(), per_core })
     }
 
     /// Removes a pod from the CPU `assignments` that were loaded from a checkpoint if its CPUs no longer exist, are reserved, or belong to

@@ -19,25 +19,14 @@ fn set(text: &str) -> CpuSet {
 fn machine(sockets: u32, cores_per_socket: u32, threads: u32) -> Topology {
     let cores = sockets * cores_per_socket;
     Topology::new((0..cores * threads).map(|cpu| {
-        let place = Place {
-            numa_node: cpu % sockets,
-            socket: cpu % sockets,
-            core: cpu % cores,
-        };
+        let place = Place { numa_node: cpu % sockets, socket: cpu % sockets, core: cpu % cores };
         (cpu, place)
     }))
 }
 
 fn policy(topology: Topology, reserved: &str, full: bool, strict: bool) -> StaticPolicy {
-    let options = CpuManagerPolicyOptions {
-        full_pcpus_only: full,
-        strict_cpu_reservation: strict,
-    };
-    StaticPolicy {
-        topology,
-        reserved: set(reserved),
-        options,
-    }
+    let options = CpuManagerPolicyOptions { full_pcpus_only: full, strict_cpu_reservation: strict };
+    StaticPolicy { topology, reserved: set(reserved), options }
 }
 
 fn manager(policy: &StaticPolicy, directory: &Path) -> CpuManager {
@@ -51,14 +40,11 @@ fn pod(uid: &str, init: &[(u32, bool)], containers: &[u32]) -> Pod {
         let amounts = json!({"cpu": format!("{millis}m"), "memory": "1Mi"});
         json!({"name": name, "resources": {"limits": amounts, "requests": amounts}})
     };
-    let init = init
-        .iter()
-        .enumerate()
-        .map(|(index, (millis, is_sidecar))| {
-            let mut one = container(format!("i{index}"), *millis);
-            one["restartPolicy"] = is_sidecar.then_some("Always").into();
-            one
-        });
+    let init = init.iter().enumerate().map(|(index, (millis, is_sidecar))| {
+        let mut one = container(format!("i{index}"), *millis);
+        one["restartPolicy"] = is_sidecar.then_some("Always").into();
+        one
+    });
     let containers = containers.iter().enumerate();
     let containers = containers.map(|(index, millis)| container(format!("c{index}"), *millis));
     let (init, containers): (Vec<_>, Vec<_>) = (init.collect(), containers.collect());
@@ -97,11 +83,7 @@ fn cpu_topology_is_read_from_sysfs() {
         std::fs::create_dir_all(&directory).unwrap();
         let siblings = format!("{},{}\n", cpu % 4, cpu % 4 + 4);
         std::fs::write(directory.join("thread_siblings_list"), siblings).unwrap();
-        std::fs::write(
-            directory.join("physical_package_id"),
-            format!("{}\n", cpu % 2),
-        )
-        .unwrap();
+        std::fs::write(directory.join("physical_package_id"), format!("{}\n", cpu % 2)).unwrap();
     }
     let topology = Topology::read(sysfs.path(), &set("0-8"));
     assert_eq!(topology.whole_cores(&set("0-4,8")), set("0,4,8"));
@@ -124,10 +106,7 @@ fn only_containers_of_guaranteed_pods_that_request_whole_cpus_get_exclusive_cpus
 #[test]
 fn containers_reuse_the_cpus_of_init_containers_but_not_of_sidecars() {
     let directory = tempfile::tempdir().unwrap();
-    let manager = manager(
-        &policy(machine(1, 4, 2), "0", false, false),
-        directory.path(),
-    );
+    let manager = manager(&policy(machine(1, 4, 2), "0", false, false), directory.path());
     manager.add(&pod("a", &[(4000, false), (2000, true)], &[2000, 500]));
     let found = ["i0", "i1", "c0", "c1"].map(|name| cpus(&manager, "a", name));
     assert_eq!(found, ["1-2,5-6", "1,5", "2,6", "0,3-4,7"]);
@@ -143,10 +122,7 @@ fn containers_reuse_the_cpus_of_init_containers_but_not_of_sidecars() {
 #[test]
 fn cpu_manager_policy_options_assign_whole_cores_and_keep_pods_off_reserved_cpus() {
     let directory = tempfile::tempdir().unwrap();
-    let manager = manager(
-        &policy(machine(1, 4, 2), "0-1", true, true),
-        directory.path(),
-    );
+    let manager = manager(&policy(machine(1, 4, 2), "0-1", true, true), directory.path());
     for millis in [1000, 6000] {
         let error = manager.admit(&pod("a", &[], &[millis])).unwrap_err();
         assert_eq!(error.reason(), "SMTAlignmentError");
@@ -159,12 +135,7 @@ fn cpu_manager_policy_options_assign_whole_cores_and_keep_pods_off_reserved_cpus
 #[test]
 fn unusable_cpu_manager_checkpoint_only_causes_cpus_to_be_reassigned() {
     let directory = tempfile::tempdir().unwrap();
-    let reserving = |cpus| {
-        manager(
-            &policy(machine(1, 4, 1), cpus, false, false),
-            directory.path(),
-        )
-    };
+    let reserving = |cpus| manager(&policy(machine(1, 4, 1), cpus, false, false), directory.path());
     let pods = ["a", "b"].map(|uid| pod(uid, &[], &[1000]));
     let run = |manager: CpuManager| {
         pods.iter().for_each(|pod| manager.add(pod));

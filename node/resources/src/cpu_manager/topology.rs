@@ -10,10 +10,7 @@ use super::CpuSet;
 
 const SYSFS: &str = "/sys/devices/system";
 /// The files that list the CPUs of the root cgroup, in cgroup v2 and v1. In a container, they list fewer CPUs than the machine has.
-const ROOT_CPUSETS: [&str; 2] = [
-    "/sys/fs/cgroup/cpuset.cpus.effective",
-    "/sys/fs/cgroup/cpuset/cpuset.cpus",
-];
+const ROOT_CPUSETS: [&str; 2] = ["/sys/fs/cgroup/cpuset.cpus.effective", "/sys/fs/cgroup/cpuset/cpuset.cpus"];
 
 /// The CPUs that containers can run on.
 pub(crate) fn usable_cpus() -> CpuSet {
@@ -57,12 +54,7 @@ impl Topology {
     /// Reads the topology of `cpus` from sysfs. Where sysfs lacks the data, one socket without hyper-threads is assumed.
     pub(super) fn read(sysfs: &Path, cpus: &CpuSet) -> Topology {
         let nodes = read_list(&sysfs.join("node/online")).unwrap_or_default();
-        let of_node = |node| {
-            Some((
-                node,
-                read_list(&sysfs.join(format!("node/node{node}/cpulist")))?,
-            ))
-        };
+        let of_node = |node| Some((node, read_list(&sysfs.join(format!("node/node{node}/cpulist")))?));
         let nodes: Vec<(u32, CpuSet)> = nodes.iter().filter_map(of_node).collect();
         Topology::new(cpus.iter().map(|cpu| {
             let directory = sysfs.join(format!("cpu/cpu{cpu}/topology"));
@@ -91,10 +83,7 @@ impl Topology {
         if outer.len() > inner.len() {
             std::mem::swap(&mut outer, &mut inner);
         }
-        Topology {
-            cpus: places.iter().map(|(cpu, _)| *cpu).collect(),
-            levels: [outer, inner, partition(|p| p.core)],
-        }
+        Topology { cpus: places.iter().map(|(cpu, _)| *cpu).collect(), levels: [outer, inner, partition(|p| p.core)] }
     }
 
     fn cores(&self) -> &[CpuSet] {

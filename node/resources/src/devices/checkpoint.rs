@@ -28,8 +28,7 @@ impl Checkpoint {
     /// Loads the device state from the checkpoint file. If the file was written before the last reboot, `after_reboot` is applied to the
     /// state. If the file is unreadable, the result is the default state.
     pub(super) fn load<T: DeserializeOwned + Default>(&self, after_reboot: fn(&mut T)) -> T {
-        let read =
-            || -> io::Result<File<T>> { Ok(serde_json::from_slice(&std::fs::read(&self.path)?)?) };
+        let read = || -> io::Result<File<T>> { Ok(serde_json::from_slice(&std::fs::read(&self.path)?)?) };
         match read() {
             Ok(File { boot_id, mut state }) => {
                 if boot_id != self.boot_id {

@@ -44,33 +44,21 @@ pub enum ClaimError {
     #[error("pod \"{0}\": ResourceClaim not created yet")]
     NotCreated(String),
     #[error("fetch ResourceClaim {claim}: {}", api::message(source))]
-    Fetch {
-        claim: String,
-        source: Box<kube::Error>,
-    },
+    Fetch { claim: String, source: Box<kube::Error> },
     #[error("ResourceClaim {claim} was not created for Pod {pod} (Pod is not owner)")]
     NotOwner { claim: String, pod: String },
     #[error("pod {pod} is not allowed to use ResourceClaim {claim}")]
     NotReserved { pod: String, claim: String },
     #[error("ResourceClaim {0}: not allocated")]
     NotAllocated(String),
-    #[error(
-        "device {device} is still prepared for ResourceClaim {claim} (previous pod force-deleted?)"
-    )]
+    #[error("device {device} is still prepared for ResourceClaim {claim} (previous pod force-deleted?)")]
     InUse { device: String, claim: String },
     #[error("DRA driver {0} is not registered")]
     NotRegistered(String),
     #[error("{method}: {}", describe(status))]
-    Rpc {
-        method: &'static str,
-        status: Box<Status>,
-    },
+    Rpc { method: &'static str, status: Box<Status> },
     #[error("{method} failed for ResourceClaim {claim}: {message}")]
-    Driver {
-        method: &'static str,
-        claim: String,
-        message: String,
-    },
+    Driver { method: &'static str, claim: String, message: String },
     #[error("{method} skipped ResourceClaim {claim}")]
     Skipped { method: &'static str, claim: String },
     #[error(transparent)]
@@ -86,16 +74,8 @@ pub(super) struct Dra {
 }
 
 impl Dra {
-    pub(super) fn load(
-        directory: &Path,
-        boot_id: &str,
-        client: kube::Client,
-        changes: watch::Sender<()>,
-    ) -> Dra {
-        let checkpoint = Checkpoint {
-            path: directory.join(CHECKPOINT),
-            boot_id: boot_id.into(),
-        };
+    pub(super) fn load(directory: &Path, boot_id: &str, client: kube::Client, changes: watch::Sender<()>) -> Dra {
+        let checkpoint = Checkpoint { path: directory.join(CHECKPOINT), boot_id: boot_id.into() };
         Dra {
             client,
             drivers: Arc::new(Drivers::new(changes)),
@@ -129,13 +109,10 @@ impl Dra {
             if self.claims.lock().find(uid, reference.name).is_some() {
                 continue;
             }
-            let api: Api<ResourceClaim> =
-                Api::namespaced(self.client.clone(), spec::namespace(pod));
+            let api: Api<ResourceClaim> = Api::namespaced(self.client.clone(), spec::namespace(pod));
             let object = api.get(reference.name).await;
-            let object = object.map_err(|error| ClaimError::Fetch {
-                claim: reference.name.into(),
-                source: Box::new(error),
-            })?;
+            let object =
+                object.map_err(|error| ClaimError::Fetch { claim: reference.name.into(), source: Box::new(error) })?;
             reference.check(pod, &object)?;
             let claim = Claim::of(&object)?;
             for driver in claim.drivers.keys() {
@@ -232,16 +209,10 @@ impl Dra {
 
     /// Returns each of the container's claim references with the devices that are prepared for it. Each device comes with the name of its
     /// driver.
-    pub(super) fn devices<'a>(
-        &self,
-        pod: &'a Pod,
-        container: &'a Container,
-    ) -> Vec<(Use<'a>, Vec<(String, Device)>)> {
+    pub(super) fn devices<'a>(&self, pod: &'a Pod, container: &'a Container) -> Vec<(Use<'a>, Vec<(String, Device)>)> {
         let claims = self.claims.lock();
         let devices = |used: Use<'a>| {
-            let devices = claims
-                .find(spec::uid(pod), used.claim)?
-                .devices(used.request);
+            let devices = claims.find(spec::uid(pod), used.claim)?.devices(used.request);
             Some((used, devices))
         };
         let uses = references::of_container(pod, container);
@@ -260,10 +231,7 @@ impl Dra {
             let mut resources: Vec<ResourceHealth> = Vec::new();
             for (driver, device) in devices {
                 let health = self.drivers.health(&driver, &device);
-                if resources
-                    .iter()
-                    .all(|r| r.resource_id != health.resource_id)
-                {
+                if resources.iter().all(|r| r.resource_id != health.resource_id) {
                     resources.push(health);
                 }
             }
@@ -286,10 +254,7 @@ async fn lock_all(claims: &[Claim]) -> Vec<tokio::sync::MutexGuard<'_, ()>> {
 }
 
 /// Groups claims by the drivers that have to be called for them.
-fn by_driver(
-    claims: &[Claim],
-    drivers: impl Fn(&Claim) -> Vec<String>,
-) -> BTreeMap<String, Vec<&Claim>> {
+fn by_driver(claims: &[Claim], drivers: impl Fn(&Claim) -> Vec<String>) -> BTreeMap<String, Vec<&Claim>> {
     let mut batches = BTreeMap::<_, Vec<_>>::new();
     for claim in claims {
         for driver in drivers(claim) {

@@ -58,10 +58,7 @@ pub enum AllocateError {
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
     #[error("device plugin {method} rpc failed with err: {}", describe(status))]
-    Rpc {
-        method: &'static str,
-        status: Box<Status>,
-    },
+    Rpc { method: &'static str, status: Box<Status> },
     #[error("no containers return in allocation response")]
     EmptyResponse,
     #[error(transparent)]
@@ -88,11 +85,7 @@ fn just_now() -> Option<Instant> {
 
 impl Default for Resource {
     fn default() -> Self {
-        Resource {
-            endpoint: None,
-            devices: BTreeMap::new(),
-            gone_since: just_now(),
-        }
+        Resource { endpoint: None, devices: BTreeMap::new(), gone_since: just_now() }
     }
 }
 
@@ -156,12 +149,7 @@ impl State {
             let count = usize::try_from(value(quantity)).unwrap_or(0);
             let is_ours = self.resources.contains_key(resource) && !is_backed_by_dra(pod, resource);
             if is_ours && count > 0 {
-                let request = Request {
-                    pod,
-                    container: &container.name,
-                    resource,
-                    count,
-                };
+                let request = Request { pod, container: &container.name, resource, count };
                 self.assignments.of_request(request);
                 requests.push(request);
             }
@@ -195,10 +183,7 @@ pub(super) struct DevicePlugins {
 
 impl DevicePlugins {
     pub(super) fn load(directory: &Path, boot_id: &str, changes: watch::Sender<()>) -> Self {
-        let checkpoint = Checkpoint {
-            path: directory.join(CHECKPOINT),
-            boot_id: boot_id.into(),
-        };
+        let checkpoint = Checkpoint { path: directory.join(CHECKPOINT), boot_id: boot_id.into() };
         let state = checkpoint.load(|state: &mut State| state.assignments.forget_responses());
         DevicePlugins {
             capacities: watch::Sender::new(state.capacities()),
@@ -347,11 +332,7 @@ impl DevicePlugins {
 
     /// Returns the settings that the device plugins add to a container that is about to start. As with a kubelet, a container can restart
     /// even while its plugin is not running.
-    pub(super) async fn pre_start(
-        &self,
-        pod: &Pod,
-        container: &Container,
-    ) -> Result<RunOptions, AllocateError> {
+    pub(super) async fn pre_start(&self, pod: &Pod, container: &Container) -> Result<RunOptions, AllocateError> {
         let mut options = RunOptions::default();
         let requests = self.state.lock().requests(pod, container);
         for request in requests {
@@ -381,11 +362,7 @@ impl DevicePlugins {
     }
 
     /// Returns the ids of the devices that are assigned to a container, keyed by resource name.
-    pub(super) fn device_ids(
-        &self,
-        uid: &str,
-        container: &str,
-    ) -> BTreeMap<String, BTreeSet<String>> {
+    pub(super) fn device_ids(&self, uid: &str, container: &str) -> BTreeMap<String, BTreeSet<String>> {
         let state = self.state.lock();
         let all = state.assignments.of_container(uid, container);
         let all = all.into_iter().flatten().filter(|(_, a)| !a.ids.is_empty());
@@ -401,10 +378,7 @@ impl DevicePlugins {
 
     pub(super) fn numa_nodes(&self, resource: &str, id: &str) -> Vec<i64> {
         let state = self.state.lock();
-        let device = state
-            .resources
-            .get(resource)
-            .and_then(|r| r.devices.get(id));
+        let device = state.resources.get(resource).and_then(|r| r.devices.get(id));
         let topology = device.and_then(|device| device.topology.as_ref());
         let nodes = topology.into_iter().flat_map(|topology| &topology.nodes);
         nodes.map(|node| node.id).collect()

@@ -13,9 +13,7 @@ use node_runtime::plugin_manager::socket;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use xebec_proto::podresources as pb;
-use xebec_proto::podresources::pod_resources_lister_server::{
-    PodResourcesLister, PodResourcesListerServer,
-};
+use xebec_proto::podresources::pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer};
 
 use crate::devices::Dependencies;
 
@@ -30,11 +28,7 @@ struct Lister {
 /// Serves the pod-resources API. Returns only if the socket fails or is removed.
 pub(super) async fn serve(deps: Arc<Dependencies>, pods: Arc<dyn PodSet>) {
     let path = deps.volumes.kubelet_dir().pod_resources().join(SOCKET);
-    let routes = Routes::new(PodResourcesListerServer::new(Lister {
-        deps,
-        pods,
-        rate_limit: RateLimit::default(),
-    }));
+    let routes = Routes::new(PodResourcesListerServer::new(Lister { deps, pods, rate_limit: RateLimit::default() }));
     if let Err(error) = socket::serve(&path, routes).await {
         tracing::warn!(%error, path = %path.display(), "failed to serve the pod-resources socket");
     }
@@ -125,9 +119,7 @@ impl PodResourcesLister for Lister {
     ) -> Result<Response<pb::ListPodResourcesResponse>, Status> {
         self.admit()?;
         let pod_resources = self.pods.active().iter().map(|p| self.pod(p)).collect();
-        Ok(Response::new(pb::ListPodResourcesResponse {
-            pod_resources,
-        }))
+        Ok(Response::new(pb::ListPodResourcesResponse { pod_resources }))
     }
 
     async fn get_allocatable_resources(
@@ -147,10 +139,7 @@ impl PodResourcesLister for Lister {
         request: Request<pb::GetPodResourcesRequest>,
     ) -> Result<Response<pb::GetPodResourcesResponse>, Status> {
         self.admit()?;
-        let (name, namespace) = (
-            &request.get_ref().pod_name,
-            &request.get_ref().pod_namespace,
-        );
+        let (name, namespace) = (&request.get_ref().pod_name, &request.get_ref().pod_namespace);
         let Some(pod) = self.pods.find(namespace, name) else {
             let message = format!("pod {name} in namespace {namespace} not found");
             return Err(Status::unknown(message));

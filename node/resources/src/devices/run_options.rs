@@ -44,23 +44,17 @@ pub struct NoCdi {
 
 impl From<ContainerAllocateResponse> for RunOptions {
     fn from(response: ContainerAllocateResponse) -> Self {
-        let mut options = RunOptions {
-            envs: response.envs,
-            annotations: response.annotations,
-            ..RunOptions::default()
-        };
+        let mut options =
+            RunOptions { envs: response.envs, annotations: response.annotations, ..RunOptions::default() };
         for mount in response.mounts {
-            options.mounts.entry(mount.container_path).or_insert(Mount {
-                host_path: mount.host_path,
-                read_only: mount.read_only,
-            });
+            options
+                .mounts
+                .entry(mount.container_path)
+                .or_insert(Mount { host_path: mount.host_path, read_only: mount.read_only });
         }
         for device in response.devices {
             let entry = options.device_nodes.entry(device.container_path);
-            entry.or_insert(DeviceNode {
-                host_path: device.host_path,
-                permissions: device.permissions,
-            });
+            entry.or_insert(DeviceNode { host_path: device.host_path, permissions: device.permissions });
         }
         options.add_cdi_devices(response.cdi_devices.into_iter().map(|device| device.name));
         options
@@ -91,17 +85,10 @@ impl RunOptions {
 
     /// Returns an error if the container needs CDI devices and the runtime does not support them. CRI has no feature flag for CDI, so
     /// runtimes other than containerd are assumed to have it.
-    pub(super) fn check_cdi(
-        &self,
-        version: &cri::VersionResponse,
-        status: &cri::StatusResponse,
-    ) -> Result<(), NoCdi> {
+    pub(super) fn check_cdi(&self, version: &cri::VersionResponse, status: &cri::StatusResponse) -> Result<(), NoCdi> {
         let number = version.runtime_version.trim_start_matches('v');
         let mut parts = number.split('.').map(|part| part.parse::<u32>().ok());
-        let is_old = matches!(
-            (parts.next().flatten(), parts.next().flatten()),
-            (Some(1), Some(..7))
-        );
+        let is_old = matches!((parts.next().flatten(), parts.next().flatten()), (Some(1), Some(..7)));
         let config = status.info.get("config");
         let config = config.and_then(|text| serde_json::from_str::<serde_json::Value>(text).ok());
         let is_off = config.is_some_and(|config| config["enableCDI"] == false);
@@ -110,11 +97,7 @@ impl RunOptions {
             ("containerd", _, true) => "has CDI turned off; set enable_cdi in its configuration",
             _ => return Ok(()),
         };
-        Err(NoCdi {
-            devices: self.cdi_devices.join(", "),
-            version: number.into(),
-            cause,
-        })
+        Err(NoCdi { devices: self.cdi_devices.join(", "), version: number.into(), cause })
     }
 
     /// Inserts the devices' environment variables into `environment` before the container's own variables, so that the container's command
@@ -168,19 +151,13 @@ mod tests {
         RunOptions::from(ContainerAllocateResponse {
             envs: pairs.clone().into(),
             annotations: pairs.into(),
-            mounts: vec![pb::Mount {
-                container_path: "/lib".into(),
-                host_path: plugin.into(),
-                read_only: true,
-            }],
+            mounts: vec![pb::Mount { container_path: "/lib".into(), host_path: plugin.into(), read_only: true }],
             devices: vec![pb::DeviceSpec {
                 container_path: format!("/dev/{plugin}"),
                 host_path: "/dev/null".into(),
                 permissions: "rw".into(),
             }],
-            cdi_devices: vec![pb::CdiDevice {
-                name: "example.com/gpu=0".into(),
-            }],
+            cdi_devices: vec![pb::CdiDevice { name: "example.com/gpu=0".into() }],
         })
     }
 
@@ -192,10 +169,7 @@ mod tests {
         let mut environment = vec![pair("own", "spec")];
         options.add_environment(&mut environment);
         assert_eq!(environment, [pair("shared", "a"), pair("own", "spec")]);
-        let mut config = cri::ContainerConfig {
-            annotations: [pair("own", "spec")].into(),
-            ..Default::default()
-        };
+        let mut config = cri::ContainerConfig { annotations: [pair("own", "spec")].into(), ..Default::default() };
         options.apply(&mut config);
         assert_eq!(config.annotations, environment.into_iter().collect());
         let mounts: Vec<_> = config.mounts.iter().map(|m| &m.host_path).collect();
@@ -211,10 +185,7 @@ mod tests {
                 runtime_version: version.into(),
                 ..Default::default()
             };
-            let status = cri::StatusResponse {
-                info: [("config".into(), config.into())].into(),
-                ..Default::default()
-            };
+            let status = cri::StatusResponse { info: [("config".into(), config.into())].into(), ..Default::default() };
             let checked = response("a").check_cdi(&version, &status);
             checked.map_or_else(|error| error.to_string(), |()| String::new())
         };

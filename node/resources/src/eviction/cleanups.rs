@@ -25,9 +25,8 @@ pub(super) fn will_end(
     now: Instant,
     is_running: impl Fn(&str) -> bool,
 ) -> bool {
-    let running = cleanups.iter().filter(|(uid, one)| {
-        one.signal == shortage.signal && now < one.deadline && is_running(uid)
-    });
+    let running =
+        cleanups.iter().filter(|(uid, one)| one.signal == shortage.signal && now < one.deadline && is_running(uid));
     let pending: u64 = running.map(|(_, one)| one.used).sum();
     pending > 0 && shortage.available.saturating_add(pending) >= shortage.threshold
 }

@@ -41,11 +41,7 @@ pub(super) struct Evictor {
 
 impl Evictor {
     pub(super) fn new(deps: Arc<Dependencies>, pods: Arc<dyn PodSet>) -> Evictor {
-        Evictor {
-            deps,
-            pods,
-            announced: Arc::default(),
-        }
+        Evictor { deps, pods, announced: Arc::default() }
     }
 
     /// The pods that can be evicted.
@@ -57,18 +53,12 @@ impl Evictor {
 
     /// Evicts a pod. Returns at once; the pod's worker terminates it.
     pub(super) fn evict(&self, pod: &Pod, eviction: Eviction) {
-        let Eviction {
-            signal, message, ..
-        } = &eviction;
-        let disruption = eviction.is_disruption.then(|| Disruption {
-            reason: "TerminationByKubelet".into(),
-            message: message.clone(),
-        });
-        let termination = Termination {
-            grace_period: eviction.grace_period,
-            disruption,
-            ..Termination::new(REASON, message)
-        };
+        let Eviction { signal, message, .. } = &eviction;
+        let disruption = eviction
+            .is_disruption
+            .then(|| Disruption { reason: "TerminationByKubelet".into(), message: message.clone() });
+        let termination =
+            Termination { grace_period: eviction.grace_period, disruption, ..Termination::new(REASON, message) };
         drop(self.pods.kill(spec::uid(pod), termination));
         let active = self.pods.active();
         let mut announced = self.announced.lock();
@@ -85,10 +75,7 @@ impl Evictor {
     /// Shortens the grace period of an evicted pod. With a zero grace period, its processes are killed directly, since the runtime may be
     /// slow on a node that is nearly exhausted.
     pub(super) fn hurry(&self, pod: &Pod, grace_period: Duration) {
-        let termination = Termination {
-            grace_period: Some(grace_period),
-            ..Termination::new(REASON, "")
-        };
+        let termination = Termination { grace_period: Some(grace_period), ..Termination::new(REASON, "") };
         drop(self.pods.kill(spec::uid(pod), termination));
         if grace_period.is_zero() {
             measure::group_of(&self.deps, pod).kill();

@@ -96,14 +96,11 @@ pub(super) fn exceeded(Storage { pod, files }: &Storage) -> Option<Eviction> {
         && is_above(None, total)
     {
         let total = quantity(Resource::Disk, total.unsigned_abs());
-        let message = format!(
-            "Pod ephemeral local storage usage exceeds the total limit of containers {total}. "
-        );
+        let message = format!("Pod ephemeral local storage usage exceeds the total limit of containers {total}. ");
         return eviction("ephemeralpodfs.limit", message);
     }
-    let (name, Quantity(size)) = container_limits(pod).find(|(name, size)| {
-        value(size) > 0 && is_above(Some(Owner::Container((*name).clone())), value(size))
-    })?;
+    let (name, Quantity(size)) = container_limits(pod)
+        .find(|(name, size)| value(size) > 0 && is_above(Some(Owner::Container((*name).clone())), value(size)))?;
     let message = format!("Container {name} exceeded its local ephemeral storage limit {size:?}. ");
     eviction("ephemeralcontainerfs.limit", message)
 }

@@ -129,11 +129,7 @@ impl Loop {
     fn observe(&mut self) {
         let (now, mut seen) = (Instant::now(), BTreeMap::new());
         let observer = &self.observer;
-        let mut read = |signal| {
-            *seen
-                .entry(signal)
-                .or_insert_with(|| observer.observe(signal))
-        };
+        let mut read = |signal| *seen.entry(signal).or_insert_with(|| observer.observe(signal));
         self.rules.update(now, &mut read);
         if self.pressure == Pressure::Disk
             && let Some(disk) = read(Signal::NodeFs)
@@ -144,13 +140,11 @@ impl Loop {
             }
         }
         let (pressure, is_under) = (self.pressure, self.rules.is_under_pressure(now));
-        self.manager.conditions.send_if_modified(|all| {
-            if is_under {
-                all.insert(pressure)
-            } else {
-                all.remove(&pressure)
-            }
-        });
+        self.manager.conditions.send_if_modified(
+            |all| {
+                if is_under { all.insert(pressure) } else { all.remove(&pressure) }
+            },
+        );
     }
 
     /// Reads the eviction signals again, and returns the resource shortage that `signal` shows, or `None` if there no longer is one.
@@ -163,8 +157,7 @@ impl Loop {
         let (signal, deps) = (shortage.signal, self.manager.evictor.deps.clone());
         let message = format!("Attempting to reclaim {}", signal.resource().name());
         let node = &deps.config.node_name;
-        deps.recorder
-            .node(node, true, "EvictionThresholdMet", message);
+        deps.recorder.node(node, true, "EvictionThresholdMet", message);
         if self.pressure == Pressure::Disk {
             self.await_cleanups(signal).await;
             // Images can be pulled again, so they go first.
@@ -252,16 +245,9 @@ impl Loop {
 
     /// Returns whether the pods' disk usage grows so fast that they are about to fill the disk. It can be true only while `signal` has an
     /// urgent shortage that would remain even after the space of the `evicted` pod is freed.
-    async fn pods_fill_disk(
-        &self,
-        signal: Signal,
-        growth: &mut Growth,
-        evicted: Option<&Candidate>,
-    ) -> bool {
-        let remains = |s: &Shortage| {
-            s.is_urgent
-                && evicted.is_none_or(|one| s.available.saturating_add(one.used) < s.threshold)
-        };
+    async fn pods_fill_disk(&self, signal: Signal, growth: &mut Growth, evicted: Option<&Candidate>) -> bool {
+        let remains =
+            |s: &Shortage| s.is_urgent && evicted.is_none_or(|one| s.available.saturating_add(one.used) < s.threshold);
         if self.pressure == Pressure::Disk
             && let Some(shortage) = self.rules.shortage_of(signal).filter(remains)
             && let Some(mut storage) = self.storage().await
@@ -298,11 +284,8 @@ impl Loop {
             // A pod above its own limit goes before all others.
             let exceeds = |(index, one)| Some((index, limits::exceeded(one)?));
             let above = storage.iter().enumerate().find_map(exceeds);
-            if let Some((index, eviction)) =
-                above.filter(|_| config.local_storage_capacity_isolation)
-            {
-                self.evict(signal, &candidates.swap_remove(index), eviction)
-                    .await;
+            if let Some((index, eviction)) = above.filter(|_| config.local_storage_capacity_isolation) {
+                self.evict(signal, &candidates.swap_remove(index), eviction).await;
                 return Some(());
             }
             candidates
@@ -356,18 +339,12 @@ impl Loop {
                 break;
             }
             if self.pods_fill_disk(signal, &mut growth, Some(victim)).await {
-                let cleanup = Cleanup {
-                    signal,
-                    used: victim.used,
-                    deadline: started + CLEANUP_TIMEOUT,
-                };
+                let cleanup = Cleanup { signal, used: victim.used, deadline: started + CLEANUP_TIMEOUT };
                 self.not_awaited.insert(spec::uid(pod).to_owned(), cleanup);
                 return;
             }
             sleep(self.rules.interval().latest.min(4 * MIN_INTERVAL)).await;
-            lowest = self
-                .recheck(signal)
-                .map_or(lowest, |s| s.available.min(lowest));
+            lowest = self.recheck(signal).map_or(lowest, |s| s.available.min(lowest));
         }
         let expected = lowest.saturating_add(victim.used / 10 * 9);
         let deadline = Instant::now()
@@ -378,10 +355,7 @@ impl Loop {
         loop {
             sleep(MIN_INTERVAL).await;
             let is_freed = self.recheck(signal).is_none_or(|s| s.available >= expected);
-            if is_freed
-                || Instant::now() >= deadline
-                || self.pods_fill_disk(signal, &mut growth, Some(victim)).await
-            {
+            if is_freed || Instant::now() >= deadline || self.pods_fill_disk(signal, &mut growth, Some(victim)).await {
                 return;
             }
         }

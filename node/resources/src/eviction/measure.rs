@@ -137,8 +137,7 @@ async fn layers(deps: &Dependencies) -> Result<Layers, tonic::Status> {
         let id = point.parent()?.file_name()?.to_str()?.to_owned();
         Some((id, Layer::Directory(upper)))
     };
-    let mut found: HashMap<String, Layer> =
-        overlay_upper_dirs().into_iter().filter_map(by_id).collect();
+    let mut found: HashMap<String, Layer> = overlay_upper_dirs().into_iter().filter_map(by_id).collect();
     if containers.iter().any(|c| !found.contains_key(&c.id)) {
         for stats in deps.cri.list_container_stats(&[]).await? {
             if let (Some(attributes), Some(layer)) = (stats.attributes, stats.writable_layer) {
@@ -163,11 +162,7 @@ async fn layers(deps: &Dependencies) -> Result<Layers, tonic::Status> {
 }
 
 fn storage_of(deps: &Dependencies, pod: Arc<Pod>, layers: &Layers) -> Storage {
-    let count = |owner, path: &Path| Files {
-        owner,
-        device: device_of(path),
-        size: size_of(path),
-    };
+    let count = |owner, path: &Path| Files { owner, device: device_of(path), size: size_of(path) };
     let uid = spec::uid(&pod);
     let directory = deps.volumes.pod_dir(uid);
     let mut files = Vec::from(POD_FILES.map(|name| count(Owner::Pod, &directory.join(name))));
@@ -183,11 +178,7 @@ fn storage_of(deps: &Dependencies, pod: Arc<Pod>, layers: &Layers) -> Storage {
         let owner = Owner::Container(name.clone());
         files.push(match layer {
             Layer::Directory(path) => count(owner, path),
-            Layer::Reported(size) => Files {
-                owner,
-                device: None,
-                size: *size,
-            },
+            Layer::Reported(size) => Files { owner, device: None, size: *size },
         });
     }
     Storage { pod, files }

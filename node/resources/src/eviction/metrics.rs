@@ -7,11 +7,8 @@ use std::time::Duration;
 use component_metrics::Component::Kubelet;
 use component_metrics::{CounterVec, DEFAULT_BUCKETS, HistogramVec};
 
-static EVICTIONS: CounterVec<1> = Kubelet.counter(
-    "kubelet_evictions",
-    "Pods that were evicted, by signal",
-    ["eviction_signal"],
-);
+static EVICTIONS: CounterVec<1> =
+    Kubelet.counter("kubelet_evictions", "Pods that were evicted, by signal", ["eviction_signal"]);
 static PREEMPTIONS: CounterVec<1> = Kubelet.counter(
     "kubelet_preemptions",
     "Pods that were ended for a critical pod, by resource",

@@ -44,9 +44,7 @@ impl Notifier {
     /// the cgroup `pods`, because the host's real root cgroup has no such file.
     pub(super) fn v2(root: &Path, pods: &Path) -> io::Result<Notifier> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-        let watch = |group: &Path| {
-            inotify::add_watch(&events, group.join("memory.events"), WatchFlags::MODIFY)
-        };
+        let watch = |group: &Path| inotify::add_watch(&events, group.join("memory.events"), WatchFlags::MODIFY);
         watch(root).or_else(|_| watch(pods))?;
         Ok(Notifier(node_io::async_fd(events)?))
     }

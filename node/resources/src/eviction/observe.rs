@@ -26,17 +26,13 @@ pub(super) struct Observer {
 
 impl Observer {
     pub(super) fn new(deps: Arc<Dependencies>) -> Observer {
-        Observer {
-            deps,
-            image_fs: None,
-        }
+        Observer { deps, image_fs: None }
     }
 
     /// Asks the runtime for its image filesystem, unless that is already known.
     pub(super) async fn find_image_fs(&mut self) {
         if self.image_fs.is_none()
-            && let Ok(Ok(path)) =
-                tokio::time::timeout(RUNTIME_TIMEOUT, self.deps.cri.image_filesystem()).await
+            && let Ok(Ok(path)) = tokio::time::timeout(RUNTIME_TIMEOUT, self.deps.cri.image_filesystem()).await
         {
             self.image_fs = path.or_else(|| Some(self.deps.config.data_dir.clone()));
         }
@@ -61,23 +57,15 @@ impl Observer {
     pub(super) fn observe(&self, signal: Signal) -> Option<Supply> {
         let disk = |part: fn(DiskSpace) -> Usage| {
             let usage = part(DiskSpace::of(self.filesystem(signal)).ok()?);
-            Some(Supply {
-                free: usage.available,
-                all: usage.total,
-            })
+            Some(Supply { free: usage.available, all: usage.total })
         };
         // As in the machine's `MemAvailable`, page cache counts as free.
-        let memory = |group: &Group, limit: Option<u64>| {
-            Some(left(
-                limit?,
-                self.deps.cgroups.unreclaimable_memory(&group.path),
-            ))
-        };
+        let memory =
+            |group: &Group, limit: Option<u64>| Some(left(limit?, self.deps.cgroups.unreclaimable_memory(&group.path)));
         match signal {
             Signal::Memory => {
                 let ([root, _], machine) = (self.groups(), HostMemory::read());
-                let counts_huge_pages =
-                    features::is_switched_off(features::Gate::HugepageAwareEviction);
+                let counts_huge_pages = features::is_switched_off(features::Gate::HugepageAwareEviction);
                 let machine = Supply {
                     free: machine.available + u64::from(counts_huge_pages) * machine.huge_pages,
                     all: machine.total,
@@ -110,8 +98,5 @@ fn left(all: u64, used: u64) -> Supply {
 /// Combines several limits on the same resource, all of which apply at once. Returns the smallest free amount and the smallest capacity
 /// among them, or `None` if all limits are `None`.
 fn scarcest<const N: usize>(limits: [Option<Supply>; N]) -> Option<Supply> {
-    limits.into_iter().flatten().reduce(|a, b| Supply {
-        free: a.free.min(b.free),
-        all: a.all.min(b.all),
-    })
+    limits.into_iter().flatten().reduce(|a, b| Supply { free: a.free.min(b.free), all: a.all.min(b.all) })
 }

@@ -25,11 +25,7 @@ pub(super) struct Candidate {
 
 impl Candidate {
     pub(super) fn new(pod: Arc<Pod>, used: u64) -> Candidate {
-        Candidate {
-            pod,
-            used,
-            containers: BTreeMap::new(),
-        }
+        Candidate { pod, used, containers: BTreeMap::new() }
     }
 }
 
@@ -46,8 +42,7 @@ pub(super) fn negligible(resource: Resource) -> u64 {
 pub(super) fn victim(shortage: &Shortage, candidates: Vec<Candidate>) -> Option<Candidate> {
     let resource = shortage.signal.resource();
     let is_spared = |candidate: &Candidate| {
-        spec::is_critical(&candidate.pod)
-            || shortage.kind == Kind::Store && candidate.used < negligible(resource)
+        spec::is_critical(&candidate.pod) || shortage.kind == Kind::Store && candidate.used < negligible(resource)
     };
     let rank = |Candidate { pod, used, .. }: &Candidate| {
         let excess = i128::from(*used) - i128::from(requested(pod, resource.name()));
@@ -60,10 +55,7 @@ pub(super) fn victim(shortage: &Shortage, candidates: Vec<Candidate>) -> Option<
 }
 
 /// Explains the eviction of `victim`. Returns the message for the pod's status and Event, and the annotations for the Event.
-pub(super) fn explain(
-    shortage: &Shortage,
-    victim: &Candidate,
-) -> (String, BTreeMap<String, String>) {
+pub(super) fn explain(shortage: &Shortage, victim: &Candidate) -> (String, BTreeMap<String, String>) {
     let resource = shortage.signal.resource();
     let (name, show) = (resource.name(), |units| quantity(resource, units));
     let mut message = format!(
@@ -72,10 +64,7 @@ pub(super) fn explain(
         show(shortage.available)
     );
     let mut blame = |who: String, used: u64, request: &str| {
-        message += &format!(
-            "{who} was using {}, request is {request}, has larger consumption of {name}. ",
-            show(used)
-        );
+        message += &format!("{who} was using {}, request is {request}, has larger consumption of {name}. ", show(used));
     };
     let mut annotations = vec![("starved_resource", name.to_owned())];
     let pod = &victim.pod;

@@ -13,11 +13,8 @@ use super::trend::{Interval, MAX_INTERVAL, STEADY_INTERVAL, Trend};
 
 /// The memory, disk space and inodes that eviction keeps free for the store on a master, regardless of the master's settings. The disk
 /// threshold is twice the free space below which the store refuses writes.
-const STORE_THRESHOLDS: [(Signal, u64); 3] = [
-    (Signal::Memory, 50 << 20),
-    (Signal::NodeFs, 128 << 20),
-    (Signal::NodeFsInodes, 512),
-];
+const STORE_THRESHOLDS: [(Signal, u64); 3] =
+    [(Signal::Memory, 50 << 20), (Signal::NodeFs, 128 << 20), (Signal::NodeFsInodes, 512)];
 
 /// The kind of an eviction threshold. The variants are in the order in which they are acted on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,10 +84,7 @@ impl Rules {
             all.push(rule(signal, Kind::Hard, amount));
             let mut enforced = config.enforce_node_allocatable.iter();
             if signal == Signal::Memory && enforced.any(|what| what == "pods") {
-                all.push(Rule {
-                    signal: Signal::AllocatableMemory,
-                    ..rule(signal, Kind::Hard, amount)
-                });
+                all.push(Rule { signal: Signal::AllocatableMemory, ..rule(signal, Kind::Hard, amount) });
             }
         }
         for (signal, amount) in config.eviction_soft.active() {
@@ -103,20 +97,12 @@ impl Rules {
         }
         all.retain(|rule| pressure_of(rule.signal) == pressure);
         all.sort_by_key(|rule| (rule.kind, rule.signal));
-        Rules {
-            all,
-            transition_period: config.eviction_pressure_transition_period,
-            last_met: None,
-        }
+        Rules { all, transition_period: config.eviction_pressure_transition_period, last_met: None }
     }
 
     /// Updates the state of each eviction threshold from the free amount that `observe` reports for its signal. If a signal cannot be
     /// measured, its thresholds count as not met.
-    pub(super) fn update(
-        &mut self,
-        now: Instant,
-        mut observe: impl FnMut(Signal) -> Option<Supply>,
-    ) {
+    pub(super) fn update(&mut self, now: Instant, mut observe: impl FnMut(Signal) -> Option<Supply>) {
         for rule in &mut self.all {
             rule.supply = observe(rule.signal).filter(|supply| supply.all > 0);
             let is_met = rule.supply.is_some_and(|Supply { free, all }| {

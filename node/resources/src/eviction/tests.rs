@@ -30,10 +30,7 @@ impl Node {
     fn new(pressure: Pressure, is_master: bool, set: impl FnOnce(&mut KubeletConfig)) -> Node {
         let mut config = KubeletConfig::default();
         set(&mut config);
-        Node {
-            rules: Rules::new(&config, is_master, pressure),
-            start: Instant::now(),
-        }
+        Node { rules: Rules::new(&config, is_master, pressure), start: Instant::now() }
     }
 
     /// Reports to the eviction rules that the amount `free` of `signal` is available at `time` after the start. Returns whether the node is
@@ -69,9 +66,7 @@ fn pressure_condition_stays_true_for_the_transition_period_after_the_shortage_en
         ];
         Node::new(Pressure::Memory, false, |_| {}).goes(signal, &rows);
     }
-    let unenforced = Node::new(Pressure::Memory, false, |c| {
-        c.enforce_node_allocatable.clear()
-    });
+    let unenforced = Node::new(Pressure::Memory, false, |c| c.enforce_node_allocatable.clear());
     unenforced.goes(Signal::AllocatableMemory, &[(0, 1, false, None)]);
 }
 
@@ -111,11 +106,7 @@ fn minimum_reclaim_applies_only_after_an_eviction_threshold_was_met() {
 
 #[test]
 fn master_evicts_pods_to_keep_disk_space_for_the_datastore_even_without_eviction_thresholds() {
-    let node = |is_master| {
-        Node::new(Pressure::Disk, is_master, |c| {
-            c.eviction_hard = Thresholds::default()
-        })
-    };
+    let node = |is_master| Node::new(Pressure::Disk, is_master, |c| c.eviction_hard = Thresholds::default());
     node(false).goes(Signal::NodeFs, &[(0, 1, false, None)]);
     let rows = [(0, 128, false, None), (1, 127, true, Some(Kind::Store))];
     node(true).goes(Signal::NodeFs, &rows);
@@ -166,13 +157,7 @@ fn pod(name: &str, mut spec: Value) -> Arc<Pod> {
 }
 
 fn shortage(signal: Signal, kind: Kind) -> Shortage {
-    Shortage {
-        signal,
-        kind,
-        threshold: 100 * MIB,
-        available: 1000 << 10,
-        is_urgent: false,
-    }
+    Shortage { signal, kind, threshold: 100 * MIB, available: 1000 << 10, is_urgent: false }
 }
 
 #[test]
@@ -205,22 +190,10 @@ fn pods_are_evicted_in_the_kubelets_order() {
         order.join(" ")
     };
     for (signal, kind, expected) in [
-        (
-            Signal::Memory,
-            Kind::Hard,
-            "low far near high within unused",
-        ),
-        (
-            Signal::ImageFs,
-            Kind::Hard,
-            "low far near high within unused",
-        ),
+        (Signal::Memory, Kind::Hard, "low far near high within unused"),
+        (Signal::ImageFs, Kind::Hard, "low far near high within unused"),
         (Signal::NodeFs, Kind::Store, "low far near high within"),
-        (
-            Signal::NodeFsInodes,
-            Kind::Hard,
-            "within low near far high unused",
-        ),
+        (Signal::NodeFsInodes, Kind::Hard, "within low near far high unused"),
         (Signal::Pid, Kind::Hard, "within low near far unused high"),
     ] {
         assert_eq!(order(signal, kind), expected, "{signal:?}");
@@ -241,7 +214,8 @@ fn eviction_message_names_the_containers_that_exceed_their_requests() {
          Container b was using 65Mi, request is 64Mi, has larger consumption of memory. \
          Container c was using 4Ki, request is 0, has larger consumption of memory. "
     );
-    let expected = json!({"offending_containers": "b,c", "offending_containers_usage": "65Mi,4Ki", "starved_resource": "memory"});
+    let expected =
+        json!({"offending_containers": "b,c", "offending_containers_usage": "65Mi,4Ki", "starved_resource": "memory"});
     assert_eq!(json!(annotations), expected);
 }
 
@@ -256,15 +230,9 @@ fn storage(pod: &Arc<Pod>, [volume, a, b]: [u64; 3]) -> Storage {
     let files = files.map(|(owner, device, mebibytes)| Files {
         owner,
         device: Some(device),
-        size: Size {
-            bytes: mebibytes * MIB,
-            inodes: 1,
-        },
+        size: Size { bytes: mebibytes * MIB, inodes: 1 },
     });
-    Storage {
-        pod: pod.clone(),
-        files: files.into(),
-    }
+    Storage { pod: pod.clone(), files: files.into() }
 }
 
 #[test]
@@ -277,26 +245,15 @@ fn pod_is_ranked_for_eviction_by_its_usage_of_the_filesystem_that_is_low_on_spac
 
 #[test]
 fn each_ephemeral_storage_limit_of_a_pod_is_enforced() {
-    let limited =
-        |name: &str| json!({"name": name, "resources": {"limits": {"ephemeral-storage": "5Mi"}}});
-    let volumes =
-        |medium: &str| json!([{"name": "v", "emptyDir": {"sizeLimit": "3Mi", "medium": medium}}]);
+    let limited = |name: &str| json!({"name": name, "resources": {"limits": {"ephemeral-storage": "5Mi"}}});
+    let volumes = |medium: &str| json!([{"name": "v", "emptyDir": {"sizeLimit": "3Mi", "medium": medium}}]);
     let spec = json!({"containers": [limited("a"), limited("b")], "volumes": volumes("")});
     let limited = pod("p", spec);
     for (used, expected) in [
         ([3, 5, 2], ""),
-        (
-            [4, 9, 9],
-            r#"Usage of EmptyDir volume "v" exceeds the limit "3Mi". "#,
-        ),
-        (
-            [3, 4, 4],
-            "Pod ephemeral local storage usage exceeds the total limit of containers 10Mi. ",
-        ),
-        (
-            [0, 0, 6],
-            r#"Container b exceeded its local ephemeral storage limit "5Mi". "#,
-        ),
+        ([4, 9, 9], r#"Usage of EmptyDir volume "v" exceeds the limit "3Mi". "#),
+        ([3, 4, 4], "Pod ephemeral local storage usage exceeds the total limit of containers 10Mi. "),
+        ([0, 0, 6], r#"Container b exceeded its local ephemeral storage limit "5Mi". "#),
     ] {
         let eviction = limits::exceeded(&storage(&limited, used));
         assert_eq!(eviction.map(|e| e.message).unwrap_or_default(), expected);
@@ -336,11 +293,7 @@ fn wait_for_an_evicted_pods_cleanup_ends_early_only_if_pods_are_about_to_fill_th
 fn space_that_evicted_pods_will_free_reduces_the_shortage_until_cleanup_ends_or_times_out() {
     let now = Instant::now();
     let deadline = now + Duration::from_secs(30);
-    let cleanup = || cleanups::Cleanup {
-        signal: Signal::NodeFs,
-        used: 30,
-        deadline,
-    };
+    let cleanup = || cleanups::Cleanup { signal: Signal::NodeFs, used: 30, deadline };
     let all = cleanups::Cleanups::from(["a", "b"].map(|uid| (uid.to_owned(), cleanup())));
     for (signal, available, at, running, expected) in [
         (Signal::NodeFs, 150, now, "ab", true),
@@ -351,13 +304,7 @@ fn space_that_evicted_pods_will_free_reduces_the_shortage_until_cleanup_ends_or_
         // A minimum reclaim keeps a shortage above its threshold.
         (Signal::NodeFs, 210, now, "", false),
     ] {
-        let shortage = Shortage {
-            signal,
-            kind: Kind::Hard,
-            threshold: 200,
-            available,
-            is_urgent: true,
-        };
+        let shortage = Shortage { signal, kind: Kind::Hard, threshold: 200, available, is_urgent: true };
         let found = cleanups::will_end(&all, &shortage, at, |uid| running.contains(uid));
         assert_eq!(found, expected, "{available} free, {running:?} running");
     }

@@ -37,17 +37,11 @@ pub(super) struct Interval {
 
 impl Interval {
     pub(super) const fn of(duration: Duration) -> Interval {
-        Interval {
-            earliest: duration,
-            latest: duration,
-        }
+        Interval { earliest: duration, latest: duration }
     }
 
     pub(super) fn shorter(self, other: Interval) -> Interval {
-        Interval {
-            earliest: self.earliest.min(other.earliest),
-            latest: self.latest.min(other.latest),
-        }
+        Interval { earliest: self.earliest.min(other.earliest), latest: self.latest.min(other.latest) }
     }
 }
 
@@ -79,11 +73,8 @@ impl Trend {
         let fastest = assumed_rate(resource).max(self.rate.saturating_mul(2));
         let seconds = (headroom as f64 / fastest as f64).min(MAX_INTERVAL.as_secs_f64());
         let earliest = Duration::from_secs_f64(seconds).max(MIN_INTERVAL);
-        let latest = if self.rate.saturating_mul(FALLING_SECONDS) > headroom {
-            earliest
-        } else {
-            earliest.max(STEADY_INTERVAL)
-        };
+        let latest =
+            if self.rate.saturating_mul(FALLING_SECONDS) > headroom { earliest } else { earliest.max(STEADY_INTERVAL) };
         Interval { earliest, latest }
     }
 

@@ -94,11 +94,7 @@ impl Group {
 
     /// Returns the cgroup of the container or sandbox `id`. `self` must be the cgroup of its pod.
     pub fn container(&self, id: &str) -> Group {
-        let name = if self.path.ends_with(".slice") {
-            format!("cri-containerd-{id}.scope")
-        } else {
-            id.to_owned()
-        };
+        let name = if self.path.ends_with(".slice") { format!("cri-containerd-{id}.scope") } else { id.to_owned() };
         Group {
             path: format!("{}/{name}", self.path),
             cpuacct: self.cpuacct.join(&name),
@@ -153,11 +149,7 @@ impl Group {
             return (quota.parse().ok(), period.parse().unwrap_or(0), shares);
         }
         let read = |file: &str| number(&self.cpu.join(file));
-        (
-            read("cpu.cfs_quota_us"),
-            read("cpu.cfs_period_us").unwrap_or(0),
-            read("cpu.shares").unwrap_or(0),
-        )
+        (read("cpu.cfs_quota_us"), read("cpu.cfs_period_us").unwrap_or(0), read("cpu.shares").unwrap_or(0))
     }
 
     /// Returns the cgroup's memory statistics.
@@ -208,10 +200,7 @@ impl Group {
             return stat.lines().filter_map(disk_v2).collect();
         }
         let mut disks: Vec<Disk> = Vec::new();
-        for (file, bytes) in [
-            ("blkio.throttle.io_service_bytes", true),
-            ("blkio.throttle.io_serviced", false),
-        ] {
+        for (file, bytes) in [("blkio.throttle.io_service_bytes", true), ("blkio.throttle.io_serviced", false)] {
             let counted = text(&self.blkio.join(file)).unwrap_or_default();
             for line in counted.lines() {
                 add_disk_v1(&mut disks, line, bytes);
@@ -233,9 +222,7 @@ impl Group {
 
     /// Sends SIGKILL to all processes in this cgroup and in the cgroups below it.
     pub fn kill(&self) {
-        let file = OpenOptions::new()
-            .write(true)
-            .open(self.memory.join("cgroup.kill"));
+        let file = OpenOptions::new().write(true).open(self.memory.join("cgroup.kill"));
         if file.and_then(|mut file| file.write_all(b"1")).is_err() {
             kill_below(&self.memory);
         }
@@ -251,10 +238,7 @@ impl Group {
 fn kill_below(directory: &std::path::Path) {
     let processes = text(&directory.join("cgroup.procs")).unwrap_or_default();
     // Processes outside the agent's PID namespace are shown as 0, which `from_raw` refuses.
-    for process in processes
-        .lines()
-        .filter_map(|id| Pid::from_raw(id.parse().ok()?))
-    {
+    for process in processes.lines().filter_map(|id| Pid::from_raw(id.parse().ok()?)) {
         let _ = kill_process(process, Signal::KILL);
     }
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
@@ -296,10 +280,7 @@ fn disk_v2(line: &str) -> Option<Disk> {
     let (number, rest) = line.split_once(' ')?;
     let value = |name: &str| {
         let mut fields = rest.split(' ').filter_map(|field| field.split_once('='));
-        fields
-            .find(|(key, _)| *key == name)
-            .and_then(|(_, value)| value.parse().ok())
-            .unwrap_or(0)
+        fields.find(|(key, _)| *key == name).and_then(|(_, value)| value.parse().ok()).unwrap_or(0)
     };
     Some(Disk {
         number: number.to_owned(),
@@ -313,17 +294,13 @@ fn disk_v2(line: &str) -> Option<Disk> {
 /// Adds a cgroup v1 line of disk statistics, such as `8:0 Read 1`, to `disks`.
 fn add_disk_v1(disks: &mut Vec<Disk>, line: &str, bytes: bool) {
     let mut words = line.split(' ');
-    let (Some(number), Some(operation), Some(value)) = (words.next(), words.next(), words.next())
-    else {
+    let (Some(number), Some(operation), Some(value)) = (words.next(), words.next(), words.next()) else {
         return;
     };
     let value: u64 = value.parse().unwrap_or(0);
     let at = disks.iter().position(|d| d.number == number);
     let at = at.unwrap_or_else(|| {
-        disks.push(Disk {
-            number: number.to_owned(),
-            ..Disk::default()
-        });
+        disks.push(Disk { number: number.to_owned(), ..Disk::default() });
         disks.len() - 1
     });
     let disk = &mut disks[at];

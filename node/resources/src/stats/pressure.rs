@@ -30,9 +30,7 @@ impl Pressure {
             let line = text.lines().find_map(|line| line.strip_prefix(name))?;
             let value = |key| {
                 let mut fields = line.split(' ').filter_map(|field| field.split_once('='));
-                fields
-                    .find(|(name, _)| *name == key)
-                    .map(|(_, value)| value)
+                fields.find(|(name, _)| *name == key).map(|(_, value)| value)
             };
             let average = |key| value(key).and_then(|v| v.parse().ok()).unwrap_or(0.0);
             Some(Stall {
@@ -42,10 +40,7 @@ impl Pressure {
                 total: value("total")?.parse().ok()?,
             })
         };
-        Some(Pressure {
-            some: line("some ")?,
-            full: line("full ").unwrap_or_default(),
-        })
+        Some(Pressure { some: line("some ")?, full: line("full ").unwrap_or_default() })
     }
 
     /// Returns the pressure stall information (PSI), with the values as the kernel reports them, in the JSON format of `/stats/summary`.
@@ -62,7 +57,8 @@ mod tests {
     #[test]
     fn pressure_stall_information_is_parsed() {
         let file = tempfile::NamedTempFile::new().expect("a file");
-        let text = "some avg10=1.50 avg60=0.00 avg300=0.00 total=2500\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=7\n";
+        let text =
+            "some avg10=1.50 avg60=0.00 avg300=0.00 total=2500\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=7\n";
         std::fs::write(file.path(), text).expect("written");
         let pressure = Pressure::read(file.path()).expect("pressure");
         assert_eq!((pressure.some.total, pressure.full.total), (2500, 7));

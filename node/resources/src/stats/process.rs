@@ -40,8 +40,7 @@ impl Process {
 
     /// Returns the CPU time of the process in nanoseconds.
     pub(super) fn cpu_time(self) -> Option<u64> {
-        self.stat([14, 15])
-            .map(|[user, system]| (user + system) * TICK)
+        self.stat([14, 15]).map(|[user, system]| (user + system) * TICK)
     }
 
     pub fn started(self) -> Option<Timestamp> {
@@ -78,10 +77,7 @@ mod tests {
         let process = Process::listening_at(&socket).await.expect("a process");
         assert_eq!(process.0, Process::own().0);
         let memory = process.memory().expect("its memory");
-        assert!(
-            memory.rss > 0 && memory.rss < memory.working_set,
-            "{memory:?}"
-        );
+        assert!(memory.rss > 0 && memory.rss < memory.working_set, "{memory:?}");
         assert!(process.cpu_time().is_some() && process.started().is_some());
     }
 }

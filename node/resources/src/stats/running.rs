@@ -43,16 +43,10 @@ pub struct Container {
 /// Lists the pods with running containers from the runtime.
 pub async fn running(provider: &Provider) -> Result<Vec<Pod>, tonic::Status> {
     let cri = &provider.deps.cri;
-    let (sandboxes, containers) =
-        tokio::try_join!(cri.list_sandboxes(&[]), cri.list_containers(&[]))?;
+    let (sandboxes, containers) = tokio::try_join!(cri.list_sandboxes(&[]), cri.list_containers(&[]))?;
     let cgroups = &provider.deps.cgroups;
     let group = |pod: &v1::Pod| Group::new(cgroups, cgroups.path(&Cgroup::of(pod)));
-    Ok(arrange(
-        &provider.pods.list(),
-        sandboxes,
-        &containers,
-        group,
-    ))
+    Ok(arrange(&provider.pods.list(), sandboxes, &containers, group))
 }
 
 fn arrange(
@@ -117,18 +111,13 @@ mod tests {
     use super::*;
 
     fn pod(uid: &str) -> Arc<v1::Pod> {
-        let containers =
-            json!([{"name": "main", "image": "web:1"}, {"name": "side", "image": "log:1"}]);
+        let containers = json!([{"name": "main", "image": "web:1"}, {"name": "side", "image": "log:1"}]);
         let pod = json!({"metadata": {"uid": uid}, "spec": {"containers": containers}});
         Arc::new(serde_json::from_value(pod).expect("a pod"))
     }
 
     fn sandbox(id: &str, name: &str, created_at: i64, ready: bool) -> cri::PodSandbox {
-        let state = if ready {
-            cri::PodSandboxState::SandboxReady
-        } else {
-            cri::PodSandboxState::SandboxNotready
-        };
+        let state = if ready { cri::PodSandboxState::SandboxReady } else { cri::PodSandboxState::SandboxNotready };
         cri::PodSandbox {
             id: id.into(),
             metadata: Some(cri::PodSandboxMetadata {
@@ -144,11 +133,7 @@ mod tests {
     }
 
     fn container(id: &str, sandbox: &str, name: &str, running: bool) -> cri::Container {
-        let state = if running {
-            cri::ContainerState::ContainerRunning
-        } else {
-            cri::ContainerState::ContainerExited
-        };
+        let state = if running { cri::ContainerState::ContainerRunning } else { cri::ContainerState::ContainerExited };
         cri::Container {
             id: id.into(),
             pod_sandbox_id: sandbox.into(),
@@ -178,17 +163,12 @@ mod tests {
             container("main-gone", "gone", "main", true),
         ];
         let cgroups = crate::cgroups::Cgroups::detect(crate::cgroups::Driver::Cgroupfs);
-        let pods = arrange(&known, sandboxes, &containers, |pod| {
-            Group::new(&cgroups, spec::uid(pod).into())
-        });
+        let pods = arrange(&known, sandboxes, &containers, |pod| Group::new(&cgroups, spec::uid(pod).into()));
         let shown: Vec<String> = pods
             .iter()
             .flat_map(|p| p.containers.iter().map(move |c| (p, c)))
             .map(|(p, c)| format!("{}/{} {} {}", p.name, c.name, c.id, c.image))
             .collect();
-        assert_eq!(
-            shown,
-            ["web-0/main main-1 web:1", "web-0/side side-0 log:1"]
-        );
+        assert_eq!(shown, ["web-0/main main-1 web:1", "web-0/side side-0 log:1"]);
     }
 }

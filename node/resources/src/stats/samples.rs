@@ -64,9 +64,8 @@ impl Samples {
     /// Stores a sample of CPU times, unless the previous sample is less than a second old.
     pub(crate) fn keep(&self, sample: Sample) {
         let mut samples = self.0.lock();
-        let is_new = samples
-            .back()
-            .is_none_or(|last| sample.at.duration_since(last.at) >= SignedDuration::from_secs(1));
+        let is_new =
+            samples.back().is_none_or(|last| sample.at.duration_since(last.at) >= SignedDuration::from_secs(1));
         samples.retain(|old| sample.at.duration_since(old.at) <= MAX_SAMPLE_AGE);
         if is_new {
             samples.push_back(sample);
@@ -110,10 +109,7 @@ mod tests {
     }
 
     fn sample(seconds: i64, used: u64) -> Sample {
-        Sample {
-            at: at(seconds),
-            counters: [("c".to_owned(), used)].into(),
-        }
+        Sample { at: at(seconds), counters: [("c".to_owned(), used)].into() }
     }
 
     #[test]
@@ -144,10 +140,7 @@ mod tests {
             let rate = now.rate(&before, "c", created_at)?;
             Some((rate.nanocores, rate.window.as_secs()))
         };
-        let none = |seconds: i64| Sample {
-            counters: Counters::new(),
-            ..sample(seconds, 0)
-        };
+        let none = |seconds: i64| Sample { counters: Counters::new(), ..sample(seconds, 0) };
         assert_eq!(rate(sample(10, 1_000_000_000), 0), Some((200_000_000, 10)));
         // One that is new since the sample is measured from its start, once it is old enough.
         assert_eq!(rate(none(0), created(5)), Some((200_000_000, 15)));

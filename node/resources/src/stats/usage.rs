@@ -48,11 +48,7 @@ impl Usage {
         let mut system = vec![("kubelet", Process::own())];
         let listener = Process::listening_at(provider.deps.cri.socket()).await;
         system.extend(listener.map(|process| ("runtime", process)));
-        let volumes = if disks {
-            volumes(provider).await
-        } else {
-            HashMap::new()
-        };
+        let volumes = if disks { volumes(provider).await } else { HashMap::new() };
         Ok(Usage {
             volumes,
             pods,
@@ -91,10 +87,7 @@ impl Usage {
     /// Returns the size of the container's writable layer.
     pub fn written(&self, container: &Container) -> Option<Size> {
         let layer = self.runtime.get(&container.id)?.writable_layer.as_ref()?;
-        Some(Size {
-            bytes: layer.used_bytes?.value,
-            inodes: layer.inodes_used.map_or(0, |inodes| inodes.value),
-        })
+        Some(Size { bytes: layer.used_bytes?.value, inodes: layer.inodes_used.map_or(0, |inodes| inodes.value) })
     }
 
     pub fn volumes(&self, pod: &Pod) -> &[Volume] {
@@ -118,16 +111,9 @@ impl Usage {
             let own = pod.group.cpu_time().map(|time| (&pod.uid, time));
             let containers = pod.containers.iter();
             let times = containers.filter_map(|c| Some((&c.id, self.cpu_time(pod, c)?)));
-            counters.extend(
-                own.into_iter()
-                    .chain(times)
-                    .map(|(key, time)| (key.clone(), time)),
-            );
+            counters.extend(own.into_iter().chain(times).map(|(key, time)| (key.clone(), time)));
         }
-        Sample {
-            at: Timestamp::now(),
-            counters,
-        }
+        Sample { at: Timestamp::now(), counters }
     }
 
     /// Returns two samples of CPU time from which usage rates are computed: the current one and an earlier baseline.

@@ -27,11 +27,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(3600);
 const REQUEST_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The directory names of the volume plugins whose volumes report their own disk usage.
-const OF_DRIVERS: [&str; 3] = [
-    "kubernetes.io~csi",
-    "kubernetes.io~local-volume",
-    "kubernetes.io~nfs",
-];
+const OF_DRIVERS: [&str; 3] = ["kubernetes.io~csi", "kubernetes.io~local-volume", "kubernetes.io~nfs"];
 
 /// The disk usage of the files below a directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -43,10 +39,7 @@ pub struct Size {
 
 impl std::iter::Sum for Size {
     fn sum<I: Iterator<Item = Size>>(all: I) -> Size {
-        all.fold(Size::default(), |sum, one| Size {
-            bytes: sum.bytes + one.bytes,
-            inodes: sum.inodes + one.inodes,
-        })
+        all.fold(Size::default(), |sum, one| Size { bytes: sum.bytes + one.bytes, inodes: sum.inodes + one.inodes })
     }
 }
 
@@ -103,10 +96,7 @@ fn by_driver(published: Published) -> Option<Volume> {
     if usage == Usage::default() {
         return None;
     }
-    let (bytes, inodes) = (
-        usage.bytes.unwrap_or_default(),
-        usage.inodes.unwrap_or_default(),
-    );
+    let (bytes, inodes) = (usage.bytes.unwrap_or_default(), usage.inodes.unwrap_or_default());
     let amount = |value: i64| u64::try_from(value).unwrap_or(0);
     Some(Volume {
         name: published.volume,
@@ -120,10 +110,7 @@ fn by_driver(published: Published) -> Option<Volume> {
             inodes: amount(inodes.total),
             inodes_free: amount(inodes.available),
         }),
-        size: Some(Size {
-            bytes: amount(bytes.used),
-            inodes: amount(inodes.used),
-        }),
+        size: Some(Size { bytes: amount(bytes.used), inodes: amount(inodes.used) }),
         condition_message: usage.condition_message,
     })
 }
@@ -133,8 +120,7 @@ fn by_driver(published: Published) -> Option<Volume> {
 pub fn list(pod: &v1::Pod, directory: &Path) -> Vec<Volume> {
     let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten();
     let plugins = entries(&directory.join("volumes"));
-    let plugins =
-        plugins.filter(|plugin| !OF_DRIVERS.iter().any(|name| plugin.file_name() == *name));
+    let plugins = plugins.filter(|plugin| !OF_DRIVERS.iter().any(|name| plugin.file_name() == *name));
     let paths = plugins.flat_map(|plugin| entries(&plugin.path()).map(|volume| volume.path()));
     let volume = |path: PathBuf| {
         let name = path.file_name()?.to_str()?.to_owned();
@@ -205,17 +191,12 @@ pub fn size_of(directory: &Path) -> Size {
     let Ok(top) = std::fs::symlink_metadata(directory) else {
         return Size::default();
     };
-    let mut size = Size {
-        bytes: top.blocks() * 512,
-        inodes: 1,
-    };
+    let mut size = Size { bytes: top.blocks() * 512, inodes: 1 };
     let (mut linked, mut open) = (HashSet::new(), vec![directory.to_owned()]);
     while let Some(directory) = open.pop() {
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
         for (path, about) in entries.filter_map(|e| Some((e.path(), e.metadata().ok()?))) {
-            if about.dev() != top.dev()
-                || about.nlink() > 1 && !about.is_dir() && !linked.insert(about.ino())
-            {
+            if about.dev() != top.dev() || about.nlink() > 1 && !about.is_dir() && !linked.insert(about.ino()) {
                 continue;
             }
             size.bytes += about.blocks() * 512;
@@ -237,12 +218,9 @@ mod tests {
     #[tokio::test]
     async fn pod_volumes_are_found_and_their_size_is_measured_once_a_minute() {
         let directory = tempfile::tempdir().expect("a directory");
-        let data = directory
-            .path()
-            .join("volumes/kubernetes.io~empty-dir/data");
+        let data = directory.path().join("volumes/kubernetes.io~empty-dir/data");
         std::fs::create_dir_all(data.join("below")).expect("directories");
-        std::fs::create_dir_all(directory.path().join("volumes/kubernetes.io~csi/unknown"))
-            .expect("directories");
+        std::fs::create_dir_all(directory.path().join("volumes/kubernetes.io~csi/unknown")).expect("directories");
         std::fs::write(data.join("below/file"), vec![1; 100_000]).expect("a file");
         std::fs::hard_link(data.join("below/file"), data.join("again")).expect("a link");
         let pod = json!({"metadata": {}, "spec": {"containers": [], "volumes": [{"name": "data", "emptyDir": {}}]}});

@@ -120,8 +120,7 @@ impl Api {
     }
 
     pub(super) async fn containers(&self) -> Result<Vec<Container>, Status> {
-        self.call("containers.v1.Containers/ListStream", "", "")
-            .await
+        self.call("containers.v1.Containers/ListStream", "", "").await
     }
 
     /// The ids of containers and sandboxes whose processes have not exited.
@@ -136,13 +135,11 @@ impl Api {
     }
 
     pub async fn snapshots(&self, snapshotter: &str) -> Result<Vec<Snapshot>, Status> {
-        self.call("snapshots.v1.Snapshots/List", snapshotter, "")
-            .await
+        self.call("snapshots.v1.Snapshots/List", snapshotter, "").await
     }
 
     pub(crate) async fn remove_snapshot(&self, snapshotter: &str, key: &str) -> Result<(), Status> {
-        self.remove("snapshots.v1.Snapshots/Remove", snapshotter, key)
-            .await
+        self.remove("snapshots.v1.Snapshots/Remove", snapshotter, key).await
     }
 
     /// Drops the partly written blobs whose references begin with `prefix`. Otherwise the next pull or import would resume from their
@@ -150,8 +147,7 @@ impl Api {
     pub(crate) async fn abort_ingests(&self, prefix: &str) -> Result<(), Status> {
         let all: Vec<Ingest> = self.call("content.v1.Content/ListStatuses", "", "").await?;
         for ingest in all.iter().filter(|i| i.reference.starts_with(prefix)) {
-            self.remove("content.v1.Content/Abort", &ingest.reference, "")
-                .await?;
+            self.remove("content.v1.Content/Abort", &ingest.reference, "").await?;
         }
         Ok(())
     }
@@ -165,18 +161,10 @@ impl Api {
 
     /// Calls a method of containerd and returns the items of all responses. `first` and `second` are the request's string fields 1 and 2.
     /// Unary methods work too, because on the wire a unary response is a stream of one message.
-    async fn call<T: Message + Default>(
-        &self,
-        method: &str,
-        first: &str,
-        second: &str,
-    ) -> Result<Vec<T>, Status> {
+    async fn call<T: Message + Default>(&self, method: &str, first: &str, second: &str) -> Result<Vec<T>, Status> {
         let path = PathAndQuery::try_from(format!("/containerd.services.{method}"));
         let path = path.map_err(|e| Status::internal(e.to_string()))?;
-        let mut request = Request::new(Arguments {
-            first: first.into(),
-            second: second.into(),
-        });
+        let mut request = Request::new(Arguments { first: first.into(), second: second.into() });
         request.set_timeout(REQUEST_TIMEOUT);
         let namespace = MetadataValue::from_static(NAMESPACE);
         let metadata = request.metadata_mut();
@@ -188,8 +176,6 @@ impl Api {
         let stream = client.server_streaming(request, path, codec).await?;
         let lists: Vec<List> = stream.into_inner().try_collect().await?;
         let items = lists.iter().flat_map(|list| &list.items);
-        items
-            .map(|item| T::decode(item.as_slice()).map_err(|e| Status::internal(e.to_string())))
-            .collect()
+        items.map(|item| T::decode(item.as_slice()).map_err(|e| Status::internal(e.to_string()))).collect()
     }
 }

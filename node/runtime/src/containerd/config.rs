@@ -27,12 +27,7 @@ const SOCKET_PATH_LIMIT: usize = 107;
 /// CAP_SYS_RESOURCE as a bit number (`capabilities(7)`): needed to lower an `oom_score_adj`.
 const CAP_SYS_RESOURCE: u32 = 24;
 /// Where the reference CNI plugins are looked for: in Xebec's node archive, at Debian's path, then at upstream's.
-const CNI_BIN_DIRS: [&str; 4] = [
-    "/opt/xebec/libexec/cni",
-    "/usr/lib/cni",
-    "/opt/cni/bin",
-    "/usr/libexec/cni",
-];
+const CNI_BIN_DIRS: [&str; 4] = ["/opt/xebec/libexec/cni", "/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
 /// Where other CNI providers put their configuration.
 pub const PROVIDER_CONF_DIR: &str = "/etc/cni/net.d";
 /// The directory in which other CNI providers put their plugins.
@@ -83,11 +78,7 @@ impl Paths {
         let longest = format!("{}.ttrpc", paths.socket.display());
         if longest.len() > SOCKET_PATH_LIMIT {
             let length = longest.len();
-            return Err(ContainerdError::PathTooLong {
-                path: longest,
-                length,
-                limit: SOCKET_PATH_LIMIT,
-            });
+            return Err(ContainerdError::PathTooLong { path: longest, length, limit: SOCKET_PATH_LIMIT });
         }
         Ok(paths)
     }
@@ -122,21 +113,16 @@ pub(super) fn machine_facts(paths: &Paths) -> Result<MachineFacts, ContainerdErr
         containerd: installed("containerd", "containerd")?,
         shim: installed(SHIM, "containerd")?,
         handlers: handlers::installed()?,
-        cni_bin_dir: paths.cni_bin_dir.clone().or_else(cni_bin_dir).ok_or(
-            ContainerdError::NotInstalled {
-                program: "the CNI plugin bridge",
-                package: "containernetworking-plugins",
-            },
-        )?,
+        cni_bin_dir: paths.cni_bin_dir.clone().or_else(cni_bin_dir).ok_or(ContainerdError::NotInstalled {
+            program: "the CNI plugin bridge",
+            package: "containernetworking-plugins",
+        })?,
         may_lower_oom_score: has_capability(&status, CAP_SYS_RESOURCE),
         has_selinux: node_core::selinux::container_contexts().is_some(),
     })
 }
 
-pub(super) fn installed(
-    program: &'static str,
-    package: &'static str,
-) -> Result<PathBuf, ContainerdError> {
+pub(super) fn installed(program: &'static str, package: &'static str) -> Result<PathBuf, ContainerdError> {
     find_program(program).ok_or(ContainerdError::NotInstalled { program, package })
 }
 
@@ -172,12 +158,7 @@ pub(super) fn path_value(path: &Path) -> Value {
 
 /// Returns containerd's configuration, before the operator's files are merged into it. It is in version 2 of the format, which containerd
 /// 1.3 to 2.x understand. Each of those releases ignores the keys and plugins that were added after it.
-pub(super) fn base(
-    paths: &Paths,
-    facts: &MachineFacts,
-    options: &Options,
-    snapshotter: &str,
-) -> Table {
+pub(super) fn base(paths: &Paths, facts: &MachineFacts, options: &Options, snapshotter: &str) -> Table {
     let chosen = format!("io.containerd.snapshotter.v1.{snapshotter}");
     let disabled = DISABLED_PLUGINS.into_iter().filter(|name| *name != chosen);
     let disabled: Vec<&str> = disabled.collect();
@@ -241,9 +222,7 @@ pub(super) fn render(config: &Table, state: &Path, plugins: Plugins) -> String {
             disabled.push(CRI_PLUGIN.into());
         }
     }
-    format!(
-        "# Written by xebec: changes here are lost. Put yours into ../etc/containerd/config.toml.d.\n{config}"
-    )
+    format!("# Written by xebec: changes here are lost. Put yours into ../etc/containerd/config.toml.d.\n{config}")
 }
 
 #[cfg(test)]
@@ -282,11 +261,7 @@ pub(super) mod tests {
         let plain = cri(&facts(), None, "overlayfs");
         assert_eq!(plain["restrict_oom_score_adj"], true.into());
         assert_eq!(plain["enable_selinux"], false.into());
-        let rich = MachineFacts {
-            may_lower_oom_score: true,
-            has_selinux: true,
-            ..facts()
-        };
+        let rich = MachineFacts { may_lower_oom_score: true, has_selinux: true, ..facts() };
         let found = cri(&rich, None, "btrfs");
         assert_eq!(found["restrict_oom_score_adj"], false.into());
         assert_eq!(found["enable_selinux"], true.into());
@@ -305,10 +280,7 @@ pub(super) mod tests {
     fn linux_capabilities_of_a_process_are_read_from_its_effective_set() {
         let status = "CapPrm:\t000001ffffffffff\nCapEff:\t000001fffeffffff\n";
         assert!(!has_capability(status, CAP_SYS_RESOURCE));
-        assert!(has_capability(
-            "CapEff:\t000001ffffffffff\n",
-            CAP_SYS_RESOURCE
-        ));
+        assert!(has_capability("CapEff:\t000001ffffffffff\n", CAP_SYS_RESOURCE));
         assert!(!has_capability("", CAP_SYS_RESOURCE));
     }
 }

@@ -38,11 +38,7 @@ pub async fn ctr(socket: &Path, arguments: &[&str]) -> Result<String, Containerd
 }
 
 /// Runs `ctr` with this standard input, and returns its output.
-pub async fn ctr_with_input(
-    socket: &Path,
-    arguments: &[&str],
-    stdin: Stdio,
-) -> Result<String, ContainerdError> {
+pub async fn ctr_with_input(socket: &Path, arguments: &[&str], stdin: Stdio) -> Result<String, ContainerdError> {
     let program = installed("ctr", "containerd")?;
     let cannot_run = || ContainerdError::file("cannot run", &program);
     let child = Command::new(&program)

@@ -18,9 +18,8 @@ pub(super) fn link(socket: &Path) {
 
 fn link_at(path: &Path, socket: &Path) {
     // That of an agent whose data directory is gone.
-    let is_stale = |target: std::path::PathBuf| {
-        target.ends_with("agent/containerd/containerd.sock") && !target.exists()
-    };
+    let is_stale =
+        |target: std::path::PathBuf| target.ends_with("agent/containerd/containerd.sock") && !target.exists();
     if path.read_link().is_ok_and(is_stale) {
         let _ = std::fs::remove_file(path);
     }
@@ -49,12 +48,7 @@ mod tests {
         let gone = at("gone/agent/containerd/containerd.sock");
         std::os::unix::fs::symlink(gone, at("stale")).expect("a link");
         std::os::unix::fs::symlink(at("stopped"), at("foreign")).expect("a link");
-        let cases = [
-            ("new/free", true),
-            ("stale", true),
-            ("socket", false),
-            ("foreign", false),
-        ];
+        let cases = [("new/free", true), ("stale", true), ("socket", false), ("foreign", false)];
         for (name, is_taken) in cases {
             link_at(&at(name), &at("ours"));
             let target = at(name).read_link().ok();

@@ -39,8 +39,7 @@ impl Containerd {
             problems.push(format!("cannot write {}: {error}", runsc.display()));
         }
         if options.runtime.selinux == Some(true) && !facts.has_selinux {
-            let cause =
-                "--selinux: the host has no SELinux, or lacks the package container-selinux";
+            let cause = "--selinux: the host has no SELinux, or lacks the package container-selinux";
             problems.push(cause.to_owned());
         }
         let folders = [drop_ins::MACHINE_FOLDER.as_ref(), paths.drop_ins.as_path()];
@@ -65,13 +64,7 @@ impl Containerd {
         }
         // The location of the state is no reason for a restart.
         let text = config::render(&config, &paths.state, Plugins::WithCri);
-        Ok(Desired {
-            fingerprint: Fingerprint::desired(&text, &facts),
-            facts,
-            config,
-            handlers,
-            last_drop_in,
-        })
+        Ok(Desired { fingerprint: Fingerprint::desired(&text, &facts), facts, config, handlers, last_drop_in })
     }
 
     fn add_registries(&self, config: &mut Table) {

@@ -38,10 +38,7 @@ const RESERVED: [(&[&str], &str); 7] = [
     (&["grpc", "address"], "use --data-dir"),
     (&["required_plugins"], "remove it"),
     (&["imports"], "put those files into this folder"),
-    (
-        &["plugins", CRI_PLUGIN, "containerd", "snapshotter"],
-        "use --snapshotter",
-    ),
+    (&["plugins", CRI_PLUGIN, "containerd", "snapshotter"], "use --snapshotter"),
     (
         &["plugins", CRI_PLUGIN, "cni", "conf_dir"],
         "remove it, or move the file to /etc/containerd/conf.d, from which only runtimes are taken",
@@ -76,10 +73,7 @@ pub(super) struct DropIn {
 
 impl DropIn {
     pub(super) fn read(path: &Path) -> Result<DropIn, DropInError> {
-        Ok(DropIn {
-            text: text_file::read(path)?,
-            path: path.to_owned(),
-        })
+        Ok(DropIn { text: text_file::read(path)?, path: path.to_owned() })
     }
 
     /// Returns containerd's configuration `config` with the keys of this drop-in file merged into it.
@@ -98,10 +92,7 @@ impl DropIn {
         if handlers::set_cgroup_driver(&mut merged, systemd_cgroup) {
             Ok(merged)
         } else {
-            Err(DropInError::Reserved {
-                key: SYSTEMD_CGROUP.into(),
-                fix: "use --kubelet-arg=cgroup-driver",
-            })
+            Err(DropInError::Reserved { key: SYSTEMD_CGROUP.into(), fix: "use --kubelet-arg=cgroup-driver" })
         }
     }
 
@@ -172,8 +163,7 @@ fn translate_version_3(plugins: &mut Table) -> Result<(), DropInError> {
 
 fn get<'a>(table: &'a Table, path: &[&str]) -> Option<&'a Value> {
     let (first, rest) = path.split_first()?;
-    rest.iter()
-        .try_fold(table.get(*first)?, |value, key| value.get(*key))
+    rest.iter().try_fold(table.get(*first)?, |value, key| value.get(*key))
 }
 
 /// Merges `from` into `into`. Tables are merged recursively; any other value, including a list, replaces the previous one.
@@ -251,10 +241,7 @@ mod tests {
     use super::*;
 
     fn file(path: &str, text: &str) -> DropIn {
-        DropIn {
-            path: path.into(),
-            text: text.into(),
-        }
+        DropIn { path: path.into(), text: text.into() }
     }
 
     fn apply(text: &str) -> Result<Table, DropInError> {
@@ -344,12 +331,8 @@ mod tests {
             containerd.runtimes.runc.options.BinaryName = ""
             containerd.runtimes.nvidia-cdi = {runtime_type = "io.containerd.runc.v2", options.SystemdCgroup = false}"#;
         let before = apply("").unwrap();
-        let mut after = file("/etc/containerd/conf.d/99-nvidia.toml", text)
-            .apply(&before, true)
-            .unwrap();
-        let added = table_at(&mut after, &RUNTIMES)
-            .remove("nvidia-cdi")
-            .unwrap();
+        let mut after = file("/etc/containerd/conf.d/99-nvidia.toml", text).apply(&before, true).unwrap();
+        let added = table_at(&mut after, &RUNTIMES).remove("nvidia-cdi").unwrap();
         assert_eq!(added["options"][SYSTEMD_CGROUP], true.into());
         assert_eq!(after, before);
     }

@@ -10,16 +10,8 @@ use super::config::MachineFacts;
 
 pub(super) const VARIABLE: &str = "XEBEC_CONTAINERD_FINGERPRINT";
 /// The environment variables that affect how containerd connects to image registries.
-const REGISTRY_VARIABLES: [&str; 8] = [
-    "HTTP_PROXY",
-    "HTTPS_PROXY",
-    "NO_PROXY",
-    "http_proxy",
-    "https_proxy",
-    "no_proxy",
-    "SSL_CERT_FILE",
-    "SSL_CERT_DIR",
-];
+const REGISTRY_VARIABLES: [&str; 8] =
+    ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"];
 
 /// A fingerprint of a containerd setup, for detecting which of its parts have changed. It holds `PART=HASH` for each part, separated by
 /// commas. The default value is empty, so every part counts as outdated.
@@ -78,12 +70,9 @@ mod tests {
     #[test]
     fn comparing_the_running_and_the_desired_containerd_setup_names_the_changed_parts() {
         let of = |a: &str, b: &str| Fingerprint::of_parts([("a", a.into()), ("b", b.into())]);
-        for (running, changes) in [
-            (of("1", "2"), ""),
-            (of("0", "2"), "a"),
-            (of("2", "1"), "a b"),
-            (Fingerprint::default(), "a b"),
-        ] {
+        for (running, changes) in
+            [(of("1", "2"), ""), (of("0", "2"), "a"), (of("2", "1"), "a b"), (Fingerprint::default(), "a b")]
+        {
             assert_eq!(of("1", "2").changes_since(&running).join(" "), changes);
         }
     }

@@ -24,11 +24,7 @@ const KNOWN: [(&str, &str, &str); 5] = [
     (DEFAULT, "runc", RUNC_SHIM),
     ("crun", "crun", RUNC_SHIM),
     ("nvidia", "nvidia-container-runtime", RUNC_SHIM),
-    (
-        "runsc",
-        "containerd-shim-runsc-v1",
-        "io.containerd.runsc.v1",
-    ),
+    ("runsc", "containerd-shim-runsc-v1", "io.containerd.runsc.v1"),
     ("kata", "containerd-shim-kata-v2", KATA_SHIM),
 ];
 
@@ -43,28 +39,17 @@ pub(super) struct Handler {
 pub(super) fn installed() -> Result<Vec<Handler>, ContainerdError> {
     let handlers = detect(|program| {
         let in_toolkit = Some(Path::new(NVIDIA_TOOLKIT).join(program));
-        in_toolkit
-            .filter(|path| path.is_file())
-            .or_else(|| find_program(program))
+        in_toolkit.filter(|path| path.is_file()).or_else(|| find_program(program))
     });
     if handlers.iter().any(|handler| handler.name == DEFAULT) {
         Ok(handlers)
     } else {
-        Err(ContainerdError::NotInstalled {
-            program: "runc",
-            package: "runc",
-        })
+        Err(ContainerdError::NotInstalled { program: "runc", package: "runc" })
     }
 }
 
 pub(super) fn detect(find: impl Fn(&str) -> Option<PathBuf>) -> Vec<Handler> {
-    let one = |(name, program, runtime_type)| {
-        Some(Handler {
-            name,
-            program: find(program)?,
-            runtime_type,
-        })
-    };
+    let one = |(name, program, runtime_type)| Some(Handler { name, program: find(program)?, runtime_type });
     KNOWN.into_iter().filter_map(one).collect()
 }
 

@@ -43,10 +43,7 @@ pub(crate) async fn sweep_shims(cri: Cri) {
             continue;
         };
         for shim in unused.iter().filter(|shim| suspects.contains(*shim)) {
-            tracing::info!(
-                id = shim.id,
-                "ending a containerd shim that has no container"
-            );
+            tracing::info!(id = shim.id, "ending a containerd shim that has no container");
             end(shim).await;
         }
         suspects = unused;
@@ -75,9 +72,7 @@ fn shims_of(socket: &Path) -> Vec<Shim> {
     let own = |(pid, directory): (Pid, PathBuf)| {
         let shim = Shim::of(pid)?;
         // In a container the same path is another file, and a process may give itself any name.
-        let address = directory
-            .join("root")
-            .join(shim.address.trim_start_matches('/'));
+        let address = directory.join("root").join(shim.address.trim_start_matches('/'));
         let is_beside_us = same_file(&directory.join("ns/pid"), Path::new("/proc/self/ns/pid"));
         (is_beside_us && same_file(&address, socket)).then_some(shim)
     };
@@ -86,10 +81,7 @@ fn shims_of(socket: &Path) -> Vec<Shim> {
 
 impl Shim {
     fn of(pid: Pid) -> Option<Shim> {
-        Shim::parse(
-            pid,
-            &std::fs::read_to_string(proc_file(pid, "cmdline")).ok()?,
-        )
+        Shim::parse(pid, &std::fs::read_to_string(proc_file(pid, "cmdline")).ok()?)
     }
 
     fn parse(pid: Pid, command_line: &str) -> Option<Shim> {
@@ -98,11 +90,7 @@ impl Shim {
         let is_shim = words[0].rsplit('/').next()?.starts_with("containerd-shim");
         let (id, address) = (flag("-id")?.to_owned(), flag("-address")?.to_owned());
         let is_cri_id = id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        (is_shim && is_cri_id && flag("-namespace")? == NAMESPACE).then_some(Shim {
-            pid,
-            id,
-            address,
-        })
+        (is_shim && is_cri_id && flag("-namespace")? == NAMESPACE).then_some(Shim { pid, id, address })
     }
 }
 
@@ -124,9 +112,7 @@ async fn end(shim: &Shim) {
     };
     let bundle = proc_file(shim.pid, "cwd").read_link().ok();
     let children = processes().filter(|(pid, _)| parent(*pid) == Some(shim.pid));
-    let children: Vec<_> = children
-        .filter_map(|(pid, _)| Process::of(pid).ok())
-        .collect();
+    let children: Vec<_> = children.filter_map(|(pid, _)| Process::of(pid).ok()).collect();
     for process in children.iter().chain([&process]) {
         process.signal(Signal::KILL);
         let _ = tokio::time::timeout(EXIT_TIMEOUT, process.ended()).await;
@@ -148,15 +134,7 @@ mod tests {
     fn only_shims_of_kubernetes_pods_are_candidates_for_the_removal_of_leaked_shims() {
         let id = "a".repeat(64);
         let counts = |program: &str, namespace: &str, id: &str| {
-            let words = [
-                program,
-                "-namespace",
-                namespace,
-                "-id",
-                id,
-                "-address",
-                "/a.sock",
-            ];
+            let words = [program, "-namespace", namespace, "-id", id, "-address", "/a.sock"];
             Shim::parse(Pid::INIT, &words.join("\0")).is_some()
         };
         assert!(counts("/bin/containerd-shim-runc-v2", "k8s.io", &id));

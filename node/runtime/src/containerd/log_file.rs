@@ -46,17 +46,14 @@ fn rotate_above(path: &Path, max_bytes: u64) -> std::io::Result<()> {
 pub(super) fn fatal_error(path: &Path) -> Option<String> {
     let mut file = File::open(path).ok()?;
     let length = file.metadata().ok()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))
-        .ok()?;
+    file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES))).ok()?;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes).ok()?;
     let text = String::from_utf8_lossy(&bytes);
     let is_fatal = |line: &&str| line.contains("level=fatal") || line.starts_with("containerd: ");
     let line = text.lines().rev().take(FATAL_WITHIN_LINES).find(is_fatal)?;
     // Without the time, so that the same error is the same text.
-    let message = line
-        .split_once("level=fatal ")
-        .map_or(line, |(_, rest)| rest);
+    let message = line.split_once("level=fatal ").map_or(line, |(_, rest)| rest);
     Some(message.to_owned())
 }
 
@@ -69,11 +66,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("containerd.log");
         rotate_above(&path, 10).expect("a missing log is fine");
-        std::fs::write(
-            &path,
-            "level=info a\ntime=1 level=fatal msg=bad\nlevel=info b\n",
-        )
-        .expect("write");
+        std::fs::write(&path, "level=info a\ntime=1 level=fatal msg=bad\nlevel=info b\n").expect("write");
         assert_eq!(fatal_error(&path).as_deref(), Some("msg=bad"));
         rotate_above(&path, 10).expect("rotate");
         assert_eq!(std::fs::metadata(&path).expect("log").len(), 0);

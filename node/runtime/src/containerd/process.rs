@@ -74,11 +74,7 @@ pub(super) async fn try_program(program: &Path) -> Result<(), ContainerdError> {
     let mut command = Command::new(program);
     let output = command.arg("--version").kill_on_drop(true).output().await;
     let outcome = output.and_then(|output| {
-        if output.status.success() {
-            Ok(())
-        } else {
-            Err(std::io::Error::other(output.status.to_string()))
-        }
+        if output.status.success() { Ok(()) } else { Err(std::io::Error::other(output.status.to_string())) }
     });
     outcome.map_err(ContainerdError::file("cannot run", program))
 }

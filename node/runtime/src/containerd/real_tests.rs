@@ -32,10 +32,7 @@ fn script() -> PathBuf {
 }
 
 fn network_config(agent_dir: &Path) -> NetworkConfig {
-    NetworkConfig {
-        cni_results: node_network::CNI_RESULTS.into(),
-        ..testbed::network(agent_dir, &["10.42.0.0/24"])
-    }
+    NetworkConfig { cni_results: node_network::CNI_RESULTS.into(), ..testbed::network(agent_dir, &["10.42.0.0/24"]) }
 }
 
 struct Pod {
@@ -59,42 +56,23 @@ fn sandbox_config(name: &str, logs: &Path) -> cri::PodSandboxConfig {
             searches: vec!["ns.svc.cluster.local".into()],
             options: vec![],
         }),
-        linux: Some(cri::LinuxPodSandboxConfig {
-            cgroup_parent: "/xebec-test".into(),
-            ..Default::default()
-        }),
+        linux: Some(cri::LinuxPodSandboxConfig { cgroup_parent: "/xebec-test".into(), ..Default::default() }),
         ..Default::default()
     }
 }
 
 /// Creates and starts a test container in a sandbox, and returns the container's id.
-async fn start(
-    cri: &Cri,
-    sandbox: &str,
-    config: cri::PodSandboxConfig,
-    container: cri::ContainerConfig,
-) -> String {
+async fn start(cri: &Cri, sandbox: &str, config: cri::PodSandboxConfig, container: cri::ContainerConfig) -> String {
     let container = create(cri, sandbox, config, container).await;
     cri.start_container(&container).await.expect("it starts");
     container
 }
 
-async fn create(
-    cri: &Cri,
-    sandbox: &str,
-    config: cri::PodSandboxConfig,
-    container: cri::ContainerConfig,
-) -> String {
-    let image = cri::ImageSpec {
-        image: IMAGE.into(),
-        ..Default::default()
-    };
+async fn create(cri: &Cri, sandbox: &str, config: cri::PodSandboxConfig, container: cri::ContainerConfig) -> String {
+    let image = cri::ImageSpec { image: IMAGE.into(), ..Default::default() };
     let request = cri::CreateContainerRequest {
         pod_sandbox_id: sandbox.into(),
-        config: Some(cri::ContainerConfig {
-            image: Some(image),
-            ..container
-        }),
+        config: Some(cri::ContainerConfig { image: Some(image), ..container }),
         sandbox_config: Some(config),
     };
     cri.create_container(request).await.expect("a container")
@@ -102,10 +80,7 @@ async fn create(
 
 fn web(pod: &str) -> cri::ContainerConfig {
     cri::ContainerConfig {
-        metadata: Some(cri::ContainerMetadata {
-            name: "web".into(),
-            attempt: 0,
-        }),
+        metadata: Some(cri::ContainerMetadata { name: "web".into(), attempt: 0 }),
         log_path: format!("{pod}.log"),
         linux: Some(cri::LinuxContainerConfig::default()),
         ..Default::default()
@@ -117,28 +92,14 @@ async fn run_pod(cri: &Cri, name: &str, logs: &Path) -> Pod {
     let sandbox = cri.run_sandbox(config.clone(), String::new()).await;
     let sandbox = sandbox.expect("a sandbox");
     let container = start(cri, &sandbox, config, web(name)).await;
-    let status = cri
-        .sandbox_status(&sandbox)
-        .await
-        .expect("status")
-        .expect("it exists");
-    Pod {
-        sandbox,
-        container,
-        ip: status.network.expect("a pod has a network").ip,
-    }
+    let status = cri.sandbox_status(&sandbox).await.expect("status").expect("it exists");
+    Pod { sandbox, container, ip: status.network.expect("a pod has a network").ip }
 }
 
 async fn exec(cri: &Cri, pod: &Pod, command: &str) -> String {
     let words = ["sh", "-c", command].map(str::to_owned).to_vec();
-    let response = cri
-        .exec_sync(&pod.container, words, WAIT_TIMEOUT)
-        .await
-        .expect("exec");
-    let (out, errors) = (
-        String::from_utf8_lossy(&response.stdout),
-        String::from_utf8_lossy(&response.stderr),
-    );
+    let response = cri.exec_sync(&pod.container, words, WAIT_TIMEOUT).await.expect("exec");
+    let (out, errors) = (String::from_utf8_lossy(&response.stdout), String::from_utf8_lossy(&response.stderr));
     assert_eq!(response.exit_code, 0, "{command}: {out}{errors}");
     out.into_owned()
 }
@@ -156,26 +117,14 @@ async fn change(cri: &Cri, pod: &Pod, logs: &Path) {
     let limits = "cat /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes 2>/dev/null || true";
     assert_eq!(exec(cri, pod, limits).await.trim(), "100663296");
 
-    let mut target = cri::NamespaceOption {
-        target_id: pod.container.clone(),
-        ..Default::default()
-    };
+    let mut target = cri::NamespaceOption { target_id: pod.container.clone(), ..Default::default() };
     target.set_pid(cri::NamespaceMode::Target);
-    let context = cri::LinuxContainerSecurityContext {
-        namespace_options: Some(target),
-        ..Default::default()
-    };
+    let context = cri::LinuxContainerSecurityContext { namespace_options: Some(target), ..Default::default() };
     let look = cri::ContainerConfig {
-        metadata: Some(cri::ContainerMetadata {
-            name: "look".into(),
-            attempt: 0,
-        }),
+        metadata: Some(cri::ContainerMetadata { name: "look".into(), attempt: 0 }),
         command: vec!["sleep".into(), "4321".into()],
         log_path: "look.log".into(),
-        linux: Some(cri::LinuxContainerConfig {
-            security_context: Some(context),
-            ..Default::default()
-        }),
+        linux: Some(cri::LinuxContainerConfig { security_context: Some(context), ..Default::default() }),
         ..Default::default()
     };
     start(cri, &pod.sandbox, sandbox_config("one", logs), look).await;
@@ -212,23 +161,12 @@ struct Agent {
 impl Agent {
     async fn start(dir: &Path) -> Agent {
         let (health, tasks, stop) = Default::default();
-        let runtime = Runtime::own(
-            dir,
-            node_network::Backend::Auto,
-            Options::default(),
-            &health,
-        )
-        .expect("a short path");
+        let runtime =
+            Runtime::own(dir, node_network::Backend::Auto, Options::default(), &health).expect("a short path");
         runtime.spawn_tasks(&tasks, &stop);
         let ready = tokio::time::timeout(WAIT_TIMEOUT, runtime.ready()).await;
         assert!(ready.is_ok(), "{:?}", health.problems());
-        Agent {
-            dir: dir.to_owned(),
-            cri: runtime.cri,
-            health,
-            tasks,
-            stop,
-        }
+        Agent { dir: dir.to_owned(), cri: runtime.cri, health, tasks, stop }
     }
 
     async fn stop(self) -> PathBuf {
@@ -247,8 +185,7 @@ impl Agent {
     }
 
     async fn until_healthy(&self) {
-        let is_healthy =
-            async || self.health.problems().is_empty() && self.cri.gate().lists_are_complete();
+        let is_healthy = async || self.health.problems().is_empty() && self.cri.gate().lists_are_complete();
         until("all checks pass", is_healthy).await;
     }
 
@@ -268,10 +205,7 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    assert!(
-        tokio::time::timeout(WAIT_TIMEOUT, wait).await.is_ok(),
-        "{what}"
-    );
+    assert!(tokio::time::timeout(WAIT_TIMEOUT, wait).await.is_ok(), "{what}");
 }
 
 /// Checks that the agent imports an image archive that is put into its folder as a hard link, for which inotify reports no write.
@@ -285,29 +219,16 @@ async fn import(agent: &Agent) {
     until("the import is recorded", async || record.exists()).await;
     agent.until_image(IMAGE).await;
     let images = Api::new(&agent.cri).images().await.expect("images");
-    let target = images
-        .into_iter()
-        .find(|image| image.name == IMAGE)
-        .and_then(|image| image.target);
+    let target = images.into_iter().find(|image| image.name == IMAGE).and_then(|image| image.target);
     let pinned = format!("{IMAGE}@{}", target.expect("a manifest").digest);
-    let is_found = async || {
-        agent
-            .cri
-            .image_status(&pinned)
-            .await
-            .is_ok_and(|image| image.is_some())
-    };
+    let is_found = async || agent.cri.image_status(&pinned).await.is_ok_and(|image| image.is_some());
     until("the image is found by its digest", is_found).await;
 }
 
 async fn remove(cri: &Cri, pods: &[Pod]) {
     for pod in pods {
-        cri.stop_sandbox(&pod.sandbox)
-            .await
-            .expect("the sandbox stops");
-        cri.remove_sandbox(&pod.sandbox)
-            .await
-            .expect("the sandbox goes");
+        cri.stop_sandbox(&pod.sandbox).await.expect("the sandbox stops");
+        cri.remove_sandbox(&pod.sandbox).await.expect("the sandbox goes");
     }
 }
 
@@ -326,10 +247,9 @@ async fn survive(agent: Agent, pods: &[Pod]) -> Agent {
         let problems = agent.health.problems().into_iter();
         problems.map(|p| p.to_string()).collect::<String>()
     };
-    for (signal, cause) in [
-        (Signal::KILL, "runtime: containerd exited"),
-        (Signal::STOP, "runtime: containerd does not respond"),
-    ] {
+    for (signal, cause) in
+        [(Signal::KILL, "runtime: containerd exited"), (Signal::STOP, "runtime: containerd does not respond")]
+    {
         let process = agent.containerd().await;
         process.signal(signal);
         let causes = tokio::time::timeout(WAIT_TIMEOUT, causes()).await;
@@ -356,9 +276,7 @@ async fn survive(agent: Agent, pods: &[Pod]) -> Agent {
 async fn lose_containers(agent_dir: PathBuf) {
     let agent = Agent::start(&agent_dir).await;
     import(&agent).await;
-    testbed::configure(&network_config(&agent_dir))
-        .await
-        .expect("network");
+    testbed::configure(&network_config(&agent_dir)).await.expect("network");
     let pod = run_pod(&agent.cri, "three", &agent_dir).await;
     let containers = agent_dir.join("containerd/root/io.containerd.grpc.v1.cri/containers");
     let make_unwritable = |id: &str| {
@@ -371,16 +289,12 @@ async fn lose_containers(agent_dir: PathBuf) {
 
     // A client that does not notice creates the container again. Then containerd refuses to start.
     make_unwritable(&pod.container);
-    let unsupervised =
-        Containerd::new(&agent_dir, Options::default(), &Health::default()).expect("a short path");
+    let unsupervised = Containerd::new(&agent_dir, Options::default(), &Health::default()).expect("a short path");
     let (process, _) = unsupervised.spawn(Plugins::WithCri).expect("it starts");
     let cri = Cri::new(&unsupervised.socket().to_string_lossy());
     until("CRI responds", async || cri.version().await.is_ok()).await;
     let config = sandbox_config("three", &agent_dir);
-    let second = cri::ContainerConfig {
-        command: vec!["sleep".into(), "4321".into()],
-        ..web("three")
-    };
+    let second = cri::ContainerConfig { command: vec!["sleep".into(), "4321".into()], ..web("three") };
     let second = start(&cri, &pod.sandbox, config, second).await;
     process.terminate().await;
     std::fs::remove_file(containers.join(&pod.container)).expect("writable again");
@@ -403,9 +317,7 @@ async fn lose_containers(agent_dir: PathBuf) {
     let third = create(&agent.cri, &pod.sandbox, config, web("three")).await;
     let behind_cri = ["tasks", "start", "--detach", "--null-io", &third];
     ctr(&agent.socket(), &behind_cri).await.expect("a task");
-    super::recovery::remove_container(&agent.cri, &third)
-        .await
-        .expect("removed");
+    super::recovery::remove_container(&agent.cri, &third).await.expect("removed");
     assert_eq!(api.live_tasks().await.expect("tasks"), live);
     remove(&agent.cri, &[pod]).await;
     agent.stop().await;
@@ -437,10 +349,7 @@ async fn road(agent_dir: PathBuf) {
          done",
     )
     .await;
-    assert!(
-        responses.contains("pod one") && responses.contains("pod two"),
-        "spread over both: {responses}"
-    );
+    assert!(responses.contains("pod one") && responses.contains("pod two"), "spread over both: {responses}");
     assert!(responses.contains("version 1"), "{responses}");
     let found = exec(&cri, &pods[1], "nslookup pods.ns.svc.cluster.local").await;
     assert!(pods.iter().all(|pod| found.contains(&pod.ip)), "{found}");
@@ -460,10 +369,7 @@ struct Cleanup(PathBuf);
 impl Drop for Cleanup {
     fn drop(&mut self) {
         let socket = self.0.join("containerd/containerd.sock");
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .expect("a runtime");
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
             if tokio::net::UnixStream::connect(&socket).await.is_err() {
                 return;

@@ -18,10 +18,7 @@ use crate::cri::Cri;
 /// The label on every container and sandbox that CRI has created.
 const CRI_LABEL: &str = "io.cri-containerd.kind";
 /// The names of the extensions of a containerd container in which containerd's CRI plugin stores its own metadata, as JSON.
-const CRI_EXTENSIONS: [&str; 2] = [
-    "io.cri-containerd.container.metadata",
-    "io.cri-containerd.sandbox.metadata",
-];
+const CRI_EXTENSIONS: [&str; 2] = ["io.cri-containerd.container.metadata", "io.cri-containerd.sandbox.metadata"];
 
 /// Returns the ids of the containers and sandboxes that exist in containerd and were created by its CRI plugin, but that are missing from
 /// the CRI plugin's lists.

@@ -108,29 +108,16 @@ impl File {
         for (host, config) in self.configs().filter(|(host, _)| is_shown(host)) {
             let place = |table| format!("configs.{host}.{table}");
             tables.push((place(""), &config.unknown));
-            tables.extend(
-                config
-                    .auth
-                    .as_ref()
-                    .map(|auth| (place("auth."), &auth.unknown)),
-            );
+            tables.extend(config.auth.as_ref().map(|auth| (place("auth."), &auth.unknown)));
             tables.extend(config.tls.as_ref().map(|tls| (place("tls."), &tls.unknown)));
         }
-        let keys = tables
-            .iter()
-            .flat_map(|(place, unknown)| unknown.keys().map(move |key| (place, key)));
+        let keys = tables.iter().flat_map(|(place, unknown)| unknown.keys().map(move |key| (place, key)));
         let mut warnings = Vec::from_iter(keys.map(|(place, key)| {
-            let key = if private_yaml::is_field_name(key) {
-                key
-            } else {
-                "…"
-            };
+            let key = if private_yaml::is_field_name(key) { key } else { "…" };
             format!("the unknown key {place}{key} is ignored")
         }));
         if self.auths.as_ref().is_some_and(|auths| !auths.is_empty()) {
-            warnings.push(
-                "auths is ignored, as in k3s: move each entry to configs.HOST.auth".to_owned(),
-            );
+            warnings.push("auths is ignored, as in k3s: move each entry to configs.HOST.auth".to_owned());
         }
         warnings
     }
@@ -160,9 +147,7 @@ pub(super) enum RegistryError {
     Outdated(Box<RegistryError>),
     #[error("a key of {0} is not a host with an optional port, such as registry.example:5000")]
     Host(&'static str),
-    #[error(
-        "mirrors.{0}.endpoint[{1}] is not an HTTP or HTTPS address without user, query and fragment"
-    )]
+    #[error("mirrors.{0}.endpoint[{1}] is not an HTTP or HTTPS address without user, query and fragment")]
     Endpoint(String, usize),
     #[error("mirrors.{0}.rewrite: {1}")]
     Rewrite(String, #[source] rewrite::RewriteError),
@@ -250,11 +235,7 @@ impl Registries {
         match Registries::read(named, rewriter) {
             Ok(registries) => {
                 // The file is read every few seconds.
-                for warning in registries
-                    .warnings
-                    .iter()
-                    .filter(|_| registries.text != former)
-                {
+                for warning in registries.warnings.iter().filter(|_| registries.text != former) {
                     tracing::warn!(file = %file(named).display(), "{warning}");
                 }
                 registries

@@ -15,10 +15,7 @@ use super::api::Api;
 use super::config::{Plugins, render};
 use super::desired::Desired;
 use super::fingerprint::Fingerprint;
-use super::{
-    Containerd, ContainerdError, default_socket, log_file, process, recovery, state_dir,
-    write_if_changed,
-};
+use super::{Containerd, ContainerdError, default_socket, log_file, process, recovery, state_dir, write_if_changed};
 use crate::cri::{Cri, Hold};
 
 /// The delay before the first restart of containerd. Each further delay is twice as long.
@@ -93,8 +90,7 @@ impl Containerd {
             }
             None => {
                 let started = self.spawn(Plugins::WithCri);
-                let end_search =
-                    |e: &ContainerdError| self.search.lock().failed(None, e.to_string());
+                let end_search = |e: &ContainerdError| self.search.lock().failed(None, e.to_string());
                 let (process, desired) = started.inspect_err(end_search)?;
                 (process, desired.fingerprint, desired.last_drop_in)
             }
@@ -137,10 +133,7 @@ impl Containerd {
         }
         // One that does not listen still locks the database, and the next would wait for it for ever.
         for process in process::started_with(&self.paths.config) {
-            tracing::warn!(
-                pid = process.pid(),
-                "stopping a containerd that has no socket"
-            );
+            tracing::warn!(pid = process.pid(), "stopping a containerd that has no socket");
             process.terminate().await;
         }
         None
@@ -215,12 +208,7 @@ impl Containerd {
                 outcome => self.update_check.record(&outcome),
             }
             let is_at_rest = has_responded && last.as_ref() == Some(running);
-            sleep(if is_at_rest {
-                UPDATE_PERIOD
-            } else {
-                PROBE_PERIOD
-            })
-            .await;
+            sleep(if is_at_rest { UPDATE_PERIOD } else { PROBE_PERIOD }).await;
         }
     }
 
@@ -230,12 +218,7 @@ impl Containerd {
         last: &mut Option<Fingerprint>,
         has_responded: bool,
     ) -> Result<Option<String>, ContainerdError> {
-        let Desired {
-            facts,
-            fingerprint: desired,
-            handlers,
-            ..
-        } = self.desired()?;
+        let Desired { facts, fingerprint: desired, handlers, .. } = self.desired()?;
         let is_settled = last.replace(desired.clone()).is_none_or(|l| l == desired);
         let changes = desired.changes_since(running).join(", ");
         if changes.is_empty() && has_responded {

@@ -57,10 +57,7 @@ impl Gate {
         let mut conditions = response.status.iter().flat_map(|status| &status.conditions);
         let failed = conditions.find(|c| c.r#type == "NetworkReady" && !c.status);
         self.network_error.send_replace(failed.map(|c| {
-            format!(
-                "container runtime network not ready: NetworkReady=false reason:{} message:{}",
-                c.reason, c.message
-            )
+            format!("container runtime network not ready: NetworkReady=false reason:{} message:{}", c.reason, c.message)
         }));
     }
 

@@ -9,10 +9,7 @@ use super::{Cri, REQUEST_TIMEOUT, Result, ignore_not_found, timed};
 impl Cri {
     /// Removes an image. It is not an error if the image is already gone.
     pub(crate) async fn remove_image(&self, id: &str) -> Result<()> {
-        let image = Some(cri::ImageSpec {
-            image: id.into(),
-            ..Default::default()
-        });
+        let image = Some(cri::ImageSpec { image: id.into(), ..Default::default() });
         let message = timed(cri::RemoveImageRequest { image }, REQUEST_TIMEOUT);
         ignore_not_found(self.images.clone().remove_image(message).await)
     }

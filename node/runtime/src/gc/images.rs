@@ -23,10 +23,7 @@ pub(super) enum Error {
     #[error("failed to delete the image {image}: {}", .status.message())]
     Remove { image: String, status: Box<Status> },
     #[error("cannot measure the image filesystem {}: {source}", .path.display())]
-    Measure {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Measure { path: PathBuf, source: std::io::Error },
     #[error(
         "Insufficient free disk space on the node's image filesystem ({percent}% used). Failed to free sufficient space by deleting \
          unused images (freed {freed} bytes). Investigate disk usage, as it could be used by active images, logs, volumes, or other data."
@@ -49,10 +46,7 @@ pub(super) struct Filesystem(PathBuf);
 
 impl Filesystem {
     fn usage(&self) -> Result<disk_space::Usage, Error> {
-        let space = DiskSpace::of(&self.0).map_err(|source| Error::Measure {
-            path: self.0.clone(),
-            source,
-        });
+        let space = DiskSpace::of(&self.0).map_err(|source| Error::Measure { path: self.0.clone(), source });
         Ok(space?.bytes)
     }
 }
@@ -98,9 +92,7 @@ impl Collector {
         let (old, others): (Vec<_>, Vec<_>) =
             (unused.iter()).partition(|one| max_age.is_some_and(|age| one.unused_for > age));
         let old = old.into_iter().map(|one| (one, "age"));
-        let candidates: Vec<_> = old
-            .chain(others.into_iter().map(|o| (o, "space")))
-            .collect();
+        let candidates: Vec<_> = old.chain(others.into_iter().map(|o| (o, "space"))).collect();
 
         let archived = archived_images(&self.deps.config.data_dir);
         let (mut freed, mut outcome, mut needed) = (0, Ok(()), None);
@@ -156,10 +148,7 @@ impl Collector {
         let mut names = image.repo_tags.iter().chain(&image.repo_digests);
         let name = names.next().unwrap_or(&image.id);
         let removed = self.deps.cri.remove_image(&image.id).await;
-        removed.map_err(|status| Error::Remove {
-            image: name.clone(),
-            status: Box::new(status),
-        })?;
+        removed.map_err(|status| Error::Remove { image: name.clone(), status: Box::new(status) })?;
         self.deps.pull_records.forget(&image.id);
         metrics::image_collected(reason);
         let bytes = image.size;

@@ -26,11 +26,7 @@ impl LogRoot {
 
     fn open(pods: PathBuf, links: PathBuf) -> Self {
         let lock = fs::create_dir_all(&pods).and_then(|()| File::open(&pods));
-        let root = Self {
-            lock: lock.ok(),
-            pods,
-            links,
-        };
+        let root = Self { lock: lock.ok(), pods, links };
         root.share();
         root
     }
@@ -80,8 +76,7 @@ fn is_idle(path: &Path) -> bool {
         return false;
     };
     let age = metadata.modified().ok().and_then(|at| at.elapsed().ok());
-    age.is_some_and(|age| age >= MIN_IDLE_TIME)
-        && (!metadata.is_dir() || entries(path).all(|below| is_idle(&below)))
+    age.is_some_and(|age| age >= MIN_IDLE_TIME) && (!metadata.is_dir() || entries(path).all(|below| is_idle(&below)))
 }
 
 #[cfg(test)]

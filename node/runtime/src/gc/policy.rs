@@ -37,10 +37,7 @@ impl Usage {
         min_age: Duration,
         now: Instant,
     ) -> Vec<Unused> {
-        let new = Record {
-            last_used: None,
-            first_detected: now,
-        };
+        let new = Record { last_used: None, first_detected: now };
         let record = |id: &&str| {
             let mut record = self.0.get(*id).copied().unwrap_or(new);
             record.last_used = used.contains(id).then_some(now).or(record.last_used);
@@ -85,10 +82,7 @@ fn is_irreplaceable(image: &Image) -> bool {
         repository.is_some_and(|repository| pulled.contains(&repository))
     };
     // What `ctr images import --digests` calls an image of an archive.
-    let is_import = |name: &&str| {
-        name.trim_start_matches("docker.io/library/")
-            .starts_with("import-2")
-    };
+    let is_import = |name: &&str| name.trim_start_matches("docker.io/library/").starts_with("import-2");
     image.pinned || !image.repo_tags.iter().all(is_pulled) || pulled.iter().any(is_import)
 }
 
@@ -115,10 +109,7 @@ mod tests {
         let (mut usage, start) = (Usage::default(), Instant::now());
         let mut at = |minute: u64, present: &str, used: &str| {
             let present: Vec<&str> = present.split(' ').collect();
-            let (used, now) = (
-                used.split(' ').collect(),
-                start + Duration::from_secs(minute * 60),
-            );
+            let (used, now) = (used.split(' ').collect(), start + Duration::from_secs(minute * 60));
             let unused = usage.observe(&present, &used, Duration::from_secs(120), now);
             let unused = unused.iter();
             let unused = unused.map(|one| format!("{}:{}", one.id, one.unused_for.as_secs() / 60));
@@ -137,19 +128,9 @@ mod tests {
     fn under_disk_pressure_image_gc_keeps_only_pinned_images_and_those_from_archives() {
         // Whether it stays without pressure, and with it.
         for (tag, digests, pinned, expected) in [
-            (
-                "r/archived:1",
-                &["r/archived@sha256:0"][..],
-                false,
-                [true, true],
-            ),
+            ("r/archived:1", &["r/archived@sha256:0"][..], false, [true, true]),
             // The importer gave it a digest name, and then its archive was removed.
-            (
-                "r/removed:1",
-                &["r/removed@sha256:0"],
-                false,
-                [false, false],
-            ),
+            ("r/removed:1", &["r/removed@sha256:0"], false, [false, false]),
             ("r/by-hand:1", &[], false, [true, false]),
             ("r/by-hand:1", &[], true, [true, true]),
             ("r/pulled:1", &["r/pulled@sha256:0"], false, [false, false]),
@@ -161,8 +142,7 @@ mod tests {
                 pinned,
                 ..Image::default()
             };
-            let stays =
-                [false, true].map(|pressure| is_spared(&image, &["r/archived:1".into()], pressure));
+            let stays = [false, true].map(|pressure| is_spared(&image, &["r/archived:1".into()], pressure));
             assert_eq!(stays, expected, "{tag}");
         }
     }
@@ -178,20 +158,10 @@ mod tests {
             (PAUSE_IMAGE, "", false, true),
             ("r/a:1 r/b:1", "r/a@sha256:0", false, true),
             ("", "import-2026-01-02@sha256:0", false, true),
-            (
-                "",
-                "docker.io/library/import-2026-01-02@sha256:0",
-                false,
-                true,
-            ),
+            ("", "docker.io/library/import-2026-01-02@sha256:0", false, true),
         ] {
             let names = |text: &str| text.split_whitespace().map(Into::into).collect();
-            let image = Image {
-                repo_tags: names(tags),
-                repo_digests: names(digests),
-                pinned,
-                ..Image::default()
-            };
+            let image = Image { repo_tags: names(tags), repo_digests: names(digests), pinned, ..Image::default() };
             assert_eq!(is_irreplaceable(&image), expected, "{image:?}");
         }
     }
@@ -207,11 +177,7 @@ mod tests {
             (0, 0, 85, None),
             (u64::MAX, u64::MAX / 2, 85, None),
         ] {
-            let disk = disk_space::Usage {
-                total,
-                free: available,
-                available,
-            };
+            let disk = disk_space::Usage { total, free: available, available };
             assert_eq!(target(disk, high, 80), expected, "{available} of {total}");
         }
     }

@@ -89,9 +89,7 @@ pub(super) enum ProviderError {
     Timeout,
     #[error("{0}: {1}")]
     Failed(ExitStatus, String),
-    #[error(
-        "its output is not a CredentialProviderResponse of {0} with a valid cacheKeyType and cacheDuration"
-    )]
+    #[error("its output is not a CredentialProviderResponse of {0} with a valid cacheKeyType and cacheDuration")]
     Response(String),
     #[error("cannot get the pod's service account: {0}")]
     Account(ApiError),
@@ -111,11 +109,7 @@ impl Provider {
     }
 
     /// Returns the provider's credentials for `repository`, which is an image's full name without tag and digest.
-    pub(super) async fn provide(
-        &self,
-        repository: &str,
-        requester: Requester<'_>,
-    ) -> Result<Entries, ProviderError> {
+    pub(super) async fn provide(&self, repository: &str, requester: Requester<'_>) -> Result<Entries, ProviderError> {
         let mut patterns = self.spec.match_images.iter();
         if !patterns.any(|pattern| keyring::covers(pattern, repository)) {
             return Ok(Vec::new());
@@ -148,20 +142,13 @@ impl Provider {
         caches.entry(scope).or_default().clone()
     }
 
-    async fn provide_for(
-        &self,
-        repository: &str,
-        account: Option<&Account>,
-    ) -> Result<Entries, ProviderError> {
+    async fn provide_for(&self, repository: &str, account: Option<&Account>) -> Result<Entries, ProviderError> {
         let registry = repository.split('/').next().unwrap_or_default();
         let cache = self.cache(account);
         let mut cache = cache.lock().await;
         let now = Timestamp::now();
         cache.retain(|_, cached| cached.valid.contains(&now));
-        if let Some(cached) = [repository, registry, ""]
-            .iter()
-            .find_map(|k| cache.get(*k))
-        {
+        if let Some(cached) = [repository, registry, ""].iter().find_map(|k| cache.get(*k)) {
             return Ok(cached.entries.clone());
         }
         let output = tokio::time::timeout(TIMEOUT, self.run(repository, account)).await;
@@ -177,25 +164,17 @@ impl Provider {
         let entries = keyring::entries(&response.auth, holder).unwrap_or_default();
         // The cache would give one pod's token to other pods.
         if let Some(account) = account.filter(|account| !account.is_cached_by_token)
-            && entries
-                .iter()
-                .any(|(_, c)| c.auth.password == account.token)
+            && entries.iter().any(|(_, c)| c.auth.password == account.token)
         {
             return Err(ProviderError::TokenAsPassword);
         }
-        let cached = Cached {
-            entries: entries.clone(),
-            valid: now..now.checked_add(duration).unwrap_or(Timestamp::MAX),
-        };
+        let cached =
+            Cached { entries: entries.clone(), valid: now..now.checked_add(duration).unwrap_or(Timestamp::MAX) };
         cache.insert(key.to_owned(), cached);
         Ok(entries)
     }
 
-    async fn run(
-        &self,
-        repository: &str,
-        account: Option<&Account>,
-    ) -> Result<Vec<u8>, ProviderError> {
+    async fn run(&self, repository: &str, account: Option<&Account>) -> Result<Vec<u8>, ProviderError> {
         let environment = self.spec.env.iter().flatten();
         let mut child = Command::new(&self.program)
             .args(self.spec.args.iter().flatten())
@@ -207,7 +186,8 @@ impl Provider {
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        let mut request = json!({"kind": "CredentialProviderRequest", "apiVersion": self.spec.api_version, "image": repository});
+        let mut request =
+            json!({"kind": "CredentialProviderRequest", "apiVersion": self.spec.api_version, "image": repository});
         if let Some(account) = account {
             request["serviceAccountToken"] = json!(account.token);
             if !account.annotations.is_empty() {
@@ -236,8 +216,7 @@ impl Provider {
             Some(text) => component_helpers::parse_duration(text).ok()?,
             None => self.default_cache_duration,
         };
-        let is_valid = response.kind == "CredentialProviderResponse"
-            && response.api_version == self.spec.api_version;
+        let is_valid = response.kind == "CredentialProviderResponse" && response.api_version == self.spec.api_version;
         is_valid.then_some((response, duration))
     }
 }

@@ -18,9 +18,7 @@ use super::{ImageError, ImagesConfig, archive, decompress, pause};
 use crate::containerd::{Api, ContainerdError, PAUSE_IMAGE, ctr, ctr_with_input};
 
 /// File name endings of archives that are imported.
-const EXTENSIONS: [&str; 8] = [
-    ".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst", ".tar.lz4", ".tar.bz2", ".tbz",
-];
+const EXTENSIONS: [&str; 8] = [".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst", ".tar.lz4", ".tar.bz2", ".tbz"];
 /// How long an image archive must stay unchanged before it is assumed to be completely written.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// How long a file without an archive's extension is assumed to be a download in progress, which is renamed when it is complete.
@@ -77,8 +75,7 @@ impl Importer {
 
     pub(super) async fn import_pause(&self) -> Result<(), ImageError> {
         let arch = std::env::consts::ARCH;
-        let program =
-            pause::program_for(arch).ok_or_else(|| ImageError::Architecture(arch.to_owned()))?;
+        let program = pause::program_for(arch).ok_or_else(|| ImageError::Architecture(arch.to_owned()))?;
         let bytes = archive::pause_archive(PAUSE_IMAGE, &program)
             .map_err(|source| ImageError::file("cannot build", Path::new(PAUSE_IMAGE), source))?;
         self.import(PAUSE_IMAGE, Cursor::new(bytes)).await.map(drop)
@@ -125,12 +122,7 @@ impl Importer {
                     let delay = backoffs.next_delay(&error.to_string());
                     tracing::warn!(archive = %path.display(), %error, retry_in = ?delay, "failed to import an image archive");
                     let retry_at = Instant::now() + delay;
-                    let failure = Failure {
-                        stamp,
-                        backoffs,
-                        retry_at,
-                        error,
-                    };
+                    let failure = Failure { stamp, backoffs, retry_at, error };
                     self.failures.insert(name, failure);
                 }
             }
@@ -146,17 +138,11 @@ impl Importer {
     /// import does not.
     async fn add_digest_names(&self) -> Result<(), ImageError> {
         let images = self.api.images().await?;
-        let imported: HashSet<&String> =
-            self.record.images().flat_map(|(_, names)| names).collect();
+        let imported: HashSet<&String> = self.record.images().flat_map(|(_, names)| names).collect();
         for image in images.iter().filter(|image| imported.contains(&image.name)) {
-            let name = image
-                .target
-                .as_ref()
-                .and_then(|target| by_digest(&image.name, &target.digest));
+            let name = image.target.as_ref().and_then(|target| by_digest(&image.name, &target.digest));
             if let Some(name) = name.filter(|name| images.iter().all(|other| other.name != *name)) {
-                let tagged = self
-                    .run_ctr("tag", &["--force", &image.name, &name], Stdio::null())
-                    .await;
+                let tagged = self.run_ctr("tag", &["--force", &image.name, &name], Stdio::null()).await;
                 tagged.map_err(|source| ImageError::Import { what: name, source })?;
             }
         }
@@ -165,24 +151,17 @@ impl Importer {
 
     /// Returns one message for each file in the image archive folder that was not imported. The message gives the reason.
     pub(super) fn problems(&self) -> Vec<String> {
-        let entries = std::fs::read_dir(self.config.archives())
-            .into_iter()
-            .flatten()
-            .flatten();
+        let entries = std::fs::read_dir(self.config.archives()).into_iter().flatten().flatten();
         let problem = |entry: std::fs::DirEntry| {
-            let (name, path) = (
-                entry.file_name().to_string_lossy().into_owned(),
-                entry.path(),
-            );
+            let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
             match Stamp::of(&path) {
                 _ if name.starts_with('.') || path.is_dir() => None,
                 Err(error) => path.is_symlink().then(|| error.to_string()),
                 Ok(_) if is_archive(&name) => Some(self.failures.get(&name)?.error.to_string()),
                 Ok(stamp) if stamp.is_younger_than(DOWNLOAD_TIME) => None,
-                Ok(_) => Some(format!(
-                    "{name} is not imported, since its name ends in none of {}",
-                    EXTENSIONS.join(", ")
-                )),
+                Ok(_) => {
+                    Some(format!("{name} is not imported, since its name ends in none of {}", EXTENSIONS.join(", ")))
+                }
             }
         };
         let mut problems: Vec<String> = entries.filter_map(problem).collect();
@@ -191,22 +170,13 @@ impl Importer {
     }
 
     async fn import_file(&self, name: &str, path: &Path) -> Result<Vec<String>, ImageError> {
-        let file =
-            File::open(path).map_err(|error| ImageError::file("cannot read", path, error))?;
+        let file = File::open(path).map_err(|error| ImageError::file("cannot read", path, error))?;
         let images = self.import(name, file).await?;
-        if images.is_empty() {
-            Err(ImageError::NoImages(name.into()))
-        } else {
-            Ok(images)
-        }
+        if images.is_empty() { Err(ImageError::NoImages(name.into())) } else { Ok(images) }
     }
 
     /// Imports an archive and returns the names of its images. It is decompressed into a pipe, which takes no space on the disk.
-    async fn import(
-        &self,
-        what: &str,
-        archive: impl Read + Send + 'static,
-    ) -> Result<Vec<String>, ImageError> {
+    async fn import(&self, what: &str, archive: impl Read + Send + 'static) -> Result<Vec<String>, ImageError> {
         let unreadable = |error| ImageError::file("cannot read", Path::new(what), error);
         let (reader, writer) = io::pipe().map_err(unreadable)?;
         let writing = tokio::task::spawn_blocking(move || {
@@ -231,12 +201,7 @@ impl Importer {
         Ok(imported_names(&output))
     }
 
-    async fn run_ctr(
-        &self,
-        command: &str,
-        rest: &[&str],
-        stdin: Stdio,
-    ) -> Result<String, ContainerdError> {
+    async fn run_ctr(&self, command: &str, rest: &[&str], stdin: Stdio) -> Result<String, ContainerdError> {
         let socket = &self.config.containerd;
         let mut arguments = vec!["images", command];
         // Without it ctr 2 prints shortened names; ctr 1.6 does not have the flag.
@@ -314,10 +279,7 @@ mod tests {
     #[test]
     fn imported_image_names_are_parsed_from_the_output_of_ctr() {
         let output = "unpacking docker.io/library/a-b:1 (sha256:0123)...done\nunpacking docker.io/library/a:2 (sha256:4)...done\n";
-        assert_eq!(
-            imported_names(output),
-            ["docker.io/library/a-b:1", "docker.io/library/a:2"]
-        );
+        assert_eq!(imported_names(output), ["docker.io/library/a-b:1", "docker.io/library/a:2"]);
     }
 
     #[test]

@@ -39,9 +39,7 @@ pub fn repository(image: &str) -> &str {
 /// does it.
 pub(super) fn full_name(image: &str) -> String {
     let name = repository(image);
-    let on_hub = name
-        .strip_prefix("docker.io/")
-        .or(name.strip_prefix("index.docker.io/"));
+    let on_hub = name.strip_prefix("docker.io/").or(name.strip_prefix("index.docker.io/"));
     let name = on_hub.unwrap_or(name);
     match name.split_once('/') {
         Some(_) if on_hub.is_some() => format!("{DEFAULT_REGISTRY}/{name}"),
@@ -54,16 +52,9 @@ pub(super) fn full_name(image: &str) -> String {
 /// Returns the host and path of a registry entry in a Docker configuration, which may be written as a URL. The paths `/v1/` and `/v2/` mean
 /// the whole registry.
 pub(super) fn key(entry: &str) -> String {
-    let rest = entry
-        .strip_prefix("https://")
-        .or_else(|| entry.strip_prefix("http://"))
-        .unwrap_or(entry);
+    let rest = entry.strip_prefix("https://").or_else(|| entry.strip_prefix("http://")).unwrap_or(entry);
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let path = if path.starts_with("/v1/") || path.starts_with("/v2/") {
-        &path[3..]
-    } else {
-        path
-    };
+    let path = if path.starts_with("/v1/") || path.starts_with("/v2/") { &path[3..] } else { path };
     format!("{host}{}", if path == "/" { "" } else { path })
 }
 
@@ -83,10 +74,7 @@ pub(super) fn covers(key: &str, image: &str) -> bool {
     glob_port == port
         && globs.len() == parts.len()
         && path.starts_with(&prefix)
-        && globs
-            .iter()
-            .zip(&parts)
-            .all(|(glob, part)| matches(glob, part))
+        && globs.iter().zip(&parts).all(|(glob, part)| matches(glob, part))
 }
 
 /// Returns whether `text` matches a glob, in which `*` stands for any characters and `?` for one.
@@ -100,8 +88,7 @@ fn matches(glob: &str, text: &str) -> bool {
         }
         Some(c) => {
             let mut chars = text.chars();
-            chars.next().is_some_and(|t| c == '?' || c == t)
-                && matches(rest.as_str(), chars.as_str())
+            chars.next().is_some_and(|t| c == '?' || c == t) && matches(rest.as_str(), chars.as_str())
         }
     }
 }
@@ -129,17 +116,12 @@ pub(crate) fn credentials<'a>(
 pub(super) fn matching(image: &str, mut all: Vec<(String, Credential)>) -> Vec<Credential> {
     let name = full_name(image);
     all.sort_by(|(a, _), (b, _)| b.cmp(a));
-    let found: Vec<Credential> = all
-        .iter()
-        .filter(|(key, _)| covers(key, &name))
-        .map(|(_, credential)| credential.clone())
-        .collect();
+    let found: Vec<Credential> =
+        all.iter().filter(|(key, _)| covers(key, &name)).map(|(_, credential)| credential.clone()).collect();
     if !found.is_empty() || !name.starts_with(&format!("{DEFAULT_REGISTRY}/")) {
         return found;
     }
-    let of_default = all
-        .into_iter()
-        .filter(|(key, _)| DEFAULT_KEYS.contains(&key.as_str()));
+    let of_default = all.into_iter().filter(|(key, _)| DEFAULT_KEYS.contains(&key.as_str()));
     of_default.map(|(_, credential)| credential).collect()
 }
 
@@ -171,11 +153,7 @@ pub(super) fn entries(list: &Value, uid: &str) -> Option<Vec<(String, Credential
             hash.update(part.len().to_le_bytes());
             hash.update(part.as_bytes());
         }
-        let credential = Credential {
-            auth,
-            hash: hex::encode(hash.finalize()),
-            secret: uid.into(),
-        };
+        let credential = Credential { auth, hash: hex::encode(hash.finalize()), secret: uid.into() };
         (key(name), credential)
     };
     Some(list.as_object()?.iter().map(one).collect())
@@ -200,11 +178,7 @@ fn auth(entry: &Value) -> AuthConfig {
         Some((username, password)) => (username.to_string(), password.to_string()),
         None => (text("username"), text("password")),
     };
-    AuthConfig {
-        username,
-        password,
-        ..Default::default()
-    }
+    AuthConfig { username, password, ..Default::default() }
 }
 
 #[cfg(test)]
@@ -224,12 +198,7 @@ mod tests {
         for (type_, key, config, count) in [
             (modern, ".dockerconfigjson", json!({"auths": list}), Some(1)),
             (legacy, ".dockercfg", list.clone(), Some(1)),
-            (
-                "Opaque",
-                ".dockerconfigjson",
-                json!({"auths": list}),
-                Some(0),
-            ),
+            ("Opaque", ".dockerconfigjson", json!({"auths": list}), Some(0)),
             (modern, ".dockerconfigjson", json!({}), Some(0)),
             (modern, ".dockerconfigjson", json!({"auths": []}), None),
         ] {
@@ -245,11 +214,7 @@ mod tests {
         let config = json!({"auths": {"https://index.docker.io/v1/": entry("hub"), "docker.io/own": entry("own"),
             "r.example:5000": entry("all"), "r.example:5000/team-a": entry("a"), "https://r.example:5000/team-b/": entry("b"),
             "*.wild.example": entry("wild"), "r?.wild.example/x": {"username": "x", "password": "p"}}});
-        let secret = secret(
-            "kubernetes.io/dockerconfigjson",
-            ".dockerconfigjson",
-            &config,
-        );
+        let secret = secret("kubernetes.io/dockerconfigjson", ".dockerconfigjson", &config);
         let check = |image: &str, expect: &[&str]| {
             let found = credentials(image, std::iter::once(&secret)).expect("valid");
             let users: Vec<&str> = found.iter().map(|c| c.auth.username.as_str()).collect();
@@ -280,11 +245,9 @@ mod tests {
     #[test]
     fn registry_credentials_in_a_docker_config_are_parsed_as_leniently_as_by_the_kubelet() {
         use serde_json::json;
-        for entry in [
-            json!({"auth": "bWU6cHc"}),
-            json!({"auth": "bWU6\ncHc=\n"}),
-            json!({"Username": "me", "Password": "pw"}),
-        ] {
+        for entry in
+            [json!({"auth": "bWU6cHc"}), json!({"auth": "bWU6\ncHc=\n"}), json!({"Username": "me", "Password": "pw"})]
+        {
             let found = auth(&entry);
             assert_eq!([found.username, found.password], ["me", "pw"], "{entry}");
         }

@@ -28,12 +28,7 @@ pub(super) struct Layers {
 impl Layers {
     pub(super) fn new(config: &ImagesConfig, api: Api) -> Layers {
         let record = std::fs::read(config.synced_layers()).unwrap_or_default();
-        Layers {
-            config: config.clone(),
-            api,
-            synced: serde_json::from_slice(&record).ok(),
-            is_repaired: false,
-        }
+        Layers { config: config.clone(), api, synced: serde_json::from_slice(&record).ok(), is_repaired: false }
     }
 
     /// Removes the layers that were not synced before a reboot, and unpacks them again. It must succeed before the first container is
@@ -66,20 +61,12 @@ impl Layers {
         }
         tracing::warn!("unpacking image layers again that may not have reached the disk");
         for name in unsafe_ones {
-            self.api
-                .remove_snapshot(&self.config.snapshotter, name)
-                .await?;
+            self.api.remove_snapshot(&self.config.snapshotter, name).await?;
         }
         let images = self.api.images().await?.into_iter();
         let digests: BTreeSet<String> = images.filter_map(|i| Some(i.target?.digest)).collect();
         for digest in &digests {
-            let arguments = [
-                "snapshots",
-                "unpack",
-                "--snapshotter",
-                &self.config.snapshotter,
-                digest,
-            ];
+            let arguments = ["snapshots", "unpack", "--snapshotter", &self.config.snapshotter, digest];
             // If this fails, containerd unpacks the image when a container needs it.
             if let Err(error) = ctr(&self.config.containerd, &arguments).await {
                 tracing::warn!(%error, digest, "failed to unpack an image");
@@ -100,9 +87,7 @@ impl Layers {
             return;
         }
         let (path, snapshotter) = (self.config.synced_layers(), self.config.snapshotter.clone());
-        let saving = tokio::task::spawn_blocking(move || {
-            save(&path, &snapshotter, &layers).map(|()| layers)
-        });
+        let saving = tokio::task::spawn_blocking(move || save(&path, &snapshotter, &layers).map(|()| layers));
         match saving.await.unwrap_or_else(|e| Err(io::Error::other(e))) {
             Ok(layers) => self.synced = Some(layers),
             Err(error) => tracing::debug!(%error, "failed to record the synced layers"),
@@ -116,11 +101,7 @@ fn save(path: &Path, snapshotter: &str, layers: &Synced) -> io::Result<()> {
     // One that runs outside containerd has no folder there.
     let root = || std::fs::File::open(path.with_file_name("."));
     rustix::fs::syncfs(std::fs::File::open(snapshots).or_else(|_| root())?)?;
-    Ok(atomic_file::write(
-        path,
-        serde_json::to_vec(layers)?,
-        0o644,
-    )?)
+    Ok(atomic_file::write(path, serde_json::to_vec(layers)?, 0o644)?)
 }
 
 /// Returns a string that identifies one unpacked copy of an image layer: its name and its creation time. The name alone is not enough,

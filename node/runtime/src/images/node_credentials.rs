@@ -50,27 +50,16 @@ impl NodeCredentials {
             providers.ok()
         });
         let own = config.data_dir.join("kubelet/config.json");
-        NodeCredentials {
-            files: [own, KUBELETS_FILE.into()],
-            providers: providers.unwrap_or_default(),
-        }
+        NodeCredentials { files: [own, KUBELETS_FILE.into()], providers: providers.unwrap_or_default() }
     }
 
     /// Returns the credentials for an image, the most specific first, and the names of the credential providers that failed.
-    pub(super) async fn lookup(
-        &self,
-        image: &str,
-        requester: Requester<'_>,
-    ) -> (Vec<Credential>, Vec<String>) {
+    pub(super) async fn lookup(&self, image: &str, requester: Requester<'_>) -> (Vec<Credential>, Vec<String>) {
         self.ask(image, requester, self.read_file(), |_| true).await
     }
 
     /// Returns the credentials for an image from the providers that use the token of the pod's service account.
-    pub(super) async fn of_service_account(
-        &self,
-        image: &str,
-        requester: Requester<'_>,
-    ) -> Vec<Credential> {
+    pub(super) async fn of_service_account(&self, image: &str, requester: Requester<'_>) -> Vec<Credential> {
         let asked = self.ask(image, requester, Vec::new(), Provider::uses_tokens);
         asked.await.0
     }

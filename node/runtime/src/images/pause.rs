@@ -33,30 +33,13 @@ pub(super) struct Program {
 }
 
 const PROGRAMS: [(&str, Program); 2] = [
-    (
-        "x86_64",
-        Program {
-            architecture: "amd64",
-            machine: 62,
-            code: X86_64,
-        },
-    ),
-    (
-        "aarch64",
-        Program {
-            architecture: "arm64",
-            machine: 183,
-            code: AARCH64,
-        },
-    ),
+    ("x86_64", Program { architecture: "amd64", machine: 62, code: X86_64 }),
+    ("aarch64", Program { architecture: "arm64", machine: 183, code: AARCH64 }),
 ];
 
 /// Returns the pause program for a CPU architecture, given by Rust's name for it (`std::env::consts::ARCH`).
 pub(super) fn program_for(arch: &str) -> Option<Program> {
-    PROGRAMS
-        .into_iter()
-        .find(|(name, _)| *name == arch)
-        .map(|(_, program)| program)
+    PROGRAMS.into_iter().find(|(name, _)| *name == arch).map(|(_, program)| program)
 }
 
 impl Program {
@@ -102,10 +85,7 @@ mod tests {
         for (arch, program) in PROGRAMS {
             let elf = program.elf();
             assert_eq!(&elf[..4], b"\x7fELF", "{arch}");
-            assert!(
-                elf.ends_with(&0x14002u64.to_le_bytes()),
-                "{arch}: the signal set is at the end"
-            );
+            assert!(elf.ends_with(&0x14002u64.to_le_bytes()), "{arch}: the signal set is at the end");
             assert_eq!(elf.len() % 2, 0, "{arch}");
         }
         let code: String = AARCH64.chars().filter(|c| !c.is_whitespace()).collect();
@@ -137,10 +117,7 @@ mod tests {
         };
         while !waits() {
             assert!(std::time::Instant::now() < deadline, "it does not run");
-            assert!(
-                child.try_wait().expect("wait").is_none(),
-                "it ended at once"
-            );
+            assert!(child.try_wait().expect("wait").is_none(), "it ended at once");
             std::thread::yield_now();
         }
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).expect("kill");

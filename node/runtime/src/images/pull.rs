@@ -39,10 +39,7 @@ pub struct PullError {
 #[derive(Debug, thiserror::Error)]
 enum PullFailure {
     #[error("Failed to record image pull intent for container image \"{image}\": {source}")]
-    Intent {
-        image: String,
-        source: std::io::Error,
-    },
+    Intent { image: String, source: std::io::Error },
     /// The image pull failed with every credential that was tried. There is one error for each.
     #[error("{}", aggregate(.0))]
     Attempts(Vec<AttemptError>),
@@ -52,10 +49,7 @@ enum PullFailure {
 /// the kubelet shows for it.
 const RUNTIME_REASONS: [(&str, &str); 2] = [
     ("RegistryUnavailable", "the registry is unavailable"),
-    (
-        "SignatureValidationFailed",
-        "the signature validation failed",
-    ),
+    ("SignatureValidationFailed", "the signature validation failed"),
 ];
 
 impl PullFailure {
@@ -114,8 +108,7 @@ impl<'a> ImageRequest<'a> {
 
     fn policy(&self) -> &str {
         let name = self.image.rsplit('/').next().unwrap_or(self.image);
-        let latest = !self.image.contains('@')
-            && name.split_once(':').is_none_or(|(_, tag)| tag == "latest");
+        let latest = !self.image.contains('@') && name.split_once(':').is_none_or(|(_, tag)| tag == "latest");
         match self.policy {
             "" if latest => "Always",
             "" => "IfNotPresent",
@@ -125,10 +118,7 @@ impl<'a> ImageRequest<'a> {
 }
 
 fn waiting(reason: &str, message: String) -> Waiting {
-    Waiting {
-        reason: reason.into(),
-        message,
-    }
+    Waiting { reason: reason.into(), message }
 }
 
 /// One attempt to ensure that an image is on the node.
@@ -153,12 +143,8 @@ impl Pull<'_> {
         let (image, name) = (self.image_request.image, self.image_request.container);
         let present = self.cri.image_status(image).await.map_err(|status| {
             let message = format!("Failed to inspect image \"{image}\": {}", status.message());
-            self.recorder
-                .warning(self.pod, name, "InspectFailed", &message);
-            PullError {
-                waiting: waiting("ImageInspectError", message),
-                retry_at: None,
-            }
+            self.recorder.warning(self.pod, name, "InspectFailed", &message);
+            PullError { waiting: waiting("ImageInspectError", message), retry_at: None }
         })?;
         let policy = self.image_request.policy();
         let credentials = self.credentials(image);
@@ -169,38 +155,28 @@ impl Pull<'_> {
         };
         match usable {
             Some(found) => {
-                let message = format!(
-                    "Container image \"{image}\" already present on machine and can be accessed by the pod"
-                );
+                let message =
+                    format!("Container image \"{image}\" already present on machine and can be accessed by the pod");
                 self.recorder.normal(self.pod, name, "Pulled", message);
                 Ok(found)
             }
             // The same for an image that is here for others: nobody learns of it.
             None if policy == "Never" => {
-                let message =
-                    format!("Container image \"{image}\" is not present with pull policy of Never");
-                self.recorder
-                    .warning(self.pod, name, "ErrImageNeverPull", &message);
-                Err(PullError {
-                    waiting: waiting("ErrImageNeverPull", message),
-                    retry_at: None,
-                })
+                let message = format!("Container image \"{image}\" is not present with pull policy of Never");
+                self.recorder.warning(self.pod, name, "ErrImageNeverPull", &message);
+                Err(PullError { waiting: waiting("ErrImageNeverPull", message), retry_at: None })
             }
             None => match credentials {
                 Ok(credentials) => self.pull(image, &credentials, backoff).await,
-                Err(invalid) => Err(PullError {
-                    waiting: waiting("ErrImagePull", invalid.to_string()),
-                    retry_at: None,
-                }),
+                Err(invalid) => {
+                    Err(PullError { waiting: waiting("ErrImagePull", invalid.to_string()), retry_at: None })
+                }
             },
         }
     }
 
     fn requester(&self) -> Requester<'_> {
-        Requester {
-            pod: self.pod,
-            accounts: self.service_accounts,
-        }
+        Requester { pod: self.pod, accounts: self.service_accounts }
     }
 
     /// Returns whether the pod may use an image that is already on the node. Credential providers are run only if the credentials from the
@@ -210,23 +186,15 @@ impl Pull<'_> {
         if !self.verifies_credentials || self.records.allows(image, found, of_secrets) {
             return true;
         }
-        let of_account = self
-            .node_credentials
-            .of_service_account(image, self.requester());
+        let of_account = self.node_credentials.of_service_account(image, self.requester());
         let of_account = of_account.await;
         self.records.allows(image, found, &of_account)
     }
 
     /// Returns the credentials for the image's registry that the pod's Secrets hold.
     fn credentials(&self, image: &str) -> Result<Vec<Credential>, InvalidSecret> {
-        let pull_secrets = self
-            .pod
-            .spec
-            .iter()
-            .flat_map(|s| s.image_pull_secrets.iter().flatten());
-        let secrets = pull_secrets
-            .filter_map(|r| self.sources.secrets.get(&r.name))
-            .map(|s| s.as_ref());
+        let pull_secrets = self.pod.spec.iter().flat_map(|s| s.image_pull_secrets.iter().flatten());
+        let secrets = pull_secrets.filter_map(|r| self.sources.secrets.get(&r.name)).map(|s| s.as_ref());
         keyring::credentials(image, secrets)
     }
 
@@ -244,17 +212,9 @@ impl Pull<'_> {
             let message = format!("Back-off pulling image \"{image}\"");
             self.recorder.normal(self.pod, name, "BackOff", &message);
             let full = format!("{message}: {why}");
-            return Err(PullError {
-                waiting: waiting("ImagePullBackOff", full),
-                retry_at: Some(until),
-            });
+            return Err(PullError { waiting: waiting("ImagePullBackOff", full), retry_at: Some(until) });
         }
-        self.recorder.normal(
-            self.pod,
-            name,
-            "Pulling",
-            format!("Pulling image \"{image}\""),
-        );
+        self.recorder.normal(self.pod, name, "Pulling", format!("Pulling image \"{image}\""));
         let queued = Instant::now();
         let _slot = self.limits.admit().await;
         let started = Instant::now();
@@ -278,18 +238,10 @@ impl Pull<'_> {
     }
 
     /// Tries each credential, the pod's before the node's, until the registry accepts one.
-    async fn pull_with(
-        &self,
-        image: &str,
-        credentials: &[Credential],
-    ) -> Result<cri::Image, PullFailure> {
-        let unrecorded = |source| PullFailure::Intent {
-            image: image.into(),
-            source,
-        };
+    async fn pull_with(&self, image: &str, credentials: &[Credential]) -> Result<cri::Image, PullFailure> {
+        let unrecorded = |source| PullFailure::Intent { image: image.into(), source };
         let intent = self.records.begin(image).map_err(unrecorded)?;
-        let (of_node, failed_providers) =
-            self.node_credentials.lookup(image, self.requester()).await;
+        let (of_node, failed_providers) = self.node_credentials.lookup(image, self.requester()).await;
         let mut candidates: Vec<_> = credentials.iter().chain(&of_node).map(Some).collect();
         if candidates.is_empty() {
             candidates.push(None);
@@ -318,21 +270,13 @@ impl Pull<'_> {
     fn failed(&self, image: &str, error: &PullFailure, backoff: &mut PullBackoff) -> PullError {
         let now = Timestamp::now();
         let name = self.image_request.container;
-        self.recorder.warning(
-            self.pod,
-            name,
-            "Failed",
-            format!("Failed to pull image \"{image}\": {error}"),
-        );
+        self.recorder.warning(self.pod, name, "Failed", format!("Failed to pull image \"{image}\": {error}"));
         let previous = backoff.failures.get(image).map(|(b, ..)| *b);
         let next = Backoff::next(previous, now, now);
         let waiting = error.waiting(image);
         let why = format!("{}: {}", waiting.reason, waiting.message);
         backoff.failures.insert(image.to_string(), (next, now, why));
-        PullError {
-            waiting,
-            retry_at: None,
-        }
+        PullError { waiting, retry_at: None }
     }
 }
 
@@ -343,15 +287,8 @@ mod tests {
     #[test]
     fn default_image_pull_policy_is_always_for_the_latest_tag_and_otherwise_if_not_present() {
         let check = |image: &str, expect: &str| {
-            let container = Container {
-                image: Some(image.into()),
-                ..Default::default()
-            };
-            assert_eq!(
-                ImageRequest::by_container(&container).policy(),
-                expect,
-                "{image}"
-            );
+            let container = Container { image: Some(image.into()), ..Default::default() };
+            assert_eq!(ImageRequest::by_container(&container).policy(), expect, "{image}");
         };
         check("a", "Always");
         check("a:latest", "Always");
@@ -372,10 +309,7 @@ mod tests {
                 "SignatureValidationFailed",
                 "SignatureValidationFailed: image pull failed for a because the signature validation failed",
             ),
-            (
-                "denied",
-                "ErrImagePull: rpc error: code = Unknown desc = denied",
-            ),
+            ("denied", "ErrImagePull: rpc error: code = Unknown desc = denied"),
         ] {
             let attempt = AttemptError::Runtime(tonic::Status::unknown(said));
             let Waiting { reason, message } = PullFailure::Attempts(vec![attempt]).waiting("a");

@@ -20,18 +20,10 @@ pub(super) struct Stamp {
 
 impl Stamp {
     pub(super) fn of(path: &Path) -> Result<Stamp, ImageError> {
-        let metadata = std::fs::metadata(path)
-            .map_err(|source| ImageError::file("cannot read", path, source))?;
-        let modified = metadata
-            .modified()
-            .ok()
-            .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        let modified_nanoseconds =
-            modified.map_or(0, |time| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
-        Ok(Stamp {
-            bytes: metadata.len(),
-            modified_nanoseconds,
-        })
+        let metadata = std::fs::metadata(path).map_err(|source| ImageError::file("cannot read", path, source))?;
+        let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let modified_nanoseconds = modified.map_or(0, |time| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
+        Ok(Stamp { bytes: metadata.len(), modified_nanoseconds })
     }
 
     /// Whether the file was written to within `period`, and so may not be complete.
@@ -66,23 +58,20 @@ impl Record {
 
     pub(super) fn save(&self, path: &Path) -> Result<(), ImageError> {
         let bytes = serde_json::to_vec(self).expect("a map of strings is valid JSON");
-        atomic_file::write(path, bytes, 0o644)
-            .map_err(|error| ImageError::file("cannot write", path, error.source))
+        atomic_file::write(path, bytes, 0o644).map_err(|error| ImageError::file("cannot write", path, error.source))
     }
 
     /// Returns whether the image archive needs no new import: its file still has the recorded `stamp`, and all images that were imported
     /// from it are in `present`.
     pub(super) fn holds(&self, archive: &str, stamp: Stamp, present: &[String]) -> bool {
-        self.archives.get(archive).is_some_and(|entry| {
-            entry.stamp == stamp && entry.images.iter().all(|image| present.contains(image))
-        })
+        self.archives
+            .get(archive)
+            .is_some_and(|entry| entry.stamp == stamp && entry.images.iter().all(|image| present.contains(image)))
     }
 
     /// Returns each archive's name, with the names of the images that it contains.
     pub(super) fn images(&self) -> impl Iterator<Item = (&String, &[String])> {
-        self.archives
-            .iter()
-            .map(|(archive, entry)| (archive, &entry.images[..]))
+        self.archives.iter().map(|(archive, entry)| (archive, &entry.images[..]))
     }
 
     pub(super) fn contains(&self, archive: &str) -> bool {
@@ -90,8 +79,7 @@ impl Record {
     }
 
     pub(super) fn insert(&mut self, archive: &str, stamp: Stamp, images: Vec<String>) {
-        self.archives
-            .insert(archive.to_owned(), Entry { stamp, images });
+        self.archives.insert(archive.to_owned(), Entry { stamp, images });
     }
 
     /// Removes from the record of imported image archives every archive that is not in `archives`.
@@ -120,9 +108,6 @@ mod tests {
         assert!(record.holds("a.tar", stamp, std::slice::from_ref(&image)));
         assert!(!record.holds("a.tar", stamp, &[]), "the image was removed");
         std::fs::write(&archive, "12").expect("write");
-        assert!(
-            !record.holds("a.tar", Stamp::of(&archive).expect("stamp"), &[image]),
-            "the archive has changed"
-        );
+        assert!(!record.holds("a.tar", Stamp::of(&archive).expect("stamp"), &[image]), "the archive has changed");
     }
 }

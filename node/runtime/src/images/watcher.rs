@@ -48,9 +48,7 @@ pub async fn watch(config: ImagesConfig, cri: Cri, check: Check, archives_check:
         check.record(&outcome);
         match images.importer.problems().join("; ").as_str() {
             "" => archives_check.pass(),
-            problems => {
-                archives_check.fail(format!("in {}: {problems}", config.archives().display()))
-            }
+            problems => archives_check.fail(format!("in {}: {problems}", config.archives().display())),
         }
         let announced = timeout(PERIOD, next_archives(folder.as_ref())).await;
         complete = announced.unwrap_or_default();

@@ -35,10 +35,7 @@ pub(super) async fn relay(mut client: UnixStream, server: DuplexStream) {
     }
 }
 
-async fn copy_frames(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
-) -> io::Result<()> {
+async fn copy_frames(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
     let mut preface = [0; PREFACE_BYTES];
     from.read_exact(&mut preface).await?;
     to.write_all(&preface).await?;
@@ -63,10 +60,7 @@ async fn copy_frames(
 
 /// Returns the range of the literal value of `:authority` in a HEADERS frame, including its length prefix.
 fn authority(payload: &[u8], flags: u8) -> Option<std::ops::Range<usize>> {
-    let mut block = Block {
-        bytes: payload,
-        at: 0,
-    };
+    let mut block = Block { bytes: payload, at: 0 };
     if flags & PADDED != 0 {
         let padding = usize::from(*payload.first()?);
         block.bytes = payload.get(..payload.len().checked_sub(padding)?)?;
@@ -158,10 +152,7 @@ mod tests {
         let check = |flags, sent: &[u8], expect: &[u8]| {
             let data = frame(0, 0, b"\x41\x02/s");
             let sent = [frame(HEADERS, flags, sent), data.clone()].concat();
-            assert_eq!(
-                relayed(&sent),
-                [frame(HEADERS, flags, expect), data].concat()
-            );
+            assert_eq!(relayed(&sent), [frame(HEADERS, flags, expect), data].concat());
         };
         // As Go: by the static name, in Huffman's code (RFC 7541, C.4.1), after a table size and a path.
         check(
@@ -175,11 +166,7 @@ mod tests {
             b"\x40\x05:path\x02/x\x40\x0a:authority\x09var%2Flib\x83",
             b"\x40\x05:path\x02/x\x40\x0a:authority\x01a\x83",
         );
-        check(
-            PADDED | PRIORITY,
-            b"\x02\x41\x01\x41\x01\x41\x01\x04/a/b\0\0",
-            b"\x02\x41\x01\x41\x01\x41\x01\x01a\0\0",
-        );
+        check(PADDED | PRIORITY, b"\x02\x41\x01\x41\x01\x41\x01\x04/a/b\0\0", b"\x02\x41\x01\x41\x01\x41\x01\x01a\0\0");
         for unchanged in [&b"\x83\x86\xbe\xbf"[..], b"\x41\x00", b"\x41\x09/cut"] {
             check(0, unchanged, unchanged);
         }

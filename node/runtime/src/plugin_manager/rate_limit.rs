@@ -24,11 +24,7 @@ impl Default for RateLimit {
 impl RateLimit {
     /// Counts a request against the rate limit. Fails with `ResourceExhausted` if the limit is exceeded.
     pub fn admit(&self) -> Result<(), Status> {
-        if self.allows(Instant::now()) {
-            Ok(())
-        } else {
-            Err(Status::resource_exhausted("rejected by rate limit"))
-        }
+        if self.allows(Instant::now()) { Ok(()) } else { Err(Status::resource_exhausted("rejected by rate limit")) }
     }
 
     fn allows(&self, now: Instant) -> bool {

@@ -57,15 +57,10 @@ pub async fn connect(socket: &Path) -> Result<Channel, Status> {
 }
 
 /// Awaits a gRPC call. If it takes longer than `timeout`, it fails with the same error message as a Go gRPC client.
-pub async fn call<T>(
-    timeout: Duration,
-    call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, Status> {
+pub async fn call<T>(timeout: Duration, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
     match tokio::time::timeout(timeout, call).await {
         Err(_) => Err(deadline_exceeded()),
-        Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
-            Err(connection_broken(&status))
-        }
+        Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(connection_broken(&status)),
         Ok(response) => response.map(Response::into_inner),
     }
 }

@@ -13,9 +13,7 @@ use axum::http::{Method, Request, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
-use k8s_openapi::api::authorization::v1::{
-    ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
-};
+use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use kube::api::{Api, PostParams};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -55,18 +53,10 @@ pub(super) struct Access {
 
 fn cache_get<K: std::hash::Hash + Eq, V: Clone>(cache: &TtlCache<K, V>, key: &K) -> Option<V> {
     let cache = cache.lock();
-    cache
-        .get(key)
-        .filter(|(_, until)| Instant::now() < *until)
-        .map(|(value, _)| value.clone())
+    cache.get(key).filter(|(_, until)| Instant::now() < *until).map(|(value, _)| value.clone())
 }
 
-fn cache_put<K: std::hash::Hash + Eq, V>(
-    cache: &TtlCache<K, V>,
-    key: K,
-    value: V,
-    limit: Duration,
-) {
+fn cache_put<K: std::hash::Hash + Eq, V>(cache: &TtlCache<K, V>, key: K, value: V, limit: Duration) {
     let mut cache = cache.lock();
     if cache.len() >= CACHE_LIMIT {
         let now = Instant::now();
@@ -96,30 +86,18 @@ impl Access {
         if let Some(cached) = cache_get(&self.tokens, &key) {
             return Ok(cached);
         }
-        let review = TokenReview {
-            spec: TokenReviewSpec {
-                token: token.into(),
-                ..Default::default()
-            },
-            ..Default::default()
-        };
+        let review =
+            TokenReview { spec: TokenReviewSpec { token: token.into(), ..Default::default() }, ..Default::default() };
         // Anybody can send tokens: the cluster is not to be asked about all of them at once.
         let _permit = self.reviews.acquire().await;
         let api: Api<TokenReview> = Api::all(self.client.clone());
-        let status = api
-            .create(&PostParams::default(), &review)
-            .await?
-            .status
-            .unwrap_or_default();
-        let user = status
-            .user
-            .filter(|_| status.authenticated == Some(true))
-            .map(|u| User {
-                name: u.username.unwrap_or_default(),
-                uid: u.uid.unwrap_or_default(),
-                groups: u.groups.unwrap_or_default(),
-                extra: u.extra.unwrap_or_default(),
-            });
+        let status = api.create(&PostParams::default(), &review).await?.status.unwrap_or_default();
+        let user = status.user.filter(|_| status.authenticated == Some(true)).map(|u| User {
+            name: u.username.unwrap_or_default(),
+            uid: u.uid.unwrap_or_default(),
+            groups: u.groups.unwrap_or_default(),
+            extra: u.extra.unwrap_or_default(),
+        });
         cache_put(&self.tokens, key, user.clone(), TOKEN_REVIEW_TTL);
         Ok(user)
     }
@@ -136,16 +114,7 @@ impl Access {
                 Some(cached) => cached,
                 None => {
                     let allowed = self.review(user, verb, subresource).await?;
-                    cache_put(
-                        &self.permissions,
-                        key,
-                        allowed,
-                        if allowed {
-                            AUTHORIZED_TTL
-                        } else {
-                            UNAUTHORIZED_TTL
-                        },
-                    );
+                    cache_put(&self.permissions, key, allowed, if allowed { AUTHORIZED_TTL } else { UNAUTHORIZED_TTL });
                     allowed
                 }
             };
@@ -156,12 +125,7 @@ impl Access {
         Ok(false)
     }
 
-    async fn review(
-        &self,
-        user: &User,
-        verb: &str,
-        subresource: &str,
-    ) -> Result<bool, kube::Error> {
+    async fn review(&self, user: &User, verb: &str, subresource: &str) -> Result<bool, kube::Error> {
         let attributes = ResourceAttributes {
             verb: Some(verb.into()),
             version: Some("v1".into()),
@@ -196,18 +160,10 @@ fn by_certificate(peer: &PeerCertificates) -> Option<User> {
     if name.is_empty() {
         return None;
     }
-    let mut groups: Vec<String> = subject
-        .iter_organization()
-        .filter_map(|o| o.as_str().ok())
-        .map(str::to_string)
-        .collect();
+    let mut groups: Vec<String> =
+        subject.iter_organization().filter_map(|o| o.as_str().ok()).map(str::to_string).collect();
     groups.push("system:authenticated".into());
-    Some(User {
-        name: name.to_string(),
-        uid: String::new(),
-        groups,
-        extra: BTreeMap::new(),
-    })
+    Some(User { name: name.to_string(), uid: String::new(), groups, extra: BTreeMap::new() })
 }
 
 fn verb(method: &Method) -> &'static str {
@@ -240,20 +196,9 @@ fn subresources(path: &str) -> &'static [&'static str] {
 }
 
 /// Middleware that passes a request on only if the cluster authenticates and authorizes it.
-pub(super) async fn require(
-    State(access): State<Arc<Access>>,
-    request: Request<Body>,
-    next: Next,
-) -> Response {
-    let peer = request
-        .extensions()
-        .get::<PeerCertificates>()
-        .cloned()
-        .unwrap_or_default();
-    let header = request
-        .headers()
-        .get(http::header::AUTHORIZATION)
-        .and_then(|v| v.to_str().ok());
+pub(super) async fn require(State(access): State<Arc<Access>>, request: Request<Body>, next: Next) -> Response {
+    let peer = request.extensions().get::<PeerCertificates>().cloned().unwrap_or_default();
+    let header = request.headers().get(http::header::AUTHORIZATION).and_then(|v| v.to_str().ok());
     let token = header
         .and_then(|v| v.trim().split_once(' '))
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
@@ -279,10 +224,7 @@ pub(super) async fn require(
             let attributes = needed.join(" ");
             error_response(
                 StatusCode::FORBIDDEN,
-                format!(
-                    "Forbidden (user={}, verb={verb}, resource=nodes, subresource(s)=[{attributes}])\n",
-                    user.name
-                ),
+                format!("Forbidden (user={}, verb={verb}, resource=nodes, subresource(s)=[{attributes}])\n", user.name),
             )
         }
         Err(error) => {

@@ -37,18 +37,8 @@ pub(super) const PROTOCOLS: [Protocol; 5] = [
     protocol("base64.channel.k8s.io", true, false, false),
 ];
 
-const fn protocol(
-    name: &'static str,
-    is_base64: bool,
-    sends_status: bool,
-    closes: bool,
-) -> Protocol {
-    Protocol {
-        name,
-        is_base64,
-        sends_status,
-        closes,
-    }
+const fn protocol(name: &'static str, is_base64: bool, sends_status: bool, closes: bool) -> Protocol {
+    Protocol { name, is_base64, sends_status, closes }
 }
 
 /// The fields of a command's exit Status that are sent to clients of older protocol versions.
@@ -128,22 +118,12 @@ mod tests {
         let failure = binary(b"\x03{\"status\":\"Failure\",\"message\":\"exit 1\"}");
         let success = binary(b"\x03{\"status\":\"Success\"}");
         for name in ["v5.channel.k8s.io", "v4.channel.k8s.io"] {
-            check(
-                Some(name),
-                binary(b"\x01foo"),
-                failure.clone(),
-                Some(success.clone()),
-            );
+            check(Some(name), binary(b"\x01foo"), failure.clone(), Some(success.clone()));
         }
         for name in [None, Some("channel.k8s.io")] {
             check(name, binary(b"\x01foo"), binary(b"\x03exit 1"), None);
         }
-        check(
-            Some("base64.channel.k8s.io"),
-            text("1Zm9v"),
-            text("3ZXhpdCAx"),
-            None,
-        );
+        check(Some("base64.channel.k8s.io"), text("1Zm9v"), text("3ZXhpdCAx"), None);
         let protocol = Protocol::named(Some("v4.base64.channel.k8s.io")).expect("is known");
         assert_eq!(protocol.outcome(b"{}"), Some(text("3e30=")));
         assert_eq!(protocol.read(b"0!"), None);

@@ -17,15 +17,9 @@ pub(super) async fn close(
     // Clients take any code but NORMAL, even none, for a failure.
     let (code, reason) = match failure {
         None => (close_code::NORMAL, String::new()),
-        Some(text) => (
-            close_code::ERROR,
-            text.chars().take(MAX_REASON_CHARACTERS).collect(),
-        ),
+        Some(text) => (close_code::ERROR, text.chars().take(MAX_REASON_CHARACTERS).collect()),
     };
-    let frame = CloseFrame {
-        code,
-        reason: reason.into(),
-    };
+    let frame = CloseFrame { code, reason: reason.into() };
     let _ = client.send(Message::Close(Some(frame))).await;
     relay::linger(messages).await;
 }

@@ -47,8 +47,7 @@ fn resources(reserve: Reserve) -> Value {
         ("pid", count(reserve.pids)),
     ];
     let some = all.into_iter().filter(|(_, amount)| !amount.is_zero());
-    some.map(|(name, amount)| (name, amount.to_string()))
-        .collect()
+    some.map(|(name, amount)| (name, amount.to_string())).collect()
 }
 
 fn time(duration: Duration) -> String {
@@ -79,11 +78,7 @@ fn describe(config: &AgentConfig, pod_cidr: Option<&str>) -> Value {
 
 /// Returns the `/configz` settings about the node's endpoints and who may access them.
 fn endpoints(config: &AgentConfig) -> Value {
-    let any = if config.node_ip.is_ipv6() {
-        "::"
-    } else {
-        "0.0.0.0"
-    };
+    let any = if config.node_ip.is_ipv6() { "::" } else { "0.0.0.0" };
     json!({
         "kind": "KubeletConfiguration",
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -108,42 +103,16 @@ fn pods(config: &AgentConfig) -> Vec<(&'static str, Value)> {
     vec![
         ("enableDebuggingHandlers", json!(true)),
         ("clusterDomain", json!(config.cluster_domain)),
-        (
-            "clusterDNS",
-            json!(
-                config
-                    .cluster_dns
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect::<Vec<_>>()
-            ),
-        ),
-        (
-            "nodeStatusUpdateFrequency",
-            json!(time(fixed::STATUS_UPDATE_PERIOD)),
-        ),
-        (
-            "nodeStatusReportFrequency",
-            json!(format_duration(fixed::REPORT_PERIOD)),
-        ),
-        (
-            "nodeLeaseDurationSeconds",
-            json!(fixed::LEASE_DURATION_SECONDS),
-        ),
+        ("clusterDNS", json!(config.cluster_dns.iter().map(ToString::to_string).collect::<Vec<_>>())),
+        ("nodeStatusUpdateFrequency", json!(time(fixed::STATUS_UPDATE_PERIOD))),
+        ("nodeStatusReportFrequency", json!(format_duration(fixed::REPORT_PERIOD))),
+        ("nodeLeaseDurationSeconds", json!(fixed::LEASE_DURATION_SECONDS)),
         ("cgroupsPerQOS", json!(true)),
         ("runtimeRequestTimeout", json!(time(cri::REQUEST_TIMEOUT))),
         ("hairpinMode", json!("hairpin-veth")),
         ("resolvConf", json!("/etc/resolv.conf")),
         ("registerNode", json!(true)),
-        (
-            "containerRuntimeEndpoint",
-            json!(
-                config
-                    .container_runtime_endpoint
-                    .as_deref()
-                    .unwrap_or_default()
-            ),
-        ),
+        ("containerRuntimeEndpoint", json!(config.container_runtime_endpoint.as_deref().unwrap_or_default())),
     ]
 }
 
@@ -156,13 +125,9 @@ mod tests {
     #[test]
     fn configz_uses_the_field_names_of_the_kubelet_configuration() {
         let pem = || Pem::Path("/ca.crt".into());
-        let identity = || Identity {
-            cert: pem(),
-            key: Pem::Inline("secret".into()),
-        };
+        let identity = || Identity { cert: pem(), key: Pem::Inline("secret".into()) };
         let ip = std::net::IpAddr::from([192, 0, 2, 1]);
-        let mut config =
-            AgentConfig::new("https://a", pem(), identity(), identity(), "n", ip, "/data");
+        let mut config = AgentConfig::new("https://a", pem(), identity(), identity(), "n", ip, "/data");
         config.configz.insert("resolvConf".into(), "/own".into());
         let shown = describe(&config, Some("10.42.1.0/24"));
         for (path, expect) in [

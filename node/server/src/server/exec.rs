@@ -78,13 +78,8 @@ pub(super) fn form(query: &str) -> Vec<(String, String)> {
         let mut out = Vec::with_capacity(bytes.len());
         let mut index = 0;
         while index < bytes.len() {
-            let hex = bytes
-                .get(index + 1..index + 3)
-                .and_then(|h| std::str::from_utf8(h).ok());
-            match (
-                bytes[index],
-                hex.and_then(|h| u8::from_str_radix(h, 16).ok()),
-            ) {
+            let hex = bytes.get(index + 1..index + 3).and_then(|h| std::str::from_utf8(h).ok());
+            match (bytes[index], hex.and_then(|h| u8::from_str_radix(h, 16).ok())) {
                 (b'%', Some(byte)) => {
                     out.push(byte);
                     index += 2;
@@ -100,11 +95,7 @@ pub(super) fn form(query: &str) -> Vec<(String, String)> {
         let (name, value) = part.split_once('=').unwrap_or((part, ""));
         (decode(name), decode(value))
     };
-    query
-        .split('&')
-        .filter(|p| !p.is_empty())
-        .map(pair)
-        .collect()
+    query.split('&').filter(|p| !p.is_empty()).map(pair).collect()
 }
 
 /// Handles `/exec/NAMESPACE/POD/CONTAINER`.
@@ -115,15 +106,9 @@ pub(super) async fn exec(
 ) -> Response {
     let options = StreamOptions::parse(request.uri().query().unwrap_or_default());
     if !options.any() {
-        return error_response(
-            StatusCode::BAD_REQUEST,
-            "you must specify at least 1 of stdin, stdout, stderr",
-        );
+        return error_response(StatusCode::BAD_REQUEST, "you must specify at least 1 of stdin, stdout, stderr");
     }
-    let id = match context
-        .running_container(&namespace, &pod, &container)
-        .await
-    {
+    let id = match context.running_container(&namespace, &pod, &container).await {
         Ok(id) => id,
         Err(response) => return *response,
     };
@@ -156,24 +141,16 @@ pub(super) async fn attach(
 ) -> Response {
     let options = StreamOptions::parse(request.uri().query().unwrap_or_default());
     if !options.any() {
-        return error_response(
-            StatusCode::BAD_REQUEST,
-            "you must specify at least 1 of stdin, stdout, stderr",
-        );
+        return error_response(StatusCode::BAD_REQUEST, "you must specify at least 1 of stdin, stdout, stderr");
     }
-    let id = match context
-        .running_container(&namespace, &pod, &container)
-        .await
-    {
+    let id = match context.running_container(&namespace, &pod, &container).await {
         Ok(id) => id,
         Err(response) => return *response,
     };
     // Whether there is a terminal was decided when the container started. The runtime rejects one beside stderr.
     let found = context.pods.find(&namespace, &pod);
-    let options = StreamOptions {
-        tty: !options.stderr && found.is_some_and(|pod| has_terminal(&pod, &container)),
-        ..options
-    };
+    let options =
+        StreamOptions { tty: !options.stderr && found.is_some_and(|pod| has_terminal(&pod, &container)), ..options };
     let attach = cri::AttachRequest {
         container_id: id,
         tty: options.tty,
@@ -202,10 +179,7 @@ async fn stream(
     let url = match url {
         Ok(url) => url,
         Err(status) => {
-            return error_response(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                status.message().to_string(),
-            );
+            return error_response(StatusCode::INTERNAL_SERVER_ERROR, status.message().to_string());
         }
     };
     if tunnel::is_spdy(&request) {
@@ -263,23 +237,14 @@ impl Session {
         let mut streams = Vec::new();
         for (name, channel, _) in all.into_iter().filter(|(_, _, on)| *on) {
             let stream = streams.len() as StreamId * 2 + 1;
-            writer
-                .write_all(&encoder.open(stream, &[("streamType", name)]))
-                .await?;
+            writer.write_all(&encoder.open(stream, &[("streamType", name)])).await?;
             streams.push((stream, channel));
         }
-        Ok(Session {
-            reader,
-            writer,
-            streams,
-        })
+        Ok(Session { reader, writer, streams })
     }
 
     async fn run(self, socket: WebSocket, protocol: &'static Protocol) -> std::io::Result<()> {
-        let relay = Relay {
-            streams: self.streams,
-            protocol,
-        };
+        let relay = Relay { streams: self.streams, protocol };
         let (mut client, mut messages) = socket.split();
         let (pings, pinged) = mpsc::channel(MAX_PENDING_PINGS);
         let result = tokio::select! {
@@ -335,9 +300,7 @@ impl Relay {
         client: &mut Client,
         pings: mpsc::Sender<Vec<u8>>,
     ) -> std::io::Result<()> {
-        self.signal_ready(client)
-            .await
-            .map_err(std::io::Error::other)?;
+        self.signal_ready(client).await.map_err(std::io::Error::other)?;
         // The command's end, as a Status, gathered until it is whole. None once it is sent.
         let mut status = Some(Vec::new());
         loop {
@@ -348,13 +311,8 @@ impl Relay {
                     let _ = pings.try_send(payload);
                     Ok(())
                 }
-                Ok(Frame::Data {
-                    stream,
-                    fin,
-                    payload,
-                }) => {
-                    self.send_to_client(stream, fin, payload, &mut status, client)
-                        .await
+                Ok(Frame::Data { stream, fin, payload }) => {
+                    self.send_to_client(stream, fin, payload, &mut status, client).await
                 }
                 Ok(Frame::Reset { .. } | Frame::Other) => Ok(()),
                 Ok(Frame::GoAway) | Err(_) => {
@@ -376,35 +334,21 @@ impl Relay {
     }
 
     fn stream(&self, channel: u8) -> Option<StreamId> {
-        self.streams
-            .iter()
-            .find(|(_, c)| *c == channel)
-            .map(|(stream, _)| *stream)
+        self.streams.iter().find(|(_, c)| *c == channel).map(|(stream, _)| *stream)
     }
 
-    async fn send_to_runtime(
-        &self,
-        data: &[u8],
-        writer: &mut OwnedWriteHalf,
-    ) -> std::io::Result<()> {
+    async fn send_to_runtime(&self, data: &[u8], writer: &mut OwnedWriteHalf) -> std::io::Result<()> {
         let Some((channel, payload)) = self.protocol.read(data) else {
             return Ok(());
         };
         if channel == CLOSE && self.protocol.closes {
-            let ended = payload
-                .first()
-                .copied()
-                .filter(|c| *c == STDIN)
-                .and_then(|c| self.stream(c));
+            let ended = payload.first().copied().filter(|c| *c == STDIN).and_then(|c| self.stream(c));
             return match ended {
                 Some(stream) => writer.write_all(&spdy::data(stream, &[], true)).await,
                 None => Ok(()),
             };
         }
-        let Some(stream) = self
-            .stream(channel)
-            .filter(|_| matches!(channel, STDIN | RESIZE))
-        else {
+        let Some(stream) = self.stream(channel).filter(|_| matches!(channel, STDIN | RESIZE)) else {
             return Ok(());
         };
         for chunk in payload.chunks(spdy::MAX_DATA) {
@@ -421,23 +365,14 @@ impl Relay {
         status: &mut Option<Vec<u8>>,
         client: &mut Client,
     ) -> Result<(), axum::Error> {
-        let Some(channel) = self
-            .streams
-            .iter()
-            .find(|(s, _)| *s == stream)
-            .map(|(_, c)| *c)
-        else {
+        let Some(channel) = self.streams.iter().find(|(s, _)| *s == stream).map(|(_, c)| *c) else {
             return Ok(());
         };
         if channel == ERROR {
             if let Some(status) = status {
                 status.extend(payload);
             }
-            return if fin {
-                self.send_status(status, client).await
-            } else {
-                Ok(())
-            };
+            return if fin { self.send_status(status, client).await } else { Ok(()) };
         }
         if payload.is_empty() {
             return Ok(());
@@ -447,19 +382,11 @@ impl Relay {
 
     /// Sends the command's exit status to the client of an exec or attach session. It takes the value out of `status`, so that it is sent
     /// at most once.
-    async fn send_status(
-        &self,
-        status: &mut Option<Vec<u8>>,
-        client: &mut Client,
-    ) -> Result<(), axum::Error> {
+    async fn send_status(&self, status: &mut Option<Vec<u8>>, client: &mut Client) -> Result<(), axum::Error> {
         let Some(status) = status.take() else {
             return Ok(());
         };
-        let status = if status.is_empty() {
-            NO_STATUS
-        } else {
-            &status
-        };
+        let status = if status.is_empty() { NO_STATUS } else { &status };
         match self.protocol.outcome(status) {
             Some(message) => client.send(message).await,
             None => Ok(()),
@@ -473,9 +400,8 @@ mod tests {
 
     #[test]
     fn exec_query_is_parsed_into_stream_options() {
-        let options = StreamOptions::parse(
-            "command=sh&command=-c&command=echo+%22a%20b%22&input=1&output=1&error=1&tty=1",
-        );
+        let options =
+            StreamOptions::parse("command=sh&command=-c&command=echo+%22a%20b%22&input=1&output=1&error=1&tty=1");
         assert_eq!(options.command, ["sh", "-c", "echo \"a b\""]);
         assert!(options.stdin && options.stdout && options.tty && !options.stderr);
         assert!(!StreamOptions::parse("command=a").any());

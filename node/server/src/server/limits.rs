@@ -25,21 +25,13 @@ pub(super) struct Limits {
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits {
-            sessions: Arc::new(Semaphore::new(MAX_SESSIONS)),
-            runs: Arc::new(Semaphore::new(MAX_RUNS)),
-        }
+        Limits { sessions: Arc::new(Semaphore::new(MAX_SESSIONS)), runs: Arc::new(Semaphore::new(MAX_RUNS)) }
     }
 }
 
-fn take(
-    semaphore: &Arc<Semaphore>,
-    all: usize,
-    what: &str,
-) -> Result<OwnedSemaphorePermit, Box<Response>> {
+fn take(semaphore: &Arc<Semaphore>, all: usize, what: &str) -> Result<OwnedSemaphorePermit, Box<Response>> {
     semaphore.clone().try_acquire_owned().map_err(|_| {
-        let message =
-            format!("this node is at its limit of {all} {what}: close one, or try again later");
+        let message = format!("this node is at its limit of {all} {what}: close one, or try again later");
         Box::new(error_response(StatusCode::TOO_MANY_REQUESTS, message))
     })
 }
@@ -69,9 +61,7 @@ mod tests {
     #[test]
     fn request_beyond_the_concurrency_limit_gets_too_many_requests() {
         let limits = Limits::default();
-        let taken: Vec<_> = (0..MAX_RUNS)
-            .map(|_| limits.run().expect("a permit"))
-            .collect();
+        let taken: Vec<_> = (0..MAX_RUNS).map(|_| limits.run().expect("a permit")).collect();
         let refused = limits.run().expect_err("full");
         assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
         drop(taken);

@@ -50,12 +50,7 @@ pub(super) fn stream(
 ) -> impl Stream<Item = std::io::Result<Bytes>> {
     let (sender, receiver) = mpsc::channel(QUEUE);
     tokio::spawn(async move {
-        let reader = Reader {
-            path,
-            format: Format::new(options),
-            pending: Vec::new(),
-            sender: sender.clone(),
-        };
+        let reader = Reader { path, format: Format::new(options), pending: Vec::new(), sender: sender.clone() };
         let gone = sender.clone();
         tokio::select! {
             result = reader.run(&pods, &cri, &id) => {
@@ -214,11 +209,7 @@ struct Format {
 
 impl Format {
     fn new(options: Options) -> Format {
-        Format {
-            left: options.limit_bytes,
-            options,
-            continued: false,
-        }
+        Format { left: options.limit_bytes, options, continued: false }
     }
 
     /// Formats complete log lines for the client. Returns the output, and whether the client wants more.
@@ -248,19 +239,9 @@ impl Format {
     }
 
     fn is_selected(&self, entry: &Entry<'_>) -> bool {
-        let stream = self
-            .options
-            .stream
-            .as_deref()
-            .is_none_or(|s| s == entry.stream);
+        let stream = self.options.stream.as_deref().is_none_or(|s| s == entry.stream);
         let since = self.options.since;
-        stream
-            && since.is_none_or(|since| {
-                entry
-                    .time
-                    .parse::<Timestamp>()
-                    .is_ok_and(|time| time >= since)
-            })
+        stream && since.is_none_or(|since| entry.time.parse::<Timestamp>().is_ok_and(|time| time >= since))
     }
 }
 
@@ -284,38 +265,16 @@ mod tests {
 
     #[track_caller]
     fn check(options: Options, expect: &str) {
-        assert_eq!(
-            String::from_utf8_lossy(&Format::new(options).format(LOG).0),
-            expect
-        );
+        assert_eq!(String::from_utf8_lossy(&Format::new(options).format(LOG).0), expect);
     }
 
     #[test]
     fn log_lines_are_formatted_as_the_options_request() {
         check(Options::default(), "one\ntwo\nthree\n");
-        check(
-            Options {
-                stream: Some("stderr".into()),
-                ..Default::default()
-            },
-            "two\n",
-        );
-        check(
-            Options {
-                limit_bytes: Some(5),
-                ..Default::default()
-            },
-            "one\nt",
-        );
+        check(Options { stream: Some("stderr".into()), ..Default::default() }, "two\n");
+        check(Options { limit_bytes: Some(5), ..Default::default() }, "one\nt");
         let since = "2024-01-01T00:00:02Z".parse().ok();
-        check(
-            Options {
-                since,
-                timestamps: true,
-                ..Default::default()
-            },
-            "2024-01-01T00:00:02.000000000Z three\n",
-        );
+        check(Options { since, timestamps: true, ..Default::default() }, "2024-01-01T00:00:02.000000000Z three\n");
     }
 
     #[tokio::test]
@@ -325,11 +284,7 @@ mod tests {
         std::fs::write(&path, b"a\nbb\nccc\n").expect("written");
         let mut file = File::open(&path).await.expect("opened");
         for (lines, expect) in [(0, 9), (1, 5), (2, 2), (3, 0), (9, 0)] {
-            assert_eq!(
-                tail_offset(&mut file, 9, lines).await.expect("an offset"),
-                expect,
-                "{lines}"
-            );
+            assert_eq!(tail_offset(&mut file, 9, lines).await.expect("an offset"), expect, "{lines}");
         }
     }
 
@@ -338,14 +293,8 @@ mod tests {
         for (written, shown) in [
             ("2024-01-01T00:00:02Z", "2024-01-01T00:00:02.000000000Z"),
             ("2024-01-01T00:00:02.05Z", "2024-01-01T00:00:02.050000000Z"),
-            (
-                "2024-01-01T00:00:02.123456789-07:00",
-                "2024-01-01T00:00:02.123456789-07:00",
-            ),
-            (
-                "2024-01-01T00:00:02+01:00",
-                "2024-01-01T00:00:02.000000000+01:00",
-            ),
+            ("2024-01-01T00:00:02.123456789-07:00", "2024-01-01T00:00:02.123456789-07:00"),
+            ("2024-01-01T00:00:02+01:00", "2024-01-01T00:00:02.000000000+01:00"),
         ] {
             assert_eq!(with_nine_digits(written), shown);
         }

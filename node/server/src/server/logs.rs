@@ -48,11 +48,7 @@ enum NoLogError {
     #[error("container \"{container}\" in pod \"{pod}\" is terminated")]
     Terminated { container: String, pod: String },
     #[error("container \"{container}\" in pod \"{pod}\" is waiting to start: {reason}")]
-    Waiting {
-        container: String,
-        pod: String,
-        reason: String,
-    },
+    Waiting { container: String, pod: String, reason: String },
 }
 
 fn flag(value: &Option<String>) -> bool {
@@ -61,29 +57,17 @@ fn flag(value: &Option<String>) -> bool {
 
 impl LogQuery {
     fn options(&self, now: Timestamp) -> Result<Options, InvalidParameter> {
-        let number = |value: &Option<String>, name: &'static str| match value
-            .as_deref()
-            .filter(|v| !v.is_empty())
-        {
+        let number = |value: &Option<String>, name: &'static str| match value.as_deref().filter(|v| !v.is_empty()) {
             None => Ok(None),
-            Some(text) => text.parse::<i64>().map(Some).map_err(|_| InvalidParameter {
-                name,
-                value: text.into(),
-            }),
+            Some(text) => text.parse::<i64>().map(Some).map_err(|_| InvalidParameter { name, value: text.into() }),
         };
-        let since = match (
-            number(&self.since_seconds, "sinceSeconds")?,
-            self.since_time.as_deref(),
-        ) {
+        let since = match (number(&self.since_seconds, "sinceSeconds")?, self.since_time.as_deref()) {
             (Some(seconds), _) => {
                 let since = now.checked_sub(SignedDuration::from_secs(seconds));
                 Some(since.unwrap_or(Timestamp::MIN))
             }
             (None, Some(text)) if !text.is_empty() => {
-                Some(text.parse().map_err(|_| InvalidParameter {
-                    name: "sinceTime",
-                    value: text.into(),
-                })?)
+                Some(text.parse().map_err(|_| InvalidParameter { name: "sinceTime", value: text.into() })?)
             }
             _ => None,
         };
@@ -94,11 +78,7 @@ impl LogQuery {
             tail_lines: positive(number(&self.tail_lines, "tailLines")?),
             since,
             limit_bytes: positive(number(&self.limit_bytes, "limitBytes")?),
-            stream: self
-                .stream
-                .as_deref()
-                .filter(|s| *s != "All")
-                .map(str::to_lowercase),
+            stream: self.stream.as_deref().filter(|s| *s != "All").map(str::to_lowercase),
         })
     }
 }
@@ -110,19 +90,13 @@ pub(super) async fn handle(
     Query(query): Query<LogQuery>,
 ) -> Response {
     let Some(found) = context.pods.find(&namespace, &pod) else {
-        return error_response(
-            StatusCode::NOT_FOUND,
-            format!("pod \"{pod}\" does not exist\n"),
-        );
+        return error_response(StatusCode::NOT_FOUND, format!("pod \"{pod}\" does not exist\n"));
     };
     let options = match query.options(Timestamp::now()) {
         Ok(options) => options,
         Err(error) => {
             let message = error.to_string();
-            return error_response(
-                StatusCode::BAD_REQUEST,
-                format!("{{\"message\": {message:?}}}"),
-            );
+            return error_response(StatusCode::BAD_REQUEST, format!("{{\"message\": {message:?}}}"));
         }
     };
     if spec::any_container(&found, &container).is_none() {
@@ -138,31 +112,18 @@ pub(super) async fn handle(
     let status = match context.deps.cri.container_status(&id).await {
         Ok(Some(status)) => status,
         Ok(None) => {
-            let message = format!(
-                "unable to retrieve container logs for {}://{id}",
-                context.deps.facts.runtime_name
-            );
+            let message = format!("unable to retrieve container logs for {}://{id}", context.deps.facts.runtime_name);
             return error_response(StatusCode::OK, message);
         }
         Err(status) => {
-            return error_response(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                status.message().to_string(),
-            );
+            return error_response(StatusCode::INTERNAL_SERVER_ERROR, status.message().to_string());
         }
     };
-    let stream = log_reader::stream(
-        PathBuf::from(status.log_path),
-        options,
-        context.pods.clone(),
-        context.deps.cri.clone(),
-        id,
-    );
+    let stream =
+        log_reader::stream(PathBuf::from(status.log_path), options, context.pods.clone(), context.deps.cri.clone(), id);
     let mut response = Response::new(Body::from_stream(stream));
     let plain = http::HeaderValue::from_static("text/plain; charset=utf-8");
-    response
-        .headers_mut()
-        .insert(http::header::CONTENT_TYPE, plain);
+    response.headers_mut().insert(http::header::CONTENT_TYPE, plain);
     response
 }
 
@@ -180,35 +141,21 @@ fn container_id(pod: &Pod, container: &str, previous: bool) -> Result<String, No
     let Some(found) = statuses.into_iter().find(|s| s.name == container) else {
         return Err(NoLogError::NotAvailable { container, pod });
     };
-    let last = found
-        .last_state
-        .as_ref()
-        .and_then(|s| s.terminated.as_ref())
-        .and_then(|t| t.container_id.as_deref());
+    let last = found.last_state.as_ref().and_then(|s| s.terminated.as_ref()).and_then(|t| t.container_id.as_deref());
     if previous {
-        return last
-            .map(plain_id)
-            .ok_or(NoLogError::NoPrevious { container, pod });
+        return last.map(plain_id).ok_or(NoLogError::NoPrevious { container, pod });
     }
     present_id(found, last).map(plain_id).ok_or_else(|| {
         if found.state.as_ref().is_some_and(|s| s.terminated.is_some()) {
             return NoLogError::Terminated { container, pod };
         }
-        let reason = found
-            .state
-            .as_ref()
-            .and_then(|s| s.waiting.as_ref())
-            .and_then(|w| w.reason.as_deref());
+        let reason = found.state.as_ref().and_then(|s| s.waiting.as_ref()).and_then(|w| w.reason.as_deref());
         let reason = match reason {
             Some("ErrImagePull") => "image can't be pulled",
             Some("ImagePullBackOff") => "trying and failing to pull image",
             reason => reason.unwrap_or("ContainerCreating"),
         };
-        NoLogError::Waiting {
-            container,
-            pod,
-            reason: reason.into(),
-        }
+        NoLogError::Waiting { container, pod, reason: reason.into() }
     })
 }
 
@@ -248,12 +195,7 @@ mod tests {
         let dead = json!({"terminated": {"exitCode": 1, "containerID": "containerd://old"}});
         check(json!({"running": {}}), json!({}), false, Ok("now"));
         check(json!({"running": {}}), dead.clone(), true, Ok("old"));
-        check(
-            json!({"waiting": {"reason": "CrashLoopBackOff"}}),
-            dead,
-            false,
-            Ok("old"),
-        );
+        check(json!({"waiting": {"reason": "CrashLoopBackOff"}}), dead, false, Ok("old"));
         check(
             json!({"waiting": {"reason": "ContainerCreating"}}),
             json!({}),

@@ -66,17 +66,10 @@ pub(super) async fn slis(State(context): State<Context>) -> Response {
 pub(super) async fn metrics(State(context): State<Context>, uri: Uri) -> Response {
     let mut pairs = uri.query().unwrap_or_default().split('&');
     match pairs.find_map(|pair| pair.strip_prefix("component=")) {
-        None => respond(
-            own::page(&context)
-                .await
-                .map(|page| page + &cluster_dns_metrics()),
-        ),
+        None => respond(own::page(&context).await.map(|page| page + &cluster_dns_metrics())),
         Some("kube-proxy") => respond(Ok(with_process(Component::Proxy).finish())),
         Some("coredns") => respond(Ok(cluster_dns_metrics())),
-        Some(_) => error_response(
-            StatusCode::BAD_REQUEST,
-            "component must be kube-proxy or coredns",
-        ),
+        Some(_) => error_response(StatusCode::BAD_REQUEST, "component must be kube-proxy or coredns"),
     }
 }
 

@@ -30,11 +30,7 @@ enum Found {
 }
 
 /// Handles `GET /logs/PATH`.
-pub(super) async fn handle(
-    State(context): State<Context>,
-    path: Option<Path<String>>,
-    uri: Uri,
-) -> Response {
+pub(super) async fn handle(State(context): State<Context>, path: Option<Path<String>>, uri: Uri) -> Response {
     if !context.deps.config.kubelet.enable_system_log_handler {
         let message = "logs endpoint is disabled.\n";
         return error_response(StatusCode::METHOD_NOT_ALLOWED, message);
@@ -96,10 +92,7 @@ fn list(folder: &File) -> io::Result<String> {
         format!("<a href=\"{link}{end}\">{text}{end}</a>\n")
     });
     let head = "<!doctype html>\n<meta name=\"viewport\" content=\"width=device-width\">\n";
-    Ok(format!(
-        "{head}<pre>\n{}</pre>\n",
-        lines.collect::<String>()
-    ))
+    Ok(format!("{head}<pre>\n{}</pre>\n", lines.collect::<String>()))
 }
 
 fn content(file: File, length: u64) -> Response {
@@ -109,10 +102,7 @@ fn content(file: File, length: u64) -> Response {
         let count = file.read_buf(&mut chunk).await?;
         io::Result::Ok((count > 0).then_some((chunk, file)))
     });
-    let headers = [
-        (CONTENT_TYPE, "text/plain; charset=utf-8"),
-        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    ];
+    let headers = [(CONTENT_TYPE, "text/plain; charset=utf-8"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
     (headers, Body::from_stream(chunks)).into_response()
 }
 
@@ -140,21 +130,11 @@ mod tests {
             Err(_) => "none".into(),
         };
         assert_eq!([ask("pods/0.log"), ask("inside")], ["4", "4"]);
-        let links =
-            "<a href=\"0.log\">0.log</a>\n<a href=\"a%20%3Cb%3E/\">a &lt;b&gt;/</a>\n</pre>\n";
+        let links = "<a href=\"0.log\">0.log</a>\n<a href=\"a%20%3Cb%3E/\">a &lt;b&gt;/</a>\n</pre>\n";
         assert!(ask("pods/").ends_with(links), "{}", ask("pods/"));
         assert!(ask("").contains("pods/"));
         let absolute = outside.to_string_lossy();
-        for path in [
-            "..",
-            "../outside",
-            "absolute",
-            "up/",
-            "up/outside",
-            "pipe",
-            "x",
-            &absolute,
-        ] {
+        for path in ["..", "../outside", "absolute", "up/", "up/outside", "pipe", "x", &absolute] {
             assert_eq!(ask(path), "none", "{path}");
         }
     }

@@ -71,11 +71,7 @@ async fn open(writer: &mut OwnedWriteHalf, ports: &[u16]) -> io::Result<()> {
         let (port, request) = (port.to_string(), index.to_string());
         let (errors, data) = streams(index);
         for (stream, kind) in [(errors, "error"), (data, "data")] {
-            let headers = [
-                ("streamType", kind),
-                ("port", port.as_str()),
-                ("requestID", request.as_str()),
-            ];
+            let headers = [("streamType", kind), ("port", port.as_str()), ("requestID", request.as_str())];
             writer.write_all(&encoder.open(stream, &headers)).await?;
         }
     }
@@ -147,11 +143,7 @@ async fn to_client(
     let mut open: Vec<StreamId> = (0..ports).map(|index| streams(index).1).collect();
     while !open.is_empty() {
         let (stream, ends, payload) = match read_frame(&mut reader).await? {
-            Frame::Data {
-                stream,
-                fin,
-                payload,
-            } => (stream, fin, payload),
+            Frame::Data { stream, fin, payload } => (stream, fin, payload),
             Frame::Reset { stream } => (stream, true, Vec::new()),
             Frame::GoAway => break,
             Frame::Ping { .. } | Frame::Other => continue,

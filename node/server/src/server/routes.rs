@@ -15,8 +15,7 @@ use futures::FutureExt;
 
 use super::auth::Access;
 use super::{
-    Context, auth, configz, error_response, exec, logs, metrics, node_logs, pods, run, stats,
-    tunnel, volumes,
+    Context, auth, configz, error_response, exec, logs, metrics, node_logs, pods, run, stats, tunnel, volumes,
 };
 
 /// A path and its handler.
@@ -51,26 +50,11 @@ fn guarded_only() -> Vec<Route<Context>> {
         ("/logs/{*path}", get(node_logs::handle)),
         ("/runningpods", get(pods::running)),
         ("/runningpods/", get(pods::running)),
-        (
-            "/containerLogs/{namespace}/{pod}/{container}",
-            get(logs::handle),
-        ),
-        (
-            "/exec/{namespace}/{pod}/{container}",
-            get(exec::exec).post(exec::exec),
-        ),
-        (
-            "/exec/{namespace}/{pod}/{uid}/{container}",
-            get(exec::exec_with_uid).post(exec::exec_with_uid),
-        ),
-        (
-            "/attach/{namespace}/{pod}/{container}",
-            get(exec::attach).post(exec::attach),
-        ),
-        (
-            "/portForward/{namespace}/{pod}",
-            get(tunnel::port_forward).post(tunnel::port_forward),
-        ),
+        ("/containerLogs/{namespace}/{pod}/{container}", get(logs::handle)),
+        ("/exec/{namespace}/{pod}/{container}", get(exec::exec).post(exec::exec)),
+        ("/exec/{namespace}/{pod}/{uid}/{container}", get(exec::exec_with_uid).post(exec::exec_with_uid)),
+        ("/attach/{namespace}/{pod}/{container}", get(exec::attach).post(exec::attach)),
+        ("/portForward/{namespace}/{pod}", get(tunnel::port_forward).post(tunnel::port_forward)),
         ("/run/{namespace}/{pod}/{container}", post(run::handle)),
         ("/volumes/{call}", post(volumes::handle)),
     ]
@@ -83,16 +67,8 @@ pub(super) fn table() -> Vec<Route<Context>> {
 }
 
 /// The paths of the kubelet API for which the read-only port responds, with the kubelet's message, that they are disabled.
-const DISABLED: [&str; 8] = [
-    "/run/",
-    "/exec/",
-    "/attach/",
-    "/portForward/",
-    "/containerLogs/",
-    "/runningpods",
-    "/debug/pprof/",
-    "/logs",
-];
+const DISABLED: [&str; 8] =
+    ["/run/", "/exec/", "/attach/", "/portForward/", "/containerLogs/", "/runningpods", "/debug/pprof/", "/logs"];
 
 /// Builds the router of the read-only port, which does no authentication.
 pub(super) fn read_only<S>(routes: Vec<Route<S>>) -> Router<S>
@@ -105,10 +81,7 @@ where
         .fallback(|uri: Uri| async move {
             let begins = |prefix: &&str| uri.path().starts_with(*prefix);
             if DISABLED.iter().any(begins) {
-                error_response(
-                    StatusCode::METHOD_NOT_ALLOWED,
-                    "Debug endpoints are disabled.\n",
-                )
+                error_response(StatusCode::METHOD_NOT_ALLOWED, "Debug endpoints are disabled.\n")
             } else {
                 error_response(StatusCode::NOT_FOUND, "404 page not found\n")
             }
@@ -119,10 +92,7 @@ where
 /// Builds the router of the optional port that stands in for a standalone cAdvisor. It serves `/healthz`, and the cAdvisor metrics at
 /// `/metrics`.
 pub(super) fn cadvisor() -> Router<Context> {
-    read_only(vec![
-        ("/healthz", get(healthz)),
-        ("/metrics", get(metrics::cadvisor)),
-    ])
+    read_only(vec![("/healthz", get(healthz)), ("/metrics", get(metrics::cadvisor))])
 }
 
 /// Builds a router that authenticates and authorizes every request before it answers, even with "not found". A handler that panics fails
@@ -133,9 +103,7 @@ where
 {
     let add = |router: Router<S>, (path, methods)| router.route(path, methods);
     let router = routes.into_iter().fold(Router::new(), add);
-    router
-        .layer(from_fn_with_state(access, auth::require))
-        .layer(from_fn(catch_panic))
+    router.layer(from_fn_with_state(access, auth::require)).layer(from_fn(catch_panic))
 }
 
 async fn catch_panic(request: Request, next: Next) -> Response {
@@ -144,10 +112,7 @@ async fn catch_panic(request: Request, next: Next) -> Response {
         Ok(response) => response,
         Err(_) => {
             tracing::error!(path, "a handler of the kubelet API panicked");
-            error_response(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "internal error in the node agent; see its log",
-            )
+            error_response(StatusCode::INTERNAL_SERVER_ERROR, "internal error in the node agent; see its log")
         }
     }
 }

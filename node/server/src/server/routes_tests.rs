@@ -13,18 +13,8 @@ use tower::{ServiceExt, service_fn};
 
 use super::*;
 
-const SUBRESOURCES: [&str; 10] = [
-    "proxy",
-    "stats",
-    "metrics",
-    "log",
-    "spec",
-    "checkpoint",
-    "healthz",
-    "pods",
-    "configz",
-    "statusz",
-];
+const SUBRESOURCES: [&str; 10] =
+    ["proxy", "stats", "metrics", "log", "spec", "checkpoint", "healthz", "pods", "configz", "statusz"];
 const VERBS: [&str; 6] = ["get", "create", "update", "patch", "delete", "*"];
 const METHODS: [(Method, &str); 7] = [
     (Method::GET, "get"),
@@ -49,17 +39,13 @@ fn opened_by(path: &str) -> &'static [&'static str] {
         "containerLogs" | "exec" | "attach" | "portForward" | "run" | "unknown" => &["proxy"],
         // Ours, for the leader.
         "volumes" => &["proxy"],
-        other => panic!(
-            "say here which subresources of nodes open /{other}, as upstream's kubelet has it"
-        ),
+        other => panic!("say here which subresources of nodes open /{other}, as upstream's kubelet has it"),
     }
 }
 
 /// A fake API server that answers TokenReviews and SubjectAccessReviews. A token has the form `VERB.SUBRESOURCE`. It authenticates a user
 /// of the same name, who may only use that verb on that subresource of the node.
-async fn cluster(
-    request: http::Request<kube::client::Body>,
-) -> Result<http::Response<Full<Bytes>>, Infallible> {
+async fn cluster(request: http::Request<kube::client::Body>) -> Result<http::Response<Full<Bytes>>, Infallible> {
     let path = request.uri().path().to_string();
     let body = request.into_body().collect().await.expect("a body");
     let mut review: Value = serde_json::from_slice(&body.to_bytes()).expect("json");
@@ -71,10 +57,7 @@ async fn cluster(
         let name = review["spec"]["user"].as_str().expect("a user");
         let (verb, subresource) = name.split_once('.').expect("a right");
         let asked = &review["spec"]["resourceAttributes"];
-        assert_eq!(
-            (&asked["resource"], &asked["name"]),
-            (&json!("nodes"), &json!("n"))
-        );
+        assert_eq!((&asked["resource"], &asked["name"]), (&json!("nodes"), &json!("n")));
         let allowed = (verb == "*" || asked["verb"] == verb) && asked["subresource"] == subresource;
         json!({"allowed": allowed})
     };
@@ -87,12 +70,7 @@ fn access() -> Arc<Access> {
 }
 
 /// Sends a request to the router, and returns the response's status and whether a handler was reached.
-async fn ask(
-    router: &Router,
-    method: &Method,
-    path: &str,
-    token: Option<&str>,
-) -> (StatusCode, bool) {
+async fn ask(router: &Router, method: &Method, path: &str, token: Option<&str>) -> (StatusCode, bool) {
     let mut request = Request::new(Body::empty());
     *request.method_mut() = method.clone();
     *request.uri_mut() = path.parse().expect("a path");
@@ -116,11 +94,7 @@ async fn each_account_can_access_exactly_the_routes_that_its_permission_covers()
         for (method, verb) in &METHODS {
             for token in [None, Some("stranger")] {
                 let outcome = ask(&router, method, &path, token).await;
-                assert_eq!(
-                    outcome,
-                    (StatusCode::UNAUTHORIZED, false),
-                    "{method} {path} {token:?}"
-                );
+                assert_eq!(outcome, (StatusCode::UNAUTHORIZED, false), "{method} {path} {token:?}");
             }
             for (has, subresource) in VERBS.iter().flat_map(|v| SUBRESOURCES.map(|s| (*v, s))) {
                 let may = (has == "*" || has == *verb) && opened_by(&path).contains(&subresource);
@@ -150,9 +124,7 @@ async fn read_only_port_serves_only_read_routes() {
         let path = template.replace(['{', '}'], "");
         let expect = match template {
             template if open.contains(&template) => (StatusCode::OK, true),
-            "/configz" | "/volumes/{call}" | "/unknown" | "/execute" => {
-                (StatusCode::NOT_FOUND, false)
-            }
+            "/configz" | "/volumes/{call}" | "/unknown" | "/execute" => (StatusCode::NOT_FOUND, false),
             _ => (StatusCode::METHOD_NOT_ALLOWED, false),
         };
         for token in [None, Some("*.proxy")] {
@@ -171,10 +143,7 @@ async fn read_only_port_serves_only_read_routes() {
         "/metrics/probes",
         "/metrics/slis",
     ];
-    assert_eq!(
-        open, exposed,
-        "say here what everybody may read on a port without accounts"
-    );
+    assert_eq!(open, exposed, "say here what everybody may read on a port without accounts");
 }
 
 /// Checks that a path which only begins like a permitted path, or which traverses out of it, gives no further access.
@@ -182,13 +151,9 @@ async fn read_only_port_serves_only_read_routes() {
 async fn unnormalized_paths_do_not_bypass_authorization() {
     let reached = || any(|| async { [("reached", "yes")] });
     let router: Router = guarded(vec![("/exec/{a}/{b}/{c}", reached())], access());
-    for path in [
-        "/stats/../exec/a/b/c",
-        "/stats/%2e%2e/exec/a/b/c",
-        "//exec/a/b/c",
-        "/%65xec/a/b/c",
-        "/statsx/../exec/a/b/c",
-    ] {
+    for path in
+        ["/stats/../exec/a/b/c", "/stats/%2e%2e/exec/a/b/c", "//exec/a/b/c", "/%65xec/a/b/c", "/statsx/../exec/a/b/c"]
+    {
         let (_, reached) = ask(&router, &Method::GET, path, Some("*.stats")).await;
         assert!(!reached, "{path}");
     }
@@ -199,10 +164,7 @@ async fn handler_panic_fails_only_its_own_request() {
     async fn broken() -> &'static str {
         panic!("on purpose")
     }
-    let router: Router = guarded(
-        vec![("/stats", any(broken)), ("/pods", any(|| async {}))],
-        access(),
-    );
+    let router: Router = guarded(vec![("/stats", any(broken)), ("/pods", any(|| async {}))], access());
     let (status, _) = ask(&router, &Method::GET, "/stats", Some("get.stats")).await;
     assert_eq!(status, StatusCode::INTERNAL_SERVER_ERROR);
     let (status, _) = ask(&router, &Method::GET, "/pods", Some("get.pods")).await;

@@ -23,10 +23,7 @@ pub(super) async fn handle(
         .filter(|(name, _)| name == "cmd")
         .flat_map(|(_, value)| value.split(' ').map(str::to_string).collect::<Vec<_>>())
         .collect();
-    let id = match context
-        .running_container(&namespace, &pod, &container)
-        .await
-    {
+    let id = match context.running_container(&namespace, &pod, &container).await {
         Ok(id) => id,
         Err(response) => return *response,
     };
@@ -41,16 +38,9 @@ pub(super) async fn handle(
             if result.exit_code == 0 {
                 return output.into_response();
             }
-            let message = format!(
-                "{}command exited with {}",
-                String::from_utf8_lossy(&output),
-                result.exit_code
-            );
+            let message = format!("{}command exited with {}", String::from_utf8_lossy(&output), result.exit_code);
             error_response(StatusCode::INTERNAL_SERVER_ERROR, message)
         }
-        Err(status) => error_response(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            status.message().to_string(),
-        ),
+        Err(status) => error_response(StatusCode::INTERNAL_SERVER_ERROR, status.message().to_string()),
     }
 }

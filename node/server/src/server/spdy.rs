@@ -123,23 +123,14 @@ pub(super) fn body_length(head: &[u8; HEAD]) -> usize {
 pub(super) fn decode(head: &[u8; HEAD], body: Vec<u8>) -> io::Result<Frame> {
     let first = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
     if first & 0x8000_0000 == 0 {
-        return Ok(Frame::Data {
-            stream: first,
-            fin: head[4] & FIN != 0,
-            payload: body,
-        });
+        return Ok(Frame::Data { stream: first, fin: head[4] & FIN != 0, payload: body });
     }
     if (first >> 16) & 0x7fff != 3 {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "not a SPDY/3 frame",
-        ));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "not a SPDY/3 frame"));
     }
     let stream = || -> io::Result<StreamId> {
         let bytes = body.get(..4).and_then(|b| b.try_into().ok());
-        bytes
-            .map(u32::from_be_bytes)
-            .ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))
+        bytes.map(u32::from_be_bytes).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))
     };
     Ok(match (first & 0xffff) as u16 {
         RST_STREAM => Frame::Reset { stream: stream()? },
@@ -158,23 +149,11 @@ mod tests {
         let frame = data(5, b"hi", true);
         let head: [u8; HEAD] = frame[..HEAD].try_into().expect("a head");
         assert_eq!(body_length(&head), 2);
-        let expect = Frame::Data {
-            stream: 5,
-            fin: true,
-            payload: b"hi".to_vec(),
-        };
-        assert_eq!(
-            decode(&head, frame[HEAD..].to_vec()).expect("a frame"),
-            expect
-        );
+        let expect = Frame::Data { stream: 5, fin: true, payload: b"hi".to_vec() };
+        assert_eq!(decode(&head, frame[HEAD..].to_vec()).expect("a frame"), expect);
         let ping = pong(&[0, 0, 0, 2]);
         let head: [u8; HEAD] = ping[..HEAD].try_into().expect("a head");
-        assert_eq!(
-            decode(&head, vec![0, 0, 0, 2]).expect("a frame"),
-            Frame::Ping {
-                payload: vec![0, 0, 0, 2]
-            }
-        );
+        assert_eq!(decode(&head, vec![0, 0, 0, 2]).expect("a frame"), Frame::Ping { payload: vec![0, 0, 0, 2] });
         assert!(decode(&[0x80, 2, 0, 1, 0, 0, 0, 0], vec![]).is_err());
     }
 
@@ -187,9 +166,7 @@ mod tests {
         let mut joined = first[HEAD + 10..].to_vec();
         joined.extend(&second[HEAD + 10..]);
         let mut text = vec![0; 2 * (4 + 4 + 10 + 4 + 5)];
-        flate2::read::ZlibDecoder::new(joined.as_slice())
-            .read_exact(&mut text)
-            .expect("inflated");
+        flate2::read::ZlibDecoder::new(joined.as_slice()).read_exact(&mut text).expect("inflated");
         assert_eq!(&text[8..18], b"streamtype");
         assert_eq!(&text[text.len() - 5..], b"stdin");
     }

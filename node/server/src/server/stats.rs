@@ -27,8 +27,7 @@ use super::{Context, error_response};
 /// Handles `GET /stats/summary`. With `only_cpu_and_memory=true` it returns a reduced summary.
 pub(super) async fn summary(State(context): State<Context>, uri: Uri) -> Response {
     let mut parameters = uri.query().unwrap_or_default().split('&');
-    let brief =
-        parameters.any(|p| matches!(p, "only_cpu_and_memory=true" | "only_cpu_and_memory=1"));
+    let brief = parameters.any(|p| matches!(p, "only_cpu_and_memory=true" | "only_cpu_and_memory=1"));
     let usage = match Usage::read(&context.stats, !brief).await {
         Ok(usage) => usage,
         Err(status) => {
@@ -37,11 +36,7 @@ pub(super) async fn summary(State(context): State<Context>, uri: Uri) -> Respons
         }
     };
     let (now, before) = usage.measured(&context.stats).await;
-    let images = if brief {
-        None
-    } else {
-        context.deps.cri.image_usage().await.ok()
-    };
+    let images = if brief { None } else { context.deps.cri.image_usage().await.ok() };
     let summary = Summary {
         usage: &usage,
         time: rfc3339(now.at),
@@ -115,10 +110,8 @@ impl Summary<'_> {
         }
         if !self.brief {
             node["network"] = self.network(&host::interfaces(std::process::id()));
-            let used = self.disk.map(|disk| Size {
-                bytes: disk.used,
-                inodes: disk.inodes.saturating_sub(disk.inodes_free),
-            });
+            let used =
+                self.disk.map(|disk| Size { bytes: disk.used, inodes: disk.inodes.saturating_sub(disk.inodes_free) });
             node["fs"] = self.filesystem(used);
             let (most, now) = host::processes();
             node["rlimit"] = json!({"time": self.time, "maxpid": most, "curproc": now});
@@ -151,12 +144,8 @@ impl Summary<'_> {
         // Counted once, for the containers and for the pod.
         let counted = |container: &Container| (!self.brief).then(|| logs(pod, container));
         let logs: Vec<Option<Size>> = pod.containers.iter().map(counted).collect();
-        let containers: Vec<Value> = pod
-            .containers
-            .iter()
-            .zip(&logs)
-            .map(|(container, logs)| self.container(pod, container, *logs))
-            .collect();
+        let containers: Vec<Value> =
+            pod.containers.iter().zip(&logs).map(|(container, logs)| self.container(pod, container, *logs)).collect();
         let rate = self.now.rate(self.before, &pod.uid, pod.created_at);
         let memory = pod.group.memory();
         let mut json = json!({
@@ -170,20 +159,13 @@ impl Summary<'_> {
         if !self.brief {
             let volumes = self.usage.volumes(pod);
             let written = pod.containers.iter().filter_map(|c| self.usage.written(c));
-            let kept = volumes
-                .iter()
-                .filter(|v| v.ephemeral)
-                .filter_map(|v| v.size);
+            let kept = volumes.iter().filter(|v| v.ephemeral).filter_map(|v| v.size);
             let all = written.chain(logs.into_iter().flatten()).chain(kept);
             json["ephemeral-storage"] = self.filesystem(Some(all.sum()));
             json["volume"] = volumes.iter().map(|v| self.volume(pod, v)).collect();
             let sandbox = pod.group.container(&pod.sandbox).processes();
-            let processes = pod
-                .containers
-                .iter()
-                .map(|c| pod.group.container(&c.id).processes().len());
-            json["process_stats"] =
-                json!({"process_count": sandbox.len() + processes.sum::<usize>()});
+            let processes = pod.containers.iter().map(|c| pod.group.container(&c.id).processes().len());
+            json["process_stats"] = json!({"process_count": sandbox.len() + processes.sum::<usize>()});
             self.pressures(&mut json, &pod.group);
             if let (false, Some(process)) = (pod.host_network, sandbox.first()) {
                 json["network"] = self.network(&host::interfaces(*process));
@@ -194,9 +176,7 @@ impl Summary<'_> {
 
     fn container(&self, pod: &Pod, container: &Container, logs: Option<Size>) -> Value {
         let time = self.now.counters.get(&container.id).copied();
-        let rate = self
-            .now
-            .rate(self.before, &container.id, container.created_at);
+        let rate = self.now.rate(self.before, &container.id, container.created_at);
         let memory = self.usage.memory(pod, container);
         let mut json = json!({
             "name": container.name,

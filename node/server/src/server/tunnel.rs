@@ -32,20 +32,14 @@ const CHUNK: usize = 32 * 1024;
 
 /// Whether the client wants to speak SPDY.
 pub(super) fn is_spdy(request: &Request) -> bool {
-    let upgrade = request
-        .headers()
-        .get(http::header::UPGRADE)
-        .and_then(|v| v.to_str().ok());
+    let upgrade = request.headers().get(http::header::UPGRADE).and_then(|v| v.to_str().ok());
     upgrade.is_some_and(|v| v.eq_ignore_ascii_case("SPDY/3.1"))
 }
 
 /// Upgrades the client's connection to SPDY, and relays its bytes unchanged to and from `url`, the container runtime's streaming URL.
 pub(super) async fn raw(url: &str, mut request: Request, permit: OwnedSemaphorePermit) -> Response {
     let offered = request.headers().get_all(PROTOCOL_HEADER).iter();
-    let protocols: Vec<String> = offered
-        .filter_map(|v| v.to_str().ok())
-        .map(str::to_string)
-        .collect();
+    let protocols: Vec<String> = offered.filter_map(|v| v.to_str().ok()).map(str::to_string).collect();
     let upgraded = match streams::upgrade(url, &protocols).await {
         Ok(upgraded) => upgraded,
         Err(error) => return error_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
@@ -59,15 +53,9 @@ pub(super) async fn raw(url: &str, mut request: Request, permit: OwnedSemaphoreP
     let mut response = error_response(StatusCode::SWITCHING_PROTOCOLS, String::new());
     let headers = response.headers_mut();
     headers.clear();
-    headers.insert(
-        http::header::CONNECTION,
-        HeaderValue::from_static("Upgrade"),
-    );
+    headers.insert(http::header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(http::header::UPGRADE, HeaderValue::from_static("SPDY/3.1"));
-    if let Some(protocol) = upgraded
-        .protocol
-        .and_then(|p| HeaderValue::from_str(&p).ok())
-    {
+    if let Some(protocol) = upgraded.protocol.and_then(|p| HeaderValue::from_str(&p).ok()) {
         headers.insert(PROTOCOL_HEADER, protocol);
     }
     response
@@ -103,9 +91,7 @@ pub(super) async fn port_forward(
         let channels = ports::PROTOCOLS.join(", ");
         return error_response(
             StatusCode::BAD_REQUEST,
-            format!(
-                "requested protocol(s) are not supported; supports {TUNNEL_PROTOCOL}, {channels}"
-            ),
+            format!("requested protocol(s) are not supported; supports {TUNNEL_PROTOCOL}, {channels}"),
         );
     }
     // Without channels of its own the connection is SPDY's.
@@ -131,40 +117,18 @@ pub(super) async fn port_forward(
     })
 }
 
-async fn port_forward_url(
-    context: &Context,
-    namespace: &str,
-    pod: &str,
-) -> Result<String, Box<Response>> {
+async fn port_forward_url(context: &Context, namespace: &str, pod: &str) -> Result<String, Box<Response>> {
     let not_found = || Box::new(error_response(StatusCode::NOT_FOUND, "pod does not exist"));
     let failed = |status: tonic::Status| {
-        Box::new(error_response(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            status.message().to_string(),
-        ))
+        Box::new(error_response(StatusCode::INTERNAL_SERVER_ERROR, status.message().to_string()))
     };
     let found = context.pods.find(namespace, pod).ok_or_else(not_found)?;
     let selector = [(node_core::labels::POD_UID, spec::uid(&found))];
-    let sandboxes = context
-        .deps
-        .cri
-        .list_sandboxes(&selector)
-        .await
-        .map_err(failed)?;
-    let ready = sandboxes
-        .iter()
-        .filter(|s| s.state() == cri::PodSandboxState::SandboxReady);
+    let sandboxes = context.deps.cri.list_sandboxes(&selector).await.map_err(failed)?;
+    let ready = sandboxes.iter().filter(|s| s.state() == cri::PodSandboxState::SandboxReady);
     let sandbox = ready.max_by_key(|s| s.created_at).ok_or_else(not_found)?;
-    let request = cri::PortForwardRequest {
-        pod_sandbox_id: sandbox.id.clone(),
-        port: Vec::new(),
-    };
-    context
-        .deps
-        .cri
-        .port_forward_url(request)
-        .await
-        .map_err(failed)
+    let request = cri::PortForwardRequest { pod_sandbox_id: sandbox.id.clone(), port: Vec::new() };
+    context.deps.cri.port_forward_url(request).await.map_err(failed)
 }
 
 /// Relays SPDY between WebSocket messages and the runtime. Neither direction waits for the other.

@@ -32,11 +32,7 @@ struct Call {
 }
 
 /// Handles `POST /volumes/{create,expand,delete,restore,purge}`.
-pub(super) async fn handle(
-    State(context): State<Context>,
-    Path(name): Path<String>,
-    body: Bytes,
-) -> Response {
+pub(super) async fn handle(State(context): State<Context>, Path(name): Path<String>, body: Bytes) -> Response {
     let call = serde_json::from_slice(&body)
         .map_err(|error| Status::invalid_argument(format!("invalid request body: {error}")));
     let result = match call {
@@ -83,15 +79,8 @@ async fn execute(volumes: &LocalVolumes, name: &str, call: Call) -> Result<Value
         }
         other => return Err(Status::unimplemented(format!("no call {other:?}"))),
     };
-    let ProvisionedVolume {
-        bytes,
-        fs_type,
-        path,
-        ready,
-    } = made;
-    Ok(
-        json!({"handle": handle, "bytes": bytes, "fsType": fs_type, "path": path.display().to_string(), "ready": ready}),
-    )
+    let ProvisionedVolume { bytes, fs_type, path, ready } = made;
+    Ok(json!({"handle": handle, "bytes": bytes, "fsType": fs_type, "path": path.display().to_string(), "ready": ready}))
 }
 
 /// Converts a CSI error to an API `Status` response, so that intermediaries pass it on unchanged. Its reason is the error's CSI code.

@@ -41,11 +41,7 @@ const TUNNEL_WINDOW_BYTES: u32 = 128 << 20;
 const SEND_BUFFER_BYTES: usize = 128 << 10;
 
 /// Serves the master's `CONNECT` requests until the tunnel ends.
-pub(super) async fn serve_tunnel(
-    tunnel: Upgraded,
-    deps: Arc<Dependencies>,
-    stop: CancellationToken,
-) {
+pub(super) async fn serve_tunnel(tunnel: Upgraded, deps: Arc<Dependencies>, stop: CancellationToken) {
     let allows = move |address| deps.tunnel_targets.allows(address, &deps.config);
     let served = serve(tunnel, Arc::new(allows));
     tokio::select! {
@@ -80,28 +76,20 @@ where
     }
 }
 
-async fn respond(
-    mut request: Request<Incoming>,
-    allows: &IsAllowed,
-    targets: Arc<Semaphore>,
-) -> Response<Full<Bytes>> {
+async fn respond(mut request: Request<Incoming>, allows: &IsAllowed, targets: Arc<Semaphore>) -> Response<Full<Bytes>> {
     if request.method() != Method::CONNECT {
         return refuse(StatusCode::METHOD_NOT_ALLOWED, "only CONNECT is understood");
     }
     let authority = request.uri().authority().map_or("", |a| a.as_str());
     let Ok(address) = authority.parse::<SocketAddr>() else {
-        return refuse(
-            StatusCode::BAD_REQUEST,
-            "CONNECT needs an IP address and a port",
-        );
+        return refuse(StatusCode::BAD_REQUEST, "CONNECT needs an IP address and a port");
     };
     if !allows(address) {
         let message = format!("{address} belongs to no pod of the node");
         return refuse(StatusCode::FORBIDDEN, message);
     }
     let Ok(target) = targets.try_acquire_owned() else {
-        let message =
-            format!("the node carries {STREAMS_LIMIT} connections for this server already");
+        let message = format!("the node carries {STREAMS_LIMIT} connections for this server already");
         return refuse(StatusCode::SERVICE_UNAVAILABLE, message);
     };
     let stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
@@ -149,8 +137,7 @@ mod tests {
         let (near, far) = tokio::io::duplex(64 << 10);
         let rule = Arc::new(move |address: SocketAddr| address == pod);
         tokio::spawn(async move { serve(TokioIo::new(far), rule).await });
-        let shaken =
-            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
+        let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
         let (sender, connection) = shaken.await.expect("HTTP/2");
         tokio::spawn(connection);
         sender
@@ -183,10 +170,7 @@ mod tests {
             let mut received = Vec::new();
             inside.read_to_end(&mut received).await.expect("read");
             let response = format!("{} bytes", received.len());
-            inside
-                .write_all(response.as_bytes())
-                .await
-                .expect("written");
+            inside.write_all(response.as_bytes()).await.expect("written");
             drop(inside);
         };
         let (answered, ()) = tokio::join!(asked, answers);
@@ -206,12 +190,7 @@ mod tests {
         ] {
             let response = connect(&mut master, to).await;
             assert_eq!(response.status(), code, "{to}");
-            let text = response
-                .into_body()
-                .collect()
-                .await
-                .expect("text")
-                .to_bytes();
+            let text = response.into_body().collect().await.expect("text").to_bytes();
             let text = String::from_utf8_lossy(&text);
             assert!(text.contains(reason), "{to}: {text}");
         }

@@ -52,16 +52,10 @@ pub(super) fn missing_provider_id<'a>(config: &'a KubeletConfig, node: &Node) ->
 pub(super) fn unapplied(config: &KubeletConfig, node: &Node) -> Vec<String> {
     let name = node.name_any();
     let has = |wanted: Taint| {
-        let mut all = node
-            .spec
-            .iter()
-            .flat_map(|spec| spec.taints.iter().flatten());
+        let mut all = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
         all.any(|t| (&t.key, &t.value, &t.effect) == (&wanted.key, &wanted.value, &wanted.effect))
     };
-    let missing = config
-        .register_with_taints
-        .iter()
-        .filter(|t| !has(taint(t)));
+    let missing = config.register_with_taints.iter().filter(|t| !has(taint(t)));
     let taints = missing.map(|taint| {
         format!("--node-taint applies only to a new Node, and this one lacks {taint}; to add it: kubectl taint node {name} {taint} --overwrite")
     });

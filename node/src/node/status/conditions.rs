@@ -50,10 +50,7 @@ pub(super) fn conditions(
         }
     };
     let pressures = PRESSURES.map(|(pressure, kind, yes, no)| {
-        let detail = local
-            .disk_shortage
-            .as_ref()
-            .filter(|_| pressure == Pressure::Disk);
+        let detail = local.disk_shortage.as_ref().filter(|_| pressure == Pressure::Disk);
         let is_true = local.pressures.contains(&pressure) || detail.is_some();
         let [reason, message] = if is_true { yes } else { no };
         let message = detail.map_or(message.into(), |detail| format!("{message}: {detail}"));

@@ -5,16 +5,9 @@
 use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus};
 
 /// Returns the Event reasons for the conditions that have changed. A new Node that is not Ready yet causes no Event.
-pub(in crate::node) fn changed_conditions(
-    before: &NodeStatus,
-    now: &NodeStatus,
-) -> Vec<&'static str> {
+pub(in crate::node) fn changed_conditions(before: &NodeStatus, now: &NodeStatus) -> Vec<&'static str> {
     let reason = |condition: &NodeCondition| {
-        let old = before
-            .conditions
-            .iter()
-            .flatten()
-            .find(|old| old.type_ == condition.type_);
+        let old = before.conditions.iter().flatten().find(|old| old.type_ == condition.type_);
         if old.is_some_and(|old| old.status == condition.status) {
             return None;
         }
@@ -48,16 +41,13 @@ mod tests {
     fn new_node_gets_no_rebooted_or_not_ready_event() {
         let status = |ready: &str| -> NodeStatus {
             let conditions = [json!({"type": "Ready", "status": ready})];
-            serde_json::from_value(json!({"conditions": conditions, "nodeInfo": {"bootID": "1"}}))
-                .unwrap()
+            serde_json::from_value(json!({"conditions": conditions, "nodeInfo": {"bootID": "1"}})).unwrap()
         };
         let (new, ready, not_ready) = (NodeStatus::default(), status("True"), status("False"));
         assert!(changed_conditions(&new, &not_ready).is_empty());
         assert!(changed_conditions(&ready, &ready).is_empty());
         assert_eq!(changed_conditions(&not_ready, &ready), ["NodeReady"]);
         assert_eq!(changed_conditions(&ready, &not_ready), ["NodeNotReady"]);
-        assert!(
-            was_rebooted(&ready, "2") && !was_rebooted(&ready, "1") && !was_rebooted(&new, "2")
-        );
+        assert!(was_rebooted(&ready, "2") && !was_rebooted(&ready, "1") && !was_rebooted(&new, "2"));
     }
 }

@@ -30,10 +30,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Returns whether the Node's status lists the volume both as in use by the node and as attached by the controller.
 fn is_attached(node: &Node, unique_name: &str) -> bool {
     let status = node.status.as_ref();
-    let mut attached = status
-        .and_then(|s| s.volumes_attached.as_ref())
-        .into_iter()
-        .flatten();
+    let mut attached = status.and_then(|s| s.volumes_attached.as_ref()).into_iter().flatten();
     in_use(node).contains(unique_name) && attached.any(|volume| volume.name == unique_name)
 }
 
@@ -49,10 +46,7 @@ impl Claims {
         let name = volume_data.unique_name();
         let mut node = self.node.clone();
         let attached = node.wait_for(|node| is_attached(node, &name));
-        if tokio::time::timeout(ATTACH_TIMEOUT, attached)
-            .await
-            .is_err()
-        {
+        if tokio::time::timeout(ATTACH_TIMEOUT, attached).await.is_err() {
             let volume = &volume_data.volume;
             return Err(Failure::Other {
                 reason: FAILED_MOUNT,
@@ -62,8 +56,7 @@ impl Claims {
                 ),
             });
         }
-        self.attachment(&volume_data.attachment, &volume_data.spec_name)
-            .await
+        self.attachment(&volume_data.attachment, &volume_data.spec_name).await
     }
 
     /// Reads a VolumeAttachment, and returns the metadata that the controller got when it attached the volume.
@@ -136,13 +129,7 @@ mod tests {
         let attached = json!([{"name": "a", "devicePath": ""}]);
         check(json!({"volumesAttached": attached}), false);
         check(json!({"volumesInUse": ["a"]}), false);
-        check(
-            json!({"volumesInUse": ["b"], "volumesAttached": attached}),
-            false,
-        );
-        check(
-            json!({"volumesInUse": ["b", "a"], "volumesAttached": attached}),
-            true,
-        );
+        check(json!({"volumesInUse": ["b"], "volumesAttached": attached}), false);
+        check(json!({"volumesInUse": ["b", "a"], "volumesAttached": attached}), true);
     }
 }

@@ -24,12 +24,7 @@ const IN_PROGRESS: &str = "NodeResizeInProgress";
 const INFEASIBLE: &str = "NodeResizeInfeasible";
 const FAILED: &str = "NodeResizeError";
 /// The types of a claim's conditions that concern expansion, and that are removed when it ends.
-const CONDITIONS: [&str; 4] = [
-    "FileSystemResizePending",
-    "Resizing",
-    "ControllerResizeError",
-    FAILED,
-];
+const CONDITIONS: [&str; 4] = ["FileSystemResizePending", "Resizing", "ControllerResizeError", FAILED];
 /// The retry delay for a volume that its driver cannot expand while it is in use. After this delay, a different pod may be using the
 /// volume.
 const IN_USE_RETRY: SignedDuration = SignedDuration::from_hours(1);
@@ -43,22 +38,13 @@ pub(super) fn is_requested(claim: &PersistentVolumeClaim) -> bool {
 }
 
 fn state(claim: &PersistentVolumeClaim) -> Option<&str> {
-    let states = claim
-        .status
-        .as_ref()?
-        .allocated_resource_statuses
-        .as_ref()?;
+    let states = claim.status.as_ref()?.allocated_resource_statuses.as_ref()?;
     states.get(STORAGE).map(String::as_str)
 }
 
-fn conditions(
-    claim: &PersistentVolumeClaim,
-) -> impl Iterator<Item = &PersistentVolumeClaimCondition> {
+fn conditions(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &PersistentVolumeClaimCondition> {
     let status = claim.status.as_ref();
-    status
-        .and_then(|s| s.conditions.as_ref())
-        .into_iter()
-        .flatten()
+    status.and_then(|s| s.conditions.as_ref()).into_iter().flatten()
 }
 
 /// Expands the volume on this node to the size that the claim requests. If that is impossible while the pod uses the volume, it returns the
@@ -71,13 +57,9 @@ pub(super) async fn expand(
 ) -> Result<Option<Timestamp>, Failure> {
     let failed = |why: String| Failure::Other {
         reason: "VolumeResizeFailed",
-        message: format!(
-            "NodeExpandVolume.NodeExpandVolume failed for volume \"{}\" : {why}",
-            work.to_mount.spec_name
-        ),
+        message: format!("NodeExpandVolume.NodeExpandVolume failed for volume \"{}\" : {why}", work.to_mount.spec_name),
     };
-    let claims: Api<PersistentVolumeClaim> =
-        Api::namespaced(work.claims.client.clone(), spec::namespace(&work.pod));
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(work.claims.client.clone(), spec::namespace(&work.pod));
     let name = claim.metadata.name.as_deref().unwrap_or_default();
     let unknown = |error: kube::Error| failed(api::message(&error));
     let claim = claims.get(name).await.map_err(unknown)?;
@@ -108,10 +90,7 @@ pub(super) async fn expand(
             Ok(None)
         }
         Err(status) => {
-            let why = format!(
-                "Expander.NodeExpand failed to expand the volume : {}",
-                describe(&status)
-            );
+            let why = format!("Expander.NodeExpand failed to expand the volume : {}", describe(&status));
             if is_final(&status) {
                 let new_status = failed_status(&claim, &status, &why);
                 write(&claims, &claim, new_status).await.map_err(unknown)?;
@@ -132,18 +111,11 @@ async fn node_expand(
 ) -> Result<(), Status> {
     let source = &work.to_mount.source;
     if !capabilities.expand {
-        return Err(Status::unimplemented(format!(
-            "NodeExpand is not supported by the CSI driver {}",
-            source.driver
-        )));
+        return Err(Status::unimplemented(format!("NodeExpand is not supported by the CSI driver {}", source.driver)));
     }
     let mut volume = work.to_mount.volume_use(None);
-    let secrets = work
-        .claims
-        .secret("NodeExpandSecretRef", source.secrets.expand.as_ref());
-    volume.secrets = secrets
-        .await
-        .map_err(|error| Status::unavailable(error.to_string()))?;
+    let secrets = work.claims.secret("NodeExpandSecretRef", source.secrets.expand.as_ref());
+    volume.secrets = secrets.await.map_err(|error| Status::unavailable(error.to_string()))?;
     let (paths, volume_data) = (&work.claims.records.paths, &work.record.volume_data);
     let target = Target {
         staging: capabilities.stage.then(|| paths.staging(volume_data)),
@@ -193,25 +165,13 @@ async fn write(
     let version = &claim.metadata.resource_version;
     let patch = json!({"metadata": {"resourceVersion": version}, "status": status});
     let parameters = PatchParams::default();
-    claims
-        .patch_status(name, &parameters, &Patch::Merge(patch))
-        .await
+    claims.patch_status(name, &parameters, &Patch::Merge(patch)).await
 }
 
 /// Records the same Event about a volume expansion for both the pod and the claim. In the message, `what` comes before the volume's name
 /// and `more` after it. `warning` marks the expansion as failed.
-fn record_event(
-    work: &MountOperation,
-    claim: &PersistentVolumeClaim,
-    warning: bool,
-    what: &str,
-    more: &str,
-) {
-    let reason = if warning {
-        "FileSystemResizeFailed"
-    } else {
-        "FileSystemResizeSuccessful"
-    };
+fn record_event(work: &MountOperation, claim: &PersistentVolumeClaim, warning: bool, what: &str, more: &str) {
+    let reason = if warning { "FileSystemResizeFailed" } else { "FileSystemResizeSuccessful" };
     let volume = &work.to_mount.spec_name;
     let message = format!("MountVolume.NodeExpandVolume {what} \"{volume}\" {more}");
     let recorder = &work.claims.recorder;

@@ -18,11 +18,7 @@ pub(super) enum LifecycleError {
     #[error("volume mode \"Ephemeral\" not supported by driver {driver} (no CSIDriver object)")]
     NoDriverObject { driver: String },
     #[error("volume mode \"{mode}\" not supported by driver {driver} (only supports {modes:?})")]
-    Unsupported {
-        mode: &'static str,
-        driver: String,
-        modes: Vec<String>,
-    },
+    Unsupported { mode: &'static str, driver: String, modes: Vec<String> },
 }
 
 /// The policy for changing the ownership of a volume's files to the pod's `fsGroup`.
@@ -90,11 +86,7 @@ impl Policy {
         if modes.iter().any(|supported| supported == mode) {
             return Ok(());
         }
-        Err(LifecycleError::Unsupported {
-            mode,
-            driver,
-            modes,
-        })
+        Err(LifecycleError::Unsupported { mode, driver, modes })
     }
 
     /// Returns the pod's name, namespace, UID and similar entries for the CSI volume context. The result is empty unless the driver
@@ -137,10 +129,7 @@ mod tests {
     use super::*;
 
     fn plugin() -> Source {
-        Source {
-            is_plugin: true,
-            ..Source::default()
-        }
+        Source { is_plugin: true, ..Source::default() }
     }
 
     fn policy(spec: Value) -> Policy {
@@ -168,26 +157,16 @@ mod tests {
     #[test]
     fn inline_volumes_need_a_driver_that_supports_ephemeral_volumes() {
         let check = |policy: Policy, expect: &str| {
-            let found = policy
-                .allows("d", true)
-                .err()
-                .map(|e| e.to_string())
-                .unwrap_or_default();
+            let found = policy.allows("d", true).err().map(|e| e.to_string()).unwrap_or_default();
             assert_eq!(found, expect);
         };
         let prefix = "volume mode \"Ephemeral\" not supported by driver d";
-        check(
-            Policy::new(None, &plugin()),
-            &format!("{prefix} (no CSIDriver object)"),
-        );
+        check(Policy::new(None, &plugin()), &format!("{prefix} (no CSIDriver object)"));
         check(
             policy(json!({"volumeLifecycleModes": ["Persistent"]})),
             &format!("{prefix} (only supports [\"Persistent\"])"),
         );
-        check(
-            policy(json!({"volumeLifecycleModes": ["Persistent", "Ephemeral"]})),
-            "",
-        );
+        check(policy(json!({"volumeLifecycleModes": ["Persistent", "Ephemeral"]})), "");
     }
 
     #[test]
@@ -203,9 +182,7 @@ mod tests {
 
     #[test]
     fn without_a_csi_driver_object_only_volumes_of_csi_plugins_need_attaching() {
-        assert!(
-            Policy::new(None, &plugin()).attach && !Policy::new(None, &Source::default()).attach
-        );
+        assert!(Policy::new(None, &plugin()).attach && !Policy::new(None, &Source::default()).attach);
         assert!(!policy(json!({"attachRequired": false})).attach);
     }
 }

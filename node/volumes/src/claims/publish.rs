@@ -42,11 +42,7 @@ pub(super) struct MountOperation {
 pub(super) fn is_final(status: &Status) -> bool {
     !matches!(
         status.code(),
-        Code::Cancelled
-            | Code::DeadlineExceeded
-            | Code::Unavailable
-            | Code::ResourceExhausted
-            | Code::Aborted
+        Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable | Code::ResourceExhausted | Code::Aborted
     )
 }
 
@@ -69,15 +65,12 @@ impl MountOperation {
         driver.ok_or_else(|| {
             let who = match step {
                 "MountVolume.SetUp" => "mounter.SetUpAt failed to get CSI client",
-                "MountVolume.MountDevice" => {
-                    "attacher.MountDevice failed to create newCsiDriverClient"
-                }
+                "MountVolume.MountDevice" => "attacher.MountDevice failed to create newCsiDriverClient",
                 "MapVolume.SetUpDevice" => "blockMapper.SetUpDevice failed to get CSI client",
                 _ => "blockMapper.MapPodDevice failed to get CSI client",
             };
-            let why = format!(
-                "kubernetes.io/csi: {who}: driver name {name} not found in the list of registered CSI drivers"
-            );
+            let why =
+                format!("kubernetes.io/csi: {who}: driver name {name} not found in the list of registered CSI drivers");
             self.to_mount.failed(step, why)
         })
     }
@@ -85,23 +78,18 @@ impl MountOperation {
     /// Stages and publishes the volume for the pod, and returns its record.
     pub(super) async fn run(mut self) -> Result<Record, Failure> {
         let (staging_step, step) = self.steps();
-        let (name, uid) = (
-            self.record.volume_data.unique_name(),
-            spec::uid(&self.pod).to_string(),
-        );
+        let (name, uid) = (self.record.volume_data.unique_name(), spec::uid(&self.pod).to_string());
         let lock = self.claims.locks.of(&name);
         let _guard = lock.lock().await;
         let mut users = self.claims.records.users(&name).into_iter();
         if self.to_mount.modes == [AccessMode::ReadWriteOncePod] && users.any(|user| user != uid) {
-            let why =
-                "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
+            let why = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
             return Err(self.to_mount.failed("MountVolume.SetUp", why));
         }
         self.resolve_selinux_conflict(&name).await?;
         let driver = self.driver(staging_step)?;
         let capabilities = driver.capabilities().await;
-        let capabilities =
-            capabilities.map_err(|e| self.to_mount.failed(staging_step, describe(&e)))?;
+        let capabilities = capabilities.map_err(|e| self.to_mount.failed(staging_step, describe(&e)))?;
         let staging = self.stage(&*driver, capabilities).await?;
         let is_first_call = !self.record.begun;
         let begun = self.claims.records.begin(&uid, &mut self.record);
@@ -110,8 +98,7 @@ impl MountOperation {
             self.claims.release(name);
             return Err(OperationError::PodTerminated.into());
         }
-        self.publish(&*driver, capabilities, staging, is_first_call)
-            .await?;
+        self.publish(&*driver, capabilities, staging, is_first_call).await?;
         self.apply_fs_group(capabilities).await?;
         let expand_at = self.expand(&*driver, capabilities).await?;
         self.saved(expand_at)
@@ -123,8 +110,7 @@ impl MountOperation {
         let (records, label) = (&self.claims.records, &self.record.volume_data.selinux_label);
         if let Some(other) = records.conflicting_label(unique_name, spec::uid(&self.pod), label) {
             let volume = &self.to_mount.spec_name;
-            let why =
-                format!("conflicting SELinux labels of volume {volume}: {other:?} and {label:?}");
+            let why = format!("conflicting SELinux labels of volume {volume}: {other:?} and {label:?}");
             return Err(self.to_mount.rejected(&why));
         }
         let staged = records.staged(unique_name);
@@ -191,11 +177,7 @@ impl MountOperation {
     }
 
     /// Stages the volume on this node if the driver supports staging, and returns the staging path.
-    async fn stage(
-        &self,
-        driver: &dyn Driver,
-        capabilities: Capabilities,
-    ) -> Result<Option<PathBuf>, Failure> {
+    async fn stage(&self, driver: &dyn Driver, capabilities: Capabilities) -> Result<Option<PathBuf>, Failure> {
         if !capabilities.stage || self.to_mount.claim.is_none() {
             return Ok(None);
         }
@@ -243,11 +225,7 @@ impl MountOperation {
         let volume = volume.map_err(|why| self.to_mount.failed(step, why))?;
         let target = Target {
             staging,
-            path: self
-                .claims
-                .records
-                .paths
-                .target(&uid, &self.record.volume_data),
+            path: self.claims.records.paths.target(&uid, &self.record.volume_data),
             read_only: self.to_mount.read_only,
         };
         let parent = target.path.parent().map_or(Ok(()), std::fs::create_dir_all);
@@ -267,10 +245,7 @@ impl MountOperation {
     async fn published_use(&self, capabilities: Capabilities) -> Result<VolumeUse, OperationError> {
         let mut volume = self.volume_use(capabilities);
         let reference = self.to_mount.source.secrets.publish.as_ref();
-        volume.secrets = self
-            .claims
-            .secret("NodePublishSecretRef", reference)
-            .await?;
+        volume.secrets = self.claims.secret("NodePublishSecretRef", reference).await?;
         let is_ephemeral = self.to_mount.claim.is_none();
         let about_pod = self.policy.pod_info(&self.pod, is_ephemeral);
         volume.context.extend(about_pod);
@@ -280,20 +255,12 @@ impl MountOperation {
         let mut tokens = BTreeMap::new();
         for request in &self.policy.tokens {
             let (audience, seconds) = (&request.audience, request.expiration_seconds);
-            let token = self
-                .claims
-                .tokens
-                .plain(&self.pod, audience, seconds)
-                .await?;
+            let token = self.claims.tokens.plain(&self.pod, audience, seconds).await?;
             let (text, expires) = token;
             let token = json!({"token": text, "expirationTimestamp": Time(expires)});
             tokens.insert(audience.clone(), token);
         }
-        let into = if self.policy.tokens_in_secrets {
-            &mut volume.secrets
-        } else {
-            &mut volume.context
-        };
+        let into = if self.policy.tokens_in_secrets { &mut volume.secrets } else { &mut volume.context };
         into.insert(TOKENS.into(), json!(tokens).to_string());
         Ok(volume)
     }
@@ -305,15 +272,12 @@ impl MountOperation {
         };
         // A second pod must not take the files of a `local` volume from the group of the first.
         let name = self.record.volume_data.unique_name();
-        let is_shared =
-            to_mount.source.driver == LOCAL_PATH && self.claims.records.is_published(&name);
+        let is_shared = to_mount.source.driver == LOCAL_PATH && self.claims.records.is_published(&name);
         if to_mount.block
             || is_shared
             || to_mount.read_only
             || capabilities.mount_group
-            || !self
-                .policy
-                .applies_fs_group(&to_mount.source.fs_type, &to_mount.modes)
+            || !self.policy.applies_fs_group(&to_mount.source.fs_type, &to_mount.modes)
         {
             return Ok(());
         }
@@ -321,14 +285,8 @@ impl MountOperation {
         let policy = context.and_then(|c| c.fs_group_change_policy.as_deref());
         let only_if_needed = policy == Some("OnRootMismatch");
         let uid = spec::uid(&self.pod);
-        let path = self
-            .claims
-            .records
-            .paths
-            .target(uid, &self.record.volume_data);
-        let given = blocking(move || {
-            ownership::set_volume_ownership(&path, group, only_if_needed).map_err(Into::into)
-        });
+        let path = self.claims.records.paths.target(uid, &self.record.volume_data);
+        let given = blocking(move || ownership::set_volume_ownership(&path, group, only_if_needed).map_err(Into::into));
         given.await.map_err(|why| {
             let handle = &to_mount.source.handle;
             let why = format!("applyFSGroup failed for vol {handle}: {why}");
@@ -337,11 +295,7 @@ impl MountOperation {
     }
 
     /// Expands the volume if its claim requests that. If that is impossible now, returns when to retry.
-    async fn expand(
-        &self,
-        driver: &dyn Driver,
-        capabilities: Capabilities,
-    ) -> Result<Option<Timestamp>, Failure> {
+    async fn expand(&self, driver: &dyn Driver, capabilities: Capabilities) -> Result<Option<Timestamp>, Failure> {
         let claim = self.to_mount.claim.as_deref();
         match claim.filter(|claim| expansion::is_requested(claim)) {
             Some(claim) => expansion::expand(self, claim, driver, capabilities).await,

@@ -66,11 +66,7 @@ impl Records {
             {
                 tracing::warn!(%error, uid, "failed to update the files of a pod's volume");
             }
-            let record = Record {
-                volume_data,
-                begun: true,
-                ..Record::default()
-            };
+            let record = Record { volume_data, begun: true, ..Record::default() };
             let key = (uid, record.volume_data.volume.clone());
             state.pods.insert(key, record);
         }
@@ -83,11 +79,7 @@ impl Records {
             state.staged.insert(volume_data.unique_name(), volume_data);
         }
         let in_use = watch::Sender::new(state.in_use());
-        Records {
-            paths,
-            state: Mutex::new(state),
-            in_use,
-        }
+        Records { paths, state: Mutex::new(state), in_use }
     }
 
     /// Returns a receiver of the unique names of the volumes in use, which must not be detached from this node.
@@ -116,20 +108,11 @@ impl Records {
 
     /// Returns the SELinux label with which the volume `unique_name` may already be mounted for a pod other than `pod_uid`, if that label
     /// differs from `label`.
-    pub(super) fn conflicting_label(
-        &self,
-        unique_name: &str,
-        pod_uid: &str,
-        label: &str,
-    ) -> Option<String> {
+    pub(super) fn conflicting_label(&self, unique_name: &str, pod_uid: &str, label: &str) -> Option<String> {
         let state = self.state.lock();
-        let others = state
-            .pods
-            .iter()
-            .filter(|((uid, _), record)| record.begun && uid != pod_uid);
+        let others = state.pods.iter().filter(|((uid, _), record)| record.begun && uid != pod_uid);
         let mut others = others.map(|(_, record)| &record.volume_data);
-        let found =
-            others.find(|data| data.selinux_label != label && data.unique_name() == unique_name);
+        let found = others.find(|data| data.selinux_label != label && data.unique_name() == unique_name);
         found.map(|data| data.selinux_label.clone())
     }
 
@@ -272,9 +255,7 @@ impl State {
     fn in_use(&self) -> BTreeSet<String> {
         let of_pods = self.pods.values().map(|record| &record.volume_data);
         let all = of_pods.chain(self.staged.values());
-        all.filter(|volume_data| !volume_data.attachment.is_empty())
-            .map(VolumeData::unique_name)
-            .collect()
+        all.filter(|volume_data| !volume_data.attachment.is_empty()).map(VolumeData::unique_name).collect()
     }
 }
 
@@ -306,10 +287,7 @@ mod tests {
             let all = records.in_use().borrow().clone();
             all.into_iter().collect::<Vec<_>>()
         };
-        let mut record = Record {
-            volume_data: volume_data.clone(),
-            ..Record::default()
-        };
+        let mut record = Record { volume_data: volume_data.clone(), ..Record::default() };
         found.put("uid", record.clone()).expect("noted");
         assert_eq!(in_use(&found), [name]);
         assert!(found.users(name).is_empty() && records(&kubelet_dir).of_pod("uid").is_empty());
@@ -319,19 +297,10 @@ mod tests {
         assert_eq!(found.users(name), ["uid"]);
         let later = records(&kubelet_dir);
         let again = later.get("uid", "data").expect("it was written down");
-        assert!(
-            again.begun && !again.volume_data.published,
-            "it is not mounted"
-        );
-        assert_eq!(
-            (in_use(&later), later.unused()),
-            (vec![name.into()], vec![])
-        );
+        assert!(again.begun && !again.volume_data.published, "it is not mounted");
+        assert_eq!((in_use(&later), later.unused()), (vec![name.into()], vec![]));
         later.remove("uid", &again).expect("removed");
-        assert_eq!(
-            (in_use(&later), later.unused()),
-            (vec![name.into()], vec![name.into()])
-        );
+        assert_eq!((in_use(&later), later.unused()), (vec![name.into()], vec![name.into()]));
         let staged = later.staged(name).expect("it may be staged");
         later.remove_staged(&staged).expect("removed");
         assert!(in_use(&later).is_empty() && in_use(&records(&kubelet_dir)).is_empty());

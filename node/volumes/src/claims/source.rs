@@ -3,8 +3,8 @@
 //! Volume types that need no external plugin have drivers that are built into the agent. Otherwise those drivers are treated like plugins.
 
 use k8s_openapi::api::core::v1::{
-    CSIPersistentVolumeSource, CSIVolumeSource, LocalVolumeSource, NFSVolumeSource,
-    PersistentVolumeSpec, SecretReference, Volume,
+    CSIPersistentVolumeSource, CSIVolumeSource, LocalVolumeSource, NFSVolumeSource, PersistentVolumeSpec,
+    SecretReference, Volume,
 };
 use sha2::{Digest, Sha256};
 
@@ -75,24 +75,16 @@ fn csi(source: &CSIPersistentVolumeSource) -> Source {
 
 fn inline_csi(pod_uid: &str, namespace: &str, name: &str, source: &CSIVolumeSource) -> Source {
     let secret = source.node_publish_secret_ref.as_ref();
-    let publish = secret.map(|secret| SecretReference {
-        name: Some(secret.name.clone()),
-        namespace: Some(namespace.into()),
-    });
+    let publish =
+        secret.map(|secret| SecretReference { name: Some(secret.name.clone()), namespace: Some(namespace.into()) });
     Source {
         driver: source.driver.clone(),
-        handle: format!(
-            "csi-{}",
-            hex::encode(Sha256::digest(format!("{pod_uid}{name}")))
-        ),
+        handle: format!("csi-{}", hex::encode(Sha256::digest(format!("{pod_uid}{name}")))),
         context: source.volume_attributes.clone().unwrap_or_default(),
         fs_type: source.fs_type.clone().unwrap_or_default(),
         is_plugin: true,
         is_remote: false,
-        secrets: Secrets {
-            publish,
-            ..Secrets::default()
-        },
+        secrets: Secrets { publish, ..Secrets::default() },
     }
 }
 
@@ -101,9 +93,7 @@ fn nfs(source: &NFSVolumeSource) -> Source {
     Source {
         driver: NFS.into(),
         handle: format!("{}:{}", source.server, source.path),
-        context: context
-            .map(|(key, value)| (key.into(), value.clone()))
-            .into(),
+        context: context.map(|(key, value)| (key.into(), value.clone())).into(),
         is_remote: true,
         ..Source::default()
     }
@@ -138,39 +128,22 @@ mod tests {
             let found = found.as_ref().map(|s| (s.driver.as_str(), &*s.handle));
             assert_eq!(found, expect);
         };
-        check(
-            json!({"csi": {"driver": "d", "volumeHandle": "h"}}),
-            Some(("d", "h")),
-        );
-        check(
-            json!({"nfs": {"server": "s", "path": "/p"}}),
-            Some((NFS, "s:/p")),
-        );
+        check(json!({"csi": {"driver": "d", "volumeHandle": "h"}}), Some(("d", "h")));
+        check(json!({"nfs": {"server": "s", "path": "/p"}}), Some((NFS, "s:/p")));
         check(json!({"local": {"path": "/p"}}), Some((LOCAL_PATH, "/p")));
-        check(
-            json!({"iscsi": {"iqn": "i", "lun": 1, "targetPortal": "t"}}),
-            None,
-        );
+        check(json!({"iscsi": {"iqn": "i", "lun": 1, "targetPortal": "t"}}), None);
     }
 
     /// Checks that attachment names and inline volume handles match upstream's, since external controllers compute the same names.
     #[test]
     fn attachment_names_and_inline_volume_handles_match_upstream() {
-        let source = Source {
-            driver: "driver".into(),
-            handle: "handle".into(),
-            ..Source::default()
-        };
+        let source = Source { driver: "driver".into(), handle: "handle".into(), ..Source::default() };
         let expect = hex::encode(Sha256::digest("handledrivernode"));
         assert_eq!(attachment(&source, "node"), format!("csi-{expect}"));
-        let volume =
-            json!({"name": "v", "csi": {"driver": "d", "nodePublishSecretRef": {"name": "s"}}});
+        let volume = json!({"name": "v", "csi": {"driver": "d", "nodePublishSecretRef": {"name": "s"}}});
         let volume = serde_json::from_value(volume).expect("a volume");
         let source = inline("uid", "ns", &volume).expect("a source");
-        assert_eq!(
-            source.handle,
-            format!("csi-{}", hex::encode(Sha256::digest("uidv")))
-        );
+        assert_eq!(source.handle, format!("csi-{}", hex::encode(Sha256::digest("uidv"))));
         let secret = source.secrets.publish.expect("a secret");
         assert_eq!(secret.namespace.as_deref(), Some("ns"));
     }

@@ -45,10 +45,7 @@ impl Driver for Fake {
     }
 
     async fn capabilities(&self) -> Result<Capabilities> {
-        Ok(Capabilities {
-            stage: true,
-            ..Capabilities::default()
-        })
+        Ok(Capabilities { stage: true, ..Capabilities::default() })
     }
 
     async fn stage(&self, volume: &VolumeUse, staging: &Path) -> Result<()> {
@@ -93,15 +90,9 @@ fn object<T: serde::de::DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).expect("an object")
 }
 
-async fn api(
-    request: http::Request<Body>,
-) -> std::result::Result<http::Response<Body>, Infallible> {
+async fn api(request: http::Request<Body>) -> std::result::Result<http::Response<Body>, Infallible> {
     let name = request.uri().path().rsplit('/').next().unwrap_or_default();
-    let mode = if name == "alone" {
-        "ReadWriteOncePod"
-    } else {
-        "ReadWriteOnce"
-    };
+    let mode = if name == "alone" { "ReadWriteOncePod" } else { "ReadWriteOnce" };
     let volume = json!({
         "apiVersion": "v1",
         "kind": "PersistentVolume",
@@ -122,11 +113,7 @@ fn agent(directory: &Path, driver: &Arc<Fake>) -> Arc<Claims> {
     let (policies, mut writer) = reflector::store();
     let driver_spec = json!({"attachRequired": false, "seLinuxMount": true});
     let driver_object = json!({"metadata": {"name": DRIVER}, "spec": driver_spec});
-    for event in [
-        Event::Init,
-        Event::InitApply(object(driver_object)),
-        Event::InitDone,
-    ] {
+    for event in [Event::Init, Event::InitApply(object(driver_object)), Event::InitDone] {
         writer.apply_watcher_event(&event);
     }
     let (_, node) = watch::channel(Arc::new(object(json!({"metadata": {"name": "n"}}))));
@@ -157,18 +144,10 @@ impl Fixture {
         let directory = tempfile::tempdir().expect("a directory");
         let data = directory.path().join("data");
         std::fs::create_dir(&data).expect("made");
-        let driver = Arc::new(Fake {
-            calls: Mutex::default(),
-            prefix: Mutex::default(),
-            locks: Semaphore::new(100),
-            data,
-        });
+        let driver =
+            Arc::new(Fake { calls: Mutex::default(), prefix: Mutex::default(), locks: Semaphore::new(100), data });
         let claims = agent(directory.path(), &driver);
-        Some(Fixture {
-            directory,
-            driver,
-            claims,
-        })
+        Some(Fixture { directory, driver, claims })
     }
 
     async fn mount_volume(&self, pod: &str, volume: &str) -> std::result::Result<Ready, String> {
@@ -194,20 +173,12 @@ impl Fixture {
                 "containers": [{"name": "c", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
             },
         }));
-        let to_mount: Volume =
-            object(json!({"name": "data", "persistentVolumeClaim": {"claimName": volume}}));
+        let to_mount: Volume = object(json!({"name": "data", "persistentVolumeClaim": {"claimName": volume}}));
         let claim = Some(Arc::new(object(claim)));
         let known = self.claims.records.get(pod, "data");
         let ready = match known.filter(|record| record.volume_data.published) {
-            Some(known) => Ok(self
-                .claims
-                .reconcile(&pod_object, &to_mount, claim, known)
-                .await),
-            None => {
-                self.claims
-                    .mount_volume(&pod_object, &to_mount, claim)
-                    .await
-            }
+            Some(known) => Ok(self.claims.reconcile(&pod_object, &to_mount, claim, known).await),
+            None => self.claims.mount_volume(&pod_object, &to_mount, claim).await,
         };
         ready.map_err(|failure| failure.into_error("data").message)
     }
@@ -238,13 +209,8 @@ async fn csi_volume_is_staged_only_once_for_all_pods_that_use_it() {
     let first = fixture.mount_volume("a", "disk").await.expect("ready");
     assert!(mounts::is_mount_point(&first.path).expect("read"));
     fixture.mount_volume("b", "disk").await.expect("ready");
-    fixture
-        .mount_volume("a", "disk")
-        .await
-        .expect("nothing to do");
-    fixture
-        .calls(&["stage disk", "publish disk", "publish disk"])
-        .await;
+    fixture.mount_volume("a", "disk").await.expect("nothing to do");
+    fixture.calls(&["stage disk", "publish disk", "publish disk"]).await;
     fixture.claims.tear_down("a").await.expect("unpublished");
     assert!(!first.path.exists());
     fixture.calls(&["unpublish disk"]).await;
@@ -261,10 +227,7 @@ async fn agent_restart_keeps_mounted_volumes_without_calling_the_driver() {
     std::fs::write(before.path.join("file"), "data").expect("written");
     fixture.calls(&["stage disk", "publish disk"]).await;
     fixture.claims = agent(fixture.directory.path(), &fixture.driver);
-    assert_eq!(
-        fixture.mount_volume("a", "disk").await.expect("ready").path,
-        before.path
-    );
+    assert_eq!(fixture.mount_volume("a", "disk").await.expect("ready").path, before.path);
     fixture.calls(&[]).await;
     // As after a start of the machine: all volume data files are there, and no mounts.
     mounts::unmount(&before.path).expect("unmounted");
@@ -282,10 +245,7 @@ async fn read_write_once_pod_volume_is_refused_to_a_second_pod() {
         return;
     };
     fixture.mount_volume("a", "alone").await.expect("ready");
-    let refused = fixture
-        .mount_volume("b", "alone")
-        .await
-        .expect_err("in use");
+    let refused = fixture.mount_volume("b", "alone").await.expect_err("in use");
     let why = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
     let expect = format!("MountVolume.SetUp failed for volume \"alone\" : {why}");
     assert_eq!(refused, expect);
@@ -301,10 +261,7 @@ async fn a_volume_is_mounted_with_one_selinux_label_at_a_time() {
     features::set(features::Features::of(features::KubernetesVersion::V1_37));
     let first = fixture.mount_with_level("a", "disk", Some("s0:c1")).await;
     assert!(first.expect("ready").keeps_labels);
-    let calls = [
-        r#"stage disk context="u:r:t:s0:c1""#,
-        r#"publish disk context="u:r:t:s0:c1""#,
-    ];
+    let calls = [r#"stage disk context="u:r:t:s0:c1""#, r#"publish disk context="u:r:t:s0:c1""#];
     fixture.calls(&calls).await;
     fixture.claims = agent(fixture.directory.path(), &fixture.driver);
     let again = fixture.mount_with_level("a", "disk", Some("s0:c1")).await;
@@ -359,24 +316,13 @@ async fn pod_that_ends_during_mounting_leaves_no_volume_behind() {
         return;
     };
     fixture.driver.locks.forget_permits(100);
-    let begun = tokio::time::timeout(
-        std::time::Duration::from_millis(50),
-        fixture.mount_volume("a", "disk"),
-    );
-    assert!(
-        begun.await.is_err(),
-        "the driver hangs, and nobody waits for it"
-    );
+    let begun = tokio::time::timeout(std::time::Duration::from_millis(50), fixture.mount_volume("a", "disk"));
+    assert!(begun.await.is_err(), "the driver hangs, and nobody waits for it");
     let ended = fixture.claims.tear_down("a");
     let go_on = async { fixture.driver.locks.add_permits(100) };
     let (ended, ()) = tokio::join!(ended, go_on);
     ended.expect("unpublished");
-    let all = [
-        "stage disk",
-        "publish disk",
-        "unpublish disk",
-        "unstage disk",
-    ];
+    let all = ["stage disk", "publish disk", "unpublish disk", "unstage disk"];
     fixture.calls(&all).await;
     assert!(fixture.claims.records.of_pod("a").is_empty());
 }
@@ -387,10 +333,7 @@ async fn teardown_makes_no_unpublish_call_for_a_volume_that_the_driver_refused_t
         return;
     };
     *fixture.driver.prefix.lock() = Some(Status::invalid_argument("no such disk"));
-    let refused = fixture
-        .mount_volume("a", "disk")
-        .await
-        .expect_err("refused");
+    let refused = fixture.mount_volume("a", "disk").await.expect_err("refused");
     let why = "rpc error: code = InvalidArgument desc = no such disk";
     let expect = format!("MountVolume.MountDevice failed for volume \"disk\" : {why}");
     assert_eq!(refused, expect);
@@ -412,18 +355,9 @@ async fn pod_teardown_unpublishes_a_volume_that_the_driver_may_have_published_be
     mounts::unmount(&before.path).expect("unmounted");
     fixture.claims = agent(fixture.directory.path(), &fixture.driver);
     *fixture.driver.prefix.lock() = Some(Status::internal("busy"));
-    fixture
-        .mount_volume("a", "disk")
-        .await
-        .expect_err("refused");
+    fixture.mount_volume("a", "disk").await.expect_err("refused");
     fixture.claims.tear_down("a").await.expect("unpublished");
-    let all = [
-        "stage disk",
-        "publish disk",
-        "stage disk",
-        "unpublish disk",
-        "unstage disk",
-    ];
+    let all = ["stage disk", "publish disk", "stage disk", "unpublish disk", "unstage disk"];
     fixture.calls(&all).await;
 }
 
@@ -440,11 +374,5 @@ async fn volume_is_staged_again_after_an_unstage_call_with_an_unknown_outcome() 
     fixture.claims.tear_down("a").await.expect("unpublished");
     fixture.calls(&["unpublish disk", "unstage disk"]).await;
     fixture.mount_volume("b", "disk").await.expect("ready");
-    assert!(
-        fixture
-            .driver
-            .calls
-            .lock()
-            .contains(&"stage disk".to_owned())
-    );
+    assert!(fixture.driver.calls.lock().contains(&"stage disk".to_owned()));
 }

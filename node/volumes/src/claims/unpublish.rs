@@ -37,11 +37,7 @@ impl Claims {
         result
     }
 
-    async fn unpublish(
-        self: &Arc<Self>,
-        pod_uid: &str,
-        record: &Record,
-    ) -> Result<(), OperationError> {
+    async fn unpublish(self: &Arc<Self>, pod_uid: &str, record: &Record) -> Result<(), OperationError> {
         let (name, volume) = (record.volume_data.unique_name(), &record.volume_data.volume);
         if !self.records.cancel(pod_uid, volume) {
             let lock = self.locks.of(&name);
@@ -64,9 +60,7 @@ impl Claims {
     }
 
     fn driver(&self, name: &str) -> Result<Arc<dyn Driver>, OperationError> {
-        self.drivers
-            .get(name)
-            .ok_or_else(|| OperationError::DriverNotFound(name.into()))
+        self.drivers.get(name).ok_or_else(|| OperationError::DriverNotFound(name.into()))
     }
 
     /// Unstages the volume in the background if no pod uses it, and retries until the driver succeeds.
@@ -95,8 +89,7 @@ impl Claims {
     /// Unstages the volume unless a pod uses it. The caller holds the volume's lock.
     pub(super) async fn unstage_locked(&self, unique_name: &str) -> Result<(), OperationError> {
         let staged = self.records.staged(unique_name);
-        let Some(volume_data) = staged.filter(|_| self.records.users(unique_name).is_empty())
-        else {
+        let Some(volume_data) = staged.filter(|_| self.records.users(unique_name).is_empty()) else {
             return Ok(());
         };
         let driver = self.driver(&volume_data.driver)?;

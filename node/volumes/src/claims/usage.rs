@@ -43,17 +43,14 @@ impl Claims {
     pub async fn published(self: &Arc<Self>, pod_uid: &str) -> Vec<Published> {
         let records = self.records.of_pod(pod_uid).into_iter();
         let notes = records.map(|record| record.volume_data);
-        let to_mount =
-            notes
-                .filter(|volume_data| volume_data.published)
-                .map(|volume_data| async move {
-                    let usage = self.usage(pod_uid, &volume_data).await;
-                    Published {
-                        volume: volume_data.volume,
-                        claim: Some(volume_data.claim).filter(|name| !name.is_empty()),
-                        usage,
-                    }
-                });
+        let to_mount = notes.filter(|volume_data| volume_data.published).map(|volume_data| async move {
+            let usage = self.usage(pod_uid, &volume_data).await;
+            Published {
+                volume: volume_data.volume,
+                claim: Some(volume_data.claim).filter(|name| !name.is_empty()),
+                usage,
+            }
+        });
         futures::future::join_all(to_mount).await
     }
 
@@ -78,19 +75,11 @@ impl Claims {
             let usage = claims.ask(&volume_data, path.clone()).await;
             let usage = usage.inspect_err(|error| {
                 let error = error.message();
-                tracing::debug!(
-                    error,
-                    volume = volume_data.spec_name,
-                    "failed to get volume stats from the driver"
-                );
+                tracing::debug!(error, volume = volume_data.spec_name, "failed to get volume stats from the driver");
             });
             let usage = usage.unwrap_or_default();
             let until = Instant::now() + STATS_TTL;
-            claims
-                .usage_cache
-                .0
-                .lock()
-                .insert(path, (until, usage.clone()));
+            claims.usage_cache.0.lock().insert(path, (until, usage.clone()));
             usage
         });
         match tokio::time::timeout(STATS_TIMEOUT, response).await {

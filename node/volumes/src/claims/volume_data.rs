@@ -42,10 +42,7 @@ pub(super) struct VolumeData {
     pub(super) attachment: String,
     pub(super) node_name: String,
     /// The SELinux label in the mount option `context`, or an empty string if the volume is mounted without one.
-    #[serde(
-        rename = "seLinuxMountContext",
-        skip_serializing_if = "String::is_empty"
-    )]
+    #[serde(rename = "seLinuxMountContext", skip_serializing_if = "String::is_empty")]
     pub(super) selinux_label: String,
     /// The volume's name in the pod's spec. This field, and those declared after it, are not part of the kubelet's `vol_data.json`.
     pub(super) volume: String,
@@ -117,11 +114,7 @@ impl VolumeData {
 
     /// Returns the name of the subdirectory of a pod's `volumeDevices` in which the kubelet keeps volumes of this type.
     fn pod_plugin(&self) -> String {
-        if self.driver.contains('/') {
-            self.escaped_driver()
-        } else {
-            POD_PLUGIN.into()
-        }
+        if self.driver.contains('/') { self.escaped_driver() } else { POD_PLUGIN.into() }
     }
 }
 
@@ -150,9 +143,7 @@ impl VolumePaths {
         }
         if volume_data.in_tree {
             let volumes = self.pods.join(pod_uid).join("volumes");
-            return volumes
-                .join(volume_data.escaped_driver())
-                .join(&volume_data.spec_name);
+            return volumes.join(volume_data.escaped_driver()).join(&volume_data.spec_name);
         }
         self.of_pod(pod_uid, volume_data).join("mount")
     }
@@ -160,10 +151,7 @@ impl VolumePaths {
     /// Returns the path at which the CSI driver stages the volume.
     pub(super) fn staging(&self, volume_data: &VolumeData) -> PathBuf {
         if volume_data.block {
-            return self
-                .plugins
-                .join("volumeDevices/staging")
-                .join(&volume_data.spec_name);
+            return self.plugins.join("volumeDevices/staging").join(&volume_data.spec_name);
         }
         self.of_volume(volume_data).join("globalmount")
     }
@@ -172,11 +160,7 @@ impl VolumePaths {
     /// stored.
     fn of_pod(&self, pod_uid: &str, volume_data: &VolumeData) -> PathBuf {
         // Backup tools expect exactly one `volumes/*/NAME` for a directory, and one `volumeDevices/*/NAME` for a device.
-        let kind = if volume_data.in_tree {
-            "plugins"
-        } else {
-            "volumes"
-        };
+        let kind = if volume_data.in_tree { "plugins" } else { "volumes" };
         let pod = self.pods.join(pod_uid).join(kind);
         pod.join(POD_PLUGIN).join(&volume_data.spec_name)
     }
@@ -191,21 +175,14 @@ impl VolumePaths {
     /// Returns the directory that holds the metadata file of a staged volume.
     fn of_volume(&self, volume_data: &VolumeData) -> PathBuf {
         if volume_data.block {
-            let device = self
-                .plugins
-                .join("volumeDevices")
-                .join(&volume_data.spec_name);
+            let device = self.plugins.join("volumeDevices").join(&volume_data.spec_name);
             return device.join("data");
         }
         let handle = hex::encode(Sha256::digest(volume_data.handle.as_bytes()));
         self.plugins.join(volume_data.escaped_driver()).join(handle)
     }
 
-    pub(super) fn write_published(
-        &self,
-        pod_uid: &str,
-        volume_data: &VolumeData,
-    ) -> io::Result<()> {
+    pub(super) fn write_published(&self, pod_uid: &str, volume_data: &VolumeData) -> io::Result<()> {
         let directory = self.of_pod(pod_uid, volume_data);
         if volume_data.is_csi_mount() {
             write(&self.of_record(pod_uid, volume_data), volume_data)?;
@@ -249,25 +226,14 @@ impl VolumePaths {
 
     pub(super) fn write_staged(&self, volume_data: &VolumeData) -> io::Result<()> {
         let directory = self.of_volume(volume_data);
-        if volume_data.block {
-            write(&directory, volume_data)
-        } else {
-            write(&directory, &volume_data.as_staged())
-        }
+        if volume_data.block { write(&directory, volume_data) } else { write(&directory, &volume_data.as_staged()) }
     }
 
     /// Removes the leftovers of a volume that the pod no longer has. Directories are removed only if they are empty.
-    pub(super) fn forget_published(
-        &self,
-        pod_uid: &str,
-        volume_data: &VolumeData,
-    ) -> io::Result<()> {
+    pub(super) fn forget_published(&self, pod_uid: &str, volume_data: &VolumeData) -> io::Result<()> {
         remove_empty(&self.target(pod_uid, volume_data))?;
         missing_is_fine(std::fs::remove_file(self.device_link(pod_uid, volume_data)))?;
-        for directory in [
-            self.of_pod(pod_uid, volume_data),
-            self.of_record(pod_uid, volume_data),
-        ] {
+        for directory in [self.of_pod(pod_uid, volume_data), self.of_record(pod_uid, volume_data)] {
             missing_is_fine(std::fs::remove_file(directory.join(FILE)))?;
             // Files that somebody has put beside the mount point go with the pod's directory.
             let _ = std::fs::remove_dir(directory);
@@ -344,8 +310,7 @@ fn remove_empty(path: &Path) -> io::Result<()> {
         Ok(_) => Err(io::ErrorKind::DirectoryNotEmpty.into()),
         Err(error) => Err(error),
     };
-    missing_is_fine(removed)
-        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+    missing_is_fine(removed).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }
 
 fn missing_is_fine(result: io::Result<()>) -> io::Result<()> {
@@ -363,11 +328,7 @@ mod tests {
     fn saved_volume_data_is_read_back_and_its_removal_leaves_no_files() {
         let directory = tempfile::tempdir().expect("a directory");
         let paths = VolumePaths::new(&KubeletDir::at(directory.path()));
-        for (driver, block) in [
-            ("disks.example", false),
-            ("disks.example", true),
-            (crate::claims::LOCAL_PATH, false),
-        ] {
+        for (driver, block) in [("disks.example", false), ("disks.example", true), (crate::claims::LOCAL_PATH, false)] {
             let volume_data = VolumeData {
                 spec_name: "pvc-1".into(),
                 handle: "disk/1".into(),
@@ -380,11 +341,7 @@ mod tests {
             paths.write_staged(&volume_data).expect("written");
             std::fs::create_dir_all(paths.staging(&volume_data)).expect("made");
             assert_eq!(paths.published(), [("uid".into(), volume_data.clone())]);
-            let staged: Vec<_> = paths
-                .staged()
-                .iter()
-                .map(|one| paths.staging(one))
-                .collect();
+            let staged: Vec<_> = paths.staged().iter().map(|one| paths.staging(one)).collect();
             assert_eq!(staged, [paths.staging(&volume_data)]);
             let target = paths.target("uid", &volume_data);
             std::fs::create_dir_all(target.join("data")).expect("made");
@@ -392,9 +349,7 @@ mod tests {
             assert!(kept.is_err() && target.join("data").exists());
             std::fs::remove_dir(target.join("data")).expect("removed");
             for _ in 0..2 {
-                paths
-                    .forget_published("uid", &volume_data)
-                    .expect("forgotten");
+                paths.forget_published("uid", &volume_data).expect("forgotten");
                 paths.forget_staged(&volume_data).expect("forgotten");
             }
             assert!(paths.published().is_empty() && paths.staged().is_empty());
@@ -419,24 +374,19 @@ mod tests {
         assert!(before[0].1.read_only);
         paths.write_staged(&before[0].1).expect("written");
         let strings = |directory: &Path| -> std::collections::BTreeMap<String, String> {
-            serde_json::from_slice(&std::fs::read(directory.join(FILE)).expect("a file"))
-                .expect("strings")
+            serde_json::from_slice(&std::fs::read(directory.join(FILE)).expect("a file")).expect("strings")
         };
         let keys = "attachmentID driverName nodeName specVolID volumeHandle volumeLifecycleMode";
         assert_eq!(Vec::from_iter(strings(&beside).into_keys()).join(" "), keys);
         assert_eq!(strings(&beside)["volumeLifecycleMode"], "Persistent");
-        assert_eq!(
-            strings(&paths.of_volume(&before[0].1))["volumeHandle"],
-            "disk/1"
-        );
+        assert_eq!(strings(&paths.of_volume(&before[0].1))["volumeHandle"], "disk/1");
     }
 
     #[test]
     fn a_block_volume_has_exactly_one_symlink_at_the_kubelets_path_even_after_an_upgrade() {
-        for (driver, plugin) in [
-            ("disks.example", "kubernetes.io~csi"),
-            (crate::claims::LOCAL_PATH, "kubernetes.io~local-volume"),
-        ] {
+        for (driver, plugin) in
+            [("disks.example", "kubernetes.io~csi"), (crate::claims::LOCAL_PATH, "kubernetes.io~local-volume")]
+        {
             let directory = tempfile::tempdir().expect("a directory");
             let paths = VolumePaths::new(&KubeletDir::at(directory.path()));
             let volume_data = VolumeData {

@@ -6,9 +6,7 @@
 use std::sync::Arc;
 
 use corev1_helpers::selector_matches_node;
-use k8s_openapi::api::core::v1::{
-    HostPathVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
-};
+use k8s_openapi::api::core::v1::{HostPathVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::Api;
 use node_core::{api, spec};
@@ -59,31 +57,15 @@ enum ClaimError {
     #[error("PVC has empty pvc.Spec.VolumeName")]
     NoVolumeName,
     #[error("PVC {namespace}/{claim} was not created for pod {namespace}/{pod} (pod is not owner)")]
-    NotOwner {
-        namespace: String,
-        claim: String,
-        pod: String,
-    },
-    #[error(
-        "failed to fetch PV {volume} from API server: {}",
-        api::message(source)
-    )]
-    FetchVolume {
-        volume: String,
-        source: Box<kube::Error>,
-    },
-    #[error(
-        "found PV object {0} but it has a nil pv.Spec.ClaimRef indicating it is not yet bound to the claim"
-    )]
+    NotOwner { namespace: String, claim: String, pod: String },
+    #[error("failed to fetch PV {volume} from API server: {}", api::message(source))]
+    FetchVolume { volume: String, source: Box<kube::Error> },
+    #[error("found PV object {0} but it has a nil pv.Spec.ClaimRef indicating it is not yet bound to the claim")]
     NoClaimRef(String),
     #[error(
         "found PV object {volume} but its pv.Spec.ClaimRef.UID {bound_uid} does not point to claim.UID {claim_uid}"
     )]
-    OtherClaim {
-        volume: String,
-        bound_uid: String,
-        claim_uid: String,
-    },
+    OtherClaim { volume: String, bound_uid: String, claim_uid: String },
 }
 
 /// A pod's volume after its claim and PersistentVolume, if it has any, have been looked up. It is either mounted by a driver, or is a
@@ -121,23 +103,11 @@ impl VolumeToMount {
     /// Returns the description of the volume that is passed to the volume driver. `group` is the group id with which the driver is to mount
     /// it. The caller adds the secrets and the publish context from the driver's controller.
     pub(super) fn volume_use(&self, group: Option<i64>) -> VolumeUse {
-        let mount = || AccessType::Mount {
-            fs_type: self.source.fs_type.clone(),
-            flags: self.options.clone(),
-            group,
-        };
+        let mount = || AccessType::Mount { fs_type: self.source.fs_type.clone(), flags: self.options.clone(), group };
         VolumeUse {
             handle: self.source.handle.clone(),
-            access_type: if self.block {
-                AccessType::Block
-            } else {
-                mount()
-            },
-            mode: self
-                .modes
-                .first()
-                .copied()
-                .unwrap_or(AccessMode::ReadWriteOnce),
+            access_type: if self.block { AccessType::Block } else { mount() },
+            mode: self.modes.first().copied().unwrap_or(AccessMode::ReadWriteOnce),
             context: self.source.context.clone(),
             publish_context: Default::default(),
             secrets: Default::default(),
@@ -147,11 +117,7 @@ impl VolumeToMount {
 
 pub(super) fn failed(step: &str, volume: &str, why: impl std::fmt::Display) -> Failure {
     Failure::Other {
-        reason: if step.starts_with("MapVolume") {
-            "FailedMapVolume"
-        } else {
-            FAILED_MOUNT
-        },
+        reason: if step.starts_with("MapVolume") { "FailedMapVolume" } else { FAILED_MOUNT },
         message: format!("{step} failed for volume \"{volume}\" : {why}"),
     }
 }
@@ -188,17 +154,12 @@ pub(super) async fn find(
     let bound = claim.spec.as_ref().and_then(|s| s.volume_name.clone());
     let bound = bound.unwrap_or_default();
     let volumes: Api<PersistentVolume> = Api::all(client.clone());
-    let persistent = volumes.get(&bound).await.map_err(|error| {
-        unready(ClaimError::FetchVolume {
-            volume: bound.clone(),
-            source: Box::new(error),
-        })
-    })?;
+    let persistent = volumes
+        .get(&bound)
+        .await
+        .map_err(|error| unready(ClaimError::FetchVolume { volume: bound.clone(), source: Box::new(error) }))?;
     check_volume(&bound, &persistent, &claim).map_err(unready)?;
-    let affinity = persistent
-        .spec
-        .as_ref()
-        .and_then(|s| s.node_affinity.as_ref());
+    let affinity = persistent.spec.as_ref().and_then(|s| s.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required.as_ref());
     if required.is_some_and(|required| !selector_matches_node(required, node)) {
         let why = "no matching NodeSelectorTerms";
@@ -228,11 +189,7 @@ fn inline(pod: &Pod, volume: &Volume) -> Result<ResolvedVolume, Failure> {
 }
 
 /// Returns an error if the pod cannot use the claim yet.
-fn check_claim(
-    pod: &Pod,
-    volume: &Volume,
-    claim: &PersistentVolumeClaim,
-) -> Result<(), ClaimError> {
+fn check_claim(pod: &Pod, volume: &Volume, claim: &PersistentVolumeClaim) -> Result<(), ClaimError> {
     let metadata = &claim.metadata;
     let mut finalizers = metadata.finalizers.iter().flatten();
     if metadata.deletion_timestamp.is_some() && !finalizers.any(|f| f == PROTECTION) {
@@ -261,11 +218,7 @@ fn check_claim(
 }
 
 /// Returns an error if the PersistentVolume does not belong to the claim.
-fn check_volume(
-    name: &str,
-    volume: &PersistentVolume,
-    claim: &PersistentVolumeClaim,
-) -> Result<(), ClaimError> {
+fn check_volume(name: &str, volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), ClaimError> {
     let owner = volume.spec.as_ref().and_then(|s| s.claim_ref.as_ref());
     let Some(owner) = owner else {
         return Err(ClaimError::NoClaimRef(name.into()));
@@ -274,11 +227,7 @@ fn check_volume(
         return Ok(());
     }
     let uid = |uid: &Option<String>| uid.clone().unwrap_or_default();
-    Err(ClaimError::OtherClaim {
-        volume: name.into(),
-        bound_uid: uid(&owner.uid),
-        claim_uid: uid(&claim.metadata.uid),
-    })
+    Err(ClaimError::OtherClaim { volume: name.into(), bound_uid: uid(&owner.uid), claim_uid: uid(&claim.metadata.uid) })
 }
 
 fn persistent_source(
@@ -298,11 +247,7 @@ fn persistent_source(
     let block = spec.volume_mode.as_deref() == Some("Block");
     check_use(pod, &volume.name, block)?;
     if let Some(source) = spec.host_path {
-        return Ok(ResolvedVolume::HostPath(HostPathVolume {
-            name: spec_name,
-            source,
-            group,
-        }));
+        return Ok(ResolvedVolume::HostPath(HostPathVolume { name: spec_name, source, group }));
     }
     let step = "MountVolume.FindPluginBySpec";
     let source = source::persistent(&spec);
@@ -315,12 +260,7 @@ fn persistent_source(
         source,
         block,
         options: options.or(spec.mount_options).unwrap_or_default(),
-        modes: spec
-            .access_modes
-            .iter()
-            .flatten()
-            .filter_map(|mode| access_mode(mode))
-            .collect(),
+        modes: spec.access_modes.iter().flatten().filter_map(|mode| access_mode(mode)).collect(),
         read_only,
         group,
         capacity: spec.capacity.and_then(|c| c.get("storage").cloned()),
@@ -372,10 +312,7 @@ mod tests {
         let pod: Pod = object(json!({"metadata": {"namespace": "ns", "name": "p", "uid": "u"}}));
         let check = |volume: Value, claim: Value, expect: &str| {
             let (volume, claim) = (object(volume), object(claim));
-            let found = check_claim(&pod, &volume, &claim)
-                .err()
-                .map(|e| e.to_string())
-                .unwrap_or_default();
+            let found = check_claim(&pod, &volume, &claim).err().map(|e| e.to_string()).unwrap_or_default();
             assert_eq!(found, expect);
         };
         let named = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
@@ -387,23 +324,14 @@ mod tests {
         check(named.clone(), json!({"metadata": {}}), "PVC is not bound");
         check(named.clone(), bound(json!({})), "");
         let deleted = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
-        check(
-            named.clone(),
-            bound(deleted.clone()),
-            "PVC is being deleted",
-        );
+        check(named.clone(), bound(deleted.clone()), "PVC is being deleted");
         let mut protected = deleted;
         protected["finalizers"] = json!([PROTECTION]);
         check(named, bound(protected), "");
         let foreign = "PVC ns/p-v was not created for pod ns/p (pod is not owner)";
         check(made.clone(), bound(json!({"name": "p-v"})), foreign);
-        let owner =
-            json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true});
-        check(
-            made,
-            bound(json!({"name": "p-v", "ownerReferences": [owner]})),
-            "",
-        );
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true});
+        check(made, bound(json!({"name": "p-v", "ownerReferences": [owner]})), "");
     }
 
     #[test]

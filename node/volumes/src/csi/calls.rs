@@ -12,11 +12,7 @@ use crate::driver::{AccessMode, AccessType, Amount, Capabilities, Usage, VolumeU
 pub(super) fn capability(volume: &VolumeUse, capabilities: Capabilities) -> pb::VolumeCapability {
     let access = match &volume.access_type {
         AccessType::Block => CsiAccessType::Block(BlockVolume {}),
-        AccessType::Mount {
-            fs_type,
-            flags,
-            group,
-        } => CsiAccessType::Mount(MountVolume {
+        AccessType::Mount { fs_type, flags, group } => CsiAccessType::Mount(MountVolume {
             fs_type: fs_type.clone(),
             mount_flags: flags.clone(),
             volume_mount_group: group.map(|gid| gid.to_string()).unwrap_or_default(),
@@ -24,9 +20,7 @@ pub(super) fn capability(volume: &VolumeUse, capabilities: Capabilities) -> pb::
     };
     pb::VolumeCapability {
         access_type: Some(access),
-        access_mode: Some(Access {
-            mode: mode(volume.mode, capabilities.single_writer).into(),
-        }),
+        access_mode: Some(Access { mode: mode(volume.mode, capabilities.single_writer).into() }),
     }
 }
 
@@ -56,11 +50,7 @@ pub(super) fn usage(response: pb::NodeGetVolumeStatsResponse) -> Usage {
         ..Usage::default()
     };
     for found in response.usage {
-        let amount = Amount {
-            total: found.total,
-            used: found.used,
-            available: found.available,
-        };
+        let amount = Amount { total: found.total, used: found.used, available: found.available };
         match found.unit() {
             Unit::Bytes => usage.bytes = Some(amount),
             Unit::Inodes => usage.inodes = Some(amount),
@@ -80,25 +70,16 @@ mod tests {
         check(AccessMode::ReadWriteOnce, false, Mode::SingleNodeWriter);
         check(AccessMode::ReadWriteOncePod, false, Mode::SingleNodeWriter);
         check(AccessMode::ReadWriteOnce, true, Mode::SingleNodeMultiWriter);
-        check(
-            AccessMode::ReadWriteOncePod,
-            true,
-            Mode::SingleNodeSingleWriter,
-        );
+        check(AccessMode::ReadWriteOncePod, true, Mode::SingleNodeSingleWriter);
         check(AccessMode::ReadWriteMany, true, Mode::MultiNodeMultiWriter);
     }
 
     #[test]
     fn message_of_a_csi_volume_condition_is_reported_only_if_the_condition_is_abnormal() {
         let check = |condition: Option<(bool, &str)>, expect: Option<&str>| {
-            let condition = condition.map(|(abnormal, message)| pb::VolumeCondition {
-                abnormal,
-                message: message.into(),
-            });
-            let response = pb::NodeGetVolumeStatsResponse {
-                usage: Vec::new(),
-                volume_condition: condition,
-            };
+            let condition =
+                condition.map(|(abnormal, message)| pb::VolumeCondition { abnormal, message: message.into() });
+            let response = pb::NodeGetVolumeStatsResponse { usage: Vec::new(), volume_condition: condition };
             assert_eq!(usage(response).condition_message.as_deref(), expect);
         };
         check(None, None);

@@ -42,16 +42,9 @@ pub(super) enum NodeInfoError {
     #[error(
         "detected topology value collision: driver reported \"{key}\":\"{reported}\" but existing label is \"{key}\":\"{existing}\""
     )]
-    TopologyCollision {
-        key: String,
-        reported: String,
-        existing: String,
-    },
+    TopologyCollision { key: String, reported: String, existing: String },
     #[error("error updating {kind} object with CSI driver node info: {source}")]
-    Update {
-        kind: &'static str,
-        source: Box<NodeInfoError>,
-    },
+    Update { kind: &'static str, source: Box<NodeInfoError> },
 }
 
 impl From<kube::Error> for NodeInfoError {
@@ -69,11 +62,7 @@ pub struct CsiNode {
 
 impl CsiNode {
     pub fn new(client: kube::Client, node: watch::Receiver<Arc<Node>>) -> CsiNode {
-        CsiNode {
-            client,
-            node,
-            lock: Mutex::default(),
-        }
+        CsiNode { client, node, lock: Mutex::default() }
     }
 
     /// Creates the CSINode and lists in it the drivers that are built into the agent, since those do not register as plugins.
@@ -93,10 +82,7 @@ impl CsiNode {
         self.change(|_| {}).await?;
         let all = drivers.watch().borrow().clone();
         for (name, driver) in all {
-            let info = driver
-                .info()
-                .await
-                .map_err(|e| NodeInfoError::GetInfo(e.into()))?;
+            let info = driver.info().await.map_err(|e| NodeInfoError::GetInfo(e.into()))?;
             // Some have no part in where volumes are.
             if !info.node_id.is_empty() {
                 self.install(&name, &info).await?;
@@ -118,21 +104,14 @@ impl CsiNode {
             return Err(NodeInfoError::NoNodeId);
         }
         let labelled = self.label(driver, Some(info)).await;
-        labelled.map_err(|e| NodeInfoError::Update {
-            kind: "Node",
-            source: e.into(),
-        })?;
+        labelled.map_err(|e| NodeInfoError::Update { kind: "Node", source: e.into() })?;
         let updated = self.change(|drivers| set(drivers, driver, info)).await;
-        updated.map_err(|e| NodeInfoError::Update {
-            kind: "CSINode",
-            source: e.into(),
-        })
+        updated.map_err(|e| NodeInfoError::Update { kind: "CSINode", source: e.into() })
     }
 
     /// Removes a driver that is no longer on this node.
     pub(super) async fn uninstall(&self, driver: &str) -> Result<(), NodeInfoError> {
-        self.change(|drivers| drivers.retain(|d| d.name != driver))
-            .await?;
+        self.change(|drivers| drivers.retain(|d| d.name != driver)).await?;
         self.label(driver, None).await
     }
 
@@ -148,10 +127,7 @@ impl CsiNode {
         Ok(self.try_change(&change).await?)
     }
 
-    async fn try_change(
-        &self,
-        change: &impl Fn(&mut Vec<CSINodeDriver>),
-    ) -> Result<(), kube::Error> {
+    async fn try_change(&self, change: &impl Fn(&mut Vec<CSINodeDriver>)) -> Result<(), kube::Error> {
         let nodes: Api<CSINode> = Api::all(self.client.clone());
         let owner = self.node.borrow().metadata.clone();
         let name = owner.name.clone().unwrap_or_default();
@@ -211,9 +187,7 @@ impl CsiNode {
             None => ids.remove(driver),
         };
         let ids = (!ids.is_empty()).then(|| json!(ids).to_string());
-        let has_labels = desired
-            .iter()
-            .all(|(key, value)| labels.get(key) == Some(value));
+        let has_labels = desired.iter().all(|(key, value)| labels.get(key) == Some(value));
         if has_labels && ids == annotation {
             return Ok(());
         }
@@ -233,11 +207,7 @@ fn is_owned(node: &CSINode, owner: &ObjectMeta) -> bool {
 fn check_labels(labels: &Context, desired: &Context) -> Result<(), NodeInfoError> {
     let collision = desired.iter().find_map(|(key, value)| {
         let now = labels.get(key).filter(|now| *now != value)?;
-        Some(NodeInfoError::TopologyCollision {
-            key: key.clone(),
-            reported: value.clone(),
-            existing: now.clone(),
-        })
+        Some(NodeInfoError::TopologyCollision { key: key.clone(), reported: value.clone(), existing: now.clone() })
     });
     collision.map_or(Ok(()), Err)
 }
@@ -249,9 +219,7 @@ fn set(drivers: &mut Vec<CSINodeDriver>, name: &str, info: &NodeInfo) {
         name: name.into(),
         node_id: info.node_id.clone(),
         topology_keys: (!keys.is_empty()).then_some(keys),
-        allocatable: info
-            .max_volumes
-            .map(|count| VolumeNodeResources { count: Some(count) }),
+        allocatable: info.max_volumes.map(|count| VolumeNodeResources { count: Some(count) }),
     };
     if !drivers.contains(&driver) {
         drivers.retain(|other| other.name != name);

@@ -37,19 +37,11 @@ impl Plugin {
     /// Creates a client for the driver whose socket is at `endpoint`, a path as the driver knows it.
     pub(super) fn new(name: &str, kubelet_dir: &KubeletDir, endpoint: &str) -> Plugin {
         let (socket, root) = kubelet_dir.resolve(endpoint);
-        Plugin {
-            name: name.into(),
-            kubelet_dir: kubelet_dir.clone(),
-            socket,
-            root,
-        }
+        Plugin { name: name.into(), kubelet_dir: kubelet_dir.clone(), socket, root }
     }
 
     fn path(&self, path: &Path) -> String {
-        self.kubelet_dir
-            .shown(path, &self.root)
-            .display()
-            .to_string()
+        self.kubelet_dir.shown(path, &self.root).display().to_string()
     }
 
     fn staging(&self, target: &Target) -> String {
@@ -58,11 +50,7 @@ impl Plugin {
     }
 
     /// Makes one call to the driver, with a timeout.
-    async fn call<T, F>(
-        &self,
-        method: &'static str,
-        call: impl FnOnce(NodeClient<Channel>) -> F,
-    ) -> Result<T>
+    async fn call<T, F>(&self, method: &'static str, call: impl FnOnce(NodeClient<Channel>) -> F) -> Result<T>
     where
         F: Future<Output = Result<Response<T>>>,
     {
@@ -83,18 +71,14 @@ impl Driver for Plugin {
         let info = self.call("NodeGetInfo", call).await?;
         Ok(NodeInfo {
             node_id: info.node_id,
-            max_volumes: i32::try_from(info.max_volumes_per_node.min(i32::MAX.into()))
-                .ok()
-                .filter(|limit| *limit > 0),
+            max_volumes: i32::try_from(info.max_volumes_per_node.min(i32::MAX.into())).ok().filter(|limit| *limit > 0),
             topology: info.accessible_topology.unwrap_or_default().segments,
         })
     }
 
     async fn capabilities(&self) -> Result<Capabilities> {
         let request = pb::NodeGetCapabilitiesRequest {};
-        let call = |mut node: NodeClient<Channel>| async move {
-            node.node_get_capabilities(request).await
-        };
+        let call = |mut node: NodeClient<Channel>| async move { node.node_get_capabilities(request).await };
         let response = self.call("NodeGetCapabilities", call).await?;
         let mut capabilities = Capabilities::default();
         for capability in response.capabilities {
@@ -123,18 +107,14 @@ impl Driver for Plugin {
             secrets: volume.secrets.clone(),
             volume_context: volume.context.clone(),
         };
-        let call =
-            |mut node: NodeClient<Channel>| async move { node.node_stage_volume(request).await };
+        let call = |mut node: NodeClient<Channel>| async move { node.node_stage_volume(request).await };
         self.call("NodeStageVolume", call).await.map(|_| ())
     }
 
     async fn unstage(&self, handle: &str, staging: &Path) -> Result<()> {
-        let request = pb::NodeUnstageVolumeRequest {
-            volume_id: handle.into(),
-            staging_target_path: self.path(staging),
-        };
-        let call =
-            |mut node: NodeClient<Channel>| async move { node.node_unstage_volume(request).await };
+        let request =
+            pb::NodeUnstageVolumeRequest { volume_id: handle.into(), staging_target_path: self.path(staging) };
+        let call = |mut node: NodeClient<Channel>| async move { node.node_unstage_volume(request).await };
         self.call("NodeUnstageVolume", call).await.map(|_| ())
     }
 
@@ -149,19 +129,13 @@ impl Driver for Plugin {
             secrets: volume.secrets.clone(),
             volume_context: volume.context.clone(),
         };
-        let call =
-            |mut node: NodeClient<Channel>| async move { node.node_publish_volume(request).await };
+        let call = |mut node: NodeClient<Channel>| async move { node.node_publish_volume(request).await };
         self.call("NodePublishVolume", call).await.map(|_| ())
     }
 
     async fn unpublish(&self, handle: &str, path: &Path) -> Result<()> {
-        let request = pb::NodeUnpublishVolumeRequest {
-            volume_id: handle.into(),
-            target_path: self.path(path),
-        };
-        let call = |mut node: NodeClient<Channel>| async move {
-            node.node_unpublish_volume(request).await
-        };
+        let request = pb::NodeUnpublishVolumeRequest { volume_id: handle.into(), target_path: self.path(path) };
+        let call = |mut node: NodeClient<Channel>| async move { node.node_unpublish_volume(request).await };
         self.call("NodeUnpublishVolume", call).await.map(|_| ())
     }
 
@@ -169,16 +143,12 @@ impl Driver for Plugin {
         let request = pb::NodeExpandVolumeRequest {
             volume_id: volume.handle.clone(),
             volume_path: self.path(&target.path),
-            capacity_range: Some(pb::CapacityRange {
-                required_bytes: bytes,
-                limit_bytes: 0,
-            }),
+            capacity_range: Some(pb::CapacityRange { required_bytes: bytes, limit_bytes: 0 }),
             staging_target_path: self.staging(target),
             volume_capability: Some(calls::capability(volume, self.capabilities().await?)),
             secrets: volume.secrets.clone(),
         };
-        let call =
-            |mut node: NodeClient<Channel>| async move { node.node_expand_volume(request).await };
+        let call = |mut node: NodeClient<Channel>| async move { node.node_expand_volume(request).await };
         let response = self.call("NodeExpandVolume", call).await?;
         Ok(response.capacity_bytes)
     }
@@ -189,9 +159,7 @@ impl Driver for Plugin {
             volume_path: self.path(&target.path),
             staging_target_path: self.staging(target),
         };
-        let call = |mut node: NodeClient<Channel>| async move {
-            node.node_get_volume_stats(request).await
-        };
+        let call = |mut node: NodeClient<Channel>| async move { node.node_get_volume_stats(request).await };
         let response = self.call("NodeGetVolumeStats", call).await?;
         Ok(calls::usage(response))
     }

@@ -44,10 +44,7 @@ struct RegisteredDriver {
 impl Volumes {
     /// Returns the handler through which the plugin manager registers CSI plugins.
     pub fn plugin_handler(self: &Arc<Self>) -> Arc<dyn Handler> {
-        Arc::new(Registry {
-            volumes: self.clone(),
-            lock: Mutex::default(),
-        })
+        Arc::new(Registry { volumes: self.clone(), lock: Mutex::default() })
     }
 }
 
@@ -57,32 +54,17 @@ impl Handler for Registry {
         "CSIPlugin"
     }
 
-    async fn register(
-        self: Arc<Self>,
-        plugin: PluginInfo,
-    ) -> Result<Box<dyn Registered>, HandlerError> {
-        let PluginInfo {
-            name,
-            endpoint,
-            versions,
-        } = plugin;
+    async fn register(self: Arc<Self>, plugin: PluginInfo) -> Result<Box<dyn Registered>, HandlerError> {
+        let PluginInfo { name, endpoint, versions } = plugin;
         if !supports_v1(&versions) {
-            return Err(HandlerError::Validation(Box::new(UnsupportedVersions {
-                name,
-                endpoint,
-                versions,
-            })));
+            return Err(HandlerError::Validation(Box::new(UnsupportedVersions { name, endpoint, versions })));
         }
         let driver = Plugin::new(&name, &self.volumes.kubelet_dir, &endpoint);
         let driver: Arc<dyn Driver> = Arc::new(driver);
         let added = self.add(&name, &driver).await;
         added.map_err(|error| HandlerError::Registration(error.into()))?;
         tracing::info!(driver = name, "registered CSI driver");
-        Ok(Box::new(RegisteredDriver {
-            registry: self,
-            name,
-            driver,
-        }))
+        Ok(Box::new(RegisteredDriver { registry: self, name, driver }))
     }
 }
 

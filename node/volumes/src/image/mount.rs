@@ -18,11 +18,7 @@ fn flags() -> MsFlags {
 
 /// Mounts `view`, a read-only containerd snapshot of an image, on the empty directory `target`.
 pub(super) fn mount(view: &Mount, target: &Path) -> Result<(), MountError> {
-    let failed = |source| MountError::Mount {
-        fs_type: view.kind.clone(),
-        target: target.into(),
-        source,
-    };
+    let failed = |source| MountError::Mount { fs_type: view.kind.clone(), target: target.into(), source };
     let source = PathBuf::from(&view.source);
     match view.kind.as_str() {
         "overlay" => overlay(&lower_layers(&view.options), target).map_err(failed),
@@ -67,19 +63,12 @@ fn overlay(layers: &[PathBuf], target: &Path) -> nix::Result<()> {
 /// Returns the directories of an overlay's lower layers from its mount options, the uppermost first.
 fn lower_layers(options: &[String]) -> Vec<PathBuf> {
     let all = options.iter().find_map(|o| o.strip_prefix("lowerdir="));
-    all.into_iter()
-        .flat_map(|all| all.split(':'))
-        .map(PathBuf::from)
-        .collect()
+    all.into_iter().flat_map(|all| all.split(':')).map(PathBuf::from).collect()
 }
 
 fn shared_directory(layers: &[PathBuf]) -> PathBuf {
     let mut shared = layers.first().cloned().unwrap_or_else(|| "/".into());
-    while !layers
-        .iter()
-        .all(|l| l.starts_with(&shared) && *l != shared)
-        && shared.pop()
-    {}
+    while !layers.iter().all(|l| l.starts_with(&shared) && *l != shared) && shared.pop() {}
     shared
 }
 

@@ -54,12 +54,7 @@ pub(super) struct Mount {
 }
 
 /// Creates a read-only view of the snapshot `parent` under the name `key`, unless it exists, and returns the mount for it.
-pub(super) async fn view(
-    channel: &Channel,
-    snapshotter: &str,
-    key: &str,
-    parent: &str,
-) -> Result<Mount, Status> {
+pub(super) async fn view(channel: &Channel, snapshotter: &str, key: &str, parent: &str) -> Result<Mount, Status> {
     let request = ViewRequest {
         snapshotter: snapshotter.into(),
         key: key.into(),
@@ -74,10 +69,7 @@ pub(super) async fn view(
     };
     match <[Mount; 1]>::try_from(response.mounts) {
         Ok([one]) => Ok(one),
-        Err(many) => Err(Status::unimplemented(format!(
-            "a snapshot with {} mounts",
-            many.len()
-        ))),
+        Err(many) => Err(Status::unimplemented(format!("a snapshot with {} mounts", many.len()))),
     }
 }
 
@@ -91,10 +83,7 @@ pub(super) async fn remove(channel: &Channel, snapshotter: &str, key: &str) -> R
 }
 
 fn existing(snapshotter: &str, key: &str) -> SnapshotRequest {
-    SnapshotRequest {
-        snapshotter: snapshotter.into(),
-        key: key.into(),
-    }
+    SnapshotRequest { snapshotter: snapshotter.into(), key: key.into() }
 }
 
 async fn call<Q, A>(channel: &Channel, method: &str, message: Q) -> Result<A, Status>

@@ -16,14 +16,7 @@ const SAVED: &str = "before-xebec";
 /// The name of a file that every kubelet keeps in its root directory. Its presence shows that a kubelet has used the directory.
 const KUBELET_MARKER: &str = "cpu_manager_state";
 /// The names of the processes and systemd units that run a kubelet.
-const KUBELETS: [&str; 6] = [
-    "kubelet",
-    "k3s",
-    "k3s-server",
-    "k3s-agent",
-    "rke2-server",
-    "rke2-agent",
-];
+const KUBELETS: [&str; 6] = ["kubelet", "k3s", "k3s-server", "k3s-agent", "rke2-server", "rke2-agent"];
 const ENABLED_UNITS: &str = "/etc/systemd/system/multi-user.target.wants";
 
 /// The reason why `/var/lib/kubelet` is not linked to the agent's directory.
@@ -75,11 +68,7 @@ pub(super) fn ensure(
     }
     let pods = path.join(PODS).canonicalize().unwrap_or_default();
     let is_an_agents = |owner: &&Path| owner.ends_with("agent/kubelet") || owner.ends_with("agent");
-    if let Some(other) = pods
-        .parent()
-        .filter(is_an_agents)
-        .filter(|owner| *owner != root)
-    {
+    if let Some(other) = pods.parent().filter(is_an_agents).filter(|owner| *owner != root) {
         return Err(LinkError::OtherAgent(other.into()));
     }
     let taken = match find_kubelet(path) {
@@ -122,11 +111,7 @@ fn link_if_free(path: &Path, to: &Path) -> io::Result<()> {
         return Ok(());
     }
     // A link that an agent with deleted data has left is removed, and so is an empty directory.
-    let _ = if path.exists() {
-        std::fs::remove_dir(path)
-    } else {
-        std::fs::remove_file(path)
-    };
+    let _ = if path.exists() { std::fs::remove_dir(path) } else { std::fs::remove_file(path) };
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     symlink(to, path)
 }
@@ -138,11 +123,7 @@ pub(super) fn remove(path: &Path, agent_dir: &Path) -> io::Result<()> {
     let unlink = |link: &Path, to: &Path| {
         // The operator may have made the agent's path the link.
         let is_reversed = || to.read_link().is_ok_and(|target| target == link);
-        if link.is_symlink() && same_file(link, to) && !is_reversed() {
-            std::fs::remove_file(link)
-        } else {
-            Ok(())
-        }
+        if link.is_symlink() && same_file(link, to) && !is_reversed() { std::fs::remove_file(link) } else { Ok(()) }
     };
     unlink(path, &root)?;
     let saved = path.with_extension(SAVED);
@@ -158,11 +139,7 @@ mod tests {
     use super::*;
 
     fn agent(directory: &Path, name: &str) -> PathBuf {
-        let root = directory
-            .canonicalize()
-            .unwrap()
-            .join(name)
-            .join("agent/kubelet");
+        let root = directory.canonicalize().unwrap().join(name).join("agent/kubelet");
         for part in PARTS {
             std::fs::create_dir_all(root.join(part)).unwrap();
         }
@@ -189,10 +166,7 @@ mod tests {
     #[test]
     fn directory_of_a_stopped_kubelet_is_moved_aside_and_later_restored() {
         let directory = tempfile::tempdir().unwrap();
-        let (root, path) = (
-            agent(directory.path(), "a"),
-            directory.path().join("kubelet"),
-        );
+        let (root, path) = (agent(directory.path(), "a"), directory.path().join("kubelet"));
         std::fs::create_dir_all(path.join("pods/old")).unwrap();
         for file in [KUBELET_MARKER, "config.json"] {
             std::fs::write(path.join(file), "").unwrap();
@@ -212,10 +186,7 @@ mod tests {
     #[test]
     fn kubelet_directory_that_cannot_become_a_symlink_gets_a_symlink_for_each_subdirectory() {
         let directory = tempfile::tempdir().unwrap();
-        let (root, path) = (
-            agent(directory.path(), "a"),
-            directory.path().join("kubelet"),
-        );
+        let (root, path) = (agent(directory.path(), "a"), directory.path().join("kubelet"));
         std::fs::create_dir_all(path.join("seccomp")).unwrap();
         ensure(&path, &root, |_| Some("kubelet")).unwrap();
         assert!(same_file(&path.join(PODS), &root.join(PODS)));

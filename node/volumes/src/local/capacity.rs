@@ -75,8 +75,7 @@ pub(super) fn rounded(bytes: u64, least: u64) -> Result<u64> {
     let whole = bytes.max(least).checked_next_multiple_of(MIB);
     // Files end at the largest signed number.
     let whole = whole.filter(|bytes| i64::try_from(*bytes).is_ok());
-    whole
-        .ok_or_else(|| Status::invalid_argument(format!("{bytes} bytes are too many for a volume")))
+    whole.ok_or_else(|| Status::invalid_argument(format!("{bytes} bytes are too many for a volume")))
 }
 
 /// Returns the size in bytes of the unit, MiB or GiB, in which the amount `bytes` is shown. The unit is coarse, so that the message about a
@@ -113,25 +112,16 @@ mod tests {
 
     #[test]
     fn volume_that_does_not_fit_is_refused_with_requested_and_available_size() {
-        let disk = Supply {
-            free: 10 * GIB,
-            all: 20 * GIB,
-        };
+        let disk = Supply { free: 10 * GIB, all: 20 * GIB };
         let eviction = "nodefs.available<5%".parse().expect("valid");
-        let keep = Reserved {
-            eviction,
-            system: 0,
-        };
+        let keep = Reserved { eviction, system: 0 };
         assert!(keep.admit(disk, 7 * GIB).is_ok());
         assert!(keep.admit_restored(disk, 8 * GIB).is_ok());
         assert!(keep.admit_restored(disk, 10 * GIB).is_err());
         assert!(keep.admit_restored(Supply { free: 0, ..disk }, 0).is_ok());
         let refused = keep.admit(disk, 9 * GIB).expect_err("too much");
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
-        assert_eq!(
-            refused.message(),
-            "not enough free storage on this node: 9Gi are needed, 7Gi are left for volumes"
-        );
+        assert_eq!(refused.message(), "not enough free storage on this node: 9Gi are needed, 7Gi are left for volumes");
     }
 
     #[test]

@@ -34,17 +34,14 @@ impl LocalVolumes {
     /// period ends.
     pub fn record_events(&self, recorder: Recorder) {
         let node = &self.current;
-        node.kept
-            .recorder
-            .get_or_init(|| (recorder, node.name.clone()));
+        node.kept.recorder.get_or_init(|| (recorder, node.name.clone()));
     }
 
     /// Deletes the volume `handle`, but retains its data for a later restore if possible. Returns the time until which the data is
     /// retained, or `None` if it is not retained. Fails if the volume is still in use.
     pub async fn keep(&self, handle: &str, request: KeepRequest) -> Result<Option<Timestamp>> {
         let own = handle.to_string();
-        self.work(handle, move |node| node.keep(&own, &request))
-            .await
+        self.work(handle, move |node| node.keep(&own, &request)).await
     }
 
     /// Restores the deleted volume of the claim with this UID, and returns its handle and the volume. It never creates a new volume.
@@ -62,8 +59,7 @@ impl LocalVolumes {
                         return Err(Status::failed_precondition(message));
                     }
                     let _guard = node.space.lock();
-                    node.keep
-                        .admit_restored(node.unpromised()?, volume.unused_quota)?;
+                    node.keep.admit_restored(node.unpromised()?, volume.unused_quota)?;
                     node.kept.restore(volume, &node.folders)
                 })?;
             }
@@ -153,10 +149,7 @@ impl LocalVolumes {
 }
 
 fn warn(status: &Status) {
-    tracing::warn!(
-        error = status.message(),
-        "failed to remove the kept data of a deleted local volume"
-    );
+    tracing::warn!(error = status.message(), "failed to remove the kept data of a deleted local volume");
 }
 
 /// Frees the disk blocks of a volume's image file that hold no data.
@@ -165,8 +158,7 @@ fn release_unused(image: &Path, description: &Description) -> Result<()> {
         Some(name) if description.used => filesystem::kind(name)?.free_ranges(image),
         _ => Ok(Vec::new()),
     };
-    image::release_unused(image, free.as_deref().unwrap_or_default())
-        .map_err(folder::failed(image))?;
+    image::release_unused(image, free.as_deref().unwrap_or_default()).map_err(folder::failed(image))?;
     free.map(drop)
 }
 
@@ -175,10 +167,7 @@ impl Node {
         self.release(handle)?;
         match self.move_to_kept(handle, request) {
             // It has moved already, its description is damaged, or the disk is full.
-            Err(status)
-                if [Code::NotFound, Code::DataLoss, Code::ResourceExhausted]
-                    .contains(&status.code()) =>
-            {
+            Err(status) if [Code::NotFound, Code::DataLoss, Code::ResourceExhausted].contains(&status.code()) => {
                 self.delete(handle)?;
             }
             moved => moved?,
@@ -191,9 +180,7 @@ impl Node {
 
     fn move_to_kept(&self, handle: &str, request: &KeepRequest) -> Result<()> {
         let at = Timestamp::now();
-        let until = at
-            .as_second()
-            .saturating_add_unsigned(request.duration.as_secs());
+        let until = at.as_second().saturating_add_unsigned(request.duration.as_secs());
         let description = Description {
             claim: request.claim.clone(),
             deletion: Some(Deletion {
@@ -204,8 +191,7 @@ impl Node {
             ..self.folders.existing(handle)?
         };
         if description.project.is_none()
-            && let Err(error) =
-                release_unused(&self.folders.path(handle)?.join(IMAGE), &description)
+            && let Err(error) = release_unused(&self.folders.path(handle)?.join(IMAGE), &description)
         {
             tracing::warn!(
                 volume = handle,

@@ -8,9 +8,7 @@ use tonic::Status;
 
 use super::folder::Description;
 use super::{DATA, IMAGE, LocalVolumes, Node, kind_of, loop_device};
-use crate::driver::{
-    AccessType, Amount, Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse,
-};
+use crate::driver::{AccessType, Amount, Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
 use crate::exec::{run, text};
 use crate::ownership;
 use crate::usage::{fs_usage, signed};
@@ -49,8 +47,7 @@ impl Driver for LocalVolumes {
 
     async fn unstage(&self, handle: &str, staging: &Path) -> Result<()> {
         let (own, staging) = (handle.to_string(), staging.to_path_buf());
-        self.work(handle, move |node| node.unstage(&own, &staging))
-            .await
+        self.work(handle, move |node| node.unstage(&own, &staging)).await
     }
 
     async fn publish(&self, volume: &VolumeUse, target: &Target) -> Result<()> {
@@ -62,10 +59,7 @@ impl Driver for LocalVolumes {
 
     async fn unpublish(&self, handle: &str, path: &Path) -> Result<()> {
         let path = path.to_path_buf();
-        self.work(handle, move |_| {
-            mounts::cleanup_mount_point(&path).map_err(Status::from)
-        })
-        .await
+        self.work(handle, move |_| mounts::cleanup_mount_point(&path).map_err(Status::from)).await
     }
 
     async fn expand(&self, volume: &VolumeUse, _: &Target, bytes: i64) -> Result<i64> {
@@ -74,16 +68,13 @@ impl Driver for LocalVolumes {
         if made.ready {
             Ok(signed(made.bytes))
         } else {
-            Err(Status::failed_precondition(
-                "this node lets the file system grow only when no pod uses it",
-            ))
+            Err(Status::failed_precondition("this node lets the file system grow only when no pod uses it"))
         }
     }
 
     async fn usage(&self, handle: &str, target: &Target) -> Result<Usage> {
         let (own, target) = (handle.to_string(), target.clone());
-        self.work(handle, move |node| node.usage(&own, &target))
-            .await
+        self.work(handle, move |node| node.usage(&own, &target)).await
     }
 }
 
@@ -104,11 +95,7 @@ impl Node {
             return Ok(());
         }
         if !description.used || description.deletion.is_some() {
-            let used = Description {
-                used: true,
-                deletion: None,
-                ..description.clone()
-            };
+            let used = Description { used: true, deletion: None, ..description.clone() };
             self.folders.describe(handle, &used)?;
             self.changed.notify_one();
         }
@@ -158,27 +145,15 @@ impl Node {
         let description = self.folders.existing(handle)?;
         if description.fs_type.is_none() {
             let total = signed(description.bytes);
-            let bytes = Some(Amount {
-                total,
-                ..Amount::default()
-            });
-            return Ok(Usage {
-                bytes,
-                ..Usage::default()
-            });
+            let bytes = Some(Amount { total, ..Amount::default() });
+            return Ok(Usage { bytes, ..Usage::default() });
         }
         let staging = target.staging.as_deref().unwrap_or(&target.path);
         let mount = mounts::at(staging)?;
         let is_cut_off = mount.is_some_and(|mount| mount.read_only) && !target.read_only;
-        let condition_message = if is_cut_off {
-            "the file system is read-only after an error; see the kernel's log"
-        } else {
-            ""
-        };
-        Ok(Usage {
-            condition_message: Some(condition_message.into()),
-            ..fs_usage(&target.path)?
-        })
+        let condition_message =
+            if is_cut_off { "the file system is read-only after an error; see the kernel's log" } else { "" };
+        Ok(Usage { condition_message: Some(condition_message.into()), ..fs_usage(&target.path)? })
     }
 }
 
@@ -201,15 +176,9 @@ fn mount(image: &Path, description: &Description, flags: &[String], staging: &Pa
     freed?;
     // Databases want an empty directory. A check of the file system makes it again if it has something to put there.
     let _ = std::fs::remove_dir(staging.join("lost+found"));
-    if grows {
-        kind.expand(device, staging)
-    } else {
-        Ok(())
-    }
+    if grows { kind.expand(device, staging) } else { Ok(()) }
 }
 
 fn mismatch(handle: &str, has: &str, mode: &str) -> Status {
-    Status::invalid_argument(format!(
-        "volume {handle} {has}: its volumeMode must be {mode}"
-    ))
+    Status::invalid_argument(format!("volume {handle} {has}: its volumeMode must be {mode}"))
 }

@@ -57,12 +57,7 @@ static KINDS: [Kind; 2] = [
         ),
         size: ext4_size,
     },
-    Kind {
-        name: "xfs",
-        least_bytes: 300 * MIB,
-        make: ("mkfs.xfs", &["-q", "-f", "-K"]),
-        size: xfs_size,
-    },
+    Kind { name: "xfs", least_bytes: 300 * MIB, make: ("mkfs.xfs", &["-q", "-f", "-K"]), size: xfs_size },
 ];
 
 /// Returns the file system type with this name, as a StorageClass or a volume requests it.
@@ -78,17 +73,8 @@ pub(super) fn kind(name: &str) -> Result<&'static Kind> {
 /// Returns the default file system type for a volume of this size: ext4, or xfs if only that can be expanded while it is in use.
 pub(super) fn usual(bytes: u64) -> &'static Kind {
     let [ext4, xfs] = &KINDS;
-    let has_tools = || {
-        ["mkfs.xfs", "xfs_growfs"]
-            .map(find_program)
-            .iter()
-            .all(Option::is_some)
-    };
-    if can_expand_ext4_online() || bytes < xfs.least_bytes || !has_tools() {
-        ext4
-    } else {
-        xfs
-    }
+    let has_tools = || ["mkfs.xfs", "xfs_growfs"].map(find_program).iter().all(Option::is_some);
+    if can_expand_ext4_online() || bytes < xfs.least_bytes || !has_tools() { ext4 } else { xfs }
 }
 
 fn can_expand_ext4_online() -> bool {
@@ -142,14 +128,9 @@ impl Kind {
             file.read_exact_at(&mut head, 0)?;
             Ok::<_, std::io::Error>(((self.size)(&head), file.metadata()?.len()))
         };
-        let (own, all) =
-            read().map_err(|e| Status::internal(format!("{}: {e}", image.display())))?;
+        let (own, all) = read().map_err(|e| Status::internal(format!("{}: {e}", image.display())))?;
         let own = own.ok_or_else(|| {
-            let message = format!(
-                "{} holds no {} file system any more",
-                image.display(),
-                self.name
-            );
+            let message = format!("{} holds no {} file system any more", image.display(), self.name);
             Status::data_loss(message)
         })?;
         Ok(own + MIB <= all)
@@ -195,39 +176,28 @@ fn check(locked: &File, arguments: &[&str]) -> Result<()> {
     match outcome_with(locked, "e2fsck", arguments)? {
         // 1: errors were corrected.
         (0 | 1, _) => Ok(()),
-        (_, message) => Err(Status::data_loss(format!(
-            "the volume's file system has errors that need manual repair: {message}"
-        ))),
+        (_, message) => {
+            Err(Status::data_loss(format!("the volume's file system has errors that need manual repair: {message}")))
+        }
     }
 }
 
 /// Parses the free byte ranges from the output of dumpe2fs. Returns `None` unless the file system was unmounted cleanly, since its journal
 /// may hold blocks that look free.
 fn free_ranges_in(dump: &str) -> Option<Vec<Range<u64>>> {
-    let field = |name| {
-        dump.lines()
-            .find_map(|line| line.strip_prefix(name))
-            .map(str::trim)
-    };
-    if field("Filesystem state:")? != "clean"
-        || field("Filesystem features:")?.contains("needs_recovery")
-    {
+    let field = |name| dump.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+    if field("Filesystem state:")? != "clean" || field("Filesystem features:")?.contains("needs_recovery") {
         return None;
     }
     let block_bytes: u64 = field("Block size:")?.parse().ok()?;
-    let groups = dump
-        .lines()
-        .filter_map(|line| line.strip_prefix("  Free blocks:"));
+    let groups = dump.lines().filter_map(|line| line.strip_prefix("  Free blocks:"));
     let ranges = groups.flat_map(|list| list.split(',')).map(str::trim);
     let bytes = |range: &str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let (first, last) = (first.parse::<u64>().ok()?, last.parse::<u64>().ok()?);
         Some(first * block_bytes..(last + 1) * block_bytes)
     };
-    ranges
-        .filter(|range| !range.is_empty())
-        .map(bytes)
-        .collect()
+    ranges.filter(|range| !range.is_empty()).map(bytes).collect()
 }
 
 fn little_endian(bytes: &[u8], at: usize) -> Option<u64> {
@@ -244,11 +214,7 @@ fn ext4_size(head: &[u8]) -> Option<u64> {
         return None;
     }
     let is_wide = little_endian(own, 0x60)? & WIDE != 0;
-    let high = if is_wide {
-        little_endian(own, 0x150)?
-    } else {
-        0
-    };
+    let high = if is_wide { little_endian(own, 0x150)? } else { 0 };
     let blocks = (high << 32) | little_endian(own, 4)?;
     let block_bytes = 1024_u64.checked_shl(little_endian(own, 0x18)?.try_into().ok()?)?;
     blocks.checked_mul(block_bytes)
@@ -269,10 +235,7 @@ mod tests {
     fn unsupported_file_system_type_error_lists_the_supported_types() {
         assert_eq!(kind("xfs").map(|k| k.name).ok(), Some("xfs"));
         let refused = kind("btrfs").err().expect("refused");
-        assert_eq!(
-            refused.message(),
-            "fsType \"btrfs\" is not possible: ext4 or xfs"
-        );
+        assert_eq!(refused.message(), "fsType \"btrfs\" is not possible: ext4 or xfs");
     }
 
     #[test]
@@ -280,10 +243,7 @@ mod tests {
         let dump = "Filesystem features:  extent\nFilesystem state:  clean\nFree blocks:  3\nBlock size:  10\n\
                     Group 0:\n  Free blocks: 2-3, 7\nGroup 1:\n  Free blocks: \n";
         assert_eq!(free_ranges_in(dump), Some(vec![20..40, 70..80]));
-        for (clean, unclean) in [
-            ("extent", "extent needs_recovery"),
-            ("clean", "clean with errors"),
-        ] {
+        for (clean, unclean) in [("extent", "extent needs_recovery"), ("clean", "clean with errors")] {
             assert_eq!(free_ranges_in(&dump.replace(clean, unclean)), None);
         }
     }
@@ -302,11 +262,7 @@ mod tests {
             let file = File::create(&image).expect("a file");
             file.set_len(kind.least_bytes).expect("a size");
             kind.make(&image).expect("made");
-            assert!(
-                !kind.needs_expansion(&image).expect("read"),
-                "{}",
-                kind.name
-            );
+            assert!(!kind.needs_expansion(&image).expect("read"), "{}", kind.name);
             file.set_len(2 * kind.least_bytes).expect("a size");
             assert!(kind.needs_expansion(&image).expect("read"), "{}", kind.name);
             if kind.name == "ext4" {
@@ -315,12 +271,7 @@ mod tests {
                 drop(other);
             }
             let grows = kind.prepare(&image).expect("prepared");
-            assert_eq!(
-                kind.needs_expansion(&image).expect("read"),
-                grows,
-                "{}",
-                kind.name
-            );
+            assert_eq!(kind.needs_expansion(&image).expect("read"), grows, "{}", kind.name);
             file.set_len(0).expect("emptied");
             file.set_len(kind.least_bytes).expect("a size");
             let lost = kind.needs_expansion(&image).expect_err("nothing is on it");

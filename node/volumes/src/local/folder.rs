@@ -118,16 +118,11 @@ impl Folders {
     /// Returns the path of a volume's folder, whether or not it exists.
     pub(super) fn path(&self, handle: &str) -> Result<PathBuf> {
         let is_name = |c: u8| c.is_ascii_alphanumeric() || b"-._".contains(&c);
-        let begins = handle
-            .bytes()
-            .next()
-            .is_some_and(|c| c.is_ascii_alphanumeric());
+        let begins = handle.bytes().next().is_some_and(|c| c.is_ascii_alphanumeric());
         if begins && handle.len() <= MAX_HANDLE_BYTES && handle.bytes().all(is_name) {
             Ok(self.root.join(handle))
         } else {
-            Err(Status::invalid_argument(format!(
-                "{handle:?} is not a valid handle of a local volume"
-            )))
+            Err(Status::invalid_argument(format!("{handle:?} is not a valid handle of a local volume")))
         }
     }
 
@@ -151,10 +146,7 @@ impl Folders {
 
     /// Returns the names of all entries in the root folder, including entries that are not volumes.
     pub(super) fn handles(&self) -> impl Iterator<Item = String> {
-        let entries = std::fs::read_dir(&self.root)
-            .into_iter()
-            .flatten()
-            .flatten();
+        let entries = std::fs::read_dir(&self.root).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().into_string().ok())
     }
 
@@ -213,10 +205,7 @@ impl Folders {
     /// Moves the folder of the volume `handle` to `other`, which must be on the same file system. The move is atomic: after a crash the
     /// volume is either at its old place or in `other`.
     pub(super) fn move_to(&self, handle: &str, other: &Folders) -> Result<()> {
-        let (from, to) = (
-            self.path(handle)?,
-            Folders::open(&other.root)?.path(handle)?,
-        );
+        let (from, to) = (self.path(handle)?, Folders::open(&other.root)?.path(handle)?);
         let work = || {
             std::fs::rename(&from, &to)?;
             sync(&other.root)?;
@@ -227,10 +216,7 @@ impl Folders {
 
     /// Removes a volume with all its data. It is not an error if the volume does not exist.
     pub(super) fn remove(&self, handle: &str) -> Result<()> {
-        let (location, gone) = (
-            self.path(handle)?,
-            self.root.join(format!("{GONE}{handle}")),
-        );
+        let (location, gone) = (self.path(handle)?, self.root.join(format!("{GONE}{handle}")));
         let work = || {
             remove_tree(&gone)?;
             step()?;

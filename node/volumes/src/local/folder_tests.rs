@@ -22,12 +22,7 @@ pub(super) fn perhaps_crash() -> io::Result<()> {
 }
 
 fn description(bytes: u64) -> Description {
-    Description {
-        bytes,
-        fs_type: Some("ext4".into()),
-        claim: "default/data".into(),
-        ..Description::default()
-    }
+    Description { bytes, fs_type: Some("ext4".into()), claim: "default/data".into(), ..Description::default() }
 }
 
 fn fill(folder: &Path) -> Result<()> {
@@ -112,8 +107,5 @@ fn volume_whose_data_cannot_be_written_leaves_no_files_behind() {
     let full = |_: &Path| Err(Status::resource_exhausted("full"));
     let refused = folders.create("v", &description(1), full);
     assert_eq!(refused.expect_err("full").message(), "full");
-    assert_eq!(
-        std::fs::read_dir(directory.path()).expect("read").count(),
-        0
-    );
+    assert_eq!(std::fs::read_dir(directory.path()).expect("read").count(), 0);
 }

@@ -7,9 +7,7 @@ use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use rustix::fs::{
-    FallocateFlags, IFlags, SeekFrom, fallocate, ioctl_getflags, ioctl_setflags, seek,
-};
+use rustix::fs::{FallocateFlags, IFlags, SeekFrom, fallocate, ioctl_getflags, ioctl_setflags, seek};
 use rustix::io::Errno;
 use tonic::Status;
 
@@ -29,17 +27,10 @@ pub(super) fn create(image: &Path) -> Result<()> {
 }
 
 /// Allocates all blocks of an image file up to `bytes`, if `admit` accepts the number of new bytes. Blocks that the file already has stay.
-pub(super) fn reserve(
-    image: &Path,
-    bytes: u64,
-    admit: impl FnOnce(u64) -> Result<()>,
-) -> Result<()> {
+pub(super) fn reserve(image: &Path, bytes: u64, admit: impl FnOnce(u64) -> Result<()>) -> Result<()> {
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::StorageFull => Status::resource_exhausted(error.to_string()),
-        _ => Status::internal(format!(
-            "reserve {bytes} bytes in {}: {error}",
-            image.display()
-        )),
+        _ => Status::internal(format!("reserve {bytes} bytes in {}: {error}", image.display())),
     };
     let file = File::options().read(true).write(true).open(image);
     let file = file.map_err(failed)?;

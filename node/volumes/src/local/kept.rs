@@ -126,12 +126,7 @@ impl Kept {
 
     /// Frees space by removing the oldest deleted volumes whose data is still kept on the file system of `path`, until their `size` adds up
     /// to `needed`. Returns whether it removed any.
-    pub(super) fn free(
-        &self,
-        path: &Path,
-        needed: u64,
-        size: fn(&KeptVolume) -> u64,
-    ) -> Result<bool> {
+    pub(super) fn free(&self, path: &Path, needed: u64, size: fn(&KeptVolume) -> u64) -> Result<bool> {
         if needed == 0 {
             return Ok(false);
         }
@@ -185,10 +180,7 @@ impl Kept {
         if let Some((recorder, node)) = self.recorder.get()
             && Timestamp::now() < volume.deletion.until
         {
-            let message = format!(
-                "Removed the data of the deleted claim {} early: {reason}",
-                volume.claim
-            );
+            let message = format!("Removed the data of the deleted claim {} early: {reason}", volume.claim);
             recorder.node(node, true, "KeptVolumeRemoved", message);
         }
         let quota = volume.project.zip(Quotas::of(folders.root()));
@@ -207,8 +199,8 @@ fn read(root: usize, folders: &Folders, handle: String) -> Option<KeptVolume> {
     let (bytes, inodes) = match description.project {
         Some(_) => {
             let usage = fs_usage(&folder.join(DATA)).unwrap_or_default();
-            let [bytes, inodes] = [usage.bytes, usage.inodes]
-                .map(|amount| amount.map_or(0, |amount| amount.used.unsigned_abs()));
+            let [bytes, inodes] =
+                [usage.bytes, usage.inodes].map(|amount| amount.map_or(0, |amount| amount.used.unsigned_abs()));
             (bytes.min(description.bytes), inodes)
         }
         None => {

@@ -53,10 +53,7 @@ fn hold(device: &Path, file: &Path) -> Result<Option<LoopDevice>> {
         open => open.map_err(|e| Status::internal(format!("{}: {e}", device.display())))?,
     };
     let now = file_behind(device.file_name().unwrap_or_default());
-    let attached = LoopDevice {
-        device: device.to_path_buf(),
-        _open: open,
-    };
+    let attached = LoopDevice { device: device.to_path_buf(), _open: open };
     Ok((now.as_deref() == Some(file)).then_some(attached))
 }
 

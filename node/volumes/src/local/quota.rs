@@ -32,10 +32,7 @@ impl Quotas {
         let disk = over.max_by_key(|mount| mount.point.components().count())?;
         let is_on = disk.options.split(',').any(|o| QUOTA_OPTIONS.contains(&o));
         let has_tools = TOOLS.iter().all(|name| find_program(name).is_some());
-        (is_on && has_tools).then_some(Quotas {
-            mounted_at: disk.point,
-            fs_type: disk.fs_type,
-        })
+        (is_on && has_tools).then_some(Quotas { mounted_at: disk.point, fs_type: disk.fs_type })
     }
 
     /// Assigns an empty directory to a project, so that everything created in it counts towards that project's quota.

@@ -75,15 +75,15 @@ pub async fn publish_capacity(
                 let unused = Some(&now.unused).filter(|names| !names.is_empty());
                 let used = Some(&now.used).filter(|names| !names.is_empty());
                 let kept = Some(&now.kept).filter(|names| !names.is_empty());
-                let annotations = json!({CAPACITY_ANNOTATION: now.capacity.to_string(), UNUSED: unused, USED: used, KEPT: kept});
+                let annotations =
+                    json!({CAPACITY_ANNOTATION: now.capacity.to_string(), UNUSED: unused, USED: used, KEPT: kept});
                 let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
                 let name = &deps.config.node_name;
                 match nodes.patch(name, &PatchParams::default(), &patch).await {
                     Ok(node) => drop(deps.node.send_replace(std::sync::Arc::new(node))),
-                    Err(error) => tracing::warn!(
-                        error = message(&error),
-                        "failed to report the capacity for local volumes"
-                    ),
+                    Err(error) => {
+                        tracing::warn!(error = message(&error), "failed to report the capacity for local volumes")
+                    }
                 }
             }
             tokio::select! {
@@ -116,9 +116,7 @@ impl Node {
         let (used, unused): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, volume)| volume.used);
         let unused: Vec<_> = unused.into_iter().map(|(handle, _)| handle).collect();
         let used = used.iter().take(MAX_USED);
-        let used: Vec<_> = used
-            .map(|(handle, volume)| format!("{handle}={}", volume.claim))
-            .collect();
+        let used: Vec<_> = used.map(|(handle, volume)| format!("{handle}={}", volume.claim)).collect();
         let kept = self.kept.all().into_iter().map(|volume| {
             let deletion = volume.deletion;
             format!("{}/{}={}", volume.claim, deletion.claim_uid, deletion.until)
@@ -166,17 +164,10 @@ mod tests {
 
     #[test]
     fn small_changes_of_the_storage_capacity_cause_no_new_report() {
-        let report = |capacity, unused: &str| CapacityReport {
-            capacity,
-            unused: unused.into(),
-            ..CapacityReport::default()
-        };
+        let report =
+            |capacity, unused: &str| CapacityReport { capacity, unused: unused.into(), ..CapacityReport::default() };
         let check = |now: CapacityReport, reported: Option<CapacityReport>, expect| {
-            assert_eq!(
-                now.is_significant(reported.as_ref()),
-                expect,
-                "{now:?} {reported:?}"
-            );
+            assert_eq!(now.is_significant(reported.as_ref()), expect, "{now:?} {reported:?}");
         };
         check(report(0, ""), None, true);
         check(report(100 * GIB, ""), Some(report(101 * GIB, "")), false);

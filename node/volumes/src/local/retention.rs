@@ -45,18 +45,13 @@ fn namespace_of(claim: &str) -> &str {
 /// volumes of the claim's namespace are protected, because two recreated claims could otherwise each remove the other's old volume.
 pub(super) fn spared_by(claim: &str, all: Vec<KeptVolume>) -> (Vec<KeptVolume>, Vec<KeptVolume>) {
     let is_successor = !claim.is_empty() && all.iter().any(|volume| volume.claim == claim);
-    all.into_iter()
-        .partition(|volume| is_successor && namespace(volume) == namespace_of(claim))
+    all.into_iter().partition(|volume| is_successor && namespace(volume) == namespace_of(claim))
 }
 
 /// Chooses which of the retained volumes in `all` to remove in order to free the amount `needed`, as measured by `size`, and returns them.
 /// The oldest volumes are chosen first. An old volume is kept, however, if a newer and larger one must be removed anyway and frees enough
 /// without it.
-pub(super) fn to_free(
-    mut all: Vec<KeptVolume>,
-    needed: u64,
-    size: fn(&KeptVolume) -> u64,
-) -> Vec<KeptVolume> {
+pub(super) fn to_free(mut all: Vec<KeptVolume>, needed: u64, size: fn(&KeptVolume) -> u64) -> Vec<KeptVolume> {
     let mut surplus = all.iter().map(size).sum::<u64>().saturating_sub(needed);
     all.reverse();
     all.retain(|volume| match surplus.checked_sub(size(volume)) {
@@ -71,9 +66,7 @@ pub(super) fn to_free(
 
 /// Whether `pattern` names the volume's claim: `NAMESPACE/NAME`, `NAMESPACE/*` or `*`.
 pub(super) fn matches(pattern: &str, volume: &KeptVolume) -> bool {
-    pattern == "*"
-        || pattern == volume.claim
-        || pattern.strip_suffix("/*") == Some(namespace(volume))
+    pattern == "*" || pattern == volume.claim || pattern.strip_suffix("/*") == Some(namespace(volume))
 }
 
 /// Decides whether the retention time of a deleted volume has ended, allowing for restarts of the agent and jumps of the clock.
@@ -86,10 +79,7 @@ pub(super) struct Expiry {
 
 impl Expiry {
     pub(super) fn new(wall: Timestamp, monotonic: Instant) -> Expiry {
-        Expiry {
-            steady_since: (wall, monotonic),
-            now: (wall, monotonic),
-        }
+        Expiry { steady_since: (wall, monotonic), now: (wall, monotonic) }
     }
 
     pub(super) fn advance(&mut self, wall: Timestamp, monotonic: Instant) {
@@ -111,11 +101,7 @@ mod tests {
     use super::*;
 
     fn volume(claim: &str, bytes: u64) -> KeptVolume {
-        KeptVolume {
-            claim: claim.into(),
-            bytes,
-            ..KeptVolume::default()
-        }
+        KeptVolume { claim: claim.into(), bytes, ..KeptVolume::default() }
     }
 
     #[test]

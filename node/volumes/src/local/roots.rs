@@ -35,9 +35,7 @@ fn recorded(agent_dir: &Path) -> io::Result<Vec<PathBuf>> {
 pub fn outside_volumes(agent_dir: &Path) -> Vec<PathBuf> {
     let roots = recorded(agent_dir).unwrap_or_default().into_iter();
     let roots = roots.filter_map(|root| root.canonicalize().ok());
-    roots
-        .flat_map(|root| volumes_in(&root).unwrap_or_default())
-        .collect()
+    roots.flat_map(|root| volumes_in(&root).unwrap_or_default()).collect()
 }
 
 /// Deletes the kept data of deleted volumes, also outside the data directory. The agent must not be running.

@@ -92,10 +92,7 @@ impl Fixture {
         said.expect("it has its copy");
         let staging = target.staging.clone().expect("staged");
         let (volumes, handle) = (&self.volumes, &volume.handle);
-        volumes
-            .unpublish(handle, &target.path)
-            .await
-            .expect("taken");
+        volumes.unpublish(handle, &target.path).await.expect("taken");
         volumes.unstage(handle, &staging).await.expect("unstaged");
         // Only this ends the mount in the copy.
         std::fs::remove_dir(&staging).expect("removed");
@@ -136,10 +133,7 @@ impl Drop for Fixture {
 
 fn open(data_dir: &Path) -> LocalVolumes {
     let eviction = "nodefs.available<1Mi".parse().expect("valid");
-    let keep = Reserved {
-        eviction,
-        system: 0,
-    };
+    let keep = Reserved { eviction, system: 0 };
     LocalVolumes::open_roots("n", data_dir, None, &keep).expect("opened")
 }
 
@@ -165,11 +159,7 @@ fn volume(handle: &str, access_type: AccessType) -> VolumeUse {
 }
 
 fn mounted() -> AccessType {
-    AccessType::Mount {
-        fs_type: "ext4".into(),
-        flags: Vec::new(),
-        group: None,
-    }
+    AccessType::Mount { fs_type: "ext4".into(), flags: Vec::new(), group: None }
 }
 
 /// Writes `mib` MiB to a file, stopping at the first error.
@@ -201,18 +191,10 @@ async fn filling_one_local_volume_does_not_affect_other_volumes() {
     // The kernel keeps a few blocks for its own books.
     assert!(bytes.available < MIB as i64, "{bytes:?}");
     assert_eq!(usage.condition_message, Some(String::new()));
-    fixture
-        .volumes
-        .delete("one")
-        .await
-        .expect_err("still in use");
+    fixture.volumes.delete("one").await.expect_err("still in use");
     for (volume, target) in [(&one, &first), (&two, &second)] {
         fixture.take(volume, target).await;
-        fixture
-            .volumes
-            .delete(&volume.handle)
-            .await
-            .expect("deleted");
+        fixture.volumes.delete(&volume.handle).await.expect("deleted");
         fixture.volumes.delete(&volume.handle).await.expect("again");
     }
     fixture.is_clean();
@@ -229,18 +211,11 @@ async fn volume_expands_while_in_use_or_when_the_next_pod_mounts_it() {
             continue;
         }
         let volume = volume(name, mounted());
-        let asked = VolumeRequest {
-            fs_type: name.into(),
-            ..request(name, mib)
-        };
+        let asked = VolumeRequest { fs_type: name.into(), ..request(name, mib) };
         fixture.volumes.create(asked).await.expect("made");
         let target = fixture.give(&volume, "a").await;
         std::fs::write(target.path.join("kept"), name).expect("written");
-        let grown = fixture
-            .volumes
-            .current
-            .expand(name, 2 * mib * MIB)
-            .expect("grown");
+        let grown = fixture.volumes.current.expand(name, 2 * mib * MIB).expect("grown");
         assert_eq!(grown.bytes, 2 * mib * MIB);
         let total = |target: &Target| {
             let usage = crate::usage::fs_usage(&target.path).expect("success");
@@ -251,10 +226,7 @@ async fn volume_expands_while_in_use_or_when_the_next_pod_mounts_it() {
         fixture.take(&volume, &target).await;
         let target = fixture.give(&volume, "b").await;
         assert!(total(&target) > mib * 3 / 2, "{name}");
-        assert_eq!(
-            std::fs::read(target.path.join("kept")).expect("read"),
-            name.as_bytes()
-        );
+        assert_eq!(std::fs::read(target.path.join("kept")).expect("read"), name.as_bytes());
         fixture.take(&volume, &target).await;
         fixture.volumes.delete(name).await.expect("deleted");
     }
@@ -285,11 +257,7 @@ async fn restarted_agent_recovers_volumes_in_use_and_unfinished_operations() {
     assert_eq!(all.len(), 2, "nothing is mounted twice: {all:?}");
     fixture.take(&used, &target).await;
     for volume in [&used, &idle] {
-        fixture
-            .volumes
-            .delete(&volume.handle)
-            .await
-            .expect("deleted");
+        fixture.volumes.delete(&volume.handle).await.expect("deleted");
     }
     fixture.is_clean();
 }
@@ -300,41 +268,21 @@ async fn raw_block_volume_is_published_as_a_device_and_cannot_be_mounted() {
         return;
     };
     let block = volume("raw", AccessType::Block);
-    let asked = VolumeRequest {
-        block: true,
-        ..request("raw", 16)
-    };
+    let asked = VolumeRequest { block: true, ..request("raw", 16) };
     let made = fixture.volumes.create(asked).await.expect("made");
     assert_eq!(made.fs_type, None);
     let staging = fixture.location("staging-raw");
-    let refused = fixture
-        .volumes
-        .stage(&volume("raw", mounted()), &staging)
-        .await;
+    let refused = fixture.volumes.stage(&volume("raw", mounted()), &staging).await;
     let refused = refused.expect_err("it has no file system");
-    assert_eq!(
-        refused.message(),
-        "volume raw is a raw device: its volumeMode must be Block"
-    );
+    assert_eq!(refused.message(), "volume raw is a raw device: its volumeMode must be Block");
     let target = fixture.give(&block, "a").await;
-    let device = File::options()
-        .write(true)
-        .open(&target.path)
-        .expect("opened");
+    let device = File::options().write(true).open(&target.path).expect("opened");
     let mut device = std::io::BufWriter::new(device);
     device.write_all(&vec![9; MIB as usize]).expect("written");
-    device
-        .into_inner()
-        .expect("flushed")
-        .sync_all()
-        .expect("synced");
+    device.into_inner().expect("flushed").sync_all().expect("synced");
     let refused = fixture.volumes.delete("raw").await;
     refused.expect_err("a pod has it, though it is not open now");
-    fixture
-        .volumes
-        .expand("raw", 32 * MIB)
-        .await
-        .expect("grown");
+    fixture.volumes.expand("raw", 32 * MIB).await.expect("grown");
     fixture.take(&block, &target).await;
     let image = std::fs::read(fixture.image("raw")).expect("read");
     assert_eq!((image[0], image.len() as u64), (9, 32 * MIB));
@@ -348,17 +296,11 @@ async fn missing_image_file_of_a_volume_is_not_recreated_by_staging_or_expanding
     let Some(fixture) = Fixture::new() else {
         return;
     };
-    let asked = VolumeRequest {
-        block: true,
-        ..request("raw", 16)
-    };
+    let asked = VolumeRequest { block: true, ..request("raw", 16) };
     fixture.volumes.create(asked).await.expect("made");
     let image = fixture.image("raw");
     std::fs::remove_file(&image).expect("removed");
-    let (block, staging) = (
-        volume("raw", AccessType::Block),
-        fixture.location("staging-raw"),
-    );
+    let (block, staging) = (volume("raw", AccessType::Block), fixture.location("staging-raw"));
     let staged = fixture.volumes.stage(&block, &staging).await;
     staged.expect_err("its data are gone");
     let grown = fixture.volumes.expand("raw", 32 * MIB).await;
@@ -376,24 +318,12 @@ async fn volume_that_does_not_fit_on_the_node_is_rejected_and_leaves_no_files() 
     let refused = fixture.volumes.create(request("much", 1 << 40)).await;
     let refused = refused.expect_err("an exbibyte");
     assert_eq!(refused.code(), Code::ResourceExhausted);
-    assert!(
-        refused
-            .message()
-            .starts_with("not enough free storage on this node: 1073741824Gi")
-    );
+    assert!(refused.message().starts_with("not enough free storage on this node: 1073741824Gi"));
     fixture.is_clean();
-    fixture
-        .volumes
-        .create(request("v", 32))
-        .await
-        .expect("made");
+    fixture.volumes.create(request("v", 32)).await.expect("made");
     let refused = fixture.volumes.expand("v", MIB << 40).await;
     assert_eq!(refused.expect_err("much").code(), Code::ResourceExhausted);
-    let same = fixture
-        .volumes
-        .create(request("v", 32))
-        .await
-        .expect("there");
+    let same = fixture.volumes.create(request("v", 32)).await.expect("there");
     assert_eq!(same.bytes, 32 * MIB);
     fixture.volumes.delete("v").await.expect("deleted");
     fixture.is_clean();

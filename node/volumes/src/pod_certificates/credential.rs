@@ -27,14 +27,10 @@ pub(crate) struct Credential {
 impl Credential {
     /// Returns the credential that the signer has issued in `request` for the private key `key`, or an error if the request was denied or
     /// has failed. Returns `None` if the signer has not answered yet.
-    pub(super) fn from_answer(
-        request: &PodCertificateRequest,
-        key: &str,
-    ) -> Option<Result<Self, CertificateError>> {
+    pub(super) fn from_answer(request: &PodCertificateRequest, key: &str) -> Option<Result<Self, CertificateError>> {
         let status = request.status.as_ref()?;
         let mut conditions = status.conditions.iter().flatten();
-        let answer =
-            conditions.find(|c| matches!(c.type_.as_str(), "Issued" | "Denied" | "Failed"))?;
+        let answer = conditions.find(|c| matches!(c.type_.as_str(), "Issued" | "Denied" | "Failed"))?;
         if answer.type_ != "Issued" {
             let (namespace, name) = (&request.metadata.namespace, &request.metadata.name);
             return Some(Err(CertificateError::Refused {
@@ -50,10 +46,7 @@ impl Credential {
         Some(Ok(Self {
             key: key.to_owned(),
             chain,
-            refresh_at: after(
-                status.begin_refresh_at.as_ref()?.0,
-                SignedDuration::from_secs(jitter.into()),
-            ),
+            refresh_at: after(status.begin_refresh_at.as_ref()?.0, SignedDuration::from_secs(jitter.into())),
             not_after: status.not_after.as_ref()?.0,
         }))
     }
@@ -61,16 +54,11 @@ impl Credential {
     /// Returns the path and the content of each key or certificate file that the `podCertificate` source of a projected volume requests.
     pub(crate) fn files(&self, source: &PodCertificateProjection) -> Vec<(String, String)> {
         let all = [
-            (
-                &source.credential_bundle_path,
-                format!("{}{}", self.key, self.chain),
-            ),
+            (&source.credential_bundle_path, format!("{}{}", self.key, self.chain)),
             (&source.key_path, self.key.clone()),
             (&source.certificate_chain_path, self.chain.clone()),
         ];
-        let wanted = all
-            .into_iter()
-            .filter_map(|(path, text)| Some((path.clone()?, text)));
+        let wanted = all.into_iter().filter_map(|(path, text)| Some((path.clone()?, text)));
         wanted.filter(|(path, _)| !path.is_empty()).collect()
     }
 
@@ -88,16 +76,8 @@ impl Credential {
     /// reason and its message.
     pub(super) fn warnings(&self) -> [(Timestamp, &'static str, &'static str); 2] {
         let mut warnings = [
-            (
-                after(self.refresh_at, OVERDUE),
-                "CertificateOverdueForRefresh",
-                "PodCertificate refresh overdue",
-            ),
-            (
-                self.not_after,
-                "CertificateExpired",
-                "PodCertificate expired",
-            ),
+            (after(self.refresh_at, OVERDUE), "CertificateOverdueForRefresh", "PodCertificate refresh overdue"),
+            (self.not_after, "CertificateExpired", "PodCertificate expired"),
         ];
         warnings.sort();
         warnings
@@ -126,45 +106,26 @@ mod tests {
     #[test]
     fn error_for_a_denied_or_failed_certificate_request_has_its_name_and_the_signers_reason() {
         let error = |condition| answer(condition).unwrap().err().unwrap().to_string();
-        assert_eq!(
-            error("Denied"),
-            r#"PodCertificateRequest n/r was denied, reason="R", message="m""#
-        );
-        assert_eq!(
-            error("Failed"),
-            r#"PodCertificateRequest n/r failed, reason="R", message="m""#
-        );
+        assert_eq!(error("Denied"), r#"PodCertificateRequest n/r was denied, reason="R", message="m""#);
+        assert_eq!(error("Failed"), r#"PodCertificateRequest n/r failed, reason="R", message="m""#);
         assert!(answer("Other").is_none());
     }
 
     #[test]
     fn issued_pod_certificate_yields_the_requested_files_and_its_refresh_and_warning_times() {
         let credential = answer("Issued").unwrap().unwrap();
-        let source =
-            json!({"credentialBundlePath": "both", "keyPath": "", "certificateChainPath": "chain"});
+        let source = json!({"credentialBundlePath": "both", "keyPath": "", "certificateChainPath": "chain"});
         let files = credential.files(&serde_json::from_value(source).unwrap());
-        assert_eq!(
-            files,
-            [
-                ("both".to_owned(), format!("KEY\n{CHAIN}")),
-                ("chain".to_owned(), CHAIN.to_owned())
-            ]
-        );
+        assert_eq!(files, [("both".to_owned(), format!("KEY\n{CHAIN}")), ("chain".to_owned(), CHAIN.to_owned())]);
         let refresh = credential.refresh_at.as_second();
         assert!((3600..3900).contains(&refresh), "{refresh}");
-        assert_eq!(
-            credential.warnings().map(|(at, ..)| at.as_second()),
-            [refresh + 600, 7200]
-        );
+        assert_eq!(credential.warnings().map(|(at, ..)| at.as_second()), [refresh + 600, 7200]);
     }
 
     #[test]
     fn pod_certificate_that_is_not_renewed_is_reported_as_overdue_and_then_as_expired() {
         let credential = answer("Issued").unwrap().unwrap();
         let at = |minutes: i64| credential.freshness(Timestamp::from_second(minutes * 60).unwrap());
-        assert_eq!(
-            [65, 90, 121].map(at),
-            ["fresh", "overdue_for_refresh", "expired"]
-        );
+        assert_eq!([65, 90, 121].map(at), ["fresh", "overdue_for_refresh", "expired"]);
     }
 }

@@ -27,10 +27,7 @@ pub(super) fn generate(key_type: &str) -> Result<Key, CertificateError> {
     }?;
     let mut empty = CertificateParams::default();
     empty.distinguished_name = DistinguishedName::new();
-    Ok(Key {
-        pem: pair.serialize_pem(),
-        stub_request: empty.serialize_request(&pair)?.der().to_vec(),
-    })
+    Ok(Key { pem: pair.serialize_pem(), stub_request: empty.serialize_request(&pair)?.der().to_vec() })
 }
 
 /// Generates an Ed25519 key in version 1 of PKCS #8, as Go does. rcgen would use version 2, which OpenSSL 3.0 cannot read.
@@ -46,23 +43,11 @@ mod tests {
 
     #[test]
     fn certificate_request_generated_for_each_key_type_contains_the_public_key() {
-        for key_type in [
-            "RSA3072",
-            "RSA4096",
-            "ECDSAP256",
-            "ECDSAP384",
-            "ECDSAP521",
-            "ED25519",
-        ] {
+        for key_type in ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"] {
             let key = generate(key_type).unwrap();
             let pair = KeyPair::from_pem(&key.pem).unwrap();
             let public = pair.public_key_raw();
-            assert!(
-                key.stub_request
-                    .windows(public.len())
-                    .any(|part| part == public),
-                "{key_type}"
-            );
+            assert!(key.stub_request.windows(public.len()).any(|part| part == public), "{key_type}");
         }
         assert!(matches!(generate("DSA"), Err(CertificateError::KeyType(_))));
     }

@@ -40,9 +40,7 @@ impl State {
             Self::Waiting(_) => "not_yet_issued",
             Self::Issued(credential) => credential.freshness(now),
             Self::Refused(error) => match **error {
-                CertificateError::Refused {
-                    is_denied: true, ..
-                } => "denied",
+                CertificateError::Refused { is_denied: true, .. } => "denied",
                 _ => "failed",
             },
         }
@@ -79,16 +77,9 @@ impl Renewal {
             match result {
                 Ok(credential) => self.publish(State::Issued(Arc::new(credential))),
                 Err(error) => {
-                    let is_denied = matches!(
-                        error,
-                        CertificateError::Refused {
-                            is_denied: true,
-                            ..
-                        }
-                    );
+                    let is_denied = matches!(error, CertificateError::Refused { is_denied: true, .. });
                     let reason = if is_denied { "Denied" } else { "Failed" };
-                    self.recorder
-                        .warning(&self.pod, None, reason, error.to_string());
+                    self.recorder.warning(&self.pod, None, reason, error.to_string());
                     if current.is_none() {
                         self.publish(State::Refused(Arc::new(error)));
                     }
@@ -109,10 +100,7 @@ impl Renewal {
 
     /// Generates a new key, and obtains a certificate for it. Every failed request is retried, except one that the signer has refused.
     async fn obtain(&self) -> Result<Credential, CertificateError> {
-        let key = self
-            .requests
-            .generate_key(self.source.key_type.clone())
-            .await?;
+        let key = self.requests.generate_key(self.source.key_type.clone()).await?;
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
             let error = match self.requests.ask(&self.pod, &self.source, &key).await {
@@ -121,12 +109,10 @@ impl Renewal {
             };
             // Before the first certificate, the volume's Event shows the error.
             if matches!(*self.state.borrow(), State::Waiting(_)) {
-                self.state
-                    .send_replace(State::Waiting(Some(Arc::new(error))));
+                self.state.send_replace(State::Waiting(Some(Arc::new(error))));
             } else {
                 let message = format!("Failed to renew a pod certificate: {error}");
-                self.recorder
-                    .warning(&self.pod, None, "FailedCertificateRefresh", message);
+                self.recorder.warning(&self.pod, None, "FailedCertificateRefresh", message);
             }
             sleep(backoff.next_delay()).await;
         }

@@ -33,12 +33,7 @@ pub(super) struct Requests {
 
 impl Requests {
     pub(super) fn new(client: kube::Client, node: watch::Receiver<Arc<Node>>) -> Self {
-        Self {
-            client,
-            node,
-            watched: Mutex::default(),
-            generating: Default::default(),
-        }
+        Self { client, node, watched: Mutex::default(), generating: Default::default() }
     }
 
     pub(super) async fn generate_key(&self, key_type: String) -> Result<Key, CertificateError> {
@@ -54,10 +49,7 @@ impl Requests {
         key: &Key,
     ) -> Result<Credential, CertificateError> {
         let namespace = spec::namespace(pod);
-        let account = pod
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.service_account_name.as_deref());
+        let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref());
         let accounts = Api::<ServiceAccount>::namespaced(self.client.clone(), namespace);
         let account = accounts.get(account.unwrap_or("default")).await;
         let account = account.map_err(|error| CertificateError::ServiceAccount(Box::new(error)))?;
@@ -66,10 +58,7 @@ impl Requests {
         let requests = Api::<PodCertificateRequest>::namespaced(self.client.clone(), namespace);
         let created = requests.create(&PostParams::default(), &request).await;
         let created = created.map_err(|error| CertificateError::Create(Box::new(error)))?;
-        let name = (
-            namespace.to_owned(),
-            created.metadata.name.unwrap_or_default(),
-        );
+        let name = (namespace.to_owned(), created.metadata.name.unwrap_or_default());
         let watched = self.watch(&request.spec.node_name);
         let answer = answer(&watched, &name, key).await;
         answer.unwrap_or_else(|| Err(CertificateError::Deleted(format!("{namespace}/{}", name.1))))
@@ -79,11 +68,7 @@ impl Requests {
         let mut shared = self.watched.lock();
         shared.upgrade().unwrap_or_else(|| {
             let config = watcher::Config::default().fields(&format!("spec.nodeName={node}"));
-            let watched = Arc::new(WatchedList::start(
-                Api::all(self.client.clone()),
-                config,
-                || {},
-            ));
+            let watched = Arc::new(WatchedList::start(Api::all(self.client.clone()), config, || {}));
             *shared = Arc::downgrade(&watched);
             watched
         })

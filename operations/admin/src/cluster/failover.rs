@@ -52,20 +52,13 @@ impl Connection {
         let config = cluster.config().await?;
         let mut connection = Self {
             client: super::connect(config.clone())?,
-            server: config
-                .cluster_url
-                .authority()
-                .map(ToString::to_string)
-                .unwrap_or_default(),
+            server: config.cluster_url.authority().map(ToString::to_string).unwrap_or_default(),
             detour: None,
             masters: recorded_masters(&cluster.data_dir()),
             cache: None,
             config,
         };
-        let is_recorded = connection
-            .server
-            .parse()
-            .is_ok_and(|named| connection.masters.contains(&named));
+        let is_recorded = connection.server.parse().is_ok_and(|named| connection.masters.contains(&named));
         if !is_recorded && !cluster.is_local() {
             connection.cache = cache_of(&connection.config);
             connection.masters = connection.cache.as_deref().map(read).unwrap_or_default();
@@ -83,36 +76,22 @@ impl Connection {
             return false;
         }
         let before = probe(&self.client).await;
-        let others = self
-            .masters
-            .iter()
-            .map(ToString::to_string)
-            .filter(|other| *other != self.server);
-        let mut probes =
-            FuturesUnordered::from_iter(others.map(|server| probe_at(self.config.clone(), server)));
+        let others = self.masters.iter().map(ToString::to_string).filter(|other| *other != self.server);
+        let mut probes = FuturesUnordered::from_iter(others.map(|server| probe_at(self.config.clone(), server)));
         let mut best = before;
         while best < State::Ready
             && let Some(probed) = probes.next().await
         {
             if let Some((state, client, server)) = probed.filter(|(state, ..)| *state > best) {
-                let trouble = if before == State::Down {
-                    "does not respond"
-                } else {
-                    "is not ready"
-                };
-                self.detour
-                    .get_or_insert(format!("{} {trouble}", self.server));
+                let trouble = if before == State::Down { "does not respond" } else { "is not ready" };
+                self.detour.get_or_insert(format!("{} {trouble}", self.server));
                 (best, self.client, self.server) = (state, client, server);
             }
         }
         if best == State::Ready
             && let Some(masters) = living_masters(&self.client).await
         {
-            if let Some(cache) = self
-                .cache
-                .as_ref()
-                .filter(|cache| masters.len() > 1 || cache.exists())
-            {
+            if let Some(cache) = self.cache.as_ref().filter(|cache| masters.len() > 1 || cache.exists()) {
                 write(cache, &masters);
             }
             self.masters = masters;
@@ -129,9 +108,7 @@ async fn probe_at(mut config: Config, server: String) -> Option<(State, Client, 
 
 /// Probes a master's readiness. A master that rejects the credentials counts as ready, because the others would reject them too.
 async fn probe(client: &Client) -> State {
-    let request = http::Request::get("/readyz")
-        .body(Vec::new().into())
-        .expect("the path is valid");
+    let request = http::Request::get("/readyz").body(Vec::new().into()).expect("the path is valid");
     match timeout(PROBE_TIMEOUT, client.send(request)).await {
         Ok(Ok(response)) if response.status().is_server_error() => State::NotReady,
         Ok(Ok(_)) => State::Ready,
@@ -142,36 +119,19 @@ async fn probe(client: &Client) -> State {
 /// Returns the addresses of the live masters from the endpoints of the Service `kubernetes`, which agents use too.
 async fn living_masters(client: &Client) -> Option<Addresses> {
     let slices = Api::<EndpointSlice>::namespaced(client.clone(), "default");
-    let slice = timeout(PROBE_TIMEOUT, slices.get("kubernetes"))
-        .await
-        .ok()?
-        .ok()?;
+    let slice = timeout(PROBE_TIMEOUT, slices.get("kubernetes")).await.ok()?.ok()?;
     let port = slice.ports?.first()?.port?.try_into().ok()?;
-    let addresses = slice
-        .endpoints?
-        .into_iter()
-        .flat_map(|endpoint| endpoint.addresses);
-    addresses
-        .map(|address| Some(SocketAddr::new(address.parse().ok()?, port)))
-        .collect()
+    let addresses = slice.endpoints?.into_iter().flat_map(|endpoint| endpoint.addresses);
+    addresses.map(|address| Some(SocketAddr::new(address.parse().ok()?, port))).collect()
 }
 
 /// Returns the path of the file that caches the masters' addresses for the server URL and the CA in `config`. The file is in kubectl's
 /// cache directory.
 fn cache_of(config: &Config) -> Option<PathBuf> {
     let named = std::env::var_os("KUBECACHEDIR").filter(|folder| !folder.is_empty());
-    let folder = named
-        .map(PathBuf::from)
-        .or_else(|| Some(std::env::home_dir()?.join(".kube/cache")))?;
-    let key = [
-        config.cluster_url.to_string().into_bytes(),
-        config.root_cert.as_ref()?.concat(),
-    ]
-    .concat();
-    Some(folder.join(format!(
-        "xebec/{:.32}.json",
-        hex::encode(digest(&SHA256, &key))
-    )))
+    let folder = named.map(PathBuf::from).or_else(|| Some(std::env::home_dir()?.join(".kube/cache")))?;
+    let key = [config.cluster_url.to_string().into_bytes(), config.root_cert.as_ref()?.concat()].concat();
+    Some(folder.join(format!("xebec/{:.32}.json", hex::encode(digest(&SHA256, &key)))))
 }
 
 /// Returns the API addresses of the masters that the master in `data_dir` last saw running, including its own.
@@ -196,10 +156,7 @@ fn write(file: &Path, masters: &Addresses) {
 /// when it is down.
 pub async fn record_masters(data_dir: PathBuf, mut living: LivingMasters) {
     loop {
-        let (file, masters) = (
-            data_dir.join(RECORD),
-            living.borrow_and_update().values().copied().collect(),
-        );
+        let (file, masters) = (data_dir.join(RECORD), living.borrow_and_update().values().copied().collect());
         let _ = tokio::task::spawn_blocking(move || write(&file, &masters)).await;
         if let Ok(Err(_)) = timeout(REPAIR_INTERVAL, living.changed()).await {
             return;

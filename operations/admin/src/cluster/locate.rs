@@ -22,26 +22,17 @@ impl ClusterAccess {
     /// Returns the access settings for the master whose data directory is `data_dir`. Commands that use them never fail over to another
     /// master.
     pub fn at(data_dir: &Path) -> Self {
-        Self {
-            data_dir: Some(data_dir.to_owned()),
-            is_pinned: true,
-            ..Self::default()
-        }
+        Self { data_dir: Some(data_dir.to_owned()), is_pinned: true, ..Self::default() }
     }
 
     /// Returns the kubeconfig that `--kubeconfig` or `KUBECONFIG` names, if any.
     pub fn named_kubeconfig(&self) -> Option<&Path> {
-        self.kubeconfig
-            .as_deref()
-            .filter(|file| !file.as_os_str().is_empty())
+        self.kubeconfig.as_deref().filter(|file| !file.as_os_str().is_empty())
     }
 
     pub fn data_dir(&self) -> PathBuf {
         let admin = self.named_kubeconfig().filter(|file| file.ends_with(ADMIN));
-        let named = self
-            .data_dir
-            .as_deref()
-            .or_else(|| admin?.parent()?.parent());
+        let named = self.data_dir.as_deref().or_else(|| admin?.parent()?.parent());
         // A configuration that cannot be read must not stop a diagnosis.
         Service::find_data_dir(named).unwrap_or_else(|_| DATA_DIR.into())
     }
@@ -54,8 +45,7 @@ impl ClusterAccess {
         }
         let admin = self.data_dir().join(ADMIN);
         // While a master is starting, or lacks its disk, a command must not go to whatever other cluster kubectl uses.
-        let is_awaited =
-            Service::SERVER.config_file().exists() && matches!(admin.try_exists(), Ok(false));
+        let is_awaited = Service::SERVER.config_file().exists() && matches!(admin.try_exists(), Ok(false));
         if self.data_dir.is_some() || is_awaited && self.context.is_none() {
             return admin;
         }
@@ -64,10 +54,7 @@ impl ClusterAccess {
         if self.context.is_some() {
             files.reverse();
         }
-        files
-            .into_iter()
-            .find(|file| File::open(file).is_ok())
-            .unwrap_or(admin)
+        files.into_iter().find(|file| File::open(file).is_ok()).unwrap_or(admin)
     }
 
     /// Whether the kubeconfig is the one in the data directory.

@@ -27,18 +27,11 @@ pub fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-fn table<const N: usize>(
-    header: [&str; N],
-    rows: impl Iterator<Item = [String; N]>,
-    has_namespaces: bool,
-) -> String {
+fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>, has_namespaces: bool) -> String {
     let mut table = Table::new();
     table.load_preset(NOTHING);
     for row in [header.map(str::to_owned)].into_iter().chain(rows) {
-        let cells = row
-            .into_iter()
-            .zip(header)
-            .filter(|(_, column)| has_namespaces || *column != "NAMESPACE");
+        let cells = row.into_iter().zip(header).filter(|(_, column)| has_namespaces || *column != "NAMESPACE");
         table.add_row(cells.map(|(cell, _)| cell.replace('\n', " ")));
     }
     for column in table.column_iter_mut() {
@@ -57,17 +50,13 @@ fn verb(change: &Change) -> String {
         (Action::Update, "") => &change.verb,
         (Action::Update, subresource) => subresource,
     };
-    change
-        .undo_of
-        .map_or(verb.to_owned(), |id| format!("{verb} (undo of {id})"))
+    change.undo_of.map_or(verb.to_owned(), |id| format!("{verb} (undo of {id})"))
 }
 
 fn user(change: &Change) -> String {
     match &change.impersonator {
         Some(impersonator) => format!("{impersonator} as {}", change.user),
-        None if change.source_ip.is_none() => change
-            .user
-            .replace("system:serviceaccount:kube-system:", ""),
+        None if change.source_ip.is_none() => change.user.replace("system:serviceaccount:kube-system:", ""),
         None => change.user.clone(),
     }
 }
@@ -75,63 +64,22 @@ fn user(change: &Change) -> String {
 pub fn changes(changes: &[Change], has_namespaces: bool) -> String {
     let rows = changes.iter().map(|change| {
         let (id, time) = (change.id.to_string(), format!("{:.0}", change.time));
-        [
-            id,
-            time,
-            verb(change),
-            change.namespace.clone(),
-            change.object(),
-            user(change),
-            change.client.clone(),
-        ]
+        [id, time, verb(change), change.namespace.clone(), change.object(), user(change), change.client.clone()]
     });
-    table(
-        [
-            "ID",
-            "TIME",
-            "VERB",
-            "NAMESPACE",
-            "OBJECT",
-            "USER",
-            "CLIENT",
-        ],
-        rows,
-        has_namespaces,
-    )
+    table(["ID", "TIME", "VERB", "NAMESPACE", "OBJECT", "USER", "CLIENT"], rows, has_namespaces)
 }
 
 fn headline(change: &Change) -> String {
     let clause = |word, text: &str| {
-        if text.is_empty() {
-            String::new()
-        } else {
-            format!(" {word} {text}")
-        }
+        if text.is_empty() { String::new() } else { format!(" {word} {text}") }
     };
-    let (place, client) = (
-        clause("in", &change.namespace),
-        clause("with", &change.client),
-    );
-    let what = format!(
-        "{} {}{place} by {}{client}",
-        verb(change),
-        change.object(),
-        user(change)
-    );
-    format!(
-        "Change {} at {:.0}: {}",
-        change.id,
-        change.time,
-        what.replace('\n', " ")
-    )
+    let (place, client) = (clause("in", &change.namespace), clause("with", &change.client));
+    let what = format!("{} {}{place} by {}{client}", verb(change), change.object(), user(change));
+    format!("Change {} at {:.0}: {}", change.id, change.time, what.replace('\n', " "))
 }
 
 pub fn with_diff(change: &Change) -> String {
-    let text = format!(
-        "{}\n{}",
-        headline(change),
-        change.diff.as_deref().unwrap_or_default()
-    );
+    let text = format!("{}\n{}", headline(change), change.diff.as_deref().unwrap_or_default());
     text.trim_end().to_owned()
 }
 
@@ -145,34 +93,15 @@ pub fn plan(plan: &Plan) -> String {
     } else {
         headline(change)
     }];
-    let steps = Vec::from_iter(
-        plan.steps
-            .iter()
-            .filter(|step| step.effect != Effect::Unchanged),
-    );
-    let is_elsewhere = |namespace: &str| {
-        !["", change.namespace.as_str(), change.name.as_str()].contains(&namespace)
-    };
+    let steps = Vec::from_iter(plan.steps.iter().filter(|step| step.effect != Effect::Unchanged));
+    let is_elsewhere = |namespace: &str| !["", change.namespace.as_str(), change.name.as_str()].contains(&namespace);
     let has_namespaces = steps.iter().any(|step| is_elsewhere(&step.namespace));
     let rows = steps.iter().map(|step| {
-        [
-            format!("{:?}", step.effect).to_lowercase(),
-            step.namespace.clone(),
-            step.object.clone(),
-            step.note.clone(),
-        ]
+        [format!("{:?}", step.effect).to_lowercase(), step.namespace.clone(), step.object.clone(), step.note.clone()]
     });
     if !steps.is_empty() {
-        parts.push(table(
-            ["PLAN", "NAMESPACE", "OBJECT", "NOTE"],
-            rows,
-            has_namespaces,
-        ));
+        parts.push(table(["PLAN", "NAMESPACE", "OBJECT", "NOTE"], rows, has_namespaces));
     }
-    parts.extend(
-        plan.warnings
-            .iter()
-            .map(|warning| format!("Warning: {warning}.")),
-    );
+    parts.extend(plan.warnings.iter().map(|warning| format!("Warning: {warning}.")));
     parts.join("\n\n") + "\n"
 }

@@ -38,50 +38,28 @@ pub struct Options {
 
 /// Builds the first request of `xebec undo`. It is a dry run, which returns the plan of the undo without changing anything.
 fn first_query(args: &Options) -> Result<Query> {
-    let mut query = Query {
-        overwrite: args.overwrite,
-        partial: args.partial,
-        dry_run: true,
-        diff: true,
-        ..args.query.clone()
-    };
+    let mut query =
+        Query { overwrite: args.overwrite, partial: args.partial, dry_run: true, diff: true, ..args.query.clone() };
     query.all = query.since.is_some();
     let is_named = !query.objects.is_empty() && query.objects.iter().all(|one| one.name.is_some());
     ensure!(
         query.all || is_named || !query.changes.is_empty(),
         "name objects, as in `xebec undo namespace/shop`, a period with --since, or a change with --change"
     );
-    ensure!(
-        !query.all || query.changes.is_empty(),
-        "give either --since or --change"
-    );
+    ensure!(!query.all || query.changes.is_empty(), "give either --since or --change");
     Ok(query)
 }
 
 pub async fn run(args: Options) -> Result<()> {
     let query = first_query(&args)?;
-    let mut session = Session {
-        client: args.cluster.client().await?,
-        args: &args,
-        query,
-    };
+    let mut session = Session { client: args.cluster.client().await?, args: &args, query };
     let plan = session.ask().await?;
     output::print(&output::plan(&plan));
-    ensure!(
-        !plan.blocked,
-        "nothing was changed, because of the conflicts above{}",
-        hint(&plan, &args)
-    );
-    let writes = plan
-        .steps
-        .iter()
-        .filter(|step| step.effect.writes())
-        .count();
+    ensure!(!plan.blocked, "nothing was changed, because of the conflicts above{}", hint(&plan, &args));
+    let writes = plan.steps.iter().filter(|step| step.effect.writes()).count();
     if writes == 0 && plan.waits_for().is_none() {
         ensure!(
-            plan.steps
-                .iter()
-                .all(|step| step.effect != Effect::Conflict),
+            plan.steps.iter().all(|step| step.effect != Effect::Conflict),
             "nothing was changed, because of the conflicts above"
         );
         output::print("There is nothing to undo.");
@@ -95,11 +73,7 @@ pub async fn run(args: Options) -> Result<()> {
         _ => (output::counted(ids.len(), "change"), "are"),
     };
     if !args.yes {
-        confirm(&format!(
-            "Undo {}, and write {}?",
-            subject.to_lowercase(),
-            output::counted(writes, "object")
-        ))?;
+        confirm(&format!("Undo {}, and write {}?", subject.to_lowercase(), output::counted(writes, "object")))?;
     }
     // From here on, the query means only the changes that the plan has shown.
     let query = &mut session.query;
@@ -120,10 +94,7 @@ pub async fn run(args: Options) -> Result<()> {
         format!("{subject} {verb} not fully undone; to continue, run the command again {exactly}")
     })? {
         0 => output::print(&format!("{subject} {verb} undone.")),
-        left => output::print(&format!(
-            "{subject} {verb} undone, except for {}.",
-            output::counted(left, "object")
-        )),
+        left => output::print(&format!("{subject} {verb} undone, except for {}.", output::counted(left, "object"))),
     }
     Ok(())
 }
@@ -135,16 +106,9 @@ fn is_essential(plan: &Plan, step: &Step) -> bool {
 }
 
 fn hint(plan: &Plan, args: &Options) -> &'static str {
-    let is_root_in_conflict = plan
-        .steps
-        .iter()
-        .any(|step| step.effect == Effect::Conflict && is_essential(plan, step));
+    let is_root_in_conflict = plan.steps.iter().any(|step| step.effect == Effect::Conflict && is_essential(plan, step));
     let has_others = plan.steps.len() > 1 || !plan.warnings.is_empty();
-    if args.partial || is_root_in_conflict || !has_others {
-        ""
-    } else {
-        "; --partial goes on without those objects"
-    }
+    if args.partial || is_root_in_conflict || !has_others { "" } else { "; --partial goes on without those objects" }
 }
 
 struct Session<'a> {
@@ -164,38 +128,25 @@ impl Session<'_> {
             plan = self.ask().await?;
         }
         let (mut left, mut is_root_left) = (0, false);
-        for step in plan
-            .steps
-            .iter()
-            .filter(|step| step.failure.is_some() || step.effect == Effect::Conflict)
-        {
-            let why = step
-                .failure
-                .as_ref()
-                .map_or(&step.note, |failure| &failure.message);
+        for step in plan.steps.iter().filter(|step| step.failure.is_some() || step.effect == Effect::Conflict) {
+            let why = step.failure.as_ref().map_or(&step.note, |failure| &failure.message);
             eprintln!("{}", output::printable(&format!("{}: {why}", step.object)));
             left += 1;
-            is_root_left |= is_essential(&plan, step)
-                || step.failure.as_ref().is_some_and(|failure| failure.fatal);
+            is_root_left |= is_essential(&plan, step) || step.failure.as_ref().is_some_and(|failure| failure.fatal);
         }
         let is_done = !plan.blocked && !is_root_left && (left == 0 || self.args.partial);
         ensure!(
             is_done,
             "{} could not be written{}",
             output::counted(left, "object"),
-            if is_root_left {
-                ""
-            } else {
-                hint(&plan, self.args)
-            }
+            if is_root_left { "" } else { hint(&plan, self.args) }
         );
         Ok(left)
     }
 
     /// Returns the namespace to which the undo is limited, or `None` if it covers the whole cluster.
     fn namespace(&self) -> Option<&str> {
-        let is_everywhere =
-            self.args.all_namespaces || self.query.all && self.query.objects.is_empty();
+        let is_everywhere = self.args.all_namespaces || self.query.all && self.query.objects.is_empty();
         let default = (!is_everywhere).then(|| self.client.default_namespace());
         self.args.namespace.as_deref().or(default)
     }

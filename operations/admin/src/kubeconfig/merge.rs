@@ -29,8 +29,7 @@ impl Target {
         let file = file.canonicalize().or_else(|_| std::path::absolute(file))?;
         let shown = file.display();
         ensure!(
-            file.file_name()
-                .is_none_or(|name| name != "admin.kubeconfig"),
+            file.file_name().is_none_or(|name| name != "admin.kubeconfig"),
             "{shown} is a master's own file, which it rewrites: name another one with --merge=FILE"
         );
         let text = match text_file::read(&file) {
@@ -39,22 +38,16 @@ impl Target {
         };
         let content = parse(&text).with_context(|| format!("{shown} is not a valid kubeconfig"))?;
         let mut clusters = content["clusters"].as_array().into_iter().flatten();
-        let known = clusters
-            .find(|known| known["name"] == name)
-            .map(|known| &known["cluster"]);
+        let known = clusters.find(|known| known["name"] == name).map(|known| &known["cluster"]);
         ensure!(
             known.is_none_or(|known| known[AUTHORITY] == cluster[AUTHORITY]),
             "{shown} has a cluster {name} with another CA: choose another --name, or run `kubectl config delete-cluster {name}`"
         );
         let mut contexts = content["contexts"].as_array().into_iter().flatten();
         let is_taken = contexts.any(|known| {
-            (known["name"] == context || known["context"]["user"] == context)
-                && known["context"]["cluster"] != name
+            (known["name"] == context || known["context"]["user"] == context) && known["context"]["cluster"] != name
         });
-        ensure!(
-            !is_taken,
-            "{shown} has a context or user {context} for another cluster: choose another --name"
-        );
+        ensure!(!is_taken, "{shown} has a context or user {context} for another cluster: choose another --name");
         Ok(Self { file, content })
     }
 
@@ -78,16 +71,12 @@ impl Target {
 
 pub(super) fn parse(text: &str) -> Result<Value> {
     // The snippet would show keys and tokens.
-    let content: Value =
-        serde_saphyr::from_str(text).map_err(|error| anyhow!("{}", error.without_snippet()))?;
+    let content: Value = serde_saphyr::from_str(text).map_err(|error| anyhow!("{}", error.without_snippet()))?;
     if content.is_null() {
         return Ok(json!({"apiVersion": "v1", "kind": "Config"}));
     }
     let is_list = |list: &&str| content[*list].is_array() || content[*list].is_null();
-    ensure!(
-        content.is_object() && LISTS.iter().all(is_list),
-        "expected lists of clusters, users and contexts"
-    );
+    ensure!(content.is_object() && LISTS.iter().all(is_list), "expected lists of clusters, users and contexts");
     Ok(content)
 }
 
@@ -102,10 +91,7 @@ fn merge(existing: &mut Value, new: &Value) {
         }
         existing[list] = entries.into();
     }
-    if existing["current-context"]
-        .as_str()
-        .is_none_or(str::is_empty)
-    {
+    if existing["current-context"].as_str().is_none_or(str::is_empty) {
         existing["current-context"] = new["current-context"].clone();
     }
 }
@@ -125,38 +111,20 @@ mod tests {
         };
         add("first", "a").unwrap();
         let text = std::fs::read_to_string(&file).unwrap();
-        std::fs::write(
-            &file,
-            format!("{text}preferences: {{colors: true, token: '0123'}}\n"),
-        )
-        .unwrap();
+        std::fs::write(&file, format!("{text}preferences: {{colors: true, token: '0123'}}\n")).unwrap();
         // Only root can give the file away; for other users it stays their own.
         let _ = lchown(&file, Some(1234), None);
         let owner = file.metadata().unwrap().uid();
         add("second", "b").unwrap();
         add("second", "b").unwrap();
         assert_eq!(file.metadata().unwrap().uid(), owner);
-        assert!(
-            add("first", "b")
-                .unwrap_err()
-                .to_string()
-                .contains("another CA")
-        );
+        assert!(add("first", "b").unwrap_err().to_string().contains("another CA"));
         let merged = parse(&std::fs::read_to_string(&file).unwrap()).unwrap();
-        assert_eq!(
-            merged["users"],
-            json!([{"name": "first"}, {"name": "second"}])
-        );
-        assert_eq!(
-            merged["preferences"],
-            json!({"colors": true, "token": "0123"})
-        );
+        assert_eq!(merged["users"], json!([{"name": "first"}, {"name": "second"}]));
+        assert_eq!(merged["preferences"], json!({"colors": true, "token": "0123"}));
         assert_eq!(merged["current-context"], "first");
 
-        for context in [
-            "{name: third, context: {cluster: x}}",
-            "{name: y, context: {cluster: x, user: third}}",
-        ] {
+        for context in ["{name: third, context: {cluster: x}}", "{name: y, context: {cluster: x, user: third}}"] {
             std::fs::write(&file, format!("contexts: [{context}]")).unwrap();
             let error = add("third", "c").unwrap_err().to_string();
             assert!(error.contains("for another cluster"), "{error}");

@@ -33,8 +33,7 @@ fn create_at(file: &Path, admin: &Path) -> Result<bool> {
         return Ok(is_only_for(file, admin));
     }
     let server = parse(&text_file::read(admin)?)?["clusters"][0]["cluster"]["server"].clone();
-    let cluster =
-        json!({"server": server, "certificate-authority": admin.with_file_name("tls/ca.crt")});
+    let cluster = json!({"server": server, "certificate-authority": admin.with_file_name("tls/ca.crt")});
     let kubeconfig = json!({
         "apiVersion": "v1",
         "kind": "Config",
@@ -43,35 +42,25 @@ fn create_at(file: &Path, admin: &Path) -> Result<bool> {
         "contexts": [{"name": NAME, "context": {"cluster": NAME, "user": NAME}}],
         "current-context": NAME,
     });
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(file.with_file_name(""))?;
+    DirBuilder::new().recursive(true).mode(0o700).create(file.with_file_name(""))?;
     atomic_file::write_private(file, super::yaml(&kubeconfig)?)?;
     Ok(true)
 }
 
 fn users(admin: &Path) -> Value {
-    let (certificate, key) = (
-        admin.with_file_name("tls/admin.crt"),
-        admin.with_file_name("tls/admin.key"),
-    );
+    let (certificate, key) = (admin.with_file_name("tls/admin.crt"), admin.with_file_name("tls/admin.key"));
     json!([{"name": NAME, "user": {"client-certificate": certificate, "client-key": key}}])
 }
 
 fn is_only_for(file: &Path, admin: &Path) -> bool {
-    let content = text_file::read(file)
-        .ok()
-        .and_then(|text| parse(&text).ok());
-    content
-        .is_some_and(|content| content["users"] == users(admin) && content["clusters"][1].is_null())
+    let content = text_file::read(file).ok().and_then(|text| parse(&text).ok());
+    content.is_some_and(|content| content["users"] == users(admin) && content["clusters"][1].is_null())
 }
 
 /// Returns the path of root's kubeconfig, `$HOME/.kube/config`. Returns `None` if root does not own `HOME`, as when sudo has kept the
 /// `HOME` of a user who could not read the master's files.
 fn file_of_root() -> Option<PathBuf> {
-    let home =
-        std::env::home_dir().filter(|home| home.metadata().is_ok_and(|about| about.uid() == 0));
+    let home = std::env::home_dir().filter(|home| home.metadata().is_ok_and(|about| about.uid() == 0));
     Some(home?.join(".kube/config"))
 }
 
@@ -82,17 +71,13 @@ mod tests {
     #[test]
     fn roots_kubeconfig_is_neither_replaced_nor_removed_once_it_also_lists_another_cluster() {
         let folder = tempfile::tempdir().unwrap();
-        let [admin, file] =
-            ["admin.kubeconfig", ".kube/config"].map(|name| folder.path().join(name));
+        let [admin, file] = ["admin.kubeconfig", ".kube/config"].map(|name| folder.path().join(name));
         std::fs::write(&admin, "clusters: [{cluster: {server: 'https://m:1'}}]").unwrap();
         assert!(create_at(&file, &admin).unwrap() && is_only_for(&file, &admin));
 
         let mut content = parse(&std::fs::read_to_string(&file).unwrap()).unwrap();
         assert_eq!(content["clusters"][0]["cluster"]["server"], "https://m:1");
-        content["clusters"]
-            .as_array_mut()
-            .unwrap()
-            .push(json!({"name": "other"}));
+        content["clusters"].as_array_mut().unwrap().push(json!({"name": "other"}));
         std::fs::write(&file, content.to_string()).unwrap();
         assert!(!create_at(&file, &admin).unwrap() && !is_only_for(&file, &admin));
         assert_eq!(std::fs::read_to_string(&file).unwrap(), content.to_string());

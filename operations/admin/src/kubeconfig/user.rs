@@ -21,32 +21,21 @@ const ISSUE_TIMEOUT: Duration = Duration::from_secs(60);
 /// for a kubeconfig. The private key is generated locally, and is never sent to the cluster.
 pub async fn create(client: &Client, wanted: &User, namespace: Option<&str>) -> Result<Value> {
     let user = wanted.name.as_str();
-    ensure!(
-        !user.starts_with("system:"),
-        "--user: names that begin with system: belong to the cluster's own parts"
-    );
+    ensure!(!user.starts_with("system:"), "--user: names that begin with system: belong to the cluster's own parts");
     if let Some(role) = &wanted.role {
         // A binding to a role that does not exist is accepted, and grants nothing.
         let path = format!("/apis/{RBAC}/v1/clusterroles/{}", escape(role));
-        send(client, Method::GET, &path, None)
-            .await
-            .context("--role")?;
+        send(client, Method::GET, &path, None).await.context("--role")?;
     }
     let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, user);
     let request = params.serialize_request(&key)?.pem()?;
-    let certificate = issue(client, &request, wanted.lifetime)
-        .await
-        .context("cannot issue a certificate")?;
+    let certificate = issue(client, &request, wanted.lifetime).await.context("cannot issue a certificate")?;
     if let Some(role) = &wanted.role {
-        bind(client, user, role, namespace)
-            .await
-            .context("cannot bind --role")?;
+        bind(client, user, role, namespace).await.context("cannot bind --role")?;
     }
-    Ok(
-        json!({"client-certificate-data": certificate, "client-key-data": BASE64_STANDARD.encode(key.serialize_pem())}),
-    )
+    Ok(json!({"client-certificate-data": certificate, "client-key-data": BASE64_STANDARD.encode(key.serialize_pem())}))
 }
 
 /// Has the cluster sign a certificate request, and returns the certificate in base64.
@@ -59,18 +48,9 @@ async fn issue(client: &Client, request: &str, lifetime: Duration) -> Result<Str
     });
     let request = json!({"metadata": {"generateName": "xebec-user-"}, "spec": spec});
     let mut request = send(client, Method::POST, REQUESTS, Some(request)).await?;
-    let path = format!(
-        "{REQUESTS}/{}",
-        request["metadata"]["name"].as_str().unwrap_or_default()
-    );
+    let path = format!("{REQUESTS}/{}", request["metadata"]["name"].as_str().unwrap_or_default());
     request["status"] = json!({"conditions": [{"type": "Approved", "status": "True", "reason": "XebecKubeconfig"}]});
-    send(
-        client,
-        Method::PUT,
-        &format!("{path}/approval"),
-        Some(request),
-    )
-    .await?;
+    send(client, Method::PUT, &format!("{path}/approval"), Some(request)).await?;
     poll::until(ISSUE_TIMEOUT, async || {
         let request = send(client, Method::GET, &path, None).await?;
         let certificate = request["status"]["certificate"].as_str().map(str::to_owned);
@@ -82,16 +62,8 @@ async fn issue(client: &Client, request: &str, lifetime: Duration) -> Result<Str
 /// Binds `role` to `user`. The binding's name is derived from both, so a new certificate for the same user adds no second binding.
 async fn bind(client: &Client, user: &str, role: &str, namespace: Option<&str>) -> Result<()> {
     let (kind, collection, flag) = match namespace {
-        Some(name) => (
-            "RoleBinding",
-            format!("namespaces/{}/rolebindings", escape(name)),
-            format!(" -n {name}"),
-        ),
-        None => (
-            "ClusterRoleBinding",
-            "clusterrolebindings".to_owned(),
-            String::new(),
-        ),
+        Some(name) => ("RoleBinding", format!("namespaces/{}/rolebindings", escape(name)), format!(" -n {name}")),
+        None => ("ClusterRoleBinding", "clusterrolebindings".to_owned(), String::new()),
     };
     let name = format!("xebec:user:{user}:{role}");
     let binding = json!({
@@ -103,10 +75,7 @@ async fn bind(client: &Client, user: &str, role: &str, namespace: Option<&str>) 
     });
     let path = format!("/apis/{RBAC}/v1/{collection}/{}", escape(&name));
     send(client, Method::PUT, &path, Some(binding)).await?;
-    eprintln!(
-        "To revoke this role: kubectl delete {} {name}{flag}",
-        kind.to_lowercase()
-    );
+    eprintln!("To revoke this role: kubectl delete {} {name}{flag}", kind.to_lowercase());
     Ok(())
 }
 
@@ -115,10 +84,7 @@ fn escape(segment: &str) -> String {
 }
 
 async fn send(client: &Client, method: Method, path: &str, body: Option<Value>) -> Result<Value> {
-    let request = Request::builder()
-        .method(method)
-        .uri(path)
-        .header(CONTENT_TYPE, "application/json");
+    let request = Request::builder().method(method).uri(path).header(CONTENT_TYPE, "application/json");
     let body = body.map(|body| body.to_string().into_bytes());
     let request = request.body(body.unwrap_or_default())?;
     Ok(client.request(request).await?)

@@ -38,12 +38,7 @@ pub async fn state(data_dir: &Path) -> Vec<Section> {
         sections.push(section(title, output(command, None).await));
     }
     // JSON has no comments, and each value is in quotes beside its name, where redaction finds all of it.
-    let as_json = |file: PathBuf| {
-        section(
-            file.display(),
-            configuration(&file).map(|entries| format!("{entries:#}")),
-        )
-    };
+    let as_json = |file: PathBuf| section(file.display(), configuration(&file).map(|entries| format!("{entries:#}")));
     sections.extend(configuration_files().map(as_json));
     sections
 }
@@ -51,14 +46,8 @@ pub async fn state(data_dir: &Path) -> Vec<Section> {
 pub async fn logs(data_dir: &Path) -> [Section; 2] {
     let service = Service::configured().next().unwrap_or(Service::SERVER);
     [
-        section(
-            "Journal",
-            output(&service.init().log_command(JOURNAL_LINES), None).await,
-        ),
-        section(
-            "containerd's log",
-            tail(&data_dir.join("agent/containerd/containerd.log")),
-        ),
+        section("Journal", output(&service.init().log_command(JOURNAL_LINES), None).await),
+        section("containerd's log", tail(&data_dir.join("agent/containerd/containerd.log"))),
     ]
 }
 
@@ -67,10 +56,7 @@ pub async fn logs(data_dir: &Path) -> [Section; 2] {
 pub fn credentials(data_dir: &Path) -> Vec<String> {
     let mut found = Vec::from_iter(text_file::read(data_dir.join("server/token")));
     let mut add = |name: &str, value: &str| {
-        if ["token", "key", "key_id", "password"]
-            .iter()
-            .any(|end| name.to_lowercase().ends_with(end))
-        {
+        if ["token", "key", "key_id", "password"].iter().any(|end| name.to_lowercase().ends_with(end)) {
             found.push(value.to_owned());
         }
     };
@@ -79,9 +65,7 @@ pub fn credentials(data_dir: &Path) -> Vec<String> {
             add(name, value.as_str().unwrap_or_default());
         }
     }
-    for variables in
-        Service::configured().flat_map(|service| text_file::read(service.environment_file()))
-    {
+    for variables in Service::configured().flat_map(|service| text_file::read(service.environment_file())) {
         for (name, value) in variables.lines().filter_map(|line| line.split_once('=')) {
             add(name.trim(), value.trim_matches([' ', '"', '\'']));
         }
@@ -91,11 +75,7 @@ pub fn credentials(data_dir: &Path) -> Vec<String> {
 
 fn configuration_files() -> impl Iterator<Item = PathBuf> {
     let main = Service::configured().map(Service::config_file);
-    main.flat_map(|file| {
-        Configuration::WithDropIns(&file)
-            .files()
-            .unwrap_or(vec![file])
-    })
+    main.flat_map(|file| Configuration::WithDropIns(&file).files().unwrap_or(vec![file]))
 }
 
 fn configuration(file: &Path) -> Result<Value> {
@@ -106,8 +86,7 @@ fn configuration(file: &Path) -> Result<Value> {
 async fn output(line: &str, path: Option<&Path>) -> Result<String> {
     let mut words = line.split(' ');
     let name = words.next().unwrap_or_default();
-    let mut command =
-        Command::new(node::find_program(name).with_context(|| format!("{name} is not installed"))?);
+    let mut command = Command::new(node::find_program(name).with_context(|| format!("{name} is not installed"))?);
     let output = command.args(words).args(path).kill_on_drop(true).output();
     let output = tokio::time::timeout(COMMAND_TIMEOUT, output).await??;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -122,12 +101,7 @@ async fn output(line: &str, path: Option<&Path>) -> Result<String> {
 /// Returns the end of a file, in whole lines only, because half of a credential would not be recognized for redaction.
 pub fn tail(path: &Path) -> Result<String> {
     let (mut file, mut bytes) = (File::open(path)?, Vec::new());
-    let start = file.seek(SeekFrom::Start(
-        file.metadata()?.len().saturating_sub(LOG_BYTES),
-    ))?;
+    let start = file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_BYTES)))?;
     file.take(LOG_BYTES).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes)
-        .split_inclusive('\n')
-        .skip(usize::from(start > 0))
-        .collect())
+    Ok(String::from_utf8_lossy(&bytes).split_inclusive('\n').skip(usize::from(start > 0)).collect())
 }

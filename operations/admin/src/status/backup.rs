@@ -15,18 +15,10 @@ fn reported(master: &Master) -> Option<&Status> {
 
 /// Returns the backup status from the master that writes the continuous backup, or else from any master that has it turned on.
 pub fn of(masters: &[Master]) -> Option<&Status> {
-    masters
-        .iter()
-        .filter_map(reported)
-        .max_by_key(|status| status.lag_seconds.is_some())
+    masters.iter().filter_map(reported).max_by_key(|status| status.lag_seconds.is_some())
 }
 
-pub fn summary(
-    Status {
-        location,
-        lag_seconds,
-    }: &Status,
-) -> String {
+pub fn summary(Status { location, lag_seconds }: &Status) -> String {
     match lag_seconds {
         Some(lag) => format!("Continuous backup: lag {lag:.0}s, to {location}"),
         None => format!("Continuous backup: no master writes to {location}"),
@@ -34,27 +26,18 @@ pub fn summary(
 }
 
 pub(super) fn add_problems(masters: &[Master], problems: &mut Problems) {
-    let Some(Status {
-        location,
-        lag_seconds,
-    }) = of(masters)
-    else {
+    let Some(Status { location, lag_seconds }) = of(masters) else {
         return;
     };
     if let Some(lag) = lag_seconds.filter(|lag| *lag > MAX_LAG_SECONDS) {
         let fix = format!("check the leader's connection to {location}");
-        problems.add(
-            "continuous backup",
-            format_args!("the changes of the last {lag:.0}s are not backed up. Fix: {fix}"),
-        );
+        problems
+            .add("continuous backup", format_args!("the changes of the last {lag:.0}s are not backed up. Fix: {fix}"));
     }
     for master in masters.iter().filter(|master| master.report.is_ok()) {
         if reported(master).is_none_or(|status| status.location != *location) {
             let fix = "give all masters the same --continuous-backup flags";
-            let problem = format!(
-                "no change reaches {location} while {} leads. Fix: {fix}",
-                master.member.name
-            );
+            let problem = format!("no change reaches {location} while {} leads. Fix: {fix}", master.member.name);
             problems.add("continuous backup", problem);
         }
     }

@@ -30,13 +30,10 @@ impl Local {
         let installed = Service::configured().next();
         let has = |part: &str| data_dir.join(part).exists();
         let report = health_socket::ask(&data_dir).await;
-        let is_witness =
-            !has("server") && (has("witness") || is_default && installed == Some(Service::WITNESS));
+        let is_witness = !has("server") && (has("witness") || is_default && installed == Some(Service::WITNESS));
         let is_agent = match &report {
             Some(report) => report.master.is_none(),
-            None => {
-                !has("server") && (has("agent") || is_default && installed == Some(Service::AGENT))
-            }
+            None => !has("server") && (has("agent") || is_default && installed == Some(Service::AGENT)),
         };
         match &report {
             Some(Report { name, master, node }) => {
@@ -48,21 +45,12 @@ impl Local {
             }
             // With a kubeconfig the question is about its cluster, of which this machine need not be part.
             None if is_agent && cluster.named_kubeconfig().is_none() => add_healthz(problems).await,
-            None if is_witness && cluster.named_kubeconfig().is_none() => problems.add(
-                "this witness",
-                format!(
-                    "it does not respond. Fix: {}",
-                    Service::WITNESS.where_to_look()
-                ),
-            ),
+            None if is_witness && cluster.named_kubeconfig().is_none() => {
+                problems.add("this witness", format!("it does not respond. Fix: {}", Service::WITNESS.where_to_look()))
+            }
             None => {}
         }
-        Self {
-            report,
-            is_agent,
-            is_witness,
-            has_problems: !problems.0.is_empty(),
-        }
+        Self { report, is_agent, is_witness, has_problems: !problems.0.is_empty() }
     }
 
     /// Returns whether the kubeconfig is missing for a known reason: this machine is an agent or a witness, or has local problems. In that
@@ -74,9 +62,7 @@ impl Local {
 
     pub fn summary(&self) -> &'static str {
         match (self.is_agent, self.has_problems) {
-            (_, false) if self.is_witness => {
-                "Witness: healthy. `xebec status` on a master shows the cluster."
-            }
+            (_, false) if self.is_witness => "Witness: healthy. `xebec status` on a master shows the cluster.",
             (_, true) if self.is_witness => "Witness: not healthy",
             (true, false) => "Node: healthy. `xebec status` on a master shows the cluster.",
             (true, true) => "Node: not healthy",
@@ -90,7 +76,8 @@ impl Local {
         match master.map(Vec::is_empty) {
             Some(false) => "see the master's problems".to_owned(),
             Some(true) => {
-                "the master is running and may still be starting; check the server in the kubeconfig, and the clock".to_owned()
+                "the master is running and may still be starting; check the server in the kubeconfig, and the clock"
+                    .to_owned()
             }
             None => {
                 format!("on the master, {}", Service::SERVER.where_to_look())
@@ -100,8 +87,7 @@ impl Local {
 
     pub fn has_problems_of_node(&self, name: &str) -> bool {
         let own = self.report.as_ref().filter(|report| report.name == name);
-        own.and_then(|report| report.node.as_ref())
-            .is_some_and(|problems| !problems.is_empty())
+        own.and_then(|report| report.node.as_ref()).is_some_and(|problems| !problems.is_empty())
     }
 }
 

@@ -32,15 +32,8 @@ pub async fn readyz(client: &Client) -> Result<Readyz> {
     let body = response.into_body().collect_bytes().await?;
     let body = String::from_utf8_lossy(&body);
     let problems = failed_checks(&body);
-    ensure!(
-        status.is_success() || !problems.is_empty(),
-        "the API is not ready: {status}: {}",
-        body.trim()
-    );
-    Ok(Readyz {
-        is_ready: status.is_success(),
-        problems,
-    })
+    ensure!(status.is_success() || !problems.is_empty(), "the API is not ready: {status}: {}", body.trim());
+    Ok(Readyz { is_ready: status.is_success(), problems })
 }
 
 fn failed_checks(body: &str) -> Vec<String> {
@@ -60,24 +53,16 @@ pub struct Master {
 
 pub async fn ask(cluster: &ClusterAccess, client: &Client) -> Result<Vec<Master>> {
     let mut members = in_time(member::list(client)).await?;
-    members
-        .members
-        .sort_by_key(|member| (member.witness, member.name.clone()));
+    members.members.sort_by_key(|member| (member.witness, member.name.clone()));
     let (own, port) = (&members.own.id, cluster.port().await?);
     let asked = members.members.into_iter().map(|member| async move {
         let report = async {
             // A witness has no API to ask. This shows only if the list has no report of it.
             ensure!(!member.witness, "it has no heartbeat");
-            let client = if member.id == *own {
-                client.clone()
-            } else {
-                cluster.client_of(&api_url(&member, port)?).await?
-            };
+            let client =
+                if member.id == *own { client.clone() } else { cluster.client_of(&api_url(&member, port)?).await? };
             let (members, readyz) = tokio::try_join!(member::list(&client), readyz(&client))?;
-            ensure!(
-                members.own.id == member.id,
-                "another master has its address"
-            );
+            ensure!(members.own.id == member.id, "another master has its address");
             Ok((members.own, readyz))
         };
         let report = tokio::time::timeout(TIMEOUT, report).await;
@@ -101,9 +86,9 @@ fn api_url(member: &Member, port: u16) -> Result<String> {
 /// Returns a table of the masters, with the progress of each one's store.
 pub(super) fn table(masters: &[Master]) -> Table {
     let mut table = Table::new();
-    table.load_preset(NOTHING).set_header([
-        "MASTER", "ROLE", "API", "REVISION", "TERM", "STORE", "VERSION", "SNAPSHOT",
-    ]);
+    table
+        .load_preset(NOTHING)
+        .set_header(["MASTER", "ROLE", "API", "REVISION", "TERM", "STORE", "VERSION", "SNAPSHOT"]);
     for master in masters {
         let Master { member, report } = master;
         let [revision, term, size, snapshot] = match report {
@@ -121,24 +106,13 @@ pub(super) fn table(masters: &[Master]) -> Table {
             Err(_) => ["<none>", "", "", ""].map(str::to_owned),
         };
         let version = member.version.as_deref().unwrap_or_default();
-        table.add_row([
-            &member.name,
-            member.role(),
-            member.api(),
-            &revision,
-            &term,
-            &size,
-            version,
-            &snapshot,
-        ]);
+        table.add_row([&member.name, member.role(), member.api(), &revision, &term, &size, version, &snapshot]);
     }
     table
 }
 
 pub(super) fn add_problems(masters: &[Master], problems: &mut Problems) {
-    masters
-        .iter()
-        .for_each(|master| master.add_problems(problems));
+    masters.iter().for_each(|master| master.add_problems(problems));
     super::backup::add_problems(masters, problems);
     for difference in differences(masters) {
         problems.add("masters", difference);
@@ -161,11 +135,7 @@ impl Master {
 
     pub(super) fn add_problems(&self, problems: &mut Problems) {
         let Member { id, name, .. } = &self.member;
-        let role = if self.member.witness {
-            "witness"
-        } else {
-            "master"
-        };
+        let role = if self.member.witness { "witness" } else { "master" };
         let who = format!("{role} {}", if name.is_empty() { id } else { name });
         if let Some(reported) = &self.member.problems {
             return reported.iter().for_each(|p| problems.add(&who, p));
@@ -184,8 +154,7 @@ impl Master {
         readyz.problems.iter().for_each(|p| problems.add(&who, p));
         if let Some(error) = own.snapshots.as_ref().and_then(|s| s.error.as_ref()) {
             let fix = "fix the cause; the snapshot is retried within five minutes";
-            let problem =
-                format!("snapshots: the last snapshot of {name} failed: {error}. Fix: {fix}");
+            let problem = format!("snapshots: the last snapshot of {name} failed: {error}. Fix: {fix}");
             problems.add(&who, problem);
         }
     }
@@ -199,10 +168,7 @@ mod tests {
                     [!]node-agent warning: it ended. Fix: wait\nreadyz check failed\n";
         assert_eq!(
             super::failed_checks(body),
-            [
-                "etcd: no quorum: 1 of 3. Fix: start them",
-                "node-agent: it ended. Fix: wait"
-            ]
+            ["etcd: no quorum: 1 of 3. Fix: start them", "node-agent: it ended. Fix: wait"]
         );
     }
 }

@@ -25,21 +25,10 @@ async fn list_with(client: &Client, parameters: &ListParams) -> Result<Vec<Node>
 
 pub fn table(nodes: &[Node]) -> Table {
     let mut table = Table::new();
-    table
-        .load_preset(NOTHING)
-        .set_header(["NODE", "STATUS", "ADDRESS", "VERSION"]);
+    table.load_preset(NOTHING).set_header(["NODE", "STATUS", "ADDRESS", "VERSION"]);
     for node in nodes {
         let (name, address, version) = facts(node);
-        table.add_row([
-            name,
-            if is_node_ready(node) {
-                "Ready"
-            } else {
-                "NotReady"
-            },
-            address,
-            version,
-        ]);
+        table.add_row([name, if is_node_ready(node) { "Ready" } else { "NotReady" }, address, version]);
     }
     table
 }
@@ -63,11 +52,7 @@ fn facts(node: &Node) -> (&str, &str, &str) {
 
 /// Adds the problems that the Nodes' conditions show to `problems`. It skips each node for whose name `reported` returns true. Such a node
 /// has reported its problems itself, and that report is more recent than its conditions.
-pub(super) fn add_problems(
-    nodes: &[Node],
-    reported: impl Fn(&str) -> bool,
-    problems: &mut Problems,
-) {
+pub(super) fn add_problems(nodes: &[Node], reported: impl Fn(&str) -> bool, problems: &mut Problems) {
     for node in nodes {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let found = ui::node_problems(&serde_json::json!(node));

@@ -25,44 +25,25 @@ impl Status {
             parts.push([&[summary], &redundancy.notes[..]].concat().join("\n"));
         }
         if let Some(nodes) = &self.nodes {
-            let title = if self.api.ready {
-                ""
-            } else {
-                "Nodes as this master last saw them:\n"
-            };
+            let title = if self.api.ready { "" } else { "Nodes as this master last saw them:\n" };
             parts.push(format!("{title}{}", nodes::table(nodes)));
         }
-        parts.extend(
-            self.certificates
-                .iter()
-                .map(|all| certificate::table(all).to_string()),
-        );
+        parts.extend(self.certificates.iter().map(|all| certificate::table(all).to_string()));
         let versions = self.kubernetes_versions();
         parts.extend(versions.map(|(version, next)| summary(version, next.is_none())));
         parts.extend((!self.workloads.is_empty()).then(|| self.workload_table()));
         let held = self.held_back.iter().flatten();
         let held = held.map(|held| {
-            format!(
-                "{} of {}: {}. To delete it:\n  {}",
-                held.object, held.file, held.reason, held.command
-            )
+            format!("{} of {}: {}. To delete it:\n  {}", held.object, held.file, held.reason, held.command)
         });
-        let problems = self
-            .problems
-            .0
-            .iter()
-            .map(|(source, message)| format!("{source}: {message}"));
-        for (title, lines) in [
-            ("NOT PRUNED\n", held.collect()),
-            ("", self.notes.clone()),
-            ("PROBLEMS\n", problems.collect()),
-        ] {
+        let problems = self.problems.0.iter().map(|(source, message)| format!("{source}: {message}"));
+        for (title, lines) in
+            [("NOT PRUNED\n", held.collect()), ("", self.notes.clone()), ("PROBLEMS\n", problems.collect())]
+        {
             parts.extend((!lines.is_empty()).then(|| format!("{title}{}", lines.join("\n"))));
         }
         // Users' text must not steer the terminal.
-        parts
-            .join("\n\n")
-            .replace(|c: char| c.is_control() && c != '\n', " ")
+        parts.join("\n\n").replace(|c: char| c.is_control() && c != '\n', " ")
     }
 
     /// Returns the cluster's version of Kubernetes, and the one that it can be raised to.
@@ -73,9 +54,7 @@ impl Status {
 
     fn workload_table(&self) -> String {
         let mut table = Table::new();
-        table
-            .load_preset(NOTHING)
-            .set_header(["WORKLOAD", "READY", "WHY"]);
+        table.load_preset(NOTHING).set_header(["WORKLOAD", "READY", "WHY"]);
         for row in self.workloads.iter().take(MAX_SHOWN) {
             let name = format!("{} {}/{}", row.kind, row.namespace, row.name);
             table.add_row([&name, row.text("ready"), &row.why.replace('\n', " ")]);
@@ -88,11 +67,7 @@ impl Status {
 
     /// Returns the status as JSON, with the fields that docs/troubleshooting.md lists. A part that could not be read is null.
     pub fn json(&self) -> Value {
-        let problems = self
-            .problems
-            .0
-            .iter()
-            .map(|(source, message)| json!({"source": source, "message": message}));
+        let problems = self.problems.0.iter().map(|(source, message)| json!({"source": source, "message": message}));
         let workloads = self.workloads.iter().map(|row| {
             json!({"kind": row.kind, "namespace": row.namespace, "name": row.name, "status": row.status, "message": row.why})
         });
@@ -102,9 +77,9 @@ impl Status {
         let redundancy = self.redundancy.as_ref().map(|view| {
             json!({"voters": view.voters, "healthyVoters": view.healthy_voters, "failureTolerance": view.failure_tolerance(), "notes": view.notes})
         });
-        let kubernetes = self.kubernetes_versions().map(|(version, next)| {
-            json!({"version": version, "endOfLife": version.end_of_life(), "available": next})
-        });
+        let kubernetes = self
+            .kubernetes_versions()
+            .map(|(version, next)| json!({"version": version, "endOfLife": version.end_of_life(), "available": next}));
         json!({
             "healthy": self.problems.0.is_empty(),
             "api": self.api,
@@ -123,10 +98,7 @@ impl Status {
 }
 
 fn master(master: &Master) -> Value {
-    let (member, own) = (
-        &master.member,
-        master.report.as_ref().ok().map(|(own, _)| own),
-    );
+    let (member, own) = (&master.member, master.report.as_ref().ok().map(|(own, _)| own));
     json!({
         "name": member.name,
         "id": member.id,
@@ -143,9 +115,7 @@ fn master(master: &Master) -> Value {
 
 fn issuing(all: &[Issuing]) -> Value {
     let one = |one: &Issuing| {
-        let expires = one
-            .not_after
-            .and_then(|end| Timestamp::from_second(end).ok());
+        let expires = one.not_after.and_then(|end| Timestamp::from_second(end).ok());
         json!({"id": one.id, "state": one.state, "expires": expires})
     };
     all.iter().map(one).collect()

@@ -16,8 +16,7 @@ pub(super) fn of(masters: &[Master]) -> Option<Redundancy> {
     // A machine that does not respond at all is reported already.
     for down in masters.iter().filter(|master| !master.is_up()) {
         let name = format!(" {}", down.member.name);
-        best.problems
-            .retain(|(who, problem)| problem.check != PEER || !who.ends_with(&name));
+        best.problems.retain(|(who, problem)| problem.check != PEER || !who.ends_with(&name));
     }
     Some(best)
 }

@@ -16,11 +16,7 @@ use crate::errors::is_forbidden;
 /// The remaining lifetime below which a certificate is flagged as expiring. Certificates are normally renewed long before that.
 const EXPIRES_SOON: SignedDuration = SignedDuration::from_hours(30 * 24);
 
-pub async fn all(
-    cluster: &ClusterAccess,
-    connection: &Connection,
-    namespace: Option<&str>,
-) -> Vec<Row> {
+pub async fn all(cluster: &ClusterAccess, connection: &Connection, namespace: Option<&str>) -> Vec<Row> {
     let client = &connection.client;
     let (version, masters, certificates) = tokio::join!(
         in_time(async { Ok(client.apiserver_version().await?) }),
@@ -31,27 +27,17 @@ pub async fn all(
         .with("scope", namespace)
         .with("warning", masters.as_deref().ok().and_then(down));
     let mut rows = vec![match version {
-        Ok(version) => api
-            .status(Level::Ok, "Reachable")
-            .with("version", version.git_version),
-        Err(error) => api
-            .status(Level::Error, "Unreachable")
-            .why(error.root_cause().to_string()),
+        Ok(version) => api.status(Level::Ok, "Reachable").with("version", version.git_version),
+        Err(error) => api.status(Level::Error, "Unreachable").why(error.root_cause().to_string()),
     }];
-    let differences = masters
-        .as_deref()
-        .map(masters::differences)
-        .unwrap_or_default();
+    let differences = masters.as_deref().map(masters::differences).unwrap_or_default();
     if !differences.is_empty() {
         let settings = Row::new("Settings", "masters").status(Level::Warning, "Differ");
         rows.push(settings.why(differences.join("\n")));
     }
     let redundancy = masters.as_deref().ok().and_then(super::redundancy::of);
     if let Some(view) = redundancy.filter(|view| !view.problems.is_empty()) {
-        let lines = view
-            .problems
-            .iter()
-            .map(|(who, problem)| format!("{who}: {problem}"));
+        let lines = view.problems.iter().map(|(who, problem)| format!("{who}: {problem}"));
         let row = Row::new("Redundancy", "masters").status(Level::Warning, "Reduced");
         rows.push(row.why(Vec::from_iter(lines).join("\n")));
     }
@@ -82,21 +68,13 @@ fn of_master(master: &Master) -> Vec<Row> {
     let Master { member, report, .. } = master;
     let mut problems = Problems::default();
     master.add_problems(&mut problems);
-    let problems: Vec<_> = problems
-        .0
-        .iter()
-        .map(|(_, problem)| problem.as_str())
-        .collect();
+    let problems: Vec<_> = problems.0.iter().map(|(_, problem)| problem.as_str()).collect();
     let level = match report {
         _ if problems.is_empty() => Level::Ok,
         Ok((_, readyz)) if readyz.is_ready => Level::Warning,
         _ => Level::Error,
     };
-    let name = if member.name.is_empty() {
-        &member.id
-    } else {
-        &member.name
-    };
+    let name = if member.name.is_empty() { &member.id } else { &member.name };
     let row = Row::new("Master", name)
         .status(level, member.role())
         .why(problems.join("\n"))
@@ -105,16 +83,10 @@ fn of_master(master: &Master) -> Vec<Row> {
     let Ok((own, _)) = report else {
         return vec![row];
     };
-    let row = row
-        .with("revision", own.revision)
-        .with("term", own.raft_term)
-        .with("bytes", own.db_size_bytes);
+    let row = row.with("revision", own.revision).with("term", own.raft_term).with("bytes", own.db_size_bytes);
     let snapshot = Row::new("Snapshot", name);
     match &own.snapshots {
-        Some(report) => vec![
-            row,
-            last_snapshot(snapshot, report.last_good, report.error.as_deref()),
-        ],
+        Some(report) => vec![row, last_snapshot(snapshot, report.last_good, report.error.as_deref())],
         None => vec![row, snapshot.status(Level::Idle, "Off")],
     }
 }
@@ -130,17 +102,9 @@ fn last_snapshot(row: Row, taken: Option<Timestamp>, error: Option<&str>) -> Row
 
 /// Returns the rows for the cluster's CAs, and for the certificate files of the responding master.
 async fn certificates(client: &Client) -> Result<Vec<Row>> {
-    let status: Value = client
-        .request(http::Request::get(CERTIFICATES_PATH).body(Vec::new())?)
-        .await?;
-    let authorities = status
-        .list(&["authorities"])
-        .iter()
-        .map(|ca| (format!("CA {}", ca.text(&["id"])), ca));
-    let files = status
-        .list(&["files"])
-        .iter()
-        .map(|file| (file.text(&["name"]).to_owned(), file));
+    let status: Value = client.request(http::Request::get(CERTIFICATES_PATH).body(Vec::new())?).await?;
+    let authorities = status.list(&["authorities"]).iter().map(|ca| (format!("CA {}", ca.text(&["id"])), ca));
+    let files = status.list(&["files"]).iter().map(|file| (file.text(&["name"]).to_owned(), file));
     let rows = authorities.chain(files).filter_map(|(name, certificate)| {
         let end = Timestamp::from_second(certificate.number(&["notAfter"])?).ok()?;
         let row = Row::new("Certificate", name).with("expires", end.to_string());

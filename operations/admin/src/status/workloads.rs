@@ -18,27 +18,17 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn add(status: &mut Status, client: &Client) {
     let sources = Sources::new(client.clone(), None).await;
-    if tokio::time::timeout(TIMEOUT, sources.read_failing(MAX_SHOWN))
-        .await
-        .is_err()
-    {
-        status
-            .notes
-            .push("Not all workloads were listed in time; see `xebec ui`.".into());
+    if tokio::time::timeout(TIMEOUT, sources.read_failing(MAX_SHOWN)).await.is_err() {
+        status.notes.push("Not all workloads were listed in time; see `xebec ui`.".into());
     }
     status.workloads = sources.failing();
 }
 
 /// Returns the add-on objects that were removed from their manifest but have not been pruned.
 pub async fn held_back(client: &Client) -> Result<Vec<HeldBack>> {
-    let of_addons = ListParams::default()
-        .fields(&format!("type={}", addons::SECRET_TYPE))
-        .match_any();
+    let of_addons = ListParams::default().fields(&format!("type={}", addons::SECRET_TYPE)).match_any();
     let mut held = Vec::new();
-    for secret in Api::<Secret>::namespaced(client.clone(), "kube-system")
-        .list(&of_addons)
-        .await?
-    {
+    for secret in Api::<Secret>::namespaced(client.clone(), "kube-system").list(&of_addons).await? {
         held.extend(addons::held_back(&serde_json::to_vec(&secret)?));
     }
     Ok(held)

@@ -31,14 +31,11 @@ impl Configuration<'_> {
     /// Translates the merged configuration files into flags, with one result for each configuration key. A result has the names of the
     /// files that set the key and the flags that the key translates to. It is an error if the key's value has the wrong form.
     pub(crate) fn flags_by_key(self, command: &Flags) -> Result<Vec<Result<Key>>> {
-        let flags = self
-            .entries(command)?
-            .into_iter()
-            .map(|(name, (source, value))| {
-                let flags = flags_of([(name, value)].into_iter().collect(), command);
-                let flags = flags.with_context(|| format!("in the configuration file {source}"))?;
-                Ok((source, flags))
-            });
+        let flags = self.entries(command)?.into_iter().map(|(name, (source, value))| {
+            let flags = flags_of([(name, value)].into_iter().collect(), command);
+            let flags = flags.with_context(|| format!("in the configuration file {source}"))?;
+            Ok((source, flags))
+        });
         Ok(flags.collect())
     }
 
@@ -49,10 +46,9 @@ impl Configuration<'_> {
             for (key, value) in read(&file, command)? {
                 let (name, file) = (key.trim_end_matches('+'), file.display());
                 let entry = match entries.remove(name).filter(|_| name != key) {
-                    Some((files, earlier)) => (
-                        format!("{files} or {file}"),
-                        [earlier, value].into_iter().flat_map(items).collect(),
-                    ),
+                    Some((files, earlier)) => {
+                        (format!("{files} or {file}"), [earlier, value].into_iter().flat_map(items).collect())
+                    }
                     None => (file.to_string(), value),
                 };
                 entries.insert(name.to_owned(), entry);
@@ -69,18 +65,13 @@ impl Configuration<'_> {
         };
         let mut folder = file.as_os_str().to_owned();
         folder.push(".d");
-        let listed = std::fs::read_dir(&folder)
-            .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+        let listed = std::fs::read_dir(&folder).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
         let mut files: Vec<PathBuf> = match listed {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             listed => listed.with_context(|| format!("cannot read {}", folder.display()))?,
         };
         files.retain(|file| {
-            let name = file
-                .file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .to_lowercase();
+            let name = file.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
             !name.starts_with('.') && (name.ends_with(".yaml") || name.ends_with(".yml"))
         });
         files.sort();

@@ -33,9 +33,7 @@ impl FromStr for FeatureGate {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let (name, on) = text
-            .split_once('=')
-            .ok_or_else(|| anyhow::anyhow!("missing bool value for {text}"))?;
+        let (name, on) = text.split_once('=').ok_or_else(|| anyhow::anyhow!("missing bool value for {text}"))?;
         let known = GATES.iter().find(|known| **known == name.trim());
         Ok(Self {
             name: known.ok_or_else(|| anyhow::anyhow!("unrecognized feature gate: {name}"))?,
@@ -51,9 +49,7 @@ pub fn initial_corrupt_check(gates: &[FeatureGate]) -> bool {
         let mut named = gates.iter().rev().filter(move |gate| gate.name == name);
         named.next().map(|gate| gate.on)
     };
-    named(INITIAL_CORRUPT_CHECK)
-        .or_else(|| named(ALL_ALPHA))
-        .unwrap_or(false)
+    named(INITIAL_CORRUPT_CHECK).or_else(|| named(ALL_ALPHA)).unwrap_or(false)
 }
 
 #[cfg(test)]
@@ -63,11 +59,8 @@ mod tests {
     #[test]
     fn etcd_feature_gates_flag_is_parsed_as_etcd_parses_it() {
         let check = |text: &str, expect: Result<bool, &str>| {
-            let gates: anyhow::Result<Vec<FeatureGate>> =
-                text.split(',').map(FeatureGate::from_str).collect();
-            let found = gates
-                .map(|gates| initial_corrupt_check(&gates))
-                .map_err(|error| error.to_string());
+            let gates: anyhow::Result<Vec<FeatureGate>> = text.split(',').map(FeatureGate::from_str).collect();
+            let found = gates.map(|gates| initial_corrupt_check(&gates)).map_err(|error| error.to_string());
             assert_eq!(found, expect.map_err(str::to_owned), "{text}");
         };
         check("InitialCorruptCheck=true", Ok(true));

@@ -52,8 +52,7 @@ pub struct Entry {
 
 /// Returns the entries of etcd's configuration file in their order. Keys without a value are omitted.
 pub fn read(path: &Path, flags: &Flags) -> Result<Vec<Entry>> {
-    entries(config_file::read(path, flags)?)
-        .with_context(|| format!("in the configuration file {}", path.display()))
+    entries(config_file::read(path, flags)?).with_context(|| format!("in the configuration file {}", path.display()))
 }
 
 fn entries(document: Map<String, Value>) -> Result<Vec<Entry>> {
@@ -69,9 +68,7 @@ fn entries(document: Map<String, Value>) -> Result<Vec<Entry>> {
             _ => bail!("{name}: expected `name: value` lines"),
         };
         for (member, value) in members {
-            let row = SECTIONS
-                .iter()
-                .find(|(section, key, _)| *section == name && *key == member);
+            let row = SECTIONS.iter().find(|(section, key, _)| *section == name && *key == member);
             let flag = row.map(|(.., flag)| (*flag).to_owned());
             found.extend(entry(flag.unwrap_or(format!("{name}.{member}")), value)?);
         }
@@ -91,11 +88,7 @@ fn entry(name: String, value: Value) -> Result<Option<Entry>> {
     let Some(value) = text else {
         bail!("{name}: expected a value or a list of values");
     };
-    Ok((!value.is_empty()).then_some(Entry {
-        name,
-        value,
-        number,
-    }))
+    Ok((!value.is_empty()).then_some(Entry { name, value, number }))
 }
 
 fn scalar(value: Value) -> Option<String> {
@@ -137,28 +130,17 @@ mod tests {
             "peer-cert-file=c peer-cert-allowed-cn=a,b",
         );
         check("peer-transport-security:\n", "");
-        check(
-            "log-outputs: [stderr]\nmax-wals: 5\n",
-            "log-outputs=stderr max-wals=5",
-        );
-        check(
-            "peer-transport-security: {nothing: 1}",
-            "peer-transport-security.nothing=1",
-        );
+        check("log-outputs: [stderr]\nmax-wals: 5\n", "log-outputs=stderr max-wals=5");
+        check("peer-transport-security: {nothing: 1}", "peer-transport-security.nothing=1");
         check("name: {a: b}", "name: expected a value or a list of values");
-        check(
-            "socket-options: true",
-            "socket-options: expected `name: value` lines",
-        );
+        check("socket-options: true", "socket-options: expected `name: value` lines");
         check("- a", "expected `flag: value` lines");
     }
 
     #[test]
     fn numeric_values_in_etcds_file_are_marked_as_numbers() {
         let check = |text: &str, expect: bool| {
-            let entries = config_file::parse(text, &Flags::default())
-                .and_then(entries)
-                .unwrap();
+            let entries = config_file::parse(text, &Flags::default()).and_then(entries).unwrap();
             assert_eq!(entries[0].number, expect, "{text}");
         };
         check("watch-progress-notify-interval: 5000000000", true);

@@ -56,14 +56,7 @@ pub fn find(name: &str) -> Option<&'static Row> {
 }
 
 const fn row(name: &'static str, takes: Argument, then: Handling, why: &'static str) -> Row {
-    Row {
-        name,
-        takes,
-        then,
-        usual: &[],
-        also_usual: None,
-        why,
-    }
+    Row { name, takes, then, usual: &[], also_usual: None, why }
 }
 
 const fn ignored(name: &'static str, takes: Argument, why: &'static str) -> Row {
@@ -73,17 +66,11 @@ const fn ignored(name: &'static str, takes: Argument, why: &'static str) -> Row 
 type Defaults = &'static [&'static str];
 
 const fn warned(name: &'static str, takes: Argument, usual: Defaults, why: &'static str) -> Row {
-    Row {
-        usual,
-        ..row(name, takes, Handling::Warned, why)
-    }
+    Row { usual, ..row(name, takes, Handling::Warned, why) }
 }
 
 const fn refused(name: &'static str, takes: Argument, usual: Defaults, why: &'static str) -> Row {
-    Row {
-        usual,
-        ..row(name, takes, Handling::Refused, why)
-    }
+    Row { usual, ..row(name, takes, Handling::Refused, why) }
 }
 
 const VALUE: Argument = Argument::Value;
@@ -93,15 +80,13 @@ const OFF: Defaults = &["false"];
 const ON: Defaults = &["true"];
 const STDERR: Defaults = &["", "default", "stderr"];
 
-const LOG_IS_CUT: &str =
-    "The Raft log is truncated automatically once its entries are in the state on disk.";
+const LOG_IS_CUT: &str = "The Raft log is truncated automatically once its entries are in the state on disk.";
 const OWN_DISK: &str = "The Raft log is stored in `--data-dir`: put that on the fast disk.";
 const NO_BBOLT: &str = "Tunes etcd's bbolt file: there is none, and nothing to defragment.";
 const NOT_LOCKED: &str = "Memory is not locked: disable swap on the store's machine instead.";
 const ALWAYS_ON: &str = "Always on.";
 const SYNCED: &str = "Acknowledged writes are always synced to disk.";
-const ONE_LEARNER: &str =
-    "A cluster has one learner at a time: promote it before the next is added.";
+const ONE_LEARNER: &str = "A cluster has one learner at a time: promote it before the next is added.";
 const CONNECTIONS: &str = "Keepalives are always on, with etcd's default intervals.";
 const ONE_PROCESS: &str = "A port is served by one process: stop the other one first.";
 const GATEWAY: &str = "The JSON gateway is always served, at the same port as gRPC.";
@@ -114,26 +99,21 @@ const OF_PROXY: &str = "Only used with a v2 proxy.";
 const ONE_FORMAT: &str = "The store chooses its data format by itself.";
 const NO_CALLS: &str = "The gateway makes no connection of its own.";
 const NO_LISTS: &str = "Revocation lists are not checked: use short-lived certificates.";
-const OWN_CA: &str =
-    "Every certificate from the trusted CA is accepted: use a dedicated CA for these clients.";
-const OWN_PEER_CA: &str =
-    "Every certificate from the peer CA is accepted: use a dedicated CA for the members.";
+const OWN_CA: &str = "Every certificate from the trusted CA is accepted: use a dedicated CA for these clients.";
+const OWN_PEER_CA: &str = "Every certificate from the peer CA is accepted: use a dedicated CA for the members.";
 const NO_AUTO_TLS: &str = "Create certificates, and pass them in `--cert-file` and `--key-file`.";
-const NO_PEER_AUTO_TLS: &str = "Create certificates, and pass them in `--peer-cert-file`, `--peer-key-file` and `--peer-trusted-ca-file`.";
+const NO_PEER_AUTO_TLS: &str =
+    "Create certificates, and pass them in `--peer-cert-file`, `--peer-key-file` and `--peer-trusted-ca-file`.";
 const OF_AUTO_TLS: &str = "Only used with certificates that etcd generates.";
-const ONE_IDENTITY: &str =
-    "`--peer-cert-file` and `--peer-key-file` are used as both server and client certificate.";
-const NO_NAMES: &str =
-    "The names in the certificates of connecting peers are not checked, only the CA.";
-const CIPHERS: &str =
-    "TLS 1.2 uses the six ECDHE suites with AES-GCM or ChaCha20: a list must include them all.";
+const ONE_IDENTITY: &str = "`--peer-cert-file` and `--peer-key-file` are used as both server and client certificate.";
+const NO_NAMES: &str = "The names in the certificates of connecting peers are not checked, only the CA.";
+const CIPHERS: &str = "TLS 1.2 uses the six ECDHE suites with AES-GCM or ChaCha20: a list must include them all.";
 const TLS_VERSIONS: &str = "Both TLS 1.2 and 1.3 are always served.";
 const NO_CORS: &str = "No CORS headers are sent.";
 const ANY_HOST: &str = "Every `Host` is accepted: use TLS.";
 const NO_PPROF: &str = "There is no Go runtime to profile: see `/metrics`.";
 const ALL_METRICS: &str = "All metrics are always exported.";
-const TO_STDERR: &str =
-    "Logs go to standard error, in `--log-format`: the service manager stores and rotates them.";
+const TO_STDERR: &str = "Logs go to standard error, in `--log-format`: the service manager stores and rotates them.";
 const NO_ZAP: &str = "See `--log-format`.";
 const LOG_LEVEL: &str = "Use `--log-level`, such as `--log-level=debug`.";
 const IN_METRICS: &str = "Slow requests show in `/metrics`.";
@@ -279,10 +259,9 @@ fn holds_all_suites(list: &str) -> bool {
     let listed = |suite: &&str| {
         let mut listed = list.split(',').map(str::trim);
         listed.any(|named| {
-            named.strip_suffix("POLY1305_SHA256").map_or_else(
-                || named == *suite,
-                |stem| suite.strip_suffix("POLY1305") == Some(stem),
-            )
+            named
+                .strip_suffix("POLY1305_SHA256")
+                .map_or_else(|| named == *suite, |stem| suite.strip_suffix("POLY1305") == Some(stem))
         })
     };
     SUITES.iter().all(listed)
@@ -311,16 +290,8 @@ mod tests {
         let all = SUITES.join(",");
         check("cipher-suites", "", None);
         check("cipher-suites", &all, None);
-        check(
-            "cipher-suites",
-            &all.replace("POLY1305", "POLY1305_SHA256"),
-            None,
-        );
-        check(
-            "cipher-suites",
-            &all.replace("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "x"),
-            Some(Handling::Refused),
-        );
+        check("cipher-suites", &all.replace("POLY1305", "POLY1305_SHA256"), None);
+        check("cipher-suites", &all.replace("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "x"), Some(Handling::Refused));
     }
 
     #[test]
@@ -350,24 +321,16 @@ mod tests {
             }
         }
         let lines = lines.iter();
-        lines
-            .map(|(names, rest)| format!("| {names} | {rest} |\n"))
-            .collect()
+        lines.map(|(names, rest)| format!("| {names} | {rest} |\n")).collect()
     }
 
     #[test]
     fn documented_list_of_unused_etcd_flags_matches_the_table_in_the_code() {
-        let page = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../docs/datastore/etcd-differences.md"
-        );
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/datastore/etcd-differences.md");
         let page = std::fs::read_to_string(page).unwrap();
         let shown = page.lines().filter(|line| line.starts_with("| --"));
         let shown: String = shown.map(|line| format!("{line}\n")).collect();
         let wanted = table();
-        assert_eq!(
-            shown, wanted,
-            "the rows of docs/datastore/etcd-differences.md should be:\n{wanted}"
-        );
+        assert_eq!(shown, wanted, "the rows of docs/datastore/etcd-differences.md should be:\n{wanted}");
     }
 }

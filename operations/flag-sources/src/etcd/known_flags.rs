@@ -20,11 +20,7 @@ impl Flag {
     fn of(flag: &crate::Flag) -> Self {
         Self {
             name: flag.name.clone(),
-            takes: if flag.takes == Takes::OptionalValue {
-                Argument::Bool
-            } else {
-                Argument::Value
-            },
+            takes: if flag.takes == Takes::OptionalValue { Argument::Bool } else { Argument::Value },
             is_time: flag.value_type == ValueType::Duration,
             has_default: flag.has_default,
         }
@@ -44,12 +40,7 @@ impl KnownFlags {
     pub fn of(own: Flags) -> Self {
         let mut flags = BTreeMap::new();
         for row in ROWS {
-            let flag = Flag {
-                name: row.name.to_owned(),
-                takes: row.takes,
-                is_time: false,
-                has_default: false,
-            };
+            let flag = Flag { name: row.name.to_owned(), takes: row.takes, is_time: false, has_default: false };
             flags.insert(row.name.to_owned(), flag);
         }
         for flag in &own.0 {

@@ -77,10 +77,7 @@ impl Line {
         let (variables, unknown, file) = variables(known, environment)?;
         let given = |name| value_of(&flags, name).map(PathBuf::from);
         if let Some(file) = given(CONFIG_FILE).or(file) {
-            ensure!(
-                given(CONFIG).is_none(),
-                "--config and --config-file are mutually exclusive"
-            );
+            ensure!(given(CONFIG).is_none(), "--config and --config-file are mutually exclusive");
             line.only_file(known, &file)?;
             line.say_what_is_ignored(&file, flags.iter().chain(&variables));
         } else {
@@ -128,9 +125,7 @@ impl Line {
             let value = match (value, flag.takes) {
                 (Some(value), _) => value,
                 (None, Argument::Bool) => "true".to_owned(),
-                (None, Argument::Value) => arguments
-                    .next()
-                    .with_context(|| format!("--{name} needs a value"))?,
+                (None, Argument::Value) => arguments.next().with_context(|| format!("--{name} needs a value"))?,
             };
             flags.push(setting(flag, value, Source::Flag));
         }
@@ -178,12 +173,7 @@ impl Line {
     /// Removes the settings for etcd flags that the store does not use. Depending on its row in the flag table, each such setting produces
     /// a notice or an error.
     fn evaluate(&mut self) -> Result<()> {
-        for Setting {
-            name,
-            value,
-            source,
-        } in &mut self.settings
-        {
+        for Setting { name, value, source } in &mut self.settings {
             let Some(row) = flags::find(name) else {
                 continue;
             };
@@ -196,15 +186,11 @@ impl Line {
                     self.notices.warnings.push(warning);
                 }
                 Some(Handling::Refused) => {
-                    bail!(
-                        "--{name}={value}, from {source}, is not supported: {}",
-                        row.why
-                    )
+                    bail!("--{name}={value}, from {source}, is not supported: {}", row.why)
                 }
             }
         }
-        self.settings
-            .retain(|setting| flags::find(&setting.name).is_none());
+        self.settings.retain(|setting| flags::find(&setting.name).is_none());
         Ok(())
     }
 
@@ -229,11 +215,7 @@ impl Line {
 }
 
 fn setting(flag: &Flag, value: String, source: Source) -> Setting {
-    Setting {
-        name: flag.name.clone(),
-        value,
-        source,
-    }
+    Setting { name: flag.name.clone(), value, source }
 }
 
 fn value_of<'a>(settings: &'a [Setting], name: &str) -> Option<&'a str> {
@@ -265,10 +247,7 @@ fn text_of(arguments: impl IntoIterator<Item = OsString>) -> Result<Vec<String>>
 /// one of them names.
 type Variables = (Vec<Setting>, Vec<String>, Option<PathBuf>);
 
-fn variables(
-    known: &KnownFlags,
-    environment: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Result<Variables> {
+fn variables(known: &KnownFlags, environment: impl IntoIterator<Item = (OsString, OsString)>) -> Result<Variables> {
     let of_etcd = |(name, value): (OsString, OsString)| {
         let name = name.into_string().ok()?;
         let flag = name.strip_prefix(PREFIX)?.to_owned();
@@ -279,9 +258,7 @@ fn variables(
     found.sort();
     let (mut settings, mut warnings, mut file) = (Vec::new(), Vec::new(), None);
     for (variable, flag, value) in found {
-        let value = value
-            .into_string()
-            .map_err(|_| anyhow::anyhow!("{variable} is not UTF-8"))?;
+        let value = value.into_string().map_err(|_| anyhow::anyhow!("{variable} is not UTF-8"))?;
         let name = flag.to_lowercase().replace('_', "-");
         let is_flag = flag == flag.to_uppercase() && name != CONFIG;
         match known.find(&name).filter(|_| is_flag) {
@@ -303,11 +280,7 @@ fn settings_of_file(known: &KnownFlags, path: &Path) -> Result<(Vec<Setting>, Ve
             unknown.push(entry.name);
             continue;
         };
-        let value = if flag.is_time && entry.number {
-            format!("{}ns", entry.value)
-        } else {
-            entry.value
-        };
+        let value = if flag.is_time && entry.number { format!("{}ns", entry.value) } else { entry.value };
         settings.retain(|known: &Setting| known.name != flag.name);
         settings.push(setting(flag, value, Source::File(path.to_owned())));
     }

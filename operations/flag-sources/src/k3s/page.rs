@@ -43,22 +43,13 @@ fn listed(rows: &[Row]) -> &[Row] {
 #[test]
 fn tables_in_the_k3s_documentation_match_those_generated_from_the_code() {
     let file = expect_test::expect_file!["../../../../docs/k3s.md"];
-    let mut page = file
-        .data()
-        .split_inclusive(MARKER)
-        .next()
-        .unwrap()
-        .to_owned();
+    let mut page = file.data().split_inclusive(MARKER).next().unwrap().to_owned();
     page += "\n## Commands\n\n| k3s | Xebec |\n|---|---|\n";
     page.extend(COMMANDS.map(|(command, instead)| format!("| `k3s {command}` | `{instead}` |\n")));
     page += &table("## Flags and variables", FLAGS, "--");
     for (words, effect) in FLAGS {
         if let Effect::Component(rows) = effect {
-            page += &table(
-                &format!("### --{}", words.split(' ').next().unwrap()),
-                listed(rows),
-                "",
-            );
+            page += &table(&format!("### --{}", words.split(' ').next().unwrap()), listed(rows), "");
         }
     }
     page += &table("### In all of these", listed(ANY_COMPONENT), "");

@@ -1,9 +1,6 @@
 //! The meaning of each k3s setting in Xebec. The tables of docs/k3s.md are generated from it.
 
-use Effect::{
-    Address, Component, FeatureGates, Needless, Refused, Renamed, RuntimeConfig, Same, Sets,
-    TokenFile,
-};
+use Effect::{Address, Component, FeatureGates, Needless, Refused, Renamed, RuntimeConfig, Same, Sets, TokenFile};
 
 #[derive(Clone, Copy)]
 pub enum Effect {
@@ -35,7 +32,8 @@ pub enum Effect {
 /// `K3S_…` are aliases of the row's first pattern. The first matching row applies.
 pub type Row = (&'static str, Effect);
 
-const WHOLE_MASTER: &str = "every master runs the whole control plane; remove it, or use `xebec witness` for a machine that only votes";
+const WHOLE_MASTER: &str =
+    "every master runs the whole control plane; remove it, or use `xebec witness` for a machine that only votes";
 const MASTERS_METRICS: &str = "the metrics are served at the API's --bind-address";
 const LOGGING: &str = "logs go to standard error, as detailed as --log-level says";
 const TUNING: &str = "Xebec does not need this tuning";
@@ -271,10 +269,7 @@ pub const NO_SUCH_SETTING: &str = "Xebec has no such setting; remove it";
 
 /// The k3s subcommands that Xebec does not have under the same name, each with the command to run instead.
 pub const COMMANDS: [(&str, &str); 3] = [
-    (
-        "kubectl",
-        "kubectl --kubeconfig /var/lib/xebec/server/admin.kubeconfig",
-    ),
+    ("kubectl", "kubectl --kubeconfig /var/lib/xebec/server/admin.kubeconfig"),
     ("etcd-snapshot", "xebec snapshot"),
     ("check-config", "xebec check"),
 ];
@@ -285,19 +280,13 @@ pub fn effect(rows: &[Row], name: &str, value: &str) -> Option<Effect> {
     let matches = |word: &str| match (word.split_once('='), word.strip_suffix('*')) {
         (Some(pair), _) => pair == (name, value),
         (_, Some(prefix)) => name.starts_with(prefix),
-        _ => word
-            .strip_prefix('*')
-            .map_or(word == name, |suffix| name.ends_with(suffix)),
+        _ => word.strip_prefix('*').map_or(word == name, |suffix| name.ends_with(suffix)),
     };
-    rows.iter()
-        .find(|(words, _)| words.split(' ').any(matches))
-        .map(|(_, effect)| *effect)
+    rows.iter().find(|(words, _)| words.split(' ').any(matches)).map(|(_, effect)| *effect)
 }
 
 /// Returns the long name of the k3s setting that a short flag or an environment variable stands for.
 pub fn long_name(alias: &str) -> Option<&'static str> {
-    let (words, _) = FLAGS
-        .iter()
-        .find(|(words, _)| words.split(' ').any(|word| word == alias))?;
+    let (words, _) = FLAGS.iter().find(|(words, _)| words.split(' ').any(|word| word == alias))?;
     words.split(' ').next()
 }

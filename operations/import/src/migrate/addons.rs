@@ -42,21 +42,10 @@ const ADDONS: [(Addon, &str); 5] = [
 pub async fn run(args: Options, names: &[Addon], client: kube::Client) -> Result<()> {
     let api = Api(client);
     let (mut plans, mut blocked) = (Vec::new(), Vec::new());
-    for (addon, name) in ADDONS
-        .into_iter()
-        .filter(|(addon, _)| names.is_empty() || names.contains(addon))
-    {
+    for (addon, name) in ADDONS.into_iter().filter(|(addon, _)| names.is_empty() || names.contains(addon)) {
         let plan = survey::plan(&api, addon).await?;
-        let unsupported = plan
-            .unsupported
-            .iter()
-            .map(|what| format!("not supported: {what}"));
-        let lines = plan
-            .actions
-            .iter()
-            .map(ToString::to_string)
-            .chain(plan.notes.clone())
-            .chain(unsupported);
+        let unsupported = plan.unsupported.iter().map(|what| format!("not supported: {what}"));
+        let lines = plan.actions.iter().map(ToString::to_string).chain(plan.notes.clone()).chain(unsupported);
         section(name, &Vec::from_iter(lines));
         blocked.extend((!args.skip_unsupported && !plan.unsupported.is_empty()).then_some(name));
         plans.extend((!plan.actions.is_empty()).then_some((name, plan)));
@@ -66,12 +55,7 @@ pub async fn run(args: Options, names: &[Addon], client: kube::Client) -> Result
         return Ok(());
     }
     let nodes = api.list("/api/v1/nodes").await?;
-    let waiting = Vec::from_iter(
-        nodes
-            .iter()
-            .filter(|node| !runs_xebec(node))
-            .map(|node| node.name()),
-    );
+    let waiting = Vec::from_iter(nodes.iter().filter(|node| !runs_xebec(node)).map(|node| node.name()));
     ensure!(
         waiting.is_empty(),
         "nothing was changed, because these nodes do not run Xebec or are not Ready: {}",
@@ -92,9 +76,7 @@ pub async fn run(args: Options, names: &[Addon], client: kube::Client) -> Result
         for action in &plan.actions {
             let done = action.perform(&api).await;
             done.with_context(|| {
-                format!(
-                    "{name} is not retired yet, and this command can be run again: cannot {action}"
-                )
+                format!("{name} is not retired yet, and this command can be run again: cannot {action}")
             })?;
         }
         println!("Retired {name}; its old objects are saved in {file}.");
@@ -103,10 +85,8 @@ pub async fn run(args: Options, names: &[Addon], client: kube::Client) -> Result
 }
 
 fn runs_xebec(node: &Value) -> bool {
-    let is_ready =
-        |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
-    node.annotation("xebec.io/node-key").is_some()
-        && node.list(&["status", "conditions"]).iter().any(is_ready)
+    let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
+    node.annotation("xebec.io/node-key").is_some() && node.list(&["status", "conditions"]).iter().any(is_ready)
 }
 
 /// Saves a backup of the old add-ons' `objects` to `file`. Objects that an earlier run has saved there are kept, because they date from
@@ -114,19 +94,12 @@ fn runs_xebec(node: &Value) -> bool {
 fn save(file: &Path, mut objects: Vec<Value>) -> Result<()> {
     for object in &mut objects {
         object.remove_field(&["status"]);
-        for field in [
-            "uid",
-            "resourceVersion",
-            "managedFields",
-            "creationTimestamp",
-            "generation",
-        ] {
+        for field in ["uid", "resourceVersion", "managedFields", "creationTimestamp", "generation"] {
             object.remove_field(&["metadata", field]);
         }
     }
     if file.exists() {
-        let earlier: Value =
-            serde_json::from_str(&read(file)?).with_context(|| format!("in {}", file.display()))?;
+        let earlier: Value = serde_json::from_str(&read(file)?).with_context(|| format!("in {}", file.display()))?;
         let earlier = earlier.list(&["items"]);
         objects.retain(|object| earlier.iter().all(|saved| id(saved) != id(object)));
         objects.extend_from_slice(earlier);
@@ -148,14 +121,10 @@ mod tests {
     fn saving_retired_addon_objects_again_adds_new_ones_and_keeps_the_earlier_copies() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("retired.json");
-        let object =
-            |kind: &str, run: u8| json!({"kind": kind, "metadata": {"name": "a"}, "spec": run});
+        let object = |kind: &str, run: u8| json!({"kind": kind, "metadata": {"name": "a"}, "spec": run});
         save(&file, vec![object("Service", 1)]).unwrap();
         save(&file, vec![object("Service", 2), object("Deployment", 2)]).unwrap();
         let saved: Value = serde_json::from_str(&read(&file).unwrap()).unwrap();
-        assert_eq!(
-            saved["items"],
-            json!([object("Deployment", 2), object("Service", 1)])
-        );
+        assert_eq!(saved["items"], json!([object("Deployment", 2), object("Service", 1)]));
     }
 }

@@ -22,16 +22,8 @@ const NODE_ID: &str = "/etc/rancher/node/id";
 const CREDENTIAL_PROVIDERS: &str = "/var/lib/rancher/credentialprovider";
 /// The names of the manifests that k3s writes itself. They are not copied as add-ons, because their objects are imported, and a copied
 /// manifest would recreate those objects after the old add-on has been removed.
-const PACKAGED: [&str; 8] = [
-    "ccm",
-    "coredns",
-    "gateway-api-crd",
-    "local-storage",
-    "metrics-server",
-    "rolebindings",
-    "runtimes",
-    "traefik",
-];
+const PACKAGED: [&str; 8] =
+    ["ccm", "coredns", "gateway-api-crd", "local-storage", "metrics-server", "rolebindings", "runtimes", "traefik"];
 /// The names of the files that k3s itself generates in the kubelet's drop-in configuration directory.
 const GENERATED: [&str; 2] = ["00-k3s-defaults.conf", "10-cli-config.conf"];
 
@@ -40,16 +32,9 @@ struct Settings(Vec<(String, String)>);
 
 impl Settings {
     fn read(unit: &Unit, command: &Flags) -> Result<Self> {
-        let variables = unit
-            .environment
-            .iter()
-            .filter(|(name, value)| name.starts_with("K3S_") && !value.is_empty());
+        let variables = unit.environment.iter().filter(|(name, value)| name.starts_with("K3S_") && !value.is_empty());
         let variables = Vec::from_iter(variables.filter_map(|(name, value)| {
-            let name = if name == "K3S_DATA_DIR" {
-                "data-dir"
-            } else {
-                long_name(name)?
-            };
+            let name = if name == "K3S_DATA_DIR" { "data-dir" } else { long_name(name)? };
             Some((name.to_owned(), value.clone()))
         }));
         let mut line = flags(&unit.command);
@@ -58,28 +43,16 @@ impl Settings {
                 *name = long.to_owned();
             }
         }
-        let file = PathBuf::from(
-            Self([&*variables, &*line].concat())
-                .last("config")
-                .unwrap_or(CONFIG),
-        );
+        let file = PathBuf::from(Self([&*variables, &*line].concat()).last("config").unwrap_or(CONFIG));
         let (configuration, mut written) = (Configuration::WithDropIns(&file), Vec::new());
         if configuration.files()?.iter().all(|file| file.exists()) {
-            written.extend(
-                configuration
-                    .flags(command)?
-                    .into_iter()
-                    .flat_map(|(_, words)| flags(&words)),
-            );
+            written.extend(configuration.flags(command)?.into_iter().flat_map(|(_, words)| flags(&words)));
         }
         Ok(Self([variables, written, line].concat()))
     }
 
     fn all<'a>(&'a self, name: &'a str) -> impl DoubleEndedIterator<Item = &'a str> {
-        self.0
-            .iter()
-            .filter(move |(known, _)| known == name)
-            .map(|(_, value)| value.as_str())
+        self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
     fn last<'a>(&'a self, name: &'a str) -> Option<&'a str> {
@@ -87,23 +60,13 @@ impl Settings {
     }
 
     fn disables(&self, component: &str) -> bool {
-        self.all("disable")
-            .flat_map(|list| list.split(','))
-            .any(|name| name.trim() == component)
+        self.all("disable").flat_map(|list| list.split(',')).any(|name| name.trim() == component)
     }
 }
 
 pub fn plan(unit: &Unit, part: Part, own: OwnFlags) -> Result<Plan> {
-    let role = unit
-        .command
-        .iter()
-        .find(|word| *word == "server" || *word == "agent");
-    let role = role.with_context(|| {
-        format!(
-            "{} runs neither `k3s server` nor `k3s agent`",
-            unit.file.display()
-        )
-    })?;
+    let role = unit.command.iter().find(|word| *word == "server" || *word == "agent");
+    let role = role.with_context(|| format!("{} runs neither `k3s server` nor `k3s agent`", unit.file.display()))?;
     let mut plan = Plan::new(part, unit, role == "server", own);
     let command = plan.role();
     let settings = Settings::read(unit, &command.flags)?;
@@ -114,12 +77,8 @@ pub fn plan(unit: &Unit, part: Part, own: OwnFlags) -> Result<Plan> {
     plan.add_environment(unit);
     if part == Part::ControlPlane {
         add_server_files(&mut plan, &settings, &data_dir.join("server"))?;
-        plan.preconditions.extend(unit.is_enabled().then(|| {
-            format!(
-                "run `systemctl disable --now {}` on every server",
-                unit.name
-            )
-        }));
+        plan.preconditions
+            .extend(unit.is_enabled().then(|| format!("run `systemctl disable --now {}` on every server", unit.name)));
     } else {
         add_node_files(&mut plan, &settings, &data_dir.join("agent"))?;
     }
@@ -136,16 +95,10 @@ fn add_implied(plan: &mut Plan, settings: &Settings) {
         plan.set("allowed-unsafe-sysctls", K3S_SYSCTLS);
         plan.set("node-label", "xebec.io/load-balancer-all-addresses=true");
     }
-    let providers = [
-        ("image-credential-provider-config", "config.yaml"),
-        ("image-credential-provider-bin-dir", "bin"),
-    ]
-    .map(|(flag, entry)| (flag, format!("{CREDENTIAL_PROVIDERS}/{entry}")));
+    let providers = [("image-credential-provider-config", "config.yaml"), ("image-credential-provider-bin-dir", "bin")]
+        .map(|(flag, entry)| (flag, format!("{CREDENTIAL_PROVIDERS}/{entry}")));
     // k3s uses neither path unless both exist.
-    if providers
-        .iter()
-        .all(|(flag, default)| Path::new(settings.last(flag).unwrap_or(default)).exists())
-    {
+    if providers.iter().all(|(flag, default)| Path::new(settings.last(flag).unwrap_or(default)).exists()) {
         for (flag, default) in &providers {
             plan.set(flag, default);
         }
@@ -156,8 +109,8 @@ fn add_given(plan: &mut Plan, settings: &Settings, command: &Role) -> Result<()>
     let is_master = plan.service == Service::SERVER;
     for (name, value) in &settings.0 {
         match name.as_str() {
-            "config" | "data-dir" | "disable" | "disable-agent" | "kubelet-arg"
-            | "private-registry" | "with-node-id" => {}
+            "config" | "data-dir" | "disable" | "disable-agent" | "kubelet-arg" | "private-registry"
+            | "with-node-id" => {}
             // These describe the old datastore, and how the machine joined it.
             "cluster-init" | "kine-tls" => {}
             name if name.starts_with("datastore-") || name.starts_with("cluster-reset") => {}
@@ -178,15 +131,10 @@ fn add_given(plan: &mut Plan, settings: &Settings, command: &Role) -> Result<()>
     }
     if settings.last("with-node-id") == Some("true") {
         let name = plan.take("node-name").map_or_else(machine::node_name, Ok)?;
-        plan.set(
-            "node-name",
-            &format!("{name}-{}", read(Path::new(NODE_ID))?.trim()),
-        );
+        plan.set("node-name", &format!("{name}-{}", read(Path::new(NODE_ID))?.trim()));
     }
     // k3s advertises the node's address; Xebec would take that of the default route.
-    let addresses = settings
-        .last("node-external-ip")
-        .or(settings.last("node-ip"));
+    let addresses = settings.last("node-external-ip").or(settings.last("node-ip"));
     let own = addresses
         .and_then(|list| list.split(',').next())
         .filter(|address| address.parse().is_ok_and(machine::has_address));
@@ -199,29 +147,18 @@ fn add_given(plan: &mut Plan, settings: &Settings, command: &Role) -> Result<()>
 }
 
 fn add_kubelet(plan: &mut Plan, settings: &Settings, agent: &Path) -> Result<()> {
-    let arguments = settings
-        .all("kubelet-arg")
-        .map(split_flag)
-        .map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let arguments =
+        settings.all("kubelet-arg").map(split_flag).map(|(name, value)| (name.to_owned(), value.to_owned()));
     let directory = agent.join("etc/kubelet.conf.d");
-    let own = names_in(&directory)?
-        .into_iter()
-        .filter(|name| name.ends_with(".conf") && !GENERATED.contains(&name.as_str()));
-    plan.add_kubelet(
-        &Vec::from_iter(arguments),
-        own.map(|name| directory.join(name)).collect(),
-    )?;
-    let static_pods = plan
-        .take("pod-manifest-path")
-        .map_or(agent.join("pod-manifests"), PathBuf::from);
+    let own =
+        names_in(&directory)?.into_iter().filter(|name| name.ends_with(".conf") && !GENERATED.contains(&name.as_str()));
+    plan.add_kubelet(&Vec::from_iter(arguments), own.map(|name| directory.join(name)).collect())?;
+    let static_pods = plan.take("pod-manifest-path").map_or(agent.join("pod-manifests"), PathBuf::from);
     if plan.part == Part::Node {
         plan.add_static_pods(&static_pods, &[])?;
     }
     let containerd = agent.join("etc/containerd");
-    for name in names_in(&containerd)?
-        .iter()
-        .filter(|name| name.ends_with(".tmpl") || name.ends_with(".toml.d"))
-    {
+    for name in names_in(&containerd)?.iter().filter(|name| name.ends_with(".tmpl") || name.ends_with(".toml.d")) {
         plan.settings.unsupported.push(format!(
             "{}: put its changes into a drop-in file of Xebec's containerd",
             containerd.join(name).display()
@@ -232,18 +169,12 @@ fn add_kubelet(plan: &mut Plan, settings: &Settings, agent: &Path) -> Result<()>
 
 fn add_server_files(plan: &mut Plan, settings: &Settings, server: &Path) -> Result<()> {
     plan.add_tls_sans(&server.join("tls"));
-    plan.add_copies(
-        &server.join("manifests"),
-        Path::new("server/manifests"),
-        |name| {
-            let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
-            !PACKAGED.contains(&stem) && !settings.disables(stem)
-        },
-    )?;
+    plan.add_copies(&server.join("manifests"), Path::new("server/manifests"), |name| {
+        let stem = name.rsplit_once('.').map_or(name, |(stem, _)| stem);
+        !PACKAGED.contains(&stem) && !settings.disables(stem)
+    })?;
     plan.note("unlike k3s, Xebec undoes edits to the objects of a manifest at once: edit the file instead");
-    if node::find_program("helm").is_none()
-        && settings.last("disable-helm-controller") != Some("true")
-    {
+    if node::find_program("helm").is_none() && settings.last("disable-helm-controller") != Some("true") {
         plan.note("the program helm is not installed: releases keep running, but changes to HelmCharts need it");
     }
     plan.add_copy(&server.join("static"), Path::new("server/static"))
@@ -251,16 +182,11 @@ fn add_server_files(plan: &mut Plan, settings: &Settings, server: &Path) -> Resu
 
 fn add_node_files(plan: &mut Plan, settings: &Settings, agent: &Path) -> Result<()> {
     if settings.last("disable-agent") == Some("true") {
-        plan.preconditions
-            .push("leave this step out, because k3s ran no node on this machine".into());
+        plan.preconditions.push("leave this step out, because k3s ran no node on this machine".into());
     }
-    let registries = settings
-        .last("private-registry")
-        .unwrap_or("/etc/rancher/k3s/registries.yaml");
+    let registries = settings.last("private-registry").unwrap_or("/etc/rancher/k3s/registries.yaml");
     plan.add_copy(Path::new(registries), Path::new(REGISTRIES))?;
     plan.note("images are pulled again, unless they are in an archive in DATA_DIR/agent/images");
     // A text file there lists images to pull.
-    plan.add_copies(&agent.join("images"), Path::new("agent/images"), |name| {
-        !name.ends_with(".txt")
-    })
+    plan.add_copies(&agent.join("images"), Path::new("agent/images"), |name| !name.ends_with(".txt"))
 }

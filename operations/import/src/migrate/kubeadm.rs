@@ -16,12 +16,8 @@ use crate::KUBEADM_PKI;
 
 /// The directory into which the operator moves the manifests of kubeadm's control plane in order to stop it, as Xebec's manual instructs.
 const STOPPED: &str = "/etc/kubernetes";
-const MANIFESTS: [&str; 4] = [
-    "kube-apiserver.yaml",
-    "kube-controller-manager.yaml",
-    "kube-scheduler.yaml",
-    "etcd.yaml",
-];
+const MANIFESTS: [&str; 4] =
+    ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml", "etcd.yaml"];
 
 /// The flags that need no translation, because they connect kubeadm's components with each other or concern data that `xebec import` has
 /// moved. Each pattern is `name`, `name=value` or `prefix*`.
@@ -55,14 +51,9 @@ pub fn plan(unit: &Unit, part: Part, own: OwnFlags) -> Result<Plan> {
             "this machine was a master: put its {} into {STOPPED}, where their flags are read",
             MANIFESTS.join(", ")
         );
-        let (_, kubeconfig) = arguments
-            .iter()
-            .rfind(|(name, _)| name == "kubeconfig")
-            .context("the kubelet has no --kubeconfig")?;
-        plan.set(
-            "server",
-            yaml(Path::new(kubeconfig))?["clusters"][0].text(&["cluster", "server"]),
-        );
+        let (_, kubeconfig) =
+            arguments.iter().rfind(|(name, _)| name == "kubeconfig").context("the kubelet has no --kubeconfig")?;
+        plan.set("server", yaml(Path::new(kubeconfig))?["clusters"][0].text(&["cluster", "server"]));
     }
     containerd::add(&mut plan)?;
     if part == Part::Node {
@@ -74,10 +65,8 @@ pub fn plan(unit: &Unit, part: Part, own: OwnFlags) -> Result<Plan> {
     for file in MANIFESTS.into_iter().filter_map(find) {
         add_component(&mut plan, &file, &server)?;
         if file.parent() == Some(&static_pods) {
-            plan.preconditions.push(format!(
-                "move {} to {STOPPED}, in the order that the manual gives",
-                file.display()
-            ));
+            plan.preconditions
+                .push(format!("move {} to {STOPPED}, in the order that the manual gives", file.display()));
         }
     }
     Ok(plan)
@@ -88,13 +77,11 @@ fn yaml(file: &Path) -> Result<Value> {
 }
 
 fn is_among(words: &str, name: &str, value: &str) -> bool {
-    words.split(' ').any(
-        |word| match (word.split_once('='), word.strip_suffix('*')) {
-            (Some(pair), _) => pair == (name, value),
-            (_, Some(prefix)) => name.starts_with(prefix),
-            _ => word == name,
-        },
-    )
+    words.split(' ').any(|word| match (word.split_once('='), word.strip_suffix('*')) {
+        (Some(pair), _) => pair == (name, value),
+        (_, Some(prefix)) => name.starts_with(prefix),
+        _ => word == name,
+    })
 }
 
 /// Adds the flags of a control plane component to the migration plan. `file` is the component's static pod manifest. Each flag is treated
@@ -102,12 +89,8 @@ fn is_among(words: &str, name: &str, value: &str) -> bool {
 fn add_component(plan: &mut Plan, file: &Path, server: &Role) -> Result<()> {
     let pod = yaml(file)?;
     let component = file.file_stem().unwrap_or_default().to_string_lossy();
-    let words = ["command", "args"]
-        .into_iter()
-        .flat_map(|field| pod["spec"]["containers"][0].list(&[field]));
-    for (name, value) in flags(&Vec::from_iter(
-        words.filter_map(Value::as_str).map(str::to_owned),
-    )) {
+    let words = ["command", "args"].into_iter().flat_map(|field| pod["spec"]["containers"][0].list(&[field]));
+    for (name, value) in flags(&Vec::from_iter(words.filter_map(Value::as_str).map(str::to_owned))) {
         match (&*component, name.as_str()) {
             ("kube-apiserver", "secure-port") => plan.set("https-port", &value),
             ("kube-apiserver", "bind-address") => plan.set(&name, &value),
@@ -115,12 +98,7 @@ fn add_component(plan: &mut Plan, file: &Path, server: &Role) -> Result<()> {
             _ if is_among(NOT_NEEDED, &name, &value) => {}
             _ => {
                 let argument = format!("{name}={}", on_the_host(&pod, &value));
-                plan.settings.add_k3s(
-                    server,
-                    &file.to_string_lossy(),
-                    &format!("{component}-arg"),
-                    &argument,
-                );
+                plan.settings.add_k3s(server, &file.to_string_lossy(), &format!("{component}-arg"), &argument);
             }
         }
     }
@@ -131,24 +109,12 @@ fn add_component(plan: &mut Plan, file: &Path, server: &Role) -> Result<()> {
 fn on_the_host(pod: &Value, value: &str) -> String {
     let mounts = pod["spec"]["containers"][0].list(&["volumeMounts"]).iter();
     let paths = mounts.filter_map(|mount| {
-        let rest = Path::new(value)
-            .strip_prefix(mount["mountPath"].as_str()?)
-            .ok()?;
-        let volume = pod
-            .list(&["spec", "volumes"])
-            .iter()
-            .find(|volume| volume["name"] == mount["name"])?;
-        let path = Path::new(volume["hostPath"]["path"].as_str()?)
-            .join(mount.text(&["subPath"]))
-            .join(rest);
-        Some((
-            rest.as_os_str().len(),
-            PathBuf::from_iter(path.components()),
-        ))
+        let rest = Path::new(value).strip_prefix(mount["mountPath"].as_str()?).ok()?;
+        let volume = pod.list(&["spec", "volumes"]).iter().find(|volume| volume["name"] == mount["name"])?;
+        let path = Path::new(volume["hostPath"]["path"].as_str()?).join(mount.text(&["subPath"])).join(rest);
+        Some((rest.as_os_str().len(), PathBuf::from_iter(path.components())))
     });
-    paths
-        .min()
-        .map_or(value.to_owned(), |(_, path)| path.display().to_string())
+    paths.min().map_or(value.to_owned(), |(_, path)| path.display().to_string())
 }
 
 #[cfg(test)]
@@ -167,11 +133,7 @@ mod tests {
             ("tls-cert-file", "/etc/own/api.crt", false),
             ("oidc-client-id", "a", false),
         ] {
-            assert_eq!(
-                is_among(NOT_NEEDED, name, value),
-                is_left_out,
-                "{name}={value}"
-            );
+            assert_eq!(is_among(NOT_NEEDED, name, value), is_left_out, "{name}={value}");
         }
     }
 

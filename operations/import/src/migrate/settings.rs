@@ -17,17 +17,11 @@ pub struct Setting {
 
 impl Setting {
     pub fn new(name: &str, value: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            value: Some(value.to_owned()),
-        }
+        Self { name: name.to_owned(), value: Some(value.to_owned()) }
     }
 
     pub fn switch(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            value: None,
-        }
+        Self { name: name.to_owned(), value: None }
     }
 
     /// Parses `--name` or `--name=value`.
@@ -80,8 +74,7 @@ impl Translated {
 
     pub fn add_kubelet(&mut self, kubelet: kubelet_config::Translated) {
         let flags = kubelet.flags.iter();
-        self.flags
-            .extend(flags.map(|(name, value)| Setting::new(name, value)));
+        self.flags.extend(flags.map(|(name, value)| Setting::new(name, value)));
         self.notes.extend(kubelet.notes);
         self.unsupported.extend(kubelet.unsupported);
     }
@@ -91,8 +84,7 @@ impl Translated {
         let counts = |(at, flag): &(usize, &Setting)| {
             let is_list = known.find(&flag.name).is_some_and(|flag| flag.is_list);
             let mut later = self.flags[at + 1..].iter();
-            !later
-                .any(|later| later.name == flag.name && (!is_list || later.value() == flag.value()))
+            !later.any(|later| later.name == flag.name && (!is_list || later.value() == flag.value()))
         };
         let flags = self.flags.iter().enumerate().filter(counts);
         flags.map(|(_, flag)| flag).collect()
@@ -112,22 +104,13 @@ mod tests {
     use super::*;
 
     fn role() -> Role {
-        let flag = |name: &str, takes, is_list| Flag {
-            name: name.into(),
-            takes,
-            is_list,
-            ..Flag::default()
-        };
+        let flag = |name: &str, takes, is_list| Flag { name: name.into(), takes, is_list, ..Flag::default() };
         let flags = Flags(vec![
             flag("https-port", Takes::Value, false),
             flag("tls-san", Takes::Value, true),
             flag("disable-kube-proxy", Takes::Nothing, false),
         ]);
-        Role {
-            master_flags: flags.clone(),
-            flags,
-            invalid_values: Box::new(|_| Vec::new()),
-        }
+        Role { master_flags: flags.clone(), flags, invalid_values: Box::new(|_| Vec::new()) }
     }
 
     #[test]
@@ -153,10 +136,7 @@ mod tests {
     #[test]
     fn a_later_flag_overrides_an_earlier_one_unless_it_adds_to_a_list() {
         let line = "--https-port=1 --tls-san=a --tls-san=b --https-port=2 --tls-san=a --disable-kube-proxy";
-        let found = Translated {
-            flags: line.split(' ').map(Setting::parse).collect(),
-            ..Translated::default()
-        };
+        let found = Translated { flags: line.split(' ').map(Setting::parse).collect(), ..Translated::default() };
         let effective = found.effective(&role().flags);
         assert_eq!(
             Vec::from_iter(effective.iter().map(ToString::to_string)).join(" "),

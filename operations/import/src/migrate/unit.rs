@@ -28,57 +28,38 @@ pub struct Unit {
 impl Unit {
     /// Reads the unit of the service `name`. Returns `None` if the service is not installed.
     pub fn read(name: &'static str) -> Result<Option<Self>> {
-        let files =
-            DIRECTORIES.map(|directory| Path::new(directory).join(format!("{name}.service")));
+        let files = DIRECTORIES.map(|directory| Path::new(directory).join(format!("{name}.service")));
         let Some(file) = files.iter().rfind(|file| file.is_file()) else {
             return Ok(None);
         };
         let mut drop_ins = BTreeMap::new();
         for directory in files.iter().map(|file| file.with_extension("service.d")) {
-            let names = names_in(&directory)?
-                .into_iter()
-                .filter(|name| name.ends_with(".conf"));
+            let names = names_in(&directory)?.into_iter().filter(|name| name.ends_with(".conf"));
             drop_ins.extend(names.map(|name| (name.clone(), directory.join(name))));
         }
-        let texts: Result<Vec<_>> = [file]
-            .into_iter()
-            .chain(drop_ins.values())
-            .map(|file| read(file))
-            .collect();
-        let mut unit = Self {
-            name,
-            file: file.clone(),
-            ..Self::default()
-        };
-        unit.parse(&texts?.join("\n\n"))
-            .with_context(|| format!("in {} or its drop-in files", file.display()))?;
+        let texts: Result<Vec<_>> = [file].into_iter().chain(drop_ins.values()).map(|file| read(file)).collect();
+        let mut unit = Self { name, file: file.clone(), ..Self::default() };
+        unit.parse(&texts?.join("\n\n")).with_context(|| format!("in {} or its drop-in files", file.display()))?;
         Ok(Some(unit))
     }
 
     fn parse(&mut self, text: &str) -> Result<()> {
         let (mut command, mut files) = (String::new(), Vec::new());
         for (key, value) in assignments(text) {
-            let value = Vec::from_iter(value.split("%%").map(|part| part.replace("%N", self.name)))
-                .join("%");
+            let value = Vec::from_iter(value.split("%%").map(|part| part.replace("%N", self.name))).join("%");
             match (key.as_str(), value.as_str()) {
                 ("ExecStart", _) => command = value,
                 ("Environment", "") => self.environment.clear(),
-                ("Environment", _) => self
-                    .environment
-                    .extend(assignments(&words(&value)?.join("\n"))),
+                ("Environment", _) => self.environment.extend(assignments(&words(&value)?.join("\n"))),
                 ("EnvironmentFile", "") => files.clear(),
-                ("EnvironmentFile", path) => {
-                    files.push(PathBuf::from(path.trim_start_matches('-')))
-                }
+                ("EnvironmentFile", path) => files.push(PathBuf::from(path.trim_start_matches('-'))),
                 _ => {}
             }
         }
         for file in files.iter().filter(|file| file.exists()) {
             for (name, value) in assignments(&read(file)?) {
                 let value = if value.starts_with(['"', '\'']) {
-                    words(&value)
-                        .with_context(|| format!("{name} in {}", file.display()))?
-                        .join(" ")
+                    words(&value).with_context(|| format!("{name} in {}", file.display()))?.join(" ")
                 } else {
                     value
                 };
@@ -87,19 +68,14 @@ impl Unit {
         }
         let value = |name: &str| self.environment.get(name).map_or("", String::as_str);
         for word in words(&command)? {
-            if let Some(name) = word
-                .strip_prefix('$')
-                .filter(|name| !name.starts_with(['{', '$']))
-            {
+            if let Some(name) = word.strip_prefix('$').filter(|name| !name.starts_with(['{', '$'])) {
                 self.command.extend(words(value(name))?);
                 continue;
             }
             let expanded = word.split("$$").map(|text| {
                 let mut parts = text.split("${");
                 let start = parts.next().unwrap_or_default().to_owned();
-                parts
-                    .filter_map(|part| part.split_once('}'))
-                    .fold(start, |all, (name, rest)| all + value(name) + rest)
+                parts.filter_map(|part| part.split_once('}')).fold(start, |all, (name, rest)| all + value(name) + rest)
             });
             self.command.push(Vec::from_iter(expanded).join("$"));
         }
@@ -107,25 +83,16 @@ impl Unit {
     }
 
     pub fn is_enabled(&self) -> bool {
-        Path::new(&format!(
-            "/etc/systemd/system/multi-user.target.wants/{}.service",
-            self.name
-        ))
-        .exists()
+        Path::new(&format!("/etc/systemd/system/multi-user.target.wants/{}.service", self.name)).exists()
     }
 }
 
 /// Parses the `KEY=VALUE` lines of a file. A backslash at the end of a line continues it.
 fn assignments(text: &str) -> Vec<(String, String)> {
-    let lines = text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.starts_with(['#', ';']));
+    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
     let text = String::from_iter(lines.flat_map(|line| [line, "\n"])).replace("\\\n", " ");
     let pairs = text.lines().filter_map(|line| line.split_once('='));
-    pairs
-        .map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()))
-        .collect()
+    pairs.map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned())).collect()
 }
 
 fn words(text: &str) -> Result<Vec<String>> {
@@ -138,9 +105,8 @@ pub fn flags(command: &[String]) -> Vec<(String, String)> {
     while let Some(word) = words.find(|word| word.starts_with('-')) {
         let flag = word.trim_start_matches('-');
         let (name, value) = flag.split_once('=').unwrap_or_else(|| {
-            let next = words.next_if(|next| {
-                !next.starts_with('-') || flag.ends_with("-arg") || next.parse::<i64>().is_ok()
-            });
+            let next =
+                words.next_if(|next| !next.starts_with('-') || flag.ends_with("-arg") || next.parse::<i64>().is_ok());
             (flag, next.map_or("true", String::as_str))
         });
         flags.push((name.replace('_', "-"), value.to_owned()));
@@ -155,29 +121,15 @@ mod tests {
     #[test]
     fn command_line_of_a_systemd_unit_is_parsed_as_systemd_parses_it() {
         let folder = tempfile::tempdir().unwrap();
-        std::fs::write(
-            folder.path().join("old"),
-            "# A=0\nA=\"--a=2 \\\n --b -1\"\nC=x y\n",
-        )
-        .unwrap();
+        std::fs::write(folder.path().join("old"), "# A=0\nA=\"--a=2 \\\n --b -1\"\nC=x y\n").unwrap();
         let text = format!(
             "ExecStart=old --gone\nEnvironment=\"A=--a=1\" D=100%%\nEnvironmentFile=-{0}/%N\nEnvironmentFile=-{0}/missing\nExecStart=\n\
              ExecStart=old $A $UNSET \\\n#  --comment \\\n\t'--c' ${{C}} --d=${{D}}$$ --e --f-arg --g=h \\\n\nRestart=always",
             folder.path().display()
         );
-        let mut unit = Unit {
-            name: "old",
-            ..Unit::default()
-        };
+        let mut unit = Unit { name: "old", ..Unit::default() };
         unit.parse(&text).unwrap();
-        let flags = Vec::from_iter(
-            flags(&unit.command)
-                .iter()
-                .map(|(name, value)| format!("{name}:{value}")),
-        );
-        assert_eq!(
-            flags,
-            ["a:2", "b:-1", "c:x y", "d:100%$", "e:true", "f-arg:--g=h"]
-        );
+        let flags = Vec::from_iter(flags(&unit.command).iter().map(|(name, value)| format!("{name}:{value}")));
+        assert_eq!(flags, ["a:2", "b:-1", "c:x y", "d:100%$", "e:true", "f-arg:--g=h"]);
     }
 }

@@ -64,11 +64,7 @@ pub fn to_v1(slice: &mut Value) {
     const TOPOLOGY: &str = "deprecatedTopology";
     for endpoint in items(slice, "endpoints") {
         rename(endpoint, &["topology"], &[TOPOLOGY]);
-        rename(
-            endpoint,
-            &[TOPOLOGY, "topology.kubernetes.io/zone"],
-            &["zone"],
-        );
+        rename(endpoint, &[TOPOLOGY, "topology.kubernetes.io/zone"], &["zone"]);
         let hostname = [TOPOLOGY, "kubernetes.io/hostname"];
         if endpoint.field(&hostname) == endpoint.field(&["nodeName"]) {
             endpoint.remove_field(&hostname);

@@ -22,11 +22,7 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
     let ruleset = output("nft", &["--json", "list", "ruleset"]).unwrap_or_default();
     let ruleset: Value = serde_json::from_str(&ruleset).unwrap_or_default();
     let needed = |flag| matches!(flag, "https-port" | "store-peer-port" | "kubelet-port");
-    let ports = options
-        .listeners
-        .iter()
-        .copied()
-        .filter(|(flag, ..)| needed(flag));
+    let ports = options.listeners.iter().copied().filter(|(flag, ..)| needed(flag));
     let mut ports: Vec<_> = ports.map(|(.., port)| (port, "tcp")).collect();
     let settings = options.settings.as_ref();
     let backend = settings.map_or(NetworkBackend::Auto, |s| s.backend);
@@ -41,23 +37,13 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
     let needs = Needs {
         ports: &ports,
         has_bridge,
-        nodes: Source {
-            is_ipv6,
-            range: subnet(options),
-            placeholder: "RANGE_OF_THE_NODES",
-        },
-        pods: Source {
-            is_ipv6,
-            range: pods,
-            placeholder: "CLUSTER_CIDR",
-        },
+        nodes: Source { is_ipv6, range: subnet(options), placeholder: "RANGE_OF_THE_NODES" },
+        pods: Source { is_ipv6, range: pods, placeholder: "CLUSTER_CIDR" },
     };
     let saved = output(&format!("{primary}tables-save"), &["-t", "filter"]).unwrap_or_default();
     let of_iptables = iptables_rule(primary, &saved);
     let is_dual_stack = settings.is_some_and(|s| s.cluster_cidrs.len() > 1);
-    let items = ruleset["nftables"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
+    let items = ruleset["nftables"].as_array().map_or(&[][..], Vec::as_slice);
     let rules = items.iter().filter_map(|item| item.get("rule"));
     let rules: Vec<_> = rules.chain([&of_iptables]).collect();
     let chains = items.iter().filter_map(|item| item.get("chain"));
@@ -71,8 +57,7 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
         check_chain(chain, &rules, Needs { ports, ..needs })
     };
     let mut found: Vec<_> = chains.filter_map(check).collect();
-    let hidden = check_iptables(primary, &saved, needs)
-        .filter(|new| found.iter().all(|old| old.what != new.what));
+    let hidden = check_iptables(primary, &saved, needs).filter(|new| found.iter().all(|old| old.what != new.what));
     found.extend(hidden);
     found
 }
@@ -121,20 +106,14 @@ fn check_iptables(family: &str, saved: &str, needs: Needs<'_>) -> Option<Preflig
 fn check_chain(chain: &Value, rules: &[&Value], needs: Needs<'_>) -> Option<PreflightFailure> {
     let [family, table, name, hook] =
         ["family", "table", "name", "hook"].map(|key| chain[key].as_str().unwrap_or_default());
-    let rules: Vec<_> = rules
-        .iter()
-        .filter(|rule| rule["family"] == family && rule["table"] == table)
-        .collect();
+    let rules: Vec<_> = rules.iter().filter(|rule| rule["family"] == family && rule["table"] == table).collect();
     let last = rules.iter().rfind(|rule| rule["chain"] == name);
     let drops = chain["policy"] == "drop" || last.is_some_and(|rule| drops_all(rule));
     if !drops {
         return None;
     }
     let text: String = rules.iter().map(|rule| rule["expr"].to_string()).collect();
-    let names = |word: &str| {
-        text.split(|c: char| !c.is_alphanumeric())
-            .any(|found| found == word)
-    };
+    let names = |word: &str| text.split(|c: char| !c.is_alphanumeric()).any(|found| found == word);
     let chain_name = format!("{family} {table} {name}");
     let insert = |condition: String| format!("nft insert rule {chain_name} {condition} accept");
     let mut fixes = Vec::new();
@@ -143,12 +122,7 @@ fn check_chain(chain: &Value, rules: &[&Value], needs: Needs<'_>) -> Option<Pref
     if needs.has_bridge && !is_iptables && table != "firewalld" && !names(BRIDGE) {
         match (hook, table) {
             ("forward", _) => fixes.extend(
-                [
-                    format!("iifname {BRIDGE}"),
-                    format!("oifname {BRIDGE}"),
-                    "ct status dnat".to_owned(),
-                ]
-                .map(insert),
+                [format!("iifname {BRIDGE}"), format!("oifname {BRIDGE}"), "ct status dnat".to_owned()].map(insert),
             ),
             ("input", _) => fixes.push(insert(format!("iifname {BRIDGE}"))),
             _ => {}
@@ -161,37 +135,25 @@ fn check_chain(chain: &Value, rules: &[&Value], needs: Needs<'_>) -> Option<Pref
         _ => Firewall::Nftables(&chain_name),
     };
     let is_closed = |(port, _): &(u16, &str)| hook == "input" && !names(&port.to_string());
-    let (probes, closed): (Vec<_>, Vec<_>) = needs
-        .ports
-        .iter()
-        .copied()
-        .filter(is_closed)
-        .partition(|(port, _)| *port == PROBE_PORT);
+    let (probes, closed): (Vec<_>, Vec<_>) =
+        needs.ports.iter().copied().filter(is_closed).partition(|(port, _)| *port == PROBE_PORT);
     fixes.extend(firewall.open(&closed, needs.nodes));
     if !is_iptables && table != "firewalld" {
         fixes.extend(firewall.open(&probes, needs.pods));
     }
-    let packets = if hook == "forward" {
-        "forwarded"
-    } else {
-        "incoming"
-    };
+    let packets = if hook == "forward" { "forwarded" } else { "incoming" };
     (!fixes.is_empty()).then(|| PreflightFailure {
         is_fatal: last.is_none(),
-        what: format!("the chain `{chain_name}` drops {packets} packets; fix it, and save the firewall's rules for the next boot"),
+        what: format!(
+            "the chain `{chain_name}` drops {packets} packets; fix it, and save the firewall's rules for the next boot"
+        ),
         fix: fixes.join(" && "),
         kind: None,
     })
 }
 
 fn drops_all(rule: &Value) -> bool {
-    let has = |kind| {
-        rule["expr"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(|part| part.get(kind).is_some())
-    };
+    let has = |kind| rule["expr"].as_array().into_iter().flatten().any(|part| part.get(kind).is_some());
     (has("drop") || has("reject")) && !has("match") && !has("xt") && !has("limit")
 }
 
@@ -202,10 +164,7 @@ mod tests {
 
     #[test]
     fn firewall_check_suggests_a_command_for_the_kind_of_firewall_that_it_detects() {
-        let (reject, ufw) = (
-            json!({"reject": {}}),
-            json!({"jump": {"target": "ufw-before-input"}}),
-        );
+        let (reject, ufw) = (json!({"reject": {}}), json!({"jump": {"target": "ufw-before-input"}}));
         let open = json!({"match": {"right": 6443}});
         let bridge = json!({"match": {"right": BRIDGE}});
         #[rustfmt::skip]
@@ -224,27 +183,18 @@ mod tests {
         ];
         for (text, last, expect) in cases {
             let words: Vec<_> = text.split(' ').collect();
-            let chain = json!({"family": words[0], "table": words[1], "name": words[2], "hook": words[3], "policy": words[4]});
-            let rule =
-                json!({"family": words[0], "table": words[1], "chain": words[2], "expr": [last]});
+            let chain =
+                json!({"family": words[0], "table": words[1], "name": words[2], "hook": words[3], "policy": words[4]});
+            let rule = json!({"family": words[0], "table": words[1], "chain": words[2], "expr": [last]});
             let is_ipv6 = words[0] == "ip6";
             let nodes = Source {
                 is_ipv6,
                 range: "192.0.2.0/24".parse().ok().filter(|_| !is_ipv6),
                 placeholder: "RANGE_OF_THE_NODES",
             };
-            let needs = Needs {
-                ports: &[(6443, "tcp")],
-                has_bridge: true,
-                nodes,
-                pods: nodes,
-            };
+            let needs = Needs { ports: &[(6443, "tcp")], has_bridge: true, nodes, pods: nodes };
             let lack = check_chain(&chain, &[&rule], needs);
-            assert_eq!(
-                lack.map(|lack| lack.fix).unwrap_or_default(),
-                expect,
-                "{text}"
-            );
+            assert_eq!(lack.map(|lack| lack.fix).unwrap_or_default(), expect, "{text}");
         }
     }
 }

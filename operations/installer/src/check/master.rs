@@ -19,10 +19,7 @@ const NOTICED_SECONDS: u64 = 5;
 const FATAL_SECONDS: u64 = 60;
 
 pub async fn responds(url: &str) -> bool {
-    matches!(
-        tokio::time::timeout(RESPONSE_TIMEOUT, time_at(url)).await,
-        Ok(Ok(_))
-    )
+    matches!(tokio::time::timeout(RESPONSE_TIMEOUT, time_at(url)).await, Ok(Ok(_)))
 }
 
 /// Checks that the master at `url` is reachable and that its clock agrees with this machine's. `may_be_down` is set if the machine has
@@ -33,10 +30,7 @@ pub async fn check(url: &str, may_be_down: bool) -> Vec<PreflightFailure> {
     let silence = |_| anyhow!("no response within {} s", RESPONSE_TIMEOUT.as_secs());
     let lack = match theirs.map_err(silence).flatten() {
         Ok(theirs) => {
-            let seconds = Timestamp::now()
-                .duration_since(theirs)
-                .as_secs()
-                .unsigned_abs();
+            let seconds = Timestamp::now().duration_since(theirs).as_secs().unsigned_abs();
             (seconds > NOTICED_SECONDS).then(|| PreflightFailure {
                 is_fatal: seconds > FATAL_SECONDS,
                 what: format!("the clocks of this machine and of {url} differ by {seconds} s"),
@@ -47,10 +41,7 @@ pub async fn check(url: &str, may_be_down: bool) -> Vec<PreflightFailure> {
         Err(error) => Some(PreflightFailure {
             is_fatal: !may_be_down || !url.starts_with("https://"),
             what: format!("cannot reach {url}: {}", error.root_cause()),
-            fix: if url
-                .parse::<http::Uri>()
-                .is_ok_and(|url| url.port().is_none())
-            {
+            fix: if url.parse::<http::Uri>().is_ok_and(|url| url.port().is_none()) {
                 "add the port to the URL: masters listen on 6443".to_owned()
             } else {
                 "correct the URL, or run `xebec check` on that master".to_owned()
@@ -62,10 +53,7 @@ pub async fn check(url: &str, may_be_down: bool) -> Vec<PreflightFailure> {
 }
 
 async fn time_at(url: &str) -> Result<Timestamp> {
-    ensure!(
-        url.starts_with("https://"),
-        "the URL is not of the form https://HOST:6443"
-    );
+    ensure!(url.starts_with("https://"), "the URL is not of the form https://HOST:6443");
     let mut config = kube::Config::new(url.parse()?);
     // No credentials are sent, and with a wrong clock no certificate is valid.
     config.accept_invalid_certs = true;
@@ -74,9 +62,6 @@ async fn time_at(url: &str) -> Result<Timestamp> {
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     let request = http::Request::get("/livez").body(Vec::new().into())?;
     let response = node::master_client(&config)?.send(request).await?;
-    let date = response
-        .headers()
-        .get(http::header::DATE)
-        .context("the response has no valid Date header")?;
+    let date = response.headers().get(http::header::DATE).context("the response has no valid Date header")?;
     Ok(DateTimeParser::new().parse_timestamp(date)?)
 }

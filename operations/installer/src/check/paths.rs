@@ -16,9 +16,7 @@ const POD_LOGS: &str = "/var/log/pods";
 pub fn check(options: &Options) -> Vec<PreflightFailure> {
     let (role, is_root) = (&options.role, machine::is_root());
     let failure = |setting: &str, path: &Path, can_write: fn(&Path) -> io::Result<()>| {
-        let error = std::path::absolute(path)
-            .and_then(|path| can_write(&path))
-            .err()?;
+        let error = std::path::absolute(path).and_then(|path| can_write(&path)).err()?;
         Some(unwritable(setting, path, &error, is_root))
     };
     let own = role.data_dir.join(role.service.role);
@@ -38,10 +36,7 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
     if role.node.is_some()
         && let Some(logs) = failure("the logs of pods", Path::new(POD_LOGS), folder)
     {
-        found.push(PreflightFailure::warning(
-            logs.what,
-            "make it writable for the service",
-        ));
+        found.push(PreflightFailure::warning(logs.what, "make it writable for the service"));
     }
     found
 }
@@ -68,12 +63,7 @@ fn contents(Options { role, .. }: &Options, is_root: bool) -> Option<PreflightFa
         }
     };
     // Another user may only lack the permission to look.
-    Some(PreflightFailure {
-        is_fatal: is_root,
-        what,
-        fix,
-        kind: None,
-    })
+    Some(PreflightFailure { is_fatal: is_root, what, fix, kind: None })
 }
 
 /// Tests that files can be created in a directory, which is itself created if it is missing.
@@ -89,8 +79,7 @@ fn folder(path: &Path) -> io::Result<()> {
 
 /// Returns whether `path` is on procfs or sysfs, where root passes the permission test but cannot create files.
 fn is_of_the_kernel(path: &Path) -> bool {
-    statfs(path)
-        .is_ok_and(|found| [PROC_SUPER_MAGIC, SYSFS_MAGIC].contains(&found.filesystem_type()))
+    statfs(path).is_ok_and(|found| [PROC_SUPER_MAGIC, SYSFS_MAGIC].contains(&found.filesystem_type()))
 }
 
 /// Checks that the file at `path` could be created or replaced by renaming another file to it.
@@ -120,14 +109,8 @@ mod tests {
         assert_eq!(kind(folder(&temporary.join("absent/absent"))), None);
         assert_eq!(kind(appended(Path::new("/dev/null"))), None);
         assert_eq!(kind(replaced(&temporary)), Some(ErrorKind::IsADirectory));
-        assert_eq!(
-            kind(folder(Path::new("/dev/null/a"))),
-            Some(ErrorKind::NotADirectory)
-        );
-        assert_eq!(
-            kind(appended(Path::new("/proc/absent/a"))),
-            Some(ErrorKind::Unsupported)
-        );
+        assert_eq!(kind(folder(Path::new("/dev/null/a"))), Some(ErrorKind::NotADirectory));
+        assert_eq!(kind(appended(Path::new("/proc/absent/a"))), Some(ErrorKind::Unsupported));
     }
 
     #[test]
@@ -137,12 +120,7 @@ mod tests {
             (ErrorKind::PermissionDenied, true, true),
             (ErrorKind::ReadOnlyFilesystem, false, true),
         ] {
-            let found = unwritable(
-                "--data-dir",
-                Path::new("a"),
-                &io::Error::from(kind),
-                is_root,
-            );
+            let found = unwritable("--data-dir", Path::new("a"), &io::Error::from(kind), is_root);
             assert_eq!(found.is_fatal, is_fatal, "{kind}");
         }
     }

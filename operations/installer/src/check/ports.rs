@@ -17,11 +17,8 @@ pub fn check(options: &Options) -> Vec<PreflightFailure> {
             _ => format!("stop what `ss -ltnp sport = {port}` shows, or add --{flag} PORT"),
         };
         Some(
-            PreflightFailure::fatal(
-                format!("cannot listen on {address}:{port}: {}", error.kind()),
-                fix,
-            )
-            .caused_by(&error),
+            PreflightFailure::fatal(format!("cannot listen on {address}:{port}: {}", error.kind()), fix)
+                .caused_by(&error),
         )
     };
     let mut found: Vec<_> = options.listeners.iter().filter_map(lack).collect();
@@ -36,8 +33,7 @@ fn shared(listeners: &[Listener]) -> impl Iterator<Item = PreflightFailure> {
     let numbered = listeners.iter().enumerate();
     numbered.filter_map(move |(at, &(flag, address, port))| {
         let (other, ..) = listeners[..at].iter().find(|(_, theirs, taken)| {
-            *taken == port
-                && (*theirs == address || theirs.is_unspecified() || address.is_unspecified())
+            *taken == port && (*theirs == address || theirs.is_unspecified() || address.is_unspecified())
         })?;
         Some(PreflightFailure::fatal(
             format!("--{other} and --{flag} are both {port}"),
@@ -53,16 +49,12 @@ fn holds(pid: u32, port: u16) -> bool {
         Ok(files) => files.flatten(),
         Err(error) => return error.kind() == ErrorKind::PermissionDenied,
     };
-    let files: Vec<_> = files
-        .filter_map(|file| file.path().read_link().ok())
-        .collect();
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"]
-        .map(|table| std::fs::read_to_string(table).unwrap_or_default());
+    let files: Vec<_> = files.filter_map(|file| file.path().read_link().ok()).collect();
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|table| std::fs::read_to_string(table).unwrap_or_default());
     tables.concat().lines().any(|line| {
         let fields: Vec<_> = line.split_whitespace().collect();
         fields.get(9).is_some_and(|inode| {
-            fields[1].ends_with(&format!(":{port:04X}"))
-                && files.contains(&format!("socket:[{inode}]").into())
+            fields[1].ends_with(&format!(":{port:04X}")) && files.contains(&format!("socket:[{inode}]").into())
         })
     })
 }

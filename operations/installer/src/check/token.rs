@@ -46,10 +46,9 @@ impl CheckError {
                 Some(fix) => PreflightFailure::fatal(unverified(url, &describe(&error)), fix),
                 None => PreflightFailure::fatal(describe(&error), advice(role, &error)),
             },
-            Self::TimedOut => PreflightFailure::fatal(
-                unverified(url, "the request timed out"),
-                "run `xebec status` on that master",
-            ),
+            Self::TimedOut => {
+                PreflightFailure::fatal(unverified(url, "the request timed out"), "run `xebec status` on that master")
+            }
         }
     }
 }
@@ -81,12 +80,7 @@ async fn has_several_addresses(url: &str) -> bool {
     found.is_ok_and(|addresses| addresses.len() > 1)
 }
 
-async fn check_once(
-    role: &Role,
-    url: &str,
-    token: &str,
-    applicant: Option<&Applicant>,
-) -> Result<Verdict, CheckError> {
+async fn check_once(role: &Role, url: &str, token: &str, applicant: Option<&Applicant>) -> Result<Verdict, CheckError> {
     if let Some(token) = role.pre_shared_token() {
         let checked = pre_shared::check(url, role.token_role(), &token, applicant).await;
         return checked.map_err(CheckError::PreShared);
@@ -122,18 +116,12 @@ pub fn check_missing(role: &Role) -> Option<PreflightFailure> {
         Err(error) => error.kind() != ErrorKind::NotFound,
     };
     (!may_have_one && !may_have_joined).then(|| {
-        PreflightFailure::fatal(
-            "this machine has not joined a cluster, so it needs --token",
-            create_advice(role),
-        )
+        PreflightFailure::fatal("this machine has not joined a cluster, so it needs --token", create_advice(role))
     })
 }
 
 fn create_advice(role: &Role) -> String {
-    format!(
-        "run `xebec token create --role {}` on a master",
-        role.service.role
-    )
+    format!("run `xebec token create --role {}` on a master", role.service.role)
 }
 
 /// Returns the advice for a failed token check. It suggests a new token only if the master was reached.
@@ -151,24 +139,15 @@ fn advice(role: &Role, error: &anyhow::Error) -> String {
 
 fn pre_shared_failure(role: &Role, url: &str, error: ExchangeError) -> PreflightFailure {
     match error {
-        ExchangeError::Unreachable(why) => PreflightFailure::warning(
-            unverified(url, &why),
-            "start that master; this machine will wait for it",
-        ),
-        ExchangeError::Unavailable(why) => {
-            PreflightFailure::warning(unverified(url, &why), UNAVAILABLE_FIX)
+        ExchangeError::Unreachable(why) => {
+            PreflightFailure::warning(unverified(url, &why), "start that master; this machine will wait for it")
         }
-        error @ ExchangeError::CannotCheck => PreflightFailure::warning(
-            error.to_string(),
-            "upgrade that master, or let the start verify the token",
-        ),
-        error @ ExchangeError::NotSet => {
-            PreflightFailure::fatal(error.to_string(), create_advice(role))
+        ExchangeError::Unavailable(why) => PreflightFailure::warning(unverified(url, &why), UNAVAILABLE_FIX),
+        error @ ExchangeError::CannotCheck => {
+            PreflightFailure::warning(error.to_string(), "upgrade that master, or let the start verify the token")
         }
-        error => PreflightFailure::fatal(
-            error.to_string(),
-            "give the --token that the first master was started with",
-        ),
+        error @ ExchangeError::NotSet => PreflightFailure::fatal(error.to_string(), create_advice(role)),
+        error => PreflightFailure::fatal(error.to_string(), "give the --token that the first master was started with"),
     }
 }
 
@@ -206,10 +185,7 @@ async fn verify(role: &Role, url: &str, token: &str) -> Result<Client> {
         Err(kube::Error::Api(status)) if status.code == 401 => bail!(EnrollError::UnknownToken),
         review => review?,
     };
-    ensure!(
-        review.status.is_some_and(|status| status.allowed),
-        "the token is for another role"
-    );
+    ensure!(review.status.is_some_and(|status| status.allowed), "the token is for another role");
     Ok(client)
 }
 

@@ -33,11 +33,7 @@ impl Change<'_> {
     /// to convert the data.
     pub fn order(&self) -> (bool, bool, bool) {
         let machine = self.remote.machine;
-        (
-            machine.votes() == self.is_downgrade(),
-            machine.is_local && self.is_downgrade(),
-            machine.leads,
-        )
+        (machine.votes() == self.is_downgrade(), machine.is_local && self.is_downgrade(), machine.leads)
     }
 
     fn is_downgrade(&self) -> bool {
@@ -73,22 +69,14 @@ impl Change<'_> {
             let log = self.remote.run(&["log"]).await.unwrap_or_default();
             println!("{name}: {}\n{log}", describe(&failure));
             return Err(match self.revert(cluster, args).await {
-                Ok(()) => anyhow!(
-                    "{name} did not become healthy with {}, and was rolled back to {}",
-                    self.to,
-                    self.from
-                ),
-                Err(error) => error.context(NotReverted {
-                    name: name.clone(),
-                    build: self.from.clone(),
-                }),
+                Ok(()) => {
+                    anyhow!("{name} did not become healthy with {}, and was rolled back to {}", self.to, self.from)
+                }
+                Err(error) => error.context(NotReverted { name: name.clone(), build: self.from.clone() }),
             });
         }
         // Pods also fail for reasons of their own, so this stops the upgrade and undoes nothing.
-        until(args.timeout, async || {
-            health::unharmed(&pods, &cluster.pods(name).await?)
-        })
-        .await?;
+        until(args.timeout, async || health::unharmed(&pods, &cluster.pods(name).await?)).await?;
         println!("{name}: healthy");
         Ok(())
     }
@@ -96,17 +84,10 @@ impl Change<'_> {
     async fn revert(&self, cluster: &Cluster, args: &Options) -> Result<()> {
         let name = &self.remote.machine.name;
         let serve = async |own| {
-            until(Duration::ZERO, async || {
-                cluster
-                    .masters_serve(|master| (master == name) == own)
-                    .await
-            })
-            .await
+            until(Duration::ZERO, async || cluster.masters_serve(|master| (master == name) == own).await).await
         };
         if self.remote.machine.votes() && serve(true).await.is_ok() {
-            serve(false)
-                .await
-                .context("restarting it could break quorum")?;
+            serve(false).await.context("restarting it could break quorum")?;
         }
         println!("{name}: rolling back to {}", self.from);
         let revert = ["revert", self.conversion(&self.to, &self.from)];
@@ -116,20 +97,12 @@ impl Change<'_> {
     /// Returns the format to which this machine's data must be converted before the build `to` replaces the build `from`, or an empty
     /// string if the data needs no conversion.
     fn conversion(&self, from: &Build, to: &Build) -> &'static str {
-        version::conversion(&from.version, &to.version)
-            .filter(|_| self.remote.machine.votes())
-            .unwrap_or_default()
+        version::conversion(&from.version, &to.version).filter(|_| self.remote.machine.votes()).unwrap_or_default()
     }
 
     /// Runs the command `step`, which restarts the service, on the machine. Then checks that the service runs `build`, becomes healthy, and
     /// stays healthy without exiting and starting again.
-    async fn restart(
-        &self,
-        step: &[&str],
-        build: &Build,
-        cluster: &Cluster,
-        args: &Options,
-    ) -> Result<()> {
+    async fn restart(&self, step: &[&str], build: &Build, cluster: &Cluster, args: &Options) -> Result<()> {
         let machine = self.remote.machine;
         let is_well = async || {
             let running = self.remote.running().await?;
@@ -143,10 +116,7 @@ impl Change<'_> {
         let started = until(args.timeout, async || {
             let (running, heartbeat) = is_well().await?;
             // A Node stays Ready for a while without any agent.
-            ensure!(
-                !machine.has_node || heartbeat != first,
-                "its agent does not report the node's status"
-            );
+            ensure!(!machine.has_node || heartbeat != first, "its agent does not report the node's status");
             Ok(running)
         });
         let started = started.await?;
@@ -175,28 +145,16 @@ mod tests {
             has_node: false,
             store_url: None,
         };
-        let build = |version: &str| Build {
-            checksum: String::new(),
-            version: version.parse().unwrap(),
-        };
+        let build = |version: &str| Build { checksum: String::new(), version: version.parse().unwrap() };
         for (from, to, resume) in [
             ("0.4.0", "0.5.0", "Run the same command to resume"),
-            (
-                "0.5.0",
-                "0.4.0",
-                "To resume, run the same command on a machine that still has Xebec 0.5.0",
-            ),
+            ("0.5.0", "0.4.0", "To resume, run the same command on a machine that still has Xebec 0.5.0"),
         ] {
-            let change = Change {
-                remote: Remote { machine, ssh: "" },
-                from: build(from),
-                to: build(to),
-            };
+            let change = Change { remote: Remote { machine, ssh: "" }, from: build(from), to: build(to) };
             assert!(change.advice(&anyhow!("unhealthy")).starts_with(resume));
-            let advice = change.advice(&anyhow!("the disk is full").context(NotReverted {
-                name: machine.name.clone(),
-                build: build(from),
-            }));
+            let advice = change.advice(
+                &anyhow!("the disk is full").context(NotReverted { name: machine.name.clone(), build: build(from) }),
+            );
             assert!(advice.starts_with("If second stays down") && advice.contains(resume));
         }
     }

@@ -39,16 +39,11 @@ async fn needs_0_4(client: &Client) -> Result<Vec<String>> {
     };
     let is_copy = get(client, masters::settings::PATH).await?["copy"] == true;
     let mut needs = unknown_to_0_3(redundancy.round_trip_ms, is_copy);
-    if own
-        .snapshots
-        .is_some_and(|report| report.continuous.is_some())
-    {
+    if own.snapshots.is_some_and(|report| report.continuous.is_some()) {
         needs.push("continuous backup".to_owned());
     }
     // Without their CRD there are none.
-    let charts = get(client, "/apis/helm.cattle.io/v1/helmcharts")
-        .await
-        .unwrap_or_default();
+    let charts = get(client, "/apis/helm.cattle.io/v1/helmcharts").await.unwrap_or_default();
     if items(&charts, "/items")
         .flat_map(|chart| items(chart, "/metadata/finalizers"))
         .any(|name| name == "xebec.io/helm-uninstall")
@@ -61,9 +56,7 @@ async fn needs_0_4(client: &Client) -> Result<Vec<String>> {
 fn unknown_to_0_3(round_trip_ms: u64, is_copy: bool) -> Vec<String> {
     let mut needs = Vec::new();
     if round_trip_ms >= MAX_ROUND_TRIP_MS_OF_0_3 {
-        needs.push(format!(
-            "timers for members that are {round_trip_ms} ms apart"
-        ));
+        needs.push(format!("timers for members that are {round_trip_ms} ms apart"));
     }
     if is_copy {
         needs.push("the isolation of a restored copy".to_owned());
@@ -104,9 +97,7 @@ pub async fn check(client: &Client, from: &Version, to: &Version) -> Result<()> 
     if is_lost(&V0_5) && get(client, SETTINGS).await?["data"][CRON_TIME_ZONE].is_string() {
         let cron_jobs = get(client, "/apis/batch/v1/cronjobs").await?;
         if items(&cron_jobs, "/items").any(|cron_job| !has(cron_job, "/spec/timeZone")) {
-            lost.push(format!(
-                "--{CRON_TIME_ZONE}, for CronJobs without spec.timeZone"
-            ));
+            lost.push(format!("--{CRON_TIME_ZONE}, for CronJobs without spec.timeZone"));
         }
     }
     ensure!(

@@ -65,8 +65,8 @@ impl Cluster {
         members.sort_by(|a, b| (a.witness, &a.name).cmp(&(b.witness, &b.name)));
         let mut nodes = status::nodes(&client).await?;
         for name in skipped {
-            let is_known = members.iter().any(|member| member.name == *name)
-                || nodes.iter().any(|node| node.name_any() == *name);
+            let is_known =
+                members.iter().any(|member| member.name == *name) || nodes.iter().any(|node| node.name_any() == *name);
             ensure!(is_known, "--skip: the cluster has no machine {name:?}");
         }
         nodes.retain(|node| runs_xebec(node) && !skipped.contains(&node.name_any()));
@@ -77,32 +77,23 @@ impl Cluster {
                 continue;
             }
             let url = member.api_url.with_context(|| {
-                format!(
-                    "the master {} is down: start it, or run `xebec member remove {}`",
-                    member.name, member.id
-                )
+                format!("the master {} is down: start it, or run `xebec member remove {}`", member.name, member.id)
             })?;
             masters.push((member.name.clone(), args.client_of(&url).await?));
-            let address = socket_address(&url)
-                .context("a master has no address")?
-                .ip();
+            let address = socket_address(&url).context("a master has no address")?.ip();
             machines.push(Machine {
                 address,
                 is_local: machine::has_address(address),
                 service: Service::SERVER,
                 leads: member.leads,
-                has_node: nodes
-                    .extract_if(.., |node| node.name_any() == member.name)
-                    .count()
-                    > 0,
+                has_node: nodes.extract_if(.., |node| node.name_any() == member.name).count() > 0,
                 store_url: member.client_urls.into_iter().next(),
                 name: member.name,
             });
         }
         for node in nodes {
             let name = node.name_any();
-            let address =
-                address_of(&node).with_context(|| format!("the node {name} has no InternalIP"))?;
+            let address = address_of(&node).with_context(|| format!("the node {name} has no InternalIP"))?;
             machines.push(Machine {
                 address,
                 is_local: machine::has_address(address),
@@ -118,9 +109,10 @@ impl Cluster {
 
     /// Returns a client of a master that is serving now.
     pub async fn client(&self) -> Result<Client> {
-        let asked = self.masters.iter().map(|(_, client)| {
-            Box::pin(async move { serves(client).await.map(|()| client.clone()) })
-        });
+        let asked = self
+            .masters
+            .iter()
+            .map(|(_, client)| Box::pin(async move { serves(client).await.map(|()| client.clone()) }));
         Ok(select_ok(asked).await?.0)
     }
 
@@ -128,41 +120,23 @@ impl Cluster {
     /// the witness's name, the witness must have caught up too.
     pub async fn masters_serve(&self, which: impl Fn(&str) -> bool) -> Result<()> {
         let voters = || self.machines.iter().filter(|machine| machine.votes());
-        if let Some(witness) =
-            voters().find(|one| one.service == Service::WITNESS && which(&one.name))
-        {
+        if let Some(witness) = voters().find(|one| one.service == Service::WITNESS && which(&one.name)) {
             let members = member::list(&self.client().await?).await?.members;
-            let is_well =
-                |member: &member::Member| member.problems.as_ref().is_some_and(Vec::is_empty);
-            ensure!(
-                members.iter().any(is_well),
-                "the witness {} is not healthy: see `xebec status`",
-                witness.name
-            );
+            let is_well = |member: &member::Member| member.problems.as_ref().is_some_and(Vec::is_empty);
+            ensure!(members.iter().any(is_well), "the witness {} is not healthy: see `xebec status`", witness.name);
         }
-        let asked =
-            self.masters
-                .iter()
-                .filter(|(name, _)| which(name))
-                .map(async |(name, client)| {
-                    serves(client)
-                        .await
-                        .with_context(|| format!("the master {name}"))?;
-                    let member::Members { members, own } = member::list(client).await?;
-                    if let Some((who, problem)) =
-                        own.redundancy.and_then(|view| first_problem(view, &which))
-                    {
-                        bail!("{who}: {problem}");
-                    }
-                    let is_whole = members.len() == voters().count()
-                        && members.iter().all(|member| member.votes);
-                    ensure!(is_whole, "a master is joining or leaving");
-                    let is_announced = members
-                        .iter()
-                        .any(|member| member.name == *name && member.api_url.is_some());
-                    ensure!(is_announced, "the master {name} has no heartbeat");
-                    Ok(())
-                });
+        let asked = self.masters.iter().filter(|(name, _)| which(name)).map(async |(name, client)| {
+            serves(client).await.with_context(|| format!("the master {name}"))?;
+            let member::Members { members, own } = member::list(client).await?;
+            if let Some((who, problem)) = own.redundancy.and_then(|view| first_problem(view, &which)) {
+                bail!("{who}: {problem}");
+            }
+            let is_whole = members.len() == voters().count() && members.iter().all(|member| member.votes);
+            ensure!(is_whole, "a master is joining or leaving");
+            let is_announced = members.iter().any(|member| member.name == *name && member.api_url.is_some());
+            ensure!(is_announced, "the master {name} has no heartbeat");
+            Ok(())
+        });
         try_join_all(asked).await.map(drop)
     }
 
@@ -171,15 +145,8 @@ impl Cluster {
         self.masters_serve(&which).await?;
         for node in status::nodes(&self.client().await?).await? {
             let name = node.name_any();
-            let counts = which(&name)
-                && self
-                    .machines
-                    .iter()
-                    .any(|machine| machine.has_node && machine.name == name);
-            ensure!(
-                !counts || corev1_helpers::is_node_ready(&node),
-                "the node {name} is not Ready"
-            );
+            let counts = which(&name) && self.machines.iter().any(|machine| machine.has_node && machine.name == name);
+            ensure!(!counts || corev1_helpers::is_node_ready(&node), "the node {name} is not Ready");
         }
         Ok(())
     }
@@ -187,10 +154,7 @@ impl Cluster {
     /// Returns the time of the last heartbeat of a node's agent.
     pub async fn heartbeat(&self, node: &str) -> Result<Option<MicroTime>> {
         let leases = Api::<Lease>::namespaced(self.client().await?, "kube-node-lease");
-        Ok(leases
-            .get_opt(node)
-            .await?
-            .and_then(|lease| lease.spec?.renew_time))
+        Ok(leases.get_opt(node).await?.and_then(|lease| lease.spec?.renew_time))
     }
 
     /// The pods of a node that are meant to keep running.
@@ -199,11 +163,7 @@ impl Cluster {
         // Untyped: a reader of the type `Pod` adds most of a megabyte to the binary.
         let request = Request::new("/api/v1/pods").list(&of_node)?;
         let pods: Value = self.client().await?.request(request).await?;
-        Ok(pods
-            .list(&["items"])
-            .iter()
-            .filter_map(PodState::of)
-            .collect())
+        Ok(pods.list(&["items"]).iter().filter_map(PodState::of).collect())
     }
 }
 
@@ -217,28 +177,19 @@ fn first_problem(view: Redundancy, which: impl Fn(&str) -> bool) -> Option<(Stri
 /// Checks that a master serves a list request, which it does only once it has caught up with the leader.
 async fn serves(client: &Client) -> Result<()> {
     status::api(client).await?;
-    Api::<Node>::all(client.clone())
-        .list(&ListParams::default().limit(1))
-        .await?;
+    Api::<Node>::all(client.clone()).list(&ListParams::default().limit(1)).await?;
     Ok(())
 }
 
 fn runs_xebec(node: &Node) -> bool {
-    let info = node
-        .status
-        .as_ref()
-        .and_then(|status| status.node_info.as_ref());
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     info.is_some_and(|info| info.kubelet_version.contains("+xebec"))
 }
 
 /// Returns the Node's IP address. It is parsed, because the node writes it itself and it goes into a command line.
 fn address_of(node: &Node) -> Option<IpAddr> {
     let mut addresses = node.status.as_ref()?.addresses.as_ref()?.iter();
-    addresses
-        .find(|address| address.type_ == "InternalIP")?
-        .address
-        .parse()
-        .ok()
+    addresses.find(|address| address.type_ == "InternalIP")?.address.parse().ok()
 }
 
 pub struct PodState {
@@ -255,14 +206,8 @@ impl PodState {
         goes_on.then(|| Self {
             uid: pod.uid().to_owned(),
             name: format!("{}/{}", pod.namespace(), pod.name()),
-            is_ready: !containers.is_empty()
-                && containers
-                    .iter()
-                    .all(|container| container.flag(&["ready"])),
-            restarts: containers
-                .iter()
-                .filter_map(|container| container.number(&["restartCount"]))
-                .sum(),
+            is_ready: !containers.is_empty() && containers.iter().all(|container| container.flag(&["ready"])),
+            restarts: containers.iter().filter_map(|container| container.number(&["restartCount"])).sum(),
         })
     }
 }
@@ -272,11 +217,7 @@ impl PodState {
 pub fn unharmed(before: &[PodState], now: &[PodState]) -> Result<()> {
     for was in before.iter().filter(|was| was.is_ready) {
         if let Some(is) = now.iter().find(|is| is.uid == was.uid) {
-            ensure!(
-                is.restarts == was.restarts,
-                "a container of the pod {} has restarted",
-                is.name
-            );
+            ensure!(is.restarts == was.restarts, "a container of the pod {} has restarted", is.name);
             ensure!(is.is_ready, "the pod {} is no longer ready", is.name);
         }
     }
@@ -289,38 +230,18 @@ mod tests {
 
     #[test]
     fn upgrade_is_halted_only_by_a_problem_of_a_member_that_is_not_being_restarted() {
-        for (who, stops) in [
-            ("master a", true),
-            ("witness w", true),
-            ("master restarting", false),
-            ("masters", false),
-        ] {
-            let problem = Problem {
-                check: String::new(),
-                cause: String::new(),
-                fix: String::new(),
-            };
-            let view = Redundancy {
-                problems: vec![(who.to_owned(), problem)],
-                ..Redundancy::default()
-            };
-            assert_eq!(
-                first_problem(view, |name| name != "restarting").is_some(),
-                stops,
-                "{who}"
-            );
+        for (who, stops) in [("master a", true), ("witness w", true), ("master restarting", false), ("masters", false)]
+        {
+            let problem = Problem { check: String::new(), cause: String::new(), fix: String::new() };
+            let view = Redundancy { problems: vec![(who.to_owned(), problem)], ..Redundancy::default() };
+            assert_eq!(first_problem(view, |name| name != "restarting").is_some(), stops, "{who}");
         }
     }
 
     #[test]
     fn upgrade_check_fails_only_if_previously_ready_pods_are_disrupted() {
         let pod = |(uid, is_ready, restarts): (&str, bool, i64)| {
-            [PodState {
-                uid: uid.into(),
-                name: String::new(),
-                is_ready,
-                restarts,
-            }]
+            [PodState { uid: uid.into(), name: String::new(), is_ready, restarts }]
         };
         for (before, now, is_well) in [
             (("a", true, 1), ("a", true, 1), true),
@@ -329,11 +250,7 @@ mod tests {
             (("a", false, 1), ("a", false, 2), true),
             (("a", true, 1), ("b", false, 0), true),
         ] {
-            assert_eq!(
-                unharmed(&pod(before), &pod(now)).is_ok(),
-                is_well,
-                "{before:?} {now:?}"
-            );
+            assert_eq!(unharmed(&pod(before), &pod(now)).is_ok(), is_well, "{before:?} {now:?}");
         }
     }
 }

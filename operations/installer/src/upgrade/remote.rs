@@ -26,9 +26,8 @@ pub struct Build {
 
 impl Build {
     fn parse(text: &str) -> Result<Self> {
-        let parts = text
-            .split_once(' ')
-            .and_then(|(checksum, version)| Some((checksum.to_owned(), version.parse().ok()?)));
+        let parts =
+            text.split_once(' ').and_then(|(checksum, version)| Some((checksum.to_owned(), version.parse().ok()?)));
         let (checksum, version) = parts.context("this is not a Xebec binary")?;
         Ok(Self { checksum, version })
     }
@@ -71,24 +70,12 @@ impl Remote<'_> {
     fn spawn(self, step: &[&str], input: Stdio) -> Result<Child> {
         let words = [&[STEPS, "xebec", self.machine.service.role], step].concat();
         let words: Vec<_> = words.into_iter().map(quoted).collect();
-        let mut line = format!(
-            "exec $([ $(id -u) = 0 ] || echo sudo -n) sh -c {}",
-            words.join(" ")
-        );
+        let mut line = format!("exec $([ $(id -u) = 0 ] || echo sudo -n) sh -c {}", words.join(" "));
         if !self.machine.is_local {
-            line = format!(
-                "exec {} {} {}",
-                with_keepalive(self.ssh),
-                self.machine.address,
-                quoted(&line)
-            );
+            line = format!("exec {} {} {}", with_keepalive(self.ssh), self.machine.address, quoted(&line));
         }
         let mut command = Command::new("sh");
-        command
-            .args(["-c", &line])
-            .stdin(input)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.args(["-c", &line]).stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
         Ok(command.kill_on_drop(true).spawn()?)
     }
 
@@ -97,16 +84,9 @@ impl Remote<'_> {
         let ended = tokio::time::timeout(STEP_TIMEOUT, child.wait_with_output()).await;
         let ended = ended.with_context(|| format!("{name} ({address}) does not respond"))??;
         let said = String::from_utf8_lossy(&ended.stderr);
-        let hint = if ended.status.code() == Some(255) {
-            " (--ssh sets the command that connects to machines)"
-        } else {
-            ""
-        };
-        ensure!(
-            ended.status.success(),
-            "{name} ({address}): {}{hint}",
-            said.trim()
-        );
+        let hint =
+            if ended.status.code() == Some(255) { " (--ssh sets the command that connects to machines)" } else { "" };
+        ensure!(ended.status.success(), "{name} ({address}): {}{hint}", said.trim());
         Ok(String::from_utf8_lossy(&ended.stdout).trim().to_owned())
     }
 
@@ -118,14 +98,7 @@ impl Remote<'_> {
     /// dropped, or this process ends.
     pub async fn lock(self) -> Result<Child> {
         let mut child = self.spawn(&["lock"], Stdio::piped())?;
-        if child
-            .stdout
-            .as_mut()
-            .context("piped")?
-            .read_u8()
-            .await
-            .is_err()
-        {
+        if child.stdout.as_mut().context("piped")?.read_u8().await.is_err() {
             self.finish(child).await?;
             bail!("--ssh: the command exited without running anything");
         }
@@ -134,15 +107,8 @@ impl Remote<'_> {
 
     pub async fn running(self) -> Result<Running> {
         let said = self.run(&["running"]).await?;
-        let (invocation, build) = said
-            .lines()
-            .last()
-            .and_then(|line| line.split_once(' '))
-            .unwrap_or_default();
-        Ok(Running {
-            invocation: invocation.to_owned(),
-            build: Build::parse(build)?,
-        })
+        let (invocation, build) = said.lines().last().and_then(|line| line.split_once(' ')).unwrap_or_default();
+        Ok(Running { invocation: invocation.to_owned(), build: Build::parse(build)? })
     }
 
     /// Prepares the version to install on the remote machine: copies `file` to it, or selects the previously installed version if `file` is
@@ -151,9 +117,8 @@ impl Remote<'_> {
         let (kind, input) = match file {
             None => ("previous", Stdio::null()),
             Some(file) => {
-                let kind = ["deb", "rpm", "gz"]
-                    .into_iter()
-                    .find(|kind| file.extension().is_some_and(|has| has == *kind));
+                let kind =
+                    ["deb", "rpm", "gz"].into_iter().find(|kind| file.extension().is_some_and(|has| has == *kind));
                 (kind.unwrap_or("binary"), File::open(file)?.into())
             }
         };
@@ -198,11 +163,7 @@ mod tests {
                 .spawn()
                 .unwrap();
             let directory = directory.to_owned();
-            Self {
-                process,
-                directory,
-                functions: "",
-            }
+            Self { process, directory, functions: "" }
         }
 
         fn run(&self, step: [&str; 2]) -> Output {
@@ -280,10 +241,7 @@ mod tests {
             assert_eq!(step.status.code(), Some(status));
             let read = |file| std::fs::read_to_string(path.join(file)).unwrap();
             let converted = format!("--to 0.4 --data-dir {}", store.display());
-            assert_eq!(
-                Vec::from_iter(read("calls").lines()),
-                ["stop", &converted, "daemon-reload", "restart"]
-            );
+            assert_eq!(Vec::from_iter(read("calls").lines()), ["stop", &converted, "daemon-reload", "restart"]);
             assert_eq!(read("xebec"), installed);
         }
     }
@@ -315,20 +273,14 @@ mod tests {
     #[test]
     fn failed_upgrade_converts_the_data_back_only_if_the_new_version_has_changed_its_format() {
         // The format after the switch, the conversion's exit status, whether the conversion runs, and whether the new binary stays.
-        for (format, status, converts, stays) in [
-            ("2", 1, false, false),
-            ("3", 0, true, false),
-            ("3", 1, true, true),
-        ] {
+        for (format, status, converts, stays) in [("2", 1, false, false), ("3", 0, true, false), ("3", 1, true, true)] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().canonicalize().unwrap();
             let (staged, store) = (path.join("xebec.staged"), path.join("fast disk"));
             let newer = format!("#!/bin/sh\necho \"$*\" >>calls; echo done && exit {status}");
-            for (file, content) in [
-                (path.join("xebec"), "older"),
-                (staged.join("new"), newer.as_str()),
-                (store.join("store.json"), "2"),
-            ] {
+            for (file, content) in
+                [(path.join("xebec"), "older"), (staged.join("new"), newer.as_str()), (store.join("store.json"), "2")]
+            {
                 std::fs::create_dir_all(file.parent().unwrap()).unwrap();
                 std::fs::write(file, content).unwrap();
             }

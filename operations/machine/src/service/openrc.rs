@@ -22,8 +22,7 @@ pub fn runs() -> bool {
 }
 
 pub fn is_shutting_down() -> bool {
-    fs::read_to_string(SOFTLEVEL)
-        .is_ok_and(|level| matches!(level.trim(), "shutdown" | "reboot" | "off"))
+    fs::read_to_string(SOFTLEVEL).is_ok_and(|level| matches!(level.trim(), "shutdown" | "reboot" | "off"))
 }
 
 fn number_in(file: String) -> Option<u32> {
@@ -52,11 +51,7 @@ impl InitSystem for OpenRc {
 
     fn install(&self, program: &str, _: &Path, _: Option<&Path>) -> Result<bool> {
         install_file(Path::new(LOGROTATE_FILE), LOGROTATE.as_bytes(), 0o644)?;
-        install_file(
-            &self.script(),
-            SCRIPT.replace(LOCAL, program).as_bytes(),
-            0o755,
-        )
+        install_file(&self.script(), SCRIPT.replace(LOCAL, program).as_bytes(), 0o755)
     }
 
     fn enable(&self) -> Result<()> {
@@ -93,8 +88,7 @@ impl InitSystem for OpenRc {
     }
 
     fn pid(&self) -> Option<u32> {
-        self.value("child_pid")
-            .filter(|pid| fs::read_link(format!("/proc/{pid}/exe")).is_ok())
+        self.value("child_pid").filter(|pid| fs::read_link(format!("/proc/{pid}/exe")).is_ok())
     }
 
     fn log_command(&self, lines: usize) -> String {

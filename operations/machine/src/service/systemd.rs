@@ -33,9 +33,7 @@ impl Systemd {
 
     /// Returns the path of the systemd drop-in file that makes the service start only after its data directory is mounted.
     fn mounts_file(&self) -> PathBuf {
-        self.unit_file()
-            .with_extension("service.d")
-            .join("data-dir.conf")
+        self.unit_file().with_extension("service.d").join("data-dir.conf")
     }
 
     /// Runs `systemctl ARGUMENTS NAME` for this service, and returns its output.
@@ -59,24 +57,14 @@ impl InitSystem for Systemd {
         runs()
     }
 
-    fn install(
-        &self,
-        program: &str,
-        data_dir: &Path,
-        local_storage: Option<&Path>,
-    ) -> Result<bool> {
-        install_file(
-            &self.mounts_file(),
-            mounts(data_dir, local_storage)?.as_bytes(),
-            0o644,
-        )?;
+    fn install(&self, program: &str, data_dir: &Path, local_storage: Option<&Path>) -> Result<bool> {
+        install_file(&self.mounts_file(), mounts(data_dir, local_storage)?.as_bytes(), 0o644)?;
         let file = self.unit_file();
         if program != PACKAGED {
             return install_file(&file, self.0.unit.replace(LOCAL, program).as_bytes(), 0o644);
         }
         // A unit from before the package would hide the package's.
-        let is_stale =
-            fs::read_to_string(&file).is_ok_and(|unit| unit.contains(LOCAL) || unit.contains(OPT));
+        let is_stale = fs::read_to_string(&file).is_ok_and(|unit| unit.contains(LOCAL) || unit.contains(OPT));
         if is_stale {
             self.control(&["disable"])?;
             atomic_file::remove(&file)?;
@@ -148,10 +136,7 @@ impl InitSystem for Systemd {
 fn mounts(data_dir: &Path, local_storage: Option<&Path>) -> Result<String> {
     let data_dir = std::path::absolute(data_dir)?;
     let parts = ["server/store", VOLUMES].map(|part| data_dir.join(part));
-    let resolved = parts
-        .iter()
-        .chain([&data_dir])
-        .filter_map(|path| path.canonicalize().ok());
+    let resolved = parts.iter().chain([&data_dir]).filter_map(|path| path.canonicalize().ok());
     let mut paths: BTreeSet<_> = resolved.collect();
     // What is below the data directory is named whether it exists yet or not.
     paths.extend(parts);
@@ -159,15 +144,9 @@ fn mounts(data_dir: &Path, local_storage: Option<&Path>) -> Result<String> {
     paths.extend(local_storage.map(Path::to_owned));
     let mut text = "# Written by `xebec install`.\n[Unit]\n".to_owned();
     // systemd takes only normalized paths.
-    for path in paths
-        .iter()
-        .filter(|path| !path.iter().any(|part| part == ".."))
-    {
+    for path in paths.iter().filter(|path| !path.iter().any(|part| part == "..")) {
         let path = path.display().to_string();
-        let quoted = path
-            .replace('\\', r"\\")
-            .replace('"', "\\\"")
-            .replace('%', "%%");
+        let quoted = path.replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%");
         text += &format!("RequiresMountsFor=\"{quoted}\"\n");
     }
     Ok(text)

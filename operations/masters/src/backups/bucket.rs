@@ -13,9 +13,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
 use object_store::path::Path as Key;
-use object_store::{
-    Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig, StaticCredentialProvider,
-};
+use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig, StaticCredentialProvider};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::Saved;
@@ -62,28 +60,18 @@ impl fmt::Display for Bucket {
 }
 
 fn given(flag: &Option<String>) -> Option<&str> {
-    flag.as_deref()
-        .map(str::trim)
-        .filter(|text| !text.is_empty())
+    flag.as_deref().map(str::trim).filter(|text| !text.is_empty())
 }
 
 /// The URL of the bucket.
 fn url(options: &BucketOptions, bucket: &str) -> Result<String> {
-    let is_name = |text: &str| {
-        text.bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
-    };
+    let is_name = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     ensure!(
         is_name(bucket),
         "--etcd-s3-bucket: {bucket:?} is not a bucket's name; a folder goes into --etcd-s3-folder"
     );
-    ensure!(
-        is_name(&options.region),
-        "--etcd-s3-region: expected a name such as eu-west-1"
-    );
-    let endpoint = given(&options.endpoint)
-        .unwrap_or(AMAZON)
-        .trim_end_matches('/');
+    ensure!(is_name(&options.region), "--etcd-s3-region: expected a name such as eu-west-1");
+    let endpoint = given(&options.endpoint).unwrap_or(AMAZON).trim_end_matches('/');
     let (scheme, host) = match (endpoint.split_once("://"), options.insecure) {
         (Some(both @ ("http" | "https", _)), _) => both,
         (_, true) => ("http", endpoint),
@@ -95,11 +83,7 @@ fn url(options: &BucketOptions, bucket: &str) -> Result<String> {
     };
     let suits_dns = host.ends_with(".amazonaws.com") && !bucket.contains('.');
     let by_dns = options.lookup_by_dns.unwrap_or(suits_dns);
-    let url = if by_dns {
-        format!("{scheme}://{bucket}.{host}")
-    } else {
-        format!("{scheme}://{host}/{bucket}")
-    };
+    let url = if by_dns { format!("{scheme}://{bucket}.{host}") } else { format!("{scheme}://{host}/{bucket}") };
     ensure!(
         !host.contains("://") && url.parse::<http::Uri>().is_ok() && url::Url::parse(&url).is_ok(),
         "--etcd-s3-endpoint: {url:?} is not a valid URL; expected HOST[:PORT]"
@@ -125,9 +109,7 @@ fn client_options(options: &BucketOptions, url: &str) -> Result<ClientOptions> {
     Ok(match proxy {
         Some(proxy) => client.with_proxy_url(proxy),
         // Without a proxy the client would read the variables by a rule of its own. This one applies to no host.
-        None => client
-            .with_proxy_url("http://unused.invalid")
-            .with_proxy_excludes("*,0.0.0.0/0,::/0"),
+        None => client.with_proxy_url("http://unused.invalid").with_proxy_excludes("*,0.0.0.0/0,::/0"),
     })
 }
 
@@ -143,18 +125,14 @@ impl Bucket {
         let name = given(&options.bucket).context("--etcd-s3 needs --etcd-s3-bucket")?;
         let url = url(options, name)?;
         // Without them the client would ask a cloud's metadata address.
-        let Some((access_key, secret_key)) =
-            given(&options.access_key).zip(given(&options.secret_key))
-        else {
+        let Some((access_key, secret_key)) = given(&options.access_key).zip(given(&options.secret_key)) else {
             bail!(
                 "--etcd-s3 needs --etcd-s3-access-key and --etcd-s3-secret-key, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
             );
         };
         let token = given(&options.session_token);
         ensure!(
-            ![access_key, token.unwrap_or_default()]
-                .concat()
-                .contains(char::is_control),
+            ![access_key, token.unwrap_or_default()].concat().contains(char::is_control),
             "--etcd-s3-access-key and --etcd-s3-session-token must each be on one line"
         );
         let credential = || AwsCredential {
@@ -162,17 +140,11 @@ impl Bucket {
             secret_key: secret_key.to_owned(),
             token: token.map(str::to_owned),
         };
-        let connector = transport::Connector {
-            credential: Arc::new(credential()),
-            region: options.region.clone(),
-        };
+        let connector = transport::Connector { credential: Arc::new(credential()), region: options.region.clone() };
         let builder = AmazonS3Builder::new()
             .with_client_options(client_options(options, &url)?)
             .with_http_connector(connector)
-            .with_retry(RetryConfig {
-                max_retries: RETRIES,
-                ..RetryConfig::default()
-            })
+            .with_retry(RetryConfig { max_retries: RETRIES, ..RetryConfig::default() })
             .with_region(&options.region)
             .with_bucket_name(name)
             // The URL has the bucket in either style, so the client must not add it.
@@ -184,8 +156,7 @@ impl Bucket {
         Ok(Self {
             client: builder.build().map_err(brief).context("--etcd-s3")?,
             name: name.to_owned(),
-            folder: Key::parse(given(&options.folder).unwrap_or_default())
-                .context("--etcd-s3-folder")?,
+            folder: Key::parse(given(&options.folder).unwrap_or_default()).context("--etcd-s3-folder")?,
         })
     }
 
@@ -196,9 +167,7 @@ impl Bucket {
     /// Lists all objects in the bucket's backup folder, the oldest first.
     pub async fn list(&self) -> Result<Vec<Saved>> {
         let listed = self.client.list_with_delimiter(Some(&self.folder)).await;
-        let listed = listed
-            .map_err(brief)
-            .with_context(|| format!("cannot list {self}"))?;
+        let listed = listed.map_err(brief).with_context(|| format!("cannot list {self}"))?;
         let saved = listed.objects.into_iter().filter_map(|object| {
             Some(Saved {
                 time: Timestamp::from_second(object.last_modified.timestamp()).ok()?,
@@ -219,50 +188,32 @@ impl Bucket {
     /// Uploads a file to the bucket under the file's name.
     pub async fn upload(&self, file: &Path) -> Result<()> {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
-        let uploaded = self
-            .put(tokio::fs::File::open(file).await?, &self.key(&name)?)
-            .await;
+        let uploaded = self.put(tokio::fs::File::open(file).await?, &self.key(&name)?).await;
         uploaded.with_context(|| format!("cannot upload {} to {self}", file.display()))
     }
 
     /// Lists the objects in the S3 bucket's subfolder `folder`, and returns those of their names that sort after `offset`.
     pub(super) async fn names_after(&self, folder: &str, offset: &str) -> Result<Vec<String>> {
         let offset = self.key(&format!("{folder}/{offset}"))?;
-        let listed = self
-            .client
-            .list_with_offset(Some(&self.key(folder)?), &offset);
-        let names =
-            listed.map_ok(|object| object.location.filename().unwrap_or_default().to_owned());
-        names
-            .try_collect()
-            .await
-            .map_err(brief)
-            .with_context(|| format!("cannot list {self}"))
+        let listed = self.client.list_with_offset(Some(&self.key(folder)?), &offset);
+        let names = listed.map_ok(|object| object.location.filename().unwrap_or_default().to_owned());
+        names.try_collect().await.map_err(brief).with_context(|| format!("cannot list {self}"))
     }
 
     pub(super) async fn read(&self, name: &str) -> Result<Bytes> {
         let key = self.key(name)?;
         let read = async { self.client.get(&key).await?.bytes().await };
-        read.await
-            .map_err(brief)
-            .with_context(|| format!("cannot download {self}/{name}"))
+        read.await.map_err(brief).with_context(|| format!("cannot download {self}/{name}"))
     }
 
     pub(super) async fn write(&self, name: &str, content: impl AsyncRead + Unpin) -> Result<()> {
-        self.put(content, &self.key(name)?)
-            .await
-            .with_context(|| format!("cannot upload to {self}"))
+        self.put(content, &self.key(name)?).await.with_context(|| format!("cannot upload to {self}"))
     }
 
     async fn put(&self, mut file: impl AsyncRead + Unpin, key: &Key) -> Result<()> {
         let mut part = read_part(&mut file).await?;
         if (part.len() as u64) < PART_BYTES {
-            return self
-                .client
-                .put(key, part.into())
-                .await
-                .map(drop)
-                .map_err(brief);
+            return self.client.put(key, part.into()).await.map(drop).map_err(brief);
         }
         let mut upload = self.client.put_multipart(key).await.map_err(brief)?;
         let send = async {
@@ -284,13 +235,7 @@ impl Bucket {
     pub async fn download(&self, name: &str, file: &Path) -> Result<()> {
         let key = &self.key(name)?;
         let failed = || format!("cannot download {self}/{name}");
-        let size = self
-            .client
-            .head(key)
-            .await
-            .map_err(brief)
-            .with_context(failed)?
-            .size;
+        let size = self.client.head(key).await.map_err(brief).with_context(failed)?.size;
         let starts = stream::iter((0..size).step_by(PART_BYTES as usize));
         let parts = starts.then(|start| async move {
             let range = start..size.min(start + PART_BYTES);
@@ -302,9 +247,7 @@ impl Bucket {
 
     pub async fn delete(&self, name: &str) -> Result<()> {
         let deleted = self.client.delete(&self.key(name)?).await;
-        deleted
-            .map_err(brief)
-            .with_context(|| format!("cannot delete {self}/{name}"))
+        deleted.map_err(brief).with_context(|| format!("cannot delete {self}/{name}"))
     }
 }
 
@@ -326,9 +269,7 @@ mod tests {
                        </Contents><CommonPrefixes><Prefix>prod//</Prefix></CommonPrefixes></ListBucketResult>";
         for number in 0.. {
             let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
-            while !(request.ends_with(b"hello")
-                || request.starts_with(b"GET") && request.ends_with(b"\r\n\r\n"))
-            {
+            while !(request.ends_with(b"hello") || request.starts_with(b"GET") && request.ends_with(b"\r\n\r\n")) {
                 assert!(stream.read_buf(&mut request).await.unwrap() > 0);
             }
             let request = String::from_utf8_lossy(&request);
@@ -339,14 +280,9 @@ mod tests {
                 _ if request.contains("content-md5: XUFAKrxLKna5cZ2REBfFkg==") => (200, ""),
                 _ => (400, "<Error><Code>InvalidRequest</Code></Error>"),
             };
-            let head = format!(
-                "HTTP/1.1 {status} \r\nconnection: close\r\netag: \"1\"\r\ncontent-length: {}",
-                body.len()
-            );
-            stream
-                .write_all(format!("{head}\r\n\r\n{body}").as_bytes())
-                .await
-                .unwrap();
+            let head =
+                format!("HTTP/1.1 {status} \r\nconnection: close\r\netag: \"1\"\r\ncontent-length: {}", body.len());
+            stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
         }
     }
 
@@ -368,21 +304,13 @@ mod tests {
         tokio::spawn(amazon(listener));
         bucket.write("a.snapshot", &b"hello"[..]).await.unwrap();
         let listed = bucket.list().await.unwrap();
-        assert_eq!(
-            Vec::from_iter(listed.iter().map(|saved| &saved.name)),
-            ["a.snapshot"]
-        );
+        assert_eq!(Vec::from_iter(listed.iter().map(|saved| &saved.name)), ["a.snapshot"]);
     }
 
     #[test]
     fn s3_bucket_url_is_built_from_the_endpoint_region_tls_and_lookup_options() {
         for (endpoint, insecure, lookup_by_dns, expect) in [
-            (
-                "",
-                false,
-                None,
-                Some("https://b.s3.eu-west-1.amazonaws.com"),
-            ),
+            ("", false, None, Some("https://b.s3.eu-west-1.amazonaws.com")),
             ("nas:9000", false, None, Some("https://nas:9000/b")),
             ("[::1]:9000", true, None, Some("http://[::1]:9000/b")),
             ("http://nas/", false, Some(true), Some("http://b.nas")),

@@ -64,10 +64,7 @@ impl Folder {
             let time = DateTime::strptime(ON_DEMAND_NAME, entry.file_name().to_str()?).ok()?;
             TimeZone::UTC.to_timestamp(time).ok()
         };
-        Ok(std::fs::read_dir(&self.path)?
-            .flatten()
-            .filter_map(taken)
-            .max())
+        Ok(std::fs::read_dir(&self.path)?.flatten().filter_map(taken).max())
     }
 
     /// Creates the snapshot directory and removes the leftovers of a crash. Returns the free bytes on its disk.
@@ -102,18 +99,12 @@ mod tests {
 
     #[test]
     fn retention_deletes_only_the_oldest_snapshots_of_this_master() {
-        for (retention, latest, expect) in [
-            (2, 4, &[4, 3][..]),
-            (2, 1, &[4, 1]),
-            (2, 3, &[3, 2]),
-            (0, 4, &[4, 3, 2, 1]),
-        ] {
+        for (retention, latest, expect) in
+            [(2, 4, &[4, 3][..]), (2, 1, &[4, 1]), (2, 3, &[3, 2]), (0, 4, &[4, 3, 2, 1])]
+        {
             let directory = tempfile::tempdir().unwrap();
-            let folder = |prefix: &str| Folder {
-                path: directory.path().to_owned(),
-                prefix: prefix.to_owned(),
-                retention,
-            };
+            let folder =
+                |prefix: &str| Folder { path: directory.path().to_owned(), prefix: prefix.to_owned(), retention };
             let (ours, theirs) = (folder("a-1-"), folder("a-1-1-"));
             let at = |second| Timestamp::from_second(second).unwrap();
             for second in 1..=4 {
@@ -121,20 +112,11 @@ mod tests {
                 std::fs::write(theirs.file(at(second)), "").unwrap();
             }
             ours.prune(at(latest)).unwrap();
-            let left: Vec<_> = ours
-                .list("")
-                .unwrap()
-                .iter()
-                .map(|(taken, _)| taken.as_second())
-                .collect();
+            let left: Vec<_> = ours.list("").unwrap().iter().map(|(taken, _)| taken.as_second()).collect();
             assert_eq!(left, expect);
             assert_eq!(theirs.list("").unwrap().len(), 4);
             assert_eq!(ours.last_good().unwrap(), None);
-            std::fs::write(
-                ours.path.join(at(9).strftime(ON_DEMAND_NAME).to_string()),
-                "",
-            )
-            .unwrap();
+            std::fs::write(ours.path.join(at(9).strftime(ON_DEMAND_NAME).to_string()), "").unwrap();
             assert_eq!(ours.last_on_demand().unwrap(), Some(at(9)));
         }
     }

@@ -13,8 +13,7 @@ pub fn status(file: &Path) -> Result<SnapshotStatus> {
         return raft_store::snapshot_status(file).map_err(|error| anyhow!(describe(&error)));
     }
     let status = Snapshot::open(file, false).and_then(|snapshot| snapshot.status());
-    let status =
-        status.with_context(|| format!("cannot use etcd's snapshot {}", file.display()))?;
+    let status = status.with_context(|| format!("cannot use etcd's snapshot {}", file.display()))?;
     Ok(SnapshotStatus {
         hash: status.hash,
         revision: status.revision,
@@ -29,8 +28,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<()> {
     if !etcd_snapshot::is_snapshot(file) {
         return raft_store::restore(file, options).map_err(|error| anyhow!(describe(&error)));
     }
-    restore_etcd(file, options)
-        .with_context(|| format!("cannot restore etcd's snapshot {}", file.display()))
+    restore_etcd(file, options).with_context(|| format!("cannot restore etcd's snapshot {}", file.display()))
 }
 
 fn restore_etcd(file: &Path, options: &RestoreOptions) -> Result<()> {
@@ -39,9 +37,7 @@ fn restore_etcd(file: &Path, options: &RestoreOptions) -> Result<()> {
         "a master stores objects in another form than kube-apiserver: use `xebec import`"
     );
     let snapshot = Snapshot::open(file, options.skip_hash_check)?;
-    raft_store::restore_with(options, snapshot.status()?.hash, |loader| {
-        load(&snapshot, loader)
-    })
+    raft_store::restore_with(options, snapshot.status()?.hash, |loader| load(&snapshot, loader))
 }
 
 fn load(snapshot: &Snapshot, loader: &mut Loader) -> Result<()> {
@@ -55,11 +51,7 @@ fn load(snapshot: &Snapshot, loader: &mut Loader) -> Result<()> {
     }
     for change in snapshot.changes()? {
         let Change { is_deletion, kv } = change?;
-        let kind = if is_deletion {
-            EventKind::Delete
-        } else {
-            EventKind::Put
-        };
+        let kind = if is_deletion { EventKind::Delete } else { EventKind::Put };
         let kv = KeyValue {
             key: kv.key,
             create_revision: kv.create_revision,

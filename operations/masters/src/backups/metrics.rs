@@ -8,11 +8,8 @@ use tokio::sync::watch;
 
 use super::Report;
 
-pub static UPLOADS: CounterVec<1> = Component::Store.counter(
-    "xebec_snapshot_uploads_total",
-    "Attempts to bring the bucket up to date",
-    ["result"],
-);
+pub static UPLOADS: CounterVec<1> =
+    Component::Store.counter("xebec_snapshot_uploads_total", "Attempts to bring the bucket up to date", ["result"]);
 
 /// Exports the snapshot report as metrics, as long as the returned collector lives.
 #[rustfmt::skip]

@@ -13,18 +13,13 @@ use super::metrics::UPLOADS;
 use super::{Bucket, Folder, Report};
 use crate::copy;
 
-pub const FIX: &str = "check the --etcd-s3 flags, and that the key may list, write and delete in the bucket; it is retried every minute";
+pub const FIX: &str =
+    "check the --etcd-s3 flags, and that the key may list, write and delete in the bucket; it is retried every minute";
 const RETRY: Duration = Duration::from_secs(60);
 
 /// Uploads each new scheduled snapshot to the bucket, and prunes old snapshots there according to the retention settings in `folder`. The
 /// first upload round runs immediately, so that wrong flags are reported before a snapshot is due.
-pub async fn run(
-    bucket: Bucket,
-    folder: Folder,
-    server: PathBuf,
-    mut report: watch::Receiver<Report>,
-    check: Check,
-) {
+pub async fn run(bucket: Bucket, folder: Folder, server: PathBuf, mut report: watch::Receiver<Report>, check: Check) {
     // A restore of `latest` would take the copy's snapshot for the original's.
     while copy::is_copy(&server) {
         check.fail_with_fix(copy::NO_UPLOAD, "in a test of a backup, remove --etcd-s3");
@@ -39,12 +34,7 @@ pub async fn run(
             Err(_) => failures.inc(),
         }
         check.record(&synced.as_ref().map_err(|error| format!("{error:#}")));
-        let newer = async {
-            report
-                .wait_for(|report| report.last_good != latest)
-                .await
-                .is_ok()
-        };
+        let newer = async { report.wait_for(|report| report.last_good != latest).await.is_ok() };
         tokio::select! {
             is_open = newer => if !is_open { return },
             () = tokio::time::sleep(RETRY), if synced.is_err() => {}

@@ -48,11 +48,7 @@ fn forget_uids(objects: &mut [Value]) {
                 object.remove_field(&["spec", "claimRef", "resourceVersion"]);
             }
             "PersistentVolumeClaim" => {
-                object.remove_field(&[
-                    "metadata",
-                    "annotations",
-                    "pv.kubernetes.io/bind-completed",
-                ]);
+                object.remove_field(&["metadata", "annotations", "pv.kubernetes.io/bind-completed"]);
             }
             _ => {}
         }
@@ -67,12 +63,7 @@ mod tests {
 
     #[test]
     fn export_orders_persistent_volume_claims_after_namespaces_and_before_workloads() {
-        let kinds = [
-            "Namespace",
-            "PersistentVolume",
-            "PersistentVolumeClaim",
-            "StatefulSet",
-        ];
+        let kinds = ["Namespace", "PersistentVolume", "PersistentVolumeClaim", "StatefulSet"];
         let places = kinds.map(|kind| order_of_creation(&json!({"kind": kind})));
         assert!(places.is_sorted_by(|one, next| one < next), "{places:?}");
     }

@@ -47,9 +47,10 @@ pub fn is_essential(txn: &Txn) -> bool {
         return true;
     };
     let among = |prefixes: &[&str]| prefixes.iter().any(|p| key.starts_with(p.as_bytes()));
-    let is_update = txn.compares.iter().any(|compare| {
-        matches!(compare, Compare::ModRevision { key: compared, revision: 1.. } if compared == key)
-    });
+    let is_update = txn
+        .compares
+        .iter()
+        .any(|compare| matches!(compare, Compare::ModRevision { key: compared, revision: 1.. } if compared == key));
     among(&WRITABLE) || is_update && (among(&UPDATABLE) || is_terminating(value))
 }
 
@@ -75,24 +76,13 @@ mod tests {
             ("configmaps/a/b", create, terminating, false),
         ] {
             let key = bytes::Bytes::from(format!("/registry/{key}"));
-            let put = Op::Put {
-                key: key.clone(),
-                value: value.into(),
-                lease: 0,
-            };
+            let put = Op::Put { key: key.clone(), value: value.into(), lease: 0 };
             let mut txn = Txn {
-                compares: vec![Compare::ModRevision {
-                    key: key.clone(),
-                    revision,
-                }],
+                compares: vec![Compare::ModRevision { key: key.clone(), revision }],
                 then: vec![put],
                 ..Txn::default()
             };
-            assert_eq!(
-                is_essential(&txn),
-                essential,
-                "{key:?} at {revision}: {value}"
-            );
+            assert_eq!(is_essential(&txn), essential, "{key:?} at {revision}: {value}");
             txn.then.insert(0, Op::Delete { key });
             assert!(is_essential(&txn), "a deletion with what goes along");
         }

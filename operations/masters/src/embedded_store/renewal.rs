@@ -39,9 +39,7 @@ pub fn max_delay(old: &[u8], new: &[u8]) -> Option<Duration> {
     let renewed = |spec| text(spec, "renewTime")?.parse::<Timestamp>().ok();
     let interval = Duration::try_from(renewed(new)?.duration_since(renewed(old)?)).ok()?;
     let duration = Duration::from_secs(text(new, "leaseDurationSeconds")?.parse().ok()?);
-    let delay = LONGEST_DELAY
-        .min(duration / DELAYS_PER_DURATION)
-        .min(interval / DELAYS_PER_INTERVAL);
+    let delay = LONGEST_DELAY.min(duration / DELAYS_PER_DURATION).min(interval / DELAYS_PER_INTERVAL);
     (interval <= duration / LATE_PER_DURATION).then_some(delay)
 }
 

@@ -35,12 +35,8 @@ pub fn notify_of_reset(
     check: Check,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + use<> {
-    let presenter = Notifier {
-        store: store.clone(),
-        server,
-        tcp: Tcp::new(peer_tls(tls)),
-        api: format!("https://{api}"),
-    };
+    let presenter =
+        Notifier { store: store.clone(), server, tcp: Tcp::new(peer_tls(tls)), api: format!("https://{api}") };
     async move {
         let supervised = check.supervise(stop.clone(), || presenter.run());
         stop.run_until_cancelled(supervised).await;
@@ -95,8 +91,7 @@ impl Notifier {
         }
         let urls = Vec::from_iter(record.unaware.clone());
         let shown = urls.iter();
-        let shown =
-            shown.map(|url| timeout(RESPONSE_TIMEOUT, peer_port::show(&self.tcp, url, &signed)));
+        let shown = shown.map(|url| timeout(RESPONSE_TIMEOUT, peer_port::show(&self.tcp, url, &signed)));
         for (url, response) in urls.iter().zip(join_all(shown).await) {
             let is_joining = members.iter().any(|member| member.peer_urls.contains(url));
             match response {
@@ -107,11 +102,7 @@ impl Notifier {
                     );
                     record.unaware.remove(url);
                 }
-                Ok(Ok(byte))
-                    if byte == Response::OtherCluster as u8
-                        && !is_joining
-                        && warned.insert(url.clone()) =>
-                {
+                Ok(Ok(byte)) if byte == Response::OtherCluster as u8 && !is_joining && warned.insert(url.clone()) => {
                     tracing::warn!(
                         url,
                         "a master of another cluster with the same CA runs at a former member's address: stop it, or run `xebec cluster rejoin --join URL` there"

@@ -41,11 +41,7 @@ impl PeerNetwork for PeerPort {
     }
 
     async fn listen(&self, url: &str) -> io::Result<Box<dyn PeerListener>> {
-        Ok(Box::new(Listener {
-            inner: self.tcp.listen(url).await?,
-            port: self.clone(),
-            unsorted: JoinSet::new(),
-        }))
+        Ok(Box::new(Listener { inner: self.tcp.listen(url).await?, port: self.clone(), unsorted: JoinSet::new() }))
     }
 }
 

@@ -73,19 +73,14 @@ pub fn after_exchange(error: &ExchangeError, _elapsed: Duration) -> Option<Retry
         ExchangeError::Unreachable(why) => Cause::Unreachable(why.clone()),
         _ => return None,
     };
-    Some(Retry {
-        cause,
-        delay: FIRST_RETRY,
-    })
+    Some(Retry { cause, delay: FIRST_RETRY })
 }
 
 /// Decides whether and when a joining machine retries its request for the cluster's CA after `error`. Returns `None` to give up.
 pub fn after_ca_request(error: &EnrollError, elapsed: Duration) -> Option<Retry> {
     let is_unavailable = matches!(error, EnrollError::MasterUnavailable(_));
-    (is_unavailable && elapsed < UNAVAILABLE_TIMEOUT).then(|| Retry {
-        cause: Cause::Unavailable(error.to_string()),
-        delay: FIRST_RETRY,
-    })
+    (is_unavailable && elapsed < UNAVAILABLE_TIMEOUT)
+        .then(|| Retry { cause: Cause::Unavailable(error.to_string()), delay: FIRST_RETRY })
 }
 
 /// The retries that one join request has had so far.
@@ -97,10 +92,7 @@ pub struct RequestRetries {
 
 impl Default for RequestRetries {
     fn default() -> Self {
-        Self {
-            backoff: Backoff::new(FIRST_RETRY, MAX_RETRY),
-            lost: 0,
-        }
+        Self { backoff: Backoff::new(FIRST_RETRY, MAX_RETRY), lost: 0 }
     }
 }
 
@@ -117,10 +109,7 @@ impl RequestRetries {
             }
             _ if self.lost < LOST_RETRIES => {
                 self.lost += 1;
-                Some(Retry {
-                    cause: Cause::Lost,
-                    delay: FIRST_RETRY,
-                })
+                Some(Retry { cause: Cause::Lost, delay: FIRST_RETRY })
             }
             _ => None,
         }
@@ -147,9 +136,7 @@ mod tests {
     fn delays(errors: &[kube::Error], elapsed: Duration) -> Vec<Option<u64>> {
         let mut retries = RequestRetries::default();
         let decisions = errors.iter().map(|error| retries.after(error, elapsed));
-        decisions
-            .map(|retry| retry.map(|retry| retry.delay.as_secs()))
-            .collect()
+        decisions.map(|retry| retry.map(|retry| retry.delay.as_secs())).collect()
     }
 
     #[test]
@@ -177,37 +164,21 @@ mod tests {
 
     #[test]
     fn join_retries_after_no_response_are_counted_separately_from_those_after_a_503() {
-        let errors = [
-            response(503),
-            lost(),
-            response(503),
-            lost(),
-            response(503),
-            lost(),
-        ];
-        assert_eq!(
-            delays(&errors, Duration::ZERO),
-            [Some(1), Some(1), Some(2), Some(1), Some(4), None]
-        );
+        let errors = [response(503), lost(), response(503), lost(), response(503), lost()];
+        assert_eq!(delays(&errors, Duration::ZERO), [Some(1), Some(1), Some(2), Some(1), Some(4), None]);
     }
 
     #[test]
     fn join_request_is_retried_if_an_earlier_unanswered_attempt_has_already_added_the_member() {
-        let after_lost_attempt = |error: raft_store::Error| {
-            delays(&[lost(), response(add_status(error).code)], Duration::ZERO)[1]
-        };
-        assert_eq!(
-            after_lost_attempt(raft_store::Error::PeerUrlExists),
-            Some(1)
-        );
+        let after_lost_attempt =
+            |error: raft_store::Error| delays(&[lost(), response(add_status(error).code)], Duration::ZERO)[1];
+        assert_eq!(after_lost_attempt(raft_store::Error::PeerUrlExists), Some(1));
         assert_eq!(after_lost_attempt(raft_store::Error::MemberExists), None);
     }
 
     #[test]
     fn pre_shared_token_exchange_is_retried_without_a_timeout_unless_the_token_is_wrong() {
-        let cause = |error: ExchangeError| {
-            after_exchange(&error, UNAVAILABLE_TIMEOUT).map(|retry| retry.cause)
-        };
+        let cause = |error: ExchangeError| after_exchange(&error, UNAVAILABLE_TIMEOUT).map(|retry| retry.cause);
         let unavailable = cause(ExchangeError::Unavailable("no leader".into()));
         assert!(matches!(unavailable, Some(Cause::Unavailable(_))));
         let unreachable = cause(ExchangeError::Unreachable("refused".into()));
@@ -220,10 +191,7 @@ mod tests {
         let unavailable = EnrollError::MasterUnavailable("no leader".into());
         assert!(after_ca_request(&unavailable, Duration::ZERO).is_some());
         assert_eq!(after_ca_request(&unavailable, UNAVAILABLE_TIMEOUT), None);
-        let unreachable = EnrollError::Unreachable {
-            server: "master".into(),
-            message: "refused".into(),
-        };
+        let unreachable = EnrollError::Unreachable { server: "master".into(), message: "refused".into() };
         assert_eq!(after_ca_request(&unreachable, Duration::ZERO), None);
     }
 

@@ -81,8 +81,7 @@ impl Extension for Api {
 
 impl Api {
     async fn change(&self, body: &[u8], user: &str) -> Result<Record, Status> {
-        let change: Change =
-            serde_json::from_slice(body).map_err(|error| Status::bad_request(error.to_string()))?;
+        let change: Change = serde_json::from_slice(body).map_err(|error| Status::bad_request(error.to_string()))?;
         let (held, to) = (self.update(|_| {}).await?, change.version);
         let from = held.settings.kubernetes_version;
         if from == to {
@@ -94,15 +93,9 @@ impl Api {
         let found = self.obstacles(&wanted, from).await;
         let found = found.map_err(|error| Status::service_unavailable(error.to_string()))?;
         if !found.is_empty() {
-            let fix = if to < from {
-                "delete or change these"
-            } else {
-                "upgrade or remove these machines"
-            };
+            let fix = if to < from { "delete or change these" } else { "upgrade or remove these machines" };
             let list = found.join("\n  ");
-            let why = format!(
-                "the cluster stays at Kubernetes {from}; to go to {to}, first {fix}:\n  {list}"
-            );
+            let why = format!("the cluster stays at Kubernetes {from}; to go to {to}, first {fix}:\n  {list}");
             return Err(Status::new(409, Reason::Conflict, why));
         }
         if change.dry_run {
@@ -117,20 +110,12 @@ impl Api {
         .await
     }
 
-    async fn obstacles(
-        &self,
-        wanted: &Record,
-        from: KubernetesVersion,
-    ) -> Result<Vec<String>, raft_store::Error> {
+    async fn obstacles(&self, wanted: &Record, from: KubernetesVersion) -> Result<Vec<String>, raft_store::Error> {
         let to = wanted.settings.kubernetes_version;
         let mut found = obstacles::machines(&self.store, &self.versions, to).await?;
         if to < from {
             let members = super::members(&self.store);
-            found.extend(
-                wanted
-                    .rollout
-                    .obstacles(&members, wanted.settings.features()),
-            );
+            found.extend(wanted.rollout.obstacles(&members, wanted.settings.features()));
             found.extend(obstacles::objects(&self.store, &wanted.settings, from).await?);
         }
         Ok(found)
@@ -142,17 +127,13 @@ impl Api {
             kubernetes: rollout.features_of(&name),
             up: self.living.borrow().contains_key(&name),
             restarting: rollout.restarting.as_ref() == Some(&name),
-            done: record.is_current(&name)
-                && (rollout.lowering.as_ref()).is_none_or(|one| one.checked.contains(&name)),
+            done: record.is_current(&name) && (rollout.lowering.as_ref()).is_none_or(|one| one.checked.contains(&name)),
             name,
         };
         Listing {
             version: record.settings.kubernetes_version,
             newest: KubernetesVersion::NEWEST.into(),
-            masters: super::members(&self.store)
-                .into_iter()
-                .map(master)
-                .collect(),
+            masters: super::members(&self.store).into_iter().map(master).collect(),
             suits_older_masters: record.suits_older_masters(),
             undone_by: rollout.undone_by.clone(),
         }

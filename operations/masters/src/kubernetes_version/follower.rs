@@ -41,9 +41,7 @@ impl Follower {
     pub async fn announce(&self) {
         let runs = self.update(|record| {
             record.rollout.runs(&self.name, self.running);
-            record
-                .rollout
-                .set_manifests(&self.name, self.has_admission_manifests);
+            record.rollout.set_manifests(&self.name, self.has_admission_manifests);
         });
         if let Err(error) = runs.await {
             tracing::warn!(%error, "failed to record this master's version of Kubernetes; retrying");
@@ -65,10 +63,7 @@ impl Follower {
     }
 
     async fn follow(&self) -> Result<(), SettingsError> {
-        let mut changes = self.store.watch(WatchRequest {
-            range: KeyRange::single(KEY),
-            ..WatchRequest::default()
-        })?;
+        let mut changes = self.store.watch(WatchRequest { range: KeyRange::single(KEY), ..WatchRequest::default() })?;
         let mut waits_since = None;
         loop {
             let (leads, view) = (self.store.leader().is_leader, self.view());
@@ -107,9 +102,7 @@ impl Follower {
     /// this master as the one that restarts next.
     fn take_turn(&self, record: &mut Record, leads: bool, view: &View) {
         record.rollout.serves(&self.name, self.running);
-        record
-            .rollout
-            .set_manifests(&self.name, self.has_admission_manifests);
+        record.rollout.set_manifests(&self.name, self.has_admission_manifests);
         if !record.is_current(&self.name) && record.awaited_by(&self.name, leads, view).is_none() {
             record.rollout.restarting = Some(self.name.clone());
         }
@@ -122,9 +115,7 @@ impl Follower {
                     "this master still has Kubernetes {}, and restarts after the master {master}",
                     self.running
                 ),
-                format_args!(
-                    "start {master} and read its log, or run `xebec member remove {master}`"
-                ),
+                format_args!("start {master} and read its log, or run `xebec member remove {master}`"),
             ),
             None => self.check.pass(),
         }

@@ -44,11 +44,7 @@ impl Found {
 }
 
 /// Returns one message for each master and each node whose version is not compatible with the Kubernetes version `to`.
-pub(super) async fn machines(
-    store: &Store,
-    versions: &Versions,
-    to: KubernetesVersion,
-) -> Result<Vec<String>, Error> {
+pub(super) async fn machines(store: &Store, versions: &Versions, to: KubernetesVersion) -> Result<Vec<String>, Error> {
     let (mut found, needed) = (Found::default(), version::first_with(to));
     for master in super::members(store) {
         let has = versions.of(&master).filter(|has| *has < needed);
@@ -99,14 +95,9 @@ pub(super) async fn objects(
 fn object_obstacle(kind: &Kind, object: &Value, from: Features, to: Features) -> Option<String> {
     let version = to.version();
     let why = if kind.is_served(to) {
-        let Change {
-            lost_fields: mut fields,
-            sysctls,
-        } = Change::of(kind, object, from, to);
+        let Change { lost_fields: mut fields, sysctls } = Change::of(kind, object, from, to);
         // Nodes and Pod Security would reject each new pod with such a sysctl.
-        let newer = sysctls
-            .iter()
-            .filter(|name| node::is_safe_only_after(name, version));
+        let newer = sysctls.iter().filter(|name| node::is_safe_only_after(name, version));
         fields.extend(newer.map(|name| format!("the safe sysctl {name}")));
         (!fields.is_empty()).then(|| format!("{version} lacks {}", fields.join(", ")))?
     } else {
@@ -133,11 +124,7 @@ fn is_made_by_xebec(kind: &Kind, object: &Value) -> bool {
 async fn each(store: &Store, prefix: &str, mut visit: impl FnMut(&Value)) -> Result<(), Error> {
     let mut range = KeyRange::prefix(Bytes::from(prefix.to_owned()));
     loop {
-        let request = RangeRequest {
-            range: range.clone(),
-            limit: PAGE,
-            ..RangeRequest::default()
-        };
+        let request = RangeRequest { range: range.clone(), limit: PAGE, ..RangeRequest::default() };
         let page = store.range(request).await?;
         let objects = page.kvs.iter().filter_map(|kv| parse_stored(&kv.value));
         objects.for_each(|object| visit(&object));
@@ -172,10 +159,11 @@ mod tests {
 
     #[test]
     fn kubernetes_downgrade_is_blocked_only_by_newer_fields_and_kinds_that_users_chose_to_use() {
-        let volume = json!({"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"name": "a", "path": "b"}}]}});
-        let with_sysctl = |name: &str| json!({"spec": {"securityContext": {"sysctls": [{"name": name, "value": "1"}]}}});
-        let with_policy =
-            |policy: &str| json!({"spec": {"securityContext": {"seLinuxChangePolicy": policy}}});
+        let volume =
+            json!({"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"name": "a", "path": "b"}}]}});
+        let with_sysctl =
+            |name: &str| json!({"spec": {"securityContext": {"sysctls": [{"name": name, "value": "1"}]}}});
+        let with_policy = |policy: &str| json!({"spec": {"securityContext": {"seLinuxChangePolicy": policy}}});
         #[rustfmt::skip]
         let cases = [
             ("", "Pod", with_sysctl("net.ipv4.tcp_notsent_lowat"), Some("Pod a: 1.36 lacks the safe sysctl net.ipv4.tcp_notsent_lowat")),

@@ -147,10 +147,7 @@ impl Record {
         if from.minor().abs_diff(to.minor()) > 1 {
             return Err(SkippedVersion(from));
         }
-        self.rollout.lowering = (to < from).then(|| Lowering {
-            from,
-            checked: Vec::new(),
-        });
+        self.rollout.lowering = (to < from).then(|| Lowering { from, checked: Vec::new() });
         self.rollout.undone_by.clear();
         self.set_version(to, &format!("command of {user}"), now);
         Ok(())
@@ -170,13 +167,7 @@ impl Record {
 
     /// Applies the result of a search for objects that block a downgrade of the Kubernetes version. `checked` lists the masters that
     /// already ran the lower version when the search began. If the search found any `obstacles`, the downgrade is rolled back.
-    pub(super) fn conclude_check(
-        &mut self,
-        checked: &[String],
-        obstacles: &[String],
-        view: &View,
-        now: Timestamp,
-    ) {
+    pub(super) fn conclude_check(&mut self, checked: &[String], obstacles: &[String], view: &View, now: Timestamp) {
         let Some(mut lowering) = self.rollout.lowering.take() else {
             return;
         };

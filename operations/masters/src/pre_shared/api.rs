@@ -72,31 +72,16 @@ impl Extension for Api {
     }
 
     async fn call(&self, request: ExtensionRequest<'_>) -> Result<Value, Status> {
-        let scope = || {
-            serde_json::from_value::<Scope>(request.rest.into()).map_err(|_| Status::no_such_path())
-        };
+        let scope = || serde_json::from_value::<Scope>(request.rest.into()).map_err(|_| Status::no_such_path());
         match (request.method, request.rest) {
-            (&Method::POST, EXCHANGE) => {
-                match serde_json::from_slice(&request.body).map_err(bad_request)? {
-                    Request::Start {
-                        role,
-                        scope,
-                        message,
-                    } => self.start(role, scope, &message).await,
-                    Request::Finish { session, proof } => {
-                        self.verify(self.take(session).await?, proof, None).await
-                    }
-                    Request::Check {
-                        session,
-                        proof,
-                        question,
-                    } => self.check(session, proof, question).await,
-                }
-            }
+            (&Method::POST, EXCHANGE) => match serde_json::from_slice(&request.body).map_err(bad_request)? {
+                Request::Start { role, scope, message } => self.start(role, scope, &message).await,
+                Request::Finish { session, proof } => self.verify(self.take(session).await?, proof, None).await,
+                Request::Check { session, proof, question } => self.check(session, proof, question).await,
+            },
             (&Method::PUT, _) => {
                 let text = str::from_utf8(&request.body).map_err(bad_request)?;
-                self.change(scope()?, Some(text.parse().map_err(bad_request)?))
-                    .await
+                self.change(scope()?, Some(text.parse().map_err(bad_request)?)).await
             }
             (&Method::DELETE, _) => self.change(scope()?, None).await,
             _ => Err(Status::method_not_allowed()),
@@ -108,13 +93,7 @@ impl Api {
     /// Creates the handler of pre-shared token exchanges, and its [`Issuer`]. The caller must run the issuer, or no exchange will finish.
     pub fn new(store: Store, server: PathBuf) -> (Self, Issuer) {
         let (attempts, queue) = mpsc::channel(MAX_QUEUED);
-        let api = Self {
-            store,
-            server,
-            tokens: Mutex::default(),
-            sessions: Mutex::default(),
-            attempts,
-        };
+        let api = Self { store, server, tokens: Mutex::default(), sessions: Mutex::default(), attempts };
         (api, Issuer(Mutex::new(queue)))
     }
 
@@ -123,8 +102,7 @@ impl Api {
         let mut known = self.tokens.lock().await;
         if known.0 < revision {
             let own = server_token::read_or_create(&self.server)?;
-            let tokens = [Scope::Server, Scope::Agent]
-                .map(|scope| Some((scope, record.token(scope, &own)?)));
+            let tokens = [Scope::Server, Scope::Agent].map(|scope| Some((scope, record.token(scope, &own)?)));
             *known = (revision, tokens.into_iter().flatten().collect());
         }
         Ok(known.1.get(&scope).cloned())
@@ -135,29 +113,14 @@ impl Api {
             return Err(bad_request("the agent token joins only agents"));
         }
         let token = self.token(scope).await.map_err(unavailable)?;
-        let token = token.ok_or_else(|| {
-            Status::new(
-                410,
-                Reason::Gone,
-                "the cluster has no such pre-shared token",
-            )
-        })?;
+        let token = token.ok_or_else(|| Status::new(410, Reason::Gone, "the cluster has no such pre-shared token"))?;
         let (own, message) = handshake::start(Side::Server, role, &token);
-        let key = SessionKey::agree(own, theirs)
-            .ok_or_else(|| bad_request("the message is not one of SPAKE2"))?;
+        let key = SessionKey::agree(own, theirs).ok_or_else(|| bad_request("the message is not one of SPAKE2"))?;
         let (id, begun) = (rand::random(), Instant::now());
         let mut sessions = self.sessions.lock().await;
         sessions.truncate(MAX_SESSIONS - 1);
-        sessions.push_front(Session {
-            id,
-            begun,
-            role,
-            key,
-        });
-        Ok(json!(Challenge {
-            session: id,
-            message
-        }))
+        sessions.push_front(Session { id, begun, role, key });
+        Ok(json!(Challenge { session: id, message }))
     }
 
     /// Handles a request from `xebec check`, without changing anything. It verifies `proof`, reviews the machine that `question` describes,
@@ -167,9 +130,7 @@ impl Api {
         let (role, key) = (session.role, session.key.clone());
         self.verify(session, proof, Some(question.clone())).await?;
         let verdict = match serde_json::from_str::<Applicant>(&question) {
-            Ok(applicant) if applicant.role() == role => {
-                applicant.review(&self.store, &self.server).await
-            }
+            Ok(applicant) if applicant.role() == role => applicant.review(&self.store, &self.server).await,
             _ => Verdict::Unknown,
         };
         Ok(json!(key.answer(&verdict).map_err(unavailable)?))
@@ -188,42 +149,21 @@ impl Api {
 
     /// Passes a joining machine's `proof` of the pre-shared token to the [`Issuer`] for verification, and returns the response. If there is
     /// no `question` about whether the cluster would admit the machine, the response holds a join token.
-    async fn verify(
-        &self,
-        session: Session,
-        proof: String,
-        question: Option<String>,
-    ) -> Result<Value, Status> {
+    async fn verify(&self, session: Session, proof: String, question: Option<String>) -> Result<Value, Status> {
         let (response, outcome) = oneshot::channel();
-        let queued = self.attempts.try_send(Attempt {
-            session,
-            proof,
-            question,
-            response,
-        });
+        let queued = self.attempts.try_send(Attempt { session, proof, question, response });
         queued.map_err(|_| Status::too_many_requests("too many machines are joining", 1))?;
-        outcome
-            .await
-            .map_err(|_| unavailable("this master is stopping"))?
+        outcome.await.map_err(|_| unavailable("this master is stopping"))?
     }
 
     async fn change(&self, scope: Scope, token: Option<PreSharedToken>) -> Result<Value, Status> {
         let own = server_token::read_or_create(&self.server).map_err(Status::internal_error)?;
         let (revision, mut record) = Record::read(&self.store).await.map_err(unavailable)?;
-        record
-            .set(scope, token.as_ref(), &own)
-            .map_err(Status::internal_error)?;
-        if json_key::put(&self.store, KEY, revision, &record)
-            .await
-            .map_err(unavailable)?
-        {
+        record.set(scope, token.as_ref(), &own).map_err(Status::internal_error)?;
+        if json_key::put(&self.store, KEY, revision, &record).await.map_err(unavailable)? {
             Ok(json!({}))
         } else {
-            Err(Status::new(
-                409,
-                Reason::Conflict,
-                "the tokens were changed at the same time; try again",
-            ))
+            Err(Status::new(409, Reason::Conflict, "the tokens were changed at the same time; try again"))
         }
     }
 }
@@ -232,15 +172,8 @@ impl Issuer {
     /// Processes the queue of machines that want to join with a pre-shared token. It verifies each machine's proof that it knows the token,
     /// and then issues a join token, whose Secret it creates with the `admin` client.
     pub async fn run(&self, admin: &Client, pki: &Pki) {
-        let (mut queue, mut next_warning, mut failures) =
-            (self.0.lock().await, Instant::now(), 0_u64);
-        while let Some(Attempt {
-            session,
-            proof,
-            question,
-            response,
-        }) = queue.recv().await
-        {
+        let (mut queue, mut next_warning, mut failures) = (self.0.lock().await, Instant::now(), 0_u64);
+        while let Some(Attempt { session, proof, question, response }) = queue.recv().await {
             // A machine that no longer waits for the response tries again.
             if session.key.verifies(&proof, question.as_deref()) {
                 let _ = response.send(match question {
@@ -249,17 +182,10 @@ impl Issuer {
                 });
                 continue;
             }
-            let _ = response.send(Err(Status::new(
-                409,
-                Reason::Conflict,
-                "the token is wrong",
-            )));
+            let _ = response.send(Err(Status::new(409, Reason::Conflict, "the token is wrong")));
             failures += 1;
             if Instant::now() >= next_warning {
-                tracing::warn!(
-                    failures,
-                    "a machine tried to join with a wrong pre-shared token"
-                );
+                tracing::warn!(failures, "a machine tried to join with a wrong pre-shared token");
                 next_warning = Instant::now() + WARNING_INTERVAL;
             }
             sleep(DELAY_AFTER_FAILURE).await;
@@ -268,16 +194,10 @@ impl Issuer {
 }
 
 async fn issue(session: &Session, admin: &Client, pki: &Pki) -> anyhow::Result<Value> {
-    let token = JoinToken {
-        ca_hash: node::pem_key_hash(pki.ca_pem().as_bytes())?,
-        bootstrap: BootstrapToken::random(),
-    };
+    let token =
+        JoinToken { ca_hash: node::pem_key_hash(pki.ca_pem().as_bytes())?, bootstrap: BootstrapToken::random() };
     let expires = Timestamp::from_second(Timestamp::now().as_second())? + TTL;
-    let secret = token.bootstrap.to_secret(
-        session.role,
-        Some(expires),
-        "exchanged for a pre-shared token",
-    );
+    let secret = token.bootstrap.to_secret(session.role, Some(expires), "exchanged for a pre-shared token");
     admin.create(Some(NAMESPACE), &secret).await?;
     Ok(json!(session.key.grant(&token)?))
 }

@@ -33,24 +33,16 @@ pub enum ExchangeError {
         "--token: the cluster has no pre-shared token; use the whole line that `xebec token create` prints, or set one with `xebec token rotate`"
     )]
     NotSet,
-    #[error(
-        "--token: this is not the cluster's pre-shared token for this role; nothing secret was sent"
-    )]
+    #[error("--token: this is not the cluster's pre-shared token for this role; nothing secret was sent")]
     Wrong,
     #[error("the server did not prove that it knows the pre-shared token; nothing secret was sent")]
     Unproven,
-    #[error(
-        "a master of version 0.4 cannot verify a pre-shared token without creating a join token"
-    )]
+    #[error("a master of version 0.4 cannot verify a pre-shared token without creating a join token")]
     CannotCheck,
 }
 
 /// Gets a join token from the master at `url`.
-pub async fn exchange(
-    url: &str,
-    role: Role,
-    token: &PreSharedToken,
-) -> Result<JoinToken, ExchangeError> {
+pub async fn exchange(url: &str, role: Role, token: &PreSharedToken) -> Result<JoinToken, ExchangeError> {
     let (key, grant) = prove(url, role, token, None).await?;
     key.open(&grant).ok_or(ExchangeError::Unproven)
 }
@@ -106,23 +98,11 @@ async fn attempt(
     question: Option<&str>,
 ) -> Result<(SessionKey, Grant), ExchangeError> {
     let (own, message) = handshake::start(Side::Client, role, token);
-    let Challenge { session, message } = post(
-        client,
-        &Request::Start {
-            role,
-            scope,
-            message,
-        },
-    )
-    .await?;
+    let Challenge { session, message } = post(client, &Request::Start { role, scope, message }).await?;
     let key = SessionKey::agree(own, &message).ok_or(ExchangeError::Unproven)?;
     let proof = key.proof(question);
     let request = match question.map(str::to_owned) {
-        Some(question) => Request::Check {
-            session,
-            proof,
-            question,
-        },
+        Some(question) => Request::Check { session, proof, question },
         None => Request::Finish { session, proof },
     };
     Ok((key, post(client, &request).await?))
@@ -134,9 +114,7 @@ async fn post<T: DeserializeOwned>(client: &Client, request: &Request) -> Result
         .body(serde_json::to_vec(request).expect("the request is JSON"))
         .expect("the path and the header are valid");
     let response = tokio::time::timeout(REQUEST_TIMEOUT, client.request(request)).await;
-    response
-        .map_err(|_| ExchangeError::Unreachable("timed out".to_owned()))?
-        .map_err(classified)
+    response.map_err(|_| ExchangeError::Unreachable("timed out".to_owned()))?.map_err(classified)
 }
 
 fn classified(error: kube::Error) -> ExchangeError {
@@ -168,10 +146,9 @@ impl TokenExchange for PreSharedToken {
             match exchange(server, Role::Agent, self).await {
                 Ok(token) => Ok(token.into()),
                 Err(ExchangeError::Unavailable(why)) => Err(EnrollError::MasterUnavailable(why)),
-                Err(ExchangeError::Unreachable(message)) => Err(EnrollError::Unreachable {
-                    server: server.to_owned(),
-                    message,
-                }),
+                Err(ExchangeError::Unreachable(message)) => {
+                    Err(EnrollError::Unreachable { server: server.to_owned(), message })
+                }
                 Err(error) => Err(EnrollError::Exchange(error.into())),
             }
         })

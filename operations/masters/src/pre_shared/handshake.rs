@@ -39,21 +39,13 @@ impl Scope {
 #[serde(rename_all = "lowercase")]
 pub enum Request {
     /// Starts the SPAKE2 exchange in which a joining machine proves that it knows the pre-shared token. The response is a [`Challenge`].
-    Start {
-        role: Role,
-        scope: Scope,
-        message: Message,
-    },
+    Start { role: Role, scope: Scope, message: Message },
     /// Finishes the exchange of a pre-shared token for a join token. `proof` shows that the joining machine has derived the same key as the
     /// master. The response is a [`Grant`].
     Finish { session: SessionId, proof: String },
     /// Finishes an exchange without requesting a join token, and instead asks whether the cluster would admit the machine. `question` is
     /// the JSON of an optional `Applicant`. The response is a [`Grant`] that holds a [`Verdict`].
-    Check {
-        session: SessionId,
-        proof: String,
-        question: String,
-    },
+    Check { session: SessionId, proof: String, question: String },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,12 +62,7 @@ pub struct Grant {
 /// Starts one side of the SPAKE2 exchange for a pre-shared token. The `role` in which the machine joins goes into the derived key, so
 /// nobody can change it in transit.
 pub fn start(side: Side, role: Role, token: &PreSharedToken) -> (Spake2, Message) {
-    Spake2::start(
-        side,
-        &format!("xebec joining {}", role.name()),
-        "xebec cluster",
-        &token.0,
-    )
+    Spake2::start(side, &format!("xebec joining {}", role.name()), "xebec cluster", &token.0)
 }
 
 #[derive(Clone)]
@@ -87,10 +74,7 @@ impl SessionKey {
     }
 
     fn derive(&self, purpose: &str) -> String {
-        hex::encode(hmac::sign(
-            &hmac::Key::new(hmac::HMAC_SHA256, &self.0),
-            purpose.as_bytes(),
-        ))
+        hex::encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), purpose.as_bytes()))
     }
 
     /// Returns the joining machine's proof that it has the session key. `question` is set if the machine only asks whether it would be
@@ -115,14 +99,11 @@ impl SessionKey {
 
     /// Decrypts the join token that a master has sent in `grant`. Returns `None` if the master derived a different session key.
     pub fn open(&self, grant: &Grant) -> Option<JoinToken> {
-        encryption::decrypt_text(&self.derive("grant"), &grant.encrypted)?
-            .parse()
-            .ok()
+        encryption::decrypt_text(&self.derive("grant"), &grant.encrypted)?.parse().ok()
     }
 
     pub fn answer(&self, verdict: &Verdict) -> anyhow::Result<Grant> {
-        let encrypted =
-            encryption::encrypt_text(&self.derive("verdict"), &serde_json::to_string(verdict)?)?;
+        let encrypted = encryption::encrypt_text(&self.derive("verdict"), &serde_json::to_string(verdict)?)?;
         Ok(Grant { encrypted })
     }
 
@@ -141,15 +122,10 @@ mod tests {
 
     #[test]
     fn pre_shared_token_handshake_succeeds_only_if_both_sides_have_the_same_token_and_role() {
-        let granted = JoinToken {
-            ca_hash: [7; 32],
-            bootstrap: BootstrapToken::random(),
-        };
-        for (role, token, is_right) in [
-            (Role::Agent, "right", true),
-            (Role::Agent, "wrong", false),
-            (Role::Server, "right", false),
-        ] {
+        let granted = JoinToken { ca_hash: [7; 32], bootstrap: BootstrapToken::random() };
+        for (role, token, is_right) in
+            [(Role::Agent, "right", true), (Role::Agent, "wrong", false), (Role::Server, "right", false)]
+        {
             let (client, first) = start(Side::Client, Role::Agent, &PreSharedToken("right".into()));
             let (server, second) = start(Side::Server, role, &PreSharedToken(token.into()));
             let client = SessionKey::agree(client, &second).unwrap();
@@ -159,9 +135,7 @@ mod tests {
             let of_check = client.proof(Some("a"));
             assert_eq!(server.verifies(&of_check, Some("a")), is_right);
             assert!(!server.verifies(&of_check, Some("b")) && !server.verifies(&of_check, None));
-            assert!(
-                client.open(&server.grant(&granted).unwrap()) == is_right.then(|| granted.clone())
-            );
+            assert!(client.open(&server.grant(&granted).unwrap()) == is_right.then(|| granted.clone()));
         }
     }
 }

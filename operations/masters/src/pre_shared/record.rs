@@ -36,18 +36,11 @@ impl Record {
         decrypt_text(&own.bootstrap.secret, self.tokens.get(&scope)?.as_ref()?).map(PreSharedToken)
     }
 
-    pub(super) fn set(
-        &mut self,
-        scope: Scope,
-        token: Option<&PreSharedToken>,
-        own: &JoinToken,
-    ) -> Result<()> {
+    pub(super) fn set(&mut self, scope: Scope, token: Option<&PreSharedToken>, own: &JoinToken) -> Result<()> {
         let encrypted = token.map(|token| encrypt_text(&own.bootstrap.secret, &token.0));
         self.tokens.insert(scope, encrypted.transpose()?);
         if scope == Scope::Server {
-            self.server_token = token
-                .map(|token| encrypt_text(&token.0, &own.to_string()))
-                .transpose()?;
+            self.server_token = token.map(|token| encrypt_text(&token.0, &own.to_string())).transpose()?;
         }
         Ok(())
     }
@@ -67,10 +60,7 @@ pub async fn adopt_flags(store: &Store, server: &Path, options: &Options) -> Res
         if is_new {
             record.set(scope, Some(&token), &own)?;
             let is_stored = json_key::put(store, KEY, revision, &record).await?;
-            ensure!(
-                is_stored,
-                "{flag}: the tokens were changed at the same time; start again"
-            );
+            ensure!(is_stored, "{flag}: the tokens were changed at the same time; start again");
         }
         if record.token(scope, &own).as_ref() != Some(&token) {
             tracing::warn!(
@@ -91,13 +81,10 @@ pub fn server_token_of(member: &StoppedMember, given: &Token) -> Result<JoinToke
         Token::PreShared(token) => token,
     };
     let fix = "the server token, which was in DATA_DIR/server/token";
-    let record = member
-        .get(&KEY)?
-        .map(|json| serde_json::from_slice::<Record>(&json));
+    let record = member.get(&KEY)?.map(|json| serde_json::from_slice::<Record>(&json));
     let encrypted = record.transpose()?.and_then(|record| record.server_token);
-    let encrypted = encrypted.with_context(|| {
-        format!("the snapshot's cluster had no pre-shared token: --token must be {fix}")
-    })?;
+    let encrypted =
+        encrypted.with_context(|| format!("the snapshot's cluster had no pre-shared token: --token must be {fix}"))?;
     let plain = decrypt_text(&token.0, &encrypted).with_context(|| {
         format!("cannot decrypt the cluster keys: --token must be the pre-shared token at the time of the snapshot, or {fix}")
     })?;

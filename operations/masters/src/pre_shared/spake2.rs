@@ -30,8 +30,7 @@ impl Spake2 {
             Side::Server => (BOB, server, client),
         };
         // SAFETY: each pointer comes with its length, and the names are copied.
-        let context =
-            unsafe { SPAKE2_CTX_new(role, own.as_ptr(), own.len(), other.as_ptr(), other.len()) };
+        let context = unsafe { SPAKE2_CTX_new(role, own.as_ptr(), own.len(), other.as_ptr(), other.len()) };
         let this = Self(NonNull::new(context).expect("only an allocation can fail"));
         let (mut message, mut length) = (Message::default(), 0);
         // SAFETY: the context is valid, and each pointer comes with its length.
@@ -45,10 +44,7 @@ impl Spake2 {
                 password.len(),
             )
         };
-        assert!(
-            status == 1 && length == message.len(),
-            "a new context generates a message"
-        );
+        assert!(status == 1 && length == message.len(), "a new context generates a message");
         (this, message)
     }
 

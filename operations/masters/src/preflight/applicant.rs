@@ -23,14 +23,8 @@ const CONFLICT: u16 = 409;
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Applicant {
-    Agent {
-        name: String,
-        node_key: String,
-    },
-    Master {
-        request: JoinRequest,
-        node_key: Option<String>,
-    },
+    Agent { name: String, node_key: String },
+    Master { request: JoinRequest, node_key: Option<String> },
     Witness(witness::JoinRequest),
 }
 
@@ -59,21 +53,13 @@ impl Applicant {
     /// Describes this machine as a master that asks to join a cluster. Returns `None` if a start with these options would not join a
     /// cluster, or if this user cannot read the node's key.
     pub fn master(options: &Options, name: &str, peer: SocketAddr) -> Option<Self> {
-        let node_key = if options.disable_agent {
-            None
-        } else {
-            Some(expected_node_key(&options.data_dir)?)
-        };
+        let node_key = if options.disable_agent { None } else { Some(expected_node_key(&options.data_dir)?) };
         let request = JoinRequest::new(options, name, peer_url(peer.ip(), peer.port()));
         super::lacks_store(options).then_some(Self::Master { request, node_key })
     }
 
     pub fn witness(name: String, address: SocketAddr) -> Self {
-        Self::Witness(witness::JoinRequest {
-            name,
-            address,
-            request: String::new(),
-        })
+        Self::Witness(witness::JoinRequest { name, address, request: String::new() })
     }
 
     /// Returns the role in which the machine asks to join the cluster: agent, server or witness. Its join token must allow that role.
@@ -90,16 +76,10 @@ impl Applicant {
         match self {
             Self::Agent { name, node_key } => {
                 let node = kube::Api::<Node>::all(client.clone()).get_opt(name).await;
-                node.map_or(Verdict::Unknown, |node| {
-                    node_verdict(node.as_ref(), name, node_key)
-                })
+                node.map_or(Verdict::Unknown, |node| node_verdict(node.as_ref(), name, node_key))
             }
-            Self::Master { request, node_key } => {
-                dry_run(client, PATH, request, node_key.as_deref()).await
-            }
-            Self::Witness(request) => {
-                dry_run(client, &format!("{PATH}/witness"), request, None).await
-            }
+            Self::Master { request, node_key } => dry_run(client, PATH, request, node_key.as_deref()).await,
+            Self::Witness(request) => dry_run(client, &format!("{PATH}/witness"), request, None).await,
         }
     }
 
@@ -109,9 +89,7 @@ impl Applicant {
         let outcome = match self {
             Self::Agent { name, node_key } => {
                 let node = node_name::find(store, name).await;
-                return node.map_or(Verdict::Unknown, |node| {
-                    node_verdict(node.as_ref(), name, node_key)
-                });
+                return node.map_or(Verdict::Unknown, |node| node_verdict(node.as_ref(), name, node_key));
             }
             Self::Master { request, node_key } => {
                 admission::dry_run_master(store, server, request, node_key.as_deref()).await
@@ -120,11 +98,7 @@ impl Applicant {
         };
         match outcome {
             Ok(()) => Verdict::Admitted,
-            Err(Status {
-                code: CONFLICT,
-                message,
-                ..
-            }) => Verdict::Refused(message),
+            Err(Status { code: CONFLICT, message, .. }) => Verdict::Refused(message),
             Err(_) => Verdict::Unknown,
         }
     }
@@ -146,25 +120,16 @@ fn node_verdict(node: Option<&Node>, name: &str, key: &str) -> Verdict {
 }
 
 /// Sends a join request as a dry run.
-async fn dry_run(
-    client: &kube::Client,
-    path: &str,
-    join: &impl Serialize,
-    node_key: Option<&str>,
-) -> Verdict {
+async fn dry_run(client: &kube::Client, path: &str, join: &impl Serialize, node_key: Option<&str>) -> Verdict {
     let body = serde_json::to_vec(&DryRun { dry_run: join }).expect("the request is JSON");
     let mut request = http::Request::post(path).header(CONTENT_TYPE, "application/json");
     if let Some(key) = node_key {
         request = request.header(node_name::HEADER, key);
     }
-    let request = request
-        .body(body)
-        .expect("the path and the headers are valid");
+    let request = request.body(body).expect("the path and the headers are valid");
     match client.request::<serde_json::Value>(request).await {
         Ok(_) => Verdict::Admitted,
-        Err(kube::Error::Api(status)) if status.code == CONFLICT => {
-            Verdict::Refused(status.message.clone())
-        }
+        Err(kube::Error::Api(status)) if status.code == CONFLICT => Verdict::Refused(status.message.clone()),
         Err(_) => Verdict::Unknown,
     }
 }
@@ -184,11 +149,7 @@ mod tests {
             assert!(serde_json::from_slice::<T>(&nested).is_err());
             assert!(serde_json::from_slice::<DryRun<T>>(&real).is_err());
         }
-        check(JoinRequest::new(
-            &Options::default(),
-            "a",
-            "https://192.0.2.1:2380".into(),
-        ));
+        check(JoinRequest::new(&Options::default(), "a", "https://192.0.2.1:2380".into()));
         check(witness::JoinRequest {
             name: "a".into(),
             address: "192.0.2.1:2380".parse().unwrap(),

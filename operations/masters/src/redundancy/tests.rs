@@ -9,11 +9,7 @@ fn assess(voters: usize, fault: Fault) -> Redundancy {
     let member = |number| {
         let mut health = MemberHealth::default();
         health.responds = true;
-        Member {
-            who: format!("master {number}"),
-            votes: true,
-            health,
-        }
+        Member { who: format!("master {number}"), votes: true, health }
     };
     let mut members = Vec::from_iter((0..voters).map(member));
     fault(&mut members[0].health);
@@ -34,21 +30,12 @@ fn every_fault_of_a_store_member_is_reported_and_lowers_the_clusters_failure_tol
         (3, |m| m.hash_mismatch = true, 0, "hash"),
         (3, |m| m.repairs.push(Repair::default()), 0, "repair"),
         (3, |m| m.round_trip = Some(MAX_ROUND_TRIP), 1, ""),
-        (
-            3,
-            |m| m.round_trip = Some(2 * MAX_ROUND_TRIP),
-            0,
-            "distance",
-        ),
+        (3, |m| m.round_trip = Some(2 * MAX_ROUND_TRIP), 0, "distance"),
     ];
     for (voters, fault, tolerance, check) in cases {
         let found = assess(voters, fault);
         let checks = String::from_iter(found.problems.iter().map(|(_, problem)| &*problem.check));
-        assert_eq!(
-            (found.failure_tolerance(), &*checks),
-            (tolerance, check),
-            "{found:?}"
-        );
+        assert_eq!((found.failure_tolerance(), &*checks), (tolerance, check), "{found:?}");
     }
 }
 
@@ -73,16 +60,11 @@ fn diverged_data_kept_by_a_repair_is_reported_as_a_problem_until_it_is_deleted()
         member.repairs[1].old_data = Some("/old".into());
     });
     assert_eq!((found.failure_tolerance(), found.notes.len()), (1, 0));
-    assert!(
-        matches!(&found.problems[..], [(_, problem)] if problem.fix.contains("xebec cluster diff /old"))
-    );
+    assert!(matches!(&found.problems[..], [(_, problem)] if problem.fix.contains("xebec cluster diff /old")));
 }
 
 #[test]
 fn redundancy_summary_reports_a_missing_leader_even_if_all_voters_are_healthy() {
-    let view = Redundancy {
-        lacks_leader: true,
-        ..assess(3, |_| {})
-    };
+    let view = Redundancy { lacks_leader: true, ..assess(3, |_| {}) };
     assert!(view.summary().starts_with("there is no leader"));
 }

@@ -52,20 +52,13 @@ pub struct Former {
 impl Former {
     pub fn peer_urls(&self) -> Vec<String> {
         let members = self.members.iter();
-        members
-            .flat_map(|member| member.peer_urls.clone())
-            .collect()
+        members.flat_map(|member| member.peer_urls.clone()).collect()
     }
 
     /// Returns whether this cluster from before a restore or reset had a member with the same name or peer URL as `own`, the restored
     /// master. If not, that master only runs a copy of the cluster, for example to test a backup, and does not replace it.
     pub fn had(&self, own: &Member) -> bool {
-        let at_own_url = |member: &Member| {
-            member
-                .peer_urls
-                .iter()
-                .any(|url| own.peer_urls.contains(url))
-        };
+        let at_own_url = |member: &Member| member.peer_urls.iter().any(|url| own.peer_urls.contains(url));
         let mut members = self.members.iter();
         members.any(|member| member.name == own.name || at_own_url(member))
     }
@@ -74,10 +67,7 @@ impl Former {
 impl Record {
     /// Creates the reset record of the new `cluster`, whose only member is `own`.
     pub fn new(cluster: u64, own: &Member, formers: &[Former]) -> Self {
-        let mut new = Self {
-            cluster,
-            ..Self::default()
-        };
+        let mut new = Self { cluster, ..Self::default() };
         for former in formers.iter().filter(|former| former.had(own)) {
             new.replaces.insert(former.cluster);
             new.unaware.extend(former.peer_urls());
@@ -126,11 +116,7 @@ mod tests {
         let formers = [Former {
             cluster: 2,
             members: vec![member("a", "A"), member("b", "B")],
-            record: Some(Record {
-                cluster: 2,
-                replaces: [1].into(),
-                unaware: ["C".to_owned()].into(),
-            }),
+            record: Some(Record { cluster: 2, replaces: [1].into(), unaware: ["C".to_owned()].into() }),
         }];
         for (name, url, replaces, unaware) in [
             ("a", "A", &[1, 2][..], "BC"),

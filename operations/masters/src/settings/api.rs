@@ -89,10 +89,7 @@ impl Api {
     async fn promote(&self, user: &str) -> Result<Record> {
         let original = self.update(|_| Ok(())).await?.original;
         let own = self.peer_urls();
-        for url in original
-            .map(|original| original.peer_urls)
-            .unwrap_or_default()
-        {
+        for url in original.map(|original| original.peer_urls).unwrap_or_default() {
             if !own.contains(&url) && listens(&url).await {
                 return Err(SettingsError::OriginalResponds { url });
             }
@@ -111,16 +108,9 @@ impl Api {
 
     /// Rejects settings whose load balancer pool or API virtual IP includes the address of a store member.
     fn check_addresses(&self, settings: &ClusterSettings) -> Result<()> {
-        for member in self
-            .peer_urls()
-            .iter()
-            .filter_map(|url| socket_address(url))
-        {
+        for member in self.peer_urls().iter().filter_map(|url| socket_address(url)) {
             let own = member.ip();
-            let is_in_pool = settings
-                .load_balancer_pool
-                .iter()
-                .any(|range| range.contains(&own));
+            let is_in_pool = settings.load_balancer_pool.iter().any(|range| range.contains(&own));
             if is_in_pool {
                 return Err(SettingsError::MasterInPool(own));
             }

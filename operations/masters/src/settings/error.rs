@@ -18,9 +18,7 @@ pub enum SettingsError {
     Change(#[from] ChangeError),
     #[error(transparent)]
     MalformedRequest(serde_json::Error),
-    #[error(
-        "--advertise-address: {own} is not of the primary family of --service-cidr {range}: give an IPv6 address"
-    )]
+    #[error("--advertise-address: {own} is not of the primary family of --service-cidr {range}: give an IPv6 address")]
     OtherFamily { own: IpAddr, range: String },
     #[error(
         "--cluster-cidr, --service-cidr: a joining master cannot add an address family; add it on a running master first"
@@ -34,9 +32,7 @@ pub enum SettingsError {
     UnusableVip(Box<dyn std::error::Error + Send + Sync>),
     #[error("api-vip: {0} is the address of a master: choose an unused address of its subnet")]
     VipOfMaster(IpAddr),
-    #[error(
-        "load-balancer-pool: it contains {0}, the address of a master: choose unused addresses"
-    )]
+    #[error("load-balancer-pool: it contains {0}, the address of a master: choose unused addresses")]
     MasterInPool(IpAddr),
     #[error("a member of the original cluster still responds at {url}: stop it first")]
     OriginalResponds { url: String },
@@ -47,15 +43,9 @@ pub enum SettingsError {
     #[error(transparent)]
     DamagedKey(KeyError),
     #[error("{path} is damaged")]
-    DamagedFile {
-        path: PathBuf,
-        source: serde_json::Error,
-    },
+    DamagedFile { path: PathBuf, source: serde_json::Error },
     #[error("cannot read {path}")]
-    Read {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Read { path: PathBuf, source: std::io::Error },
     #[error(transparent)]
     Write(#[from] atomic_file::Error),
 }

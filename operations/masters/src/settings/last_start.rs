@@ -39,10 +39,7 @@ impl LastStart {
 
     pub fn write(&self, server: &Path) -> Result<(), atomic_file::Error> {
         if Self::read(server) != *self {
-            atomic_file::write_private(
-                &server.join(FILE),
-                serde_json::to_vec(self).expect("flags are JSON"),
-            )?;
+            atomic_file::write_private(&server.join(FILE), serde_json::to_vec(self).expect("flags are JSON"))?;
         }
         Ok(())
     }

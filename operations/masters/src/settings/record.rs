@@ -6,9 +6,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_settings::{
-    ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, Values, joined,
-};
+use cluster_settings::{ClusterSettings, FEATURE_GATES, Invalid, KUBERNETES_VERSION, Values, joined};
 use features::{KubernetesVersion, Rejection, Switch};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -122,29 +120,20 @@ impl Record {
                     LastStart::Unknown => true,
                     LastStart::Joined => false,
                     // A copy often has the configuration file of the original.
-                    LastStart::Restored
-                        if self.original.is_some() && ADDRESSES.contains(&flag.as_str()) =>
-                    {
-                        false
-                    }
+                    LastStart::Restored if self.original.is_some() && ADDRESSES.contains(&flag.as_str()) => false,
                     LastStart::Restored => own.contains_key(flag),
                     LastStart::Ran { flags, .. } => own.get(flag) != flags.get(flag),
                 }
         };
         let (mut set, mut removed) = (start.flags.clone(), recorded.clone());
         set.retain(|flag, _| !own.contains_key(flag) || is_edited(flag));
-        removed.retain(|flag, value| {
-            !own.contains_key(flag) && is_edited(flag) && self.is_in_effect(flag, value)
-        });
+        removed.retain(|flag, value| !own.contains_key(flag) && is_edited(flag) && self.is_in_effect(flag, value));
 
         let before = self.values();
         self.settings = self.settings.with_flags(&set, &removed)?;
         match *start.last {
             LastStart::Joined => {}
-            LastStart::Ran {
-                disable_local_storage,
-                ..
-            } if disable_local_storage == start.disable_local_storage => {}
+            LastStart::Ran { disable_local_storage, .. } if disable_local_storage == start.disable_local_storage => {}
             LastStart::Ran { .. } => self.disable_local_storage = start.disable_local_storage,
             _ => self.disable_local_storage |= start.disable_local_storage,
         }
@@ -158,12 +147,7 @@ impl Record {
     }
 
     /// Applies a change of the cluster's settings that `user` has requested.
-    pub fn change(
-        &mut self,
-        change: &Change,
-        user: &str,
-        now: Timestamp,
-    ) -> Result<(), ChangeError> {
+    pub fn change(&mut self, change: &Change, user: &str, now: Timestamp) -> Result<(), ChangeError> {
         let before = self.values();
         let changeable = ClusterSettings::changeable(&before);
         for name in change.set.keys().chain(&change.unset).cloned() {
@@ -184,13 +168,9 @@ impl Record {
             return Err(ChangeError::UnknownComponent(name.to_owned()));
         }
         for item in Switch::list(change.set.get(FEATURE_GATES).map_or("", String::as_str)) {
-            item.and_then(|item| item.check(self.settings.kubernetes_version))
-                .map_err(ChangeError::FeatureGate)?;
+            item.and_then(|item| item.check(self.settings.kubernetes_version)).map_err(ChangeError::FeatureGate)?;
         }
-        let removed = change
-            .unset
-            .iter()
-            .map(|name| (name.clone(), String::new()));
+        let removed = change.unset.iter().map(|name| (name.clone(), String::new()));
         self.settings = self.settings.with_flags(&change.set, &removed.collect())?;
         if change.set.contains_key(DISABLE) || change.unset.contains(DISABLE) {
             self.disable_local_storage = disabled.contains(LOCAL_STORAGE);
@@ -210,10 +190,7 @@ impl Record {
     /// version is kept, because its objects were written for that version.
     pub fn keep(&mut self, settings: ClusterSettings, now: Timestamp) {
         let before = self.values();
-        self.settings = ClusterSettings {
-            kubernetes_version: self.settings.kubernetes_version,
-            ..settings
-        };
+        self.settings = ClusterSettings { kubernetes_version: self.settings.kubernetes_version, ..settings };
         self.note_changes(&before, "kept through a restore", now);
     }
 
@@ -229,11 +206,7 @@ impl Record {
         }
         self.settings.api_vip = None;
         self.settings.load_balancer_pool.clear();
-        self.original = Some(Original {
-            peer_urls,
-            addresses,
-            is_detached: false,
-        });
+        self.original = Some(Original { peer_urls, addresses, is_detached: false });
         self.note_changes(&before, "restore as a copy", now);
     }
 
@@ -245,14 +218,7 @@ impl Record {
         };
         let own = Values::from(self.settings.clone());
         addresses.retain(|flag, _| !own.contains_key(flag));
-        self.change(
-            &Change {
-                set: addresses,
-                ..Change::default()
-            },
-            user,
-            now,
-        )
+        self.change(&Change { set: addresses, ..Change::default() }, user, now)
     }
 
     /// Returns every cluster setting with its value, the origin of that value, and the masters' flags for it that are ignored. Only the
@@ -261,13 +227,9 @@ impl Record {
         let (all, not_default) = (self.values(), Values::from(self.settings.clone()));
         let changeable = ClusterSettings::changeable(&all);
         let describe = |(name, value): (String, String)| {
-            let flag_of = |master: &String| {
-                Some((master.clone(), self.flags.get(master)?.get(&name)?.clone()))
-            };
-            let (agreeing, ignored_flags): (Values, Values) = masters
-                .iter()
-                .filter_map(flag_of)
-                .partition(|(_, given)| self.is_in_effect(&name, given));
+            let flag_of = |master: &String| Some((master.clone(), self.flags.get(master)?.get(&name)?.clone()));
+            let (agreeing, ignored_flags): (Values, Values) =
+                masters.iter().filter_map(flag_of).partition(|(_, given)| self.is_in_effect(&name, given));
             let origin = match self.origins.get(&name) {
                 Some(origin) => origin.clone(),
                 None if !not_default.contains_key(&name) => "default".to_owned(),
@@ -275,22 +237,14 @@ impl Record {
                 None if agreeing.is_empty() => "flags of a former master".to_owned(),
                 None => format!("flags of {}", joined(agreeing.keys())),
             };
-            Setting {
-                name,
-                value,
-                origin,
-                ignored_flags,
-            }
+            Setting { name, value, origin, ignored_flags }
         };
         all.into_iter().map(describe).collect()
     }
 
     fn values(&self) -> Values {
         let mut values = self.settings.all_values();
-        if let Some(disabled) = values
-            .get_mut(DISABLE)
-            .filter(|_| self.disable_local_storage)
-        {
+        if let Some(disabled) = values.get_mut(DISABLE).filter(|_| self.disable_local_storage) {
             *disabled = joined(disabled.split_terminator(',').chain([LOCAL_STORAGE]));
         }
         values

@@ -31,22 +31,14 @@ pub struct Certificate {
 impl Certificate {
     pub fn load(folder: &Path, health: &Health) -> Result<Self> {
         let path = folder.join(FILE);
-        let unusable = || {
-            format!(
-                "cannot read {}; if it is lost, {JOIN_AGAIN}",
-                path.display()
-            )
-        };
+        let unusable = || format!("cannot read {}; if it is lost, {JOIN_AGAIN}", path.display());
         let pem = text_file::read(&path).with_context(unusable)?;
         Ok(Self {
             not_after: not_after(&pem).with_context(unusable)?,
             path,
             next_request: Instant::now(),
             pending: None,
-            check: health.check(
-                "certificates",
-                "make the directory writable, or free space on its disk",
-            ),
+            check: health.check("certificates", "make the directory writable, or free space on its disk"),
         })
     }
 
@@ -57,9 +49,7 @@ impl Certificate {
             Err(error) => self.check.fail(format_args!("{error:#}")),
             Ok(()) if self.not_after < SystemTime::now() + 4 * WEEK => self.check.fail_with_fix(
                 "this witness's certificate has expired, or will within four weeks",
-                format_args!(
-                    "check the clocks here and on the masters; if they are right, {JOIN_AGAIN}"
-                ),
+                format_args!("check the clocks here and on the masters; if they are right, {JOIN_AGAIN}"),
             ),
             Ok(()) => self.check.pass(),
         }
@@ -67,11 +57,7 @@ impl Certificate {
     }
 
     fn advance(&mut self, issued: impl FnOnce() -> Option<String>) -> Result<()> {
-        if let Some(pem) = self
-            .pending
-            .as_ref()
-            .and_then(|key| key.with_certificate(&issued()?))
-        {
+        if let Some(pem) = self.pending.as_ref().and_then(|key| key.with_certificate(&issued()?)) {
             // A master whose clock is behind must not shorten its life.
             if let Some(end) = not_after(&pem).filter(|end| *end >= self.not_after) {
                 atomic_file::write_private(&self.path, pem)?;

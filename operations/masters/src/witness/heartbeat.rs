@@ -51,20 +51,13 @@ impl Heartbeat {
 
     /// Sends heartbeats until the future is dropped.
     pub async fn run(&mut self, quorum: &Check) {
-        let disk = self
-            .health
-            .check("disk", "check that disk, and the kernel log");
+        let disk = self.health.check("disk", "check that disk, and the kernel log");
         loop {
             match self.store.disk_status() {
-                status if status.hung.is_some() => {
-                    disk.fail("the disk of the data directory does not respond")
-                }
+                status if status.hung.is_some() => disk.fail("the disk of the data directory does not respond"),
                 status if status.is_low => disk.fail_with_fix(
                     "the disk of the data directory is full",
-                    format_args!(
-                        "delete files on it until {} are free",
-                        enough_space(&status)
-                    ),
+                    format_args!("delete files on it until {} are free", enough_space(&status)),
                 ),
                 _ => disk.pass(),
             }
@@ -92,19 +85,14 @@ impl Heartbeat {
     }
 
     async fn beat(&mut self) -> Result<(), Error> {
-        let issued =
-            || String::from_utf8(read(&self.store, CERTIFICATES, self.id)?.value.into()).ok();
+        let issued = || String::from_utf8(read(&self.store, CERTIFICATES, self.id)?.value.into()).ok();
         let request = self.certificate.renew(issued);
         self.store.read_index().await?;
         let lease = self.renew_lease().await?;
         let mut problems = self.health.problems();
         // A report that arrives has disproved it.
         problems.retain(|problem| problem.check != QUORUM);
-        let report = Report {
-            problems,
-            request,
-            panics: component_metrics::panics(),
-        };
+        let report = Report { problems, request, panics: component_metrics::panics() };
         if self.written.as_ref() != Some(&report) {
             let put = PutRequest {
                 key: key(REPORTS, self.id),
@@ -112,17 +100,10 @@ impl Heartbeat {
                 lease,
                 ..PutRequest::default()
             };
-            let success = [put, versions::record(&self.name)]
-                .map(RequestOp::Put)
-                .into();
+            let success = [put, versions::record(&self.name)].map(RequestOp::Put).into();
             // A write that fails may take effect all the same.
             self.written = None;
-            self.store
-                .txn(TxnRequest {
-                    success,
-                    ..TxnRequest::default()
-                })
-                .await?;
+            self.store.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
             self.written = Some(report);
         }
         Ok(())
@@ -136,13 +117,7 @@ impl Heartbeat {
                 Err(error) => return Err(error),
             }
         }
-        let granted = self
-            .store
-            .lease_grant(LeaseGrantRequest {
-                id: 0,
-                ttl: TTL_SECONDS,
-            })
-            .await?;
+        let granted = self.store.lease_grant(LeaseGrantRequest { id: 0, ttl: TTL_SECONDS }).await?;
         Ok(*self.lease.insert(granted.id))
     }
 }

@@ -87,30 +87,13 @@ impl Joined {
         std::net::TcpListener::bind(address)
             .with_context(|| format!("--store-peer-port: cannot listen on {address}"))?;
         let key = WitnessKey::generate()?;
-        let request = JoinRequest {
-            name,
-            address,
-            request: key.request.clone(),
-        };
-        let (response, _): (JoinResponse, _) = ask(
-            &WITNESS,
-            master.trim_end_matches('/'),
-            &token,
-            &request,
-            None,
-            health,
-        )
-        .await?;
-        let pem = key
-            .with_certificate(&response.certificate)
-            .context("the join response is malformed")?;
+        let request = JoinRequest { name, address, request: key.request.clone() };
+        let (response, _): (JoinResponse, _) =
+            ask(&WITNESS, master.trim_end_matches('/'), &token, &request, None, health).await?;
+        let pem = key.with_certificate(&response.certificate).context("the join response is malformed")?;
         write_private(&folder.join(certificate::FILE), pem)?;
         write_private(&folder.join(certificate::CA_FILE), response.ca)?;
-        let joined = Self {
-            name: request.name,
-            address,
-            members: response.members,
-        };
+        let joined = Self { name: request.name, address, members: response.members };
         write_private(&folder.join(FILE), serde_json::to_vec(&joined)?)?;
         tracing::info!(cluster = master, "joining as a witness");
         Ok(joined)
@@ -130,40 +113,19 @@ impl Joined {
     fn check_flags(&self, options: &Options) -> Result<()> {
         let Self { name, address, .. } = self;
         for (flag, is_same) in [
-            (
-                "--node-name",
-                options.node_name.as_ref().is_none_or(|given| given == name),
-            ),
-            (
-                "--advertise-address",
-                options
-                    .advertise_address
-                    .is_none_or(|given| given == address.ip()),
-            ),
-            (
-                "--store-peer-port",
-                options.store_peer_port == address.port(),
-            ),
+            ("--node-name", options.node_name.as_ref().is_none_or(|given| given == name)),
+            ("--advertise-address", options.advertise_address.is_none_or(|given| given == address.ip())),
+            ("--store-peer-port", options.store_peer_port == address.port()),
         ] {
-            ensure!(
-                is_same,
-                "{flag}: this witness has joined as {name} at {address}; to change that, {JOIN_AGAIN}"
-            );
+            ensure!(is_same, "{flag}: this witness has joined as {name} at {address}; to change that, {JOIN_AGAIN}");
         }
         Ok(())
     }
 
-    pub async fn open(
-        &self,
-        folder: &Path,
-        timers: Option<Timers>,
-        health: &health::Health,
-    ) -> Result<Store> {
+    pub async fn open(&self, folder: &Path, timers: Option<Timers>, health: &health::Health) -> Result<Store> {
         let mut config = Config::new(folder.join("store"));
         config.name.clone_from(&self.name);
-        config.bootstrap = Bootstrap::Existing {
-            members: self.members.clone(),
-        };
+        config.bootstrap = Bootstrap::Existing { members: self.members.clone() };
         config.peer_urls = vec![peer_url(self.address.ip(), self.address.port())];
         config.listen_peer_urls = config.peer_urls.clone();
         config.peer_tls = PeerTls {
@@ -175,13 +137,11 @@ impl Joined {
         config.block_cache_bytes = BLOCK_CACHE_BYTES;
         config.watch_ring_bytes = WATCH_RING_BYTES;
         let advice = format!("If the masters were restored or reset, {JOIN_AGAIN}");
-        open_verifying(config, timers, &advice, Vec::new(), health)
-            .await
-            .map_err(|error| match error {
-                OpenError::Removed { .. } | OpenError::NotAdded { .. } => {
-                    anyhow!("{error}; {JOIN_AGAIN}")
-                }
-                error => error.into(),
-            })
+        open_verifying(config, timers, &advice, Vec::new(), health).await.map_err(|error| match error {
+            OpenError::Removed { .. } | OpenError::NotAdded { .. } => {
+                anyhow!("{error}; {JOIN_AGAIN}")
+            }
+            error => error.into(),
+        })
     }
 }

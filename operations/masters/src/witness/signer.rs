@@ -14,17 +14,12 @@ use crate::socket_address;
 /// Answers the witness's certificate requests until the future is dropped.
 pub async fn keep_signing(store: Store, pki: Pki, health: Health) {
     let check = health.check("witness-signer", api_server::TASK_FIX);
-    check
-        .supervise(CancellationToken::new(), || watch(&store, &pki))
-        .await;
+    check.supervise(CancellationToken::new(), || watch(&store, &pki)).await;
 }
 
 async fn watch(store: &Store, pki: &Pki) -> Result<()> {
     loop {
-        let mut reports = store.watch(WatchRequest {
-            range: KeyRange::prefix(REPORTS),
-            ..WatchRequest::default()
-        })?;
+        let mut reports = store.watch(WatchRequest { range: KeyRange::prefix(REPORTS), ..WatchRequest::default() })?;
         loop {
             let members = store.status().members;
             if let Some(witness) = members.iter().find(|member| store.is_witness(member.id))
@@ -42,23 +37,14 @@ async fn watch(store: &Store, pki: &Pki) -> Result<()> {
 }
 
 async fn sign(store: &Store, pki: &Pki, witness: &Member) -> Result<()> {
-    let Some((
-        Report {
-            request: Some(request),
-            ..
-        },
-        lease,
-    )) = report(store, witness.id)
-    else {
+    let Some((Report { request: Some(request), .. }, lease)) = report(store, witness.id) else {
         return Ok(());
     };
     let address = witness.peer_urls.iter().find_map(|url| socket_address(url));
     let address = address.context("its peer URL has no IP address")?;
     let put = PutRequest {
         key: key(CERTIFICATES, witness.id),
-        value: pki
-            .sign_witness(&request, address.ip(), SystemTime::now())?
-            .into(),
+        value: pki.sign_witness(&request, address.ip(), SystemTime::now())?.into(),
         lease,
         ..PutRequest::default()
     };

@@ -35,23 +35,15 @@ pub fn create(folder: Option<&Path>, variant: Variant) -> Result<PathBuf> {
         Some(folder) => folder.to_owned(),
         None => default_folder(&program, variant)?,
     })?;
-    fill(&folder, &program, variant).with_context(|| {
-        format!(
-            "cannot use {}; --dir chooses another folder",
-            folder.display()
-        )
-    })?;
+    fill(&folder, &program, variant)
+        .with_context(|| format!("cannot use {}; --dir chooses another folder", folder.display()))?;
     Ok(folder)
 }
 
 /// Returns the list of controllers that the API server binary at `program` runs by default. The list is empty unless the marker file for
 /// garbage collection is next to the binary.
 pub fn controllers(program: &Path) -> &'static str {
-    if program.with_file_name(GARBAGE_COLLECTION).exists() {
-        COLLECTORS
-    } else {
-        ""
-    }
+    if program.with_file_name(GARBAGE_COLLECTION).exists() { COLLECTORS } else { "" }
 }
 
 /// Returns the default Kubernetes version of the envtest API server binary at `program`, as text.
@@ -64,28 +56,18 @@ pub fn version(program: &Path) -> String {
 /// side. Each Xebec version has its own too, because `go test` reuses cached results as long as the environment variable that names the
 /// folder keeps its value.
 fn default_folder(program: &Path, variant: Variant) -> Result<PathBuf> {
-    let variable = |name| {
-        std::env::var_os(name)
-            .filter(|value| !value.is_empty())
-            .map(PathBuf::from)
-    };
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
     let identity = (program, masters::version::own().to_string(), variant);
     let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(identity);
-    Ok(cache
-        .context("HOME is not set: name a folder with --dir")?
-        .join(format!("xebec/envtest/{hash:016x}")))
+    Ok(cache.context("HOME is not set: name a folder with --dir")?.join(format!("xebec/envtest/{hash:016x}")))
 }
 
 fn fill(folder: &Path, program: &Path, variant: Variant) -> Result<()> {
     fs::create_dir_all(folder)?;
     let links = [ETCD, API_SERVER].map(|name| folder.join(name));
     for path in &links {
-        ensure!(
-            path.is_symlink() || !path.exists(),
-            "{} exists and is not a link",
-            path.display()
-        );
+        ensure!(path.is_symlink() || !path.exists(), "{} exists and is not a link", path.display());
     }
     links.iter().try_for_each(|path| link(program, path))?;
     // Few suites use it.

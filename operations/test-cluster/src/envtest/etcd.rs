@@ -30,8 +30,8 @@ fn authority(urls: &str) -> Option<&str> {
 
 /// Serves a fake etcd at `urls` until the future is dropped. It stores nothing, and only answers envtest's health check.
 pub async fn serve(urls: &str, data_dir: &Path) -> Result<()> {
-    let address = authority(urls)
-        .with_context(|| format!("--listen-client-urls must be http://HOST:PORT: {ONLY_HEALTH}"))?;
+    let address =
+        authority(urls).with_context(|| format!("--listen-client-urls must be http://HOST:PORT: {ONLY_HEALTH}"))?;
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("--listen-client-urls: cannot listen on {address}"))?;
@@ -46,21 +46,14 @@ pub async fn serve(urls: &str, data_dir: &Path) -> Result<()> {
 async fn respond(mut stream: TcpStream, health: String) -> std::io::Result<()> {
     let mut lines = tokio::io::BufReader::new((&mut stream).take(MESSAGE_BYTES_LIMIT)).lines();
     let request = lines.next_line().await?.unwrap_or_default();
-    while lines
-        .next_line()
-        .await?
-        .is_some_and(|header| !header.is_empty())
-    {}
+    while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
     let (status, body) = if request.starts_with("GET /health") {
         ("200 OK", health.as_str())
     } else {
         eprintln!("error: {ONLY_HEALTH}");
         ("501 Not Implemented", ONLY_HEALTH)
     };
-    let response = format!(
-        "HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
-        body.len()
-    );
+    let response = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len());
     stream.write_all(response.as_bytes()).await
 }
 
@@ -78,9 +71,7 @@ impl DataDir {
         let Some(address) = authority(urls) else {
             return Ok(None);
         };
-        let health = timeout(TIMEOUT, health(address))
-            .await?
-            .with_context(|| format!("cannot reach {address}"))?;
+        let health = timeout(TIMEOUT, health(address)).await?.with_context(|| format!("cannot reach {address}"))?;
         let Some(path) = health[DATA_DIR_FIELD].as_str() else {
             return Ok(None);
         };
@@ -89,18 +80,16 @@ impl DataDir {
             lock.try_lock().is_ok(),
             "another API server uses this etcd, and the two would not share their objects: give each its own"
         );
-        Ok(Some(Self {
-            file: Path::new(path).join(STATE_FILE),
-            _lock: lock,
-        }))
+        Ok(Some(Self { file: Path::new(path).join(STATE_FILE), _lock: lock }))
     }
 
     /// Loads the objects that the last API server saved in this directory, or an empty state if there was none.
     pub fn load(&self, settings: ClusterSettings) -> Result<State> {
         let mut state = match File::open(&self.file) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(State::new(settings)),
-            file => State::read(BufReader::new(file?))
-                .with_context(|| format!("cannot read {}", self.file.display()))?,
+            file => {
+                State::read(BufReader::new(file?)).with_context(|| format!("cannot read {}", self.file.display()))?
+            }
         };
         state.header.settings = settings;
         Ok(state)
@@ -108,25 +97,13 @@ impl DataDir {
 
     /// Saves the API server's objects in the data directory of envtest's fake etcd, unless the test has removed that directory.
     pub fn save(&self, state: &State) -> Result<()> {
-        if self.file.parent().is_some_and(Path::exists) {
-            state.write(State::create_file(&self.file)?)
-        } else {
-            Ok(())
-        }
+        if self.file.parent().is_some_and(Path::exists) { state.write(State::create_file(&self.file)?) } else { Ok(()) }
     }
 }
 
 async fn health(address: &str) -> std::io::Result<Value> {
     let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
-    stream
-        .write_all(b"GET /health HTTP/1.0\r\nHost: etcd\r\n\r\n")
-        .await?;
-    stream
-        .take(MESSAGE_BYTES_LIMIT)
-        .read_to_string(&mut response)
-        .await?;
-    Ok(response
-        .split_once("\r\n\r\n")
-        .and_then(|(_, body)| serde_json::from_str(body).ok())
-        .unwrap_or_default())
+    stream.write_all(b"GET /health HTTP/1.0\r\nHost: etcd\r\n\r\n").await?;
+    stream.take(MESSAGE_BYTES_LIMIT).read_to_string(&mut response).await?;
+    Ok(response.split_once("\r\n\r\n").and_then(|(_, body)| serde_json::from_str(body).ok()).unwrap_or_default())
 }

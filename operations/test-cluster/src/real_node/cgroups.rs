@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 
 pub(super) const ROOT: &str = "/sys/fs/cgroup";
 /// The options in `/proc/mounts` that are mount flags rather than options of the file system.
-const MOUNT_FLAGS: [&str; 8] = [
-    "rw", "ro", "nosuid", "nodev", "noexec", "relatime", "noatime", "seclabel",
-];
+const MOUNT_FLAGS: [&str; 8] = ["rw", "ro", "nosuid", "nodev", "noexec", "relatime", "noatime", "seclabel"];
 
 /// A mounted cgroup hierarchy.
 pub(super) struct Hierarchy {
@@ -22,21 +20,14 @@ pub(super) fn hierarchies() -> io::Result<Vec<Hierarchy>> {
     let mounts = fs::read("/proc/mounts")?;
     let parse = |line: &str| match Vec::from_iter(line.split(' '))[..] {
         [_, path, kind @ ("cgroup" | "cgroup2"), options, ..] if path.starts_with(ROOT) => {
-            let options = options.split(',').filter(|option| {
-                !MOUNT_FLAGS.contains(option) && !option.starts_with("release_agent=")
-            });
-            Some(Hierarchy {
-                path: path.into(),
-                kind: kind.into(),
-                options: Vec::from_iter(options).join(","),
-            })
+            let options = options
+                .split(',')
+                .filter(|option| !MOUNT_FLAGS.contains(option) && !option.starts_with("release_agent="));
+            Some(Hierarchy { path: path.into(), kind: kind.into(), options: Vec::from_iter(options).join(",") })
         }
         _ => None,
     };
-    let mut all: Vec<Hierarchy> = String::from_utf8_lossy(&mounts)
-        .lines()
-        .filter_map(parse)
-        .collect();
+    let mut all: Vec<Hierarchy> = String::from_utf8_lossy(&mounts).lines().filter_map(parse).collect();
     all.sort_by(|a, b| a.path.cmp(&b.path));
     all.dedup_by(|a, b| a.path == b.path);
     Ok(all)
@@ -56,10 +47,7 @@ pub(super) fn enter(parent: &Path, directory: &Path) -> io::Result<()> {
     fs::write(own.join("cgroup.procs"), "0")?;
     for controller in controllers.unwrap_or_default().split_whitespace() {
         // The agent reports the controllers that it lacks.
-        let _ = fs::write(
-            parent.join("cgroup.subtree_control"),
-            format!("+{controller}"),
-        );
+        let _ = fs::write(parent.join("cgroup.subtree_control"), format!("+{controller}"));
     }
     Ok(())
 }
@@ -67,13 +55,8 @@ pub(super) fn enter(parent: &Path, directory: &Path) -> io::Result<()> {
 /// If `directory` is the temporary directory of a test node, removes the cgroups that are named after it. The processes in those cgroups
 /// must have ended.
 pub(crate) fn remove(directory: &Path) -> io::Result<()> {
-    match directory
-        .file_name()
-        .filter(|_| directory.join(super::DATA).exists())
-    {
-        Some(name) => hierarchies()?
-            .iter()
-            .try_for_each(|hierarchy| remove_tree(&hierarchy.path.join(name))),
+    match directory.file_name().filter(|_| directory.join(super::DATA).exists()) {
+        Some(name) => hierarchies()?.iter().try_for_each(|hierarchy| remove_tree(&hierarchy.path.join(name))),
         None => Ok(()),
     }
 }
@@ -83,10 +66,7 @@ fn remove_tree(cgroup: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
-    for child in entries
-        .flatten()
-        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
-    {
+    for child in entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
         remove_tree(&child.path())?;
     }
     fs::remove_dir(cgroup)

@@ -22,15 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// input is closed. It prints a line when the container images are imported. The process must be single-threaded.
 ///
 /// `problems` takes the agent's data directory, and returns the agent's failed checks.
-pub fn init(
-    directory: &Path,
-    agent_flags: &[OsString],
-    problems: impl AsyncFn(&Path) -> Vec<Problem>,
-) -> Result<()> {
-    ensure!(
-        std::process::id() == 1,
-        "only `xebec run --node` runs this command"
-    );
+pub fn init(directory: &Path, agent_flags: &[OsString], problems: impl AsyncFn(&Path) -> Vec<Problem>) -> Result<()> {
+    ensure!(std::process::id() == 1, "only `xebec run --node` runs this command");
     let program = std::env::current_exe()?;
     isolate(directory).context("cannot create the node's namespaces")?;
     let mut token = String::new();
@@ -43,13 +36,7 @@ pub fn init(
     agent
         .arg("agent")
         .args(agent_flags)
-        .args([
-            "--node-name",
-            NAME,
-            "--node-ip",
-            &ADDRESS.to_string(),
-            "--data-dir",
-        ])
+        .args(["--node-name", NAME, "--node-ip", &ADDRESS.to_string(), "--data-dir"])
         .arg(&data_dir);
     let agent = agent
         .env("XEBEC_TOKEN", token.trim())
@@ -63,19 +50,13 @@ pub fn init(
         kill(agent, Signal::SIGKILL)
     });
     let reaper = std::thread::spawn(move || reap(agent));
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let imported = runtime.block_on(async {
         while !reaper.is_finished() {
             if node::has_imported_archives(&data_dir.join("agent")) {
                 return Ok(writeln!(io::stdout())?);
             }
-            if let Some(problem) = problems(&data_dir)
-                .await
-                .iter()
-                .find(|problem| problem.check == "image-archives")
-            {
+            if let Some(problem) = problems(&data_dir).await.iter().find(|problem| problem.check == "image-archives") {
                 bail!("--image-archive: {}", problem.cause);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -87,11 +68,7 @@ pub fn init(
     }
     let _ = reaper.join();
     // The kernel frees everything else with the namespaces, but not the loop devices of volumes.
-    imported.and(
-        runtime
-            .block_on(node::halt(&data_dir))
-            .context("cannot release the node's volumes"),
-    )
+    imported.and(runtime.block_on(node::halt(&data_dir)).context("cannot release the node's volumes"))
 }
 
 fn isolate(directory: &Path) -> Result<()> {
@@ -101,10 +78,7 @@ fn isolate(directory: &Path) -> Result<()> {
             .with_context(|| format!("cannot create a cgroup in {}", hierarchy.path.display()))?;
     }
     unshare(
-        CloneFlags::CLONE_NEWNS
-            | CloneFlags::CLONE_NEWUTS
-            | CloneFlags::CLONE_NEWIPC
-            | CloneFlags::CLONE_NEWCGROUP,
+        CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWCGROUP,
     )?;
     sethostname(NAME)?;
     mounts::isolate(directory, &hierarchies)

@@ -27,17 +27,11 @@ pub(super) fn isolate(directory: &Path, hierarchies: &[Hierarchy]) -> Result<()>
     // It is often a link into `/run`.
     let resolv_conf = fs::canonicalize("/etc/resolv.conf");
     new("tmpfs", "/run", "mode=755")?;
-    ensure!(
-        directory.exists(),
-        "the node has a /run of its own: set TMPDIR to another place"
-    );
+    ensure!(directory.exists(), "the node has a /run of its own: set TMPDIR to another place");
     if let Ok(path) = resolv_conf {
         replace_resolv_conf(&path)?;
     }
-    for path in NODE_CONFIGURATION
-        .iter()
-        .filter(|path| Path::new(path).exists())
-    {
+    for path in NODE_CONFIGURATION.iter().filter(|path| Path::new(path).exists()) {
         new("tmpfs", path, "mode=755")?;
     }
     mount_var(directory)?;
@@ -45,10 +39,7 @@ pub(super) fn isolate(directory: &Path, hierarchies: &[Hierarchy]) -> Result<()>
     new("proc", "/run/proc", "")?;
     for path in ["/proc/sys/fs", "/proc/sys/kernel", "/proc/sys/vm"] {
         bind(path, path)?;
-        change(
-            path,
-            MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY,
-        )?;
+        change(path, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY)?;
     }
     // Mount propagation of volumes needs this. The mounts have no peers on the machine any more.
     change("/", MsFlags::MS_REC | MsFlags::MS_SHARED)
@@ -58,9 +49,8 @@ pub(super) fn isolate(directory: &Path, hierarchies: &[Hierarchy]) -> Result<()>
 fn mount_sys(hierarchies: &[Hierarchy]) -> Result<()> {
     let root = Path::new(cgroups::ROOT);
     let entries = fs::read_dir(root)?.flatten();
-    let links: Vec<(PathBuf, PathBuf)> = entries
-        .filter_map(|entry| Some((entry.path().read_link().ok()?, entry.path())))
-        .collect();
+    let links: Vec<(PathBuf, PathBuf)> =
+        entries.filter_map(|entry| Some((entry.path().read_link().ok()?, entry.path()))).collect();
     umount2("/sys", MntFlags::MNT_DETACH).context("cannot unmount /sys")?;
     new("sysfs", "/sys", "")?;
     if hierarchies.iter().any(|hierarchy| hierarchy.path == root) {
@@ -72,17 +62,11 @@ fn mount_sys(hierarchies: &[Hierarchy]) -> Result<()> {
     for hierarchy in hierarchies {
         new(&hierarchy.kind, &hierarchy.path, &hierarchy.options)?;
     }
-    Ok(links
-        .iter()
-        .try_for_each(|(target, link)| symlink(target, link))?)
+    Ok(links.iter().try_for_each(|(target, link)| symlink(target, link))?)
 }
 
 fn replace_resolv_conf(path: &Path) -> Result<()> {
-    let own = if path.starts_with("/run") {
-        path
-    } else {
-        Path::new("/run/resolv.conf")
-    };
+    let own = if path.starts_with("/run") { path } else { Path::new("/run/resolv.conf") };
     own.parent().map_or(Ok(()), fs::create_dir_all)?;
     fs::write(own, format!("nameserver {}\n", network::resolver()))?;
     bind(own, path)
@@ -92,9 +76,7 @@ fn replace_resolv_conf(path: &Path) -> Result<()> {
 /// among them.
 fn mount_var(directory: &Path) -> Result<()> {
     let (lib, log) = (directory.join("lib"), directory.join("log"));
-    [lib.as_path(), log.as_path(), Path::new(MACHINE_LIB)]
-        .iter()
-        .try_for_each(fs::create_dir)?;
+    [lib.as_path(), log.as_path(), Path::new(MACHINE_LIB)].iter().try_for_each(fs::create_dir)?;
     bind("/var/lib", MACHINE_LIB)?;
     for entry in fs::read_dir(MACHINE_LIB)?.flatten() {
         if NODE_STATE.iter().all(|name| entry.file_name() != *name) {
@@ -108,26 +90,14 @@ fn mount_var(directory: &Path) -> Result<()> {
 fn new(kind: &str, target: impl AsRef<Path>, options: &str) -> Result<()> {
     let target = target.as_ref();
     fs::create_dir_all(target)?;
-    mount(
-        Some(kind),
-        target,
-        Some(kind),
-        MsFlags::empty(),
-        Some(options),
-    )
-    .with_context(|| format!("cannot mount {kind} at {}", target.display()))
+    mount(Some(kind), target, Some(kind), MsFlags::empty(), Some(options))
+        .with_context(|| format!("cannot mount {kind} at {}", target.display()))
 }
 
 fn bind(source: impl AsRef<Path>, target: impl AsRef<Path>) -> Result<()> {
     let (source, target) = (source.as_ref(), target.as_ref());
-    mount(
-        Some(source),
-        target,
-        None::<&str>,
-        MsFlags::MS_BIND | MsFlags::MS_REC,
-        None::<&str>,
-    )
-    .with_context(|| format!("cannot mount {} at {}", source.display(), target.display()))
+    mount(Some(source), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
+        .with_context(|| format!("cannot mount {} at {}", source.display(), target.display()))
 }
 
 fn change(target: &str, flags: MsFlags) -> Result<()> {

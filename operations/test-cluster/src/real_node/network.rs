@@ -27,20 +27,13 @@ const PEER: &str = "nowhere";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts the command in a new network namespace, and listens on `port` inside that namespace.
-pub(super) fn spawn_in_namespace(
-    command: &mut Command,
-    port: u16,
-    is_offline: bool,
-) -> Result<(Child, TcpListener)> {
+pub(super) fn spawn_in_namespace(command: &mut Command, port: u16, is_offline: bool) -> Result<(Child, TcpListener)> {
     let runtime = Handle::current();
     let inside = async {
-        unshare(CloneFlags::CLONE_NEWNET).context(
-            "cannot create a network namespace; in a container, --node needs --privileged",
-        )?;
+        unshare(CloneFlags::CLONE_NEWNET)
+            .context("cannot create a network namespace; in a container, --node needs --privileged")?;
         if is_offline {
-            add_unconnected_device()
-                .await
-                .context("cannot configure the node's network")?;
+            add_unconnected_device().await.context("cannot configure the node's network")?;
         }
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
         anyhow::Ok((command.spawn()?, listener))
@@ -54,77 +47,31 @@ pub(super) fn spawn_in_namespace(
 async fn add_unconnected_device() -> Result<()> {
     let (connection, netlink, _) = rtnetlink::new_connection()?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    netlink
-        .link()
-        .add(LinkVeth::new(DEVICE, PEER).build())
-        .execute()
-        .await?;
+    netlink.link().add(LinkVeth::new(DEVICE, PEER).build()).execute().await?;
     for name in ["lo", PEER, DEVICE] {
-        netlink
-            .link()
-            .set(
-                LinkUnspec::new_with_index(if_nametoindex(name)?)
-                    .up()
-                    .build(),
-            )
-            .execute()
-            .await?;
+        netlink.link().set(LinkUnspec::new_with_index(if_nametoindex(name)?).up().build()).execute().await?;
     }
-    netlink
-        .address()
-        .add(if_nametoindex(DEVICE)?, ADDRESS.into(), 24)
-        .execute()
-        .await?;
-    Ok(netlink
-        .route()
-        .add(
-            RouteMessageBuilder::<Ipv4Addr>::new()
-                .gateway(GATEWAY)
-                .build(),
-        )
-        .execute()
-        .await?)
+    netlink.address().add(if_nametoindex(DEVICE)?, ADDRESS.into(), 24).execute().await?;
+    Ok(netlink.route().add(RouteMessageBuilder::<Ipv4Addr>::new().gateway(GATEWAY).build()).execute().await?)
 }
 
 /// Returns the name server for the test node in whose network namespace this process runs. If the node has no outside network, it is an
 /// address at which queries fail at once.
 pub(super) fn resolver() -> Ipv4Addr {
-    if if_nametoindex(PEER).is_ok() {
-        ADDRESS
-    } else {
-        RESOLVER
-    }
+    if if_nametoindex(PEER).is_ok() { ADDRESS } else { RESOLVER }
 }
 
 /// Starts slirp4netns to connect the network namespace of the process `pid`. slirp4netns exits when its standard input is closed.
 pub(super) async fn connect(program: &Path, pid: u32) -> Result<Child> {
     let mut command = Command::new(program);
-    command.args([
-        "--configure",
-        "--disable-host-loopback",
-        "--exit-fd=0",
-        "--cidr",
-        RANGE,
-        &pid.to_string(),
-        DEVICE,
-    ]);
-    command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .process_group(0);
-    let mut slirp = command
-        .spawn()
-        .with_context(|| format!("cannot run {}", program.display()))?;
-    let routes =
-        || std::fs::read_to_string(format!("/proc/{pid}/net/route")).context("the node has ended");
+    command.args(["--configure", "--disable-host-loopback", "--exit-fd=0", "--cidr", RANGE, &pid.to_string(), DEVICE]);
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
+    let mut slirp = command.spawn().with_context(|| format!("cannot run {}", program.display()))?;
+    let routes = || std::fs::read_to_string(format!("/proc/{pid}/net/route")).context("the node has ended");
     while !routes()?.contains(&format!("{DEVICE}\t00000000")) {
         if slirp.try_wait()?.is_some() {
             let said = slirp.wait_with_output().await?.stderr;
-            bail!(
-                "{SLIRP} has failed, and --offline does without it: {}",
-                String::from_utf8_lossy(&said).trim()
-            );
+            bail!("{SLIRP} has failed, and --offline does without it: {}", String::from_utf8_lossy(&said).trim());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

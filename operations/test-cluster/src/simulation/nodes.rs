@@ -18,17 +18,8 @@ use crate::reconcile::reconcile;
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// The first address for simulated Nodes, from the range that RFC 2544 reserves for tests.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
-const CAPACITY: [(&str, &str); 4] = [
-    ("cpu", "32"),
-    ("memory", "256Gi"),
-    ("ephemeral-storage", "1Ti"),
-    ("pods", "110"),
-];
-const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") {
-    "arm64"
-} else {
-    "amd64"
-};
+const CAPACITY: [(&str, &str); 4] = [("cpu", "32"), ("memory", "256Gi"), ("ephemeral-storage", "1Ti"), ("pods", "110")];
+const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
 pub(super) fn new(name: &str) -> Value {
     let labels = json!({LABEL: "true", "kubernetes.io/hostname": name, "kubernetes.io/os": "linux", "kubernetes.io/arch": ARCHITECTURE});
@@ -67,7 +58,8 @@ fn status(node: &Value, new_address: impl FnOnce() -> Ipv4Addr) -> Value {
         }
     }
     if status.list(&["addresses"]).is_empty() {
-        status["addresses"] = json!([{"type": "InternalIP", "address": new_address()}, {"type": "Hostname", "address": node.name()}]);
+        status["addresses"] =
+            json!([{"type": "InternalIP", "address": new_address()}, {"type": "Hostname", "address": node.name()}]);
     }
     if status.text(&["nodeInfo", "kubeletVersion"]).is_empty() {
         status["nodeInfo"] = json!({
@@ -98,12 +90,6 @@ async fn renew_lease(client: &Client, node: &Value) -> Result<(), Status> {
         "metadata": {"name": name, "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid()}]},
         "spec": {"holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": time},
     });
-    let patch = Patch::Apply {
-        manager: "kubelet",
-        object,
-    };
-    client
-        .patch::<Lease>(Some("kube-node-lease"), name, "", &patch)
-        .await
-        .map(drop)
+    let patch = Patch::Apply { manager: "kubelet", object };
+    client.patch::<Lease>(Some("kube-node-lease"), name, "", &patch).await.map(drop)
 }

@@ -17,12 +17,7 @@ pub(crate) fn has_ended(pod: &Value) -> bool {
     component_helpers::is_pod_terminal(pod)
 }
 
-pub(super) fn next(
-    pod: &Value,
-    host: IpAddr,
-    new_addresses: impl FnOnce() -> Vec<IpAddr>,
-    now: &str,
-) -> Value {
+pub(super) fn next(pod: &Value, host: IpAddr, new_addresses: impl FnOnce() -> Vec<IpAddr>, now: &str) -> Value {
     let mut status = pod["status"].clone();
     if has_ended(pod) {
         return status;
@@ -30,13 +25,9 @@ pub(super) fn next(
     if status["reason"] == INVALID_PHASE {
         (status["reason"], status["message"]) = (Value::Null, Value::Null);
     }
-    let is_of_job = pod
-        .list(&["metadata", "ownerReferences"])
-        .iter()
-        .any(|owner| owner["kind"] == "Job");
-    let wanted = pod["metadata"]["annotations"][PHASE]
-        .as_str()
-        .unwrap_or(if is_of_job { "Succeeded" } else { "Running" });
+    let is_of_job = pod.list(&["metadata", "ownerReferences"]).iter().any(|owner| owner["kind"] == "Job");
+    let wanted =
+        pod["metadata"]["annotations"][PHASE].as_str().unwrap_or(if is_of_job { "Succeeded" } else { "Running" });
     match (pod.text(&["status", "phase"]), wanted) {
         // The exit code of a process that SIGTERM has ended.
         _ if pod["metadata"]["deletionTimestamp"].is_string() => end(pod, &mut status, 143, now),
@@ -45,18 +36,12 @@ pub(super) fn next(
         ("Running", "Running" | "Pending") => keep_running(pod, &mut status, now),
         (_, "Pending") => {}
         (_, "Running" | "Succeeded" | "Failed") => {
-            let addresses = if pod.flag(&["spec", "hostNetwork"]) {
-                vec![host]
-            } else {
-                new_addresses()
-            };
+            let addresses = if pod.flag(&["spec", "hostNetwork"]) { vec![host] } else { new_addresses() };
             start(pod, &mut status, host, &addresses, now);
         }
         _ => {
             status["reason"] = INVALID_PHASE.into();
-            status["message"] =
-                format!("the annotation {PHASE} must be Pending, Running, Succeeded or Failed")
-                    .into();
+            status["message"] = format!("the annotation {PHASE} must be Pending, Running, Succeeded or Failed").into();
         }
     }
     status
@@ -69,12 +54,7 @@ fn start(pod: &Value, status: &mut Value, host: IpAddr, addresses: &[IpAddr], no
     status["hostIPs"] = json!([{"ip": host}]);
     status["podIP"] = json!(addresses.first());
     status["podIPs"] = addresses.iter().map(|ip| json!({"ip": ip})).collect();
-    for kind in [
-        "PodScheduled",
-        "PodReadyToStartContainers",
-        "Initialized",
-        "ContainersReady",
-    ] {
+    for kind in ["PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady"] {
         set_condition(status, kind, true, None, now);
     }
     set_containers(pod, status, None, now);
@@ -82,17 +62,13 @@ fn start(pod: &Value, status: &mut Value, host: IpAddr, addresses: &[IpAddr], no
 }
 
 fn keep_running(pod: &Value, status: &mut Value, now: &str) {
-    if status["observedGeneration"].is_number()
-        && status["observedGeneration"] != pod["metadata"]["generation"]
-    {
+    if status["observedGeneration"].is_number() && status["observedGeneration"] != pod["metadata"]["generation"] {
         set_containers(pod, status, None, now);
     }
     let holds = |kind: &str| condition(status, kind)["status"] == "True";
     let mut gates = pod.list(&["spec", "readinessGates"]).iter();
     let reason = if holds("ContainersReady") {
-        gates
-            .any(|gate| !holds(gate.text(&["conditionType"])))
-            .then_some("ReadinessGatesNotReady")
+        gates.any(|gate| !holds(gate.text(&["conditionType"]))).then_some("ReadinessGatesNotReady")
     } else {
         Some("ContainersNotReady")
     };
@@ -100,11 +76,7 @@ fn keep_running(pod: &Value, status: &mut Value, now: &str) {
 }
 
 fn end(pod: &Value, status: &mut Value, exit_code: i32, now: &str) {
-    let (phase, reason) = if exit_code == 0 {
-        ("Succeeded", "PodCompleted")
-    } else {
-        ("Failed", "PodFailed")
-    };
+    let (phase, reason) = if exit_code == 0 { ("Succeeded", "PodCompleted") } else { ("Failed", "PodFailed") };
     status["phase"] = phase.into();
     for kind in ["PodReadyToStartContainers", "ContainersReady", "Ready"] {
         set_condition(status, kind, false, Some(reason), now);
@@ -123,10 +95,7 @@ fn set_containers(pod: &Value, status: &mut Value, exit_code: Option<i32>, now: 
             json!({"terminated": {"exitCode": code, "reason": reason, "startedAt": started, "finishedAt": finished}})
         }
     };
-    for (list, field) in [
-        ("initContainers", "initContainerStatuses"),
-        ("containers", "containerStatuses"),
-    ] {
+    for (list, field) in [("initContainers", "initContainerStatuses"), ("containers", "containerStatuses")] {
         let statuses = pod.list(&["spec", list]).iter().map(|container| {
             let is_init = list == "initContainers" && container["restartPolicy"] != "Always";
             let (name, image) = (container.text(&["name"]), container.text(&["image"]));

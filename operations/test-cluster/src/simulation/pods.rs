@@ -16,17 +16,9 @@ const BY_NODE: &str = "by node";
 const BY_ADDRESS: &str = "by address";
 
 pub(super) async fn run(client: &Client, informers: &Informers, ranges: &[IpNet]) {
-    let (pods, nodes, queue) = (
-        &informers.get::<Pod>(),
-        &informers.get::<Node>(),
-        WorkQueue::new(),
-    );
-    pods.add_index(BY_NODE, |pod| {
-        Vec::from_iter(pod.spec.as_ref().and_then(|spec| spec.node_name.clone()))
-    });
-    pods.add_index(BY_ADDRESS, |pod| {
-        Vec::from_iter(pod.status.as_ref().and_then(|status| status.pod_ip.clone()))
-    });
+    let (pods, nodes, queue) = (&informers.get::<Pod>(), &informers.get::<Node>(), WorkQueue::new());
+    pods.add_index(BY_NODE, |pod| Vec::from_iter(pod.spec.as_ref().and_then(|spec| spec.node_name.clone())));
+    pods.add_index(BY_ADDRESS, |pod| Vec::from_iter(pod.status.as_ref().and_then(|status| status.pod_ip.clone())));
     let (all, changed) = (pods.clone(), queue.clone());
     nodes.on_change(move |change| {
         if let Change::Applied { old, new } = change
@@ -55,24 +47,14 @@ pub(super) async fn run(client: &Client, informers: &Informers, ranges: &[IpNet]
 }
 
 fn simulated_address(node: &Node) -> Option<IpAddr> {
-    let addresses = node
-        .status
-        .as_ref()
-        .filter(|_| is_simulated(node))?
-        .addresses
-        .as_ref()?;
-    addresses
-        .iter()
-        .find_map(|address| address.address.parse().ok())
+    let addresses = node.status.as_ref().filter(|_| is_simulated(node))?.addresses.as_ref()?;
+    addresses.iter().find_map(|address| address.address.parse().ok())
 }
 
 /// Returns one free address from each range, or none if all are taken. Addresses are allocated round-robin, because the informer may not
 /// show the latest allocations yet.
 fn free_addresses(pods: &Informer<Pod>, ranges: &[IpNet], cursor: &AtomicU32) -> Vec<IpAddr> {
-    let bits = ranges
-        .iter()
-        .map(|range| range.max_prefix_len() - range.prefix_len())
-        .fold(24, u8::min);
+    let bits = ranges.iter().map(|range| range.max_prefix_len() - range.prefix_len()).fold(24, u8::min);
     // Without the addresses of network, gateway and broadcast.
     let size = (1_u32 << bits).saturating_sub(3);
     let mut candidates = (0..size).map(|_| {
@@ -83,9 +65,6 @@ fn free_addresses(pods: &Informer<Pod>, ranges: &[IpNet], cursor: &AtomicU32) ->
         }))
     });
     candidates
-        .find(|all| {
-            all.iter()
-                .all(|one| pods.count_by_index(BY_ADDRESS, &one.to_string()) == 0)
-        })
+        .find(|all| all.iter().all(|one| pods.count_by_index(BY_ADDRESS, &one.to_string()) == 0))
         .unwrap_or_default()
 }

@@ -21,10 +21,7 @@ const NODES: &str = "/registry/minions/";
 /// they would block writes and the deletion of namespaces.
 pub(super) fn remove_extensions(objects: &mut Vec<Entry>) -> Option<String> {
     let mut names = Vec::new();
-    for prefix in super::WEBHOOKS
-        .into_iter()
-        .chain(["/registry/apiregistration.k8s.io/apiservices/"])
-    {
+    for prefix in super::WEBHOOKS.into_iter().chain(["/registry/apiregistration.k8s.io/apiservices/"]) {
         edit(objects, prefix, |object| {
             let has_server = object["webhooks"].is_array() || object["spec"]["service"].is_object();
             names.extend(has_server.then(|| object.name().to_owned()));
@@ -32,22 +29,14 @@ pub(super) fn remove_extensions(objects: &mut Vec<Entry>) -> Option<String> {
         });
     }
     // The API server may call loopback, where the original's webhook listens if this is one of its masters.
-    edit(
-        objects,
-        "/registry/apiextensions.k8s.io/customresourcedefinitions/",
-        |crd| {
-            if let Some(url) = crd.pointer_mut("/spec/conversion/webhook/clientConfig/url") {
-                *url = "https://webhook-of-the-original.invalid/".into();
-            }
-            true
-        },
-    );
-    (!names.is_empty()).then(|| {
-        format!(
-            "the snapshot's admission webhooks and aggregated APIs are left out: {}",
-            names.join(", ")
-        )
-    })
+    edit(objects, "/registry/apiextensions.k8s.io/customresourcedefinitions/", |crd| {
+        if let Some(url) = crd.pointer_mut("/spec/conversion/webhook/clientConfig/url") {
+            *url = "https://webhook-of-the-original.invalid/".into();
+        }
+        true
+    });
+    (!names.is_empty())
+        .then(|| format!("the snapshot's admission webhooks and aggregated APIs are left out: {}", names.join(", ")))
 }
 
 /// Removes the references to the original cluster's machines from the objects that a test cluster is started with. The Nodes are turned
@@ -79,11 +68,7 @@ pub(super) fn from_machines(objects: &mut Vec<Entry>, has_real_node: bool) {
 /// so the saved Nodes are removed and unfinished pods are reset to Pending or removed.
 fn for_real_node(objects: &mut Vec<Entry>) {
     unbind_local_volumes(objects);
-    for prefix in [
-        NODES,
-        "/registry/csinodes/",
-        "/registry/leases/kube-node-lease/",
-    ] {
+    for prefix in [NODES, "/registry/csinodes/", "/registry/leases/kube-node-lease/"] {
         edit(objects, prefix, |_| false);
     }
     edit(objects, "/registry/pods/", |pod| {
@@ -100,8 +85,7 @@ fn for_real_node(objects: &mut Vec<Entry>) {
 fn unbind_local_volumes(objects: &mut Vec<Entry>) {
     let mut lost = Vec::new();
     edit(objects, "/registry/persistentvolumes/", |volume| {
-        let is_lost =
-            volume.text(&["metadata", "annotations", PROVISIONED_BY]) == super::LOCAL_DRIVER;
+        let is_lost = volume.text(&["metadata", "annotations", PROVISIONED_BY]) == super::LOCAL_DRIVER;
         lost.extend(is_lost.then(|| json!(volume.name())));
         !is_lost
     });

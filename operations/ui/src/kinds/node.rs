@@ -8,19 +8,12 @@ use crate::row::{Level, Row};
 
 /// The Node conditions that indicate a problem when their status is `True`, each with advice on how to fix it.
 const BAD_WHEN_TRUE: [(&str, &str); 4] = [
-    (
-        "DiskPressure",
-        "free space on the disk of its data directory",
-    ),
-    (
-        "MemoryPressure",
-        "move pods to other nodes, or limit their memory",
-    ),
+    ("DiskPressure", "free space on the disk of its data directory"),
+    ("MemoryPressure", "move pods to other nodes, or limit their memory"),
     ("PIDPressure", "find the pod that starts too many processes"),
     ("NetworkUnavailable", "run `xebec status` on it"),
 ];
-const NOT_READY_FIX: &str =
-    "check that the machine is up and reaches a master, and run `xebec status` on it";
+const NOT_READY_FIX: &str = "check that the machine is up and reaches a master, and run `xebec status` on it";
 
 pub fn describe(row: Row, node: &Value) -> Row {
     let (problems, status) = (problems(node), &node["status"]);
@@ -62,14 +55,11 @@ pub fn problems(node: &Value) -> Vec<String> {
     let ready = |status: &str| condition(node, "Ready", status);
     let trouble = match ready("True") {
         Some(message) => message.contains("Fix: ").then_some(message),
-        None => ready("False")
-            .or(ready("Unknown"))
-            .or(Some("it has reported no status")),
+        None => ready("False").or(ready("Unknown")).or(Some("it has reported no status")),
     };
     let trouble = trouble.map(|message| with_fix("NotReady", message, NOT_READY_FIX));
-    let others = BAD_WHEN_TRUE
-        .iter()
-        .filter_map(|(kind, fix)| Some(with_fix(kind, condition(node, kind, "True")?, fix)));
+    let others =
+        BAD_WHEN_TRUE.iter().filter_map(|(kind, fix)| Some(with_fix(kind, condition(node, kind, "True")?, fix)));
     trouble.into_iter().chain(others).collect()
 }
 
@@ -90,14 +80,8 @@ mod tests {
         assert_eq!(of(&[ready, ("DiskPressure", "False", "enough")]), [""; 0]);
         assert_eq!(of(&[("Ready", "False", dns)]), [dns]);
         assert_eq!(of(&[("Ready", "True", dns)]), [dns]);
-        assert_eq!(
-            of(&[("Ready", "Unknown", "Silent.")]),
-            [format!("NotReady: Silent. Fix: {NOT_READY_FIX}")]
-        );
+        assert_eq!(of(&[("Ready", "Unknown", "Silent.")]), [format!("NotReady: Silent. Fix: {NOT_READY_FIX}")]);
         assert!(of(&[])[0].starts_with("NotReady: it has reported no status. Fix: "));
-        assert!(
-            of(&[ready, ("DiskPressure", "True", "full")])[0]
-                .starts_with("DiskPressure: full. Fix: ")
-        );
+        assert!(of(&[ready, ("DiskPressure", "True", "full")])[0].starts_with("DiskPressure: full. Fix: "));
     }
 }

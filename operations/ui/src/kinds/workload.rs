@@ -13,9 +13,8 @@ pub fn replicated(row: Row, object: &Value) -> Row {
         Some(desired) => (count("readyReplicas"), desired),
         None => (count("numberReady"), count("desiredNumberScheduled")),
     };
-    let is_rolling = row.kind == "Deployment"
-        && !object.flag(&["spec", "paused"])
-        && count("updatedReplicas") < count("replicas");
+    let is_rolling =
+        row.kind == "Deployment" && !object.flag(&["spec", "paused"]) && count("updatedReplicas") < count("replicas");
     let row = match (ready, desired) {
         (_, 0) => row.status(Level::Idle, "No replicas"),
         (0, _) => row.status(Level::Error, "Unavailable"),
@@ -38,25 +37,17 @@ pub fn job(row: Row, job: &Value) -> Row {
         None => row.status(Level::Ok, "Running"),
     };
     let completions = job.number(&["spec", "completions"]).unwrap_or(1);
-    row.with("ready", format!("{}/{completions}", count("succeeded")))
-        .with("images", images(job))
+    row.with("ready", format!("{}/{completions}", count("succeeded"))).with("images", images(job))
 }
 
 pub fn cron_job(row: Row, cron_job: &Value) -> Row {
     let spec = &cron_job["spec"];
-    let row = if spec.flag(&["suspend"]) {
-        row.status(Level::Idle, "Suspended")
-    } else {
-        row.status(Level::Ok, "Scheduled")
-    };
-    row.with("schedule", spec.text(&["schedule"]))
-        .with("images", images(&spec["jobTemplate"]))
+    let row =
+        if spec.flag(&["suspend"]) { row.status(Level::Idle, "Suspended") } else { row.status(Level::Ok, "Scheduled") };
+    row.with("schedule", spec.text(&["schedule"])).with("images", images(&spec["jobTemplate"]))
 }
 
 fn images(object: &Value) -> Value {
     let containers = object.list(&["spec", "template", "spec", "containers"]);
-    containers
-        .iter()
-        .map(|container| container.text(&["image"]))
-        .collect()
+    containers.iter().map(|container| container.text(&["image"])).collect()
 }

@@ -23,11 +23,7 @@ impl<'a> Endpoints<'a> {
             let ports = slice.fields["ports"].as_array().into_iter().flatten();
             served.extend(ports.filter_map(|name| Some((slice.owner.as_str(), name.as_str()?))));
         }
-        Self {
-            rows,
-            counts,
-            served,
-        }
+        Self { rows, counts, served }
     }
 
     /// Returns whether the objects of `kind` could be read from the API. If they could not, a missing object of that kind is not treated as
@@ -38,24 +34,16 @@ impl<'a> Endpoints<'a> {
 
     fn of(&self, service: &Row) -> Option<(u64, u64)> {
         // Without a selector it may be served in another way, as the cluster DNS is.
-        let expects_some =
-            !service.text("selector").is_empty() || service.text("type") == "LoadBalancer";
-        let counts = self
-            .counts
-            .get(&*service.key())
-            .copied()
-            .filter(|(_, total)| *total > 0);
-        counts
-            .or(expects_some.then_some((0, 0)))
-            .filter(|_| self.was_read("EndpointSlice"))
+        let expects_some = !service.text("selector").is_empty() || service.text("type") == "LoadBalancer";
+        let counts = self.counts.get(&*service.key()).copied().filter(|(_, total)| *total > 0);
+        counts.or(expects_some.then_some((0, 0))).filter(|_| self.was_read("EndpointSlice"))
     }
 
     /// Returns a named `targetPort` of the Service that none of its pods has, if there is one.
     fn missing_port(&self, service: &Row) -> Option<String> {
         let key = service.key();
         let mut targets = service.fields["namedTargetPorts"].as_object()?.iter();
-        let (_, target) =
-            targets.find(|(port, _)| !self.served.contains(&(&*key, port.as_str())))?;
+        let (_, target) = targets.find(|(port, _)| !self.served.contains(&(&*key, port.as_str())))?;
         target.as_str().map(str::to_owned)
     }
 
@@ -79,15 +67,14 @@ impl<'a> Endpoints<'a> {
     }
 
     pub fn ingress(&self, ingress: Row) -> Row {
-        let names = ingress.fields["services"]
-            .as_array()
-            .filter(|_| self.was_read("Service"));
+        let names = ingress.fields["services"].as_array().filter(|_| self.was_read("Service"));
         let why = names.into_iter().flatten().find_map(|name| {
             let name = name.as_str()?;
             match self.rows.get(&*key("Service", &ingress.namespace, name)) {
                 None => Some(format!("its Service {name} does not exist")),
-                Some(service) => (self.of(service)?.0 == 0)
-                    .then(|| format!("its Service {name} has no ready endpoints")),
+                Some(service) => {
+                    (self.of(service)?.0 == 0).then(|| format!("its Service {name} has no ready endpoints"))
+                }
             }
         });
         match why {

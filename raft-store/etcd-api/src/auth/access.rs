@@ -8,8 +8,7 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use raft_store::{
-    AuthRows, DeleteRangeRequest, Error, KeyRange, PutRequest, RangeRequest, RequestOp, Store,
-    TxnRequest,
+    AuthRows, DeleteRangeRequest, Error, KeyRange, PutRequest, RangeRequest, RequestOp, Store, TxnRequest,
 };
 
 use super::TokenProvider;
@@ -58,40 +57,27 @@ impl Access<'_> {
     }
 
     pub(super) fn user(&self, name: &str) -> Decision {
-        self.root()
-            .or_else(|error| require(self.name == name, error))
+        self.root().or_else(|error| require(self.name == name, error))
     }
 
     pub(super) fn role(&self, name: &str) -> Decision {
-        self.root()
-            .or_else(|error| require(self.user.is_some_and(|user| user.has_role(name)), error))
+        self.root().or_else(|error| require(self.user.is_some_and(|user| user.has_role(name)), error))
     }
 
     pub fn range(&self, operation: Operation, range: &KeyRange) -> Decision {
         require(!self.is_outdated, AuthError::OldRevision)?;
         let user = self.user.ok_or(AuthError::PermissionDenied)?;
-        let merged = || {
-            self.snapshot.permissions[self.name]
-                .get_or_init(|| self.snapshot.state.permissions(user))
-        };
-        require(
-            user.has_role(ROOT) || merged().cover(operation, range),
-            AuthError::PermissionDenied,
-        )
+        let merged = || self.snapshot.permissions[self.name].get_or_init(|| self.snapshot.state.permissions(user));
+        require(user.has_role(ROOT) || merged().cover(operation, range), AuthError::PermissionDenied)
     }
 
     pub fn keys(&self, operation: Operation, keys: &[Bytes]) -> Decision {
-        keys.iter()
-            .try_for_each(|key| self.range(operation, &KeyRange::single(key.clone())))
+        keys.iter().try_for_each(|key| self.range(operation, &KeyRange::single(key.clone())))
     }
 
     /// Authorizes an operation on a lease, which requires the permission for all keys attached to the lease.
     pub fn lease(&self, operation: Operation, id: i64) -> Decision {
-        if id == 0 || self.root().is_ok() {
-            Ok(())
-        } else {
-            self.keys(operation, &self.store.lease_keys(id)?)
-        }
+        if id == 0 || self.root().is_ok() { Ok(()) } else { self.keys(operation, &self.store.lease_keys(id)?) }
     }
 
     pub fn read(&self, request: &RangeRequest) -> Decision {
@@ -142,10 +128,7 @@ impl Front {
         F: Future<Output = Result<T, Error>>,
     {
         for _ in 0..ATTEMPTS_LIMIT {
-            let version = self
-                .authorize(|access| check(access, &request))
-                .await?
-                .version;
+            let version = self.authorize(|access| check(access, &request)).await?.version;
             // A store without users pays for no copy.
             let again = (version > 0).then(|| request.clone());
             match (run(self.store.authorized_by(version), request).await, again) {
@@ -159,10 +142,7 @@ impl Front {
     /// Authorizes the caller by running `check` against the stored users and roles, and returns the users and roles that were used. Before
     /// the member rejects a caller, it catches up with the leader and checks again, because the token or the permission may just have been
     /// granted on another member.
-    pub(crate) async fn authorize(
-        &self,
-        check: impl Fn(&Access<'_>) -> Decision,
-    ) -> Result<Arc<AuthRows>, AuthError> {
+    pub(crate) async fn authorize(&self, check: impl Fn(&Access<'_>) -> Decision) -> Result<Arc<AuthRows>, AuthError> {
         match self.decide(&check) {
             Err(_) if self.store.leader().leader.is_some() => {
                 let _ = Box::pin(self.store.read_index()).await;
@@ -206,20 +186,12 @@ impl Front {
         let token = match self.credentials.as_ref().ok_or(AuthError::UserEmpty)? {
             Credentials::Token(token) => token.as_bytes(),
             Credentials::Certificate(name) => {
-                return Ok(Claims {
-                    username: name.0.to_string(),
-                    revision,
-                });
+                return Ok(Claims { username: name.0.to_string(), revision });
             }
         };
-        let claims = tokens
-            .verify(&self.store, token)
-            .ok_or(AuthError::InvalidToken)?;
+        let claims = tokens.verify(&self.store, token).ok_or(AuthError::InvalidToken)?;
         let user = state.users.get(&claims.username);
-        match (
-            tokens,
-            user.is_some_and(|user| user.tokens_since <= claims.revision),
-        ) {
+        match (tokens, user.is_some_and(|user| user.tokens_since <= claims.revision)) {
             (TokenProvider::Jwt(_), true) => Ok(claims),
             (TokenProvider::Jwt(_), false) => Err(AuthError::OldRevision),
             (_, true) => Ok(Claims { revision, ..claims }),
@@ -234,16 +206,8 @@ impl Front {
             return known;
         }
         let state = AuthState::decode(&rows);
-        let permissions = state
-            .users
-            .keys()
-            .map(|name| (name.clone(), OnceLock::new()))
-            .collect();
-        let snapshot = Arc::new(Snapshot {
-            rows,
-            state,
-            permissions,
-        });
+        let permissions = state.users.keys().map(|name| (name.clone(), OnceLock::new())).collect();
+        let snapshot = Arc::new(Snapshot { rows, state, permissions });
         self.auth.newest.store(Some(snapshot.clone()));
         snapshot
     }

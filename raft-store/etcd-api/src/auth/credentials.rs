@@ -24,12 +24,7 @@ impl CommonName {
         let der = connection.peer_certificates()?.first()?;
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         // Of several, Go takes the last.
-        let name = certificate
-            .subject()
-            .iter_common_name()
-            .last()?
-            .as_str()
-            .ok()?;
+        let name = certificate.subject().iter_common_name().last()?.as_str().ok()?;
         Some(Self(name.into()))
     }
 }
@@ -52,9 +47,7 @@ impl Credentials {
     }
 
     fn token(headers: &HeaderMap, name: &str) -> Option<Self> {
-        let token = headers
-            .get(name)
-            .or(headers.get(http::header::AUTHORIZATION));
+        let token = headers.get(name).or(headers.get(http::header::AUTHORIZATION));
         token.cloned().map(Self::Token)
     }
 }
@@ -85,9 +78,7 @@ impl TokenProvider {
     pub(super) fn verify(&self, store: &Store, token: &[u8]) -> Option<Claims> {
         let token = token.strip_prefix(b"Bearer ").unwrap_or(token);
         match self {
-            Self::Simple(_) => {
-                serde_json::from_slice(&store.auth_token(&Sha256::digest(token))?).ok()
-            }
+            Self::Simple(_) => serde_json::from_slice(&store.auth_token(&Sha256::digest(token))?).ok(),
             Self::Jwt(jwt) => jwt.verify(token),
             Self::None => None,
         }

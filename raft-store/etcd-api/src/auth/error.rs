@@ -45,9 +45,7 @@ pub(crate) enum AuthError {
     VerifyOnly,
     #[error("bcrypt: password length exceeds 72 bytes")]
     PasswordTooLong,
-    #[error(
-        "etcdserver: a master's store has no users and roles: its clients are restricted by certificates"
-    )]
+    #[error("etcdserver: a master's store has no users and roles: its clients are restricted by certificates")]
     NotAllowed,
     #[error(
         "etcdserver: the first user or role needs every member running Xebec 0.3 or later: start, upgrade or remove {0}"
@@ -64,12 +62,11 @@ impl From<AuthError> for Status {
             // The front uses no other fence.
             Store(raft_store::Error::Fenced) => return OldRevision.into(),
             Store(error) => return crate::error::status(error),
-            UserEmpty | RoleEmpty | PermissionNotGiven | Failed | InvalidManagement
-            | OldRevision => Code::InvalidArgument,
-            NoRootUser | NoRootRole | UserExists | UserNotFound | RoleExists | RoleNotFound
-            | RoleNotGranted | PermissionNotGranted | NotEnabled | OldMembers(_) => {
-                Code::FailedPrecondition
+            UserEmpty | RoleEmpty | PermissionNotGiven | Failed | InvalidManagement | OldRevision => {
+                Code::InvalidArgument
             }
+            NoRootUser | NoRootRole | UserExists | UserNotFound | RoleExists | RoleNotFound | RoleNotGranted
+            | PermissionNotGranted | NotEnabled | OldMembers(_) => Code::FailedPrecondition,
             PermissionDenied => Code::PermissionDenied,
             InvalidToken => Code::Unauthenticated,
             NoPasswordUser | VerifyOnly | PasswordTooLong => Code::Unknown,

@@ -34,9 +34,7 @@ pub enum JwtError {
     PrivateKey(jsonwebtoken::errors::Error),
     #[error("pub-key is no PEM key for this sign-method ({0})")]
     PublicKey(jsonwebtoken::errors::Error),
-    #[error(
-        "pub-key does not verify what priv-key signs: use one pair, of at least 2048 bits for RSA"
-    )]
+    #[error("pub-key does not verify what priv-key signs: use one pair, of at least 2048 bits for RSA")]
     Mismatch,
 }
 
@@ -46,64 +44,27 @@ impl Jwt {
     /// # Errors
     ///
     /// The method is unknown, or the keys do not match the method or each other.
-    pub fn new(
-        method: &str,
-        private: &[u8],
-        public: &[u8],
-        ttl: Duration,
-    ) -> Result<Self, JwtError> {
+    pub fn new(method: &str, private: &[u8], public: &[u8], ttl: Duration) -> Result<Self, JwtError> {
         let algorithm: Algorithm = method.parse().map_err(|_| JwtError::Method)?;
         let (signing, verifying) = match algorithm.family() {
             AlgorithmFamily::Hmac if private.is_empty() => return Err(JwtError::NoKey),
-            AlgorithmFamily::Hmac => (
-                Ok(EncodingKey::from_secret(private)),
-                Ok(DecodingKey::from_secret(private)),
-            ),
-            AlgorithmFamily::Rsa => (
-                EncodingKey::from_rsa_pem(private),
-                DecodingKey::from_rsa_pem(public),
-            ),
-            AlgorithmFamily::Ec => (
-                EncodingKey::from_ec_pem(private),
-                DecodingKey::from_ec_pem(public),
-            ),
-            AlgorithmFamily::Ed => (
-                EncodingKey::from_ed_pem(private),
-                DecodingKey::from_ed_pem(public),
-            ),
+            AlgorithmFamily::Hmac => (Ok(EncodingKey::from_secret(private)), Ok(DecodingKey::from_secret(private))),
+            AlgorithmFamily::Rsa => (EncodingKey::from_rsa_pem(private), DecodingKey::from_rsa_pem(public)),
+            AlgorithmFamily::Ec => (EncodingKey::from_ec_pem(private), DecodingKey::from_ec_pem(public)),
+            AlgorithmFamily::Ed => (EncodingKey::from_ed_pem(private), DecodingKey::from_ed_pem(public)),
         };
-        let private = (!private.is_empty())
-            .then_some(signing)
-            .transpose()
-            .map_err(JwtError::PrivateKey)?;
+        let private = (!private.is_empty()).then_some(signing).transpose().map_err(JwtError::PrivateKey)?;
         let public = match verifying {
-            Err(_) if public.is_empty() => {
-                Jwk::from_encoding_key(private.as_ref().ok_or(JwtError::NoKey)?, algorithm)
-                    .and_then(|jwk| DecodingKey::from_jwk(&jwk))
-                    .map_err(JwtError::PrivateKey)?
-            }
+            Err(_) if public.is_empty() => Jwk::from_encoding_key(private.as_ref().ok_or(JwtError::NoKey)?, algorithm)
+                .and_then(|jwk| DecodingKey::from_jwk(&jwk))
+                .map_err(JwtError::PrivateKey)?,
             key => key.map_err(JwtError::PublicKey)?,
         };
         let mut validation = Validation::new(algorithm);
-        (
-            validation.leeway,
-            validation.validate_nbf,
-            validation.validate_aud,
-        ) = (0, true, false);
-        let jwt = Self {
-            header: Header::new(algorithm),
-            private,
-            public,
-            validation,
-            ttl: Duration::from_secs(3600),
-        };
-        let probe = jwt.sign(&Claims {
-            username: String::new(),
-            revision: 0,
-        });
-        if jwt.private.is_none()
-            || probe.is_some_and(|token| jwt.verify(token.as_bytes()).is_some())
-        {
+        (validation.leeway, validation.validate_nbf, validation.validate_aud) = (0, true, false);
+        let jwt = Self { header: Header::new(algorithm), private, public, validation, ttl: Duration::from_secs(3600) };
+        let probe = jwt.sign(&Claims { username: String::new(), revision: 0 });
+        if jwt.private.is_none() || probe.is_some_and(|token| jwt.verify(token.as_bytes()).is_some()) {
             Ok(Self { ttl, ..jwt })
         } else {
             Err(JwtError::Mismatch)
@@ -112,18 +73,12 @@ impl Jwt {
 
     pub(super) fn sign(&self, claims: &Claims) -> Option<String> {
         let mut claims = serde_json::to_value(claims).ok()?;
-        claims["exp"] = jsonwebtoken::get_current_timestamp()
-            .saturating_add(self.ttl.as_secs())
-            .into();
+        claims["exp"] = jsonwebtoken::get_current_timestamp().saturating_add(self.ttl.as_secs()).into();
         jsonwebtoken::encode(&self.header, &claims, self.private.as_ref()?).ok()
     }
 
     pub(super) fn verify(&self, token: &[u8]) -> Option<Claims> {
-        Some(
-            jsonwebtoken::decode(token, &self.public, &self.validation)
-                .ok()?
-                .claims,
-        )
+        Some(jsonwebtoken::decode(token, &self.public, &self.validation).ok()?.claims)
     }
 }
 
@@ -138,43 +93,24 @@ mod tests {
     use super::*;
 
     fn jwt(method: &str, private: &str, public: &str) -> Result<Jwt, JwtError> {
-        Jwt::new(
-            method,
-            private.as_bytes(),
-            public.as_bytes(),
-            Duration::from_secs(600),
-        )
+        Jwt::new(method, private.as_bytes(), public.as_bytes(), Duration::from_secs(600))
     }
 
     #[test]
     fn jwt_is_accepted_only_if_unexpired_and_signed_with_the_right_key_and_algorithm() {
         let [own, other] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
         let (private, public) = (own.serialize_pem(), own.public_key_pem());
-        let claims = Claims {
-            username: "a".into(),
-            revision: 3,
-        };
-        let (signer, verifier) = (
-            jwt("ES256", &private, "").unwrap(),
-            jwt("ES256", "", &public).unwrap(),
-        );
+        let claims = Claims { username: "a".into(), revision: 3 };
+        let (signer, verifier) = (jwt("ES256", &private, "").unwrap(), jwt("ES256", "", &public).unwrap());
         let accepts = |token: String| verifier.verify(token.as_bytes()).as_ref() == Some(&claims);
         assert!(accepts(signer.sign(&claims).unwrap()) && verifier.sign(&claims).is_none());
-        for wrong in [
-            jwt("ES256", &other.serialize_pem(), ""),
-            jwt("HS256", &public, ""),
-        ] {
+        for wrong in [jwt("ES256", &other.serialize_pem(), ""), jwt("HS256", &public, "")] {
             assert!(!accepts(wrong.unwrap().sign(&claims).unwrap()));
         }
-        let expired = serde_json::json!({"username": "a", "revision": 3, "exp": jsonwebtoken::get_current_timestamp() - 5});
-        assert!(!accepts(
-            jsonwebtoken::encode(&signer.header, &expired, signer.private.as_ref().unwrap())
-                .unwrap()
-        ));
-        assert!(matches!(
-            jwt("ES256", &private, &other.public_key_pem()),
-            Err(JwtError::Mismatch)
-        ));
+        let expired =
+            serde_json::json!({"username": "a", "revision": 3, "exp": jsonwebtoken::get_current_timestamp() - 5});
+        assert!(!accepts(jsonwebtoken::encode(&signer.header, &expired, signer.private.as_ref().unwrap()).unwrap()));
+        assert!(matches!(jwt("ES256", &private, &other.public_key_pem()), Err(JwtError::Mismatch)));
         assert!(matches!(jwt("HS256", "", &public), Err(JwtError::NoKey)));
         assert!(matches!(jwt("none", &private, ""), Err(JwtError::Method)));
     }

@@ -27,9 +27,9 @@ impl Permissions {
     pub fn new(granted: &[&Permission]) -> Self {
         Self([Type::Read, Type::Write].map(|wanted| {
             // Older etcds stored empty keys, which grant nothing there.
-            let granted = granted.iter().filter(|p| {
-                !p.key.is_empty() && [wanted as i32, Type::Readwrite as i32].contains(&p.perm_type)
-            });
+            let granted = granted
+                .iter()
+                .filter(|p| !p.key.is_empty() && [wanted as i32, Type::Readwrite as i32].contains(&p.perm_type));
             let ranges = granted.map(|p| KeyRange::from_etcd(p.key.clone(), p.range_end.clone()));
             let mut intervals: Vec<_> = ranges.map(|range| interval(&range)).collect();
             intervals.retain(|(start, end)| start < end);
@@ -48,9 +48,7 @@ impl Permissions {
     pub fn cover(&self, operation: Operation, range: &KeyRange) -> bool {
         let (intervals, (start, end)) = (&self.0[operation as usize], interval(range));
         let begun = &intervals[..intervals.partition_point(|(first, _)| *first <= start)];
-        begun
-            .last()
-            .is_some_and(|(_, limit)| start < *limit && end <= *limit)
+        begun.last().is_some_and(|(_, limit)| start < *limit && end <= *limit)
     }
 }
 

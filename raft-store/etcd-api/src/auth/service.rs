@@ -22,15 +22,12 @@ use crate::front::Front;
 const PASSWORD_BYTES_LIMIT: usize = 72;
 
 /// Limits concurrent password hashing to half of the processors, because any client can have a password checked.
-static HASHING: LazyLock<Semaphore> = LazyLock::new(|| {
-    Semaphore::new(std::thread::available_parallelism().map_or(1, |n| n.get().div_ceil(2)))
-});
+static HASHING: LazyLock<Semaphore> =
+    LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, |n| n.get().div_ceil(2))));
 
 type Reply<T> = Result<Response<T>, Status>;
 
-async fn hashing<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, AuthError> {
+async fn hashing<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, AuthError> {
     let permit = HASHING.acquire().await;
     let done = tokio::task::spawn_blocking(move || (work(), permit).0);
     Ok(done.await.map_err(|_| Error::Stopped)?)
@@ -63,11 +60,7 @@ impl Front {
             if old.rows.version == 0 {
                 self.check_first_change().await?;
             }
-            match self
-                .store
-                .replace_auth_rows(&old.rows, new.enabled, &new.encode())
-                .await
-            {
+            match self.store.replace_auth_rows(&old.rows, new.enabled, &new.encode()).await {
                 Err(Error::Fenced) => continue,
                 outcome => outcome?,
             }
@@ -84,19 +77,13 @@ impl Front {
     async fn check_first_change(&self) -> Result<(), AuthError> {
         require(self.options.auth.allows_users, AuthError::NotAllowed)?;
         let members = self.store.members_without_auth().await?;
-        let names: Vec<_> = members
-            .iter()
-            .map(|m| format!("member {:x} ({})", m.id, m.name))
-            .collect();
+        let names: Vec<_> = members.iter().map(|m| format!("member {:x} ({})", m.id, m.name)).collect();
         require(names.is_empty(), AuthError::OldMembers(names.join(", ")))
     }
 
     async fn hash_password(&self, password: String) -> Result<Vec<u8>, AuthError> {
         self.require_root().await?;
-        require(
-            password.len() <= PASSWORD_BYTES_LIMIT,
-            AuthError::PasswordTooLong,
-        )?;
+        require(password.len() <= PASSWORD_BYTES_LIMIT, AuthError::PasswordTooLong)?;
         let cost = self.options.auth.bcrypt_cost;
         let hash = hashing(move || bcrypt::hash(password, cost)).await?;
         Ok(hash.map_err(|_| AuthError::InvalidManagement)?.into_bytes())
@@ -112,42 +99,27 @@ impl Front {
         require(!user.has_no_password(), AuthError::NoPasswordUser)?;
         let hash = String::from_utf8_lossy(&user.password).into_owned();
         if !hashing(move || bcrypt::verify(password, &hash).unwrap_or(false)).await? {
-            tracing::warn!(
-                user = username,
-                "a client of the store gave a wrong password"
-            );
+            tracing::warn!(user = username, "a client of the store gave a wrong password");
             return Err(AuthError::Failed);
         }
-        let claims = Claims {
-            username,
-            revision: newest.state.revision,
-        };
+        let claims = Claims { username, revision: newest.state.revision };
         self.options.auth.tokens.issue(&self.store, claims).await
     }
 }
 
 #[tonic::async_trait]
 impl Auth for Front {
-    async fn auth_enable(
-        &self,
-        _: Request<pb::AuthEnableRequest>,
-    ) -> Reply<pb::AuthEnableResponse> {
+    async fn auth_enable(&self, _: Request<pb::AuthEnableRequest>) -> Reply<pb::AuthEnableResponse> {
         let header = self.change_auth(AuthState::enable).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 
-    async fn auth_disable(
-        &self,
-        _: Request<pb::AuthDisableRequest>,
-    ) -> Reply<pb::AuthDisableResponse> {
+    async fn auth_disable(&self, _: Request<pb::AuthDisableRequest>) -> Reply<pb::AuthDisableResponse> {
         let header = self.change_auth(AuthState::disable).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
-    async fn auth_status(
-        &self,
-        _: Request<pb::AuthStatusRequest>,
-    ) -> Reply<pb::AuthStatusResponse> {
+    async fn auth_status(&self, _: Request<pb::AuthStatusRequest>) -> Reply<pb::AuthStatusResponse> {
         let newest = self.read_auth(|access| access.root()).await?;
         Ok(Response::new(pb::AuthStatusResponse {
             header: self.current_header(),
@@ -156,36 +128,25 @@ impl Auth for Front {
         }))
     }
 
-    async fn authenticate(
-        &self,
-        request: Request<pb::AuthenticateRequest>,
-    ) -> Reply<pb::AuthenticateResponse> {
+    async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> Reply<pb::AuthenticateResponse> {
         let request = request.into_inner();
         let token = self.log_in(request.name, request.password).await?;
         let header = self.current_header();
         Ok(Response::new(pb::AuthenticateResponse { header, token }))
     }
 
-    async fn user_add(
-        &self,
-        request: Request<pb::AuthUserAddRequest>,
-    ) -> Reply<pb::AuthUserAddResponse> {
+    async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Reply<pb::AuthUserAddResponse> {
         let request = request.into_inner();
         let hash = if request.options.unwrap_or_default().no_password {
             None
         } else {
             Some(self.hash_password(request.password).await?)
         };
-        let header = self
-            .change_auth(|state| state.add_user(&request.name, hash.as_deref()))
-            .await?;
+        let header = self.change_auth(|state| state.add_user(&request.name, hash.as_deref())).await?;
         Ok(Response::new(pb::AuthUserAddResponse { header }))
     }
 
-    async fn user_get(
-        &self,
-        request: Request<pb::AuthUserGetRequest>,
-    ) -> Reply<pb::AuthUserGetResponse> {
+    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Reply<pb::AuthUserGetResponse> {
         let request = request.into_inner();
         let newest = self.read_auth(|access| access.user(&request.name)).await?;
         let user = newest.state.users.get(&request.name);
@@ -195,10 +156,7 @@ impl Auth for Front {
         }))
     }
 
-    async fn user_list(
-        &self,
-        _: Request<pb::AuthUserListRequest>,
-    ) -> Reply<pb::AuthUserListResponse> {
+    async fn user_list(&self, _: Request<pb::AuthUserListRequest>) -> Reply<pb::AuthUserListResponse> {
         let newest = self.read_auth(|access| access.root()).await?;
         Ok(Response::new(pb::AuthUserListResponse {
             header: self.current_header(),
@@ -206,14 +164,9 @@ impl Auth for Front {
         }))
     }
 
-    async fn user_delete(
-        &self,
-        request: Request<pb::AuthUserDeleteRequest>,
-    ) -> Reply<pb::AuthUserDeleteResponse> {
+    async fn user_delete(&self, request: Request<pb::AuthUserDeleteRequest>) -> Reply<pb::AuthUserDeleteResponse> {
         let request = request.into_inner();
-        let header = self
-            .change_auth(|state| state.delete_user(&request.name))
-            .await?;
+        let header = self.change_auth(|state| state.delete_user(&request.name)).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
     }
 
@@ -223,15 +176,11 @@ impl Auth for Front {
     ) -> Reply<pb::AuthUserChangePasswordResponse> {
         let request = request.into_inner();
         let hash = if request.password.is_empty() {
-            BASE64_STANDARD
-                .decode(request.hashed_password)
-                .map_err(|_| AuthError::NoPasswordUser)?
+            BASE64_STANDARD.decode(request.hashed_password).map_err(|_| AuthError::NoPasswordUser)?
         } else {
             self.hash_password(request.password).await?
         };
-        let header = self
-            .change_auth(|state| state.change_password(&request.name, &hash))
-            .await?;
+        let header = self.change_auth(|state| state.change_password(&request.name, &hash)).await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
     }
 
@@ -240,9 +189,7 @@ impl Auth for Front {
         request: Request<pb::AuthUserGrantRoleRequest>,
     ) -> Reply<pb::AuthUserGrantRoleResponse> {
         let request = request.into_inner();
-        let header = self
-            .change_auth(|state| state.grant_role(&request.user, &request.role))
-            .await?;
+        let header = self.change_auth(|state| state.grant_role(&request.user, &request.role)).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
     }
 
@@ -251,34 +198,20 @@ impl Auth for Front {
         request: Request<pb::AuthUserRevokeRoleRequest>,
     ) -> Reply<pb::AuthUserRevokeRoleResponse> {
         let request = request.into_inner();
-        let header = self
-            .change_auth(|state| state.revoke_role(&request.name, &request.role))
-            .await?;
+        let header = self.change_auth(|state| state.revoke_role(&request.name, &request.role)).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
     }
 
-    async fn role_add(
-        &self,
-        request: Request<pb::AuthRoleAddRequest>,
-    ) -> Reply<pb::AuthRoleAddResponse> {
+    async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> Reply<pb::AuthRoleAddResponse> {
         let request = request.into_inner();
-        let header = self
-            .change_auth(|state| state.add_role(&request.name))
-            .await?;
+        let header = self.change_auth(|state| state.add_role(&request.name)).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
     }
 
-    async fn role_get(
-        &self,
-        request: Request<pb::AuthRoleGetRequest>,
-    ) -> Reply<pb::AuthRoleGetResponse> {
+    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Reply<pb::AuthRoleGetResponse> {
         let request = request.into_inner();
         let newest = self.read_auth(|access| access.role(&request.role)).await?;
-        let role = newest
-            .state
-            .roles
-            .get(&request.role)
-            .ok_or(AuthError::RoleNotFound)?;
+        let role = newest.state.roles.get(&request.role).ok_or(AuthError::RoleNotFound)?;
         let perm = match request.role.as_str() {
             ROOT => vec![Permission {
                 perm_type: permission::Type::Readwrite as i32,
@@ -287,16 +220,10 @@ impl Auth for Front {
             }],
             _ => role.permissions.clone(),
         };
-        Ok(Response::new(pb::AuthRoleGetResponse {
-            header: self.current_header(),
-            perm,
-        }))
+        Ok(Response::new(pb::AuthRoleGetResponse { header: self.current_header(), perm }))
     }
 
-    async fn role_list(
-        &self,
-        _: Request<pb::AuthRoleListRequest>,
-    ) -> Reply<pb::AuthRoleListResponse> {
+    async fn role_list(&self, _: Request<pb::AuthRoleListRequest>) -> Reply<pb::AuthRoleListResponse> {
         let newest = self.read_auth(|access| access.root()).await?;
         Ok(Response::new(pb::AuthRoleListResponse {
             header: self.current_header(),
@@ -304,14 +231,9 @@ impl Auth for Front {
         }))
     }
 
-    async fn role_delete(
-        &self,
-        request: Request<pb::AuthRoleDeleteRequest>,
-    ) -> Reply<pb::AuthRoleDeleteResponse> {
+    async fn role_delete(&self, request: Request<pb::AuthRoleDeleteRequest>) -> Reply<pb::AuthRoleDeleteResponse> {
         let request = request.into_inner();
-        let header = self
-            .change_auth(|state| state.delete_role(&request.role))
-            .await?;
+        let header = self.change_auth(|state| state.delete_role(&request.role)).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
     }
 
@@ -320,12 +242,8 @@ impl Auth for Front {
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Reply<pb::AuthRoleGrantPermissionResponse> {
         let request = request.into_inner();
-        let header = self
-            .change_auth(|state| state.grant_permission(&request.name, request.perm.as_ref()))
-            .await?;
-        Ok(Response::new(pb::AuthRoleGrantPermissionResponse {
-            header,
-        }))
+        let header = self.change_auth(|state| state.grant_permission(&request.name, request.perm.as_ref())).await?;
+        Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))
     }
 
     async fn role_revoke_permission(
@@ -333,13 +251,8 @@ impl Auth for Front {
         request: Request<pb::AuthRoleRevokePermissionRequest>,
     ) -> Reply<pb::AuthRoleRevokePermissionResponse> {
         let request = request.into_inner();
-        let header = self
-            .change_auth(|state| {
-                state.revoke_permission(&request.role, &request.key, &request.range_end)
-            })
-            .await?;
-        Ok(Response::new(pb::AuthRoleRevokePermissionResponse {
-            header,
-        }))
+        let header =
+            self.change_auth(|state| state.revoke_permission(&request.role, &request.key, &request.range_end)).await?;
+        Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header }))
     }
 }

@@ -113,9 +113,7 @@ impl AuthState {
         require(!self.users.contains_key(name), AuthError::UserExists)?;
         let user = User {
             name: name.to_owned(),
-            options: Some(UserAddOptions {
-                no_password: hash.is_none(),
-            }),
+            options: Some(UserAddOptions { no_password: hash.is_none() }),
             ..User::default()
         };
         self.users.insert(name.to_owned(), user);
@@ -139,10 +137,7 @@ impl AuthState {
 
     pub fn grant_role(&mut self, name: &str, role: &str) -> Changed {
         let user = self.users.get_mut(name).ok_or(AuthError::UserNotFound)?;
-        require(
-            role == ROOT || self.roles.contains_key(role),
-            AuthError::RoleNotFound,
-        )?;
+        require(role == ROOT || self.roles.contains_key(role), AuthError::RoleNotFound)?;
         if user.has_role(role) {
             return Ok(());
         }
@@ -179,14 +174,8 @@ impl AuthState {
     pub fn grant_permission(&mut self, role: &str, new: Option<&Permission>) -> Changed {
         let new = new.ok_or(AuthError::PermissionNotGiven)?;
         require(permissions::is_valid(new), AuthError::InvalidManagement)?;
-        let all = &mut self
-            .roles
-            .get_mut(role)
-            .ok_or(AuthError::RoleNotFound)?
-            .permissions;
-        let same = all
-            .iter_mut()
-            .filter(|old| old.key == new.key && old.range_end == new.range_end);
+        let all = &mut self.roles.get_mut(role).ok_or(AuthError::RoleNotFound)?.permissions;
+        let same = all.iter_mut().filter(|old| old.key == new.key && old.range_end == new.range_end);
         same.for_each(|old| old.perm_type = new.perm_type);
         if !all.contains(new) {
             all.insert(all.partition_point(|old| old.key <= new.key), new.clone());
@@ -195,11 +184,7 @@ impl AuthState {
     }
 
     pub fn revoke_permission(&mut self, role: &str, key: &[u8], range_end: &[u8]) -> Changed {
-        let all = &mut self
-            .roles
-            .get_mut(role)
-            .ok_or(AuthError::RoleNotFound)?
-            .permissions;
+        let all = &mut self.roles.get_mut(role).ok_or(AuthError::RoleNotFound)?.permissions;
         let before = all.len();
         all.retain(|old| old.key != key || old.range_end != range_end);
         require(all.len() < before, AuthError::PermissionNotGranted)?;
@@ -207,10 +192,7 @@ impl AuthState {
     }
 
     fn protect_root(&self, concerns_root: bool) -> Changed {
-        require(
-            !(self.enabled && concerns_root),
-            AuthError::InvalidManagement,
-        )
+        require(!(self.enabled && concerns_root), AuthError::InvalidManagement)
     }
 
     fn commit(&mut self) -> Changed {
@@ -233,25 +215,16 @@ fn decode_all<M: Message + Default>(stored: &AuthRows, prefix: &str) -> BTreeMap
 }
 
 fn encode_all<M: Message>(all: &BTreeMap<String, M>) -> Vec<(Bytes, Bytes)> {
-    all.iter()
-        .map(|(name, one)| (name.clone().into(), one.encode_to_vec().into()))
-        .collect()
+    all.iter().map(|(name, one)| (name.clone().into(), one.encode_to_vec().into())).collect()
 }
 
 /// Converts etcd's authentication data to the key-value rows in which this store keeps it. `revision` is etcd's `authRevision`, and `users`
 /// and `roles` are the entries of its buckets `authUsers` and `authRoles`.
-pub fn auth_rows(
-    revision: Bytes,
-    users: &[(Bytes, Bytes)],
-    roles: &[(Bytes, Bytes)],
-) -> BTreeMap<Bytes, Bytes> {
+pub fn auth_rows(revision: Bytes, users: &[(Bytes, Bytes)], roles: &[(Bytes, Bytes)]) -> BTreeMap<Bytes, Bytes> {
     let mut rows = BTreeMap::from([(Bytes::from_static(REVISION), revision)]);
     for (prefix, bucket) in [(USERS, users), (ROLES, roles)] {
         for (name, value) in bucket {
-            rows.insert(
-                [prefix.as_bytes(), &name[..]].concat().into(),
-                value.clone(),
-            );
+            rows.insert([prefix.as_bytes(), &name[..]].concat().into(), value.clone());
         }
     }
     rows

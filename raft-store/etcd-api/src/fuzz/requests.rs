@@ -89,10 +89,7 @@ fn protobuf<M: Message + Default + PartialEq + std::fmt::Debug>(data: &[u8]) -> 
     let Ok(message) = M::decode(data) else {
         return false;
     };
-    assert_eq!(
-        M::decode(&message.encode_to_vec()[..]).as_ref(),
-        Ok(&message)
-    );
+    assert_eq!(M::decode(&message.encode_to_vec()[..]).as_ref(), Ok(&message));
     true
 }
 
@@ -123,15 +120,11 @@ fn of_json<M: Message + DeserializeOwned>(text: &str) -> Vec<Vec<u8>> {
 /// followed by a copy of it that has an additional field with the value null.
 fn texts(text: &str) -> Vec<Vec<u8>> {
     let one = text.as_bytes().to_vec();
-    let nulls = text
-        .replacen('{', "{\"nothing\":null,", 1)
-        .replace(",}", "}");
+    let nulls = text.replacen('{', "{\"nothing\":null,", 1).replace(",}", "}");
     vec![one, format!("{text}\n{nulls}").into_bytes()]
 }
 
 fn health() -> Vec<Vec<u8>> {
-    let request = HealthCheckRequest {
-        service: "etcd".to_owned(),
-    };
+    let request = HealthCheckRequest { service: "etcd".to_owned() };
     vec![request.encode_to_vec()]
 }

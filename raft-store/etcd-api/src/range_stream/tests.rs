@@ -20,21 +20,14 @@ async fn fill(front: &Front, byte: u8) -> i64 {
                 ..Default::default()
             })
         };
-        let txn = TxnRequest {
-            success: (first..first + 50).map(put).collect(),
-            ..Default::default()
-        };
+        let txn = TxnRequest { success: (first..first + 50).map(put).collect(), ..Default::default() };
         revision = front.store.txn(txn).await.unwrap().revision;
     }
     revision
 }
 
 fn request(key: &'static str, range_end: &'static str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        ..Default::default()
-    }
+    pb::RangeRequest { key: key.into(), range_end: range_end.into(), ..Default::default() }
 }
 
 async fn open(front: &Front, request: &pb::RangeRequest) -> Result<Chunks, Status> {
@@ -66,14 +59,7 @@ async fn range_stream_returns_the_same_data_or_error_as_a_single_range_call() {
     let past = fill(&front, 1).await;
     let now = fill(&front, 2).await;
     front.store.compact(past - 1, false).await.unwrap();
-    let ranges = [
-        ("k", "l"),
-        ("k140", "\0"),
-        ("k007", ""),
-        ("x", "y"),
-        ("l", "k"),
-        ("", ""),
-    ];
+    let ranges = [("k", "l"), ("k140", "\0"), ("k007", ""), ("x", "y"), ("l", "k"), ("", "")];
     for (key, end) in ranges {
         for revision in [0, past - 2, past - 1, now + 1] {
             for (limit, keys_only, count_only) in [
@@ -85,13 +71,7 @@ async fn range_stream_returns_the_same_data_or_error_as_a_single_range_call() {
                 (110, true, false),
                 (250, true, false),
             ] {
-                let request = pb::RangeRequest {
-                    revision,
-                    limit,
-                    keys_only,
-                    count_only,
-                    ..request(key, end)
-                };
+                let request = pb::RangeRequest { revision, limit, keys_only, count_only, ..request(key, end) };
                 let streamed = async { merged(open(&front, &request).await?).await };
                 let streamed = streamed.await.map_err(told);
                 let whole = front.handle_range(request.clone()).await.map_err(told);
@@ -106,15 +86,8 @@ async fn range_stream_returns_the_same_data_or_error_as_a_single_range_call() {
 async fn range_stream_reads_one_revision_despite_concurrent_writes_or_fails_if_it_is_compacted() {
     let (front, _dir) = front(Options::default()).await;
     fill(&front, 0).await;
-    for (byte, limit, compacts, fails) in [
-        (1, 0, true, false),
-        (2, 200, false, false),
-        (3, 200, true, true),
-    ] {
-        let request = pb::RangeRequest {
-            limit,
-            ..request("k", "l")
-        };
+    for (byte, limit, compacts, fails) in [(1, 0, true, false), (2, 200, false, false), (3, 200, true, true)] {
+        let request = pb::RangeRequest { limit, ..request("k", "l") };
         let before = front.handle_range(request.clone()).await.unwrap();
         let mut chunks = open(&front, &request).await.unwrap();
         let first = chunks.next().await;
@@ -123,9 +96,7 @@ async fn range_stream_reads_one_revision_despite_concurrent_writes_or_fails_if_i
             front.store.compact(revision, false).await.unwrap();
         }
         let found = merged(stream::iter(first).chain(chunks)).await;
-        let compacted = told(status(raft_store::Error::Compacted {
-            compact_revision: revision,
-        }));
+        let compacted = told(status(raft_store::Error::Compacted { compact_revision: revision }));
         let expected = if fails { Err(compacted) } else { Ok(before) };
         assert!(found.map_err(told) == expected, "{limit} {compacts}");
     }

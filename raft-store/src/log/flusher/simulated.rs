@@ -30,9 +30,7 @@ pub(super) async fn run(shared: &Shared) {
         threads::wait_for_disk().await;
         if let Some(disk) = shared.disk.get() {
             // As the creation of a segment waits, which would block the simulation's only thread.
-            let _ = disk
-                .retry(FOR_LOG, || std::future::ready(threads::simulated_write()))
-                .await;
+            let _ = disk.retry(FOR_LOG, || std::future::ready(threads::simulated_write())).await;
         }
         shared.set_syncing(false);
         match &mut *shared.writer.lock() {
@@ -46,12 +44,7 @@ impl Flusher {
     /// Simulates a power loss in the middle of writing the queued records: a random subset of their sectors reaches the disk.
     fn tear(&mut self, shared: &Shared, queue: &mut Queue) {
         self.compress(shared, queue);
-        let Some(Appender {
-            segment,
-            end: offset,
-            ..
-        }) = &self.active
-        else {
+        let Some(Appender { segment, end: offset, .. }) = &self.active else {
             return;
         };
         let mut at = 0;
@@ -68,9 +61,7 @@ impl Flusher {
             let sector = 512 - (offset + from as u64) as usize % 512;
             let to = at.min(from + sector);
             if random.random() {
-                let written = segment
-                    .file
-                    .write_all_at(&queue.bytes[from..to], offset + from as u64);
+                let written = segment.file.write_all_at(&queue.bytes[from..to], offset + from as u64);
                 written.expect("a simulated disk takes it");
             }
             from = to;

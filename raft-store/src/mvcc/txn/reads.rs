@@ -7,11 +7,7 @@ use crate::mvcc::{Failure, RevisionBounds, range};
 use crate::*;
 
 /// Runs a transaction that only reads.
-pub fn read_only(
-    view: &dyn Read,
-    horizon: RevisionBounds,
-    request: &TxnRequest,
-) -> Result<TxnResponse, Failure> {
+pub fn read_only(view: &dyn Read, horizon: RevisionBounds, request: &TxnRequest) -> Result<TxnResponse, Failure> {
     let mut left = ReadBudget::of_reads();
     let path = Path::take(view, request, &mut left)?;
     run_read_only(view, horizon, request, &path, &mut left)
@@ -23,19 +19,11 @@ pub fn read_only(
 /// # Errors
 ///
 /// Returns `AnswerTooLarge` if the response would be too large. That rejects the transaction before it is proposed, so nothing was changed.
-pub fn measure(
-    view: &dyn Read,
-    horizon: RevisionBounds,
-    request: &TxnRequest,
-) -> Result<usize, Failure> {
+pub fn measure(view: &dyn Read, horizon: RevisionBounds, request: &TxnRequest) -> Result<usize, Failure> {
     if reads_little(request) {
         return Ok(0);
     }
-    let mut left = if is_read_only(request) {
-        ReadBudget::of_reads()
-    } else {
-        ReadBudget::of_write()
-    };
+    let mut left = if is_read_only(request) { ReadBudget::of_reads() } else { ReadBudget::of_write() };
     let path = Path::take(view, request, &mut left)?;
     measure_branch(view, horizon, path.branch(request), &path, &mut left)?;
     Ok(left.kept())
@@ -94,9 +82,7 @@ fn run_read_only(
     let mut responses = Vec::new();
     for op in path.branch(request) {
         responses.push(match op {
-            RequestOp::Range(request) => {
-                ResponseOp::Range(range::range_within(view, horizon, request, left)?)
-            }
+            RequestOp::Range(request) => ResponseOp::Range(range::range_within(view, horizon, request, left)?),
             RequestOp::Txn(request) => {
                 let path = nested.next().expect("a path for every nested transaction");
                 ResponseOp::Txn(run_read_only(view, horizon, request, path, left)?)
@@ -106,35 +92,23 @@ fn run_read_only(
             }
         });
     }
-    Ok(TxnResponse {
-        revision: horizon.revision,
-        succeeded: path.succeeded,
-        responses,
-    })
+    Ok(TxnResponse { revision: horizon.revision, succeeded: path.succeeded, responses })
 }
 
 /// Whether no branch of the transaction writes.
 pub fn is_read_only(request: &TxnRequest) -> bool {
-    request
-        .success
-        .iter()
-        .chain(&request.failure)
-        .all(|op| match op {
-            RequestOp::Range(_) => true,
-            RequestOp::Txn(nested) => is_read_only(nested),
-            RequestOp::Put(_) | RequestOp::DeleteRange(_) => false,
-        })
+    request.success.iter().chain(&request.failure).all(|op| match op {
+        RequestOp::Range(_) => true,
+        RequestOp::Txn(nested) => is_read_only(nested),
+        RequestOp::Put(_) | RequestOp::DeleteRange(_) => false,
+    })
 }
 
 /// Returns whether every operation of the transaction, in both branches and in nested transactions, is a serializable read.
 pub fn is_serializable(request: &TxnRequest) -> bool {
-    request
-        .success
-        .iter()
-        .chain(&request.failure)
-        .all(|op| match op {
-            RequestOp::Range(request) => request.serializable,
-            RequestOp::Txn(nested) => is_serializable(nested),
-            RequestOp::Put(_) | RequestOp::DeleteRange(_) => false,
-        })
+    request.success.iter().chain(&request.failure).all(|op| match op {
+        RequestOp::Range(request) => request.serializable,
+        RequestOp::Txn(nested) => is_serializable(nested),
+        RequestOp::Put(_) | RequestOp::DeleteRange(_) => false,
+    })
 }

@@ -35,9 +35,7 @@ async fn acknowledged_membership_change_shows_in_member_lists() {
         let (first, second) = ([free_url()], [free_url()]);
         for asked in (0..size).cycle().take(ROUNDS) {
             let store = cluster.member(asked);
-            let (added, all) = within(store.member_add(first.to_vec(), true))
-                .await
-                .unwrap();
+            let (added, all) = within(store.member_add(first.to_vec(), true)).await.unwrap();
             check_shown(&cluster, asked, &all, &[&first]).await;
             let all = within(store.member_update(added.id, second.to_vec())).await;
             check_shown(&cluster, asked, &all.unwrap(), &[&second]).await;
@@ -50,11 +48,7 @@ async fn acknowledged_membership_change_shows_in_member_lists() {
 
 /// Runs `call`, a membership change, so that its response is lost. The link to the follower `asked` is cut for a while as soon as the
 /// leader next sends to it, which the leader does to replicate the change.
-async fn with_lost_response<T>(
-    cluster: &Cluster,
-    asked: usize,
-    call: impl Future<Output = T>,
-) -> T {
+async fn with_lost_response<T>(cluster: &Cluster, asked: usize, call: impl Future<Output = T>) -> T {
     // The link is up, and the follower knows of every earlier change.
     within(cluster.member(asked).members(true)).await.unwrap();
     let url = cluster.url(asked);
@@ -81,9 +75,7 @@ async fn membership_change_succeeds_even_if_the_response_to_its_first_attempt_is
     let all = with_lost_response(&cluster, asked, store.member_update(added.id, url.to_vec()));
     assert_eq!(learners(&all.await.unwrap()), [&url]);
 
-    let members = (0..3)
-        .map(|at| (format!("m{at}"), cluster.url(at)))
-        .collect();
+    let members = (0..3).map(|at| (format!("m{at}"), cluster.url(at))).collect();
     let at = cluster.add_config("new", &url[0], Bootstrap::Existing { members });
     cluster.start(at).await;
     within(cluster.member(at).ready()).await.unwrap();

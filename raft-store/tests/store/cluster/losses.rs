@@ -44,9 +44,7 @@ async fn a_lost_member_is_replaced_by_a_new_one() {
     cluster.abort(lost).await;
     let left = cluster.running();
     let asked = left[0];
-    within(cluster.member(asked).member_remove(id))
-        .await
-        .unwrap();
+    within(cluster.member(asked).member_remove(id)).await.unwrap();
     let url = free_url();
     let added = cluster.member(asked).member_add(vec![url.clone()], false);
     let (added, _) = within(added).await.unwrap();
@@ -84,13 +82,8 @@ async fn interrupted_snapshot_transfer_resumes_where_it_broke_off() {
     let leader = cluster.leader(None).await;
     let away = (leader + 1) % 3;
     let url = cluster.url(away);
-    let mut watcher = cluster
-        .member(away)
-        .watch(WatchRequest {
-            range: KeyRange::prefix("k"),
-            ..Default::default()
-        })
-        .unwrap();
+    let mut watcher =
+        cluster.member(away).watch(WatchRequest { range: KeyRange::prefix("k"), ..Default::default() }).unwrap();
     cluster.switch.cut(&url);
     for n in 0..WRITES {
         let value = format!("{n:08}").repeat(VALUE_BYTES / 8);
@@ -105,15 +98,10 @@ async fn interrupted_snapshot_transfer_resumes_where_it_broke_off() {
     let before = cluster.switch.sent(&url);
     cluster.switch.heal(&url);
     let mut applied = cluster.member(away).applied();
-    within(applied.wait_for(|applied| *applied >= newest))
-        .await
-        .unwrap();
+    within(applied.wait_for(|applied| *applied >= newest)).await.unwrap();
     let rest = cluster.switch.sent(&url) - before;
     // What was in progress when it broke is sent again: some blocks.
-    assert!(
-        (whole / 4..whole * 3 / 4).contains(&rest),
-        "{rest} of {whole} bytes were sent after the break"
-    );
+    assert!((whole / 4..whole * 3 / 4).contains(&rest), "{rest} of {whole} bytes were sent after the break");
 
     let mut told = BTreeSet::new();
     while told.len() < WRITES {

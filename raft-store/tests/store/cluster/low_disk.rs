@@ -24,18 +24,10 @@ async fn leader_without_disk_space_transfers_leadership_to_a_live_member() {
     // Led by the one or the other; it may be that the full one has led and handed over already.
     let asked = async {
         let moved = cluster.member(lives).move_leader(full_id).await;
-        assert!(
-            matches!(
-                moved,
-                Ok(()) | Err(Error::NotLeader { .. } | Error::NoLeader | Error::Timeout)
-            ),
-            "{moved:?}"
-        );
+        assert!(matches!(moved, Ok(()) | Err(Error::NotLeader { .. } | Error::NoLeader | Error::Timeout)), "{moved:?}");
     };
     within(asked).await;
     let mut leadership = cluster.member(lives).leadership();
-    within(leadership.wait_for(|now| now.is_leader))
-        .await
-        .unwrap();
+    within(leadership.wait_for(|now| now.is_leader)).await.unwrap();
     cluster.close().await;
 }

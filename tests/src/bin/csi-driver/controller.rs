@@ -34,13 +34,8 @@ fn bytes(size: u64) -> i64 {
 }
 
 fn is_exclusive(capability: Option<&VolumeCapability>) -> bool {
-    let mode = capability
-        .and_then(|c| c.access_mode)
-        .map(|mode| mode.mode());
-    !matches!(
-        mode,
-        Some(Mode::MultiNodeReaderOnly | Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter)
-    )
+    let mode = capability.and_then(|c| c.access_mode).map(|mode| mode.mode());
+    !matches!(mode, Some(Mode::MultiNodeReaderOnly | Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter))
 }
 
 #[tonic::async_trait]
@@ -58,9 +53,7 @@ impl Controller for Plugin {
                 None => None,
             };
             let size = wanted(request.capacity_range.as_ref());
-            self.disks
-                .create(&request.name, size, image.as_deref())
-                .await?;
+            self.disks.create(&request.name, size, image.as_deref()).await?;
             let volume = Volume {
                 capacity_bytes: bytes(size),
                 volume_id: request.name.clone(),
@@ -68,13 +61,9 @@ impl Controller for Plugin {
                 content_source: request.volume_content_source.clone(),
                 ..Default::default()
             };
-            Ok(CreateVolumeResponse {
-                volume: Some(volume),
-            })
+            Ok(CreateVolumeResponse { volume: Some(volume) })
         };
-        self.faults
-            .around("CreateVolume", &request.name, work)
-            .await
+        self.faults.around("CreateVolume", &request.name, work).await
     }
 
     async fn delete_volume(
@@ -99,9 +88,7 @@ impl Controller for Plugin {
             let publish_context = BTreeMap::from([("node".into(), node.clone())]);
             Ok(ControllerPublishVolumeResponse { publish_context })
         };
-        self.faults
-            .around("ControllerPublishVolume", id, work)
-            .await
+        self.faults.around("ControllerPublishVolume", id, work).await
     }
 
     async fn controller_unpublish_volume(
@@ -114,9 +101,7 @@ impl Controller for Plugin {
             self.disks.detach(id, &request.node_id)?;
             Ok(ControllerUnpublishVolumeResponse {})
         };
-        self.faults
-            .around("ControllerUnpublishVolume", id, work)
-            .await
+        self.faults.around("ControllerUnpublishVolume", id, work).await
     }
 
     async fn controller_expand_volume(
@@ -126,13 +111,8 @@ impl Controller for Plugin {
         let request = request.into_inner();
         let id = &request.volume_id;
         let work = async {
-            let size = self
-                .disks
-                .grow(id, wanted(request.capacity_range.as_ref()))?;
-            Ok(ControllerExpandVolumeResponse {
-                capacity_bytes: bytes(size),
-                node_expansion_required: true,
-            })
+            let size = self.disks.grow(id, wanted(request.capacity_range.as_ref()))?;
+            Ok(ControllerExpandVolumeResponse { capacity_bytes: bytes(size), node_expansion_required: true })
         };
         self.faults.around("ControllerExpandVolume", id, work).await
     }
@@ -155,13 +135,9 @@ impl Controller for Plugin {
                 ready_to_use: true,
                 ..Default::default()
             };
-            Ok(CreateSnapshotResponse {
-                snapshot: Some(snapshot),
-            })
+            Ok(CreateSnapshotResponse { snapshot: Some(snapshot) })
         };
-        self.faults
-            .around("CreateSnapshot", &request.name, work)
-            .await
+        self.faults.around("CreateSnapshot", &request.name, work).await
     }
 
     async fn delete_snapshot(
@@ -181,13 +157,9 @@ impl Controller for Plugin {
         _: Request<ControllerGetCapabilitiesRequest>,
     ) -> Result<Response<ControllerGetCapabilitiesResponse>, Status> {
         let capability = |ability: rpc::Type| ControllerServiceCapability {
-            r#type: Some(controller_service_capability::Type::Rpc(Rpc {
-                r#type: ability.into(),
-            })),
+            r#type: Some(controller_service_capability::Type::Rpc(Rpc { r#type: ability.into() })),
         };
-        Ok(Response::new(ControllerGetCapabilitiesResponse {
-            capabilities: CAPABILITIES.map(capability).into(),
-        }))
+        Ok(Response::new(ControllerGetCapabilitiesResponse { capabilities: CAPABILITIES.map(capability).into() }))
     }
 
     async fn controller_get_volume(
@@ -204,10 +176,7 @@ impl Controller for Plugin {
             published_node_ids: self.disks.nodes(&id)?,
             volume_condition: None,
         };
-        Ok(Response::new(ControllerGetVolumeResponse {
-            volume: Some(volume),
-            status: Some(status),
-        }))
+        Ok(Response::new(ControllerGetVolumeResponse { volume: Some(volume), status: Some(status) }))
     }
 
     async fn validate_volume_capabilities(
@@ -217,17 +186,11 @@ impl Controller for Plugin {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn list_volumes(
-        &self,
-        _: Request<ListVolumesRequest>,
-    ) -> Result<Response<ListVolumesResponse>, Status> {
+    async fn list_volumes(&self, _: Request<ListVolumesRequest>) -> Result<Response<ListVolumesResponse>, Status> {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn get_capacity(
-        &self,
-        _: Request<GetCapacityRequest>,
-    ) -> Result<Response<GetCapacityResponse>, Status> {
+    async fn get_capacity(&self, _: Request<GetCapacityRequest>) -> Result<Response<GetCapacityResponse>, Status> {
         Err(Status::unimplemented("not needed"))
     }
 
@@ -238,10 +201,7 @@ impl Controller for Plugin {
         Err(Status::unimplemented("not needed"))
     }
 
-    async fn get_snapshot(
-        &self,
-        _: Request<GetSnapshotRequest>,
-    ) -> Result<Response<GetSnapshotResponse>, Status> {
+    async fn get_snapshot(&self, _: Request<GetSnapshotRequest>) -> Result<Response<GetSnapshotResponse>, Status> {
         Err(Status::unimplemented("not needed"))
     }
 

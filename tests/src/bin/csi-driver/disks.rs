@@ -19,11 +19,7 @@ pub struct Disks {
 
 impl Disks {
     pub fn new(data: &Path) -> std::io::Result<Self> {
-        let disks = Self {
-            data: data.into(),
-            volumes: data.join("volumes"),
-            snapshots: data.join("snapshots"),
-        };
+        let disks = Self { data: data.into(), volumes: data.join("volumes"), snapshots: data.join("snapshots") };
         fs::create_dir_all(&disks.volumes)?;
         fs::create_dir_all(&disks.snapshots)?;
         Ok(disks)
@@ -74,9 +70,7 @@ impl Disks {
 
     pub fn delete(&self, id: &str) -> Result<(), Status> {
         if !self.nodes(id)?.is_empty() {
-            return Err(Status::failed_precondition(
-                "violation: deleted while it is attached",
-            ));
+            return Err(Status::failed_precondition("violation: deleted while it is attached"));
         }
         gone(fs::remove_dir_all(self.volumes.join(id)))
     }
@@ -85,10 +79,7 @@ impl Disks {
     pub fn grow(&self, id: &str, bytes: u64) -> Result<u64, Status> {
         let image = self.volume(id)?;
         let bytes = bytes.max(size(&image)?);
-        fs::File::options()
-            .write(true)
-            .open(&image)?
-            .set_len(bytes)?;
+        fs::File::options().write(true).open(&image)?.set_len(bytes)?;
         Ok(bytes)
     }
 
@@ -98,27 +89,21 @@ impl Disks {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
         };
-        let name = |entry: std::io::Result<fs::DirEntry>| {
-            Ok(entry?.file_name().to_string_lossy().into_owned())
-        };
+        let name = |entry: std::io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
         entries.map(name).collect()
     }
 
     pub fn attach(&self, id: &str, node: &str, is_exclusive: bool) -> Result<(), Status> {
         self.volume(id)?;
         if is_exclusive && self.nodes(id)?.iter().any(|other| other != node) {
-            return Err(Status::failed_precondition(
-                "violation: attached to another node",
-            ));
+            return Err(Status::failed_precondition("violation: attached to another node"));
         }
         fs::write(self.volumes.join(id).join("nodes").join(node), "")?;
         Ok(())
     }
 
     pub fn detach(&self, id: &str, node: &str) -> Result<(), Status> {
-        gone(fs::remove_file(
-            self.volumes.join(id).join("nodes").join(node),
-        ))
+        gone(fs::remove_file(self.volumes.join(id).join("nodes").join(node)))
     }
 
     /// Saves the current content of `volume` as the snapshot `id`, and returns its size.
@@ -142,14 +127,7 @@ pub fn size(image: &Path) -> Result<u64, Status> {
 }
 
 fn existing(image: PathBuf) -> Result<PathBuf, Status> {
-    if image.exists() {
-        Ok(image)
-    } else {
-        Err(Status::not_found(format!(
-            "{} is not there",
-            image.display()
-        )))
-    }
+    if image.exists() { Ok(image) } else { Err(Status::not_found(format!("{} is not there", image.display()))) }
 }
 
 fn gone(removed: std::io::Result<()>) -> Result<(), Status> {

@@ -97,10 +97,7 @@ impl Faults {
     }
 
     fn note(&self, call: &str, subject: &str, outcome: &str) {
-        let file = std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(&self.journal);
+        let file = std::fs::File::options().create(true).append(true).open(&self.journal);
         let line = format!("{call} {subject}: {outcome}\n");
         if let Err(error) = file.and_then(|mut file| file.write_all(line.as_bytes())) {
             eprintln!("{line}not in the journal: {error}");

@@ -10,9 +10,7 @@ use xebec_proto::csi::{
     GetPluginInfoResponse, PluginCapability, ProbeRequest, ProbeResponse,
 };
 use xebec_proto::pluginregistration::registration_server::Registration;
-use xebec_proto::pluginregistration::{
-    InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse,
-};
+use xebec_proto::pluginregistration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse};
 
 use crate::Plugin;
 
@@ -34,16 +32,11 @@ impl Identity for Plugin {
         _: Request<GetPluginCapabilitiesRequest>,
     ) -> Result<Response<GetPluginCapabilitiesResponse>, Status> {
         use plugin_capability::Type;
-        let controller = Type::Service(plugin_capability::Service {
-            r#type: service::Type::ControllerService.into(),
-        });
-        let online = Type::VolumeExpansion(plugin_capability::VolumeExpansion {
-            r#type: volume_expansion::Type::Online.into(),
-        });
+        let controller = Type::Service(plugin_capability::Service { r#type: service::Type::ControllerService.into() });
+        let online =
+            Type::VolumeExpansion(plugin_capability::VolumeExpansion { r#type: volume_expansion::Type::Online.into() });
         let capability = |kind| PluginCapability { r#type: Some(kind) };
-        Ok(Response::new(GetPluginCapabilitiesResponse {
-            capabilities: [controller, online].map(capability).into(),
-        }))
+        Ok(Response::new(GetPluginCapabilitiesResponse { capabilities: [controller, online].map(capability).into() }))
     }
 
     async fn probe(&self, _: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {

@@ -53,12 +53,8 @@ async fn main() -> Result<()> {
             };
             serve(plugin, Path::new(socket), Path::new(registration)).await
         }
-        ["controller", name, socket, kubeconfig] => {
-            sidecars::run(name, Path::new(socket), Path::new(kubeconfig)).await
-        }
-        _ => bail!(
-            "csi-driver plugin NAME NODE DATA SOCKET REGISTRATION | controller NAME SOCKET KUBECONFIG"
-        ),
+        ["controller", name, socket, kubeconfig] => sidecars::run(name, Path::new(socket), Path::new(kubeconfig)).await,
+        _ => bail!("csi-driver plugin NAME NODE DATA SOCKET REGISTRATION | controller NAME SOCKET KUBECONFIG"),
     }
 }
 
@@ -77,13 +73,9 @@ async fn serve(plugin: Plugin, socket: &Path, registration: &Path) -> Result<()>
         .add_service(ControllerServer::new(plugin.clone()))
         .add_service(NodeServer::new(plugin.clone()))
         .serve_with_incoming(listen(socket)?);
-    let registrar = identity::Registrar {
-        driver: plugin.name,
-        endpoint: PathBuf::from(socket),
-    };
-    let registration = Server::builder()
-        .add_service(RegistrationServer::new(registrar))
-        .serve_with_incoming(listen(registration)?);
+    let registrar = identity::Registrar { driver: plugin.name, endpoint: PathBuf::from(socket) };
+    let registration =
+        Server::builder().add_service(RegistrationServer::new(registrar)).serve_with_incoming(listen(registration)?);
     tokio::try_join!(calls, registration)?;
     Ok(())
 }

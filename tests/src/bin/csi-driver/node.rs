@@ -104,11 +104,7 @@ impl Plugin {
             if !is_block && mounts_at(staged)? != 1 {
                 return Err(violation("published before it was mounted"));
             }
-            if is_block {
-                device.into()
-            } else {
-                staged.into()
-            }
+            if is_block { device.into() } else { staged.into() }
         };
         if mounts_at(target)? > 0 {
             return Ok(());
@@ -153,11 +149,7 @@ impl Plugin {
     async fn usage(&self, request: &NodeGetVolumeStatsRequest) -> Result<Vec<VolumeUsage>, Status> {
         let columns = "--output=size,used,avail,itotal,iused,iavail";
         let printed = run!("df", "--block-size=1", columns, &request.volume_path).await?;
-        let numbers = printed
-            .lines()
-            .last()
-            .unwrap_or_default()
-            .split_whitespace();
+        let numbers = printed.lines().last().unwrap_or_default().split_whitespace();
         let numbers: Vec<i64> = numbers.filter_map(|number| number.parse().ok()).collect();
         let units = [volume_usage::Unit::Bytes, volume_usage::Unit::Inodes];
         let usage = |(unit, amounts): (volume_usage::Unit, &[i64])| VolumeUsage {
@@ -166,11 +158,7 @@ impl Plugin {
             available: amounts[2],
             unit: unit.into(),
         };
-        Ok(units
-            .into_iter()
-            .zip(numbers.chunks_exact(3))
-            .map(usage)
-            .collect())
+        Ok(units.into_iter().zip(numbers.chunks_exact(3)).map(usage).collect())
     }
 }
 
@@ -185,9 +173,7 @@ impl Node for Plugin {
             self.stage(&request).await?;
             Ok(NodeStageVolumeResponse {})
         };
-        self.faults
-            .around("NodeStageVolume", &request.volume_id, work)
-            .await
+        self.faults.around("NodeStageVolume", &request.volume_id, work).await
     }
 
     async fn node_unstage_volume(
@@ -199,9 +185,7 @@ impl Node for Plugin {
             self.unstage(&request).await?;
             Ok(NodeUnstageVolumeResponse {})
         };
-        self.faults
-            .around("NodeUnstageVolume", &request.volume_id, work)
-            .await
+        self.faults.around("NodeUnstageVolume", &request.volume_id, work).await
     }
 
     async fn node_publish_volume(
@@ -213,9 +197,7 @@ impl Node for Plugin {
             self.publish(&request).await?;
             Ok(NodePublishVolumeResponse {})
         };
-        self.faults
-            .around("NodePublishVolume", &request.volume_id, work)
-            .await
+        self.faults.around("NodePublishVolume", &request.volume_id, work).await
     }
 
     async fn node_unpublish_volume(
@@ -227,9 +209,7 @@ impl Node for Plugin {
             self.unpublish(&request).await?;
             Ok(NodeUnpublishVolumeResponse {})
         };
-        self.faults
-            .around("NodeUnpublishVolume", &request.volume_id, work)
-            .await
+        self.faults.around("NodeUnpublishVolume", &request.volume_id, work).await
     }
 
     async fn node_expand_volume(
@@ -241,9 +221,7 @@ impl Node for Plugin {
             let capacity_bytes = self.expand(&request).await?;
             Ok(NodeExpandVolumeResponse { capacity_bytes })
         };
-        self.faults
-            .around("NodeExpandVolume", &request.volume_id, work)
-            .await
+        self.faults.around("NodeExpandVolume", &request.volume_id, work).await
     }
 
     /// Reports a volume's statistics. A file `sick` in the driver's folder sets an abnormal condition for all volumes.
@@ -262,9 +240,7 @@ impl Node for Plugin {
                 }),
             })
         };
-        self.faults
-            .around("NodeGetVolumeStats", &request.volume_id, work)
-            .await
+        self.faults.around("NodeGetVolumeStats", &request.volume_id, work).await
     }
 
     async fn node_get_capabilities(
@@ -272,19 +248,12 @@ impl Node for Plugin {
         _: Request<NodeGetCapabilitiesRequest>,
     ) -> Result<Response<NodeGetCapabilitiesResponse>, Status> {
         let capability = |ability: rpc::Type| NodeServiceCapability {
-            r#type: Some(node_service_capability::Type::Rpc(Rpc {
-                r#type: ability.into(),
-            })),
+            r#type: Some(node_service_capability::Type::Rpc(Rpc { r#type: ability.into() })),
         };
-        Ok(Response::new(NodeGetCapabilitiesResponse {
-            capabilities: CAPABILITIES.map(capability).into(),
-        }))
+        Ok(Response::new(NodeGetCapabilitiesResponse { capabilities: CAPABILITIES.map(capability).into() }))
     }
 
-    async fn node_get_info(
-        &self,
-        _: Request<NodeGetInfoRequest>,
-    ) -> Result<Response<NodeGetInfoResponse>, Status> {
+    async fn node_get_info(&self, _: Request<NodeGetInfoRequest>) -> Result<Response<NodeGetInfoResponse>, Status> {
         Ok(Response::new(NodeGetInfoResponse {
             node_id: self.node.clone(),
             max_volumes_per_node: 16,

@@ -70,31 +70,11 @@ pub async fn run(driver: &str, socket: &Path, kubeconfig: &Path) -> Result<()> {
     let snapshots = sidecars.snapshots("VolumeSnapshot", None);
     let kind = snapshot_kind("VolumeSnapshot");
     tokio::join!(
-        follow(
-            &sidecars,
-            Controller::new(claims.clone(), watcher::Config::default()),
-            provision::make
-        ),
-        follow(
-            &sidecars,
-            Controller::new(claims, watcher::Config::default()),
-            resize::grow
-        ),
-        follow(
-            &sidecars,
-            Controller::new(volumes, watcher::Config::default()),
-            provision::remove
-        ),
-        follow(
-            &sidecars,
-            Controller::new(attachments, watcher::Config::default()),
-            attach::settle
-        ),
-        follow(
-            &sidecars,
-            Controller::new_with(snapshots, watcher::Config::default(), kind),
-            snapshot::settle
-        ),
+        follow(&sidecars, Controller::new(claims.clone(), watcher::Config::default()), provision::make),
+        follow(&sidecars, Controller::new(claims, watcher::Config::default()), resize::grow),
+        follow(&sidecars, Controller::new(volumes, watcher::Config::default()), provision::remove),
+        follow(&sidecars, Controller::new(attachments, watcher::Config::default()), attach::settle),
+        follow(&sidecars, Controller::new_with(snapshots, watcher::Config::default(), kind), snapshot::settle),
     );
     Ok(())
 }
@@ -114,11 +94,7 @@ async fn follow<K, F>(
         async move { step.await.map(|()| Action::await_change()).map_err(Failed) }
     };
     controller
-        .run(
-            reconcile,
-            |_, _, _| Action::requeue(RETRY_INTERVAL),
-            sidecars.clone(),
-        )
+        .run(reconcile, |_, _, _| Action::requeue(RETRY_INTERVAL), sidecars.clone())
         .for_each(|done| async move {
             if let Err(error) = done {
                 println!("{error}");
@@ -128,11 +104,7 @@ async fn follow<K, F>(
 }
 
 fn snapshot_kind(kind: &str) -> ApiResource {
-    ApiResource::from_gvk(&GroupVersionKind::gvk(
-        "snapshot.storage.k8s.io",
-        "v1",
-        kind,
-    ))
+    ApiResource::from_gvk(&GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", kind))
 }
 
 impl Sidecars {
@@ -155,9 +127,7 @@ impl Sidecars {
         let claim = claims.get(claim).await?;
         let volume = claim.spec.and_then(|spec| spec.volume_name);
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
-        Ok(volumes
-            .get(&volume.context("the claim has no volume yet")?)
-            .await?)
+        Ok(volumes.get(&volume.context("the claim has no volume yet")?).await?)
     }
 }
 
@@ -176,12 +146,7 @@ where
         all.retain(|one| one != finalizer)
     }
     let version = object.resource_version();
-    merge(
-        api,
-        &object.name_any(),
-        json!({"metadata": {"finalizers": all, "resourceVersion": version}}),
-    )
-    .await
+    merge(api, &object.name_any(), json!({"metadata": {"finalizers": all, "resourceVersion": version}})).await
 }
 
 async fn merge<K>(api: &Api<K>, name: &str, patch: Value) -> Result<()>
@@ -207,33 +172,22 @@ where
 fn capability(volume_mode: Option<&str>, access_modes: Option<&[String]>) -> VolumeCapability {
     let form = match volume_mode {
         Some("Block") => AccessType::Block(BlockVolume {}),
-        _ => AccessType::Mount(MountVolume {
-            fs_type: "ext4".into(),
-            ..Default::default()
-        }),
+        _ => AccessType::Mount(MountVolume { fs_type: "ext4".into(), ..Default::default() }),
     };
-    let mode = match access_modes
-        .and_then(|modes| modes.first())
-        .map(String::as_str)
-    {
+    let mode = match access_modes.and_then(|modes| modes.first()).map(String::as_str) {
         Some("ReadWriteMany") => Mode::MultiNodeMultiWriter,
         Some("ReadOnlyMany") => Mode::MultiNodeReaderOnly,
         Some("ReadWriteOncePod") => Mode::SingleNodeSingleWriter,
         _ => Mode::SingleNodeMultiWriter,
     };
-    VolumeCapability {
-        access_type: Some(form),
-        access_mode: Some(AccessMode { mode: mode.into() }),
-    }
+    VolumeCapability { access_type: Some(form), access_mode: Some(AccessMode { mode: mode.into() }) }
 }
 
 /// Parses a quantity as the tests write it, plain or with `Mi` or `Gi`, into bytes.
 fn bytes(quantity: Option<&Quantity>) -> Result<i64> {
     let text = quantity.context("no size")?.0.as_str();
     let units = [("Gi", 30), ("Mi", 20), ("Ki", 10), ("", 0)];
-    let fitting = units
-        .iter()
-        .find_map(|(unit, shift)| Some((text.strip_suffix(*unit)?, *shift)));
+    let fitting = units.iter().find_map(|(unit, shift)| Some((text.strip_suffix(*unit)?, *shift)));
     let (number, shift) = fitting.context("a size")?;
     Ok(number.parse::<i64>().with_context(|| text.to_owned())? << shift)
 }

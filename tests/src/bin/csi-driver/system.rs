@@ -7,18 +7,12 @@ use tonic::Status;
 
 /// Runs a program and returns its output.
 pub async fn run(program: &str, arguments: &[&OsStr]) -> Result<String, Status> {
-    let output = tokio::process::Command::new(program)
-        .args(arguments)
-        .output()
-        .await?;
+    let output = tokio::process::Command::new(program).args(arguments).output().await?;
     let printed = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if output.status.success() {
         Ok(printed(&output.stdout))
     } else {
-        Err(Status::internal(format!(
-            "{program}: {}",
-            printed(&output.stderr)
-        )))
+        Err(Status::internal(format!("{program}: {}", printed(&output.stderr))))
     }
 }
 
@@ -39,28 +33,13 @@ pub fn mounts_at(path: &Path) -> Result<usize, Status> {
 
 /// Returns the loop device that an image file is currently attached to, if any.
 pub async fn device(image: &Path) -> Result<Option<String>, Status> {
-    let listed = run!(
-        "losetup",
-        "--noheadings",
-        "--output=NAME",
-        "--associated",
-        image
-    )
-    .await?;
+    let listed = run!("losetup", "--noheadings", "--output=NAME", "--associated", image).await?;
     Ok(listed.lines().next().map(|name| name.trim().to_owned()))
 }
 
 /// Returns the first mount point of a device's file system, if it is mounted.
 pub async fn mount_of(device: &str) -> Option<String> {
     let output = "--output=TARGET";
-    let found = run!(
-        "findmnt",
-        "--noheadings",
-        "--first-only",
-        output,
-        "--source",
-        device
-    )
-    .await;
+    let found = run!("findmnt", "--noheadings", "--first-only", output, "--source", device).await;
     found.ok().filter(|target| !target.is_empty())
 }

@@ -13,9 +13,7 @@ use serde_json::json;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 use xebec_proto::dra::health;
-use xebec_proto::dra::health::dra_resource_health_server::{
-    DraResourceHealth, DraResourceHealthServer,
-};
+use xebec_proto::dra::health::dra_resource_health_server::{DraResourceHealth, DraResourceHealthServer};
 use xebec_proto::dra::v1 as pb;
 use xebec_proto::dra::v1::dra_plugin_server::{DraPlugin, DraPluginServer};
 use xebec_proto::pluginregistration as registration;
@@ -42,12 +40,7 @@ impl Driver {
         let kubeconfig = Kubeconfig::read_from(kubeconfig)?;
         let options = KubeConfigOptions::default();
         let config = Config::from_custom_kubeconfig(kubeconfig, &options).await?;
-        Ok(Driver {
-            name: name.into(),
-            data,
-            node: node.into(),
-            client: Client::try_from(config)?,
-        })
+        Ok(Driver { name: name.into(), data, node: node.into(), client: Client::try_from(config)? })
     }
 
     /// Publishes the ResourceSlice, and serves all of the driver's services on its registration socket.
@@ -92,9 +85,7 @@ impl Driver {
         let claims: Api<ResourceClaim> = Api::namespaced(self.client.clone(), &claim.namespace);
         let object = claims.get(&claim.name).await?;
         ensure!(object.metadata.uid.as_ref() == Some(&claim.uid), "replaced");
-        let allocation = object
-            .status
-            .and_then(|status| status.allocation?.devices?.results);
+        let allocation = object.status.and_then(|status| status.allocation?.devices?.results);
         let (kind, mut devices) = (format!("{}/device", self.name), Vec::new());
         for result in allocation.context("not allocated")? {
             let name = result.device;
@@ -196,8 +187,7 @@ impl DraPlugin for Driver {
 
 #[tonic::async_trait]
 impl DraResourceHealth for Driver {
-    type NodeWatchResourcesStream =
-        BoxStream<'static, Result<health::NodeWatchResourcesResponse, Status>>;
+    type NodeWatchResourcesStream = BoxStream<'static, Result<health::NodeWatchResourcesResponse, Status>>;
 
     async fn node_watch_resources(
         &self,
@@ -212,10 +202,7 @@ impl DraResourceHealth for Driver {
                     (health::HealthStatus::Unhealthy, "overheated")
                 };
                 health::DeviceHealth {
-                    device: Some(health::DeviceIdentifier {
-                        pool_name: pool.clone(),
-                        device_name,
-                    }),
+                    device: Some(health::DeviceIdentifier { pool_name: pool.clone(), device_name }),
                     health: status.into(),
                     health_check_timeout_seconds: HEALTH_TIMEOUT_SECONDS,
                     message: message.into(),

@@ -51,12 +51,8 @@ impl Data {
 
     fn note(&self, line: &str) {
         let mut options = std::fs::File::options();
-        let file = options
-            .create(true)
-            .append(true)
-            .open(self.0.join("journal"));
-        if let Err(error) = file.and_then(|mut file| file.write_all(format!("{line}\n").as_bytes()))
-        {
+        let file = options.create(true).append(true).open(self.0.join("journal"));
+        if let Err(error) = file.and_then(|mut file| file.write_all(format!("{line}\n").as_bytes())) {
             eprintln!("cannot write the journal: {error}");
         }
     }
@@ -67,16 +63,12 @@ async fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments[..] {
-        ["plugin", resource, data, kubelet] => {
-            plugin::run(resource, Data(data.into()), Path::new(kubelet)).await
-        }
+        ["plugin", resource, data, kubelet] => plugin::run(resource, Data(data.into()), Path::new(kubelet)).await,
         ["dra", name, data, kubelet, node, kubeconfig] => {
             let driver = dra::Driver::new(name, Data(data.into()), node, Path::new(kubeconfig));
             driver.await?.run(Path::new(kubelet)).await
         }
-        _ => bail!(
-            "device-driver plugin RESOURCE DATA KUBELET_DIR | dra NAME DATA KUBELET_DIR NODE KUBECONFIG"
-        ),
+        _ => bail!("device-driver plugin RESOURCE DATA KUBELET_DIR | dra NAME DATA KUBELET_DIR NODE KUBECONFIG"),
     }
 }
 

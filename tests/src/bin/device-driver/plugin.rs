@@ -14,10 +14,8 @@ use xebec_proto::deviceplugin::registration_client::RegistrationClient;
 use crate::{Data, POLL, listen};
 
 const SOCKET: &str = "device-driver.sock";
-const OPTIONS: pb::DevicePluginOptions = pb::DevicePluginOptions {
-    pre_start_required: true,
-    get_preferred_allocation_available: true,
-};
+const OPTIONS: pb::DevicePluginOptions =
+    pb::DevicePluginOptions { pre_start_required: true, get_preferred_allocation_available: true };
 
 pub async fn run(resource: &str, data: Data, kubelet: &Path) -> Result<()> {
     let directory = kubelet.join("device-plugins");
@@ -65,19 +63,15 @@ impl DevicePlugin for Plugin {
         Ok(Response::new(OPTIONS))
     }
 
-    async fn list_and_watch(
-        &self,
-        _: Request<pb::Empty>,
-    ) -> Result<Response<Self::ListAndWatchStream>, Status> {
+    async fn list_and_watch(&self, _: Request<pb::Empty>) -> Result<Response<Self::ListAndWatchStream>, Status> {
         self.0.note("ListAndWatch");
         let device = |(id, is_healthy)| pb::Device {
             id,
             health: if is_healthy { "Healthy" } else { "Unhealthy" }.into(),
             topology: None,
         };
-        let lists = self.0.watch().map(move |all| pb::ListAndWatchResponse {
-            devices: all.into_iter().map(device).collect(),
-        });
+        let lists =
+            self.0.watch().map(move |all| pb::ListAndWatchResponse { devices: all.into_iter().map(device).collect() });
         Ok(Response::new(lists.map(Ok).boxed()))
     }
 
@@ -100,10 +94,7 @@ impl DevicePlugin for Plugin {
         }))
     }
 
-    async fn allocate(
-        &self,
-        request: Request<pb::AllocateRequest>,
-    ) -> Result<Response<pb::AllocateResponse>, Status> {
+    async fn allocate(&self, request: Request<pb::AllocateRequest>) -> Result<Response<pb::AllocateResponse>, Status> {
         let allocate = |request: pb::ContainerAllocateRequest| {
             let names = request.devices_ids.join(",");
             self.0.note(&format!("Allocate {names}"));
@@ -124,9 +115,7 @@ impl DevicePlugin for Plugin {
             }
         };
         let requests = request.into_inner().container_requests;
-        Ok(Response::new(pb::AllocateResponse {
-            container_responses: requests.into_iter().map(allocate).collect(),
-        }))
+        Ok(Response::new(pb::AllocateResponse { container_responses: requests.into_iter().map(allocate).collect() }))
     }
 
     async fn pre_start_container(

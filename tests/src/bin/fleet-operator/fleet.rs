@@ -18,10 +18,7 @@ pub const GROUP: &str = "navy.example";
     namespaced,
     shortname = "fl",
     status = "FleetStatus",
-    scale(
-        spec_replicas_path = ".spec.ships",
-        status_replicas_path = ".status.ships"
-    ),
+    scale(spec_replicas_path = ".spec.ships", status_replicas_path = ".status.ships"),
     printcolumn(json_path = ".spec.ships", name = "Ships", type_ = "integer"),
     printcolumn(json_path = ".spec.flagship", name = "Flagship", type_ = "string")
 )]

@@ -28,19 +28,12 @@ struct Context {
 pub async fn run(client: Client) {
     let fleets: Api<Fleet> = Api::all(client.clone());
     let rosters: Api<ConfigMap> = Api::all(client.clone());
-    let context = Arc::new(Context {
-        recorder: Recorder::new(client.clone(), SERVICE.into()),
-        client,
-    });
+    let context = Arc::new(Context { recorder: Recorder::new(client.clone(), SERVICE.into()), client });
     let ours = watcher::Config::default().labels("navy.example/roster");
     Controller::new(fleets, watcher::Config::default())
         .owns(rosters, ours)
         .shutdown_on_signal()
-        .run(
-            reconcile,
-            |_, _, _| Action::requeue(RETRY_INTERVAL),
-            context,
-        )
+        .run(reconcile, |_, _, _| Action::requeue(RETRY_INTERVAL), context)
         .for_each(|done| async move {
             match done {
                 Ok((fleet, _)) => println!("kept {fleet}"),
@@ -64,9 +57,7 @@ async fn reconcile(fleet: Arc<Fleet>, context: Arc<Context>) -> Result<Action, E
 
 async fn keep(fleets: &Api<Fleet>, fleet: &Fleet, context: &Context) -> kube::Result<Action> {
     let name = fleet.name_any();
-    let ships: Vec<String> = (1..=fleet.spec.ships)
-        .map(|ship| ship.to_string())
-        .collect();
+    let ships: Vec<String> = (1..=fleet.spec.ships).map(|ship| ship.to_string()).collect();
     let roster = json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -80,17 +71,13 @@ async fn keep(fleets: &Api<Fleet>, fleet: &Fleet, context: &Context) -> kube::Re
     let ours = PatchParams::apply(SERVICE).force();
     let namespace = fleet.namespace().unwrap_or_default();
     let rosters: Api<ConfigMap> = Api::namespaced(context.client.clone(), &namespace);
-    rosters
-        .patch(&format!("{name}-roster"), &ours, &Patch::Apply(&roster))
-        .await?;
+    rosters.patch(&format!("{name}-roster"), &ours, &Patch::Apply(&roster)).await?;
     let status = json!({
         "apiVersion": Fleet::api_version(&()),
         "kind": Fleet::kind(&()),
         "status": {"ships": fleet.spec.ships, "observedGeneration": fleet.metadata.generation},
     });
-    fleets
-        .patch_status(&name, &ours, &Patch::Apply(&status))
-        .await?;
+    fleets.patch_status(&name, &ours, &Patch::Apply(&status)).await?;
     Ok(Action::await_change())
 }
 
@@ -102,9 +89,6 @@ async fn take_leave(fleet: &Fleet, context: &Context) -> kube::Result<Action> {
         action: "Disband".to_owned(),
         secondary: None,
     };
-    context
-        .recorder
-        .publish(&told, &fleet.object_ref(&()))
-        .await?;
+    context.recorder.publish(&told, &fleet.object_ref(&())).await?;
     Ok(Action::await_change())
 }

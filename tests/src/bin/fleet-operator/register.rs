@@ -3,9 +3,7 @@
 use anyhow::Result;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use k8s_openapi::api::admissionregistration::v1::{
-    MutatingWebhookConfiguration, ValidatingWebhookConfiguration,
-};
+use k8s_openapi::api::admissionregistration::v1::{MutatingWebhookConfiguration, ValidatingWebhookConfiguration};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::wait::{await_condition, conditions};
@@ -32,21 +30,15 @@ pub async fn all(client: &Client, namespace: &str, authority: &str) -> Result<()
         "webhook": {"clientConfig": at("/convert"), "conversionReviewVersions": ["v1"]},
     });
     let name = Fleet::crd_name();
-    definitions
-        .patch(name, &ours, &Patch::Apply(&wanted))
-        .await?;
+    definitions.patch(name, &ours, &Patch::Apply(&wanted)).await?;
     await_condition(definitions, name, conditions::is_crd_established()).await?;
 
     let completing: Api<MutatingWebhookConfiguration> = Api::all(client.clone());
     let wanted = configuration("MutatingWebhookConfiguration", &at("/complete"));
-    completing
-        .patch(SERVICE, &ours, &Patch::Apply(&wanted))
-        .await?;
+    completing.patch(SERVICE, &ours, &Patch::Apply(&wanted)).await?;
     let validating: Api<ValidatingWebhookConfiguration> = Api::all(client.clone());
     let wanted = configuration("ValidatingWebhookConfiguration", &at("/validate"));
-    validating
-        .patch(SERVICE, &ours, &Patch::Apply(&wanted))
-        .await?;
+    validating.patch(SERVICE, &ours, &Patch::Apply(&wanted)).await?;
     Ok(())
 }
 

@@ -57,18 +57,13 @@ fn converted(review: &[u8]) -> serde_json::Result<Vec<u8>> {
             let objects = std::mem::take(&mut request.objects);
             let version = request.desired_api_version.clone();
             let response = ConversionResponse::for_request(request);
-            let objects: Option<Vec<Value>> = objects
-                .into_iter()
-                .map(|fleet| convert(fleet, &version))
-                .collect();
+            let objects: Option<Vec<Value>> = objects.into_iter().map(|fleet| convert(fleet, &version)).collect();
             match objects {
                 Some(objects) => response.success(objects),
                 None => response.failure(Status::failure("no such version", "BadRequest")),
             }
         }
-        Err(error) => {
-            ConversionResponse::invalid(Status::failure(&error.to_string(), "BadRequest"))
-        }
+        Err(error) => ConversionResponse::invalid(Status::failure(&error.to_string(), "BadRequest")),
     };
     serde_json::to_vec(&response.into_review())
 }

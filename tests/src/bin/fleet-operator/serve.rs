@@ -35,10 +35,7 @@ impl Certificate {
         let config = rustls::ServerConfig::builder()
             .with_no_client_auth()
             .with_single_cert(vec![certificate.der().clone()], private)?;
-        Ok(Self {
-            tls: TlsAcceptor::from(Arc::new(config)),
-            pem: certificate.pem(),
-        })
+        Ok(Self { tls: TlsAcceptor::from(Arc::new(config)), pem: certificate.pem() })
     }
 }
 
@@ -52,9 +49,7 @@ pub async fn reviews(tls: TlsAcceptor) -> Result<()> {
         tokio::spawn(async move {
             // A connection that ends early is its client's matter.
             if let Ok(stream) = tls.accept(stream).await {
-                let _ = http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), service_fn(answer))
-                    .await;
+                let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(answer)).await;
             }
         });
     }
@@ -69,8 +64,6 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>> {
         None if path == "/healthz" => (StatusCode::OK, b"ok".to_vec()),
         None => (StatusCode::NOT_FOUND, Vec::new()),
     };
-    let response = Response::builder()
-        .status(status)
-        .header("content-type", "application/json");
+    let response = Response::builder().status(status).header("content-type", "application/json");
     Ok(response.body(Full::new(Bytes::from(body)))?)
 }

@@ -29,14 +29,7 @@ fn shared() -> Option<&'static AtomicI64> {
         // SAFETY: a new mapping of a file that is long enough; it is never unmapped, aligned to a page, and any eight
         // bytes are a number.
         unsafe {
-            let address = libc::mmap(
-                std::ptr::null_mut(),
-                len,
-                libc::PROT_READ,
-                libc::MAP_SHARED,
-                file.as_raw_fd(),
-                0,
-            );
+            let address = libc::mmap(std::ptr::null_mut(), len, libc::PROT_READ, libc::MAP_SHARED, file.as_raw_fd(), 0);
             (address != libc::MAP_FAILED).then(|| &*address.cast::<AtomicI64>())
         }
     })
@@ -49,8 +42,7 @@ fn real() -> Option<ClockGettime> {
         // SAFETY: the next library's function of that name, if there is one, has this type.
         unsafe {
             let found = libc::dlsym(libc::RTLD_NEXT, c"clock_gettime".as_ptr());
-            (!found.is_null())
-                .then(|| std::mem::transmute::<*mut libc::c_void, ClockGettime>(found))
+            (!found.is_null()).then(|| std::mem::transmute::<*mut libc::c_void, ClockGettime>(found))
         }
     })
 }

@@ -33,18 +33,8 @@ impl SmallDisk {
 
     fn mount_with(&self, flags: MsFlags, bytes: u64) -> io::Result<()> {
         let options = format!("size={bytes},nr_inodes=1000");
-        mount(
-            Some("tmpfs"),
-            self.path(),
-            Some("tmpfs"),
-            flags,
-            Some(&*options),
-        )
-        .map_err(|error| {
-            io::Error::other(format!(
-                "failed to mount a tmpfs, which needs root: {error}"
-            ))
-        })
+        mount(Some("tmpfs"), self.path(), Some("tmpfs"), flags, Some(&*options))
+            .map_err(|error| io::Error::other(format!("failed to mount a tmpfs, which needs root: {error}")))
     }
 }
 
@@ -72,9 +62,7 @@ pub fn bytes(mount_point: &Path) -> io::Result<()> {
 /// Uses up all inodes that are free now.
 pub fn inodes(mount_point: &Path) -> io::Result<()> {
     let filler = filler(mount_point)?;
-    (0..MAX_INODES)
-        .map_while(|number| File::create(filler.join(number.to_string())).ok())
-        .for_each(drop);
+    (0..MAX_INODES).map_while(|number| File::create(filler.join(number.to_string())).ok()).for_each(drop);
     Ok(())
 }
 

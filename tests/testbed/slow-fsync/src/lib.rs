@@ -17,9 +17,7 @@ const MAX_DELAY: Duration = Duration::from_secs(60);
 fn delay() {
     static FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
     let file = FILE.get_or_init(|| std::env::var_os("SLOW_FSYNC_FILE").map(PathBuf::from));
-    let text = file
-        .as_ref()
-        .and_then(|file| std::fs::read_to_string(file).ok());
+    let text = file.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
     let millis = text.and_then(|text| text.trim().parse().ok()).unwrap_or(0);
     if millis > 0 {
         std::thread::sleep(Duration::from_millis(millis).min(MAX_DELAY));
@@ -61,12 +59,7 @@ pub unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
 ///
 /// Any descriptor and range may be passed, as to the system call.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn sync_file_range(
-    fd: c_int,
-    offset: i64,
-    bytes: i64,
-    flags: c_uint,
-) -> c_int {
+pub unsafe extern "C" fn sync_file_range(fd: c_int, offset: i64, bytes: i64, flags: c_uint) -> c_int {
     delay();
     // SAFETY: the kernel checks descriptor and range; no memory is handed over.
     result(unsafe { libc::syscall(libc::SYS_sync_file_range, fd, offset, bytes, flags) })

@@ -51,10 +51,7 @@ pub struct Daemon {
 
 impl Daemon {
     pub fn new(directory: &Path, name: &str) -> Self {
-        Self {
-            directory: directory.to_owned(),
-            name: name.to_owned(),
-        }
+        Self { directory: directory.to_owned(), name: name.to_owned() }
     }
 
     /// Returns all daemons that were ever started in the directory.
@@ -100,11 +97,7 @@ impl Daemon {
         only_now(&mut command);
         // Neither nsenter nor setsid forks here, so this is the program's id.
         let pid = i32::try_from(spawn(&mut command, &launch.log)?.id())?;
-        let record = Record {
-            launch,
-            pid,
-            start_time: ProcessId(pid).start_time(),
-        };
+        let record = Record { launch, pid, start_time: ProcessId(pid).start_time() };
         fs::write(self.file(EXTENSION), serde_json::to_vec_pretty(&record)?)?;
         Ok(fs::write(self.file("pid"), format!("{pid}\n"))?)
     }

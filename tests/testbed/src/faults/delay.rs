@@ -42,11 +42,7 @@ pub struct Delays(BTreeMap<[Ipv4Addr; 2], DelayedLink>);
 
 impl Delays {
     /// Sets the round-trip time between each pair of `hosts` to what `round_trip` returns for their indexes. Zero removes the delay.
-    pub fn set(
-        &mut self,
-        hosts: &[&Host],
-        round_trip: impl Fn(usize, usize) -> Duration,
-    ) -> Result<()> {
+    pub fn set(&mut self, hosts: &[&Host], round_trip: impl Fn(usize, usize) -> Duration) -> Result<()> {
         for a in 0..hosts.len() {
             for b in 0..a {
                 let (ends, round_trip) = ([hosts[a], hosts[b]], round_trip(a, b));
@@ -81,19 +77,13 @@ impl DelayedLink {
             tokio::try_join!(forward(&a, &b, &current), forward(&b, &a, &current))
         });
         // The caller's thread blocks on commands, which would add to the delay.
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::spawn(move || {
             if let Some(Err(error)) = runtime.block_on(relay) {
                 eprintln!("packets are no longer delayed: {error}");
             }
         });
-        Ok(Self {
-            round_trip,
-            stop,
-            thread: Some(thread),
-        })
+        Ok(Self { round_trip, stop, thread: Some(thread) })
     }
 }
 

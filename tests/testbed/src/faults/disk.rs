@@ -30,10 +30,7 @@ impl Disk {
     /// Returns a handle to the test disk that is kept in `folder`. It mounts nothing yet, and nothing is unmounted when the value is
     /// dropped.
     pub fn of(folder: &Path) -> Self {
-        Self {
-            mount_point: folder.join("data"),
-            image: folder.join("disk"),
-        }
+        Self { mount_point: folder.join("data"), image: folder.join("disk") }
     }
 
     pub fn mount_point(&self) -> &Path {

@@ -22,9 +22,7 @@ impl Host {
             return Ok(());
         }
         let loaded = run(self.command("nft").args(["-f", "-"]), &ruleset(losses))?.ok();
-        loaded
-            .map(drop)
-            .with_context(|| format!("nft refuses {losses:?}"))
+        loaded.map(drop).with_context(|| format!("nft refuses {losses:?}"))
     }
 }
 

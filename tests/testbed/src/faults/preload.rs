@@ -23,19 +23,12 @@ impl Preload {
     /// Returns a handle to the files in `folder` that set a process's injected fsync delay and clock offset. The folder must exist before
     /// any other call, and its path must be absolute.
     pub fn of(folder: &Path) -> Self {
-        Self {
-            delay_file: folder.join("fsync-delay"),
-            clock_file: folder.join("clock-offset"),
-        }
+        Self { delay_file: folder.join("fsync-delay"), clock_file: folder.join("clock-offset") }
     }
 
     /// Returns the environment variables that make a process preload the given fault injection libraries. The fsync delay and the clock
     /// offset of those libraries are reset to zero.
-    pub fn environment(
-        &self,
-        slow_fsync: Option<&Path>,
-        clock_offset: Option<&Path>,
-    ) -> Result<Vec<(String, String)>> {
+    pub fn environment(&self, slow_fsync: Option<&Path>, clock_offset: Option<&Path>) -> Result<Vec<(String, String)>> {
         let text = |path: &Path| path.display().to_string();
         let (mut libraries, mut environment) = (Vec::new(), Vec::new());
         if let Some(library) = slow_fsync {

@@ -57,36 +57,21 @@ impl Setup {
         };
         let programs = programs.join("bin");
         let cluster = Cluster::control_plane_with_programs(std::slice::from_ref(&programs))?;
-        let setup = Self {
-            kubectl: cluster.kubectl()?,
-            cluster,
-            programs,
-        };
+        let setup = Self { kubectl: cluster.kubectl()?, cluster, programs };
         let chart = setup.cluster.data_dir().join("server/static/app");
         fs::create_dir_all(chart.join("templates"))?;
-        fs::write(
-            chart.join("Chart.yaml"),
-            "{apiVersion: v2, name: app, version: 1.0.0}",
-        )?;
+        fs::write(chart.join("Chart.yaml"), "{apiVersion: v2, name: app, version: 1.0.0}")?;
         fs::write(chart.join("templates/all.yaml"), TEMPLATE)?;
         setup.sh("helm package app && helm repo index .")?;
-        prints(
-            &setup.kubectl,
-            "get helmcharts,helmchartconfigs -A -o name",
-            "",
-        )?;
+        prints(&setup.kubectl, "get helmcharts,helmchartconfigs -A -o name", "")?;
         Ok(Some(setup))
     }
 
     fn shell(&self, line: &str) -> Command {
         let mut shell = Command::new("sh");
-        shell
-            .args(["-c", &format!("PATH=$0:$PATH; {line}")])
-            .arg(&self.programs);
+        shell.args(["-c", &format!("PATH=$0:$PATH; {line}")]).arg(&self.programs);
         shell.current_dir(self.cluster.data_dir().join("server/static"));
-        shell
-            .env("KUBECONFIG", self.cluster.kubeconfig())
-            .env("HOME", self.cluster.data_dir());
+        shell.env("KUBECONFIG", self.cluster.kubeconfig()).env("HOME", self.cluster.data_dir());
         shell
     }
 
@@ -95,26 +80,17 @@ impl Setup {
     }
 
     fn apply(&self, object: &Value) -> Result<()> {
-        self.kubectl
-            .run_with("apply -f -", &object.to_string())
-            .map(drop)
+        self.kubectl.run_with("apply -f -", &object.to_string()).map(drop)
     }
 
     fn shows(&self, name: &str, expected: &str) -> Result<()> {
-        prints(
-            &self.kubectl,
-            &format!("get configmap {name} -o jsonpath={{.data.shown}}"),
-            expected,
-        )
+        prints(&self.kubectl, &format!("get configmap {name} -o jsonpath={{.data.shown}}"), expected)
     }
 
     fn has_status(&self, name: &str, text: &str) -> Result<()> {
-        let command = format!(
-            "get helmcharts -A --field-selector metadata.name={name} -o jsonpath={{.items[*].status}}"
-        );
-        eventually(text, WAIT_TIMEOUT, || {
-            contains(&self.kubectl.run(&command)?, text)
-        })
+        let command =
+            format!("get helmcharts -A --field-selector metadata.name={name} -o jsonpath={{.items[*].status}}");
+        eventually(text, WAIT_TIMEOUT, || contains(&self.kubectl.run(&command)?, text))
     }
 }
 
@@ -123,51 +99,29 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
 }
 
 fn chart(name: &str, values: Value) -> Value {
-    object(
-        "HelmChart",
-        name,
-        json!({"chart": STATIC, "targetNamespace": "default", "values": values}),
-    )
+    object("HelmChart", name, json!({"chart": STATIC, "targetNamespace": "default", "values": values}))
 }
 
 #[test]
-fn helm_release_keeps_its_pvcs_through_an_upgrade_and_the_deletion_of_its_helm_chart_object()
--> Result<()> {
+fn helm_release_keeps_its_pvcs_through_an_upgrade_and_the_deletion_of_its_helm_chart_object() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };
     let (kubectl, port) = (&setup.kubectl, free_port()?);
-    let serve = format!(
-        "echo /:user:word >httpd.conf; exec busybox httpd -f -c httpd.conf -p 127.0.0.1:{port}"
-    );
-    let _server = Process::start(
-        &mut setup.shell(&serve),
-        &setup.cluster.data_dir().join("httpd.log"),
-    )?;
+    let serve = format!("echo /:user:word >httpd.conf; exec busybox httpd -f -c httpd.conf -p 127.0.0.1:{port}");
+    let _server = Process::start(&mut setup.shell(&serve), &setup.cluster.data_dir().join("httpd.log"))?;
     let login = "create secret generic -n kube-system shop --from-literal=username=user --from-literal=password=word";
-    kubectl.run_with(
-        &format!("{login} --from-file=values=/dev/stdin"),
-        "b: secret",
-    )?;
+    kubectl.run_with(&format!("{login} --from-file=values=/dev/stdin"), "b: secret")?;
     let spec = json!({
         "chart": "app", "repo": format!("http://127.0.0.1:{port}"), "authSecret": {"name": "shop"}, "targetNamespace": "default",
         "valuesContent": "{a: own, b: own, c: own, claims: [one, two]}", "valuesSecrets": [{"name": "shop", "keys": ["values"]}], "set": {"c": "x,y"},
     });
     let manifests = folder(setup.cluster.data_dir())?;
-    fs::write(
-        manifests.join("shop.yaml"),
-        object("HelmChart", "shop", spec).to_string(),
-    )?;
+    fs::write(manifests.join("shop.yaml"), object("HelmChart", "shop", spec).to_string())?;
     setup.shows("shop", "1:own:secret:x,y")?;
     fs::write(manifests.join("shop.yaml.skip"), "")?;
 
-    let configure = |values| {
-        setup.apply(&object(
-            "HelmChartConfig",
-            "shop",
-            json!({"values": values}),
-        ))
-    };
+    let configure = |values| setup.apply(&object("HelmChartConfig", "shop", json!({"values": values})));
     configure(json!({"fail": "hunter2"}))?;
     setup.has_status("shop", "hunter2")?;
     let status = eventually("a problem", WAIT_TIMEOUT, || {
@@ -180,11 +134,7 @@ fn helm_release_keeps_its_pvcs_through_an_upgrade_and_the_deletion_of_its_helm_c
 
     kubectl.run("delete helmchart -n kube-system shop --wait=false")?;
     setup.has_status("shop", "helm uninstall -n default shop")?;
-    prints(
-        kubectl,
-        "get pvc -o jsonpath={..metadata.name}{..deletionTimestamp}",
-        "one two",
-    )?;
+    prints(kubectl, "get pvc -o jsonpath={..metadata.name}{..deletionTimestamp}", "one two")?;
     let uids = "get configmap/shop pvc/one pvc/two -o jsonpath={..metadata.uid}";
     let before = kubectl.run(uids)?;
     setup.sh("helm uninstall -n default shop")?;
@@ -197,35 +147,25 @@ fn helm_release_keeps_its_pvcs_through_an_upgrade_and_the_deletion_of_its_helm_c
 }
 
 #[test]
-fn helm_release_installed_by_k3s_is_adopted_and_an_interrupted_upgrade_is_completed() -> Result<()>
-{
+fn helm_release_installed_by_k3s_is_adopted_and_an_interrupted_upgrade_is_completed() -> Result<()> {
     let Some(mut setup) = Setup::new()? else {
         return Ok(());
     };
-    setup
-        .sh("helm install old ./app --server-side=false --set a=k3s && helm install mine ./app")?;
+    setup.sh("helm install old ./app --server-side=false --set a=k3s && helm install mine ./app")?;
     let mut old = chart("old", json!({"a": "k3s"}));
     old["metadata"]["annotations"] = json!({"helmcharts.cattle.io/managed-by": "helm-controller"});
     setup.apply(&old)?;
     let job = json!({"status": {"jobName": "helm-install-old"}});
-    setup.kubectl.run(&format!(
-        "patch helmchart -n kube-system old --subresource status --type merge -p {job}"
-    ))?;
+    setup.kubectl.run(&format!("patch helmchart -n kube-system old --subresource status --type merge -p {job}"))?;
     setup.apply(&chart("old", json!({"a": "k3s"})))?;
     setup.has_status("old", "Deployed")?;
     setup.shows("old", "1:k3s::")?;
 
     setup.apply(&chart("old", json!({"hook": true})))?;
-    prints(
-        &setup.kubectl,
-        "get pods -o jsonpath={..metadata.name}",
-        "hook",
-    )?;
+    prints(&setup.kubectl, "get pods -o jsonpath={..metadata.name}", "hook")?;
     setup.apply(&chart("old", Value::Null))?;
     setup.cluster.kill()?;
-    eventually("helm ends with its master", WAIT_TIMEOUT, || {
-        setup.sh(r#"! pgrep -f "hel[m] upgrade.*$PWD""#)
-    })?;
+    eventually("helm ends with its master", WAIT_TIMEOUT, || setup.sh(r#"! pgrep -f "hel[m] upgrade.*$PWD""#))?;
     setup.cluster.spawn()?;
     setup.cluster.wait_ready()?;
     setup.shows("old", "3:::")?;
@@ -234,36 +174,24 @@ fn helm_release_installed_by_k3s_is_adopted_and_an_interrupted_upgrade_is_comple
     setup.shows("mine", "2:new::")?;
     setup.apply(&chart("mine", json!({"a": "newer"})))?;
     eventually("the edit is applied", WAIT_TIMEOUT, || {
-        setup
-            .kubectl
-            .run("wait -n kube-system helmchart/mine --for condition=Ready --timeout 10s")
+        setup.kubectl.run("wait -n kube-system helmchart/mine --for condition=Ready --timeout 10s")
     })?;
-    contains(
-        &setup.kubectl.run("get configmap mine -o yaml")?,
-        "3:newer::",
-    )?;
+    contains(&setup.kubectl.run("get configmap mine -o yaml")?, "3:newer::")?;
     let undo = ["undo", "-n", "kube-system", "helmchart/mine", "--yes"];
     xebec(setup.kubectl.kubeconfig(), &undo)?;
     setup.shows("mine", "4:new::")?;
-    setup
-        .kubectl
-        .run("delete helmcharts -n kube-system --all --wait=false")?;
+    setup.kubectl.run("delete helmcharts -n kube-system --all --wait=false")?;
     prints(&setup.kubectl, "get helmcharts -A -o name", "")?;
     ensure!(setup.sh("helm list --short")?.trim() == "mine");
     Ok(())
 }
 
 #[test]
-fn helm_chart_outside_kube_system_is_installed_only_after_a_cluster_role_binding_permits_it()
--> Result<()> {
+fn helm_chart_outside_kube_system_is_installed_only_after_a_cluster_role_binding_permits_it() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };
-    let mut own = object(
-        "HelmChart",
-        "own",
-        json!({"chartContent": setup.sh("base64 app-1.0.0.tgz")?}),
-    );
+    let mut own = object("HelmChart", "own", json!({"chartContent": setup.sh("base64 app-1.0.0.tgz")?}));
     own["metadata"]["namespace"] = "default".into();
     // The owner of a namespace can grant this much.
     let grant = "binding helm --clusterrole cluster-admin --group xebec:helm:default";
@@ -277,15 +205,11 @@ fn helm_chart_outside_kube_system_is_installed_only_after_a_cluster_role_binding
 }
 
 #[test]
-fn failed_first_installation_of_a_chart_is_retried_and_keeps_its_persistent_volume_claim()
--> Result<()> {
+fn failed_first_installation_of_a_chart_is_retried_and_keeps_its_persistent_volume_claim() -> Result<()> {
     let Some(setup) = Setup::new()? else {
         return Ok(());
     };
-    setup.apply(&chart(
-        "shop",
-        json!({"elsewhere": "late", "claims": ["data"]}),
-    ))?;
+    setup.apply(&chart("shop", json!({"elsewhere": "late", "claims": ["data"]})))?;
     setup.has_status("shop", "helm failed")?;
     let claim = "get pvc data -o jsonpath={.metadata.uid}";
     let uid = setup.kubectl.run(claim)?;
@@ -302,15 +226,8 @@ fn helm_controller_recovers_a_release_from_an_interrupted_manual_upgrade() -> Re
     setup.apply(&chart("shop", json!({"a": "first"})))?;
     setup.has_status("shop", "Deployed")?;
     let log = setup.cluster.data_dir().join("helm.log");
-    let helm = Process::start(
-        &mut setup.shell("exec helm upgrade shop ./app --set hook=true"),
-        &log,
-    )?;
-    prints(
-        &setup.kubectl,
-        "get pods -o jsonpath={..metadata.name}",
-        "hook",
-    )?;
+    let helm = Process::start(&mut setup.shell("exec helm upgrade shop ./app --set hook=true"), &log)?;
+    prints(&setup.kubectl, "get pods -o jsonpath={..metadata.name}", "hook")?;
     setup.sh("pkill -KILL -f '^helm upgrade shop'")?;
     drop(helm);
     let mut edited = chart("shop", json!({"a": "second"}));
@@ -361,20 +278,10 @@ fn single_undo_command_restores_an_uninstalled_helm_release() -> Result<()> {
         return Ok(());
     };
     let kubectl = &setup.kubectl;
-    let undo = |arguments: &[&str]| {
-        xebec(
-            kubectl.kubeconfig(),
-            &[&["undo", "--yes"], arguments].concat(),
-        )
-    };
-    setup.sh(
-        "helm install mine ./app --set claims={data} && helm upgrade mine ./app --reuse-values",
-    )?;
+    let undo = |arguments: &[&str]| xebec(kubectl.kubeconfig(), &[&["undo", "--yes"], arguments].concat());
+    setup.sh("helm install mine ./app --set claims={data} && helm upgrade mine ./app --reuse-values")?;
     let uids = "get configmap/mine pvc/data -o jsonpath={..metadata.uid}";
-    let (before, since) = (
-        kubectl.run(uids)?,
-        format!("--since={}", jiff::Timestamp::now()),
-    );
+    let (before, since) = (kubectl.run(uids)?, format!("--since={}", jiff::Timestamp::now()));
     setup.sh("helm uninstall mine")?;
     contains(&undo(&[&since])?, "changes are undone.")?;
     prints(kubectl, uids, &before)?;

@@ -55,11 +55,7 @@ fn traefik_serves_a_page_through_an_ingress_and_through_a_gateway_api_http_route
     cluster.stop()?;
     std::os::unix::fs::symlink(image, cluster.data_dir().join("agent/images/traefik.tar"))?;
     let (kubectl, folder) = (cluster.kubectl()?, folder(cluster.data_dir())?);
-    for (file, text) in [
-        ("boats.yaml", BOATS),
-        ("ingress.yaml", INGRESS),
-        ("web.yaml", WEB),
-    ] {
+    for (file, text) in [("boats.yaml", BOATS), ("ingress.yaml", INGRESS), ("web.yaml", WEB)] {
         fs::write(folder.join(file), text)?;
     }
     let flags = ["--ingress-controller=traefik", "--gateway-api"];
@@ -68,67 +64,41 @@ fn traefik_serves_a_page_through_an_ingress_and_through_a_gateway_api_http_route
     cluster.spawn()?;
     prints(&kubectl, MASTS, "3")?;
     let address = kubectl.run("get node node-1 -o jsonpath={.status.addresses[0].address}")?;
-    let published = prints(
-        &kubectl,
-        "get ingress web -o jsonpath={.status.loadBalancer.ingress[0].ip}",
-        &address,
-    );
+    let published = prints(&kubectl, "get ingress web -o jsonpath={.status.loadBalancer.ingress[0].ip}", &address);
     published.with_context(|| {
-        kubectl
-            .run("logs -n traefik deployment/traefik")
-            .unwrap_or_else(|error| format!("{error:#}"))
+        kubectl.run("logs -n traefik deployment/traefik").unwrap_or_else(|error| format!("{error:#}"))
     })?;
     serves_page(&format!("http://{address}/"), "web.example")?;
     serves_page(&format!("https://{address}/"), "web.example")?;
 
-    eventually("HTTPRoutes are served", WAIT_TIMEOUT, || {
-        kubectl.run_with("apply -f -", ROUTE)
-    })?;
-    prints(
-        &kubectl,
-        "get gateway -n kube-system traefik-gateway -o jsonpath={.status.addresses[0].value}",
-        &address,
-    )?;
+    eventually("HTTPRoutes are served", WAIT_TIMEOUT, || kubectl.run_with("apply -f -", ROUTE))?;
+    prints(&kubectl, "get gateway -n kube-system traefik-gateway -o jsonpath={.status.addresses[0].value}", &address)?;
     serves_page(&format!("http://{address}/"), "route.example")
 }
 
 fn serves_page(url: &str, host: &str) -> Result<()> {
     eventually(host, WAIT_TIMEOUT, || {
         let mut curl = Command::new("curl");
-        curl.args([
-            "-sSk",
-            "-m5",
-            "--noproxy",
-            "*",
-            "-H",
-            &format!("Host: {host}"),
-            url,
-        ]);
+        curl.args(["-sSk", "-m5", "--noproxy", "*", "-H", &format!("Host: {host}"), url]);
         contains(&run(&mut curl, "")?.ok()?, "on node-1")
     })
 }
 
 #[test]
-fn gateway_api_crds_are_installed_but_never_deleted_and_those_changed_by_others_are_kept()
--> Result<()> {
+fn gateway_api_crds_are_installed_but_never_deleted_and_those_changed_by_others_are_kept() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     let [earlier, changed, untouched, deleted] = [0, 1, 2, 6].map(|at| GATEWAY_KINDS[at]);
     let apply_own = |kind| {
         let mut crd = stand_in(kind);
         crd["spec"]["versions"][1]["served"] = false.into();
-        let command =
-            "apply --server-side --force-conflicts -f - -o jsonpath={.metadata.generation}";
+        let command = "apply --server-side --force-conflicts -f - -o jsonpath={.metadata.generation}";
         kubectl.run_with(command, &crd.to_string())
     };
     let name = |(_, plural): (&str, &str)| format!("crd/{plural}.{GROUP}");
     let serves_beta = |kind, expected| {
         let field = "jsonpath={.spec.versions[1].served}";
-        prints(
-            &kubectl,
-            &format!("get {} -o {field}", name(kind)),
-            expected,
-        )
+        prints(&kubectl, &format!("get {} -o {field}", name(kind)), expected)
     };
     apply_own(earlier)?;
     cluster.stop()?;
@@ -176,9 +146,7 @@ fn release_or_stand_ins() -> Result<String> {
 }
 
 fn stand_ins() -> String {
-    GATEWAY_KINDS
-        .map(|kind| format!("---\n{}\n", stand_in(kind)))
-        .concat()
+    GATEWAY_KINDS.map(|kind| format!("---\n{}\n", stand_in(kind))).concat()
 }
 
 /// Returns a placeholder CRD that has the name of a Gateway API CRD, but whose schema accepts any fields.

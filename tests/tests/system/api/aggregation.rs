@@ -62,9 +62,7 @@ spec:
 }
 
 fn thing(name: &str, owner: &str) -> String {
-    format!(
-        "{{apiVersion: things.io/v1, kind: Thing, metadata: {{name: {name}, ownerReferences: [{owner}]}}}}"
-    )
+    format!("{{apiVersion: things.io/v1, kind: Thing, metadata: {{name: {name}, ownerReferences: [{owner}]}}}}")
 }
 
 #[test]
@@ -79,16 +77,11 @@ fn objects_of_an_aggregated_api_behave_like_built_in_objects() -> Result<()> {
     ensure!(!printed.contains("no effect"), "{printed}");
     kubectl.run("wait apiservice/v1.things.io --for=condition=Available --timeout=60s")?;
 
-    eventually("discovery has the things", WAIT_TIMEOUT, || {
-        contains(&kubectl.run("api-resources")?, "things.io/v1")
-    })?;
+    eventually("discovery has the things", WAIT_TIMEOUT, || contains(&kubectl.run("api-resources")?, "things.io/v1"))?;
     let create = "create --validate=false -f -";
     kubectl.run_with(create, &thing("first", ""))?;
     contains(&kubectl.run("get things")?, "first")?;
-    contains(
-        &kubectl.run("get thing first -o jsonpath={.madeBy}")?,
-        "kubernetes-admin",
-    )?;
+    contains(&kubectl.run("get thing first -o jsonpath={.madeBy}")?, "kubernetes-admin")?;
     let mut watch = Background::start(&mut kubectl.command("get things --watch -o name"))?;
     watch.says("first", WAIT_TIMEOUT)?;
     kubectl.run_with(create, &thing("second", ""))?;
@@ -102,10 +95,7 @@ fn objects_of_an_aggregated_api_behave_like_built_in_objects() -> Result<()> {
 
     server.kill()?;
     kubectl.run("wait apiservice/v1.things.io --for=condition=Available=false --timeout=60s")?;
-    contains(
-        &kubectl.run("get apiservice v1.things.io")?,
-        "FailedDiscoveryCheck",
-    )?;
+    contains(&kubectl.run("get apiservice v1.things.io")?, "FailedDiscoveryCheck")?;
     let refused = kubectl.fail("get --raw /apis/things.io/v1/things", "")?;
     contains(&refused, "currently unable to handle the request")?;
     kubectl.run("get pods")?;
@@ -146,10 +136,7 @@ fn controllers_look_after_them(kubectl: &Kubectl, create: &str) -> Result<()> {
     kubectl.run("delete configmap owner")?;
     eventually("the owned thing is gone", WAIT_TIMEOUT, || {
         let things = kubectl.run("get things -o name")?;
-        ensure!(
-            !things.contains("owned") && things.contains("first"),
-            "{things}"
-        );
+        ensure!(!things.contains("owned") && things.contains("first"), "{things}");
         Ok(())
     })?;
     kubectl.run("create namespace passing")?;

@@ -24,8 +24,7 @@ use routes::{Fixture, discover};
 const CONCURRENCY: usize = 24;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_api_route_needs_its_own_permission_and_that_permission_grants_nothing_more()
--> Result<()> {
+async fn every_api_route_needs_its_own_permission_and_that_permission_grants_nothing_more() -> Result<()> {
     let provider = IdentityProvider::start()?;
     let flags = logins::flags(&provider)?;
     let flags = Vec::from_iter(flags.iter().map(String::as_str));
@@ -38,8 +37,7 @@ async fn every_api_route_needs_its_own_permission_and_that_permission_grants_not
     let results = [
         verbs::one_permission_opens_one_route(&api, &resources, &fixture).await,
         builtin::accounts_of_every_cluster(&api, &resources).await,
-        logins::every_login_has_its_permissions_and_no_more(&api, &outside, &provider, &resources)
-            .await,
+        logins::every_login_has_its_permissions_and_no_more(&api, &outside, &provider, &resources).await,
         reads::a_namespace_shows_its_own(&api, &resources, &fixture).await,
         writes::nothing_is_made_without_create(&api, &resources).await,
         writes::subresources_change_their_part(&api, &resources, &fixture).await,

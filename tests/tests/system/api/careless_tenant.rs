@@ -6,15 +6,13 @@ use tests::{binary, example_images, python};
 
 /// A regular expression that selects the quick cases of `tests/tenants` by name. They include an object of every kind with its numeric
 /// fields at their maximum, and the largest allowed objects of the kinds that are most expensive to process.
-const CASES: &str = "parameters|many volumes|highest|^(Pod . bound|(Service|NetworkPolicy|Role|ResourceClaim) .) largest";
+const CASES: &str =
+    "parameters|many volumes|highest|^(Pod . bound|(Service|NetworkPolicy|Role|ResourceClaim) .) largest";
 
 #[test]
 fn extreme_objects_of_one_tenant_do_not_disturb_another_tenant() -> Result<()> {
     let mut python = python("tests/tenants/run.py", None)?;
     python.args([binary()?, example_images()?]);
-    ensure!(
-        python.args(["--only", CASES]).status()?.success(),
-        "see the lines with FAIL"
-    );
+    ensure!(python.args(["--only", CASES]).status()?.success(), "see the lines with FAIL");
     Ok(())
 }

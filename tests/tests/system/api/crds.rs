@@ -10,22 +10,12 @@ use serde_json::{Map, Value, json};
 use tests::{Cluster, Kubectl, contains, eventually};
 
 /// The sample strings that the test tries for a CRD field whose schema requires a pattern.
-const TEXTS: [&str; 5] = [
-    "a",
-    "10m",
-    "https://a.example",
-    "oci://a.example",
-    "@artifact/a",
-];
+const TEXTS: [&str; 5] = ["a", "10m", "https://a.example", "oci://a.example", "@artifact/a"];
 
 /// The fields that the CRDs' validation rules require in addition to those that their schemas require. Each entry holds the kind, the
 /// field, and a valid value as JSON.
 const BY_RULES: [(&str, &str, &str); 2] = [
-    (
-        "HelmRelease",
-        "chartRef",
-        r#"{"kind": "HelmChart", "name": "a"}"#,
-    ),
+    ("HelmRelease", "chartRef", r#"{"kind": "HelmChart", "name": "a"}"#),
     ("Publication", "target", r#"{"allTables": true}"#),
 ];
 
@@ -70,9 +60,7 @@ fn established(kubectl: &Kubectl) -> Result<Vec<Value>> {
         let definitions: Vec<Value> = serde_json::from_value(list["items"].take())?;
         for definition in &definitions {
             let conditions = definition["status"]["conditions"].as_array();
-            let holds = |condition: &Value| {
-                condition["type"] == "Established" && condition["status"] == "True"
-            };
+            let holds = |condition: &Value| condition["type"] == "Established" && condition["status"] == "True";
             ensure!(
                 conditions.is_some_and(|all| all.iter().any(holds)),
                 "{}: {}",
@@ -106,10 +94,7 @@ fn take_objects(kubectl: &Kubectl, definitions: &[Value]) -> Result<()> {
 /// Returns the smallest object that this version of a CRD accepts.
 fn object(spec: &Value, version: &Value) -> Result<Value> {
     let (group, kind) = (&spec["group"], &spec["names"]["kind"]);
-    let (group, kind) = (
-        group.as_str().context("group")?,
-        kind.as_str().context("kind")?,
-    );
+    let (group, kind) = (group.as_str().context("group")?, kind.as_str().context("kind")?);
     let name = version["name"].as_str().context("name")?;
     let schema = &version["schema"]["openAPIV3Schema"];
     let mut object = smallest(schema)?;

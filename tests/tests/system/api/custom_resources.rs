@@ -53,12 +53,12 @@ fn changes(kubectl: &Kubectl) -> Result<()> {
     let mut edit = kubectl.command("edit harbor home");
     edit.env("KUBE_EDITOR", "sed -i 's/berths: 4/berths: 7/'");
     contains(&run(&mut edit, "")?.ok()?, "home edited")?;
-    let status = "patch harbor home --subresource=status --type=merge --patch={\"status\":{\"free\":2},\"spec\":{\"berths\":1}}";
+    let status =
+        "patch harbor home --subresource=status --type=merge --patch={\"status\":{\"free\":2},\"spec\":{\"berths\":1}}";
     kubectl.run(status)?;
     kubectl.run("wait --for=jsonpath={.status.free}=2 harbor/home --timeout=10s")?;
     // The status has no say in what is wanted.
-    let generation =
-        kubectl.run("get harbor home -o jsonpath={.spec.berths},{.metadata.generation}")?;
+    let generation = kubectl.run("get harbor home -o jsonpath={.spec.berths},{.metadata.generation}")?;
     ensure!(generation == "7,3", "{generation}");
     Ok(())
 }
@@ -66,26 +66,10 @@ fn changes(kubectl: &Kubectl) -> Result<()> {
 /// Checks that invalid objects of the test's custom resource `Harbor` are rejected, and that kubectl shows the expected messages.
 fn rejections(kubectl: &Kubectl) -> Result<()> {
     for (from, to, why) in [
-        (
-            "berths: 3",
-            "berths: 3, depth: 4",
-            "strict decoding error: unknown field \"spec.depth\"",
-        ),
-        (
-            "berths: 3",
-            "berths: 0",
-            "spec.berths in body should be greater than or equal to 1",
-        ),
-        (
-            "berths: 3",
-            "berths: many",
-            "spec.berths in body must be of type integer: \"string\"",
-        ),
-        (
-            "[xebec]",
-            "[xebec, xebec]",
-            "spec.ships[1]: Duplicate value: \"xebec\"",
-        ),
+        ("berths: 3", "berths: 3, depth: 4", "strict decoding error: unknown field \"spec.depth\""),
+        ("berths: 3", "berths: 0", "spec.berths in body should be greater than or equal to 1"),
+        ("berths: 3", "berths: many", "spec.berths in body must be of type integer: \"string\""),
+        ("[xebec]", "[xebec, xebec]", "spec.ships[1]: Duplicate value: \"xebec\""),
         ("[xebec]", "[a, b, c, d]", "more ships than berths"),
     ] {
         let wrong = HARBOR.replace(from, to);

@@ -22,16 +22,11 @@ fn pod(name: &str, resources: Value, claims: Value) -> Value {
 }
 
 fn from_template(name: &str) -> Value {
-    pod(
-        name,
-        json!({}),
-        json!([{"name": "gpu", "resourceClaimTemplateName": "gpu"}]),
-    )
+    pod(name, json!({}), json!([{"name": "gpu", "resourceClaimTemplateName": "gpu"}]))
 }
 
 fn offer(kubectl: &Kubectl) -> Result<()> {
-    let devices = ["d0", "d1", "d2"]
-        .map(|name| json!({"name": name, "attributes": {"model": {"string": "x"}}}));
+    let devices = ["d0", "d1", "d2"].map(|name| json!({"name": name, "attributes": {"model": {"string": "x"}}}));
     let pool = json!({"name": "n", "generation": 1, "resourceSliceCount": 1});
     let selector = json!({"cel": {"expression": "device.attributes['example.com'].model == 'x'"}});
     let config = json!({"opaque": {"driver": "example.com", "parameters": {"a": 1}}});
@@ -65,23 +60,12 @@ fn each_dra_device_is_allocated_to_only_one_pod_even_after_a_control_plane_crash
     let mut cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     offer(&kubectl)?;
-    eventually("the service account", TIMEOUT, || {
-        kubectl.run("get serviceaccount default")
-    })?;
-    let extended = pod(
-        "extended",
-        json!({"limits": {"example.com/gpu": "2"}}),
-        json!([]),
-    );
+    eventually("the service account", TIMEOUT, || kubectl.run("get serviceaccount default"))?;
+    let extended = pod("extended", json!({"limits": {"example.com/gpu": "2"}}), json!([]));
     create(&kubectl, &[extended, from_template("first")])?;
     shows(&kubectl, "pods", ".items[*].spec.nodeName", "n n")?;
     let name = ".status.extendedResourceClaimStatus.resourceClaimName";
-    shows(
-        &kubectl,
-        "pod extended",
-        name,
-        "extended-extended-resources-",
-    )?;
+    shows(&kubectl, "pod extended", name, "extended-extended-resources-")?;
 
     cluster.kill()?;
     cluster.spawn()?;
@@ -90,15 +74,10 @@ fn each_dra_device_is_allocated_to_only_one_pod_even_after_a_control_plane_crash
     let why = ".status.conditions[*].message";
     shows(&kubectl, "pod second", why, "1 cannot allocate all claims")?;
     shows(&kubectl, "quota q", ".status.used", "\"4\"")?;
-    let devices =
-        "get resourceclaims -o jsonpath={.items[*].status.allocation.devices.results[*].device}";
+    let devices = "get resourceclaims -o jsonpath={.items[*].status.allocation.devices.results[*].device}";
     let devices = kubectl.run(devices)?;
     let devices: Vec<_> = devices.split_whitespace().collect();
-    assert_eq!(
-        (devices.len(), BTreeSet::from_iter(&devices).len()),
-        (3, 3),
-        "{devices:?}"
-    );
+    assert_eq!((devices.len(), BTreeSet::from_iter(&devices).len()), (3, 3), "{devices:?}");
 
     kubectl.run("delete pod extended --force")?;
     shows(&kubectl, "pod second", ".spec.nodeName", "n")?;
@@ -106,42 +85,22 @@ fn each_dra_device_is_allocated_to_only_one_pod_even_after_a_control_plane_crash
 }
 
 #[test]
-fn device_taint_rule_only_reports_devices_with_effect_none_and_evicts_pods_with_no_execute()
--> Result<()> {
+fn device_taint_rule_only_reports_devices_with_effect_none_and_evicts_pods_with_no_execute() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     offer(&kubectl)?;
-    eventually("the service account", TIMEOUT, || {
-        kubectl.run("get serviceaccount default")
-    })?;
+    eventually("the service account", TIMEOUT, || kubectl.run("get serviceaccount default"))?;
     create(&kubectl, &[from_template("first")])?;
     shows(&kubectl, "pod first", ".spec.nodeName", "n")?;
     let rule = json!({"apiVersion": V1, "kind": "DeviceTaintRule", "metadata": {"name": "r"},
         "spec": {"deviceSelector": {"driver": "example.com"}, "taint": {"key": "example.com/hot", "effect": "None"}}});
     create(&kubectl, &[rule])?;
     let why = ".status.conditions[*].message";
-    shows(
-        &kubectl,
-        "devicetaintrule r",
-        why,
-        "3 published devices selected. 1 allocated device selected.",
-    )?;
+    shows(&kubectl, "devicetaintrule r", why, "3 published devices selected. 1 allocated device selected.")?;
 
-    kubectl.run(
-        r#"patch devicetaintrule r --type=merge -p {"spec":{"taint":{"effect":"NoExecute"}}}"#,
-    )?;
-    shows(
-        &kubectl,
-        "pod first",
-        why,
-        "deleting due to NoExecute taint",
-    )?;
-    shows(
-        &kubectl,
-        "devicetaintrule r",
-        why,
-        "1 pod evicted since starting the controller",
-    )?;
+    kubectl.run(r#"patch devicetaintrule r --type=merge -p {"spec":{"taint":{"effect":"NoExecute"}}}"#)?;
+    shows(&kubectl, "pod first", why, "deleting due to NoExecute taint")?;
+    shows(&kubectl, "devicetaintrule r", why, "1 pod evicted since starting the controller")?;
     create(&kubectl, &[from_template("second")])?;
     shows(&kubectl, "pod second", why, "1 cannot allocate all claims")?;
     kubectl.run("delete devicetaintrule r")?;

@@ -18,10 +18,7 @@ const FORMS: [Form; 3] = [
 
 /// Saves `text` with a byte-order mark and Windows line endings, in the encoding `form`, and returns the file's path.
 fn save(file: &Path, text: &str, form: Form) -> Result<String> {
-    std::fs::write(
-        file,
-        form(&format!("\u{feff}{}", text.replace('\n', "\r\n"))),
-    )?;
+    std::fs::write(file, form(&format!("\u{feff}{}", text.replace('\n', "\r\n"))))?;
     Ok(file.display().to_string())
 }
 
@@ -34,30 +31,19 @@ fn master_reads_input_files_with_a_byte_order_mark_and_crlf_in_every_encoding() 
     for form in FORMS {
         let directory = tempfile::tempdir()?;
         let file = |name, text: &str| save(&directory.path().join(name), text, form);
-        let policy = file(
-            "policy",
-            "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n- level: Request\n  verbs: [create]\n",
-        )?;
-        let scheduler = file(
-            "scheduler",
-            "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n",
-        )?;
+        let policy =
+            file("policy", "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n- level: Request\n  verbs: [create]\n")?;
+        let scheduler =
+            file("scheduler", "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n")?;
         let config = file(
             "config",
-            &format!(
-                "audit-policy-file: {policy}\nscheduler_config: {scheduler}\netcd-disable-snapshots: 'Yes'\n"
-            ),
+            &format!("audit-policy-file: {policy}\nscheduler_config: {scheduler}\netcd-disable-snapshots: 'Yes'\n"),
         )?;
         let mut cluster = Cluster::control_plane_and(&[&format!("--config={config}")])?;
-        cluster
-            .kubectl()?
-            .run("create secret generic s --from-literal=k=v")?;
+        cluster.kubectl()?.run("create secret generic s --from-literal=k=v")?;
         cluster.stop()?;
         let server = cluster.data_dir().join("server");
-        contains(
-            &std::fs::read_to_string(server.join("audit.log"))?,
-            r#""level":"Request""#,
-        )?;
+        contains(&std::fs::read_to_string(server.join("audit.log"))?, r#""level":"Request""#)?;
         for name in ["encryption.key", "token"] {
             save_again(&server.join(name), form)?;
         }
@@ -77,39 +63,25 @@ fn in_folder(folder: &Path, line: &str) -> Result<Command> {
 }
 
 #[test]
-fn store_and_its_client_read_input_files_with_a_byte_order_mark_and_crlf_in_every_encoding()
--> Result<()> {
+fn store_and_its_client_read_input_files_with_a_byte_order_mark_and_crlf_in_every_encoding() -> Result<()> {
     for form in FORMS {
         let directory = tempfile::tempdir()?;
         let folder = directory.path();
         Certificates::write(folder)?;
-        for name in [
-            "ca.crt",
-            "server.crt",
-            "server.key",
-            "client.crt",
-            "client.key",
-        ] {
+        for name in ["ca.crt", "server.crt", "server.key", "client.crt", "client.key"] {
             save_again(&folder.join(name), form)?;
         }
-        let [client, peer] =
-            [free_port()?, free_port()?].map(|port| format!("https://127.0.0.1:{port}"));
+        let [client, peer] = [free_port()?, free_port()?].map(|port| format!("https://127.0.0.1:{port}"));
         let tls = "{cert-file: server.crt, key-file: server.key, trusted-ca-file: ca.crt, client-cert-auth: yes}";
         let config = format!(
             "name: 007\nlisten-client-urls: {client}\nlisten-peer-urls: {peer}\ninitial-advertise-peer-urls: {peer}\n\
              client-transport-security: {tls}\npeer-transport-security: {tls}\n"
         );
         save(&folder.join("etcd.yaml"), &config, form)?;
-        let _store = Process::start(
-            &mut in_folder(folder, "store --config-file etcd.yaml")?,
-            &folder.join("log"),
-        )?;
-        let line = format!(
-            "snapshot save saved --endpoints {client} --cacert ca.crt --cert client.crt --key client.key"
-        );
-        eventually("a snapshot is saved", WAIT_TIMEOUT, || {
-            run(&mut in_folder(folder, &line)?, "")?.ok()
-        })?;
+        let _store = Process::start(&mut in_folder(folder, "store --config-file etcd.yaml")?, &folder.join("log"))?;
+        let line =
+            format!("snapshot save saved --endpoints {client} --cacert ca.crt --cert client.crt --key client.key");
+        eventually("a snapshot is saved", WAIT_TIMEOUT, || run(&mut in_folder(folder, &line)?, "")?.ok())?;
         ensure!(folder.join("007.etcd").is_dir());
     }
     Ok(())
@@ -146,10 +118,7 @@ fn error_for_an_invalid_configuration_value_names_its_key() -> Result<()> {
     for (command, text, expect) in cases {
         std::fs::write(directory.path().join("wrong.yaml"), text)?;
         let line = format!("{command} --config wrong.yaml --data-dir data");
-        contains(
-            &run(&mut in_folder(directory.path(), &line)?, "")?.stderr,
-            expect,
-        )?;
+        contains(&run(&mut in_folder(directory.path(), &line)?, "")?.stderr, expect)?;
     }
     Ok(())
 }

@@ -6,10 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
-use kube::api::{
-    Api, DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams, WatchEvent,
-    WatchParams,
-};
+use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams, WatchEvent, WatchParams};
 use kube::core::response::StatusSummary;
 use kube::{Client, Error, ResourceExt};
 use serde_json::{Value, json};
@@ -46,13 +43,9 @@ async fn kube_rs_client_can_create_update_and_patch_typed_objects() -> Result<()
     let version = client.apiserver_version().await?;
     ensure!(version.git_version.starts_with("v1.37"), "{version:?}");
     let api: Api<ConfigMap> = Api::default_namespaced(client.clone());
-    let made = api
-        .create(&PostParams::default(), &config_map("a", "1"))
-        .await?;
+    let made = api.create(&PostParams::default(), &config_map("a", "1")).await?;
     ensure!(made.metadata.uid.is_some() && made.metadata.creation_timestamp.is_some());
-    let again = api
-        .create(&PostParams::default(), &config_map("a", "1"))
-        .await;
+    let again = api.create(&PostParams::default(), &config_map("a", "1")).await;
     ensure!(reason(again)? == (409, "AlreadyExists".to_owned()));
 
     let mut changed = made.clone();
@@ -71,10 +64,7 @@ async fn kube_rs_client_can_create_update_and_patch_typed_objects() -> Result<()
     let parameters = PatchParams::apply("round");
     api.patch("b", &parameters, &applied).await?;
     let owned = api.get_metadata("b").await?;
-    ensure!(
-        owned.managed_fields()[0].manager.as_deref() == Some("round"),
-        "{owned:?}"
-    );
+    ensure!(owned.managed_fields()[0].manager.as_deref() == Some("round"), "{owned:?}");
 
     paged_list(&api).await?;
     let missing = api.get("missing").await;
@@ -83,19 +73,14 @@ async fn kube_rs_client_can_create_update_and_patch_typed_objects() -> Result<()
     let status = reply.right().context("a Status")?;
     ensure!(status.status == Some(StatusSummary::Success), "{status:?}");
     let selected = ListParams::default().labels("app=test");
-    api.delete_collection(&DeleteParams::default(), &selected)
-        .await?;
+    api.delete_collection(&DeleteParams::default(), &selected).await?;
     ensure!(api.list(&selected).await?.items.is_empty());
     namespace_goes_with_its_content(&client).await
 }
 
 async fn paged_list(api: &Api<ConfigMap>) -> Result<()> {
     for number in 0..25 {
-        api.create(
-            &PostParams::default(),
-            &config_map(&format!("page-{number:02}"), ""),
-        )
-        .await?;
+        api.create(&PostParams::default(), &config_map(&format!("page-{number:02}"), "")).await?;
     }
     let mut names = Vec::new();
     let mut parameters = ListParams::default().labels("app=test").limit(10);
@@ -117,22 +102,13 @@ async fn paged_list(api: &Api<ConfigMap>) -> Result<()> {
 async fn namespace_goes_with_its_content(client: &Client) -> Result<()> {
     let namespaces: Api<Namespace> = Api::all(client.clone());
     let namespace = Namespace {
-        metadata: ObjectMeta {
-            name: Some("doomed".to_owned()),
-            ..Default::default()
-        },
+        metadata: ObjectMeta { name: Some("doomed".to_owned()), ..Default::default() },
         ..Default::default()
     };
-    namespaces
-        .create(&PostParams::default(), &namespace)
-        .await?;
+    namespaces.create(&PostParams::default(), &namespace).await?;
     let inside: Api<ConfigMap> = Api::namespaced(client.clone(), "doomed");
-    inside
-        .create(&PostParams::default(), &config_map("a", "1"))
-        .await?;
-    namespaces
-        .delete("doomed", &DeleteParams::default())
-        .await?;
+    inside.create(&PostParams::default(), &config_map("a", "1")).await?;
+    namespaces.delete("doomed", &DeleteParams::default()).await?;
     eventually_async("the namespace is gone", WAIT_TIMEOUT, || async {
         ensure!(namespaces.get_opt("doomed").await?.is_none());
         Ok(())
@@ -147,20 +123,15 @@ async fn watches_resume_without_losing_events_after_the_server_is_killed() -> Re
     let client = cluster.client().await?;
     let api: Api<ConfigMap> = Api::default_namespaced(client);
     let parameters = WatchParams::default().labels("app=test");
-    let mut version = api
-        .list(&ListParams::default())
-        .await?
-        .metadata
-        .resource_version
-        .context("a list has a version")?;
+    let mut version =
+        api.list(&ListParams::default()).await?.metadata.resource_version.context("a list has a version")?;
     let mut seen = Vec::new();
     for round in 0..3 {
         let watch = api.watch(&parameters, &version).await?;
         let mut watch = Box::pin(watch);
         for number in 0..5 {
             let name = format!("object-{round}-{number}");
-            api.create(&PostParams::default(), &config_map(&name, ""))
-                .await?;
+            api.create(&PostParams::default(), &config_map(&name, "")).await?;
         }
         // Three of five are seen before the server dies: the others must come after its return.
         for _ in 0..3 {
@@ -177,9 +148,8 @@ async fn watches_resume_without_losing_events_after_the_server_is_killed() -> Re
             note(event.context("the watch goes on")?, &mut version, &mut seen)?;
         }
     }
-    let expected: Vec<String> = (0..3)
-        .flat_map(|round| (0..5).map(move |number| format!("object-{round}-{number}")))
-        .collect();
+    let expected: Vec<String> =
+        (0..3).flat_map(|round| (0..5).map(move |number| format!("object-{round}-{number}"))).collect();
     ensure!(seen == expected, "{seen:?}");
     Ok(())
 }
@@ -210,8 +180,7 @@ async fn watchers_that_never_read_block_nobody_and_use_bounded_memory() -> Resul
     let pid = cluster.pid().context("running")?;
     let client = cluster.client().await?;
     let api: Api<ConfigMap> = Api::default_namespaced(client);
-    api.create(&PostParams::default(), &config_map("busy", ""))
-        .await?;
+    api.create(&PostParams::default(), &config_map("busy", "")).await?;
     let mut slow = Vec::new();
     for _ in 0..SLOW {
         // A connection of its own: what is not read fills its socket.
@@ -222,14 +191,10 @@ async fn watchers_that_never_read_block_nobody_and_use_bounded_memory() -> Resul
     for number in 0..UPDATES {
         let letter = char::from(b'a' + u8::try_from(number % 26)?);
         let patch = json!({"data": {"data": letter.to_string().repeat(UPDATE_BYTES)}});
-        api.patch("busy", &PatchParams::default(), &Patch::Merge(patch))
-            .await?;
+        api.patch("busy", &PatchParams::default(), &Patch::Merge(patch)).await?;
     }
     let after = resident_mib(pid)?;
-    ensure!(
-        after < before + GROWTH_LIMIT_MIB,
-        "{before} MiB before, {after} MiB after"
-    );
+    ensure!(after < before + GROWTH_LIMIT_MIB, "{before} MiB before, {after} MiB after");
     drop(slow);
     ensure!(api.get("busy").await?.data.is_some());
     Ok(())
@@ -237,10 +202,7 @@ async fn watchers_that_never_read_block_nobody_and_use_bounded_memory() -> Resul
 
 fn resident_mib(pid: u32) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))
-        .context("VmRSS")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("VmRSS")?;
     let kib: u64 = line.trim().trim_end_matches(" kB").parse()?;
     Ok(kib >> 10)
 }
@@ -263,19 +225,10 @@ async fn unsupported_media_types_are_rejected_with_a_clear_error() -> Result<()>
         Ok(serde_json::from_slice(&bytes)?)
     };
     let status = ask("POST", "text/plain", "application/json", "a").await?;
-    ensure!(
-        status["code"] == 415 && status["reason"] == "UnsupportedMediaType",
-        "{status}"
-    );
+    ensure!(status["code"] == 415 && status["reason"] == "UnsupportedMediaType", "{status}");
     let status = ask("GET", "application/json", "text/csv", "").await?;
-    ensure!(
-        status["code"] == 406 && status["reason"] == "NotAcceptable",
-        "{status}"
-    );
+    ensure!(status["code"] == 406 && status["reason"] == "NotAcceptable", "{status}");
     let status = ask("POST", "application/json", "application/json", "{").await?;
-    ensure!(
-        status["code"] == 400 && status["reason"] == "BadRequest",
-        "{status}"
-    );
+    ensure!(status["code"] == 400 && status["reason"] == "BadRequest", "{status}");
     Ok(())
 }

@@ -34,14 +34,8 @@ const VOLUME_REPORT: &str = "node/volumes/src/local/report.rs";
 /// The finalizers whose names have no domain prefix, each with the source file that handles it. They are listed here because a search of
 /// the source code cannot tell them from ordinary words.
 const PLAIN_FINALIZERS: [(&str, &str); 2] = [
-    (
-        "orphan",
-        "control-plane/controllers/src/garbage_collector.rs",
-    ),
-    (
-        "foregroundDeletion",
-        "control-plane/controllers/src/garbage_collector.rs",
-    ),
+    ("orphan", "control-plane/controllers/src/garbage_collector.rs"),
+    ("foregroundDeletion", "control-plane/controllers/src/garbage_collector.rs"),
 ];
 
 /// Every domain-qualified name in the source code, such as a label, annotation or finalizer, in sorted order. Each comes with the owner
@@ -50,129 +44,54 @@ const MARKS: &[(&str, End)] = &[
     (".deviceclass.resource.k8s.io/devices", NoMark),
     (".kube/cache", NoMark),
     (".kube/config", NoMark),
-    (
-        "alpha.kubernetes.io/provided-node-ip",
-        By("node/src/node/registration.rs"),
-    ),
-    (
-        "apf.kubernetes.io/autoupdate-spec",
-        By("control-plane/flow-control/src/bootstrap.rs"),
-    ),
+    ("alpha.kubernetes.io/provided-node-ip", By("node/src/node/registration.rs")),
+    ("apf.kubernetes.io/autoupdate-spec", By("control-plane/flow-control/src/bootstrap.rs")),
     ("apiextensions.k8s.io/customresourcedefinitions", NoMark),
     ("apiregistration.k8s.io/apiservices", NoMark),
     ("apiserver.k8s.io/unsafe-delete-ignore-read-error", NoMark),
     ("app.kubernetes.io/created-by", User),
-    (
-        "apps.kubernetes.io/pod-index",
-        By("control-plane/controllers/src/stateful_set/identity.rs"),
-    ),
+    ("apps.kubernetes.io/pod-index", By("control-plane/controllers/src/stateful_set/identity.rs")),
     ("audit.k8s.io/truncated", NoMark),
     ("authentication.kubernetes.io/credential-id", NoMark),
     ("authentication.kubernetes.io/node-name", NoMark),
     ("authorization.k8s.io/decision", NoMark),
     ("authorization.k8s.io/reason", NoMark),
-    (
-        "autoscaling.alpha.kubernetes.io/behavior",
-        By("control-plane/validation/src/hpa_annotations.rs"),
-    ),
-    (
-        "autoscaling.alpha.kubernetes.io/conditions",
-        By("control-plane/validation/src/hpa_annotations.rs"),
-    ),
-    (
-        "autoscaling.alpha.kubernetes.io/current-metrics",
-        By("control-plane/validation/src/hpa_annotations.rs"),
-    ),
-    (
-        "autoscaling.alpha.kubernetes.io/metrics",
-        By("control-plane/validation/src/hpa_annotations.rs"),
-    ),
-    (
-        "autoscaling.alpha.kubernetes.io/scale-down-tolerance",
-        By("control-plane/validation/src/hpa_annotations.rs"),
-    ),
-    (
-        "autoscaling.alpha.kubernetes.io/scale-up-tolerance",
-        By("control-plane/validation/src/hpa_annotations.rs"),
-    ),
+    ("autoscaling.alpha.kubernetes.io/behavior", By("control-plane/validation/src/hpa_annotations.rs")),
+    ("autoscaling.alpha.kubernetes.io/conditions", By("control-plane/validation/src/hpa_annotations.rs")),
+    ("autoscaling.alpha.kubernetes.io/current-metrics", By("control-plane/validation/src/hpa_annotations.rs")),
+    ("autoscaling.alpha.kubernetes.io/metrics", By("control-plane/validation/src/hpa_annotations.rs")),
+    ("autoscaling.alpha.kubernetes.io/scale-down-tolerance", By("control-plane/validation/src/hpa_annotations.rs")),
+    ("autoscaling.alpha.kubernetes.io/scale-up-tolerance", By("control-plane/validation/src/hpa_annotations.rs")),
     ("batch.kubernetes.io/controller-uid", WithObject),
-    (
-        "batch.kubernetes.io/cronjob-scheduled-timestamp",
-        WithObject,
-    ),
+    ("batch.kubernetes.io/cronjob-scheduled-timestamp", WithObject),
     ("batch.kubernetes.io/job-completion-index", WithObject),
     ("batch.kubernetes.io/job-index-failure-count", WithObject),
-    (
-        "batch.kubernetes.io/job-index-ignored-failure-count",
-        WithObject,
-    ),
+    ("batch.kubernetes.io/job-index-ignored-failure-count", WithObject),
     ("batch.kubernetes.io/job-name", WithObject),
-    (
-        "batch.kubernetes.io/job-tracking",
-        By("control-plane/controllers/src/job.rs"),
-    ),
-    (
-        "beta.kubernetes.io/arch",
-        By("node/src/node/registration.rs"),
-    ),
+    ("batch.kubernetes.io/job-tracking", By("control-plane/controllers/src/job.rs")),
+    ("beta.kubernetes.io/arch", By("node/src/node/registration.rs")),
     ("beta.kubernetes.io/instance-type", User),
     ("beta.kubernetes.io/os", By("node/src/node/registration.rs")),
     ("bootstrap.kubernetes.io/token", NoMark),
     // Of snapshots in the runtime: the agent removes them with their last user.
-    (
-        "containerd.io/gc.root",
-        By("node/volumes/src/image/snapshots.rs"),
-    ),
+    ("containerd.io/gc.root", By("node/volumes/src/image/snapshots.rs")),
     ("control-plane.alpha.kubernetes.io/leader", User),
     ("controller.kubernetes.io/hash", WithObject),
     ("controller.kubernetes.io/pod-deletion-cost", User),
     ("csi.storage.k8s.io/drivername", WithObject),
     ("csi.storage.k8s.io/fstype", User),
     ("csi.storage.k8s.io/serviceAccount.tokens", NoMark),
-    (
-        "csi.volume.kubernetes.io/nodeid",
-        By("node/volumes/src/csi/csi_node.rs"),
-    ),
-    (
-        "deployment.kubernetes.io/desired-replicas",
-        By("control-plane/controllers/src/deployment/revision.rs"),
-    ),
-    (
-        "deployment.kubernetes.io/max-replicas",
-        By("control-plane/controllers/src/deployment/revision.rs"),
-    ),
-    (
-        "deployment.kubernetes.io/revision",
-        By("control-plane/controllers/src/deployment/revision.rs"),
-    ),
-    (
-        "deployment.kubernetes.io/revision-history",
-        By("control-plane/controllers/src/deployment/revision.rs"),
-    ),
-    (
-        "endpoints.kubernetes.io/last-change-trigger-time",
-        By("control-plane/controllers/src/services/trigger_time.rs"),
-    ),
-    (
-        "endpoints.kubernetes.io/managed-by",
-        By("control-plane/controllers/src/services/endpoints.rs"),
-    ),
-    (
-        "endpoints.kubernetes.io/over-capacity",
-        By("control-plane/controllers/src/services/endpoints.rs"),
-    ),
-    (
-        "endpointslice.kubernetes.io/managed-by",
-        By("control-plane/controllers/src/services/slices.rs"),
-    ),
-    (
-        "endpointslice.kubernetes.io/skip-mirror",
-        By("control-plane/src/endpoints.rs"),
-    ),
-    (
-        "external-provisioner.volume.kubernetes.io/finalizer",
-        By("control-plane/controllers/src/volumes/provision.rs"),
-    ),
+    ("csi.volume.kubernetes.io/nodeid", By("node/volumes/src/csi/csi_node.rs")),
+    ("deployment.kubernetes.io/desired-replicas", By("control-plane/controllers/src/deployment/revision.rs")),
+    ("deployment.kubernetes.io/max-replicas", By("control-plane/controllers/src/deployment/revision.rs")),
+    ("deployment.kubernetes.io/revision", By("control-plane/controllers/src/deployment/revision.rs")),
+    ("deployment.kubernetes.io/revision-history", By("control-plane/controllers/src/deployment/revision.rs")),
+    ("endpoints.kubernetes.io/last-change-trigger-time", By("control-plane/controllers/src/services/trigger_time.rs")),
+    ("endpoints.kubernetes.io/managed-by", By("control-plane/controllers/src/services/endpoints.rs")),
+    ("endpoints.kubernetes.io/over-capacity", By("control-plane/controllers/src/services/endpoints.rs")),
+    ("endpointslice.kubernetes.io/managed-by", By("control-plane/controllers/src/services/slices.rs")),
+    ("endpointslice.kubernetes.io/skip-mirror", By("control-plane/src/endpoints.rs")),
+    ("external-provisioner.volume.kubernetes.io/finalizer", By("control-plane/controllers/src/volumes/provision.rs")),
     ("failure-domain.beta.kubernetes.io/region", User),
     ("failure-domain.beta.kubernetes.io/zone", User),
     ("helm.sh/resource-policy", WithObject),
@@ -184,15 +103,9 @@ const MARKS: &[(&str, End)] = &[
     ("ipaddress.kubernetes.io/managed-by", WithObject),
     // On bookmarks, which are no stored objects.
     ("k8s.io/initial-events-end", NoMark),
-    (
-        "kube-aggregator.kubernetes.io/automanaged",
-        By("control-plane/api-server/src/aggregator/registration.rs"),
-    ),
+    ("kube-aggregator.kubernetes.io/automanaged", By("control-plane/api-server/src/aggregator/registration.rs")),
     // kubectl's; server-side apply keeps it true.
-    (
-        "kubectl.kubernetes.io/last-applied-configuration",
-        By("control-plane/machinery/src/apply.rs"),
-    ),
+    ("kubectl.kubernetes.io/last-applied-configuration", By("control-plane/machinery/src/apply.rs")),
     ("kubernetes.io/arch", By("node/src/node/registration.rs")),
     ("kubernetes.io/basic-auth", NoMark),
     ("kubernetes.io/bootstrapping", WithObject),
@@ -202,17 +115,11 @@ const MARKS: &[(&str, End)] = &[
     ("kubernetes.io/config.seen", WithObject),
     ("kubernetes.io/config.source", WithObject),
     ("kubernetes.io/csi", NoMark),
-    (
-        "kubernetes.io/description",
-        By("control-plane/controllers/src/root_ca.rs"),
-    ),
+    ("kubernetes.io/description", By("control-plane/controllers/src/root_ca.rs")),
     ("kubernetes.io/dockercfg", NoMark),
     ("kubernetes.io/dockerconfigjson", NoMark),
     ("kubernetes.io/enforce-mountable-secrets", User),
-    (
-        "kubernetes.io/hostname",
-        By("node/src/node/registration.rs"),
-    ),
+    ("kubernetes.io/hostname", By("node/src/node/registration.rs")),
     ("kubernetes.io/ingress.class", User),
     ("kubernetes.io/job-controller", NoMark),
     ("kubernetes.io/kube-apiserver-client", NoMark),
@@ -220,14 +127,8 @@ const MARKS: &[(&str, End)] = &[
     ("kubernetes.io/kube-apiserver-serving", NoMark),
     ("kubernetes.io/kubelet-serving", NoMark),
     // Taken off by whoever wants the token to work again, else gone with its Secret.
-    (
-        "kubernetes.io/legacy-token-invalid-since",
-        By("control-plane/controllers/src/service_account/unused_tokens.rs"),
-    ),
-    (
-        "kubernetes.io/legacy-token-last-used",
-        By("control-plane/auth/src/tokens/legacy.rs"),
-    ),
+    ("kubernetes.io/legacy-token-invalid-since", By("control-plane/controllers/src/service_account/unused_tokens.rs")),
+    ("kubernetes.io/legacy-token-last-used", By("control-plane/auth/src/tokens/legacy.rs")),
     ("kubernetes.io/legacy-unknown", NoMark),
     ("kubernetes.io/limit-ranger", WithObject),
     ("kubernetes.io/local-volume", NoMark),
@@ -237,18 +138,9 @@ const MARKS: &[(&str, End)] = &[
     ("kubernetes.io/no-provisioner", NoMark),
     ("kubernetes.io/os", By("node/src/node/registration.rs")),
     // Of volumes that come from other clusters.
-    (
-        "kubernetes.io/pv-controller",
-        By("control-plane/controllers/src/volumes/binder/volume.rs"),
-    ),
-    (
-        "kubernetes.io/pv-protection",
-        By("control-plane/controllers/src/volumes/protection/volumes.rs"),
-    ),
-    (
-        "kubernetes.io/pvc-protection",
-        By("control-plane/controllers/src/volumes/protection/claims.rs"),
-    ),
+    ("kubernetes.io/pv-controller", By("control-plane/controllers/src/volumes/binder/volume.rs")),
+    ("kubernetes.io/pv-protection", By("control-plane/controllers/src/volumes/protection/volumes.rs")),
+    ("kubernetes.io/pvc-protection", By("control-plane/controllers/src/volumes/protection/claims.rs")),
     ("kubernetes.io/role", User),
     ("kubernetes.io/service-account-token", NoMark),
     ("kubernetes.io/service-account.name", User),
@@ -256,73 +148,34 @@ const MARKS: &[(&str, End)] = &[
     ("kubernetes.io/service-name", WithObject),
     ("kubernetes.io/ssh-auth", NoMark),
     ("kubernetes.io/tls", NoMark),
-    (
-        "kubernetes.io/vac-protection",
-        By("control-plane/controllers/src/volumes/protection/attributes_classes.rs"),
-    ),
+    ("kubernetes.io/vac-protection", By("control-plane/controllers/src/volumes/protection/attributes_classes.rs")),
     ("local.xebec.io/class-keep-deleted", WithObject),
     ("local.xebec.io/keep-deleted", User),
     ("local.xebec.io/kept-volumes", By(VOLUME_REPORT)),
     ("local.xebec.io/room", By(VOLUME_REPORT)),
     ("local.xebec.io/unused-volumes", By(VOLUME_REPORT)),
     ("local.xebec.io/used-volumes", By(VOLUME_REPORT)),
-    (
-        "networking.k8s.io/service-cidr-finalizer",
-        By("control-plane/controllers/src/service_cidr.rs"),
-    ),
+    ("networking.k8s.io/service-cidr-finalizer", By("control-plane/controllers/src/service_cidr.rs")),
     ("meta.helm.sh/release-name", User),
     ("meta.helm.sh/release-namespace", User),
-    (
-        "node-role.kubernetes.io/control-plane",
-        By("control-plane/src/own_node.rs"),
-    ),
+    ("node-role.kubernetes.io/control-plane", By("control-plane/src/own_node.rs")),
     ("node-restriction.kubernetes.io/xebec-master", User),
     ("node-role.kubernetes.io/master", User),
-    (
-        "node.alpha.kubernetes.io/ttl",
-        By("control-plane/controllers/src/ttl.rs"),
-    ),
+    ("node.alpha.kubernetes.io/ttl", By("control-plane/controllers/src/ttl.rs")),
     // A cloud controller manager removes it.
     ("node.cloudprovider.kubernetes.io/uninitialized", User),
-    (
-        "node.kubernetes.io/disk-pressure",
-        By("control-plane/controllers/src/node_lifecycle/taints.rs"),
-    ),
-    (
-        "node.kubernetes.io/exclude-from-external-load-balancers",
-        User,
-    ),
+    ("node.kubernetes.io/disk-pressure", By("control-plane/controllers/src/node_lifecycle/taints.rs")),
+    ("node.kubernetes.io/exclude-from-external-load-balancers", User),
     ("node.kubernetes.io/exclude-disruption", User),
     ("node.kubernetes.io/instance-type", User),
-    (
-        "node.kubernetes.io/memory-pressure",
-        By("control-plane/controllers/src/node_lifecycle/taints.rs"),
-    ),
-    (
-        "node.kubernetes.io/network-unavailable",
-        By("control-plane/controllers/src/node_lifecycle/taints.rs"),
-    ),
-    (
-        "node.kubernetes.io/not-ready",
-        By("control-plane/controllers/src/node_lifecycle/taints.rs"),
-    ),
+    ("node.kubernetes.io/memory-pressure", By("control-plane/controllers/src/node_lifecycle/taints.rs")),
+    ("node.kubernetes.io/network-unavailable", By("control-plane/controllers/src/node_lifecycle/taints.rs")),
+    ("node.kubernetes.io/not-ready", By("control-plane/controllers/src/node_lifecycle/taints.rs")),
     ("node.kubernetes.io/out-of-service", User),
-    (
-        "node.kubernetes.io/pid-pressure",
-        By("control-plane/controllers/src/node_lifecycle/taints.rs"),
-    ),
-    (
-        "node.kubernetes.io/unreachable",
-        By("control-plane/controllers/src/node_lifecycle/taints.rs"),
-    ),
-    (
-        "node.kubernetes.io/unschedulable",
-        By("control-plane/controllers/src/node_lifecycle/taints.rs"),
-    ),
-    (
-        "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match",
-        User,
-    ),
+    ("node.kubernetes.io/pid-pressure", By("control-plane/controllers/src/node_lifecycle/taints.rs")),
+    ("node.kubernetes.io/unreachable", By("control-plane/controllers/src/node_lifecycle/taints.rs")),
+    ("node.kubernetes.io/unschedulable", By("control-plane/controllers/src/node_lifecycle/taints.rs")),
+    ("pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match", User),
     ("pod-security.kubernetes.io/audit-violations", NoMark),
     ("pod-security.kubernetes.io/enforce-policy", NoMark),
     ("pod-security.kubernetes.io/exempt", NoMark),
@@ -341,29 +194,14 @@ const MARKS: &[(&str, End)] = &[
     ("resource.kubernetes.io/admin-access", User),
     (
         "resource.kubernetes.io/delete-protection",
-        ByConstant(
-            "control-plane/controllers/src/devices/release.rs",
-            "FINALIZER",
-        ),
+        ByConstant("control-plane/controllers/src/devices/release.rs", "FINALIZER"),
     ),
     ("resource.kubernetes.io/extended-resource-claim", WithObject),
     ("resource.kubernetes.io/pod-claim-name", WithObject),
-    (
-        "runtime.xebec.io/crun",
-        ByConstant("node/src/runtime_class.rs", "PREFIX"),
-    ),
-    (
-        "runtime.xebec.io/kata",
-        ByConstant("node/src/runtime_class.rs", "PREFIX"),
-    ),
-    (
-        "runtime.xebec.io/nvidia",
-        ByConstant("node/src/runtime_class.rs", "PREFIX"),
-    ),
-    (
-        "runtime.xebec.io/runsc",
-        ByConstant("node/src/runtime_class.rs", "PREFIX"),
-    ),
+    ("runtime.xebec.io/crun", ByConstant("node/src/runtime_class.rs", "PREFIX")),
+    ("runtime.xebec.io/kata", ByConstant("node/src/runtime_class.rs", "PREFIX")),
+    ("runtime.xebec.io/nvidia", ByConstant("node/src/runtime_class.rs", "PREFIX")),
+    ("runtime.xebec.io/runsc", ByConstant("node/src/runtime_class.rs", "PREFIX")),
     ("scheduler.alpha.kubernetes.io/critical-pod", User),
     ("scheduler.alpha.kubernetes.io/defaultTolerations", User),
     ("scheduler.alpha.kubernetes.io/node-selector", User),
@@ -374,34 +212,19 @@ const MARKS: &[(&str, End)] = &[
     ("seccomp.security.alpha.kubernetes.io/pod", User),
     ("security.alpha.kubernetes.io/sysctls", User),
     ("security.alpha.kubernetes.io/unsafe-sysctls", User),
-    (
-        "service.beta.kubernetes.io/load-balancer-source-ranges",
-        User,
-    ),
+    ("service.beta.kubernetes.io/load-balancer-source-ranges", User),
     // Of a Service, copied to what is made for it.
-    (
-        "service.kubernetes.io/headless",
-        By("control-plane/controllers/src/services.rs"),
-    ),
-    (
-        "service.kubernetes.io/load-balancer-cleanup",
-        By("control-plane/controllers/src/load_balancer.rs"),
-    ),
+    ("service.kubernetes.io/headless", By("control-plane/controllers/src/services.rs")),
+    ("service.kubernetes.io/load-balancer-cleanup", By("control-plane/controllers/src/load_balancer.rs")),
     ("service.kubernetes.io/service-proxy-name", User),
     ("service.kubernetes.io/topology-aware-hints", User),
     ("service.kubernetes.io/topology-mode", User),
-    (
-        "statefulset.kubernetes.io/pod-name",
-        By("control-plane/controllers/src/stateful_set/identity.rs"),
-    ),
+    ("statefulset.kubernetes.io/pod-name", By("control-plane/controllers/src/stateful_set/identity.rs")),
     ("storageclass.beta.kubernetes.io/is-default-class", User),
     ("storageclass.kubernetes.io/is-default-class", User),
     ("topology.kubernetes.io/region", User),
     ("topology.kubernetes.io/zone", User),
-    (
-        "validation.policy.admission.k8s.io/validation_failure",
-        NoMark,
-    ),
+    ("validation.policy.admission.k8s.io/validation_failure", NoMark),
     ("volume.alpha.kubernetes.io/pre-resize-capacity", WithObject),
     ("volume.beta.kubernetes.io/mount-options", User),
     ("volume.beta.kubernetes.io/storage-class", User),
@@ -409,28 +232,13 @@ const MARKS: &[(&str, End)] = &[
     // A provisioner that cannot make the volume there takes it off.
     ("volume.kubernetes.io/selected-node", WithObject),
     ("volume.kubernetes.io/storage-provisioner", WithObject),
-    (
-        "volumes.kubernetes.io/controller-managed-attach-detach",
-        WithObject,
-    ),
-    (
-        "xebec.io/LoadBalancer",
-        By("control-plane/controllers/src/load_balancer/status.rs"),
-    ),
+    ("volumes.kubernetes.io/controller-managed-attach-detach", WithObject),
+    ("xebec.io/LoadBalancer", By("control-plane/controllers/src/load_balancer/status.rs")),
     ("xebec.io/helm-release", By(HELM)),
     ("xebec.io/helm-uninstall", By(HELM)),
-    (
-        "xebec.io/network-addresses",
-        By("node/network/src/routes/publish.rs"),
-    ),
-    (
-        "xebec.io/network-backend",
-        By("node/network/src/routes/publish.rs"),
-    ),
-    (
-        "xebec.io/network-probes",
-        By("node/network/src/routes/publish.rs"),
-    ),
+    ("xebec.io/network-addresses", By("node/network/src/routes/publish.rs")),
+    ("xebec.io/network-backend", By("node/network/src/routes/publish.rs")),
+    ("xebec.io/network-probes", By("node/network/src/routes/publish.rs")),
     ("xebec.io/addon", By("control-plane/addons/src/objects.rs")),
     ("xebec.io/addon-created", WithObject),
     ("xebec.io/config.file", NoMark),
@@ -441,29 +249,14 @@ const MARKS: &[(&str, End)] = &[
     ("xebec.io/servicelb", NoMark),
     ("xebec.io/simulated", User),
     ("xebec.io/simulated-phase", User),
-    (
-        "xebec.io/Announced",
-        By("control-plane/controllers/src/load_balancer/status.rs"),
-    ),
-    (
-        "xebec.io/PortUnavailable",
-        By("control-plane/controllers/src/load_balancer/status.rs"),
-    ),
-    (
-        "xebec.io/announced-addresses",
-        By("node/network/src/routes/publish.rs"),
-    ),
-    (
-        "xebec.io/load-balancer-addresses",
-        By("node/network/src/routes/publish.rs"),
-    ),
+    ("xebec.io/Announced", By("control-plane/controllers/src/load_balancer/status.rs")),
+    ("xebec.io/PortUnavailable", By("control-plane/controllers/src/load_balancer/status.rs")),
+    ("xebec.io/announced-addresses", By("node/network/src/routes/publish.rs")),
+    ("xebec.io/load-balancer-addresses", By("node/network/src/routes/publish.rs")),
     ("xebec.io/load-balancer-all-addresses", User),
     ("svccontroller.k3s.cattle.io/enablelb", User),
     ("svccontroller.k3s.cattle.io/lbpool", User),
-    (
-        "xebec.io/wireguard-public-key",
-        By("node/network/src/routes/publish.rs"),
-    ),
+    ("xebec.io/wireguard-public-key", By("node/network/src/routes/publish.rs")),
 ];
 
 /// Returns the path and text of each of the product's source files, without their tests.
@@ -492,9 +285,7 @@ fn product() -> Vec<(String, String)> {
 }
 
 fn is_test(path: &str) -> bool {
-    ["/tests", "tests.rs", "testing", "/examples/"]
-        .iter()
-        .any(|part| path.contains(part))
+    ["/tests", "tests.rs", "testing", "/examples/"].iter().any(|part| path.contains(part))
 }
 
 /// Returns the quoted `DOMAIN/NAME` strings in `text` that are not versions of an API group.
@@ -505,8 +296,7 @@ fn marks(text: &str) -> impl Iterator<Item = &str> {
         };
         let in_domain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-.".contains(&b);
         let in_name = |b: u8| b.is_ascii_alphanumeric() || b"-._".contains(&b);
-        let is_version =
-            name.starts_with('v') && name[1..].starts_with(|c: char| c.is_ascii_digit());
+        let is_version = name.starts_with('v') && name[1..].starts_with(|c: char| c.is_ascii_digit());
         domain.contains('.')
             && domain.bytes().all(in_domain)
             && domain.bytes().any(|b| b.is_ascii_lowercase())
@@ -537,11 +327,7 @@ fn every_finalizer_label_annotation_and_taint_declares_what_updates_or_removes_i
         .difference(&known)
         .map(|name| format!("{name}: who takes it off or keeps it true? Say so in MARKS"))
         .collect();
-    findings.extend(
-        known
-            .difference(&found)
-            .map(|name| format!("{name}: is nowhere any more")),
-    );
+    findings.extend(known.difference(&found).map(|name| format!("{name}: is nowhere any more")));
     let plain = PLAIN_FINALIZERS.map(|(name, file)| (name, By(file)));
     for (name, end) in MARKS.iter().chain(&plain) {
         let (file, spelled) = match *end {
@@ -549,10 +335,7 @@ fn every_finalizer_label_annotation_and_taint_declares_what_updates_or_removes_i
             ByConstant(file, constant) => (file, constant.to_owned()),
             WithObject | User | NoMark => continue,
         };
-        let text = files
-            .iter()
-            .find(|(path, _)| path == file)
-            .map(|(_, text)| text);
+        let text = files.iter().find(|(path, _)| path == file).map(|(_, text)| text);
         if !text.is_some_and(|text| text.contains(&spelled)) {
             findings.push(format!("{name}: {file} does not know it"));
         }
@@ -563,17 +346,12 @@ fn every_finalizer_label_annotation_and_taint_declares_what_updates_or_removes_i
 /// Checks that each finalizer is removed by a controller that examines all objects at every start, since finalizers block deletion.
 #[test]
 fn every_known_finalizer_has_a_controller_that_removes_it() {
-    let finalizers = MARKS.iter().filter(|(name, _)| {
-        ["-protection", "-finalizer", "job-tracking"]
-            .iter()
-            .any(|end| name.ends_with(end))
-    });
+    let finalizers = MARKS
+        .iter()
+        .filter(|(name, _)| ["-protection", "-finalizer", "job-tracking"].iter().any(|end| name.ends_with(end)));
     let mut count = 0;
     for (name, end) in finalizers {
-        assert!(
-            matches!(end, By(file) | ByConstant(file, _) if file.starts_with(CONTROLLERS)),
-            "{name}: {end:?}"
-        );
+        assert!(matches!(end, By(file) | ByConstant(file, _) if file.starts_with(CONTROLLERS)), "{name}: {end:?}");
         count += 1;
     }
     assert_eq!(count, 6);
@@ -585,9 +363,7 @@ fn every_source_file_that_writes_status_conditions_is_listed_in_the_conditions_t
     for (path, text) in product() {
         let row = CONDITIONS.iter().find(|(file, ..)| *file == path);
         match (writes_conditions(&text), row) {
-            (true, None) => findings.push(format!(
-                "{path}: who changes its conditions again? Say so in CONDITIONS"
-            )),
+            (true, None) => findings.push(format!("{path}: who changes its conditions again? Say so in CONDITIONS")),
             (false, Some(_)) => findings.push(format!("{path}: writes no conditions any more")),
             (_, Some((_, types, _))) => {
                 let missing = types.iter().filter(|t| !text.contains(&format!("\"{t}\"")));

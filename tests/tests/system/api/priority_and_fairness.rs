@@ -14,16 +14,12 @@ use crate::raw_client::{Client, NOBODY};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_flow_schema_takes_effect_and_is_dangling_only_while_its_priority_level_is_missing()
--> Result<()> {
+async fn new_flow_schema_takes_effect_and_is_dangling_only_while_its_priority_level_is_missing() -> Result<()> {
     let cluster = Cluster::control_plane_and(&["--max-requests-inflight=50"])?;
     let (kubectl, client) = (cluster.kubectl()?, Client::of(&cluster).await?);
     let create = |kind: &str, spec| {
         let object = json!({"apiVersion": "flowcontrol.apiserver.k8s.io/v1", "kind": kind, "metadata": {"name": "own"}, "spec": spec});
-        kubectl.run_with(
-            "create -f - -o jsonpath={.metadata.uid}",
-            &object.to_string(),
-        )
+        kubectl.run_with("create -f - -o jsonpath={.metadata.uid}", &object.to_string())
     };
     let schema = create(
         "FlowSchema",
@@ -34,15 +30,9 @@ async fn new_flow_schema_takes_effect_and_is_dangling_only_while_its_priority_le
     )?;
     kubectl.run("wait flowschema own --for=condition=Dangling=True --timeout=90s")?;
     let limited = json!({"nominalConcurrencyShares": 5, "limitResponse": {"type": "Reject"}});
-    let level = create(
-        "PriorityLevelConfiguration",
-        json!({"type": "Limited", "limited": limited}),
-    )?;
+    let level = create("PriorityLevelConfiguration", json!({"type": "Limited", "limited": limited}))?;
     kubectl.run("wait flowschema own --for=condition=Dangling=False --timeout=90s")?;
-    for (path, code) in [
-        ("/version", 200),
-        ("/debug/api_priority_and_fairness/dump_queues", 403),
-    ] {
+    for (path, code) in [("/version", 200), ("/debug/api_priority_and_fairness/dump_queues", 403)] {
         eventually_async("the response names both", WAIT_TIMEOUT, || async {
             let request = Client::request(Method::GET, path, &NOBODY, "")?;
             let response = client.http1().await?.send_request(request).await?;
@@ -67,9 +57,7 @@ async fn new_flow_schema_takes_effect_and_is_dangling_only_while_its_priority_le
         ("dump_queues", "\nleader-election,15,0,"),
         ("dump_requests?includeRequestDetails=1", ",get,/debug/"),
     ] {
-        let text = kubectl.run(&format!(
-            "get --raw /debug/api_priority_and_fairness/{table}"
-        ))?;
+        let text = kubectl.run(&format!("get --raw /debug/api_priority_and_fairness/{table}"))?;
         contains(&text.replace(' ', ""), row)?;
     }
     Ok(())
@@ -84,12 +72,9 @@ fn default_flow_control_objects_are_restored_unless_an_administrator_owns_them()
     })?;
     for (name, auto_update) in [("global-default", "true"), ("service-accounts", "false")] {
         let annotations = json!({"apf.kubernetes.io/autoupdate-spec": auto_update});
-        let patch =
-            json!({"metadata": {"annotations": annotations}, "spec": {"matchingPrecedence": 77}});
-        kubectl.run_with(
-            &format!("patch flowschema {name} --type=merge --patch-file=/dev/stdin"),
-            &patch.to_string(),
-        )?;
+        let patch = json!({"metadata": {"annotations": annotations}, "spec": {"matchingPrecedence": 77}});
+        kubectl
+            .run_with(&format!("patch flowschema {name} --type=merge --patch-file=/dev/stdin"), &patch.to_string())?;
     }
     kubectl.run("delete flowschema probes --wait=false")?;
     cluster.kill()?;

@@ -6,8 +6,7 @@ use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt;
 use k8s_pb::api::apps::v1::{Deployment, DeploymentSpec};
 use k8s_pb::api::core::v1::{
-    Container, ContainerPort, Pod, PodList, PodSpec, PodTemplateSpec, Service, ServicePort,
-    ServiceSpec,
+    Container, ContainerPort, Pod, PodList, PodSpec, PodTemplateSpec, Service, ServicePort, ServiceSpec,
 };
 use k8s_pb::apimachinery::pkg::api::resource::Quantity;
 use k8s_pb::apimachinery::pkg::apis::meta::v1::{
@@ -30,10 +29,7 @@ struct ProtobufClient(Client);
 /// Encodes an object in Kubernetes' protobuf envelope.
 fn wrap<T: Message>(api_version: &str, kind: &str, object: &T) -> Vec<u8> {
     let envelope = Unknown {
-        type_meta: Some(TypeMeta {
-            api_version: Some(api_version.into()),
-            kind: Some(kind.into()),
-        }),
+        type_meta: Some(TypeMeta { api_version: Some(api_version.into()), kind: Some(kind.into()) }),
         raw: Some(object.encode_to_vec()),
         ..Unknown::default()
     };
@@ -50,32 +46,16 @@ fn unwrap<T: Message + Default>(bytes: &[u8]) -> Result<(String, T)> {
 }
 
 impl ProtobufClient {
-    async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        body: Vec<u8>,
-    ) -> Result<http::Response<Body>> {
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header("accept", MEDIA_TYPE)
-            .header("content-type", MEDIA_TYPE);
+    async fn send(&self, method: Method, path: &str, body: Vec<u8>) -> Result<http::Response<Body>> {
+        let request =
+            Request::builder().method(method).uri(path).header("accept", MEDIA_TYPE).header("content-type", MEDIA_TYPE);
         Ok(self.0.send(request.body(body.into())?).await?)
     }
 
-    async fn call<T: Message + Default>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Vec<u8>,
-    ) -> Result<(StatusCode, T)> {
+    async fn call<T: Message + Default>(&self, method: Method, path: &str, body: Vec<u8>) -> Result<(StatusCode, T)> {
         let response = self.send(method, path, body).await?;
         let code = response.status();
-        ensure!(
-            response.headers()["content-type"] == MEDIA_TYPE,
-            "{response:?}"
-        );
+        ensure!(response.headers()["content-type"] == MEDIA_TYPE, "{response:?}");
         let body = response.into_body().collect().await?.to_bytes();
         Ok((code, unwrap(&body)?.1))
     }
@@ -106,23 +86,15 @@ fn deployment() -> Deployment {
     let container = Container {
         name: Some("web".into()),
         image: Some("web:1".into()),
-        ports: vec![ContainerPort {
-            container_port: Some(80),
-            ..ContainerPort::default()
-        }],
+        ports: vec![ContainerPort { container_port: Some(80), ..ContainerPort::default() }],
         ..Container::default()
     };
     let template = PodTemplateSpec {
         metadata: metadata("web"),
-        spec: Some(PodSpec {
-            containers: vec![container],
-            ..PodSpec::default()
-        }),
+        spec: Some(PodSpec { containers: vec![container], ..PodSpec::default() }),
     };
-    let selector = LabelSelector {
-        match_labels: [("app".to_owned(), "web".to_owned())].into(),
-        ..LabelSelector::default()
-    };
+    let selector =
+        LabelSelector { match_labels: [("app".to_owned(), "web".to_owned())].into(), ..LabelSelector::default() };
     Deployment {
         metadata: metadata("web"),
         spec: Some(DeploymentSpec {
@@ -139,51 +111,27 @@ fn deployment() -> Deployment {
 async fn a_client_that_sends_and_accepts_only_protobuf_can_use_the_api() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let client = ProtobufClient(cluster.client().await?);
-    let mut watch = client
-        .send(
-            Method::GET,
-            "/api/v1/namespaces/default/pods?watch=1",
-            Vec::new(),
-        )
-        .await?
-        .into_body();
+    let mut watch = client.send(Method::GET, "/api/v1/namespaces/default/pods?watch=1", Vec::new()).await?.into_body();
 
     let created = client.create(DEPLOYMENTS, &deployment()).await?;
     let spec = created.spec().context("a spec")?;
     ensure!(spec.revision_history_limit == Some(10), "{spec:?}");
-    let strategy = spec
-        .strategy
-        .as_ref()
-        .and_then(|s| s.rolling_update.as_ref());
+    let strategy = spec.strategy.as_ref().and_then(|s| s.rolling_update.as_ref());
     let surge = strategy.and_then(|s| s.max_surge.as_ref());
-    let quarter = IntOrString {
-        r#type: Some(1),
-        int_val: Some(0),
-        str_val: Some("25%".into()),
-    };
+    let quarter = IntOrString { r#type: Some(1), int_val: Some(0), str_val: Some("25%".into()) };
     ensure!(surge == Some(&quarter), "{strategy:?}");
 
     // Both pods come with the watch, as the controller makes them.
     both_pods_are_told(&mut watch).await?;
     let pods: PodList = client.get("/api/v1/namespaces/default/pods").await?;
     ensure!(pods.items.len() == 2, "{pods:?}");
-    let owner = pods.items[0]
-        .metadata()
-        .context("metadata")?
-        .owner_references
-        .first();
-    ensure!(
-        owner.is_some_and(|owner| owner.controller == Some(true)),
-        "{owner:?}"
-    );
+    let owner = pods.items[0].metadata().context("metadata")?.owner_references.first();
+    ensure!(owner.is_some_and(|owner| owner.controller == Some(true)), "{owner:?}");
 
     let service = Service {
         metadata: metadata("web"),
         spec: Some(ServiceSpec {
-            ports: vec![ServicePort {
-                port: Some(80),
-                ..ServicePort::default()
-            }],
+            ports: vec![ServicePort { port: Some(80), ..ServicePort::default() }],
             ..ServiceSpec::default()
         }),
         ..Service::default()
@@ -191,10 +139,7 @@ async fn a_client_that_sends_and_accepts_only_protobuf_can_use_the_api() -> Resu
     let created = client.create(SERVICES, &service).await?;
     let spec = created.spec.context("a spec")?;
     let target = spec.ports[0].target_port.as_ref();
-    ensure!(
-        target.is_some_and(|port| port.int_val == Some(80)),
-        "{target:?}"
-    );
+    ensure!(target.is_some_and(|port| port.int_val == Some(80)), "{target:?}");
 
     removal(&client).await?;
     rejections(&client).await
@@ -225,25 +170,14 @@ async fn both_pods_are_told(watch: &mut Body) -> Result<()> {
 
 async fn removal(client: &ProtobufClient) -> Result<()> {
     let path = format!("{DEPLOYMENTS}/web");
-    let options = DeleteOptions {
-        propagation_policy: Some("Foreground".into()),
-        ..DeleteOptions::default()
-    };
+    let options = DeleteOptions { propagation_policy: Some("Foreground".into()), ..DeleteOptions::default() };
     let body = wrap("apps/v1", "DeleteOptions", &options);
-    let (code, deleted) = client
-        .call::<Deployment>(Method::DELETE, &path, body)
-        .await?;
+    let (code, deleted) = client.call::<Deployment>(Method::DELETE, &path, body).await?;
     let finalizers = &deleted.metadata().context("metadata")?.finalizers;
-    ensure!(
-        code.is_success() && finalizers == &["foregroundDeletion"],
-        "{finalizers:?}"
-    );
+    ensure!(code.is_success() && finalizers == &["foregroundDeletion"], "{finalizers:?}");
     let services = client.0.send(
         Request::get(SERVICES)
-            .header(
-                "accept",
-                format!("{MEDIA_TYPE};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"),
-            )
+            .header("accept", format!("{MEDIA_TYPE};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"))
             .body(Body::empty())?,
     );
     let list = services.await?.into_body().collect().await?.to_bytes();
@@ -256,37 +190,20 @@ async fn removal(client: &ProtobufClient) -> Result<()> {
 
 async fn rejections(client: &ProtobufClient) -> Result<()> {
     let path = format!("{DEPLOYMENTS}/missing");
-    let (code, status) = client
-        .call::<Status>(Method::GET, &path, Vec::new())
-        .await?;
-    ensure!(
-        code == StatusCode::NOT_FOUND && status.code == Some(404),
-        "{status:?}"
-    );
+    let (code, status) = client.call::<Status>(Method::GET, &path, Vec::new()).await?;
+    ensure!(code == StatusCode::NOT_FOUND && status.code == Some(404), "{status:?}");
     ensure!(status.reason.as_deref() == Some("NotFound"), "{status:?}");
     let mut invalid = deployment();
-    let template = invalid
-        .spec
-        .as_mut()
-        .and_then(|spec| spec.template.as_mut());
-    let spec = template
-        .and_then(|template| template.spec.as_mut())
-        .context("a spec")?;
-    let cpu = Quantity {
-        string: Some("-1".into()),
-    };
+    let template = invalid.spec.as_mut().and_then(|spec| spec.template.as_mut());
+    let spec = template.and_then(|template| template.spec.as_mut()).context("a spec")?;
+    let cpu = Quantity { string: Some("-1".into()) };
     spec.containers[0].resources = Some(k8s_pb::api::core::v1::ResourceRequirements {
         limits: [("cpu".to_owned(), cpu)].into(),
         ..Default::default()
     });
     let body = wrap("apps/v1", "Deployment", &invalid);
-    let (code, status) = client
-        .call::<Status>(Method::POST, DEPLOYMENTS, body)
-        .await?;
+    let (code, status) = client.call::<Status>(Method::POST, DEPLOYMENTS, body).await?;
     let causes = status.details.context("details")?.causes;
-    ensure!(
-        code == StatusCode::UNPROCESSABLE_ENTITY && !causes.is_empty(),
-        "{causes:?}"
-    );
+    ensure!(code == StatusCode::UNPROCESSABLE_ENTITY && !causes.is_empty(), "{causes:?}");
     Ok(())
 }

@@ -32,22 +32,14 @@ fn calls_to_the_oidc_issuer_and_s3_both_honor_the_proxy_environment_variables() 
         let ((proxy_address, proxy), servers) = (listen()?, [listen()?, listen()?]);
         let [(issuer, _), (s3, _)] = &servers;
         let (directory, mut master) = (tempfile::tempdir()?, host.command("env"));
-        master
-            .arg("-i")
-            .arg(format!("{variable}=http://{proxy_address}"));
-        master.arg(format!(
-            "NO_PROXY={}",
-            no_proxy.replace("ISSUER", issuer).replace("S3", s3)
-        ));
+        master.arg("-i").arg(format!("{variable}=http://{proxy_address}"));
+        master.arg(format!("NO_PROXY={}", no_proxy.replace("ISSUER", issuer).replace("S3", s3)));
         master.args(std::env::var("XEBEC_PANIC_LOG").map(|file| format!("XEBEC_PANIC_LOG={file}")));
         let flags = format!(
             "server --disable-agent --oidc-issuer-url=https://{issuer} --oidc-client-id=a --etcd-s3 --etcd-s3-endpoint={s3} \
              --etcd-s3-bucket=b --etcd-s3-access-key=a --etcd-s3-secret-key=s --data-dir"
         );
-        master
-            .arg(binary()?)
-            .args(flags.split(' '))
-            .arg(directory.path());
+        master.arg(binary()?).args(flags.split(' ')).arg(directory.path());
         master.arg("--etcd-snapshot-schedule-cron=@every 2s");
         let _master = Process::start(&mut master, &directory.path().join("log"))?;
         let mut requests = String::new();
@@ -56,17 +48,10 @@ fn calls_to_the_oidc_issuer_and_s3_both_honor_the_proxy_environment_variables() 
                 while let Ok((stream, _)) = proxy.accept() {
                     BufReader::new(stream).read_line(&mut requests)?;
                 }
-                let proxied = requests
-                    .contains(&format!("CONNECT {address} "))
-                    .then_some("proxied");
-                proxied
-                    .or(server.accept().ok().map(|_| "direct"))
-                    .context("none yet")
+                let proxied = requests.contains(&format!("CONNECT {address} ")).then_some("proxied");
+                proxied.or(server.accept().ok().map(|_| "direct")).context("none yet")
             })?;
-            assert_eq!(
-                found, expected,
-                "{address} with {variable} and {no_proxy:?}"
-            );
+            assert_eq!(found, expected, "{address} with {variable} and {no_proxy:?}");
         }
     }
     Ok(())

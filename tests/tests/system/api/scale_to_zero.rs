@@ -100,21 +100,16 @@ fn an_autoscaler_scales_to_zero_and_back() -> Result<()> {
     let kubectl = cluster.kubectl()?;
     let network = Network::new()?;
     let host = network.host(2)?;
-    let [certificate, key, length, log] = ["adapter.crt", "adapter.key", "length", "adapter.log"]
-        .map(|name| cluster.data_dir().join(name));
+    let [certificate, key, length, log] =
+        ["adapter.crt", "adapter.key", "length", "adapter.log"].map(|name| cluster.data_dir().join(name));
     let pair = rcgen::generate_simple_self_signed(vec!["adapter.default.svc".into()])?;
     std::fs::write(&certificate, pair.cert.pem())?;
     std::fs::write(&key, pair.signing_key.serialize_pem())?;
     std::fs::write(&length, "0")?;
     let mut command = host.command("python3");
-    command
-        .args(["-c", ADAPTER])
-        .args([&certificate, &key, &length]);
+    command.args(["-c", ADAPTER]).args([&certificate, &key, &length]);
     let _adapter = Process::start(&mut command, &log)?;
-    kubectl.run_with(
-        "apply -f -",
-        &OBJECTS.replace("ADDRESS", &host.address.to_string()),
-    )?;
+    kubectl.run_with("apply -f -", &OBJECTS.replace("ADDRESS", &host.address.to_string()))?;
 
     shows(&kubectl, "0 1 True")?;
     std::fs::write(&length, "25")?;

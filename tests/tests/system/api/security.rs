@@ -42,21 +42,13 @@ fn found_below(directory: &Path, text: &str) -> Result<bool> {
 fn secrets_are_encrypted_on_the_disk_and_their_key_can_be_changed() -> Result<()> {
     let mut cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
-    kubectl.run(&format!(
-        "create secret generic s --from-literal=k={MARKER}"
-    ))?;
+    kubectl.run(&format!("create secret generic s --from-literal=k={MARKER}"))?;
     kubectl.run(&format!("create configmap c --from-literal=k={CONTROL}"))?;
     let encoded = STANDARD.encode(MARKER);
     let server = cluster.data_dir().join("server");
     ensure!(found_below(&server, CONTROL)?, "the search finds nothing");
-    ensure!(
-        !found_below(&server, MARKER)?,
-        "the secret is stored in plaintext"
-    );
-    ensure!(
-        !found_below(&server, &encoded)?,
-        "the secret is stored in plaintext"
-    );
+    ensure!(!found_below(&server, MARKER)?, "the secret is stored in plaintext");
+    ensure!(!found_below(&server, &encoded)?, "the secret is stored in plaintext");
 
     let status = xebec(&cluster, &["secrets-encrypt", "status"])?;
     contains(&status, "key1  Active")?;
@@ -74,8 +66,7 @@ fn secrets_are_encrypted_on_the_disk_and_their_key_can_be_changed() -> Result<()
 
 /// Checks that the directories and every key are accessible only to their owner.
 fn modes(server: &Path) -> Result<()> {
-    let mode =
-        |path: &Path| -> Result<u32> { Ok(std::fs::metadata(path)?.permissions().mode() & 0o777) };
+    let mode = |path: &Path| -> Result<u32> { Ok(std::fs::metadata(path)?.permissions().mode() & 0o777) };
     let mut folders = vec![server.to_owned()];
     let mut secret: Vec<PathBuf> = Vec::new();
     for folder in [server.to_owned(), server.join("tls")] {
@@ -91,13 +82,7 @@ fn modes(server: &Path) -> Result<()> {
     for folder in folders {
         ensure!(mode(&folder)? == 0o700, "{}", folder.display());
     }
-    for name in [
-        "encryption.key",
-        "audit.log",
-        "admin.kubeconfig",
-        "tls/ca.key",
-        "tls/sa.key",
-    ] {
+    for name in ["encryption.key", "audit.log", "admin.kubeconfig", "tls/ca.key", "tls/sa.key"] {
         ensure!(secret.contains(&server.join(name)), "{name} is not there");
     }
     for file in secret {
@@ -118,10 +103,7 @@ fn audit(kubectl: &tests::Kubectl, server: &Path) -> Result<()> {
         })
     };
     let created = event("create", "configmaps")?;
-    ensure!(
-        created["user"]["username"] == "kubernetes-admin",
-        "{created}"
-    );
+    ensure!(created["user"]["username"] == "kubernetes-admin", "{created}");
     ensure!(created["objectRef"]["name"] == "c", "{created}");
     ensure!(created["responseStatus"]["code"] == 201, "{created}");
     ensure!(created["sourceIPs"] == json!(["127.0.0.1"]), "{created}");
@@ -131,10 +113,7 @@ fn audit(kubectl: &tests::Kubectl, server: &Path) -> Result<()> {
     kubectl.run("get configmap c")?;
     let text = std::fs::read_to_string(server.join("audit.log"))?;
     ensure!(!text.contains("requestObject"), "bodies are recorded");
-    ensure!(
-        !text.contains("/configmaps/c\""),
-        "plain reads are recorded"
-    );
+    ensure!(!text.contains("/configmaps/c\""), "plain reads are recorded");
     Ok(())
 }
 
@@ -155,12 +134,7 @@ async fn client(cluster: &Cluster, user: Value) -> Result<Client> {
 }
 
 /// Sends one request, and returns the body, or the code and the message if it is rejected.
-async fn ask(
-    client: &Client,
-    method: &str,
-    path: &str,
-    body: Value,
-) -> Result<String, (u16, String)> {
+async fn ask(client: &Client, method: &str, path: &str, body: Value) -> Result<String, (u16, String)> {
     let kind = match method {
         "PATCH" => "application/merge-patch+json",
         _ => "application/json",
@@ -169,12 +143,8 @@ async fn ask(
         Value::Null => Vec::new(),
         body => body.to_string().into_bytes(),
     };
-    let request = http::Request::builder()
-        .method(method)
-        .uri(path)
-        .header("content-type", kind)
-        .body(body)
-        .expect("a request");
+    let request =
+        http::Request::builder().method(method).uri(path).header("content-type", kind).body(body).expect("a request");
     match client.request_text(request).await {
         Ok(text) => Ok(text),
         Err(kube::Error::Api(status)) => Err((status.code, status.message.clone())),
@@ -187,20 +157,10 @@ async fn ask(
 /// # Errors
 ///
 /// Fails unless the request is rejected with exactly the status `code` and the message `expect`.
-async fn refused(
-    client: &Client,
-    method: &str,
-    path: &str,
-    body: Value,
-    code: u16,
-    expect: &str,
-) -> Result<()> {
+async fn refused(client: &Client, method: &str, path: &str, body: Value, code: u16, expect: &str) -> Result<()> {
     let response = ask(client, method, path, body).await;
     let expect = Err((code, expect.to_owned()));
-    ensure!(
-        response == expect,
-        "{method} {path}: {response:?}, expected {expect:?}"
-    );
+    ensure!(response == expect, "{method} {path}: {response:?}, expected {expect:?}");
     Ok(())
 }
 
@@ -211,22 +171,13 @@ async fn allowed(client: &Client, method: &str, path: &str, body: Value) -> Resu
 }
 
 #[tokio::test]
-async fn anonymous_users_can_read_only_public_paths_and_the_signed_cluster_info_config_map()
--> Result<()> {
+async fn anonymous_users_can_read_only_public_paths_and_the_signed_cluster_info_config_map() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let stranger = client(&cluster, json!({})).await?;
     for path in ["/healthz", "/livez", "/readyz", "/version"] {
         allowed(&stranger, "GET", path, Value::Null).await?;
     }
-    for path in [
-        "/",
-        "/api",
-        "/apis",
-        "/metrics",
-        "/openapi/v2",
-        "/xebec/secrets-encryption",
-        "/openid/v1/jwks",
-    ] {
+    for path in ["/", "/api", "/apis", "/metrics", "/openapi/v2", "/xebec/secrets-encryption", "/openid/v1/jwks"] {
         let expect = format!("forbidden: User \"system:anonymous\" cannot get path \"{path}\"");
         refused(&stranger, "GET", path, Value::Null, 403, &expect).await?;
     }
@@ -248,14 +199,13 @@ async fn discovery(cluster: &Cluster, stranger: &Client, path: &str) -> Result<(
     let token = xebec(cluster, &["token", "create"])?;
     let (_, bootstrap) = token.trim().split_once("::").context("a token")?;
     let (id, secret) = bootstrap.split_once('.').context("a token")?;
-    let (kubeconfig, signature) =
-        eventually_async("cluster-info is signed", WAIT_TIMEOUT, || async {
-            let map = allowed(stranger, "GET", path, Value::Null).await?;
-            let text = |key: &str| map["data"][key].as_str().map(str::to_owned);
-            let signature = text(&format!("jws-kubeconfig-{id}")).context("not yet")?;
-            Ok((text("kubeconfig").context("a kubeconfig")?, signature))
-        })
-        .await?;
+    let (kubeconfig, signature) = eventually_async("cluster-info is signed", WAIT_TIMEOUT, || async {
+        let map = allowed(stranger, "GET", path, Value::Null).await?;
+        let text = |key: &str| map["data"][key].as_str().map(str::to_owned);
+        let signature = text(&format!("jws-kubeconfig-{id}")).context("not yet")?;
+        Ok((text("kubeconfig").context("a kubeconfig")?, signature))
+    })
+    .await?;
     let (header, tag) = signature.split_once("..").context("a detached signature")?;
     let decoded: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header)?)?;
     ensure!(decoded == json!({"alg": "HS256", "kid": id}), "{decoded}");
@@ -263,29 +213,19 @@ async fn discovery(cluster: &Cluster, stranger: &Client, path: &str) -> Result<(
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
     hmac::verify(&key, signed.as_bytes(), &URL_SAFE_NO_PAD.decode(tag)?)
         .map_err(|_| anyhow::anyhow!("the signature is not the token's"))?;
-    contains(
-        &kubeconfig,
-        &format!("server: https://127.0.0.1:{}", cluster.port()),
-    )?;
+    contains(&kubeconfig, &format!("server: https://127.0.0.1:{}", cluster.port()))?;
 
     let short = xebec(cluster, &["token", "create", "--ttl=1s"])?;
     let (_, bootstrap) = short.trim().split_once("::").context("a token")?;
     let short = client(cluster, json!({"token": bootstrap})).await?;
     let id = bootstrap.split('.').next().context("a token")?;
-    eventually_async(
-        "the expired token is deleted, and its signature",
-        WAIT_TIMEOUT,
-        || async {
-            let listed = xebec(cluster, &["token", "list"])?;
-            ensure!(!listed.contains(id), "{listed}");
-            let map = allowed(stranger, "GET", path, Value::Null).await?;
-            ensure!(
-                map["data"].get(format!("jws-kubeconfig-{id}")).is_none(),
-                "{map}"
-            );
-            Ok(())
-        },
-    )
+    eventually_async("the expired token is deleted, and its signature", WAIT_TIMEOUT, || async {
+        let listed = xebec(cluster, &["token", "list"])?;
+        ensure!(!listed.contains(id), "{listed}");
+        let map = allowed(stranger, "GET", path, Value::Null).await?;
+        ensure!(map["data"].get(format!("jws-kubeconfig-{id}")).is_none(), "{map}");
+        Ok(())
+    })
     .await?;
     refused(&short, "GET", "/version", Value::Null, 401, "Unauthorized").await
 }
@@ -294,12 +234,8 @@ async fn discovery(cluster: &Cluster, stranger: &Client, path: &str) -> Result<(
 fn request_for(node: &str, key: &KeyPair) -> Result<String> {
     let mut params = CertificateParams::default();
     params.distinguished_name.remove(DnType::CommonName);
-    params
-        .distinguished_name
-        .push(DnType::OrganizationName, "system:nodes");
-    params
-        .distinguished_name
-        .push(DnType::CommonName, format!("system:node:{node}"));
+    params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
+    params.distinguished_name.push(DnType::CommonName, format!("system:node:{node}"));
     Ok(params.serialize_request(key)?.pem()?)
 }
 
@@ -322,13 +258,12 @@ async fn node(cluster: &Cluster, admin: &Client, name: &str) -> Result<(Client, 
     let pem = request_for(name, &key)?;
     allowed(&joining, "POST", REQUESTS, signing_request(name, &pem)).await?;
     let path = format!("{REQUESTS}/{name}");
-    let certificate =
-        eventually_async("the node's certificate is signed", WAIT_TIMEOUT, || async {
-            let request = allowed(admin, "GET", &path, Value::Null).await?;
-            let certificate = request["status"]["certificate"].as_str();
-            Ok(certificate.context("not yet")?.to_owned())
-        })
-        .await?;
+    let certificate = eventually_async("the node's certificate is signed", WAIT_TIMEOUT, || async {
+        let request = allowed(admin, "GET", &path, Value::Null).await?;
+        let certificate = request["status"]["certificate"].as_str();
+        Ok(certificate.context("not yet")?.to_owned())
+    })
+    .await?;
     let user = json!({"client-certificate-data": certificate, "client-key-data": STANDARD.encode(key.serialize_pem())});
     Ok((client(cluster, user).await?, pem))
 }
@@ -375,11 +310,9 @@ async fn node_certificate_grants_access_only_to_that_nodes_own_objects() -> Resu
     let secret = format!("{space}/secrets/of-a");
     let expect = "secrets \"of-a\" is forbidden: User \"system:node:node-a\" cannot get resource \"secrets\" in API group \"\" \
                   in the namespace \"default\": no relationship found between node 'node-a' and this object";
-    eventually_async(
-        "the node has no way to the Secret",
-        WAIT_TIMEOUT,
-        || async { refused(&a, "GET", &secret, Value::Null, 403, expect).await },
-    )
+    eventually_async("the node has no way to the Secret", WAIT_TIMEOUT, || async {
+        refused(&a, "GET", &secret, Value::Null, 403, expect).await
+    })
     .await
 }
 
@@ -438,15 +371,7 @@ async fn others_names(b: &Client, request_of_a: &str) -> Result<()> {
         let expect = format!(
             "certificatesigningrequests.certificates.k8s.io \"{name}\" is forbidden: can only create a node CSR with CN=system:node:node-b"
         );
-        refused(
-            b,
-            "POST",
-            REQUESTS,
-            signing_request(name, pem),
-            403,
-            &expect,
-        )
-        .await?;
+        refused(b, "POST", REQUESTS, signing_request(name, pem), 403, &expect).await?;
     }
     Ok(())
 }
@@ -464,13 +389,7 @@ async fn volume_of(admin: &Client, space: &str, name: &str, node: &str) -> Resul
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
         "spec": {"resources": {"requests": size}, "accessModes": ["ReadWriteOnce"], "storageClassName": "none", "volumeName": name},
     });
-    allowed(
-        admin,
-        "POST",
-        &format!("{space}/persistentvolumeclaims"),
-        claim,
-    )
-    .await?;
+    allowed(admin, "POST", &format!("{space}/persistentvolumeclaims"), claim).await?;
     let attachment = json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "VolumeAttachment", "metadata": {"name": name},
         "spec": {"attacher": "nobody", "nodeName": node, "source": {"persistentVolumeName": name}},
@@ -506,18 +425,11 @@ async fn node_can_access_only_the_volumes_of_its_own_pods() -> Result<()> {
         volume_of(&admin, space, name, node).await?;
     }
     let claims = format!("{space}/persistentvolumeclaims");
-    let (nothing, grown) = (
-        Value::Null,
-        json!({"status": {"capacity": {"storage": "2Gi"}}}),
-    );
+    let (nothing, grown) = (Value::Null, json!({"status": {"capacity": {"storage": "2Gi"}}}));
     let own = [
         ("GET", format!("{claims}/of-a"), nothing.clone()),
         ("PATCH", format!("{claims}/of-a/status"), grown.clone()),
-        (
-            "GET",
-            "/api/v1/persistentvolumes/of-a".into(),
-            nothing.clone(),
-        ),
+        ("GET", "/api/v1/persistentvolumes/of-a".into(), nothing.clone()),
         ("GET", format!("{ATTACHMENTS}/of-a"), nothing.clone()),
         ("POST", CSI_NODES.into(), csi_node("node-a")),
         ("DELETE", format!("{CSI_NODES}/node-a"), nothing.clone()),

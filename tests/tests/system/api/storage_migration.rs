@@ -22,13 +22,8 @@ fn migrate(kubectl: &Kubectl, name: &str) -> Result<String> {
         "spec": {"resource": {"group": "example.com", "resource": "things"}}});
     kubectl.run_with("create -f -", &migration.to_string())?;
     eventually("the migration succeeds", TIMEOUT, || {
-        let status = kubectl.run(&format!(
-            "get storageversionmigration {name} -o jsonpath={{.status}}"
-        ))?;
-        ensure!(
-            status.contains("StorageVersionMigrationSucceeded"),
-            "{status}"
-        );
+        let status = kubectl.run(&format!("get storageversionmigration {name} -o jsonpath={{.status}}"))?;
+        ensure!(status.contains("StorageVersionMigrationSucceeded"), "{status}");
         Ok(())
     })?;
     versions(kubectl)
@@ -39,26 +34,21 @@ fn versions(kubectl: &Kubectl) -> Result<String> {
 }
 
 #[test]
-fn storage_version_migration_rewrites_each_object_once_and_trims_the_stored_versions() -> Result<()>
-{
+fn storage_version_migration_rewrites_each_object_once_and_trims_the_stored_versions() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
     let unknown = json!({"apiVersion": "storagemigration.k8s.io/v1", "kind": "StorageVersionMigration", "metadata": {"name": "unknown"},
         "spec": {"resource": {"group": "absent.example.com", "resource": "things"}}});
     kubectl.run_with("create -f -", &unknown.to_string())?;
-    eventually(
-        "a migration runs while it waits for its resource",
-        TIMEOUT,
-        || {
-            let status =
-                kubectl.run("get storageversionmigration unknown -o jsonpath={.status}")?;
-            ensure!(status.contains("MigrationRunning"), "{status}");
-            Ok(())
-        },
-    )?;
+    eventually("a migration runs while it waits for its resource", TIMEOUT, || {
+        let status = kubectl.run("get storageversionmigration unknown -o jsonpath={.status}")?;
+        ensure!(status.contains("MigrationRunning"), "{status}");
+        Ok(())
+    })?;
     apply_crd(&kubectl, "v1")?;
     for name in ["a", "b"] {
-        let thing = json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": name, "labels": {"a": "b"}}});
+        let thing =
+            json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": name, "labels": {"a": "b"}}});
         eventually("the kind is served", TIMEOUT, || {
             kubectl.run_with("apply --validate=false -f -", &thing.to_string())
         })?;
@@ -67,17 +57,10 @@ fn storage_version_migration_rewrites_each_object_once_and_trims_the_stored_vers
     apply_crd(&kubectl, "v2")?;
 
     let after = migrate(&kubectl, "first")?;
-    let rewritten = before
-        .split(' ')
-        .zip(after.split(' '))
-        .filter(|(old, new)| old != new);
+    let rewritten = before.split(' ').zip(after.split(' ')).filter(|(old, new)| old != new);
     ensure!(rewritten.count() == 2, "{before} became {after}");
-    let stored =
-        kubectl.run("get crd things.example.com -o jsonpath={.status.storedVersions[*]}")?;
+    let stored = kubectl.run("get crd things.example.com -o jsonpath={.status.storedVersions[*]}")?;
     ensure!(stored == "v2", "{stored}");
-    ensure!(
-        migrate(&kubectl, "second")? == after,
-        "objects were written again"
-    );
+    ensure!(migrate(&kubectl, "second")? == after, "objects were written again");
     Ok(())
 }

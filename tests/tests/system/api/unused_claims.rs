@@ -30,16 +30,11 @@ spec:
 fn bound_claim_has_the_unused_condition_true_only_while_no_pod_refers_to_it() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = cluster.kubectl()?;
-    let is_unused = |status: bool| {
-        kubectl.run(&format!(
-            "wait pvc/data --for=condition=Unused={status} --timeout=120s"
-        ))
-    };
+    let is_unused =
+        |status: bool| kubectl.run(&format!("wait pvc/data --for=condition=Unused={status} --timeout=120s"));
     kubectl.run_with("create -f -", STORAGE)?;
     is_unused(true)?;
-    eventually("the pod is created", Duration::from_secs(120), || {
-        kubectl.run_with("create -f -", POD)
-    })?;
+    eventually("the pod is created", Duration::from_secs(120), || kubectl.run_with("create -f -", POD))?;
     is_unused(false)?;
     kubectl.run("delete pod user")?;
     is_unused(true).map(drop)

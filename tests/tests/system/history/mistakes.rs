@@ -21,11 +21,7 @@ fn config_maps(kubectl: &Kubectl) -> Result<BTreeMap<String, [Value; 3]>> {
     let all = list["items"].as_array().context("no items")?.iter();
     let all = all.map(|object| {
         let metadata = &object["metadata"];
-        let fields = [
-            &metadata["uid"],
-            &object["data"],
-            &metadata["ownerReferences"][0]["name"],
-        ];
+        let fields = [&metadata["uid"], &object["data"], &metadata["ownerReferences"][0]["name"]];
         (metadata["name"].to_string(), fields.map(Value::clone))
     });
     Ok(all.collect())
@@ -35,13 +31,10 @@ fn create(kubectl: &Kubectl, name: &str, owner: Option<&str>) -> Result<()> {
     let mut metadata = json!({"name": name, "labels": {"drawn": "yes"}});
     if let Some(owner) = owner {
         let uid = &get(kubectl, &format!("-n shop configmap/{owner}"))?["metadata"]["uid"];
-        metadata["ownerReferences"] =
-            json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": owner, "uid": uid}]);
+        metadata["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": owner, "uid": uid}]);
     }
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"own": "0"}});
-    kubectl
-        .run_with("-n shop create --validate=false -f -", &object.to_string())
-        .map(drop)
+    kubectl.run_with("-n shop create --validate=false -f -", &object.to_string()).map(drop)
 }
 
 /// Randomly creates, changes or deletes one ConfigMap. Each ConfigMap is created with a dependent, which the garbage collector deletes
@@ -49,11 +42,7 @@ fn create(kubectl: &Kubectl, name: &str, owner: Option<&str>) -> Result<()> {
 fn draw_change(kubectl: &Kubectl, random: &mut StdRng) -> Result<()> {
     let name = ["a", "b", "c"][random.random_range(0..3)];
     let dependent = format!("{name}-dependent");
-    let exists = |name: &str| {
-        kubectl
-            .run(&format!("-n shop get configmap {name}"))
-            .is_ok()
-    };
+    let exists = |name: &str| kubectl.run(&format!("-n shop get configmap {name}")).is_ok();
     if !exists(name) {
         create(kubectl, name, None)?;
         return create(kubectl, &dependent, Some(name));
@@ -67,9 +56,7 @@ fn draw_change(kubectl: &Kubectl, random: &mut StdRng) -> Result<()> {
     }
     let name = if random.random() { name } else { &dependent };
     let patch = json!({"data": {"own": random.random_range(0..3).to_string()}});
-    kubectl
-        .run(&format!("-n shop patch configmap {name} -p {patch}"))
-        .map(drop)
+    kubectl.run(&format!("-n shop patch configmap {name} -p {patch}")).map(drop)
 }
 
 /// Returns one line for each StatefulSet, claim and pod in the namespace `shop`, for comparing states. A line has the object's name,
@@ -120,16 +107,13 @@ fn create_stateful_set(kubectl: &Kubectl, name: &str) -> Result<()> {
 /// Checks that random scale-downs and deletions of StatefulSets are undone with their claims, while an operator labels the remaining
 /// StatefulSets.
 #[test]
-fn undo_reverts_random_scale_downs_and_deletions_of_stateful_sets_and_restores_their_claims()
--> Result<()> {
+fn undo_reverts_random_scale_downs_and_deletions_of_stateful_sets_and_restores_their_claims() -> Result<()> {
     let seed = std::env::var("HISTORY_SEED").map_or(Ok(1), |text| text.parse())?;
     let mut random = StdRng::seed_from_u64(seed);
     let cluster = Cluster::control_plane()?;
     let (kubectl, names) = (&cluster.kubectl()?, ["a", "b"]);
     kubectl.run("create namespace shop")?;
-    names
-        .iter()
-        .try_for_each(|name| create_stateful_set(kubectl, name))?;
+    names.iter().try_for_each(|name| create_stateful_set(kubectl, name))?;
     let before = workloads(kubectl)?;
     for round in 0..3 {
         let (since, mut replicas, mut labelled) = (Timestamp::now(), [3, 3], Vec::new());
@@ -154,10 +138,7 @@ fn undo_reverts_random_scale_downs_and_deletions_of_stateful_sets_and_restores_t
         let said = xebec(kubectl, &undo).with_context(|| format!("round {round}"))?;
         until("all is as before", || {
             let after = workloads(kubectl)?;
-            ensure!(
-                after == before,
-                "round {round}: {said}\nfound {after:#?}\nexpected {before:#?}"
-            );
+            ensure!(after == before, "round {round}: {said}\nfound {after:#?}\nexpected {before:#?}");
             Ok(())
         })?;
         for set in labelled {
@@ -184,34 +165,22 @@ fn undo_reverts_random_changes_and_keeps_the_changes_of_other_users() -> Result<
         let undo = format!("undo --since={since} -n shop --yes");
         let said = xebec(kubectl, &undo).with_context(|| format!("round {round}"))?;
         let after = config_maps(kubectl)?;
-        ensure!(
-            after == before,
-            "round {round}: {said}\nfound {after:?}\nexpected {before:?}"
-        );
+        ensure!(after == before, "round {round}: {said}\nfound {after:?}\nexpected {before:?}");
         contains(&xebec(kubectl, &undo)?, "nothing to undo")?;
     }
 
     let since = Timestamp::now();
-    for (user, data) in [
-        (INTERN, r#"{"own":"1"}"#),
-        (OPERATOR, r#"{"other":"kept"}"#),
-        (INTERN, r#"{"own":"2"}"#),
-    ] {
-        kubectl.run(&format!(
-            r#"{user} -n shop patch configmap shared -p {{"data":{data}}}"#
-        ))?;
+    for (user, data) in [(INTERN, r#"{"own":"1"}"#), (OPERATOR, r#"{"other":"kept"}"#), (INTERN, r#"{"own":"2"}"#)] {
+        kubectl.run(&format!(r#"{user} -n shop patch configmap shared -p {{"data":{data}}}"#))?;
     }
     let undo = format!("undo --since={since} --user=intern --yes");
     contains(&xebec(kubectl, &undo)?, "2 changes are undone.")?;
     // What follows an undo may be a repair, which the same command must not revert.
-    kubectl.run(&format!(
-        "{INTERN} -n shop label configmap shared repaired=yes"
-    ))?;
+    kubectl.run(&format!("{INTERN} -n shop label configmap shared repaired=yes"))?;
     contains(&xebec(kubectl, &undo)?, "are left alone")?;
     let shared = get(kubectl, "-n shop configmap/shared")?;
     ensure!(
-        shared["data"] == json!({"own": "0", "other": "kept"})
-            && shared["metadata"]["labels"]["repaired"] == "yes",
+        shared["data"] == json!({"own": "0", "other": "kept"}) && shared["metadata"]["labels"]["repaired"] == "yes",
         "{shared}"
     );
     Ok(())
@@ -222,28 +191,17 @@ fn undo_does_not_guess_which_change_an_ambiguous_name_means() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let enforce = |level: &str| {
-        kubectl.run(&format!(
-            "label namespace shop pod-security.kubernetes.io/enforce={level} --overwrite"
-        ))
+        kubectl.run(&format!("label namespace shop pod-security.kubernetes.io/enforce={level} --overwrite"))
     };
     kubectl.run("create namespace shop")?;
-    until("the pod is created", || {
-        kubectl.run("-n shop run tools --image=none --privileged")
-    })?;
+    until("the pod is created", || kubectl.run("-n shop run tools --image=none --privileged"))?;
     enforce("baseline")?;
     kubectl.run("delete namespace shop")?;
 
     // The same command continues after the obstacle was removed, and afterwards means that repair.
-    fails(
-        kubectl,
-        "undo namespace/shop --yes",
-        "`xebec undo --change ",
-    )?;
+    fails(kubectl, "undo namespace/shop --yes", "`xebec undo --change ")?;
     enforce("privileged")?;
-    contains(
-        &xebec(kubectl, "undo namespace/shop --yes")?,
-        "continues an earlier undo",
-    )?;
+    contains(&xebec(kubectl, "undo namespace/shop --yes")?, "continues an earlier undo")?;
     kubectl.run("-n shop get pod tools")?;
     contains(&xebec(kubectl, "undo namespace/shop --dry-run")?, "revert")?;
 
@@ -256,10 +214,7 @@ fn undo_does_not_guess_which_change_an_ambiguous_name_means() -> Result<()> {
         let command = format!("xebec undo --change {}", change["id"]);
         fails(kubectl, "undo namespace/shop --yes", &command)?;
     }
-    ensure!(
-        changes(kubectl, "namespace/shop")? == known,
-        "something was written"
-    );
+    ensure!(changes(kubectl, "namespace/shop")? == known, "something was written");
     Ok(())
 }
 
@@ -289,15 +244,8 @@ fn undo_accepts_kubectl_type_names_and_makes_one_plan_for_several_objects() -> R
         fails(kubectl, command, message)?;
     }
     kubectl.run("delete deploy,ing web")?;
-    fails(
-        kubectl,
-        "undo deploy/web svc/web --yes",
-        "no update or deletion of svc/web",
-    )?;
-    contains(
-        &xebec(kubectl, "undo deploy,ing web --yes")?,
-        "2 changes are undone.",
-    )?;
+    fails(kubectl, "undo deploy/web svc/web --yes", "no update or deletion of svc/web")?;
+    contains(&xebec(kubectl, "undo deploy,ing web --yes")?, "2 changes are undone.")?;
     kubectl.run("get deploy,ing web").map(drop)
 }
 
@@ -312,21 +260,15 @@ fn undo_of_a_scale_down_restores_its_persistent_volume_claims() -> Result<()> {
         "selector": {"matchLabels": labels}, "volumeClaimTemplates": [claim],
         "template": {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "db", "image": "none"}]}}}});
     kubectl.run_with("create -f -", &set.to_string())?;
-    let uids = || {
-        kubectl.run("get pvc data-db-0 data-db-1 data-db-2 -o jsonpath={..metadata.uid}{..deletionTimestamp}")
-    };
+    let uids =
+        || kubectl.run("get pvc data-db-0 data-db-1 data-db-2 -o jsonpath={..metadata.uid}{..deletionTimestamp}");
     let before = until("the claims exist", uids)?;
     // One pod is slow to stop, so its claim still exists at the undo.
-    let finalize = |list: &str| {
-        kubectl.run(&format!(
-            r#"patch pod db-1 --type=merge -p {{"metadata":{{"finalizers":{list}}}}}"#
-        ))
-    };
+    let finalize =
+        |list: &str| kubectl.run(&format!(r#"patch pod db-1 --type=merge -p {{"metadata":{{"finalizers":{list}}}}}"#));
     until("the pod exists", || finalize(r#"["example.com/slow"]"#))?;
     kubectl.run("scale statefulset db --replicas=1")?;
-    until("a claim is deleted", || {
-        kubectl.fail("get pvc data-db-2", "")
-    })?;
+    until("a claim is deleted", || kubectl.fail("get pvc data-db-2", ""))?;
     let plan = xebec(kubectl, "undo statefulset/db --yes")?;
     contains(&plan, "no longer deleted with its pod")?;
     finalize("[]")?;
@@ -340,31 +282,23 @@ fn undo_of_a_scale_down_restores_its_persistent_volume_claims() -> Result<()> {
 }
 
 #[test]
-fn undo_restores_a_pvc_even_if_the_history_has_no_record_of_the_request_that_deleted_it()
--> Result<()> {
+fn undo_restores_a_pvc_even_if_the_history_has_no_record_of_the_request_that_deleted_it() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "finalizers": ["example.com/in-use"]},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
-    let uid = kubectl.run_with(
-        "create -f - -o jsonpath={.metadata.uid}",
-        &claim.to_string(),
-    )?;
+    let uid = kubectl.run_with("create -f - -o jsonpath={.metadata.uid}", &claim.to_string())?;
     kubectl.run("delete pvc data --wait=false")?;
     xebec(kubectl, "history pvc/data --purge --yes")?;
     kubectl.run(r#"patch pvc data --type=merge -p {"metadata":{"finalizers":[]}}"#)?;
     xebec(kubectl, "undo pvc/data --yes")?;
     let metadata = &get(kubectl, "pvc/data")?["metadata"];
-    ensure!(
-        metadata["uid"] == uid && metadata["deletionTimestamp"].is_null(),
-        "{metadata}"
-    );
+    ensure!(metadata["uid"] == uid && metadata["deletionTimestamp"].is_null(), "{metadata}");
     Ok(())
 }
 
 #[test]
-fn undo_since_a_time_reverts_edits_to_a_recreated_object_but_never_deletes_volume_data()
--> Result<()> {
+fn undo_since_a_time_reverts_edits_to_a_recreated_object_but_never_deletes_volume_data() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let apply = |object: Value| kubectl.run_with("apply -f -", &object.to_string());
@@ -380,22 +314,11 @@ fn undo_since_a_time_reverts_edits_to_a_recreated_object_but_never_deletes_volum
     let uid = &get(kubectl, "-n shop configmap/adopter")?["metadata"]["uid"];
     let owners = json!({"metadata": {"ownerReferences": [{"apiVersion": "v1", "kind": "ConfigMap", "name": "adopter", "uid": uid}]}});
     kubectl.run(&format!("{OPERATOR} -n shop patch pvc data -p '{owners}'"))?;
-    fails(
-        kubectl,
-        &format!("undo --since={since} -n shop configmaps --yes"),
-        "it owns claims",
-    )?;
+    fails(kubectl, &format!("undo --since={since} -n shop configmaps --yes"), "it owns claims")?;
 
-    let volume =
-        json!({"accessModes": ["ReadWriteMany"], "capacity": size, "hostPath": {"path": "/data"}});
-    apply(
-        json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "data"}, "spec": volume}),
-    )?;
-    fails(
-        kubectl,
-        &format!("undo --since={since} pv --yes"),
-        "may hold data",
-    )?;
+    let volume = json!({"accessModes": ["ReadWriteMany"], "capacity": size, "hostPath": {"path": "/data"}});
+    apply(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "data"}, "spec": volume}))?;
+    fails(kubectl, &format!("undo --since={since} pv --yes"), "may hold data")?;
 
     create(kubectl, "settings", None)?;
     let since = Timestamp::now();
@@ -404,10 +327,7 @@ fn undo_since_a_time_reverts_edits_to_a_recreated_object_but_never_deletes_volum
     kubectl.run(r#"-n shop patch configmap settings -p '{"data":{"own":"bad"}}'"#)?;
     kubectl.run("-n shop delete configmap settings")?;
     xebec(kubectl, "undo -n shop configmap/settings --yes")?;
-    xebec(
-        kubectl,
-        &format!("undo --since={since} --user=kubernetes-admin -n shop --yes"),
-    )?;
+    xebec(kubectl, &format!("undo --since={since} --user=kubernetes-admin -n shop --yes"))?;
     ensure!(get(kubectl, "-n shop configmap/settings")?["data"]["own"] == "0");
     get(kubectl, "-n shop configmap/of-a-chart").map(drop)
 }
@@ -416,12 +336,9 @@ fn undo_since_a_time_reverts_edits_to_a_recreated_object_but_never_deletes_volum
 fn undo_keeps_a_recreated_object_if_admission_would_reject_the_deleted_original() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
-    let uid =
-        || Ok::<_, anyhow::Error>(get(kubectl, "-n shop pod/web")?["metadata"]["uid"].clone());
+    let uid = || Ok::<_, anyhow::Error>(get(kubectl, "-n shop pod/web")?["metadata"]["uid"].clone());
     kubectl.run("create namespace shop")?;
-    until("the namespace takes pods", || {
-        kubectl.run("-n shop run web --image=web --privileged")
-    })?;
+    until("the namespace takes pods", || kubectl.run("-n shop run web --image=web --privileged"))?;
     let since = Timestamp::now();
     kubectl.run("-n shop delete pod web")?;
     kubectl.run("-n shop run web --image=web")?;
@@ -451,14 +368,10 @@ fn partial_undo_skips_a_terminating_claim_that_a_pod_uses_and_restores_the_rest(
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db"},
         "spec": {"containers": [{"name": "db", "image": "db"}], "volumes": [volume]}});
     kubectl.run_with("-n shop create -f -", &claim.to_string())?;
-    until("the namespace takes pods", || {
-        kubectl.run_with("-n shop create -f -", &pod.to_string())
-    })?;
+    until("the namespace takes pods", || kubectl.run_with("-n shop create -f -", &pod.to_string()))?;
     kubectl.run("-n shop create configmap settings")?;
     let since = Timestamp::now();
-    kubectl.run(&format!(
-        "{INTERN} -n shop delete pvc/data configmap/settings --wait=false"
-    ))?;
+    kubectl.run(&format!("{INTERN} -n shop delete pvc/data configmap/settings --wait=false"))?;
 
     let undo = format!("undo --since={since} --user=intern -n shop --yes --partial");
     contains(&xebec(kubectl, &undo)?, "undone, except for 1 object")?;
@@ -479,19 +392,13 @@ fn one_undo_restores_objects_deleted_from_several_namespaces_and_at_cluster_scop
     }
     let uids = || {
         let list = |what: &str| kubectl.run(&format!("get {what} -o jsonpath={{..metadata.uid}}"));
-        anyhow::Ok([
-            list("configmaps -A -l app=shop")?,
-            list("priorityclass/a priorityclass/b")?,
-        ])
+        anyhow::Ok([list("configmaps -A -l app=shop")?, list("priorityclass/a priorityclass/b")?])
     };
     let (before, since) = (uids()?, Timestamp::now());
     kubectl.run(&format!("{INTERN} delete configmaps -A -l app=shop"))?;
     kubectl.run(&format!("{INTERN} delete priorityclass a b"))?;
 
-    let plan = xebec(
-        kubectl,
-        &format!("undo --since={since} --user=intern --yes"),
-    )?;
+    let plan = xebec(kubectl, &format!("undo --since={since} --user=intern --yes"))?;
     ensure!(uids()? == before, "{plan}");
     Ok(())
 }

@@ -28,16 +28,8 @@ struct Object {
 }
 
 enum Undoable {
-    Update {
-        key: Key,
-        before: Object,
-        after: String,
-    },
-    Deletion {
-        key: Key,
-        namespace_uid: String,
-        objects: State,
-    },
+    Update { key: Key, before: Object, after: String },
+    Deletion { key: Key, namespace_uid: String, objects: State },
 }
 
 #[derive(Default)]
@@ -60,36 +52,24 @@ fn namespace_of(key: &Key) -> Key {
 }
 
 fn arguments((namespace, name): &Key) -> String {
-    if name.is_empty() {
-        format!("namespace/{namespace}")
-    } else {
-        format!("-n {namespace} configmap/{name}")
-    }
+    if name.is_empty() { format!("namespace/{namespace}") } else { format!("-n {namespace} configmap/{name}") }
 }
 
 fn read_state(kubectl: &Kubectl) -> Result<State> {
     let list = get(kubectl, "namespaces,configmaps -A -l value")?;
-    let objects = list["items"]
-        .as_array()
-        .context("no items")?
-        .iter()
-        .map(|object| {
-            let metadata = &object["metadata"];
-            let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
-            let key = if namespace.is_empty() {
-                (name, namespace)
-            } else {
-                (namespace, name)
-            };
-            (
-                key,
-                Object {
-                    uid: text(&metadata["uid"]),
-                    value: text(&metadata["labels"]["value"]),
-                    owner: text(&metadata["ownerReferences"][0]["uid"]),
-                },
-            )
-        });
+    let objects = list["items"].as_array().context("no items")?.iter().map(|object| {
+        let metadata = &object["metadata"];
+        let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
+        let key = if namespace.is_empty() { (name, namespace) } else { (namespace, name) };
+        (
+            key,
+            Object {
+                uid: text(&metadata["uid"]),
+                value: text(&metadata["labels"]["value"]),
+                owner: text(&metadata["ownerReferences"][0]["uid"]),
+            },
+        )
+    });
     Ok(objects.collect())
 }
 
@@ -105,28 +85,17 @@ impl Model {
     }
 
     fn create(&mut self, kubectl: &Kubectl, key: Key, value: String) -> Result<()> {
-        let (kind, name) = if key.1.is_empty() {
-            ("Namespace", &key.0)
-        } else {
-            ("ConfigMap", &key.1)
-        };
-        let mut object = json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "labels": {"value": value}}});
-        let owner = self
-            .state
-            .iter()
-            .rfind(|(other, _)| other.0 == key.0 && !other.1.is_empty());
+        let (kind, name) = if key.1.is_empty() { ("Namespace", &key.0) } else { ("ConfigMap", &key.1) };
+        let mut object =
+            json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "labels": {"value": value}}});
+        let owner = self.state.iter().rfind(|(other, _)| other.0 == key.0 && !other.1.is_empty());
         if let Some(((_, name), owner)) = owner {
             object["metadata"]["ownerReferences"] =
                 json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": owner.uid}]);
         }
-        let owner = owner
-            .map(|(_, owner)| owner.uid.clone())
-            .unwrap_or_default();
+        let owner = owner.map(|(_, owner)| owner.uid.clone()).unwrap_or_default();
         let uid = kubectl.run_with(
-            &format!(
-                "-n {} create --validate=false -f - -o jsonpath={{.metadata.uid}}",
-                key.0
-            ),
+            &format!("-n {} create --validate=false -f - -o jsonpath={{.metadata.uid}}", key.0),
             &object.to_string(),
         )?;
         self.expect("create", &uid, "user");
@@ -135,47 +104,27 @@ impl Model {
     }
 
     fn update(&mut self, kubectl: &Kubectl, key: Key, after: String) -> Result<Undoable> {
-        kubectl.run(&format!(
-            "label {} --overwrite value={after}",
-            arguments(&key)
-        ))?;
+        kubectl.run(&format!("label {} --overwrite value={after}", arguments(&key)))?;
         let before = self.state[&key].clone();
         self.expect("update", &before.uid, "user");
-        self.state.insert(
-            key.clone(),
-            Object {
-                value: after.clone(),
-                ..before.clone()
-            },
-        );
+        self.state.insert(key.clone(), Object { value: after.clone(), ..before.clone() });
         Ok(Undoable::Update { key, before, after })
     }
 
     fn delete(&mut self, kubectl: &Kubectl, key: Key, policy: &str) -> Result<Undoable> {
         kubectl.run(&format!("delete {} --cascade={policy}", arguments(&key)))?;
-        let (namespace_uid, mut objects) =
-            (self.state[&namespace_of(&key)].uid.clone(), State::new());
+        let (namespace_uid, mut objects) = (self.state[&namespace_of(&key)].uid.clone(), State::new());
         while let Some((other, object)) = self.state.clone().into_iter().find(|(other, object)| {
-            *other == key
-                || namespace_of(other) == key
-                || objects.values().any(|owner| owner.uid == object.owner)
+            *other == key || namespace_of(other) == key || objects.values().any(|owner| owner.uid == object.owner)
         }) {
-            self.expect(
-                "delete",
-                &object.uid,
-                if other == key { "user" } else { "cascade" },
-            );
+            self.expect("delete", &object.uid, if other == key { "user" } else { "cascade" });
             self.state.remove(&other);
             objects.insert(other, object);
         }
         if key.1.is_empty() {
             self.expect("finalize", &namespace_uid, "controller");
         }
-        Ok(Undoable::Deletion {
-            key,
-            namespace_uid,
-            objects,
-        })
+        Ok(Undoable::Deletion { key, namespace_uid, objects })
     }
 
     /// Undoes `change` in the test's model of the cluster's objects. Returns whether `xebec undo` is expected to succeed for it.
@@ -191,16 +140,9 @@ impl Model {
                 now.value.clone_from(&before.value);
                 self.expect("update", &before.uid, "undo");
             }
-            Undoable::Deletion {
-                key,
-                namespace_uid,
-                objects,
-            } => {
-                let has_place = key.1.is_empty()
-                    || self
-                        .state
-                        .get(&namespace_of(key))
-                        .is_some_and(|now| now.uid == *namespace_uid);
+            Undoable::Deletion { key, namespace_uid, objects } => {
+                let has_place =
+                    key.1.is_empty() || self.state.get(&namespace_of(key)).is_some_and(|now| now.uid == *namespace_uid);
                 if !has_place || objects.keys().any(|key| self.state.contains_key(key)) {
                     return false;
                 }
@@ -218,19 +160,11 @@ impl Model {
         true
     }
 
-    fn step(
-        &mut self,
-        kubectl: &Kubectl,
-        random: &mut StdRng,
-        value: String,
-    ) -> Result<Option<Undoable>> {
-        let key = (
-            format!("n{}", random.random_range(0..2)),
-            ["", "a", "b", "c"][random.random_range(0..4)].to_owned(),
-        );
+    fn step(&mut self, kubectl: &Kubectl, random: &mut StdRng, value: String) -> Result<Option<Undoable>> {
+        let key =
+            (format!("n{}", random.random_range(0..2)), ["", "a", "b", "c"][random.random_range(0..4)].to_owned());
         if !self.undoable.is_empty() && random.random_bool(0.35) {
-            let at =
-                random.random_range(self.undoable.len().saturating_sub(2)..self.undoable.len());
+            let at = random.random_range(self.undoable.len().saturating_sub(2)..self.undoable.len());
             let (id, change) = self.undoable.remove(at);
             let command = format!("undo --change={id} --yes");
             if self.undo(&change) {
@@ -240,19 +174,10 @@ impl Model {
             }
             return Ok(None);
         }
-        match [namespace_of(&key), key.clone()]
-            .into_iter()
-            .find(|key| !self.state.contains_key(key))
-        {
+        match [namespace_of(&key), key.clone()].into_iter().find(|key| !self.state.contains_key(key)) {
             Some(missing) => self.create(kubectl, missing, value).map(|()| None),
             None if random.random_bool(0.5) => self.update(kubectl, key, value).map(Some),
-            None => self
-                .delete(
-                    kubectl,
-                    key,
-                    ["background", "foreground"][random.random_range(0..2)],
-                )
-                .map(Some),
+            None => self.delete(kubectl, key, ["background", "foreground"][random.random_range(0..2)]).map(Some),
         }
     }
 
@@ -261,17 +186,11 @@ impl Model {
     fn verify(&mut self, kubectl: &Kubectl) -> Result<Value> {
         until("the objects are the model's", || {
             let found = read_state(kubectl)?;
-            ensure!(
-                found == self.state,
-                "found {found:?}, expected {:?}",
-                self.state
-            );
+            ensure!(found == self.state, "found {found:?}, expected {:?}", self.state);
             Ok(())
         })?;
         let journal = read_journal(kubectl)?;
-        let added = journal
-            .strip_suffix(&*self.journal)
-            .context("earlier entries have changed")?;
+        let added = journal.strip_suffix(&*self.journal).context("earlier entries have changed")?;
         let mut found = Vec::from_iter(added.iter().map(|change| {
             let cause = match (&change["undoOf"], &change["cascade"]) {
                 (Value::Number(_), _) => "undo",
@@ -279,19 +198,12 @@ impl Model {
                 _ if change["user"] == "kubernetes-admin" => "user",
                 _ => "controller",
             };
-            format!(
-                "{} {} {cause}",
-                text(&change["action"]),
-                text(&change["uid"])
-            )
+            format!("{} {} {cause}", text(&change["action"]), text(&change["uid"]))
         }));
         let mut expected = std::mem::take(&mut self.expected);
         found.sort();
         expected.sort();
-        ensure!(
-            found == expected,
-            "the journal has added {added:#?}, expected {expected:?}"
-        );
+        ensure!(found == expected, "the journal has added {added:#?}, expected {expected:?}");
         let first = added.last().map(|change| change["id"].clone());
         self.journal = journal;
         Ok(first.unwrap_or_default())
@@ -309,18 +221,15 @@ fn history_journal_undos_and_restores_match_a_reference_model_under_random_chang
     let mut leader = await_backup(&masters[0])?;
     for number in 0..setting("HISTORY_STEPS", 50)? {
         let kubectl = masters[random.random_range(0..3)].kubectl()?;
-        let undoable = model
-            .step(&kubectl, &mut random, number.to_string())
-            .with_context(|| format!("step {number}"))?;
+        let undoable =
+            model.step(&kubectl, &mut random, number.to_string()).with_context(|| format!("step {number}"))?;
         // A cascade may be under way.
         if undoable.is_some() && random.random_bool(0.15) {
             masters[leader].kill()?;
             start(&mut masters[leader])?;
             leader = await_backup(&masters[0])?;
         }
-        let id = model
-            .verify(&masters[leader].kubectl()?)
-            .with_context(|| format!("after step {number}"))?;
+        let id = model.verify(&masters[leader].kubectl()?).with_context(|| format!("after step {number}"))?;
         model.undoable.extend(undoable.map(|change| (id, change)));
         moments.push((Timestamp::now(), model.state.clone(), model.journal.clone()));
     }
@@ -333,15 +242,7 @@ fn history_journal_undos_and_restores_match_a_reference_model_under_random_chang
         let store = copy.data_dir().join("server/store");
         let mut restore = std::process::Command::new(tests::binary()?);
         tests::run(
-            restore
-                .args([
-                    "snapshot",
-                    "restore",
-                    &format!("--to-time={time}"),
-                    &flag,
-                    "--data-dir",
-                ])
-                .arg(store),
+            restore.args(["snapshot", "restore", &format!("--to-time={time}"), &flag, "--data-dir"]).arg(store),
             "",
         )?
         .ok()?;

@@ -24,31 +24,25 @@ spec: {policyName: no-secrets, validationActions: [Deny]}
 
 /// Installs the test application, with a finished Job and a Secret that its Widget owns.
 fn install(kubectl: &Kubectl) -> Result<()> {
-    until("the application is applied", || {
-        kubectl.run_with(APPLY, SHOP)
-    })?;
+    until("the application is applied", || kubectl.run_with(APPLY, SHOP))?;
     kubectl.run(r#"-n shop patch widget db --subresource=status --type=merge -p '{"status":{"done":true}}'"#)?;
     let uid = &get(kubectl, "-n shop widget/db")?["metadata"]["uid"];
     let owner = json!({"apiVersion": "example.com/v1", "kind": "Widget", "name": "db", "uid": uid, "controller": true});
     let metadata = json!({"name": "db", "namespace": "shop", "ownerReferences": [owner]});
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"password": "p"}});
-    until("the quota is known", || {
-        kubectl.run_with(APPLY, &secret.to_string())
-    })?;
+    until("the quota is known", || kubectl.run_with(APPLY, &secret.to_string()))?;
     until("the Job's pod ends", || {
         let pod = kubectl.run("-n shop get pods -l job-name -o name")?;
-        kubectl.run(&format!(
-            r#"-n shop patch {pod} --subresource=status -p '{{"status":{{"phase":"Succeeded"}}}}'"#
-        ))
+        kubectl.run(&format!(r#"-n shop patch {pod} --subresource=status -p '{{"status":{{"phase":"Succeeded"}}}}'"#))
     })?;
-    kubectl
-        .run("-n shop wait job/migrate --for=condition=Complete --timeout=60s")
-        .map(drop)
+    kubectl.run("-n shop wait job/migrate --for=condition=Complete --timeout=60s").map(drop)
 }
 
 fn state(kubectl: &Kubectl) -> Result<String> {
     let fields = "{.metadata.name} {.metadata.uid} {.metadata.ownerReferences} {.spec} {.data} {.status.done} {.status.succeeded}";
-    let objects = kubectl.run(&format!(r#"-n shop get svc,deploy,rs,job,quota,secret,widget -o 'jsonpath={{range .items[*]}}{fields}{{"\n"}}{{end}}'"#))?;
+    let objects = kubectl.run(&format!(
+        r#"-n shop get svc,deploy,rs,job,quota,secret,widget -o 'jsonpath={{range .items[*]}}{fields}{{"\n"}}{{end}}'"#
+    ))?;
     Ok(format!(
         "{objects}{}{}",
         get(kubectl, "-n shop endpoints/outside")?["subsets"],
@@ -79,55 +73,34 @@ fn undo_of_a_deletion_restores_everything_that_was_deleted_with_it() -> Result<(
     ] {
         kubectl.run(&format!("-n shop delete {object} {flags} --wait=false"))?;
         fails(kubectl, &format!("undo -n shop {object}"), "add --yes")?;
-        contains(
-            &xebec(kubectl, &format!("undo -n shop {object} --yes"))?,
-            "is undone.",
-        )?;
+        contains(&xebec(kubectl, &format!("undo -n shop {object} --yes"))?, "is undone.")?;
         is_as(kubectl, &before)?;
-        contains(
-            &xebec(kubectl, &format!("undo -n shop {object} --yes"))?,
-            "nothing to undo",
-        )?;
+        contains(&xebec(kubectl, &format!("undo -n shop {object} --yes"))?, "nothing to undo")?;
     }
     until("the Deployment has its pods, and the Job has none", || {
         let pods = kubectl.run("-n shop get pods -o name")?;
-        ensure!(
-            pods.lines().count() == 3 && pods.contains("shell") && !pods.contains("migrate"),
-            "{pods}"
-        );
+        ensure!(pods.lines().count() == 3 && pods.contains("shell") && !pods.contains("migrate"), "{pods}");
         Ok(())
     })?;
 
     // An undo that admission stops halfway goes on later.
     kubectl.run_with(APPLY, NO_SECRETS)?;
     kubectl.run("delete namespace shop")?;
-    until("the policy applies", || {
-        kubectl.fail("create secret generic x --dry-run=server", "")
-    })?;
+    until("the policy applies", || kubectl.fail("create secret generic x --dry-run=server", ""))?;
     fails(kubectl, "undo ns/shop --yes", "no new Secrets")?;
     contains(&kubectl.fail("-n shop get deploy/web", "")?, "not found")?;
-    contains(
-        &xebec(kubectl, "undo ns/shop --yes --partial")?,
-        "except for 2 objects",
-    )?;
+    contains(&xebec(kubectl, "undo ns/shop --yes --partial")?, "except for 2 objects")?;
     kubectl.run_with("delete -f -", NO_SECRETS)?;
-    until("the policy is gone", || {
-        xebec(kubectl, "undo ns/shop --yes")
-    })?;
+    until("the policy is gone", || xebec(kubectl, "undo ns/shop --yes"))?;
     is_as(kubectl, &before)?;
 
     // The fields have their earlier managers.
     kubectl.run_with(APPLY, &SHOP.replace("replicas: 2", "replicas: 3"))?;
     let log = std::fs::read_to_string(cluster.data_dir().join("server/audit.log"))?;
     let is_restoration = |line: &str| {
-        ["\"create\"", "/widgets\"", "\"xebec/", "kubernetes-admin"]
-            .iter()
-            .all(|part| line.contains(part))
+        ["\"create\"", "/widgets\"", "\"xebec/", "kubernetes-admin"].iter().all(|part| line.contains(part))
     };
-    ensure!(
-        log.lines().any(is_restoration),
-        "the audit log lacks the undo's writes"
-    );
+    ensure!(log.lines().any(is_restoration), "the audit log lacks the undo's writes");
     Ok(())
 }
 
@@ -139,62 +112,32 @@ fn undo_overwrites_a_newer_change_only_with_the_overwrite_flag() -> Result<()> {
     kubectl.run("-n shop set image deploy/web web=web:2")?;
     contains(&xebec(kubectl, "history -n shop deploy web")?, "web:2")?;
     xebec(kubectl, "undo -n shop deploy/web --yes")?;
-    ensure!(
-        get(kubectl, "-n shop deploy/web")?["spec"]["template"]["spec"]["containers"][0]["image"]
-            == "web:1"
-    );
-    kubectl.run_with(
-        APPLY,
-        &SHOP.replace("web, image: \"web:1", "web, image: \"web:3"),
-    )?;
+    ensure!(get(kubectl, "-n shop deploy/web")?["spec"]["template"]["spec"]["containers"][0]["image"] == "web:1");
+    kubectl.run_with(APPLY, &SHOP.replace("web, image: \"web:1", "web, image: \"web:3"))?;
 
     kubectl.run("-n shop scale deploy/web --replicas=0")?;
-    let undo = format!(
-        "undo --yes --change={}",
-        changes(kubectl, "-n shop deploy/web")?[0]["id"]
-    );
+    let undo = format!("undo --yes --change={}", changes(kubectl, "-n shop deploy/web")?[0]["id"]);
     kubectl.run("-n shop label deploy/web later=kept")?;
     kubectl.run("-n shop scale deploy/web --replicas=1")?;
     fails(kubectl, &undo, "spec.replicas changed again")?;
     xebec(kubectl, &format!("{undo} --overwrite"))?;
     let web = get(kubectl, "-n shop deploy/web")?;
-    ensure!(
-        web["spec"]["replicas"] == 2 && web["metadata"]["labels"]["later"] == "kept",
-        "{web}"
-    );
+    ensure!(web["spec"]["replicas"] == 2 && web["metadata"]["labels"]["later"] == "kept", "{web}");
 
     let address = kubectl.run("-n shop get svc/web -o jsonpath={.spec.clusterIP}")?;
     kubectl.run("delete namespace shop")?;
-    fails(
-        kubectl,
-        "undo -n shop svc/web --yes",
-        "xebec undo namespace/shop",
-    )?;
-    kubectl.run(&format!(
-        "create service clusterip other --tcp=80 --clusterip={address}"
-    ))?;
+    fails(kubectl, "undo -n shop svc/web --yes", "xebec undo namespace/shop")?;
+    kubectl.run(&format!("create service clusterip other --tcp=80 --clusterip={address}"))?;
     kubectl.run("create namespace shop")?;
     kubectl.run("-n shop create secret generic db --from-literal=password=newer")?;
-    ensure!(
-        changes(kubectl, "-n shop")?.len() == 2,
-        "the new namespace has inherited history"
-    );
+    ensure!(changes(kubectl, "-n shop")?.len() == 2, "the new namespace has inherited history");
     fails(kubectl, "undo ns/shop --yes --partial", "a newer namespace")?;
-    contains(
-        &xebec(kubectl, "undo ns/shop --yes --overwrite")?,
-        &format!("another Service has {address}"),
-    )?;
+    contains(&xebec(kubectl, "undo ns/shop --yes --overwrite")?, &format!("another Service has {address}"))?;
     ensure!(get(kubectl, "-n shop secret/db")?["data"]["password"] == "cA==");
 
     // Only its ID means a creation.
     fails(kubectl, "undo svc/other --yes", "no update or deletion")?;
-    xebec(
-        kubectl,
-        &format!(
-            "undo --yes --change={}",
-            changes(kubectl, "svc/other")?[0]["id"]
-        ),
-    )?;
+    xebec(kubectl, &format!("undo --yes --change={}", changes(kubectl, "svc/other")?[0]["id"]))?;
     contains(&kubectl.fail("get svc/other", "")?, "not found")
 }
 
@@ -203,12 +146,7 @@ fn fields_derived_by_admission_and_controllers_survive_an_undo() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
     let shows = |object: &str, path: &str, part: &str| {
-        until(object, || {
-            contains(
-                &kubectl.run(&format!("get {object} -o jsonpath={path}"))?,
-                part,
-            )
-        })
+        until(object, || contains(&kubectl.run(&format!("get {object} -o jsonpath={path}"))?, part))
     };
     let delete_and_undo = |object: &str, is_over: &dyn Fn() -> Result<String>| {
         kubectl.run(&format!("delete {object}"))?;

@@ -11,16 +11,10 @@ use tests::{Cluster, cache, eventually, python_clients, repository, run};
 /// program succeeds. `libraries` names the directory of installed client libraries that the program uses.
 fn passes(program: impl AsRef<OsStr>, libraries: &str, arguments: &str) -> Result<()> {
     let installed = cache().context("no home directory")?.join("clients");
-    ensure!(
-        installed.join(".installed").exists(),
-        "run scripts/setup-clients.sh"
-    );
+    ensure!(installed.join(".installed").exists(), "run scripts/setup-clients.sh");
     let folder = repository().join("tests/tests/system/long/clients");
     let (cluster, home) = (Cluster::with_node()?, tempfile::tempdir()?);
-    let (kubectl, pod) = (
-        cluster.kubectl()?,
-        std::fs::read_to_string(folder.join("pod.yaml"))?,
-    );
+    let (kubectl, pod) = (cluster.kubectl()?, std::fs::read_to_string(folder.join("pod.yaml"))?);
     eventually("the pod runs", Duration::from_secs(180), || {
         kubectl.run_with("apply -f -", &pod)?;
         kubectl.run("wait --for=condition=Ready pod/echo")

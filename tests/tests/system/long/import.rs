@@ -12,20 +12,12 @@ fn imported_upstream_cluster_keeps_running() -> Result<()> {
         return Ok(());
     }
     let links = tempfile::tempdir()?;
-    std::os::unix::fs::symlink(
-        kubectls().first().context("no kubectl")?,
-        links.path().join("kubectl"),
-    )?;
+    std::os::unix::fs::symlink(kubectls().first().context("no kubectl")?, links.path().join("kubectl"))?;
     let path = std::env::var_os("PATH").unwrap_or_default();
     let ours = [upstream, etcd_3_5("etcd")?.with_file_name("")].into_iter();
-    let all = ours
-        .chain(std::env::split_paths(&path))
-        .chain([links.path().to_owned()]);
+    let all = ours.chain(std::env::split_paths(&path)).chain([links.path().to_owned()]);
     let mut python = python("tests/tests/system/long/import/takeover.py", None)?;
     python.env("PATH", std::env::join_paths(all)?);
-    println!(
-        "{}",
-        run(python.args([binary()?, example_images()?]), "")?.ok()?
-    );
+    println!("{}", run(python.args([binary()?, example_images()?]), "")?.ok()?);
     Ok(())
 }

@@ -34,10 +34,7 @@ struct Reader {
 impl Reader {
     fn lines(&mut self, machine: &FreshMachine, lines: &[String]) -> Result<String> {
         self.run.extend(lines.iter().map(|line| bare(line)));
-        let script = lines
-            .join("\n")
-            .replace("MASTER", &self.master)
-            .replace("K10…", self.token.trim());
+        let script = lines.join("\n").replace("MASTER", &self.master).replace("K10…", self.token.trim());
         let printed = machine.run(&script)?;
         println!("$ {script}\n{printed}");
         Ok(printed)
@@ -72,23 +69,13 @@ fn fresh_machines_form_a_cluster_change_version_and_are_clean_after_uninstall() 
         machine.run("! command -v cc")?;
         anyhow::Ok((machine, traces))
     };
-    let machines = [
-        boot(11, "master-1")?,
-        boot(12, "master-2")?,
-        boot(13, "node-1")?,
-    ];
+    let machines = [boot(11, "master-1")?, boot(12, "master-2")?, boot(13, "node-1")?];
     let [first, second, node] = machines.each_ref().map(|(machine, _)| machine);
-    let mut reader = Reader {
-        master: first.host.address.to_string(),
-        ..Reader::default()
-    };
+    let mut reader = Reader { master: first.host.address.to_string(), ..Reader::default() };
 
     let begun = Instant::now();
     contains(&reader.follow(first, README, "Install")?, "Hello")?;
-    println!(
-        "from the bundle to the example's answer: {:.1?}",
-        begun.elapsed()
-    );
+    println!("from the bundle to the example's answer: {:.1?}", begun.elapsed());
     for machine in [second, node] {
         reader.lines(machine, &block(README, "Install", 0)?[..1])?;
         machine.run("! pgrep 'xebec|containerd'")?;
@@ -110,20 +97,14 @@ fn fresh_machines_form_a_cluster_change_version_and_are_clean_after_uninstall() 
     reader.join(first, node, 0)?;
     reader.join(first, second, 1)?;
     eventually("each machine runs its pod", WAIT_TIMEOUT, || {
-        contains(
-            &first.kubectl("get daemonset -o 'jsonpath={..numberReady}'")?,
-            "3",
-        )
+        contains(&first.kubectl("get daemonset -o 'jsonpath={..numberReady}'")?, "3")
     })?;
 
     first.give(&packages.file("*.deb")?)?;
     upgrade::there_and_back(&mut reader, &packages, [first, second, node])?;
 
     node.run("xebec uninstall --purge")?;
-    contains(
-        &reader.follow(second, README, "Remove")?,
-        "has left its cluster",
-    )?;
+    contains(&reader.follow(second, README, "Remove")?, "has left its cluster")?;
     data_outlive_the_package(&mut reader, first)?;
     reader.follow(first, README, "Remove")?;
     for (machine, before) in &machines {
@@ -131,37 +112,21 @@ fn fresh_machines_form_a_cluster_change_version_and_are_clean_after_uninstall() 
         ensure!(*before == after, "before:\n{before}\nafter:\n{after}");
     }
     // `commands.rs` runs what `make up` does, and this test is a part of the other command.
-    reader
-        .run
-        .extend(block(README, "Start", 0)?.iter().map(|line| bare(line)));
+    reader.run.extend(block(README, "Start", 0)?.iter().map(|line| bare(line)));
     nothing_left_out(&[README, INSTALL, UPGRADES], &reader.run)
 }
 
 /// Checks that the preflight checks name what is wrong, and that the command that they suggest for a firewall fixes it.
 fn check_names_what_is_wrong(reader: &mut Reader, machine: &FreshMachine) -> Result<()> {
-    contains(
-        &machine.fail("xebec install server --https-port 22")?,
-        "add --https-port PORT",
-    )?;
-    contains(
-        &machine.fail("xebec check agent --server https://127.0.0.1:1")?,
-        "cannot reach",
-    )?;
+    contains(&machine.fail("xebec install server --https-port 22")?, "add --https-port PORT")?;
+    contains(&machine.fail("xebec check agent --server https://127.0.0.1:1")?, "cannot reach")?;
     machine.run("test ! -e /etc/xebec; mv /usr/sbin/runc .")?;
     contains(&machine.fail("xebec check")?, "fix: apt-get install runc")?;
     machine.run("mv runc /usr/sbin; nft 'add table inet own; add chain inet own on { type filter hook forward priority 0; policy drop; }'")?;
     let printed = machine.fail("xebec check")?;
     contains(&printed, "drops forwarded packets")?;
-    machine.run(
-        printed
-            .lines()
-            .find_map(|line| line.trim().strip_prefix("fix: "))
-            .context("no fix")?,
-    )?;
-    contains(
-        &reader.follow(machine, INSTALL, "Check a machine")?,
-        "ok       firewall",
-    )?;
+    machine.run(printed.lines().find_map(|line| line.trim().strip_prefix("fix: ")).context("no fix")?)?;
+    contains(&reader.follow(machine, INSTALL, "Check a machine")?, "ok       firewall")?;
     machine.run("nft delete table inet own")?;
     machine.give(&binary()?.with_file_name("libclock_offset.so"))?;
     // 2^40 nanoseconds.

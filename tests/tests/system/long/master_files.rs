@@ -35,11 +35,7 @@ fn faults(content: &[u8]) -> [(&'static str, Option<Vec<u8>>); 3] {
     if let Some(byte) = damaged.get_mut(middle) {
         *byte ^= 1;
     }
-    [
-        ("removed", None),
-        ("truncated", Some(content[..middle].to_vec())),
-        ("damaged", Some(damaged)),
-    ]
+    [("removed", None), ("truncated", Some(content[..middle].to_vec())), ("damaged", Some(damaged))]
 }
 
 /// Starts the master, and returns whether it serves the test's Secret. If it does, the master is killed. Returns `false` if the master
@@ -92,8 +88,7 @@ fn sweep(master: &mut Machine) -> Result<()> {
 }
 
 #[test]
-fn sole_master_with_any_one_file_damaged_either_serves_its_data_or_refuses_to_start() -> Result<()>
-{
+fn sole_master_with_any_one_file_damaged_either_serves_its_data_or_refuses_to_start() -> Result<()> {
     let network = Network::new()?;
     let mut master = prepare(&network, 10, "master", &[])?;
     start(&mut master)?;
@@ -101,8 +96,7 @@ fn sole_master_with_any_one_file_damaged_either_serves_its_data_or_refuses_to_st
 }
 
 #[test]
-fn one_of_three_masters_with_a_missing_or_damaged_file_serves_its_data_or_refuses_to_start()
--> Result<()> {
+fn one_of_three_masters_with_a_missing_or_damaged_file_serves_its_data_or_refuses_to_start() -> Result<()> {
     let (network, backup) = (Network::new()?, tempfile::tempdir()?);
     let flag = format!("--continuous-backup-dir={}", backup.path().display());
     let (mut masters, _) = three_masters(&network, &[&flag])?;

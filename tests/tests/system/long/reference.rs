@@ -9,8 +9,7 @@ use tests::{binary, released};
 use crate::reference::{Settings, run, short};
 
 #[test]
-fn long_running_cluster_is_disrupted_only_as_expected_by_each_admin_operation_and_fault()
--> Result<()> {
+fn long_running_cluster_is_disrupted_only_as_expected_by_each_admin_operation_and_fault() -> Result<()> {
     let path = |name| std::env::var_os(name).map(PathBuf::from);
     let minutes = std::env::var("REFERENCE_MINUTES").map_or(Ok(30), |text| text.parse::<u64>());
     let directory = tempfile::tempdir()?;

@@ -10,19 +10,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use tests::{
-    Host, Network, Process, bare, binary, block, contains, eventually, kubectls, nothing_left_out,
-    repository, run,
+    Host, Network, Process, bare, binary, block, contains, eventually, kubectls, nothing_left_out, repository, run,
 };
 
 /// How long the test waits for one operation. It is long enough for a heavily loaded machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-const PAGES: [&str; 4] = [
-    "docs/ha.md",
-    "docs/operations.md",
-    "docs/backups.md",
-    "docs/disaster-recovery.md",
-];
+const PAGES: [&str; 4] = ["docs/ha.md", "docs/operations.md", "docs/backups.md", "docs/disaster-recovery.md"];
 
 /// A script that simulates a machine with the host name `$2`, whose `/var/lib` is stored below the directory `$1`. The machine exists until
 /// the script is killed.
@@ -50,21 +44,13 @@ impl Machine {
         let root = directory.path();
         install_commands(root)?;
         let mut command = host.command("unshare");
-        command
-            .args(["--mount", "--uts", "sh", "-c", MACHINE, "sh"])
-            .arg(root)
-            .arg(name);
+        command.args(["--mount", "--uts", "sh", "-c", MACHINE, "sh"]).arg(root).arg(name);
         let holder = Process::start(&mut command, &root.join("holder.log"))?;
         eventually("the machine is up", WAIT_TIMEOUT, || {
             ensure!(root.join("up").is_file(), "{}", holder.tail());
             Ok(())
         })?;
-        Ok(Self {
-            started: None,
-            holder,
-            directory,
-            host,
-        })
+        Ok(Self { started: None, holder, directory, host })
     }
 
     /// Returns a command that runs the shell `script` on this machine.
@@ -163,10 +149,7 @@ impl Operator {
 #[test]
 fn every_command_in_the_operator_manual_does_what_the_manual_says() -> Result<()> {
     let network = Network::new()?;
-    let mut operator = Operator {
-        meant: Vec::new(),
-        run: BTreeSet::new(),
-    };
+    let mut operator = Operator { meant: Vec::new(), run: BTreeSet::new() };
     let [mut first, _second, _third] = three_masters(&network, &mut operator)?;
     look_and_rotate(&mut operator, &mut first)?;
     let mut alone = Machine::new(network.host(14)?, "master-4")?;
@@ -223,10 +206,7 @@ fn look_and_rotate(operator: &mut Operator, machine: &mut Machine) -> Result<()>
 fn told(machine: &Machine, both: bool) -> Result<()> {
     eventually("every master has the CA", WAIT_TIMEOUT, || {
         let printed = machine.run("xebec certificate status")?;
-        ensure!(
-            printed.matches("up to date").count() == 3 && printed.contains("Trusted") == both,
-            "{printed}"
-        );
+        ensure!(printed.matches("up to date").count() == 3 && printed.contains("Trusted") == both, "{printed}");
         Ok(())
     })
 }
@@ -255,25 +235,17 @@ fn controllers(machine: &Machine) -> Result<usize> {
 #[test]
 fn inline_commands_in_the_manual_use_only_existing_flags() -> Result<()> {
     let mut looked_at = 0;
-    for page in PAGES.into_iter().chain([
-        "docs/install.md",
-        "docs/upgrades.md",
-        "docs/security.md",
-        "README.md",
-    ]) {
+    for page in PAGES.into_iter().chain(["docs/install.md", "docs/upgrades.md", "docs/security.md", "README.md"]) {
         let text = std::fs::read_to_string(repository().join(page))?;
         let spans = text.split('`').skip(1).step_by(2);
         // One is what the server says, not a command.
-        let is_command = |span: &&str| {
-            span.starts_with("xebec ") && !span.contains('|') && *span != "xebec server is ready"
-        };
+        let is_command =
+            |span: &&str| span.starts_with("xebec ") && !span.contains('|') && *span != "xebec server is ready";
         for span in spans.filter(is_command) {
             let words = span.split_whitespace().skip(1);
             let mut command = Command::new(binary()?);
             // What stands before --help is parsed first.
-            command
-                .args(words.filter(|word| *word != "…"))
-                .arg("--help");
+            command.args(words.filter(|word| *word != "…")).arg("--help");
             let printed = run(&mut command, "")?.ok();
             printed.with_context(|| format!("{page}: {span}"))?;
             looked_at += 1;

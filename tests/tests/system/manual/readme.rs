@@ -5,9 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    Kubectl, Output, binary, contains, example_images, free_port, kubectls, repository, run,
-};
+use tests::{Kubectl, Output, binary, contains, example_images, free_port, kubectls, repository, run};
 
 /// A runner for the scripts that the Makefile calls. It gives them a temporary directory and separate ports.
 struct Scripts {
@@ -62,15 +60,10 @@ impl Scripts {
 /// The command that each systemd unit starts must exist, accept the unit's flags, and use the configuration that the unit names.
 #[test]
 fn systemd_units_start_existing_commands_with_valid_flags() -> Result<()> {
-    for (part, config) in [
-        ("server", "disable-agent: true"),
-        ("agent", "server: https://192.0.2.1:6443"),
-    ] {
+    for (part, config) in [("server", "disable-agent: true"), ("agent", "server: https://192.0.2.1:6443")] {
         let path = repository().join(format!("packaging/systemd/xebec-{part}.service"));
         let unit = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        let start = unit
-            .lines()
-            .find_map(|line| line.strip_prefix("ExecStart="));
+        let start = unit.lines().find_map(|line| line.strip_prefix("ExecStart="));
         let words: Vec<&str> = start.context("ExecStart")?.split_whitespace().collect();
         let directory = tempfile::tempdir()?;
         let file = directory.path().join("config.yaml");

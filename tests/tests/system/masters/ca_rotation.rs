@@ -4,14 +4,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    Kubectl, Machine, Network, WEB, across_nodes, contains, eventually, ready_nodes, token, xebec,
-};
+use tests::{Kubectl, Machine, Network, WEB, across_nodes, contains, eventually, ready_nodes, token, xebec};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const NODES: [&str; 2] = ["worker-1", "worker-2"];
-const CONTAINERS: &str = "get pods -l app=web --sort-by=.spec.nodeName -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
+const CONTAINERS: &str =
+    "get pods -l app=web --sort-by=.spec.nodeName -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
 
 #[test]
 fn nodes_switch_to_the_new_ca_during_a_ca_rotation() -> Result<()> {
@@ -34,11 +33,7 @@ fn nodes_switch_to_the_new_ca_during_a_ca_rotation() -> Result<()> {
     sleeper.process.take().context("running")?.stop()?;
 
     xebec(&master.kubeconfig(), &["certificate", "rotate-ca"])?;
-    eventually(
-        "the node has certificates of both CAs",
-        WAIT_TIMEOUT,
-        || follows(&master, &follower),
-    )?;
+    eventually("the node has certificates of both CAs", WAIT_TIMEOUT, || follows(&master, &follower))?;
     works(&kubectl, "between")?;
     let finish = ["certificate", "rotate-ca", "--finish"];
     xebec(&master.kubeconfig(), &finish)?;
@@ -70,8 +65,7 @@ fn of_master(master: &Machine, name: &str) -> Result<String> {
 /// Checks that a node trusts the same CAs as the master, and that both of its certificates come from the new CA and include the old CA's
 /// cross-signature.
 fn follows(master: &Machine, node: &Machine) -> Result<()> {
-    let of_node =
-        |name: &str| std::fs::read_to_string(node.data_dir().join("agent/pki").join(name));
+    let of_node = |name: &str| std::fs::read_to_string(node.data_dir().join("agent/pki").join(name));
     let cross_signed = of_master(master, "ca-cross.crt")?;
     ensure!(of_node("ca.crt")? == of_master(master, "ca.crt")?);
     for name in ["client.pem", "serving.pem"] {
@@ -85,20 +79,13 @@ fn follows(master: &Machine, node: &Machine) -> Result<()> {
 fn works(kubectl: &Kubectl, name: &str) -> Result<()> {
     let node = format!(r#"--overrides={{"spec":{{"nodeName":"{}"}}}}"#, NODES[0]);
     let command = "sh -c 'echo started; exec sleep 1000'";
-    kubectl.run(&format!(
-        "run {name} --image=xebec-example:1 --grace-period=1 '{node}' --command -- {command}"
-    ))?;
-    eventually("the pod says something", WAIT_TIMEOUT, || {
-        contains(&kubectl.run(&format!("logs {name}"))?, "started")
-    })?;
+    kubectl.run(&format!("run {name} --image=xebec-example:1 --grace-period=1 '{node}' --command -- {command}"))?;
+    eventually("the pod says something", WAIT_TIMEOUT, || contains(&kubectl.run(&format!("logs {name}"))?, "started"))?;
     contains(&kubectl.run(&format!("exec {name} -- echo run"))?, "run")
 }
 
 fn renews_its_lease(kubectl: &Kubectl) -> Result<()> {
-    let lease = format!(
-        "get lease -n kube-node-lease {} -o jsonpath={{.spec.renewTime}}",
-        NODES[0]
-    );
+    let lease = format!("get lease -n kube-node-lease {} -o jsonpath={{.spec.renewTime}}", NODES[0]);
     let before = eventually("the master is back", WAIT_TIMEOUT, || kubectl.run(&lease))?;
     eventually("the node renews its lease", WAIT_TIMEOUT, || {
         ensure!(kubectl.run(&lease)? != before);

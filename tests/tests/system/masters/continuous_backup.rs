@@ -14,9 +14,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
-use tests::{
-    Certificates, Kubectl, Machine, Network, binary, contains, eventually, free_port, token, xebec,
-};
+use tests::{Certificates, Kubectl, Machine, Network, binary, contains, eventually, free_port, token, xebec};
 
 use super::s3::command;
 use super::seaweedfs::{HTTP_PORT, SeaweedFs};
@@ -25,26 +23,16 @@ fn until<T>(what: &str, attempt: impl FnMut() -> Result<T>) -> Result<T> {
     eventually(what, Duration::from_secs(120), attempt)
 }
 
-pub(crate) fn prepare(
-    network: &Network,
-    number: u8,
-    name: &str,
-    flags: &[&str],
-) -> Result<Machine> {
+pub(crate) fn prepare(network: &Network, number: u8, name: &str, flags: &[&str]) -> Result<Machine> {
     let host = network.host(number)?;
-    let mut all = vec![
-        "--disable-agent".to_owned(),
-        format!("--advertise-address={}", host.address),
-    ];
+    let mut all = vec!["--disable-agent".to_owned(), format!("--advertise-address={}", host.address)];
     all.extend(flags.iter().map(|flag| (*flag).to_owned()));
     Machine::prepare(binary()?, host, "server", name, &all)
 }
 
 pub(crate) fn start(master: &mut Machine) -> Result<Kubectl> {
     master.spawn()?;
-    until("the master is ready", || {
-        xebec(&master.kubeconfig(), &["status", "--check=api"])
-    })?;
+    until("the master is ready", || xebec(&master.kubeconfig(), &["status", "--check=api"]))?;
     master.kubectl()
 }
 
@@ -53,10 +41,7 @@ pub(crate) fn three_masters(network: &Network, flags: &[&str]) -> Result<(Vec<Ma
     let mut first = prepare(network, 10, "master-0", flags)?;
     start(&mut first)?;
     let secret = token(&first.kubeconfig(), &["create", "--role=server"])?;
-    let (join, secret) = (
-        format!("--join=https://{}:6443", first.host.address),
-        format!("--token={}", secret.trim()),
-    );
+    let (join, secret) = (format!("--join=https://{}:6443", first.host.address), format!("--token={}", secret.trim()));
     let server_token = std::fs::read_to_string(first.data_dir().join("server/token"))?;
     let mut masters = vec![first];
     for number in 1..3 {
@@ -72,20 +57,15 @@ pub(crate) fn three_masters(network: &Network, flags: &[&str]) -> Result<(Vec<Ma
 /// Waits until the cluster is healthy and its continuous backup has caught up. Returns the index of the master that is the leader.
 pub(crate) fn await_backup(master: &Machine) -> Result<usize> {
     until("the backup has caught up", || {
-        let status: Value =
-            serde_json::from_str(&xebec(&master.kubeconfig(), &["status", "-o=json"])?)?;
+        let status: Value = serde_json::from_str(&xebec(&master.kubeconfig(), &["status", "-o=json"])?)?;
         ensure!(status["continuousBackup"]["lagSeconds"] == 0.0, "{status}");
-        (0..3)
-            .find(|at| status["masters"][at]["role"] == "leader")
-            .context("no leader")
+        (0..3).find(|at| status["masters"][at]["role"] == "leader").context("no leader")
     })
 }
 
 /// Returns the test's objects in full, with their UIDs, resource versions and the data of Secrets.
 fn objects(kubectl: &Kubectl) -> Result<String> {
-    until("the objects are read", || {
-        kubectl.run("get namespaces,secrets,configmaps -A -l drawn -o json")
-    })
+    until("the objects are read", || kubectl.run("get namespaces,secrets,configmaps -A -l drawn -o json"))
 }
 
 /// Creates a namespace with a ConfigMap that owns a Secret.
@@ -101,17 +81,16 @@ fn write(kubectl: &Kubectl, namespace: &str, step: usize) -> Result<()> {
     };
     apply("Namespace", namespace, json!({}))?;
     let uid = apply("ConfigMap", "owner", json!({}))?;
-    let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid, "blockOwnerDeletion": true});
-    let secret =
-        json!({"metadata": {"ownerReferences": [owner]}, "stringData": {"k": "in plain text"}});
+    let owner =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid, "blockOwnerDeletion": true});
+    let secret = json!({"metadata": {"ownerReferences": [owner]}, "stringData": {"k": "in plain text"}});
     apply("Secret", &format!("step-{step}"), secret).map(drop)
 }
 
 /// Checks that a restore to a random time has the objects of that time. `BACKUP_SEED` selects another random order.
 #[test]
 fn a_restore_to_a_random_moment_has_the_objects_of_that_moment() -> Result<()> {
-    let mut random =
-        StdRng::seed_from_u64(std::env::var("BACKUP_SEED").map_or(Ok(1), |seed| seed.parse())?);
+    let mut random = StdRng::seed_from_u64(std::env::var("BACKUP_SEED").map_or(Ok(1), |seed| seed.parse())?);
     let (network, folder) = (Network::new()?, tempfile::tempdir()?);
     let flag = format!("--continuous-backup-dir={}", folder.path().display());
     let (mut masters, token) = three_masters(&network, &[&flag])?;
@@ -121,24 +100,14 @@ fn a_restore_to_a_random_moment_has_the_objects_of_that_moment() -> Result<()> {
     for (number, step) in steps.into_iter().enumerate() {
         let kubectl = masters[random.random_range(0..3)].kubectl()?;
         let namespace = format!("n{}", random.random_range(0..2));
-        until("the objects are written", || {
-            write(&kubectl, &namespace, number)
-        })?;
+        until("the objects are written", || write(&kubectl, &namespace, number))?;
         // Each master has noted the time of the last change when it has responded.
-        let seen: Result<BTreeSet<_>> = masters
-            .iter_mut()
-            .map(|master| objects(&master.kubectl()?))
-            .collect();
+        let seen: Result<BTreeSet<_>> = masters.iter_mut().map(|master| objects(&master.kubectl()?)).collect();
         states.push((Timestamp::now(), seen?));
         match step {
             "namespace" => drop(kubectl.run(&format!("delete namespace {namespace}"))?),
-            "owner" => drop(kubectl.run(&format!(
-                "delete configmap owner -n {namespace} --cascade=foreground"
-            ))?),
-            "keys" => drop(xebec(
-                kubectl.kubeconfig(),
-                &["secrets-encrypt", "rotate-keys"],
-            )?),
+            "owner" => drop(kubectl.run(&format!("delete configmap owner -n {namespace} --cascade=foreground"))?),
+            "keys" => drop(xebec(kubectl.kubeconfig(), &["secrets-encrypt", "rotate-keys"])?),
             "leader" => {
                 masters[leader].kill()?;
                 objects(&masters[(leader + 1) % 3].kubectl()?)?;
@@ -148,8 +117,7 @@ fn a_restore_to_a_random_moment_has_the_objects_of_that_moment() -> Result<()> {
             _ => {}
         }
     }
-    let create =
-        |name: &str| format!("create configmap {name} -o jsonpath={{.metadata.resourceVersion}}");
+    let create = |name: &str| format!("create configmap {name} -o jsonpath={{.metadata.resourceVersion}}");
     let newest: u64 = masters[0].kubectl()?.run(&create("last"))?.parse()?;
     await_backup(&masters[0])?;
     drop(masters);
@@ -157,22 +125,13 @@ fn a_restore_to_a_random_moment_has_the_objects_of_that_moment() -> Result<()> {
     let listed = list()?;
     contains(&listed, "TIMELINE")?;
     let last = states.pop().context("no state")?;
-    for (number, (time, expected)) in
-        (20..).zip(states.choose_multiple(&mut random, 2).chain([&last]))
-    {
+    for (number, (time, expected)) in (20..).zip(states.choose_multiple(&mut random, 2).chain([&last])) {
         let mut copy = prepare(&network, number, "copy", &[&flag, &token])?;
-        command(
-            &format!("snapshot restore --to-time={time}"),
-            &[&flag],
-            &copy.data_dir().join("server/store"),
-        )?
-        .ok()?;
+        command(&format!("snapshot restore --to-time={time}"), &[&flag], &copy.data_dir().join("server/store"))?
+            .ok()?;
         let kubectl = start(&mut copy)?;
         let found = BTreeSet::from([objects(&kubectl)?]);
-        ensure!(
-            found == *expected,
-            "{steps:?} at {time}: {found:?}, expected {expected:?}"
-        );
+        ensure!(found == *expected, "{steps:?} at {time}: {found:?}, expected {expected:?}");
         ensure!(kubectl.run(&create("new"))?.parse::<u64>()? > newest);
     }
     ensure!(list()? == listed, "a copy has changed the backup");
@@ -184,21 +143,18 @@ fn a_restore_to_a_random_moment_has_the_objects_of_that_moment() -> Result<()> {
 #[tokio::main(flavor = "current_thread")]
 async fn load(kubeconfig: Kubeconfig, running: Weak<()>) -> Result<Vec<Instant>> {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let mut config =
-        kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
+    let mut config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
     config.proxy_url = None;
     let secrets = kube::Api::<Secret>::namespaced(config.try_into()?, "default");
     let (mut acknowledged, options) = (Vec::new(), kube::api::PostParams::default());
     while running.strong_count() > 0 {
-        let secret = json!({"metadata": {"name": acknowledged.len().to_string()}, "stringData": {"k": "v".repeat(1000)}});
+        let secret =
+            json!({"metadata": {"name": acknowledged.len().to_string()}, "stringData": {"k": "v".repeat(1000)}});
         let secret = serde_json::from_value(secret)?;
-        match tokio::time::timeout(Duration::from_secs(5), secrets.create(&options, &secret)).await
-        {
+        match tokio::time::timeout(Duration::from_secs(5), secrets.create(&options, &secret)).await {
             Ok(Ok(_)) => acknowledged.push(Instant::now()),
             // An earlier attempt has succeeded after its timeout.
-            Ok(Err(kube::Error::Api(status))) if status.code == 409 => {
-                acknowledged.push(Instant::now())
-            }
+            Ok(Err(kube::Error::Api(status))) if status.code == 409 => acknowledged.push(Instant::now()),
             _ => {}
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -211,16 +167,8 @@ fn await_upload(s3: &[&str], folder: &Path) -> Result<()> {
     let begun = Timestamp::now();
     until("the only timeline has some of the load", || {
         let listed = command("snapshot list", s3, folder)?.ok()?;
-        let row: Vec<_> = listed
-            .lines()
-            .last()
-            .unwrap_or_default()
-            .split_whitespace()
-            .collect();
-        ensure!(
-            row[0] == "1" && row[2].parse::<Timestamp>()? > begun,
-            "{listed}"
-        );
+        let row: Vec<_> = listed.lines().last().unwrap_or_default().split_whitespace().collect();
+        ensure!(row[0] == "1" && row[2].parse::<Timestamp>()? > begun, "{listed}");
         Ok(())
     })
 }
@@ -253,9 +201,7 @@ fn cluster_is_restored_from_the_bucket_after_all_masters_are_destroyed_under_loa
     until("the load runs", || kubectl.run("get secret 0"))?;
     await_upload(&s3, storage.path())?;
     let writes = std::env::var("BACKUP_WRITES").unwrap_or_else(|_| "0".to_owned());
-    until("the load goes on", || {
-        kubectl.run(&format!("get secret {writes}"))
-    })?;
+    until("the load goes on", || kubectl.run(&format!("get secret {writes}")))?;
     masters.iter_mut().try_for_each(Machine::kill)?;
     let destroyed = Instant::now();
     drop(running);
@@ -264,33 +210,16 @@ fn cluster_is_restored_from_the_bucket_after_all_masters_are_destroyed_under_loa
 
     // This master joined after the first snapshot.
     let mut new = prepare(&network, 20, "master-2", &flags)?;
-    contains(
-        &command("cluster restore --to-time=latest", &s3, new.data_dir())?.stderr,
-        "--token",
-    )?;
-    command(
-        &format!("cluster restore --to-time=latest {token}"),
-        &s3,
-        new.data_dir(),
-    )?
-    .ok()?;
+    contains(&command("cluster restore --to-time=latest", &s3, new.data_dir())?.stderr, "--token")?;
+    command(&format!("cluster restore --to-time=latest {token}"), &s3, new.data_dir())?.ok()?;
     let kubectl = start(&mut new)?;
     let names = kubectl.run("get secrets -o jsonpath={.items[*].metadata.name}")?;
     let found: BTreeSet<usize> = names.split(' ').map(str::parse).collect::<Result<_, _>>()?;
     ensure!(found.iter().copied().eq(0..found.len()), "{found:?}");
     contains(&kubectl.run("get secret 0 -o jsonpath={.data.k}")?, "dnZ2")?;
-    let lost = acknowledged
-        .get(found.len())
-        .map_or(Duration::ZERO, |first| destroyed - *first);
+    let lost = acknowledged.get(found.len()).map_or(Duration::ZERO, |first| destroyed - *first);
     let length = destroyed - acknowledged[0];
-    println!(
-        "restored {} of {} writes in {length:.1?}; lost the last {lost:.1?}",
-        found.len(),
-        acknowledged.len()
-    );
+    println!("restored {} of {} writes in {length:.1?}; lost the last {lost:.1?}", found.len(), acknowledged.len());
     await_backup(&new)?;
-    contains(
-        &command("snapshot list", &s3, new.data_dir())?.ok()?,
-        "\n 2 ",
-    )
+    contains(&command("snapshot list", &s3, new.data_dir())?.ok()?, "\n 2 ")
 }

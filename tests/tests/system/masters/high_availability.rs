@@ -24,12 +24,7 @@ struct Master {
 impl Master {
     /// Starts a master; it runs no pods.
     fn start(host: Host, name: &str, flags: &[String]) -> Result<Self> {
-        let mut master = Self {
-            name: name.to_owned(),
-            process: None,
-            directory: tempfile::tempdir()?,
-            host,
-        };
+        let mut master = Self { name: name.to_owned(), process: None, directory: tempfile::tempdir()?, host };
         master.spawn(flags)?;
         Ok(master)
     }
@@ -97,10 +92,7 @@ fn refused(host: &Host, name: &str, data_dir: &Path, flags: &[&str]) -> Result<S
 
 fn join_flags(first: &Master) -> Result<Vec<String>> {
     let token = first.xebec(&["token", "create", "--role=server"])?;
-    Ok(vec![
-        format!("--join=https://{}:6443", first.host.address),
-        format!("--token={}", token.trim()),
-    ])
+    Ok(vec![format!("--join=https://{}:6443", first.host.address), format!("--token={}", token.trim())])
 }
 
 #[test]
@@ -114,10 +106,7 @@ fn three_masters_survive_the_loss_of_any_one() -> Result<()> {
     let third = Master::start(network.host(30)?, "master-3", &join)?;
     let directory = tempfile::tempdir()?;
     let flags: Vec<&str> = join.iter().map(String::as_str).collect();
-    contains(
-        &refused(&stranger, "master-2", directory.path(), &flags)?,
-        "a master \"master-2\" runs at",
-    )?;
+    contains(&refused(&stranger, "master-2", directory.path(), &flags)?, "a master \"master-2\" runs at")?;
     let mut masters = [first, second, third];
     same_answers(&masters)?;
     one_key(&masters)?;
@@ -140,10 +129,7 @@ fn strangers(first: &Master, host: &Host) -> Result<()> {
         let printed = refused(host, "stranger", directory.path(), &[&to, &token])?;
         contains(&printed, expect)
     };
-    check(
-        &first.xebec(&["token", "create"])?,
-        "this token is not for masters",
-    )?;
+    check(&first.xebec(&["token", "create"])?, "this token is not for masters")?;
     let good = first.xebec(&["token", "create", "--role=server"])?;
     let (hash, bootstrap) = good.split_once("::").context("a token")?;
     let other = format!("K10{}::{bootstrap}", "0".repeat(64));
@@ -181,9 +167,7 @@ fn same_answers(masters: &[Master; 3]) -> Result<()> {
         kubectl.run(&format!("delete configmap {name} --ignore-not-found"))?;
         let made = kubectl.run(&format!("create configmap {name} {version}"))?;
         for other in masters {
-            let found = other
-                .kubectl()?
-                .run(&format!("get configmap {name} {version}"))?;
+            let found = other.kubectl()?.run(&format!("get configmap {name} {version}"))?;
             ensure!(found == made, "{made} is {found} on {}", other.name);
         }
         let next = masters[(number + 1) % 3].kubectl()?;
@@ -203,9 +187,7 @@ fn one_key(masters: &[Master; 3]) -> Result<()> {
     let data = "-o=jsonpath={.data.k}";
     for (number, master) in masters.iter().enumerate() {
         let secret = format!("secret generic of-{}", master.name);
-        let made = master
-            .kubectl()?
-            .run(&format!("create {secret} --from-literal=k=v {data}"))?;
+        let made = master.kubectl()?.run(&format!("create {secret} --from-literal=k=v {data}"))?;
         masters[(number + 1) % 3].xebec(&["secrets-encrypt", "rotate-keys"])?;
         for other in masters {
             let get = format!("get secret of-{} {data}", master.name);
@@ -228,10 +210,7 @@ fn voters(master: &Master, wanted: usize) -> Result<String> {
 
 /// Waits until the endpoints of the Service `kubernetes` are exactly the `living` masters.
 fn told(masters: &[Master; 3], living: &[usize]) -> Result<()> {
-    let wanted: Vec<String> = living
-        .iter()
-        .map(|number| masters[*number].host.address.to_string())
-        .collect();
+    let wanted: Vec<String> = living.iter().map(|number| masters[*number].host.address.to_string()).collect();
     let kubectl = masters[living[0]].kubectl()?;
     for list in [
         "get endpointslice kubernetes -o jsonpath={.endpoints[*].addresses[0]}",
@@ -261,9 +240,7 @@ fn lose_the_leader(masters: &mut [Master; 3]) -> Result<usize> {
     }
     masters[leader].process.take().context("running")?.kill()?;
     let killed = Instant::now();
-    eventually("writes go on", WAIT_TIMEOUT, || {
-        kubectl.run("create configmap after-the-leader").map(drop)
-    })?;
+    eventually("writes go on", WAIT_TIMEOUT, || kubectl.run("create configmap after-the-leader").map(drop))?;
     eprintln!("writes went on after {:?}", killed.elapsed());
     told(masters, &others)?;
     eprintln!("the dead master was gone after {:?}", killed.elapsed());
@@ -288,10 +265,7 @@ fn removed_and_back(masters: [Master; 3]) -> Result<()> {
         contains(&third.process()?.tail(), "permanently removed")
     })?;
     voters(&first, 2)?;
-    contains(
-        &refused(&third.host, "master-3", third.directory.path(), &[])?,
-        "permanently removed",
-    )?;
+    contains(&refused(&third.host, "master-3", third.directory.path(), &[])?, "permanently removed")?;
     std::fs::remove_dir_all(third.directory.path().join("server"))?;
     third.spawn(&join_flags(&second)?)?;
     voters(&first, 3)?;
@@ -344,10 +318,7 @@ fn lost_cluster_is_restored_from_a_snapshot_and_the_server_token() -> Result<()>
     let token = std::fs::read_to_string(own.join("token"))?;
     let keys = || -> Result<Vec<String>> {
         let read = |name| Ok(std::fs::read_to_string(own.join(name))?);
-        ["tls/ca.crt", "tls/sa.key", "tls/etcd/peer-ca.key"]
-            .map(read)
-            .into_iter()
-            .collect()
+        ["tls/ca.crt", "tls/sa.key", "tls/etcd/peer-ca.key"].map(read).into_iter().collect()
     };
     let before = keys()?;
     let joining = lost.xebec(&["token", "create", "--role=server"])?;
@@ -359,10 +330,7 @@ fn lost_cluster_is_restored_from_a_snapshot_and_the_server_token() -> Result<()>
     let data_dir = lost.directory.path().to_owned();
     let without = |flags: &[&str]| refused(&lost.host, "master-1", &data_dir, flags);
     contains(&without(&[])?, "pass that with --token")?;
-    contains(
-        &without(&[&format!("--token={}", joining.trim())])?,
-        "--token must be the server token",
-    )?;
+    contains(&without(&[&format!("--token={}", joining.trim())])?, "--token must be the server token")?;
     lost.spawn(&[format!("--token={}", token.trim())])?;
     ensure!(keys()? == before, "the keys are others");
     contains(&lost.kubectl()?.run("get configmaps")?, "kept")?;
@@ -381,9 +349,7 @@ fn rotating_the_ca_and_service_account_key_reaches_every_master_without_disrupti
     let mut masters = [first, second, third];
     voters(&masters[0], 3)?;
     let tokens = |masters: &[Master]| masters[0].kubectl()?.run("create token default");
-    eventually("service accounts are made", WAIT_TIMEOUT, || {
-        tokens(&masters).map(drop)
-    })?;
+    eventually("service accounts are made", WAIT_TIMEOUT, || tokens(&masters).map(drop))?;
     let old_token = tokens(&masters)?.trim().to_owned();
     let old = masters[0].directory.path().join("old.kubeconfig");
     std::fs::copy(masters[0].kubeconfig(), &old)?;
@@ -393,15 +359,9 @@ fn rotating_the_ca_and_service_account_key_reaches_every_master_without_disrupti
     masters[0].xebec(&["certificate", "rotate-ca"])?;
     masters[0].xebec(&["certificate", "rotate-service-account-key"])?;
     let again = masters[0].xebec(&["certificate", "rotate-ca"]);
-    contains(
-        &format!("{:#}", again.expect_err("twice")),
-        "a rotation is in progress",
-    )?;
+    contains(&format!("{:#}", again.expect_err("twice")), "a rotation is in progress")?;
     let early = masters[0].xebec(&["certificate", "rotate-ca", "--finish"]);
-    contains(
-        &format!("{:#}", early.expect_err("one is down")),
-        "master-3 does not respond",
-    )?;
+    contains(&format!("{:#}", early.expect_err("one is down")), "master-3 does not respond")?;
     masters[2].spawn(&[])?;
     eventually("every master has both", WAIT_TIMEOUT, || {
         let printed = masters[1].xebec(&["certificate", "status"])?;
@@ -432,9 +392,7 @@ fn who(master: &Master, token: &str) -> Result<String> {
     let ca = master.directory.path().join("server/tls/ca.crt");
     let (ca, address) = (ca.display(), master.host.address);
     let kubectl = Kubectl::new(master.kubectl()?.program(), "/dev/null");
-    kubectl.run(&format!(
-        "auth whoami --server=https://{address}:6443 --certificate-authority={ca} --token={token}"
-    ))
+    kubectl.run(&format!("auth whoami --server=https://{address}:6443 --certificate-authority={ca} --token={token}"))
 }
 
 /// Finishes the rotations of the CA and of the service account key, and checks that only the new credentials are valid. `old` is the
@@ -448,21 +406,14 @@ fn only_the_new_ones_are_good(masters: &[&Master], old: &str, tokens: [&str; 2])
         for master in masters {
             let printed = master.xebec(&["certificate", "status"])?;
             ensure!(
-                !printed.contains("Trusted")
-                    && printed.matches("up to date").count() == masters.len(),
+                !printed.contains("Trusted") && printed.matches("up to date").count() == masters.len(),
                 "{printed}"
             );
             master.kubectl()?.run("get namespaces")?;
-            ensure!(
-                who(master, old_token).is_err(),
-                "a token of the old key is believed"
-            );
+            ensure!(who(master, old_token).is_err(), "a token of the old key is believed");
             who(master, new_token)?;
         }
-        ensure!(
-            xebec(&["status", old]).is_err(),
-            "the old kubeconfig is good"
-        );
+        ensure!(xebec(&["status", old]).is_err(), "the old kubeconfig is good");
         Ok(())
     })
 }
@@ -472,27 +423,19 @@ fn only_the_new_ones_are_good(masters: &[&Master], old: &str, tokens: [&str; 2])
 fn several_masters_can_run_at_one_ip_address_on_different_ports() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;
-    let directories: Vec<tempfile::TempDir> = (0..3)
-        .map(|_| tempfile::tempdir())
-        .collect::<Result<_, _>>()?;
+    let directories: Vec<tempfile::TempDir> = (0..3).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
     let mut processes = Vec::new();
     let mut join = Vec::new();
     let kubeconfig = |at: usize| directories[at].path().join("server/admin.kubeconfig");
     for (at, directory) in directories.iter().enumerate() {
         let mut command = server(&host, &format!("master-{at}"), directory.path())?;
-        let ports = [
-            ("https", 6443),
-            ("store-peer", 2380),
-            ("store-client", 2479),
-        ];
+        let ports = [("https", 6443), ("store-peer", 2380), ("store-client", 2479)];
         command.args(ports.map(|(name, port)| format!("--{name}-port={}", port + at)));
         let log = directory.path().join("log");
         processes.push(Process::start(command.args(&join), &log)?);
         let check = format!("--kubeconfig={}", kubeconfig(at).display());
-        eventually("the master is ready", WAIT_TIMEOUT, || {
-            xebec(&["status", "--check=api", &check]).map(drop)
-        })
-        .with_context(|| processes[at].tail())?;
+        eventually("the master is ready", WAIT_TIMEOUT, || xebec(&["status", "--check=api", &check]).map(drop))
+            .with_context(|| processes[at].tail())?;
         if at == 0 {
             let token = xebec(&["token", "create", "--role=server", &check])?;
             let first = format!("--join=https://{}:6443", host.address);
@@ -507,8 +450,7 @@ fn several_masters_can_run_at_one_ip_address_on_different_ports() -> Result<()> 
                  -o jsonpath={range.items[*]}{.metadata.name}={.endpoints[*].addresses[*]}:{.ports[*].port};{end}";
             let slices = second.run(slices)?.replace(&host.address.to_string(), "");
             ensure!(slices == expect, "{slices}");
-            let subsets =
-                second.run("get endpoints kubernetes -o jsonpath={.subsets[*].ports[*].port}")?;
+            let subsets = second.run("get endpoints kubernetes -o jsonpath={.subsets[*].ports[*].port}")?;
             let ports: Vec<&str> = expect.split([':', ';']).skip(1).step_by(2).collect();
             ensure!(subsets == ports.join(" "), "{subsets}");
             Ok(())

@@ -18,13 +18,7 @@ const K3S: &str = "mkdir db tls; cd tls
         -addext basicConstraints=CA:FALSE";
 
 fn shell(folder: &Path, script: &str) -> Result<Output> {
-    run(
-        Command::new("sh")
-            .current_dir(folder)
-            .env("XEBEC", binary()?)
-            .args(["-ec", script]),
-        "",
-    )
+    run(Command::new("sh").current_dir(folder).env("XEBEC", binary()?).args(["-ec", script]), "")
 }
 
 /// Starts an etcd with a few objects, and saves its snapshot as `db/saved`.
@@ -35,28 +29,14 @@ fn old_cluster() -> Result<(StoreProcess, Etcdctl)> {
     let meta = json!({"namespace": "kube-system", "name": "a", "uid": "old"});
     let spec = json!({"type": "NodePort", "clusterIP": "10.43.0.80", "ports": [{"port": 80, "nodePort": 30080}]});
     for (key, mut object) in [
-        (
-            "namespaces/kube-system",
-            json!({"kind": "Namespace", "metadata": {"name": "kube-system"}}),
-        ),
-        (
-            "secrets/kube-system/a",
-            json!({"kind": "Secret", "metadata": meta, "data": {"k": "b3BlbiBzZXNhbWUh"}}),
-        ),
-        (
-            "services/specs/kube-system/a",
-            json!({"kind": "Service", "metadata": meta, "spec": spec}),
-        ),
+        ("namespaces/kube-system", json!({"kind": "Namespace", "metadata": {"name": "kube-system"}})),
+        ("secrets/kube-system/a", json!({"kind": "Secret", "metadata": meta, "data": {"k": "b3BlbiBzZXNhbWUh"}})),
+        ("services/specs/kube-system/a", json!({"kind": "Service", "metadata": meta, "spec": spec})),
     ] {
         object["apiVersion"] = "v1".into();
-        etcdctl
-            .run(&format!("put /registry/{key}"), &object.to_string())?
-            .ok()?;
+        etcdctl.run(&format!("put /registry/{key}"), &object.to_string())?.ok()?;
     }
-    etcdctl.ok(&format!(
-        "snapshot save {}/db/saved",
-        etcd.directory().display()
-    ))?;
+    etcdctl.ok(&format!("snapshot save {}/db/saved", etcd.directory().display()))?;
     Ok((etcd, etcdctl))
 }
 
@@ -86,10 +66,7 @@ fn imported_cluster_serves_the_old_objects_and_accepts_the_old_credentials() -> 
     // The CronJobs of k3s ran in the zone of its machine, and the master has another one.
     let settings = format!("unset KUBECONFIG; $XEBEC cluster settings --data-dir {data}");
     contains(&shell(old, &settings)?.ok()?, "Asia/Tokyo")?;
-    let taken = cluster.kubectl()?.fail(
-        "create service clusterip b --tcp 80 --clusterip 10.43.0.80",
-        "",
-    )?;
+    let taken = cluster.kubectl()?.fail("create service clusterip b --tcp 80 --clusterip 10.43.0.80", "")?;
     contains(&taken, "already allocated")
 }
 
@@ -97,15 +74,12 @@ fn imported_cluster_serves_the_old_objects_and_accepts_the_old_credentials() -> 
 fn an_imported_cluster_keeps_its_version_of_kubernetes() -> Result<()> {
     let (etcd, etcdctl) = old_cluster()?;
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}, "status": {"nodeInfo": {"kubeletVersion": "v1.37.2+k3s1"}}});
-    etcdctl
-        .run("put /registry/minions/a", &node.to_string())?
-        .ok()?;
+    etcdctl.run("put /registry/minions/a", &node.to_string())?.ok()?;
     let mut cluster = Cluster::control_plane()?;
     cluster.stop()?;
     let (data, port) = (cluster.data_dir().display().to_string(), etcd.port());
-    let script = format!(
-        "rm -r {data}/server; $XEBEC import --endpoints 127.0.0.1:{port} --pki-dir tls --data-dir {data}"
-    );
+    let script =
+        format!("rm -r {data}/server; $XEBEC import --endpoints 127.0.0.1:{port} --pki-dir tls --data-dir {data}");
     shell(etcd.directory(), &script)?.ok()?;
     cluster.spawn()?;
     cluster.wait_ready()?;
@@ -116,14 +90,8 @@ fn an_imported_cluster_keeps_its_version_of_kubernetes() -> Result<()> {
 fn rejected_import_names_its_cause_and_leaves_no_files() -> Result<()> {
     let (etcd, etcdctl) = old_cluster()?;
     let check = |before: &str, source: &str, expect: &str| {
-        let output = shell(
-            etcd.directory(),
-            &format!("{before}\n$XEBEC import {source} --data-dir new"),
-        )?;
-        ensure!(
-            !output.success && !etcd.directory().join("new").exists(),
-            "{expect}"
-        );
+        let output = shell(etcd.directory(), &format!("{before}\n$XEBEC import {source} --data-dir new"))?;
+        ensure!(!output.success && !etcd.directory().join("new").exists(), "{expect}");
         contains(&output.stderr, expect)
     };
     for (make, expect) in [
@@ -140,30 +108,14 @@ fn rejected_import_names_its_cause_and_leaves_no_files() -> Result<()> {
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}, "status": {"nodeInfo": {"kubeletVersion": "v1.99.0"}}});
     let ca = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "kube-system", "name": "kube-root-ca.crt"}});
     for (key, value, expect) in [
-        (
-            "secrets/a/b",
-            "k8s:enc:kms:v2:vault:x",
-            "KMS plugin \"vault\"",
-        ),
-        (
-            "secrets/a/b",
-            "k8s:enc:aescbc:v1:k:x",
-            "--encryption-provider-config",
-        ),
+        ("secrets/a/b", "k8s:enc:kms:v2:vault:x", "KMS plugin \"vault\""),
+        ("secrets/a/b", "k8s:enc:aescbc:v1:k:x", "--encryption-provider-config"),
         ("podgroups/a/b", "{}", "--skip-unsupported"),
         ("minions/a", &node.to_string(), "Kubernetes 1.99"),
-        (
-            "configmaps/kube-system/kube-root-ca.crt",
-            &ca.to_string(),
-            "another cluster's",
-        ),
+        ("configmaps/kube-system/kube-root-ca.crt", &ca.to_string(), "another cluster's"),
     ] {
         etcdctl.run(&format!("put /registry/{key}"), value)?.ok()?;
-        check(
-            "",
-            &format!("--endpoints 127.0.0.1:{} --pki-dir tls", etcd.port()),
-            expect,
-        )?;
+        check("", &format!("--endpoints 127.0.0.1:{} --pki-dir tls", etcd.port()), expect)?;
         etcdctl.ok(&format!("del /registry/{key}"))?;
     }
     Ok(())

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::{
-    Host, Kubectl, Machine, Network, WEB, across_nodes, binary, contains, eventually, ready_nodes,
-    run, token,
+    Host, Kubectl, Machine, Network, WEB, across_nodes, binary, contains, eventually, ready_nodes, run, token,
 };
 
 /// The timeout for one step on a busy machine.
@@ -66,55 +65,29 @@ fn machines_can_join_through_an_address_that_is_not_in_the_masters_certificate()
     let mut master = Machine::start(network.host(10)?, "server", "master-1", &flags)?;
     let (kubectl, kubeconfig) = (master.kubectl()?, master.kubeconfig());
     let address = master.host.address.to_string();
-    let alias = format!(
-        "{}.99",
-        address.rsplit_once('.').context("an IPv4 address")?.0
-    );
+    let alias = format!("{}.99", address.rsplit_once('.').context("an IPv4 address")?.0);
     let mut ip = master.host.command("ip");
-    run(
-        ip.args(["address", "add", &format!("{alias}/32"), "dev", "lo"]),
-        "",
-    )?
-    .ok()?;
+    run(ip.args(["address", "add", &format!("{alias}/32"), "dev", "lo"]), "")?.ok()?;
     let create = |role| {
-        let created = eventually("a token", WAIT_TIMEOUT, || {
-            token(&kubeconfig, &["create", "--role", role])
-        });
+        let created = eventually("a token", WAIT_TIMEOUT, || token(&kubeconfig, &["create", "--role", role]));
         anyhow::Ok(format!("--token={}", created?.trim()))
     };
 
-    let (host, join) = (
-        network.host(11)?,
-        [format!("--server=https://{alias}:6443"), create("agent")?],
-    );
-    let checked = run(
-        host.command(binary()?).args(["check", "agent"]).args(&join),
-        "",
-    )?;
+    let (host, join) = (network.host(11)?, [format!("--server=https://{alias}:6443"), create("agent")?]);
+    let checked = run(host.command(binary()?).args(["check", "agent"]).args(&join), "")?;
     contains(&checked.stdout, "ok       token")?;
     let _worker = Machine::start(host, "agent", "worker-1", &join)?;
     ready_nodes(&kubectl, 1)?;
 
     flags.extend([format!("--join=https://{alias}:6443"), create("server")?]);
     let host = network.host(12)?;
-    let checked = run(
-        host.command(binary()?)
-            .args(["check", "server", "--data-dir=absent"])
-            .args(&flags),
-        "",
-    )?;
+    let checked = run(host.command(binary()?).args(["check", "server", "--data-dir=absent"]).args(&flags), "")?;
     contains(&checked.stdout, "ok       cluster")?;
     let members = kubectl.run("get --raw /xebec/masters")?;
-    anyhow::ensure!(
-        members.matches("peerURLs").count() == 1,
-        "the check added a member: {members}"
-    );
+    anyhow::ensure!(members.matches("peerURLs").count() == 1, "the check added a member: {members}");
     let mut second = Machine::start(host, "server", "master-2", &flags)?;
     let through_second = second.kubectl()?;
-    eventually("the second master serves", WAIT_TIMEOUT, || {
-        through_second.run("get node worker-1")
-    })
-    .map(drop)
+    eventually("the second master serves", WAIT_TIMEOUT, || through_second.run("get node worker-1")).map(drop)
 }
 
 /// Kills a worker's agent and restarts it without a join token. Checks that the worker serves requests again, and that its containers were
@@ -123,12 +96,8 @@ fn comes_back(kubectl: &Kubectl, worker: &mut Machine, server: &str) -> Result<(
     let requests = kubectl.run("get csr")?;
     contains(&requests, "kubernetes.io/kubelet-serving")?;
     contains(&requests, "kubernetes.io/kube-apiserver-client-kubelet")?;
-    ensure!(
-        requests.matches("Approved,Issued").count() == 2,
-        "{requests}"
-    );
-    let containers =
-        "get pods -l app=web -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
+    ensure!(requests.matches("Approved,Issued").count() == 2, "{requests}");
+    let containers = "get pods -l app=web -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
     let before = kubectl.run(containers)?;
     worker.kill()?;
     worker.arguments.retain(|flag| !flag.starts_with("--token"));
@@ -149,30 +118,18 @@ fn comes_back(kubectl: &Kubectl, worker: &mut Machine, server: &str) -> Result<(
 fn strangers(kubeconfig: &Path, host: &Host, server: &str, good: &str) -> Result<()> {
     let (hash, bootstrap) = good.split_once("::").context("a token")?;
     let wrong_cluster = format!("K10{}::{bootstrap}", "0".repeat(64));
-    contains(
-        &refused(host, server, &wrong_cluster)?,
-        "is not of the cluster that the token belongs to",
-    )?;
+    contains(&refused(host, server, &wrong_cluster)?, "is not of the cluster that the token belongs to")?;
     contains(
         &refused(host, server, &format!("{hash}::abcdef.0123456789abcdef"))?,
         "the cluster does not know this token",
     )?;
-    contains(
-        &refused(host, server, bootstrap)?,
-        "use the whole line that `xebec token create` prints",
-    )?;
+    contains(&refused(host, server, bootstrap)?, "use the whole line that `xebec token create` prints")?;
     let listed = token(kubeconfig, &["list"])?;
     contains(&listed, "for the test")?;
     let (id, secret) = bootstrap.split_once('.').context("a token")?;
     ensure!(!listed.contains(secret), "the list shows the secret");
-    contains(
-        &token(kubeconfig, &["delete", id])?,
-        &format!("token \"{id}\" deleted"),
-    )?;
-    contains(
-        &refused(host, server, good)?,
-        "the cluster does not know this token",
-    )?;
+    contains(&token(kubeconfig, &["delete", id])?, &format!("token \"{id}\" deleted"))?;
+    contains(&refused(host, server, good)?, "the cluster does not know this token")?;
     let short = token(kubeconfig, &["create", "--ttl=1s"])?;
     let (_, id) = short.split_once("::").context("a token")?;
     let id = id.split('.').next().context("a token")?;
@@ -181,8 +138,5 @@ fn strangers(kubeconfig: &Path, host: &Host, server: &str, good: &str) -> Result
         ensure!(!listed.contains(id), "{listed}");
         Ok(())
     })?;
-    contains(
-        &refused(host, server, short.trim())?,
-        "the cluster does not know this token",
-    )
+    contains(&refused(host, server, short.trim())?, "the cluster does not know this token")
 }

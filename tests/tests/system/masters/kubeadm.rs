@@ -64,12 +64,7 @@ impl Joining {
 
     fn create(&self, flags: &[&str], path: &str, object: &Value) -> Result<Value> {
         let text = object.to_string();
-        let send = [
-            "--header",
-            "Content-Type: application/json",
-            "--data",
-            &text,
-        ];
+        let send = ["--header", "Content-Type: application/json", "--data", &text];
         let (code, body) = self.ask(&[flags, &send].concat(), path)?;
         ensure!(code == 201, "POST {path}: {code} {body}");
         Ok(body)
@@ -77,9 +72,7 @@ impl Joining {
 
     fn openssl(&self, arguments: &str, input: &str) -> Result<String> {
         let mut command = Command::new("openssl");
-        command
-            .current_dir(&self.directory)
-            .args(arguments.split(' '));
+        command.current_dir(&self.directory).args(arguments.split(' '));
         run(&mut command, input)?.ok()
     }
 
@@ -99,24 +92,15 @@ impl Joining {
         let signature = self.signature(&map).context("looked at above")?;
         let (header, tag) = signature.split_once("..").context("a detached signature")?;
         let decoded: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header)?)?;
-        ensure!(
-            decoded == json!({"alg": "HS256", "kid": self.id}),
-            "{decoded}"
-        );
+        ensure!(decoded == json!({"alg": "HS256", "kid": self.id}), "{decoded}");
         let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(kubeconfig));
         let tag = URL_SAFE_NO_PAD.decode(tag)?;
         let is_signed_with = |secret: &str| {
             let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
             hmac::verify(&key, signed.as_bytes(), &tag).is_ok()
         };
-        ensure!(
-            is_signed_with(&self.secret),
-            "the signature is not the token's"
-        );
-        ensure!(
-            !is_signed_with("0123456789abcdef"),
-            "any token's secret will do"
-        );
+        ensure!(is_signed_with(&self.secret), "the signature is not the token's");
+        ensure!(!is_signed_with("0123456789abcdef"), "any token's secret will do");
         Ok(kubeconfig.to_owned())
     }
 
@@ -143,12 +127,7 @@ impl Joining {
     /// any holder of a bootstrap token.
     fn certificate(&self, flags: &[&str]) -> Result<()> {
         let subject = format!("/O=system:nodes/CN=system:node:{NODE}");
-        self.openssl(
-            &format!(
-                "req -new -newkey rsa:2048 -nodes -keyout node.key -subj {subject} -out node.csr"
-            ),
-            "",
-        )?;
+        self.openssl(&format!("req -new -newkey rsa:2048 -nodes -keyout node.key -subj {subject} -out node.csr"), "")?;
         let request = json!({
             "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
             "metadata": {"generateName": "csr-"},
@@ -205,10 +184,7 @@ fn settings(joining: &Joining, flags: &[&str]) -> Result<()> {
         ("apiVersion", "kubeadm.k8s.io/v1beta4"),
         ("kind", "ClusterConfiguration"),
         ("kubernetesVersion", "v1.37.0"),
-        (
-            "controlPlaneEndpoint",
-            joining.server.trim_start_matches("https://"),
-        ),
+        ("controlPlaneEndpoint", joining.server.trim_start_matches("https://")),
         ("podSubnet", "10.42.0.0/16"),
         ("serviceSubnet", "10.43.0.0/16"),
         ("dnsDomain", "cluster.local"),
@@ -227,19 +203,14 @@ fn settings(joining: &Joining, flags: &[&str]) -> Result<()> {
     }
     contains(&kubelet, "clusterDNS:\n- 10.43.0.10\n")?;
     let (code, response) = joining.ask(flags, &format!("{SYSTEM_MAPS}/kube-proxy"))?;
-    ensure!(
-        code == 403 && response["reason"] == "Forbidden",
-        "{response}"
-    );
+    ensure!(code == 403 && response["reason"] == "Forbidden", "{response}");
     Ok(())
 }
 
 /// Checks that a joined node can use its client certificate to create its Node object, and to read the ConfigMap `kubelet-config` as it
 /// would during a kubeadm upgrade.
 fn as_node(joining: &Joining, cluster: &Cluster) -> Result<()> {
-    let flags = [
-        "--cacert", "ca.crt", "--cert", "node.crt", "--key", "node.key",
-    ];
+    let flags = ["--cacert", "ca.crt", "--cert", "node.crt", "--key", "node.key"];
     ensure!(Path::new(&joining.path("node.crt")).is_file());
     let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": NODE}});
     joining.create(&flags, "/api/v1/nodes", &object)?;

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tests::{
-    Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, released_at, token, xebec,
-};
+use tests::{Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, released_at, token, xebec};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -18,10 +16,7 @@ const KUBELET: &str = "get nodes -o jsonpath={.items[*].status.nodeInfo.kubeletV
 /// Starts a master without a node, and waits until its API responds.
 fn master(network: &Network, number: u8, flags: &[String]) -> Result<(Machine, Kubectl)> {
     let (host, name) = (network.host(10 + number)?, format!("master-{number}"));
-    let own = [
-        "--disable-agent".to_owned(),
-        format!("--advertise-address={}", host.address),
-    ];
+    let own = ["--disable-agent".to_owned(), format!("--advertise-address={}", host.address)];
     let mut machine = Machine::start(host, "server", &name, &[&own, flags].concat())?;
     let kubectl = machine.kubectl()?;
     ready_nodes(&kubectl, 0)?;
@@ -32,10 +27,7 @@ fn master(network: &Network, number: u8, flags: &[String]) -> Result<(Machine, K
 /// master's URL.
 fn joining(first: &Machine, role: &str, flag: &str) -> Result<Vec<String>> {
     let secret = token(&first.kubeconfig(), &["create", "--role", role])?;
-    Ok(vec![
-        format!("{flag}=https://{}:6443", first.host.address),
-        format!("--token={}", secret.trim()),
-    ])
+    Ok(vec![format!("{flag}=https://{}:6443", first.host.address), format!("--token={}", secret.trim())])
 }
 
 /// Waits until these masters serve the minor version `minor`, and the node reports it.
@@ -66,12 +58,7 @@ fn kubernetes_version_is_upgraded_and_downgraded_while_containers_keep_running()
     kubectl.run("rollout status daemonset/web --timeout=90s")?;
     let before = kubectl.run(CONTAINER)?;
     let kubeconfig = first.kubeconfig();
-    let command = |words: &[&str]| {
-        xebec(
-            &kubeconfig,
-            &[&["cluster", "kubernetes-version"], words].concat(),
-        )
-    };
+    let command = |words: &[&str]| xebec(&kubeconfig, &[&["cluster", "kubernetes-version"], words].concat());
     eventually("the cluster can lose a master", WAIT_TIMEOUT, || {
         let status = xebec(&kubeconfig, &["status"])?;
         contains(&status, "one master may fail")?;
@@ -94,9 +81,7 @@ fn kubernetes_version_is_upgraded_and_downgraded_while_containers_keep_running()
 
     // A master that is down delays nothing but the end of the lowering.
     third.kill()?;
-    eventually("a leader is elected", WAIT_TIMEOUT, || {
-        command(&["1.36", "--dry-run"])
-    })?;
+    eventually("a leader is elected", WAIT_TIMEOUT, || command(&["1.36", "--dry-run"]))?;
     contains(&command(&["1.36"])?, "the change ends when it starts")?;
     has_version(&all[..2], "36")?;
     third.spawn()?;
@@ -117,31 +102,20 @@ fn xebec_0_4_neither_joins_nor_serves_a_cluster_with_a_newer_kubernetes_version(
     };
     let ends = |machine: &mut Machine| {
         let mut process = machine.process.take().context("not running")?;
-        eventually("it ends", WAIT_TIMEOUT, || {
-            process.ended()?.context("it runs")
-        })?;
+        eventually("it ends", WAIT_TIMEOUT, || process.ended()?.context("it runs"))?;
         contains(&process.tail(), "needs Xebec 0.5")
     };
     let network = Network::new()?;
     let (mut first, kubectl) = master(&network, 1, &[])?;
     let kubeconfig = first.kubeconfig();
     eventually("its start has ended", WAIT_TIMEOUT, || {
-        let listing = xebec(
-            &kubeconfig,
-            &["cluster", "kubernetes-version", "-o", "json"],
-        )?;
+        let listing = xebec(&kubeconfig, &["cluster", "kubernetes-version", "-o", "json"])?;
         contains(&listing, r#""up": true"#)
     })?;
     let mut flags = joining(&first, "server", "--join")?;
     flags.push("--disable-agent".into());
     let host = network.host(12)?;
-    ends(&mut Machine::start_program(
-        old.clone(),
-        host,
-        "server",
-        "old",
-        &flags,
-    )?)?;
+    ends(&mut Machine::start_program(old.clone(), host, "server", "old", &flags)?)?;
     first.roll_back(old.clone())?;
     ends(&mut first)?;
 
@@ -151,7 +125,5 @@ fn xebec_0_4_neither_joins_nor_serves_a_cluster_with_a_newer_kubernetes_version(
         xebec(&kubeconfig, &["cluster", "kubernetes-version", "1.36"])
     })?;
     first.roll_back(old)?;
-    eventually("0.4 serves", WAIT_TIMEOUT, || {
-        contains(&kubectl.run("get --raw /version")?, "v1.36.0+xebec.0.4.")
-    })
+    eventually("0.4 serves", WAIT_TIMEOUT, || contains(&kubectl.run("get --raw /version")?, "v1.36.0+xebec.0.4."))
 }

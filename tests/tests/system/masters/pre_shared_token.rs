@@ -6,9 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    Machine, Network, Output, binary, contains, eventually, ready_nodes, run, token, xebec,
-};
+use tests::{Machine, Network, Output, binary, contains, eventually, ready_nodes, run, token, xebec};
 
 /// How long the test waits for one operation. It is long enough for a heavily loaded machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -17,20 +15,11 @@ const AGENT_TOKEN: &str = "weak";
 
 fn logs(machine: &Machine, text: &str) -> Result<()> {
     eventually("the line is logged", WAIT_TIMEOUT, || {
-        contains(
-            &std::fs::read_to_string(machine.data_dir().join("log"))?,
-            text,
-        )
+        contains(&std::fs::read_to_string(machine.data_dir().join("log"))?, text)
     })
 }
 
-fn start(
-    network: &Network,
-    number: u8,
-    role: &str,
-    flags: &[&str],
-    token: &str,
-) -> Result<Machine> {
+fn start(network: &Network, number: u8, role: &str, flags: &[&str], token: &str) -> Result<Machine> {
     let (host, name) = (network.host(number)?, format!("{role}-{number}"));
     let advertise = format!("--advertise-address={}", host.address);
     let mut machine = Machine::prepare(binary()?, host, role, &name, &[])?;
@@ -40,12 +29,8 @@ fn start(
         machine.arguments.push(advertise);
         std::fs::remove_dir_all(machine.data_dir().join("agent"))?;
     }
-    machine
-        .arguments
-        .extend((role == "server").then(|| "--disable-agent".to_owned()));
-    machine
-        .arguments
-        .extend(flags.iter().map(ToString::to_string));
+    machine.arguments.extend((role == "server").then(|| "--disable-agent".to_owned()));
+    machine.arguments.extend(flags.iter().map(ToString::to_string));
     machine.arguments.push(format!("--token={token}"));
     machine.spawn()?;
     Ok(machine)
@@ -53,29 +38,18 @@ fn start(
 
 fn is_rejected(mut machine: Machine, reason: &str) -> Result<()> {
     let mut process = machine.process.take().context("not running")?;
-    let status = eventually("it exits", WAIT_TIMEOUT, || {
-        process.ended()?.context("it runs")
-    })?;
+    let status = eventually("it exits", WAIT_TIMEOUT, || process.ended()?.context("it runs"))?;
     ensure!(!status.success());
     contains(&process.tail(), reason)
 }
 
 fn restore(snapshot: &Path, into: &Path, token: &str) -> Result<Output> {
     let mut command = Command::new(binary()?);
-    command
-        .args(["cluster", "restore"])
-        .arg(snapshot)
-        .arg("--data-dir")
-        .arg(into);
+    command.args(["cluster", "restore"]).arg(snapshot).arg("--data-dir").arg(into);
     run(command.env("XEBEC_TOKEN", token), "")
 }
 
-fn a_check_creates_no_token(
-    network: &Network,
-    first: &mut Machine,
-    join: &str,
-    server: &str,
-) -> Result<()> {
+fn a_check_creates_no_token(network: &Network, first: &mut Machine, join: &str, server: &str) -> Result<()> {
     let (host, kubectl) = (network.host(17)?, first.kubectl()?);
     let secrets = || kubectl.run("get secrets --namespace kube-system -o name");
     let before = secrets()?;
@@ -99,16 +73,13 @@ fn a_check_creates_no_token(
 fn machines_with_a_pre_shared_token_can_start_before_the_first_master() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;
-    let [join, server] =
-        ["join", "server"].map(|flag| format!("--{flag}=https://{}:6443", host.address));
+    let [join, server] = ["join", "server"].map(|flag| format!("--{flag}=https://{}:6443", host.address));
     let early = [
         start(&network, 11, "server", &[&join], TOKEN)?,
         start(&network, 12, "witness", &[&join], TOKEN)?,
         start(&network, 13, "agent", &[&server], AGENT_TOKEN)?,
     ];
-    early
-        .iter()
-        .try_for_each(|machine| logs(machine, "refused"))?;
+    early.iter().try_for_each(|machine| logs(machine, "refused"))?;
     let flags = [
         format!("--advertise-address={}", host.address),
         format!("--token={TOKEN}"),
@@ -121,10 +92,7 @@ fn machines_with_a_pre_shared_token_can_start_before_the_first_master() -> Resul
     logs(&early[0], "xebec server is ready")?;
     logs(&early[1], "xebec witness is ready")?;
     logs(&first, "--agent-token: the pre-shared token is weak")?;
-    contains(
-        &xebec(&first.kubeconfig(), &["member", "list"])?,
-        "server-11",
-    )?;
+    contains(&xebec(&first.kubeconfig(), &["member", "list"])?, "server-11")?;
     decrypts_snapshots(&first)?;
     a_check_creates_no_token(&network, &mut first, &join, &server)?;
 
@@ -132,43 +100,22 @@ fn machines_with_a_pre_shared_token_can_start_before_the_first_master() -> Resul
     is_rejected(start(&network, 14, "server", &[&join], AGENT_TOKEN)?, wrong)?;
     token(&early[0].kubeconfig(), &["rotate", "--new-token=another"])?;
     is_rejected(start(&network, 15, "agent", &[&server], TOKEN)?, wrong)?;
-    logs(
-        &start(&network, 16, "agent", &[&server], "another")?,
-        "joined the cluster",
-    )?;
+    logs(&start(&network, 16, "agent", &[&server], "another")?, "joined the cluster")?;
 
     token(&first.kubeconfig(), &["rotate", "--disable"])?;
     first.upgrade(binary()?)?;
     logs(&first, "--token has no effect")?;
-    is_rejected(
-        start(&network, 17, "server", &[&join], TOKEN)?,
-        "has no pre-shared token",
-    )
+    is_rejected(start(&network, 17, "server", &[&join], TOKEN)?, "has no pre-shared token")
 }
 
 fn decrypts_snapshots(master: &Machine) -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let (snapshot, restored) = (
-        folder.path().join("snapshot"),
-        folder.path().join("restored"),
-    );
+    let (snapshot, restored) = (folder.path().join("snapshot"), folder.path().join("restored"));
     let mut save = master.host.command(binary()?);
-    let saved = run(
-        save.args(["snapshot", "save"])
-            .arg(&snapshot)
-            .arg("--data-dir")
-            .arg(master.data_dir()),
-        "",
-    )?;
+    let saved = run(save.args(["snapshot", "save"]).arg(&snapshot).arg("--data-dir").arg(master.data_dir()), "")?;
     ensure!(saved.success, "{}", saved.stderr);
-    contains(
-        &restore(&snapshot, &restored, AGENT_TOKEN)?.stderr,
-        "cannot decrypt the cluster keys",
-    )?;
-    contains(
-        &restore(&snapshot, &restored, TOKEN)?.stdout,
-        "The snapshot is restored",
-    )?;
+    contains(&restore(&snapshot, &restored, AGENT_TOKEN)?.stderr, "cannot decrypt the cluster keys")?;
+    contains(&restore(&snapshot, &restored, TOKEN)?.stdout, "The snapshot is restored")?;
     let key = |data_dir: &Path| std::fs::read(data_dir.join("server/tls/ca.key"));
     ensure!(key(&restored)? == key(master.data_dir())?);
     Ok(())

@@ -5,9 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    Certificates, Cluster, Output, Process, binary, contains, eventually, free_port, run, xebec,
-};
+use tests::{Certificates, Cluster, Output, Process, binary, contains, eventually, free_port, run, xebec};
 
 use super::seaweedfs::SeaweedFs;
 
@@ -28,18 +26,11 @@ fn run_copy(s3: &[&str], flags: &[&str], token: &str, data: &Path) -> Result<()>
         free_port()?
     );
     let mut server = Command::new(binary()?);
-    server
-        .args(own.split(' '))
-        .args(flags)
-        .arg("--data-dir")
-        .arg(data);
+    server.args(own.split(' ')).args(flags).arg("--data-dir").arg(data);
     let copy = Process::start(&mut server, &data.join("log"))?;
     eventually("the copy keeps its snapshots", WAIT_TIMEOUT, || {
         let listed = command("snapshot list", &[], data)?.ok()?;
-        ensure!(
-            listed.lines().filter(|row| row.contains("drill")).count() > 1,
-            "{listed}"
-        );
+        ensure!(listed.lines().filter(|row| row.contains("drill")).count() > 1, "{listed}");
         let status = xebec(&data.join("server/admin.kubeconfig"), &["status"]);
         contains(&format!("{status:?}"), "uploads no snapshot")
     })?;
@@ -59,34 +50,23 @@ fn lost_master_is_restored_from_the_s3_bucket_with_the_server_token() -> Result<
         Certificates::write(storage.path())?.path("ca.crt")
     );
     let s3: Vec<_> = s3.split(' ').collect();
-    let schedule = [
-        "--etcd-snapshot-schedule-cron=@every 2s",
-        "--etcd-snapshot-retention=0",
-        "--etcd-s3-retention=2",
-    ];
+    let schedule = ["--etcd-snapshot-schedule-cron=@every 2s", "--etcd-snapshot-retention=0", "--etcd-s3-retention=2"];
     let flags = [&s3[..], &schedule].concat();
     let mut cluster = Cluster::control_plane_and(&flags)?;
     let (kubectl, data) = (cluster.kubectl()?, cluster.data_dir().to_owned());
     kubectl.run("create secret generic kept --from-literal=k=v")?;
     let status = || xebec(kubectl.kubeconfig(), &["status"]);
     eventually("the failure is told", WAIT_TIMEOUT, || {
-        contains(
-            &status().err().context("it exits with 0")?.to_string(),
-            "cannot list s3://backups/a/b",
-        )
+        contains(&status().err().context("it exits with 0")?.to_string(), "cannot list s3://backups/a/b")
     })?;
 
     let seaweed = SeaweedFs::start(&weed, storage.path(), port)?;
     let names = || -> Result<Vec<String>> {
         let listed = command("snapshot list", &s3, &data)?.ok()?;
         let rows = listed.lines().filter(|row| row.contains("s3://"));
-        Ok(rows
-            .filter_map(|row| Some(row.split_whitespace().next()?.to_owned()))
-            .collect())
+        Ok(rows.filter_map(|row| Some(row.split_whitespace().next()?.to_owned())).collect())
     };
-    let first = eventually("one is uploaded", WAIT_TIMEOUT, || {
-        names()?.pop().context("none")
-    })?;
+    let first = eventually("one is uploaded", WAIT_TIMEOUT, || names()?.pop().context("none"))?;
     eventually("it gives way to newer ones", WAIT_TIMEOUT, || {
         let names = names()?;
         ensure!(names.len() == 2 && !names.contains(&first), "{names:?}");
@@ -99,21 +79,12 @@ fn lost_master_is_restored_from_the_s3_bucket_with_the_server_token() -> Result<
     let before = names()?;
     run_copy(&s3, &flags, token.trim(), &storage.path().join("copy"))?;
     ensure!(names()? == before, "the copy has changed the bucket");
-    contains(
-        &command("cluster restore absent", &s3, &data)?.stderr,
-        "has no snapshot",
-    )?;
-    contains(
-        &command("cluster restore latest", &s3, &data)?.stderr,
-        "--token",
-    )?;
+    contains(&command("cluster restore absent", &s3, &data)?.stderr, "has no snapshot")?;
+    contains(&command("cluster restore latest", &s3, &data)?.stderr, "--token")?;
     let restore = format!("cluster restore latest --token {}", token.trim());
     command(&restore, &s3, &data)?.ok()?;
     drop(seaweed);
     cluster.spawn()?;
     cluster.wait_ready()?;
-    contains(
-        &kubectl.run("get secret kept -o jsonpath={.data.k}")?,
-        "dg==",
-    )
+    contains(&kubectl.run("get secret kept -o jsonpath={.data.k}")?, "dg==")
 }

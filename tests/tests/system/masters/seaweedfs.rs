@@ -17,12 +17,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often SeaweedFS is started before the test fails. In rare starts its filer comes up and its S3 gateway does not.
 const START_ATTEMPTS: usize = 3;
 /// The sockets that SeaweedFS creates in `/tmp`. No flag moves them.
-const SOCKETS: [&str; 4] = [
-    "filer-grpc-18888",
-    "master-grpc-19333",
-    "s3-grpc-18333",
-    "volume-grpc-18080",
-];
+const SOCKETS: [&str; 4] = ["filer-grpc-18888", "master-grpc-19333", "s3-grpc-18333", "volume-grpc-18080"];
 
 /// A running SeaweedFS that has the bucket `backups`. It is killed when dropped.
 pub struct SeaweedFs(Process);
@@ -40,7 +35,8 @@ impl SeaweedFs {
 
     /// Starts SeaweedFS, and waits until it serves S3 on [`HTTP_PORT`] and on `https_port`. `folder` must hold the test certificates.
     pub fn start(program: &Path, folder: &Path, https_port: u16) -> Result<Self> {
-        let identity = json!({"name": "a", "credentials": [{"accessKey": "access", "secretKey": "secret"}], "actions": ["Admin"]});
+        let identity =
+            json!({"name": "a", "credentials": [{"accessKey": "access", "secretKey": "secret"}], "actions": ["Admin"]});
         let config = json!({"identities": [identity]});
         std::fs::write(folder.join("s3.json"), config.to_string())?;
         for attempt in 1..=START_ATTEMPTS {
@@ -75,9 +71,7 @@ impl SeaweedFs {
             }
             curl(BUCKET_URL).or_else(|_| curl(&format!("--request POST {BUCKET_URL}")))?;
             curl(&format!("http://127.0.0.1:{HTTP_PORT}/healthz"))?;
-            curl(&format!(
-                "--insecure https://127.0.0.1:{https_port}/healthz"
-            ))?;
+            curl(&format!("--insecure https://127.0.0.1:{https_port}/healthz"))?;
             Ok(None)
         })?;
         exit.map_or(Ok(()), |status| bail!("SeaweedFS ended with {status}"))

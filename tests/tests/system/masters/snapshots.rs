@@ -21,11 +21,7 @@ fn lost_cluster_is_restored_from_a_scheduled_snapshot() -> Result<()> {
         "--etcd-snapshot-retention=2",
         &format!("--etcd-snapshot-dir={}", folder.display()),
     ])?;
-    let (kubectl, kubeconfig, server) = (
-        cluster.kubectl()?,
-        cluster.kubeconfig(),
-        cluster.data_dir().join("server"),
-    );
+    let (kubectl, kubeconfig, server) = (cluster.kubectl()?, cluster.kubeconfig(), cluster.data_dir().join("server"));
     let status = || xebec(&kubeconfig, &["status"]);
     eventually("the failure is told", WAIT_TIMEOUT, || {
         let printed = status().err().context("it exits with 0")?.to_string();
@@ -33,37 +29,21 @@ fn lost_cluster_is_restored_from_a_scheduled_snapshot() -> Result<()> {
     })?;
     kubectl.run("create secret generic kept --from-literal=k=v")?;
     let keys = server.join("encryption.key");
-    std::fs::write(
-        &keys,
-        format!(
-            "new:{}=\r\n{}",
-            "A".repeat(43),
-            std::fs::read_to_string(&keys)?
-        ),
-    )?;
+    std::fs::write(&keys, format!("new:{}=\r\n{}", "A".repeat(43), std::fs::read_to_string(&keys)?))?;
     xebec(&kubeconfig, &["secrets-encrypt", "rotate-keys"])?;
 
     std::fs::remove_file(&folder)?;
     let files = || -> Result<Vec<PathBuf>> {
-        let all = std::fs::read_dir(&folder)?
-            .flatten()
-            .map(|entry| entry.path());
-        Ok(all
-            .filter(|file| file.extension().is_some_and(|end| end == "snapshot"))
-            .collect())
+        let all = std::fs::read_dir(&folder)?.flatten().map(|entry| entry.path());
+        Ok(all.filter(|file| file.extension().is_some_and(|end| end == "snapshot")).collect())
     };
-    let first = eventually("one is taken", WAIT_TIMEOUT, || {
-        files()?.pop().context("none")
-    })?;
+    let first = eventually("one is taken", WAIT_TIMEOUT, || files()?.pop().context("none"))?;
     eventually("it gives way to newer ones", WAIT_TIMEOUT, || {
         ensure!(!first.exists() && files()?.len() == 2);
         Ok(())
     })?;
     let printed = status()?;
-    ensure!(
-        printed.contains("s ago") && !printed.contains("failed"),
-        "{printed}"
-    );
+    ensure!(printed.contains("s ago") && !printed.contains("failed"), "{printed}");
 
     cluster.kill()?;
     let token = std::fs::read_to_string(server.join("token"))?;
@@ -74,8 +54,5 @@ fn lost_cluster_is_restored_from_a_scheduled_snapshot() -> Result<()> {
     cluster.arguments.push(format!("--token={}", token.trim()));
     cluster.spawn()?;
     cluster.wait_ready()?;
-    contains(
-        &kubectl.run("get secret kept -o jsonpath={.data.k}")?,
-        "dg==",
-    )
+    contains(&kubectl.run("get secret kept -o jsonpath={.data.k}")?, "dg==")
 }

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    Host, Kubectl, Machine, Network, WEB, across_nodes, contains, eventually, ready_nodes, token,
-};
+use tests::{Host, Kubectl, Machine, Network, WEB, across_nodes, contains, eventually, ready_nodes, token};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const NAMES: [&str; 3] = ["master-1", "master-2", "master-3"];
-const CONTAINERS: &str = "get pods -l app=web --sort-by=.spec.nodeName -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
+const CONTAINERS: &str =
+    "get pods -l app=web --sort-by=.spec.nodeName -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
 
 fn start(host: Host, name: &str, join: &[String]) -> Result<Machine> {
     let advertise = format!("--advertise-address={}", host.address);
@@ -24,10 +23,7 @@ fn masters_that_run_pods_survive_the_loss_of_any_one() -> Result<()> {
     let kubectl = first.kubectl()?;
     ready_nodes(&kubectl, 1)?;
     let secret = token(&first.kubeconfig(), &["create", "--role=server"])?;
-    let join = [
-        format!("--join=https://{}:6443", first.host.address),
-        format!("--token={}", secret.trim()),
-    ];
+    let join = [format!("--join=https://{}:6443", first.host.address), format!("--token={}", secret.trim())];
     let mut second = start(network.host(20)?, NAMES[1], &join)?;
     // One after the other, as one does.
     let second_kubectl = second.kubectl()?;
@@ -42,9 +38,7 @@ fn masters_that_run_pods_survive_the_loss_of_any_one() -> Result<()> {
     // The first one leads: it has founded the cluster.
     let before = kubectl.run(CONTAINERS)?;
     first.kill()?;
-    eventually("writes go on", WAIT_TIMEOUT, || {
-        second_kubectl.run("create configmap after").map(drop)
-    })?;
+    eventually("writes go on", WAIT_TIMEOUT, || second_kubectl.run("create configmap after").map(drop))?;
     others_serve(&third_kubectl)?;
     resource_metrics(&[&second_kubectl, &third_kubectl], &NAMES[1..])?;
     first.spawn()?;
@@ -60,9 +54,7 @@ fn masters_that_run_pods_survive_the_loss_of_any_one() -> Result<()> {
     second.process.take().context("running")?.stop()?;
     kubectl.run("create configmap after-another")?;
     second.spawn()?;
-    eventually("the second one is back", WAIT_TIMEOUT, || {
-        across_nodes(&second_kubectl, &NAMES)
-    })?;
+    eventually("the second one is back", WAIT_TIMEOUT, || across_nodes(&second_kubectl, &NAMES))?;
     ensure!(kubectl.run(CONTAINERS)? == before, "containers are others");
     Ok(())
 }
@@ -105,10 +97,7 @@ fn an_agent_starts_while_its_master_is_down() -> Result<()> {
     let server = format!("https://{}:6443", first.host.address);
     let token_of = |role: &str| token(&first.kubeconfig(), &["create", role]);
     let secret = token_of("--role=server")?;
-    let join = [
-        format!("--join={server}"),
-        format!("--token={}", secret.trim()),
-    ];
+    let join = [format!("--join={server}"), format!("--token={}", secret.trim())];
     let flags = [&alone[..], &join].concat();
     let secret = token_of("--role=agent")?;
     let mut second = start(network.host(20)?, NAMES[1], &flags)?;
@@ -116,10 +105,7 @@ fn an_agent_starts_while_its_master_is_down() -> Result<()> {
     ready_nodes(&kubectl, 0)?;
     let mut third = start(network.host(30)?, NAMES[2], &flags)?;
     ready_nodes(&third.kubectl()?, 0)?;
-    let flags = [
-        format!("--server={server}"),
-        format!("--token={}", secret.trim()),
-    ];
+    let flags = [format!("--server={server}"), format!("--token={}", secret.trim())];
     let mut worker = Machine::start(network.host(11)?, "agent", "worker", &flags)?;
     ready_nodes(&kubectl, 1)?;
     eventually("the agent knows all masters", WAIT_TIMEOUT, || {

@@ -25,10 +25,7 @@ struct Witness {
 
 impl Witness {
     fn new() -> Result<Self> {
-        Ok(Self {
-            directory: tempfile::tempdir()?,
-            port: free_port()?,
-        })
+        Ok(Self { directory: tempfile::tempdir()?, port: free_port()? })
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -41,9 +38,7 @@ impl Witness {
 
     fn start_as(&self, role: &[&str], flags: &[String]) -> Result<Process> {
         let mut command = Command::new(binary()?);
-        command
-            .args(role)
-            .args(["--node-name=router", "--advertise-address=127.0.0.1"]);
+        command.args(role).args(["--node-name=router", "--advertise-address=127.0.0.1"]);
         command.arg(format!("--store-peer-port={}", self.port));
         command.arg("--data-dir").arg(self.directory.path());
         Process::start(command.args(flags), &self.directory.path().join("log"))
@@ -52,41 +47,25 @@ impl Witness {
     fn becomes_healthy(&self) -> Result<()> {
         eventually("the witness is healthy", WAIT_TIMEOUT, || {
             let mut status = Command::new(binary()?);
-            status
-                .args(["status", "--data-dir"])
-                .arg(self.directory.path());
-            contains(
-                &run(status.env_remove("KUBECONFIG"), "")?.stdout,
-                "Witness: healthy",
-            )
+            status.args(["status", "--data-dir"]).arg(self.directory.path());
+            contains(&run(status.env_remove("KUBECONFIG"), "")?.stdout, "Witness: healthy")
         })
     }
 
     fn holds(&self, text: &str) -> Result<bool> {
         let mut grep = Command::new("grep");
-        Ok(run(
-            grep.args(["-rqF", "-e", text]).arg(self.directory.path()),
-            "",
-        )?
-        .success)
+        Ok(run(grep.args(["-rqF", "-e", text]).arg(self.directory.path()), "")?.success)
     }
 }
 
 fn join_flags(master: &Cluster, role: &str) -> Result<Vec<String>> {
-    let token = eventually("a token is made", WAIT_TIMEOUT, || {
-        token(&master.kubeconfig(), &["create", "--role", role])
-    })?;
-    Ok(vec![
-        format!("--join=https://127.0.0.1:{}", master.port()),
-        format!("--token={}", token.trim()),
-    ])
+    let token =
+        eventually("a token is made", WAIT_TIMEOUT, || token(&master.kubeconfig(), &["create", "--role", role]))?;
+    Ok(vec![format!("--join=https://127.0.0.1:{}", master.port()), format!("--token={}", token.trim())])
 }
 
 fn master(name: &str, mut flags: Vec<String>) -> Result<Cluster> {
-    flags.extend([
-        format!("--node-name={name}"),
-        format!("--store-peer-port={}", free_port()?),
-    ]);
+    flags.extend([format!("--node-name={name}"), format!("--store-peer-port={}", free_port()?)]);
     Cluster::control_plane_and(&Vec::from_iter(flags.iter().map(String::as_str)))
 }
 
@@ -97,12 +76,10 @@ fn fails_with(mut process: Process, cause: &str) -> Result<()> {
 }
 
 fn write(master: &Cluster, kind: &str, name: &str, value: &str) -> Result<()> {
-    let object = serde_json::json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "data": {"key": value}});
+    let object =
+        serde_json::json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "data": {"key": value}});
     eventually("a write is accepted", WAIT_TIMEOUT, || {
-        master
-            .kubectl()?
-            .run_with("apply --validate=false -f -", &object.to_string())
-            .map(drop)
+        master.kubectl()?.run_with("apply --validate=false -f -", &object.to_string()).map(drop)
     })
 }
 
@@ -110,13 +87,7 @@ fn write(master: &Cluster, kind: &str, name: &str, value: &str) -> Result<()> {
 fn status_shows(master: &Cluster, words: &str) -> Result<()> {
     eventually(words, WAIT_TIMEOUT, || {
         let mut status = Command::new(binary()?);
-        let shown = run(
-            status
-                .args(["status", "--kubeconfig"])
-                .arg(master.kubeconfig()),
-            "",
-        )?
-        .stdout;
+        let shown = run(status.args(["status", "--kubeconfig"]).arg(master.kubeconfig()), "")?.stdout;
         contains(&Vec::from_iter(shown.split_whitespace()).join(" "), words)
     })
 }
@@ -151,26 +122,13 @@ fn two_masters_and_a_witness_survive_the_loss_of_any_one() -> Result<()> {
     status_shows(&first, "witness router: does not respond")?;
     status_shows(&first, "no master may fail now")?;
     xebec(&first.kubeconfig(), &["certificate", "rotate-ca"])?;
-    eventually(
-        "the rotation ends without the witness",
-        WAIT_TIMEOUT,
-        || {
-            xebec(
-                &first.kubeconfig(),
-                &["certificate", "rotate-ca", "--finish"],
-            )
-        },
-    )?;
-    fails_with(
-        witness.start(&["--node-name=other".to_owned()])?,
-        "--node-name: this witness has joined as router",
-    )?;
+    eventually("the rotation ends without the witness", WAIT_TIMEOUT, || {
+        xebec(&first.kubeconfig(), &["certificate", "rotate-ca", "--finish"])
+    })?;
+    fails_with(witness.start(&["--node-name=other".to_owned()])?, "--node-name: this witness has joined as router")?;
     let process = renews_its_certificate(&witness)?;
 
-    contains(
-        &xebec(&first.kubeconfig(), &["member", "remove", "router"])?,
-        "Witness router was removed",
-    )?;
+    contains(&xebec(&first.kubeconfig(), &["member", "remove", "router"])?, "Witness router was removed")?;
     fails_with(process, "permanently removed")?;
     write(&first, "ConfigMap", "after-removal", "")
 }
@@ -189,10 +147,7 @@ fn a_cluster_is_recovered_from_its_witness_and_the_token() -> Result<()> {
 
     let mut restore = Command::new(binary()?);
     restore.args(["cluster", "restore", "--token", token.trim()]);
-    restore
-        .arg(witness.file(""))
-        .arg("--data-dir")
-        .arg(first.data_dir());
+    restore.arg(witness.file("")).arg("--data-dir").arg(first.data_dir());
     contains(&run(&mut restore, "")?.stderr, "stop the witness first")?;
     process.kill()?;
     contains(&run(&mut restore, "")?.ok()?, "A witness is left out")?;
@@ -207,15 +162,9 @@ fn others_are_refused(master: &Cluster, join: &[String]) -> Result<()> {
     fails_with(other.start(join)?, "there is a witness")?;
     // A master's token must not be left on such a machine.
     for role in ["agent", "server"] {
-        fails_with(
-            other.start(&join_flags(master, role)?)?,
-            "not for witnesses",
-        )?;
+        fails_with(other.start(&join_flags(master, role)?)?, "not for witnesses")?;
     }
-    fails_with(
-        other.start_as(&["server", "--disable-agent"], join)?,
-        "not for masters",
-    )
+    fails_with(other.start_as(&["server", "--disable-agent"], join)?, "not for masters")
 }
 
 fn has_no_secrets(witness: &Witness, master: &Cluster) -> Result<()> {
@@ -231,19 +180,13 @@ fn has_no_secrets(witness: &Witness, master: &Cluster) -> Result<()> {
         "tls/etcd/server-ca.key",
     ] {
         let text = fs::read_to_string(master.data_dir().join("server").join(file))?;
-        let line = text
-            .lines()
-            .find(|line| !line.starts_with(['-', '#']))
-            .context(file)?;
+        let line = text.lines().find(|line| !line.starts_with(['-', '#'])).context(file)?;
         // The end of a key's first line is the first that is random.
         secrets.push(line[line.len() - 16..].to_owned());
     }
     for secret in secrets {
         let hex = Vec::from_iter(secret.bytes().map(|byte| format!("{byte:02x}"))).concat();
-        ensure!(
-            !witness.holds(&secret)? && !witness.holds(&hex)?,
-            "it has {secret}"
-        );
+        ensure!(!witness.holds(&secret)? && !witness.holds(&hex)?, "it has {secret}");
     }
     Ok(())
 }

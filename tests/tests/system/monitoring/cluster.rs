@@ -30,13 +30,7 @@ impl Monitored {
         for number in 0..3 {
             let host = network.host(10 + number)?;
             join.push(format!("--advertise-address={}", host.address));
-            join.extend(
-                [
-                    "--disable-agent",
-                    "--etcd-snapshot-schedule-cron=@every 10s",
-                ]
-                .map(String::from),
-            );
+            join.extend(["--disable-agent", "--etcd-snapshot-schedule-cron=@every 10s"].map(String::from));
             let mut master = Machine::start(host, "server", &format!("master-{number}"), &join)?;
             ready_nodes(&master.kubectl()?, 0)?;
             masters.push(master);
@@ -47,65 +41,30 @@ impl Monitored {
         let kubectl = masters[0].kubectl()?;
         ready_nodes(&kubectl, 1)?;
         for file in [shipped("service.yaml"), data("objects.yaml")] {
-            let objects =
-                std::fs::read_to_string(file)?.replace("$NODE", &node.host.address.to_string());
-            until("the objects exist", || {
-                kubectl.run_with("apply -f -", &objects)
-            })?;
+            let objects = std::fs::read_to_string(file)?.replace("$NODE", &node.host.address.to_string());
+            until("the objects exist", || kubectl.run_with("apply -f -", &objects))?;
         }
         until("a deprecated API is used", || kubectl.run("get endpoints"))?;
-        let token = until("there is a token", || {
-            kubectl.run("create token prometheus")
-        })?;
+        let token = until("there is a token", || kubectl.run("create token prometheus"))?;
         let leader = until("a master leads", || {
             let members = xebec(&masters[0].kubeconfig(), &["member", "list"])?;
-            let line = members
-                .lines()
-                .find(|line| line.contains(" leader "))
-                .unwrap_or_default();
-            (0..3)
-                .find(|number| line.contains(&format!("master-{number}")))
-                .context("nobody leads")
+            let line = members.lines().find(|line| line.contains(" leader ")).unwrap_or_default();
+            (0..3).find(|number| line.contains(&format!("master-{number}"))).context("nobody leads")
         })?;
         masters.rotate_left(leader);
         let kubeconfig = masters[2].kubeconfig();
-        let access = Access {
-            ca: kubeconfig.with_file_name("tls/ca.crt"),
-            kubeconfig,
-            token: token.trim().to_owned(),
-        };
-        Ok(Self {
-            masters,
-            node,
-            access,
-            _network: network,
-        })
+        let access = Access { ca: kubeconfig.with_file_name("tls/ca.crt"), kubeconfig, token: token.trim().to_owned() };
+        Ok(Self { masters, node, access, _network: network })
     }
 
     /// Sends a GET to a machine, and returns the status code and the body. An empty `token` sends no credentials.
-    pub fn get(
-        &self,
-        machine: &Machine,
-        port_and_path: &str,
-        token: &str,
-    ) -> Result<(u16, String)> {
+    pub fn get(&self, machine: &Machine, port_and_path: &str, token: &str) -> Result<(u16, String)> {
         let mut curl = Command::new("curl");
-        curl.args([
-            "-sS",
-            "--noproxy",
-            "*",
-            "-w",
-            "%{stderr}%{http_code}",
-            "--cacert",
-        ])
-        .arg(&self.access.ca);
+        curl.args(["-sS", "--noproxy", "*", "-w", "%{stderr}%{http_code}", "--cacert"]).arg(&self.access.ca);
         if !token.is_empty() {
             curl.args(["--oauth2-bearer", token]);
         }
-        let output = run(
-            curl.arg(format!("https://{}:{port_and_path}", machine.host.address)),
-            "",
-        )?;
+        let output = run(curl.arg(format!("https://{}:{port_and_path}", machine.host.address)), "")?;
         Ok((output.stderr.parse().context(output.stderr)?, output.stdout))
     }
 }

@@ -21,9 +21,7 @@ pub fn installed() -> Option<PathBuf> {
 pub fn promtool() -> Result<Command> {
     let path = cache().map(|cache| cache.join("prometheus/promtool"));
     let path = path.filter(|path| path.is_file());
-    Ok(Command::new(
-        path.context("no promtool: run scripts/setup-tests.sh")?,
-    ))
+    Ok(Command::new(path.context("no promtool: run scripts/setup-tests.sh")?))
 }
 
 /// The documents of YAML files.
@@ -66,38 +64,26 @@ impl Prometheus {
             for endpoint in items(&spec["endpoints"]) {
                 jobs.push(job(jobs.len(), spec, endpoint, access)?);
             }
-            groups.extend(
-                items(&spec["groups"])
-                    .map(|group| json!({"name": group["name"], "rules": group["rules"]})),
-            );
+            groups.extend(items(&spec["groups"]).map(|group| json!({"name": group["name"], "rules": group["rules"]})));
         }
         let global = json!({"scrape_interval": "5s", "evaluation_interval": "5s"});
         let config = json!({"global": global, "rule_files": ["rules.yml"], "scrape_configs": jobs});
         let folder = directory.path();
-        std::fs::write(
-            folder.join("rules.yml"),
-            json!({"groups": groups}).to_string(),
-        )?;
+        std::fs::write(folder.join("rules.yml"), json!({"groups": groups}).to_string())?;
         std::fs::write(folder.join("prometheus.yml"), config.to_string())?;
         let mut command = Command::new(program);
         command.arg(format!("--config.file={}/prometheus.yml", folder.display()));
         command.arg(format!("--storage.tsdb.path={}/data", folder.display()));
         command.arg(format!("--web.listen-address=127.0.0.1:{port}"));
         let process = Process::start(&mut command, &folder.join("log"))?;
-        Ok(Self {
-            process,
-            port,
-            _directory: directory,
-        })
+        Ok(Self { process, port, _directory: directory })
     }
 
     pub fn query(&self, query: &str) -> Result<Vec<Value>> {
         let mut curl = Command::new("curl");
         curl.args(["-sS", "--noproxy", "*", "--data-urlencode", "query@-"]);
         curl.arg(format!("http://127.0.0.1:{}/api/v1/query", self.port));
-        let response = run(&mut curl, query)?
-            .ok()
-            .with_context(|| self.process.tail())?;
+        let response = run(&mut curl, query)?.ok().with_context(|| self.process.tail())?;
         let response: Value = serde_json::from_str(&response)?;
         ensure!(response["status"] == "success", "{query}: {response}");
         Ok(items(&response["data"]["result"]).cloned().collect())
@@ -107,11 +93,7 @@ impl Prometheus {
     pub fn finds<'a>(&self, queries: impl IntoIterator<Item = &'a str>) -> Result<()> {
         for query in queries {
             super::until(query, || {
-                ensure!(
-                    !self.query(query)?.is_empty(),
-                    "no result; down: {:?}",
-                    self.query("up == 0")?
-                );
+                ensure!(!self.query(query)?.is_empty(), "no result; down: {:?}", self.query("up == 0")?);
                 Ok(())
             })?;
         }
@@ -122,46 +104,23 @@ impl Prometheus {
     pub fn alerts_become(&self, expected: &[&str], ignored: &str) -> Result<()> {
         super::until("the alerts are as expected", || {
             let found = self.query(&format!("ALERTS{{alertname!~'{ignored}'}}"))?;
-            let names: BTreeSet<_> = found
-                .iter()
-                .map(|one| text(&one["metric"]["alertname"]))
-                .collect();
-            ensure!(
-                names == expected.iter().copied().collect(),
-                "expected {expected:?}, found {}",
-                json!(found)
-            );
+            let names: BTreeSet<_> = found.iter().map(|one| text(&one["metric"]["alertname"])).collect();
+            ensure!(names == expected.iter().copied().collect(), "expected {expected:?}, found {}", json!(found));
             Ok(())
         })
     }
 }
 
 fn job(number: usize, monitor: &Value, endpoint: &Value, access: &Access) -> Result<Value> {
-    let label = |name: &str| {
-        format!(
-            "__meta_kubernetes_service_label_{}",
-            name.replace(['.', '/', '-'], "_")
-        )
-    };
+    let label = |name: &str| format!("__meta_kubernetes_service_label_{}", name.replace(['.', '/', '-'], "_"));
     let keep = |source: String, value: &Value| json!({"action": "keep", "source_labels": [source], "regex": value});
-    let selector = monitor["selector"]["matchLabels"]
-        .as_object()
-        .context("no selector")?;
-    let mut steps: Vec<_> = selector
-        .iter()
-        .map(|(name, value)| keep(label(name), value))
-        .collect();
-    steps.push(keep(
-        "__meta_kubernetes_endpoint_port_name".to_owned(),
-        &endpoint["port"],
-    ));
-    steps
-        .push(json!({"source_labels": [label(text(&monitor["jobLabel"]))], "target_label": "job"}));
+    let selector = monitor["selector"]["matchLabels"].as_object().context("no selector")?;
+    let mut steps: Vec<_> = selector.iter().map(|(name, value)| keep(label(name), value)).collect();
+    steps.push(keep("__meta_kubernetes_endpoint_port_name".to_owned(), &endpoint["port"]));
+    steps.push(json!({"source_labels": [label(text(&monitor["jobLabel"]))], "target_label": "job"}));
     let own = |key: &str| {
         let steps = json!(items(&endpoint[key]).collect::<Vec<_>>()).to_string();
-        let steps = steps
-            .replace("sourceLabels", "source_labels")
-            .replace("targetLabel", "target_label");
+        let steps = steps.replace("sourceLabels", "source_labels").replace("targetLabel", "target_label");
         // kube-prometheus drops the bucket "30" and reads it too. That works with Prometheus 3, which calls it "30.0".
         let steps = steps.replace("|30|", "|");
         serde_json::from_str::<Vec<Value>>(&steps)

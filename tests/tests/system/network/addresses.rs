@@ -6,9 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    Kubectl, Machine, Network, WEB, binary, contains, eventually, ready_nodes, run, token,
-};
+use tests::{Kubectl, Machine, Network, WEB, binary, contains, eventually, ready_nodes, run, token};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -67,10 +65,7 @@ fn kubectl_keeps_working_through_the_masters_virtual_ip() -> Result<()> {
     let (network, directory) = (Network::new()?, tempfile::tempdir()?);
     let kubeconfig = directory.path().join("kubeconfig");
     let mut first = first_master(&network, |master| {
-        vec![
-            format!("--api-vip={}", beside(master, 99)),
-            format!("--write-kubeconfig={}", kubeconfig.display()),
-        ]
+        vec![format!("--api-vip={}", beside(master, 99)), format!("--write-kubeconfig={}", kubeconfig.display())]
     })?;
     let vip = beside(&first, 99);
     let url = format!("https://{vip}:6443");
@@ -82,11 +77,7 @@ fn kubectl_keeps_working_through_the_masters_virtual_ip() -> Result<()> {
     let created = run(create.arg(first.data_dir()), "")?;
     contains(&created.stderr, &format!("--join {url}"))?;
     // The others learn the address when they join.
-    let flags = [
-        "--disable-agent".to_owned(),
-        format!("--join={url}"),
-        format!("--token={}", created.ok()?.trim()),
-    ];
+    let flags = ["--disable-agent".to_owned(), format!("--join={url}"), format!("--token={}", created.ok()?.trim())];
     let mut masters = vec![first];
     for last in [20, 30] {
         let name = format!("master-{last}");
@@ -97,19 +88,14 @@ fn kubectl_keeps_working_through_the_masters_virtual_ip() -> Result<()> {
     for fault in ["power-loss", "killed", "frozen", "cut-off", "stopped"] {
         let number = holder(&masters, vip)?;
         let master = &mut masters[number];
-        master
-            .host
-            .set_plugged(!matches!(fault, "power-loss" | "cut-off"))?;
+        master.host.set_plugged(!matches!(fault, "power-loss" | "cut-off"))?;
         match fault {
             "power-loss" | "killed" => master.kill()?,
             "frozen" => master.process.as_ref().context("running")?.signal("STOP")?,
             "stopped" => master.process.take().context("running")?.stop()?,
             _ => {}
         }
-        ensure!(
-            fault != "stopped" || !has(master, vip)?,
-            "it was not released"
-        );
+        ensure!(fault != "stopped" || !has(master, vip)?, "it was not released");
         goes_on(fault, || {
             connect(vip, 6443)?;
             kubectl.run("create configmap --request-timeout=2s -o name x --dry-run=server")
@@ -141,21 +127,13 @@ fn invalid_virtual_ip_for_the_masters_is_rejected() -> Result<()> {
         ("2001:db8::9".to_owned(), "address family"),
         ("10.43.0.9".to_owned(), "--service-cidr"),
         (format!("{a}.{b}.{c}.255"), "reserved"),
-        (
-            format!("{a}.{b}.{c}.99 --bind-address={}", host.address),
-            "--bind-address",
-        ),
-        (
-            format!("{a}.{b}.{c}.99 --load-balancer-pool={a}.{b}.{c}.96/28"),
-            "--load-balancer-pool",
-        ),
+        (format!("{a}.{b}.{c}.99 --bind-address={}", host.address), "--bind-address"),
+        (format!("{a}.{b}.{c}.99 --load-balancer-pool={a}.{b}.{c}.96/28"), "--load-balancer-pool"),
     ] {
         for command in [&["check", "server"][..], &["server"]] {
             let (directory, mut server) = (tempfile::tempdir()?, host.command("timeout"));
             server.arg("30").arg(binary()?).args(command);
-            server
-                .args(["--disable-agent", "--data-dir"])
-                .arg(directory.path());
+            server.args(["--disable-agent", "--data-dir"]).arg(directory.path());
             let output = run(server.arg("--api-vip").args(flags.split(' ')), "")?;
             let said = format!("{}{}", output.stdout, output.stderr);
             contains(&said, "--api-vip")?;
@@ -177,22 +155,16 @@ fn served_by(address: Ipv4Addr) -> Result<usize> {
 }
 
 #[test]
-fn load_balancer_pool_address_keeps_serving_clients_even_while_no_master_is_running() -> Result<()>
-{
+fn load_balancer_pool_address_keeps_serving_clients_even_while_no_master_is_running() -> Result<()> {
     let network = Network::new()?;
-    let mut master = first_master(&network, |master| {
-        vec![format!("--load-balancer-pool={0}-{0}", beside(master, 200))]
-    })?;
+    let mut master =
+        first_master(&network, |master| vec![format!("--load-balancer-pool={0}-{0}", beside(master, 200))])?;
     let (kubectl, address) = (master.kubectl()?, beside(&master, 200));
     let flags = [
         format!("--server=https://{}:6443", master.host.address),
-        format!(
-            "--token={}",
-            token(&master.kubeconfig(), &["create"])?.trim()
-        ),
+        format!("--token={}", token(&master.kubeconfig(), &["create"])?.trim()),
     ];
-    let start =
-        |n: u8| Machine::start(network.host(20 + n)?, "agent", &format!("node-{n}"), &flags);
+    let start = |n: u8| Machine::start(network.host(20 + n)?, "agent", &format!("node-{n}"), &flags);
     let mut nodes = [start(0)?, start(1)?];
     ready_nodes(&kubectl, 2)?;
     // With this policy the pod that responds is on the holder.
@@ -200,19 +172,10 @@ fn load_balancer_pool_address_keeps_serving_clients_even_while_no_master_is_runn
     kubectl.run_with("apply -f -", &format!("{WEB}{balanced}"))?;
     kubectl.run("rollout status daemonset/web --timeout=90s")?;
     let first = eventually("the address responds", WAIT_TIMEOUT, || served_by(address))?;
-    ensure!(
-        connect(address, 10250).is_err(),
-        "the agent's port is exposed"
-    );
+    ensure!(connect(address, 10250).is_err(), "the agent's port is exposed");
     eventually("the Service names the holder", WAIT_TIMEOUT, || {
-        let holder = format!(
-            "{address} is announced by node node-{}",
-            served_by(address)?
-        );
-        contains(
-            &kubectl.run("get service web -o jsonpath={.status.conditions[*].message}")?,
-            &holder,
-        )
+        let holder = format!("{address} is announced by node node-{}", served_by(address)?);
+        contains(&kubectl.run("get service web -o jsonpath={.status.conditions[*].message}")?, &holder)
     })?;
     let moves_from = |fault: &str, node: usize| {
         goes_on(fault, || {
@@ -242,9 +205,7 @@ fn load_balancer_pool_address_keeps_serving_clients_even_while_no_master_is_runn
     // An agent that is killed may not have saved the latest Services: it needs a master to learn them.
     master.spawn()?;
     nodes[second].spawn()?;
-    eventually("the agent runs", WAIT_TIMEOUT, || {
-        Ok(connect(nodes[second].host.address, 10256)?)
-    })?;
+    eventually("the agent runs", WAIT_TIMEOUT, || Ok(connect(nodes[second].host.address, 10256)?))?;
 
     let third = eventually("the address responds", WAIT_TIMEOUT, || served_by(address))?;
     nodes[third].host.set_plugged(false)?;
@@ -256,8 +217,7 @@ fn load_balancer_pool_address_keeps_serving_clients_even_while_no_master_is_runn
 /// process keeps the address on the node when the agent dies. The test has only one node, so that no other node takes over the address if a
 /// busy machine delays that process.
 #[test]
-fn load_balancer_pool_address_is_served_after_an_agent_crash_until_xebec_halt_releases_it()
--> Result<()> {
+fn load_balancer_pool_address_is_served_after_an_agent_crash_until_xebec_halt_releases_it() -> Result<()> {
     let network = Network::new()?;
     let address = network.address(200);
     let pool = [format!("--load-balancer-pool={address}-{address}")];
@@ -312,19 +272,13 @@ fn load_balancer_service_gets_the_node_addresses_if_there_is_no_pool() -> Result
     external_ips_and_load_balancers_take_no_port_from_each_other(&kubectl, address)?;
     kubectl.run("create service loadbalancer second --tcp=80")?;
     eventually("the conflict is shown", WAIT_TIMEOUT, || {
-        contains(
-            &kubectl.run("describe service second")?,
-            "is used by Service default/web",
-        )
+        contains(&kubectl.run("describe service second")?, "is used by Service default/web")
     })?;
     kubectl.run("run mail --image=xebec-example:1 --overrides={\"spec\":{\"nodeName\":\"node-0\",\"hostNetwork\":true}} --port=8025 --restart=Always --command -- sleep 999")?;
     kubectl.run("wait pod/mail --for=condition=Ready --timeout=90s")?;
     kubectl.run(r#"patch service web -p {"spec":{"ports":[{"name":"a","port":80},{"name":"b","port":8025}]}}"#)?;
     eventually("the host port stays with its pod", WAIT_TIMEOUT, || {
-        contains(
-            &kubectl.run("describe service web")?,
-            "is used by pod default/mail",
-        )
+        contains(&kubectl.run("describe service web")?, "is used by pod default/mail")
     })?;
     // The patch has renamed port 80, which has no endpoints until the EndpointSlice follows.
     eventually("the old port responds", WAIT_TIMEOUT, || served_by(address))?;
@@ -337,28 +291,14 @@ fn load_balancer_service_gets_the_node_addresses_if_there_is_no_pool() -> Result
 
 fn further_addresses_need_a_label(node: &Machine, kubectl: &Kubectl) -> Result<()> {
     let second = beside(node, 77).to_string();
-    run(
-        node.host
-            .command("ip")
-            .args(["address", "add", &second, "dev", "lo"]),
-        "",
-    )?
-    .ok()?;
+    run(node.host.command("ip").args(["address", "add", &second, "dev", "lo"]), "")?.ok()?;
     let label = "xebec.io/load-balancer-all-addresses";
     for (change, is_served) in [("=true", true), ("-", false)] {
         kubectl.run(&format!("label node node-0 {label}{change}"))?;
         for address in [second.as_str(), "127.0.0.1"] {
             eventually("the node follows its label", WAIT_TIMEOUT, || {
-                let output = run(
-                    node.host
-                        .command("curl")
-                        .args(["-fsm9", "--noproxy", "*", address]),
-                    "",
-                )?;
-                ensure!(
-                    output.ok().is_ok() == is_served,
-                    "{address} after {label}{change}"
-                );
+                let output = run(node.host.command("curl").args(["-fsm9", "--noproxy", "*", address]), "")?;
+                ensure!(output.ok().is_ok() == is_served, "{address} after {label}{change}");
                 Ok(())
             })?;
         }
@@ -366,10 +306,7 @@ fn further_addresses_need_a_label(node: &Machine, kubectl: &Kubectl) -> Result<(
     contains(&kubectl.run("describe service web")?, label)
 }
 
-fn external_ips_and_load_balancers_take_no_port_from_each_other(
-    kubectl: &Kubectl,
-    address: Ipv4Addr,
-) -> Result<()> {
+fn external_ips_and_load_balancers_take_no_port_from_each_other(kubectl: &Kubectl, address: Ipv4Addr) -> Result<()> {
     let shows = |service: &str, text: &str| {
         eventually("the conflict is shown", WAIT_TIMEOUT, || {
             contains(&kubectl.run(&format!("describe service {service}"))?, text)
@@ -385,12 +322,8 @@ fn external_ips_and_load_balancers_take_no_port_from_each_other(
   endpoints: [{{addresses: [{address}]}}], ports: [{{name: a, port: 1}}, {{name: b, port: 6443}}]}}"
     );
     kubectl.run_with("create -n a -f -", &objects)?;
-    eventually("the free port is served", WAIT_TIMEOUT, || {
-        Ok(connect(address, 81)?)
-    })?;
-    eventually("the load balancer keeps its port", WAIT_TIMEOUT, || {
-        served_by(address)
-    })?;
+    eventually("the free port is served", WAIT_TIMEOUT, || Ok(connect(address, 81)?))?;
+    eventually("the load balancer keeps its port", WAIT_TIMEOUT, || served_by(address))?;
     shows("-n a a", "belongs to a LoadBalancer Service")?;
     kubectl.run("create service loadbalancer third --tcp=81")?;
     shows("third", "is used by Service a/a")?;

@@ -42,16 +42,11 @@ fn sh(machine: &Machine, script: &str) -> Result<String> {
 }
 
 fn look_up(machine: &Machine, name: &str) -> Result<String> {
-    sh(
-        machine,
-        &format!("busybox nslookup -type=a {name}. 10.43.0.10"),
-    )
+    sh(machine, &format!("busybox nslookup -type=a {name}. 10.43.0.10"))
 }
 
 fn resolves(machine: &Machine, name: &str, address: &str) -> Result<()> {
-    eventually(name, TIMEOUT, || {
-        contains(&look_up(machine, name)?, &format!("Address: {address}\n"))
-    })
+    eventually(name, TIMEOUT, || contains(&look_up(machine, name)?, &format!("Address: {address}\n")))
 }
 
 /// The id of the machine's DNS process.
@@ -75,11 +70,7 @@ fn custom_dns_names_resolve_even_without_a_master() -> Result<()> {
     let kubectl = master.kubectl()?;
     ready_nodes(&kubectl, 1)?;
     let token = tests::token(&master.kubeconfig(), &["create"])?;
-    let flags = [
-        server,
-        format!("--token={}", token.trim()),
-        format!("--resolv-conf={}", resolv_conf.display()),
-    ];
+    let flags = [server, format!("--token={}", token.trim()), format!("--resolv-conf={}", resolv_conf.display())];
     let mut worker = Machine::start(second, "agent", "worker", &flags)?;
     ready_nodes(&kubectl, 2)?;
     resolves(&worker, "far.example", "192.0.2.9")?;
@@ -88,15 +79,11 @@ fn custom_dns_names_resolve_even_without_a_master() -> Result<()> {
     resolves(&master, "api.example", "10.43.0.1")?;
     resolves(&worker, "shop.apps.lab.example", "192.0.2.80")?;
     eventually("one Event, and metrics", TIMEOUT, || {
-        let events =
-            kubectl.run("-n kube-system events --for configmap/coredns-custom --no-headers")?;
+        let events = kubectl.run("-n kube-system events --for configmap/coredns-custom --no-headers")?;
         contains(&events, r#"lab.server, line 2: "whoami" is ignored"#)?;
         ensure!(events.lines().count() == 1, "{events}");
         let metrics = kubectl.run("get --raw /api/v1/nodes/worker/proxy/metrics")?;
-        contains(
-            &metrics,
-            r#"coredns_dns_responses_total{server="dns://:53",zone="lab.example.",rcode="NOERROR"}"#,
-        )
+        contains(&metrics, r#"coredns_dns_responses_total{server="dns://:53",zone="lab.example.",rcode="NOERROR"}"#)
     })?;
 
     // Nobody answers at the address now, which must not count against the node's own process.
@@ -110,10 +97,7 @@ fn custom_dns_names_resolve_even_without_a_master() -> Result<()> {
         ensure!(look_up(&worker, "api.example").is_err());
         Ok(())
     })?;
-    #[allow(
-        clippy::disallowed_methods,
-        reason = "time for the agent to do what it must not"
-    )]
+    #[allow(clippy::disallowed_methods, reason = "time for the agent to do what it must not")]
     std::thread::sleep(Duration::from_secs(7));
     select("null")?;
     resolves(&worker, "api.example", "10.43.0.1")?;

@@ -11,18 +11,15 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Starts a master or a node without `--node-ip`, so that it must detect its own addresses.
 fn start(host: Host, role: &str, name: &str, flags: &[String]) -> Result<Machine> {
     let mut machine = Machine::prepare(tests::binary()?, host, role, name, flags)?;
-    machine
-        .arguments
-        .retain(|flag| !flag.starts_with("--node-ip="));
+    machine.arguments.retain(|flag| !flag.starts_with("--node-ip="));
     machine.spawn()?;
     Ok(machine)
 }
 
 /// Creates a join token on `master`, and returns the flags with which another machine joins in `role` through the master's `address`.
 fn join_flags(master: &Machine, role: &str, address: &str) -> Result<Vec<String>> {
-    let token = eventually("a token is created", WAIT_TIMEOUT, || {
-        token(&master.kubeconfig(), &["create", "--role", role])
-    })?;
+    let token =
+        eventually("a token is created", WAIT_TIMEOUT, || token(&master.kubeconfig(), &["create", "--role", role]))?;
     let flag = if role == "server" { "join" } else { "server" };
     let server = format!("--{flag}=https://{address}:6443");
     Ok(vec![server, format!("--token={}", token.trim())])
@@ -56,16 +53,12 @@ metadata: {{name: {name}}}
 spec: {{selector: {{app: {name}}}, ipFamilyPolicy: PreferDualStack, ports: [{{port: 80, targetPort: 8080}}]}}
 "
     );
-    eventually("the pod is created", WAIT_TIMEOUT, || {
-        kubectl.run_with("apply -f -", &objects)
-    })?;
+    eventually("the pod is created", WAIT_TIMEOUT, || kubectl.run_with("apply -f -", &objects))?;
     shows(kubectl, &format!("get pod {name}"), "Running")
 }
 
 fn shows(kubectl: &Kubectl, command: &str, expected: &str) -> Result<()> {
-    eventually(command, WAIT_TIMEOUT, || {
-        contains(&kubectl.run(command)?, expected)
-    })
+    eventually(command, WAIT_TIMEOUT, || contains(&kubectl.run(command)?, expected))
 }
 
 fn reaches(kubectl: &Kubectl, from: &str, host: &str, pod: &str) -> Result<()> {
@@ -80,18 +73,9 @@ fn a_cluster_runs_on_machines_without_ipv4() -> Result<()> {
     let address = network.enable_ipv6(&first)?;
     let other = network.enable_ipv6(&second)?;
     for host in [&first, &second] {
-        run(
-            host.command("ip").args(["-4", "address", "flush", "eth0"]),
-            "",
-        )?
-        .ok()?;
+        run(host.command("ip").args(["-4", "address", "flush", "eth0"]), "")?.ok()?;
     }
-    let mut master = start(
-        first,
-        "server",
-        "master",
-        &["--cluster-cidr=fd42::/56".into()],
-    )?;
+    let mut master = start(first, "server", "master", &["--cluster-cidr=fd42::/56".into()])?;
     let kubectl = master.kubectl()?;
     let flags = join_flags(&master, "agent", &format!("[{address}]"))?;
     let _node = start(second, "agent", "node", &flags)?;
@@ -109,10 +93,7 @@ fn a_cluster_runs_on_machines_without_ipv4() -> Result<()> {
     eventually("a pod reaches the API", WAIT_TIMEOUT, || {
         // It speaks TLS, and says so or hangs up.
         let said = kubectl.fail(api, "")?;
-        ensure!(
-            said.contains("[fd00:43::1]:443") && said.contains("response"),
-            "{said}"
-        );
+        ensure!(said.contains("[fd00:43::1]:443") && said.contains("response"), "{said}");
         Ok(())
     })
 }
@@ -130,28 +111,13 @@ fn an_ipv4_cluster_can_be_converted_to_dual_stack() -> Result<()> {
     let before = kubectl.run(identity)?;
 
     network.enable_ipv6(&master.host)?;
-    let both = [
-        "--cluster-cidr=10.42.0.0/16,fd42::/56",
-        "--service-cidr=10.43.0.0/16,fd43::/112",
-    ];
+    let both = ["--cluster-cidr=10.42.0.0/16,fd42::/56", "--service-cidr=10.43.0.0/16,fd43::/112"];
     restart_with(&mut master, "--cluster-cidr", &both)?;
-    shows(
-        &kubectl,
-        "get node node -o jsonpath={.spec.podCIDRs}",
-        "fd42:",
-    )?;
+    shows(&kubectl, "get node node -o jsonpath={.spec.podCIDRs}", "fd42:")?;
     // After the agent has heard of the family.
     let address = network.enable_ipv6(&node.host)?.to_string();
-    shows(
-        &kubectl,
-        "get node node -o jsonpath={.status.addresses}",
-        &address,
-    )?;
-    shows(
-        &kubectl,
-        "get servicecidr kubernetes",
-        "10.43.0.0/16,fd43::/112",
-    )?;
+    shows(&kubectl, "get node node -o jsonpath={.status.addresses}", &address)?;
+    shows(&kubectl, "get servicecidr kubernetes", "10.43.0.0/16,fd43::/112")?;
     let dns = "-n kube-system get service kube-dns -o jsonpath={.spec.clusterIPs[*]}";
     shows(&kubectl, dns, "10.43.0.10 fd43::a")?;
 
@@ -165,10 +131,7 @@ fn an_ipv4_cluster_can_be_converted_to_dual_stack() -> Result<()> {
     assert_eq!(kubectl.run(identity)?, before);
 
     kubectl.run(r#"patch service there -p {"spec":{"ipFamilyPolicy":"SingleStack"}}"#)?;
-    contains(
-        &kubectl.fail(&format!("get ipaddress {ipv6}"), "")?,
-        "not found",
-    )?;
+    contains(&kubectl.fail(&format!("get ipaddress {ipv6}"), "")?, "not found")?;
     kubectl.run(&format!("get ipaddress {ipv4}")).map(drop)
 }
 
@@ -180,37 +143,19 @@ fn masters_with_different_flags_use_the_most_recently_changed_setting() -> Resul
     let mut first = start(network.host(10)?, "server", "first", &flags)?;
     let kubectl = first.kubectl()?;
     let join = join_flags(&first, "server", &first.host.address.to_string())?;
-    let mut second = start(
-        network.host(11)?,
-        "server",
-        "second",
-        &[&flags[..], &join].concat(),
-    )?;
+    let mut second = start(network.host(11)?, "server", "second", &[&flags[..], &join].concat())?;
     second.kubectl()?;
     let has_range = |range: &str| {
         let outside = "create service nodeport outside --tcp=80 --node-port=9";
-        eventually("the first master has the range", WAIT_TIMEOUT, || {
-            contains(&kubectl.fail(outside, "")?, range)
-        })?;
-        shows(
-            &kubectl,
-            "-n kube-system get configmap xebec-config -o yaml",
-            range,
-        )
+        eventually("the first master has the range", WAIT_TIMEOUT, || contains(&kubectl.fail(outside, "")?, range))?;
+        shows(&kubectl, "-n kube-system get configmap xebec-config -o yaml", range)
     };
     has_range("20000-20009")?;
     kubectl.run("-n kube-system get service kube-dns")?;
 
-    restart_with(
-        &mut second,
-        RANGE,
-        &[&format!("{RANGE}=21000-21009"), "--disable=coredns"],
-    )?;
+    restart_with(&mut second, RANGE, &[&format!("{RANGE}=21000-21009"), "--disable=coredns"])?;
     has_range("21000-21009")?;
-    contains(
-        &kubectl.fail("-n kube-system get service kube-dns", "")?,
-        "not found",
-    )?;
+    contains(&kubectl.fail("-n kube-system get service kube-dns", "")?, "not found")?;
     first.upgrade(tests::binary()?)?;
     has_range("21000-21009")?;
     kubectl.run("create service nodeport inside --tcp=80")?;

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::{
-    Kubectl, Machine, Network, Process, Ufw, binary, cache, contains, eventually,
-    firewall_commands, ready_nodes, run,
+    Kubectl, Machine, Network, Process, Ufw, binary, cache, contains, eventually, firewall_commands, ready_nodes, run,
 };
 
 /// The timeout for one step on a busy machine.
@@ -26,16 +25,13 @@ fn a_pod_reaches_the_api_and_the_agent(kubectl: &Kubectl, master: &Machine) -> R
     })?;
     let agent = format!("{} 10250", master.host.address);
     for target in ["10.43.0.1 443", &agent] {
-        eventually(target, TIMEOUT, || {
-            kubectl.run(&format!("exec client -- nc -w 2 {target} -e true"))
-        })?;
+        eventually(target, TIMEOUT, || kubectl.run(&format!("exec client -- nc -w 2 {target} -e true")))?;
     }
     Ok(())
 }
 
 #[test]
-fn documented_ufw_rules_let_pods_reach_the_api_and_a_health_check_fails_if_it_is_blocked()
--> Result<()> {
+fn documented_ufw_rules_let_pods_reach_the_api_and_a_health_check_fails_if_it_is_blocked() -> Result<()> {
     let network = Network::new()?;
     let mut master = Machine::start(network.host(10)?, "server", "master", &[])?;
     let kubectl = master.kubectl()?;
@@ -54,10 +50,7 @@ fn documented_ufw_rules_let_pods_reach_the_api_and_a_health_check_fails_if_it_is
     let healthz = || sh("curl -s --noproxy '*' http://127.0.0.1:10248/healthz");
     sh("ufw insert 1 deny from 10.42.0.0/16")?;
     eventually("the check fails", TIMEOUT, || {
-        contains(
-            &healthz()?,
-            "pods cannot connect to the Service kubernetes at 10.43.0.1:443",
-        )?;
+        contains(&healthz()?, "pods cannot connect to the Service kubernetes at 10.43.0.1:443")?;
         contains(&kubectl.run("get events -A")?, "PodsCannotReachAPI")
     })?;
     ready_nodes(&kubectl, 1)?;
@@ -78,19 +71,12 @@ const FIREWALLD: &str = r#"root=$1
 const BUS: &str = "DBUS_SYSTEM_BUS_ADDRESS=unix:abstract=firewalld";
 
 #[test]
-fn pods_reach_the_api_after_the_firewalld_commands_that_the_manual_and_xebec_check_give()
--> Result<()> {
+fn pods_reach_the_api_after_the_firewalld_commands_that_the_manual_and_xebec_check_give() -> Result<()> {
     let root = cache().context("no cache directory")?.join("firewalld");
-    ensure!(
-        root.exists(),
-        "firewalld is missing: run scripts/setup-tests.sh"
-    );
+    ensure!(root.exists(), "firewalld is missing: run scripts/setup-tests.sh");
     let (network, programs) = (Network::new()?, tempfile::tempdir()?);
     let program = programs.path().join("firewall-cmd");
-    let client = format!(
-        "#!/bin/sh\n{BUS} exec chroot '{}' /usr/bin/firewall-cmd \"$@\"\n",
-        root.display()
-    );
+    let client = format!("#!/bin/sh\n{BUS} exec chroot '{}' /usr/bin/firewall-cmd \"$@\"\n", root.display());
     std::fs::write(&program, client)?;
     std::fs::set_permissions(&program, Permissions::from_mode(0o755))?;
     let path = format!("{}:{}", programs.path().display(), std::env::var("PATH")?);
@@ -104,17 +90,7 @@ fn pods_reach_the_api_after_the_firewalld_commands_that_the_manual_and_xebec_che
     eventually("the API listens", TIMEOUT, || Ok(connect()?))?;
 
     let mut daemon = master.host.command("env");
-    daemon.args([
-        BUS,
-        "unshare",
-        "--mount",
-        "--pid",
-        "--kill-child",
-        "bash",
-        "-ec",
-        FIREWALLD,
-        "bash",
-    ]);
+    daemon.args([BUS, "unshare", "--mount", "--pid", "--kill-child", "bash", "-ec", FIREWALLD, "bash"]);
     let _firewalld = Process::start(daemon.arg(&root), &programs.path().join("log"))?;
     let sh = |script: &str| {
         let mut command = master.host.command("sh");

@@ -103,38 +103,22 @@ impl Site {
         ready_nodes(&kubectl, 1)?;
         let flags = [
             format!("--server=https://{}:6443", entry.host.address),
-            format!(
-                "--token={}",
-                token(&entry.kubeconfig(), &["create"])?.trim()
-            ),
+            format!("--token={}", token(&entry.kubeconfig(), &["create"])?.trim()),
         ];
         let far = Machine::start(network.host(11)?, "agent", "far", &flags)?;
         ready_nodes(&kubectl, 2)?;
-        eventually("the pod is accepted", TIMEOUT, || {
-            kubectl.run_with("apply -f -", SINK)
-        })?;
+        eventually("the pod is accepted", TIMEOUT, || kubectl.run_with("apply -f -", SINK))?;
         sh(
             Command::new("sh"),
             "nft 'table ip client { chain c { type filter hook input priority 0; ip protocol icmp drop; }; }'",
         )?;
-        Ok(Site {
-            nodes: [entry, far],
-            kubectl,
-            _network: network,
-        })
+        Ok(Site { nodes: [entry, far], kubectl, _network: network })
     }
 
     fn arrange(&self, switch: &str, hosts: &str) -> Result<()> {
-        let table = format!(
-            "table bridge switch {{ chain c {{ type filter hook forward priority 0; {switch} }}; }}"
-        );
-        sh(
-            Command::new("sh"),
-            &format!("nft 'add table bridge switch; delete table bridge switch; {table}'"),
-        )?;
-        self.nodes
-            .iter()
-            .try_for_each(|node| sh(node.host.command("sh"), &format!("{UNDO}\n{hosts}")).map(drop))
+        let table = format!("table bridge switch {{ chain c {{ type filter hook forward priority 0; {switch} }}; }}");
+        sh(Command::new("sh"), &format!("nft 'add table bridge switch; delete table bridge switch; {table}'"))?;
+        self.nodes.iter().try_for_each(|node| sh(node.host.command("sh"), &format!("{UNDO}\n{hosts}")).map(drop))
     }
 
     fn works(&self) -> Result<()> {
@@ -150,31 +134,15 @@ impl Site {
     fn names(&self, cause: &str) -> Result<()> {
         let entry = &self.nodes[0];
         eventually(cause, TIMEOUT, || {
-            let conditions = self
-                .kubectl
-                .run("get node entry -o jsonpath={.status.conditions[*].message}")?;
+            let conditions = self.kubectl.run("get node entry -o jsonpath={.status.conditions[*].message}")?;
             contains(&conditions, cause)
         })
-        .with_context(|| {
-            entry
-                .process
-                .as_ref()
-                .map(|process| process.tail())
-                .unwrap_or_default()
-        })
+        .with_context(|| entry.process.as_ref().map(|process| process.tail()).unwrap_or_default())
     }
 
     fn preflight(&self) -> Result<String> {
         let entry = &self.nodes[0];
-        Ok(run(
-            entry
-                .host
-                .command(binary()?)
-                .arg("check")
-                .args(&entry.arguments),
-            "",
-        )?
-        .stdout)
+        Ok(run(entry.host.command(binary()?).arg("check").args(&entry.arguments), "")?.stdout)
     }
 }
 
@@ -200,8 +168,7 @@ fn health_check_reports_the_cause_when_the_pod_network_is_broken() -> Result<()>
     site.arrange("", "")?;
     eventually("it works again", TIMEOUT, || site.works())?;
 
-    let addresses =
-        [serde_json::json!({"type": "InternalIP", "address": site.nodes[0].host.address})];
+    let addresses = [serde_json::json!({"type": "InternalIP", "address": site.nodes[0].host.address})];
     let twin = serde_json::json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "twin"},
         "status": {"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]}});
     site.kubectl.run_with("create -f -", &twin.to_string())?;
@@ -209,26 +176,15 @@ fn health_check_reports_the_cause_when_the_pod_network_is_broken() -> Result<()>
 
     // Whether or not the kernel has WireGuard, no route leads pods' packets past it.
     let entry = &mut site.nodes[0];
-    entry
-        .arguments
-        .push("--network-backend=wireguard".to_owned());
+    entry.arguments.push("--network-backend=wireguard".to_owned());
     entry.upgrade(binary()?)?;
     eventually("nothing leaves in clear text", TIMEOUT, || {
-        let routes = sh(
-            entry.host.command("sh"),
-            "for n in 1 99; do ip route get 10.42.$n.2 || true; done",
-        )?;
-        ensure!(
-            !routes.contains("eth0") && !routes.contains("vxlan"),
-            "{routes}"
-        );
+        let routes = sh(entry.host.command("sh"), "for n in 1 99; do ip route get 10.42.$n.2 || true; done")?;
+        ensure!(!routes.contains("eth0") && !routes.contains("vxlan"), "{routes}");
         Ok(())
     })?;
     if sh(entry.host.command("sh"), "ip link add trial type wireguard").is_err() {
-        contains(
-            &site.preflight()?,
-            "ERROR    network: the kernel has no module wireguard",
-        )?;
+        contains(&site.preflight()?, "ERROR    network: the kernel has no module wireguard")?;
     }
     Ok(())
 }

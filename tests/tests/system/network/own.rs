@@ -8,18 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use tests::{
-    Host, Kubectl, Machine, Network, Process, cache, contains, eventually, ready_nodes, run,
-};
+use tests::{Host, Kubectl, Machine, Network, Process, cache, contains, eventually, ready_nodes, run};
 
 /// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-const ALL_OFF: [&str; 4] = [
-    "--network-backend=none",
-    "--disable-kube-proxy",
-    "--disable-network-policy",
-    "--disable=servicelb,coredns",
-];
+const ALL_OFF: [&str; 4] =
+    ["--network-backend=none", "--disable-kube-proxy", "--disable-network-policy", "--disable=servicelb,coredns"];
 
 const WEB: &str = r#"
 apiVersion: v1
@@ -99,10 +93,7 @@ fn install_cni() -> Result<()> {
         {"type": "portmap", "capabilities": {"portMappings": true}},
     ]});
     // containerd 1.6 does not notice a file that is moved in from another directory.
-    Ok(std::fs::write(
-        "/etc/cni/net.d/10-own.conflist",
-        list.to_string(),
-    )?)
+    Ok(std::fs::write("/etc/cni/net.d/10-own.conflist", list.to_string())?)
 }
 
 #[test]
@@ -121,32 +112,19 @@ fn pods_services_and_dns_work_with_third_party_cni_kube_proxy_and_coredns() -> R
     eventually("the node says what it lacks", WAIT_TIMEOUT, || {
         let ready = r#"{.status.conditions[?(@.type=="Ready")].message}"#;
         let message = kubectl.run(&format!("get node node -o 'jsonpath={ready}'"))?;
-        contains(
-            &message,
-            "install a CNI provider, with its configuration in /etc/cni/net.d",
-        )
+        contains(&message, "install a CNI provider, with its configuration in /etc/cni/net.d")
     })?;
-    eventually(
-        "nothing of ours is left in the kernel",
-        WAIT_TIMEOUT,
-        || {
-            let left = sh(&node.host, "ip address; nft list tables; iptables-save")?;
-            ensure!(
-                !left.to_lowercase().contains("xebec") && !left.contains("10.43.0.10"),
-                "{left}"
-            );
-            Ok(())
-        },
-    )?;
+    eventually("nothing of ours is left in the kernel", WAIT_TIMEOUT, || {
+        let left = sh(&node.host, "ip address; nft list tables; iptables-save")?;
+        ensure!(!left.to_lowercase().contains("xebec") && !left.contains("10.43.0.10"), "{left}");
+        Ok(())
+    })?;
 
     install_cni()?;
     ready_nodes(&kubectl, 1)?;
     kubectl.run_with("apply -f -", WEB)?;
     kubectl.run("wait pod/web --for=condition=Ready --timeout=90s")?;
-    contains(
-        &kubectl.run("get pod web -o jsonpath={.status.podIP}")?,
-        "10.42.200.",
-    )?;
+    contains(&kubectl.run("get pod web -o jsonpath={.status.podIP}")?, "10.42.200.")?;
     let host_port = format!("curl -sS -m 10 http://{}:8081/", node.host.address);
     contains(&sh(&node.host, &host_port)?, "hello")?;
 
@@ -163,33 +141,18 @@ fn services_and_names(node: &Machine, kubectl: &Kubectl, programs: &Path) -> Res
     let program = programs.join("coredns").display().to_string();
     kubectl.run_with("apply -f -", &COREDNS.replace("PROGRAM", &program))?;
     eventually("a pod reaches a Service by its name", WAIT_TIMEOUT, || {
-        let page =
-            kubectl.run("exec web -- timeout 5 wget -q -O - http://web.default.svc.cluster.local/");
-        let log = || {
-            kubectl
-                .run("logs -n kube-system coredns")
-                .unwrap_or_else(|error| error.to_string())
-        };
-        contains(
-            &page.with_context(|| format!("{}\n{}", proxy.tail(), log()))?,
-            "hello",
-        )
+        let page = kubectl.run("exec web -- timeout 5 wget -q -O - http://web.default.svc.cluster.local/");
+        let log = || kubectl.run("logs -n kube-system coredns").unwrap_or_else(|error| error.to_string());
+        contains(&page.with_context(|| format!("{}\n{}", proxy.tail(), log()))?, "hello")
     })?;
-    contains(
-        &kubectl.run("logs -n kube-system coredns")?,
-        "web.default.svc.cluster.local",
-    )
+    contains(&kubectl.run("logs -n kube-system coredns")?, "web.default.svc.cluster.local")
 }
 
 fn kube_proxy(node: &Machine, programs: &Path, mode: &str) -> Result<Process> {
     let mut command = node.host.command(programs.join("kube-proxy"));
     command.arg(format!("--kubeconfig={}", node.kubeconfig().display()));
     // Without br_netfilter, replies on one bridge are translated back only if the request was masqueraded.
-    command.args([
-        "--hostname-override=node",
-        "--conntrack-max-per-core=0",
-        "--masquerade-all",
-    ]);
+    command.args(["--hostname-override=node", "--conntrack-max-per-core=0", "--masquerade-all"]);
     command.arg(format!("--proxy-mode={mode}"));
     Process::start(&mut command, &node.data_dir().join("kube-proxy.log"))
 }

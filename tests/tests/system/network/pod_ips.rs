@@ -36,13 +36,8 @@ fn a_node_and_its_pods_have_an_address_of_each_family() -> Result<()> {
     let ipv4 = host.address;
     sh(&host, "ip address add fd00:31::10/64 dev eth0 nodad")?;
     // kubectl runs outside of the host.
-    let outside =
-        "ip address add fd00:31::1/64 dev $(ip -o route get \"$0\" | cut -d' ' -f3) nodad";
-    run(
-        std::process::Command::new("sh").args(["-c", outside, &ipv4.to_string()]),
-        "",
-    )?
-    .ok()?;
+    let outside = "ip address add fd00:31::1/64 dev $(ip -o route get \"$0\" | cut -d' ' -f3) nodad";
+    run(std::process::Command::new("sh").args(["-c", outside, &ipv4.to_string()]), "")?.ok()?;
     let flags = [
         "--cluster-cidr=fd42::/56,10.42.0.0/16",
         "--service-cidr=fd43::/112,10.43.0.0/16",
@@ -50,8 +45,7 @@ fn a_node_and_its_pods_have_an_address_of_each_family() -> Result<()> {
     ];
     let flags = flags.map(str::to_owned);
     let mut node = Machine::prepare(tests::binary()?, host, "server", "node", &flags)?;
-    node.arguments
-        .retain(|flag| !flag.starts_with("--node-ip="));
+    node.arguments.retain(|flag| !flag.starts_with("--node-ip="));
     node.arguments.push(format!("--node-ip=fd00:31::10,{ipv4}"));
     node.spawn()?;
     let kubectl = node.kubectl()?;
@@ -59,15 +53,10 @@ fn a_node_and_its_pods_have_an_address_of_each_family() -> Result<()> {
     let addresses = kubectl.run("get node node -o jsonpath={.status.addresses[*].address}")?;
     assert_eq!(addresses, format!("fd00:31::10 {ipv4} 198.51.100.7 node"));
 
-    eventually("the pod is created", WAIT_TIMEOUT, || {
-        kubectl.run_with("apply -f -", WEB)
-    })?;
+    eventually("the pod is created", WAIT_TIMEOUT, || kubectl.run_with("apply -f -", WEB))?;
     kubectl.run("wait pod/web --for=condition=Ready --timeout=90s")?;
     let ips = kubectl.run("get pod web -o jsonpath={.status.podIPs[*].ip}")?;
-    ensure!(
-        ips.starts_with("fd42::") && ips.contains(" 10.42."),
-        "{ips}"
-    );
+    ensure!(ips.starts_with("fd42::") && ips.contains(" 10.42."), "{ips}");
     let files = kubectl.run("exec web -- cat /etc/hosts /etc/resolv.conf")?;
     contains(&files, "nameserver fd43::a\nnameserver 10.43.0.10")?;
     for ip in ips.split(' ') {
@@ -76,27 +65,13 @@ fn a_node_and_its_pods_have_an_address_of_each_family() -> Result<()> {
     let page = format!("{} on fd00:31::10,{ipv4}", ips.replace(' ', ","));
     for address in ["[fd00:31::10]".to_owned(), ipv4.to_string()] {
         eventually("the host port leads to the pod", WAIT_TIMEOUT, || {
-            contains(
-                &sh(
-                    &node.host,
-                    &format!("curl -gsS -m 5 http://{address}:8081/"),
-                )?,
-                &page,
-            )
+            contains(&sh(&node.host, &format!("curl -gsS -m 5 http://{address}:8081/"))?, &page)
         })?;
         // The kubelet's certificate is for both.
         let data = node.data_dir().display();
-        sh(
-            &node.host,
-            &format!(
-                "curl -gsS -m 30 --cacert {data}/server/tls/ca.crt https://{address}:10250/healthz"
-            ),
-        )?;
+        sh(&node.host, &format!("curl -gsS -m 30 --cacert {data}/server/tls/ca.crt https://{address}:10250/healthz"))?;
     }
-    contains(
-        &kubectl.run("get --raw /api/v1/namespaces/default/pods/web:8080/proxy/")?,
-        &page,
-    )?;
+    contains(&kubectl.run("get --raw /api/v1/namespaces/default/pods/web:8080/proxy/")?, &page)?;
     halt_leaves_nothing(&mut node)
 }
 
@@ -104,13 +79,7 @@ fn halt_leaves_nothing(node: &mut Machine) -> Result<()> {
     node.kill()?;
     let mut halt = node.host.command(tests::binary()?);
     run(halt.arg("halt").arg("--data-dir").arg(node.data_dir()), "")?.ok()?;
-    let left = sh(
-        &node.host,
-        "ip address; ip -6 route; nft list tables; ip6tables-save",
-    )?;
-    ensure!(
-        !left.to_lowercase().contains("xebec") && !left.contains("fd43::"),
-        "{left}"
-    );
+    let left = sh(&node.host, "ip address; ip -6 route; nft list tables; ip6tables-save")?;
+    ensure!(!left.to_lowercase().contains("xebec") && !left.contains("fd43::"), "{left}");
     Ok(())
 }

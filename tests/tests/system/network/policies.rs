@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tests::{
-    Background, Cluster, Kubectl, Machine, Network, Output, binary, contains, eventually,
-    ready_nodes, run, token,
+    Background, Cluster, Kubectl, Machine, Network, Output, binary, contains, eventually, ready_nodes, run, token,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
-const SERVE: &str =
-    "mkdir /tmp/www; echo hello > /tmp/www/index.html; exec httpd -f -p 8080 -h /tmp/www";
+const SERVE: &str = "mkdir /tmp/www; echo hello > /tmp/www/index.html; exec httpd -f -p 8080 -h /tmp/www";
 const STREAM: &str = "get --raw /xebec/network-policies?watch=true";
 
 const DENY: &str = "
@@ -79,15 +77,11 @@ spec:
     ports: [{{name: http, containerPort: 8080}}]
 "
     );
-    eventually("the pod is created", WAIT_TIMEOUT, || {
-        kubectl.run_with("apply -f -", &pod)
-    })
+    eventually("the pod is created", WAIT_TIMEOUT, || kubectl.run_with("apply -f -", &pod))
 }
 
 fn address(kubectl: &Kubectl, pod: &str) -> Result<String> {
-    kubectl.run(&format!(
-        "wait pod/{pod} --for=condition=Ready --timeout=90s"
-    ))?;
+    kubectl.run(&format!("wait pod/{pod} --for=condition=Ready --timeout=90s"))?;
     kubectl.run(&format!("get pod {pod} -o jsonpath={{.status.podIP}}"))
 }
 
@@ -95,9 +89,7 @@ fn address(kubectl: &Kubectl, pod: &str) -> Result<String> {
 fn reaches(kubectl: &Kubectl, pod: &str, host: &str) -> Result<bool> {
     let get = format!("timeout 2 wget -q -O - http://{host}:8080; echo status $?");
     let output = kubectl.run_with(&format!("exec -i {pod} -- sh"), &get)?;
-    let has_timed_out = ["status 143", "status 124"]
-        .iter()
-        .any(|one| output.contains(one));
+    let has_timed_out = ["status 143", "status 124"].iter().any(|one| output.contains(one));
     ensure!(output.contains("hello") || has_timed_out, "{output}");
     Ok(!has_timed_out)
 }
@@ -112,19 +104,12 @@ fn until(kubectl: &Kubectl, pod: &str, host: &str, is_allowed: bool) -> Result<(
 
 fn explain(kubectl: &Kubectl, from: &str, to: &str) -> Result<Output> {
     let mut command = Command::new(binary()?);
-    command.args([
-        "explain-connection",
-        from,
-        to,
-        "--port=8080",
-        "--kubeconfig",
-    ]);
+    command.args(["explain-connection", from, to, "--port=8080", "--kubeconfig"]);
     run(command.arg(kubectl.kubeconfig()), "")
 }
 
 #[test]
-fn network_policies_apply_across_nodes_from_the_first_packet_and_while_the_agent_is_down()
--> Result<()> {
+fn network_policies_apply_across_nodes_from_the_first_packet_and_while_the_agent_is_down() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;
     let advertise = format!("--advertise-address={}", host.address);
@@ -133,10 +118,7 @@ fn network_policies_apply_across_nodes_from_the_first_packet_and_while_the_agent
     ready_nodes(kubectl, 1)?;
     let flags = [
         format!("--server=https://{}:6443", master.host.address),
-        format!(
-            "--token={}",
-            token(&master.kubeconfig(), &["create"])?.trim()
-        ),
+        format!("--token={}", token(&master.kubeconfig(), &["create"])?.trim()),
     ];
     let mut worker = Machine::start(network.host(11)?, "agent", "worker", &flags)?;
     ready_nodes(kubectl, 2)?;
@@ -178,8 +160,7 @@ fn network_policies_apply_across_nodes_from_the_first_packet_and_while_the_agent
 /// NetworkPolicy admits only `kube-dns` must receive these queries, but no other connection from the master.
 fn forwarded_queries_count_as_those_of_kube_dns(kubectl: &Kubectl, master: &Machine) -> Result<()> {
     kubectl.run_with("apply -f -", STUB_DOMAIN)?;
-    let print =
-        "exec nc -ll -p 8080 -e dd bs=512 count=1 of=/tmp/received oflag=append conv=notrunc";
+    let print = "exec nc -ll -p 8080 -e dd bs=512 count=1 of=/tmp/received oflag=append conv=notrunc";
     create_pod(kubectl, "zone", "worker", print)?;
     address(kubectl, "zone")?;
     let on_master = |script: &str| run(master.host.command("sh").args(["-c", script]), "");
@@ -220,15 +201,10 @@ fn the_command_explains(kubectl: &Kubectl, db: &str) -> Result<()> {
 }
 
 #[test]
-fn network_policy_feed_is_readable_only_by_nodes_omits_pod_specs_and_is_empty_if_unused()
--> Result<()> {
+fn network_policy_feed_is_readable_only_by_nodes_omits_pod_specs_and_is_empty_if_unused() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let kubectl = &cluster.kubectl()?;
-    for user in [
-        "jane",
-        "system:serviceaccount:default:default",
-        "system:anonymous",
-    ] {
+    for user in ["jane", "system:serviceaccount:default:default", "system:anonymous"] {
         let refused = kubectl.fail(&format!("{STREAM} --as={user}"), "")?;
         contains(&refused, "cannot get path")?;
     }

@@ -30,14 +30,8 @@ fn additional_service_cidr_is_routed_and_masqueraded_until_it_is_deleted() -> Re
     eventually("the range is served", TIMEOUT, || {
         kubectl.run_with("apply -f -", FURTHER)?;
         contains(&sh("ip route get 10.44.0.80")?, "dev xebec0 src 10.42.0.1")?;
-        contains(
-            &sh("nft list chain ip xebec services")?,
-            "daddr 10.44.0.0/24 jump mark-masquerade",
-        )?;
-        contains(
-            &sh("curl -sS --noproxy '*' -m 2 http://10.44.0.80")?,
-            "on master",
-        )
+        contains(&sh("nft list chain ip xebec services")?, "daddr 10.44.0.0/24 jump mark-masquerade")?;
+        contains(&sh("curl -sS --noproxy '*' -m 2 http://10.44.0.80")?, "on master")
     })?;
     kubectl.run("delete service/further servicecidr/further --wait=false")?;
     eventually("the range is gone", TIMEOUT, || {

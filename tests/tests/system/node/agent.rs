@@ -19,9 +19,7 @@ fn sleeper(kubectl: &Kubectl, name: &str, resources: &str) -> Result<()> {
          - {{name: app, image: 'xebec-example:1', command: [sleep, '4321'], {resources}}}\n"
     );
     kubectl.run_with("apply -f -", &manifest)?;
-    kubectl.run(&format!(
-        "wait --for=condition=Ready pod/{name} --timeout=60s"
-    ))?;
+    kubectl.run(&format!("wait --for=condition=Ready pod/{name} --timeout=60s"))?;
     Ok(())
 }
 
@@ -164,26 +162,16 @@ fn node_rejects_pods_that_fail_its_admission_checks() -> Result<()> {
     let user = kubectl.run("logs files -c user")?;
     ensure!(user == "777\n65536\n4095\n", "{user}");
     ensure!(kubectl.run("logs files -c root")? == "read-only\n");
-    let events = |pod: &str| {
-        kubectl.run(&format!(
-            "get events --field-selector involvedObject.name={pod}"
-        ))
-    };
+    let events = |pod: &str| kubectl.run(&format!("get events --field-selector involvedObject.name={pod}"));
     eventually("a rejection of the runtime", WAIT_TIMEOUT, || {
-        contains(
-            &events("class")?,
-            "no runtime for \"nothing\" is configured",
-        )
+        contains(&events("class")?, "no runtime for \"nothing\" is configured")
     })?;
     // Ids of its own, or none at all.
     eventually("users apart from the node's", WAIT_TIMEOUT, || {
         let words = "can't set `spec.hostUsers: false`, runtime does not support user namespaces";
         let map = kubectl.run("logs users").unwrap_or_default();
         let first = map.split_whitespace().nth(1);
-        ensure!(
-            first.is_some_and(|id| id != "0") || events("users")?.contains(words),
-            "{map}"
-        );
+        ensure!(first.is_some_and(|id| id != "0") || events("users")?.contains(words), "{map}");
         Ok(())
     })
 }
@@ -212,9 +200,7 @@ fn open_ports(ip: &str, read_only: u16, cadvisor: u16) -> Result<()> {
 fn status(address: &str, path: &str, arguments: &[&str]) -> Result<String> {
     let mut command = Command::new("curl");
     command.args(["-sk", "-o", "/dev/null", "-w", "%{http_code}"]);
-    command
-        .args(arguments)
-        .arg(format!("https://{address}{path}"));
+    command.args(arguments).arg(format!("https://{address}{path}"));
     run(&mut command, "")?.ok()
 }
 
@@ -223,10 +209,7 @@ fn status(address: &str, path: &str, arguments: &[&str]) -> Result<String> {
 #[test]
 fn the_agent_delegates_authorization_to_the_cluster() -> Result<()> {
     let (read_only, cadvisor) = (free_port()?, free_port()?);
-    let flags = [
-        format!("--read-only-port={read_only}"),
-        format!("--cadvisor-port={cadvisor}"),
-    ];
+    let flags = [format!("--read-only-port={read_only}"), format!("--cadvisor-port={cadvisor}")];
     let cluster = Cluster::with_node_and(&[&flags[0], &flags[1]])?;
     let kubectl = cluster.kubectl()?;
     sleeper(&kubectl, "app", "")?;
@@ -244,13 +227,9 @@ fn the_agent_delegates_authorization_to_the_cluster() -> Result<()> {
         ("/containerLogs/default/app/app", "proxy"),
         ("/unknown", "proxy"),
     ];
-    for subresource in [
-        "proxy", "stats", "metrics", "healthz", "pods", "log", "configz",
-    ] {
+    for subresource in ["proxy", "stats", "metrics", "healthz", "pods", "log", "configz"] {
         kubectl.run(&format!("create serviceaccount {subresource}"))?;
-        kubectl.run(&format!(
-            "create clusterrole {subresource} --verb=get --resource=nodes/{subresource}"
-        ))?;
+        kubectl.run(&format!("create clusterrole {subresource} --verb=get --resource=nodes/{subresource}"))?;
         kubectl.run(&format!(
             "create clusterrolebinding {subresource} --clusterrole={subresource} --serviceaccount=default:{subresource}"
         ))?;
@@ -273,11 +252,7 @@ fn the_agent_delegates_authorization_to_the_cluster() -> Result<()> {
     let file = cluster.data_dir().join("stranger.pem");
     std::fs::write(&file, certificate.pem() + &stranger.serialize_pem())?;
     let file = file.display().to_string();
-    for arguments in [
-        vec![],
-        vec!["--cert", &file],
-        vec!["-H", "Authorization: Bearer x"],
-    ] {
+    for arguments in [vec![], vec!["--cert", &file], vec!["-H", "Authorization: Bearer x"]] {
         let got = status(&address, "/healthz", &arguments)?;
         ensure!(got == "401", "{arguments:?}: {got}");
     }

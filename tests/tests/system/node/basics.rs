@@ -51,19 +51,13 @@ fn http_get(address: SocketAddr) -> Result<String> {
     stream.write_all(b"GET / HTTP/1.0\r\nHost: hello\r\n\r\n")?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
-    ensure!(
-        response.starts_with("HTTP/1.") && response.contains(" 200 "),
-        "{response}"
-    );
+    ensure!(response.starts_with("HTTP/1.") && response.contains(" 200 "), "{response}");
     Ok(response)
 }
 
 fn service_address(kubectl: &Kubectl) -> Result<SocketAddr> {
     let ip = kubectl.run("get service hello -o jsonpath={.spec.clusterIP}")?;
-    Ok(SocketAddr::new(
-        ip.parse().with_context(|| format!("clusterIP {ip:?}"))?,
-        80,
-    ))
+    Ok(SocketAddr::new(ip.parse().with_context(|| format!("clusterIP {ip:?}"))?, 80))
 }
 
 #[test]
@@ -76,9 +70,7 @@ fn example_application_runs_and_its_service_responds() -> Result<()> {
     let ip = kubectl.run("get node node-1 -o jsonpath={.status.addresses[0].address}")?;
     http_get(SocketAddr::new(ip.parse()?, 30080)).context("NodePort")?;
     let pod = kubectl.run("get pods -l app=hello-rc -o jsonpath={.items[0].metadata.name}")?;
-    let by_name = kubectl.run(&format!(
-        "exec {pod} -- wget -q -O - http://hello.default.svc.cluster.local"
-    ))?;
+    let by_name = kubectl.run(&format!("exec {pod} -- wget -q -O - http://hello.default.svc.cluster.local"))?;
     ensure!(by_name.contains("Hello from Xebec"), "{by_name}");
     look_inside(&kubectl, &pod)?;
     slow_readers_get_everything(&kubectl, &pod)?;
@@ -89,13 +81,7 @@ fn example_application_runs_and_its_service_responds() -> Result<()> {
     let web = kubectl.run("get pods -l app=hello -o jsonpath={.items[0].metadata.name}")?;
     runtime.block_on(forwarded_port(&cluster, &web))?;
     let everything = kubectl.run("get all -A")?;
-    for part in [
-        "pod/hello-",
-        "service/hello",
-        "deployment.apps/hello",
-        "job.batch/hello-once",
-        "daemonset.apps/",
-    ] {
+    for part in ["pod/hello-", "service/hello", "deployment.apps/hello", "job.batch/hello-once", "daemonset.apps/"] {
         ensure!(everything.contains(part), "{part} in\n{everything}");
     }
     Ok(())
@@ -108,13 +94,8 @@ fn look_inside(kubectl: &Kubectl, pod: &str) -> Result<()> {
     ensure!(secret == "three-masts", "{secret}");
     let variable = kubectl.run("exec deploy/hello -- sh -c 'echo $PASSWORD'")?;
     ensure!(variable.trim() == "three-masts", "{variable}");
-    let token = kubectl.run(&format!(
-        "exec {pod} -- ls /var/run/secrets/kubernetes.io/serviceaccount"
-    ))?;
-    ensure!(
-        token.contains("token") && token.contains("ca.crt") && token.contains("namespace"),
-        "{token}"
-    );
+    let token = kubectl.run(&format!("exec {pod} -- ls /var/run/secrets/kubernetes.io/serviceaccount"))?;
+    ensure!(token.contains("token") && token.contains("ca.crt") && token.contains("namespace"), "{token}");
     let echoed = kubectl.run_with(&format!("exec -i {pod} -- cat"), "through standard input")?;
     ensure!(echoed == "through standard input", "{echoed}");
     // More than the buffers on the way hold: the command answers before it has read all.
@@ -146,10 +127,7 @@ fn slow_readers_get_everything(kubectl: &Kubectl, pod: &str) -> Result<()> {
         let (running, bytes) = reader?;
         let ended = running.wait_with_output()?;
         let (status, read) = (ended.status, ended.stdout.len());
-        ensure!(
-            status.success() && read == bytes,
-            "{read} of {bytes} bytes, {status}"
-        );
+        ensure!(status.success() && read == bytes, "{read} of {bytes} bytes, {status}");
     }
     Ok(())
 }
@@ -159,8 +137,7 @@ async fn older_clients(cluster: &Cluster, running: &str, ended: String) -> Resul
     let client = cluster.client().await?;
     let pods = "/api/v1/namespaces/default/pods";
     let script = "echo%20out;echo%20err%20%3E%262;exit%203";
-    let exec =
-        format!("{pods}/{running}/exec?command=sh&command=-c&command={script}&stdout=1&stderr=1");
+    let exec = format!("{pods}/{running}/exec?command=sh&command=-c&command={script}&stdout=1&stderr=1");
     for protocol in [
         None,
         Some("channel.k8s.io"),
@@ -172,18 +149,12 @@ async fn older_clients(cluster: &Cluster, running: &str, ended: String) -> Resul
         let mut channels = [const { Vec::new() }; 4];
         for message in websocket_messages(&client, &exec, protocol).await? {
             let (channel, payload) = message.split_first().context("a channel")?;
-            let (channel, payload) = if is_base64 {
-                (channel - b'0', STANDARD.decode(payload)?)
-            } else {
-                (*channel, payload.to_vec())
-            };
+            let (channel, payload) =
+                if is_base64 { (channel - b'0', STANDARD.decode(payload)?) } else { (*channel, payload.to_vec()) };
             channels[usize::from(channel)].extend(payload);
         }
         let [_, out, err, end] = channels.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        ensure!(
-            (&*out, &*err) == ("out\n", "err\n"),
-            "{protocol:?}: {out}{err}"
-        );
+        ensure!((&*out, &*err) == ("out\n", "err\n"), "{protocol:?}: {out}{err}");
         ensure!(end.contains("exit code 3"), "{protocol:?}: {end}");
         let is_status = protocol.is_some_and(|name| name.starts_with("v4"));
         ensure!(end.starts_with('{') == is_status, "{protocol:?}: {end}");
@@ -242,9 +213,7 @@ fn a_rolling_update_loses_no_request() -> Result<()> {
     kubectl.run("rollout undo deployment/hello")?;
     kubectl.run("rollout status deployment/hello --timeout=120s")?;
     stop.store(true, Ordering::Relaxed);
-    let count = requests
-        .join()
-        .expect("the requesting thread does not panic")?;
+    let count = requests.join().expect("the requesting thread does not panic")?;
     ensure!(count > 50, "only {count} requests were made");
     Ok(())
 }
@@ -288,10 +257,7 @@ fn drain_respects_disruption_budgets_and_uncordon_lets_pods_return() -> Result<(
         Ok(())
     })?;
     let refused = kubectl.fail("drain node-1 --ignore-daemonsets --force --timeout=10s", "")?;
-    ensure!(
-        refused.contains("Cannot evict pod as it would violate the pod's disruption budget"),
-        "{refused}"
-    );
+    ensure!(refused.contains("Cannot evict pod as it would violate the pod's disruption budget"), "{refused}");
     kubectl.run("delete pdb hello")?;
     kubectl.run("drain node-1 --ignore-daemonsets --force --timeout=90s")?;
     let nodes = kubectl.run("get nodes")?;

@@ -13,11 +13,8 @@ const TIMEOUT: Duration = Duration::from_secs(240);
 fn cgroup_file(below: &str, v1: &str, v2: &str) -> PathBuf {
     let root = Path::new("/sys/fs/cgroup");
     let controller = v1.split('.').next().unwrap_or_default();
-    let (top, file) = if root.join("cgroup.controllers").exists() {
-        (root.to_owned(), v2)
-    } else {
-        (root.join(controller), v1)
-    };
+    let (top, file) =
+        if root.join("cgroup.controllers").exists() { (root.to_owned(), v2) } else { (root.join(controller), v1) };
     top.join("kubepods").join(below).join(file)
 }
 
@@ -28,17 +25,13 @@ fn expect(file: &Path, expected: &str) -> Result<()> {
 }
 
 fn create(kubectl: &Kubectl, name: &str, limits: Value) -> Result<()> {
-    let container = json!({"name": "c", "image": "xebec-example:1", "command": ["sleep", "9999"], "resources": {"limits": limits}});
+    let container =
+        json!({"name": "c", "image": "xebec-example:1", "command": ["sleep", "9999"], "resources": {"limits": limits}});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
         "spec": {"containers": [container], "terminationGracePeriodSeconds": 0}});
-    eventually("the pod is accepted", TIMEOUT, || {
-        kubectl.run_with("apply -f -", &pod.to_string())
-    })?;
+    eventually("the pod is accepted", TIMEOUT, || kubectl.run_with("apply -f -", &pod.to_string()))?;
     eventually("the pod runs", TIMEOUT, || {
-        contains(
-            &field(kubectl, &format!("pod/{name}"), "status.phase")?,
-            "Running",
-        )
+        contains(&field(kubectl, &format!("pod/{name}"), "status.phase")?, "Running")
     })
 }
 
@@ -47,9 +40,7 @@ fn field(kubectl: &Kubectl, object: &str, path: &str) -> Result<String> {
 }
 
 fn cpus_in(status: &str) -> Result<Vec<u32>> {
-    let list = status
-        .lines()
-        .find_map(|l| l.strip_prefix("Cpus_allowed_list:"));
+    let list = status.lines().find_map(|l| l.strip_prefix("Cpus_allowed_list:"));
     let mut cpus = Vec::new();
     for part in list.context("no list of CPUs")?.trim().split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -63,8 +54,7 @@ fn cpus_of(kubectl: &Kubectl, pod: &str) -> Result<Vec<u32>> {
 }
 
 #[test]
-fn kubepods_cgroup_is_limited_to_unreserved_memory_and_altered_cgroup_limits_are_restored()
--> Result<()> {
+fn kubepods_cgroup_is_limited_to_unreserved_memory_and_altered_cgroup_limits_are_restored() -> Result<()> {
     let mut cluster = Cluster::with_node_and(&[
         "--system-reserved=memory=100Mi",
         "--kube-reserved=memory=200Mi",
@@ -81,11 +71,7 @@ fn kubepods_cgroup_is_limited_to_unreserved_memory_and_altered_cgroup_limits_are
     ensure!(bytes("allocatable")? <= capacity - (300 << 20));
     let uid = field(&kubectl, "pod/shared", "metadata.uid")?;
     let memory = cgroup_file("", "memory.limit_in_bytes", "memory.max");
-    let pids = cgroup_file(
-        &format!("besteffort/pod{}", uid.trim()),
-        "pids.max",
-        "pids.max",
-    );
+    let pids = cgroup_file(&format!("besteffort/pod{}", uid.trim()), "pids.max", "pids.max");
     let are_limited = || {
         expect(&memory, &(capacity - (300 << 20)).to_string())?;
         expect(&pids, "300")
@@ -93,16 +79,11 @@ fn kubepods_cgroup_is_limited_to_unreserved_memory_and_altered_cgroup_limits_are
     are_limited()?;
     std::fs::write(&memory, (2 * capacity).to_string())?;
     std::fs::write(&pids, "max")?;
-    exclusive_cpus_outlast_a_crash(&mut cluster, || {
-        eventually("the limits come back", TIMEOUT, are_limited)
-    })
+    exclusive_cpus_outlast_a_crash(&mut cluster, || eventually("the limits come back", TIMEOUT, are_limited))
 }
 
 /// Checks that exclusive CPU assignments survive a crash of the agent. `meanwhile` runs before the agent is killed.
-fn exclusive_cpus_outlast_a_crash(
-    cluster: &mut Cluster,
-    meanwhile: impl FnOnce() -> Result<()>,
-) -> Result<()> {
+fn exclusive_cpus_outlast_a_crash(cluster: &mut Cluster, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
     let kubectl = cluster.kubectl()?;
     let all = eventually("exec works", TIMEOUT, || cpus_of(&kubectl, "shared"))?;
     ensure!(all.len() > 1, "this test needs two CPUs");

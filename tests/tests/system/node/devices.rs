@@ -16,8 +16,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const PROGRAM: &str = env!("CARGO_BIN_EXE_device-driver");
 const RESOURCE: &str = "example.com/widget";
 const DRIVER: &str = "widgets.example.com";
-const HEALTH: &str =
-    "{.status.containerStatuses[0].allocatedResourcesStatus[*].resources[*]['health','message']}";
+const HEALTH: &str = "{.status.containerStatuses[0].allocatedResourcesStatus[*].resources[*]['health','message']}";
 
 /// A test node with a device driver, and the temporary folder that holds the driver's data.
 struct Node {
@@ -29,12 +28,7 @@ struct Node {
 
 impl Node {
     fn new(cluster: Cluster, devices: &str) -> Result<Node> {
-        let node = Node {
-            driver: None,
-            kubectl: cluster.kubectl()?,
-            cluster,
-            data: tempfile::tempdir()?,
-        };
+        let node = Node { driver: None, kubectl: cluster.kubectl()?, cluster, data: tempfile::tempdir()? };
         node.set_devices(devices)?;
         Ok(node)
     }
@@ -117,8 +111,7 @@ impl Node {
     }
 
     fn delete(&self, pod: &str) -> Result<()> {
-        self.kubectl
-            .run(&format!("delete pod {pod} --wait=false"))?;
+        self.kubectl.run(&format!("delete pod {pod} --wait=false"))?;
         self.is_gone(pod)
     }
 
@@ -134,10 +127,7 @@ impl Node {
         runtime.enable_all().build()?.block_on(async {
             let address = format!("unix:{}", socket.display());
             let mut client = PodResourcesListerClient::connect(address).await?;
-            let request = GetPodResourcesRequest {
-                pod_name: pod.into(),
-                pod_namespace: "default".into(),
-            };
+            let request = GetPodResourcesRequest { pod_name: pod.into(), pod_namespace: "default".into() };
             let found = client.get(request).await?.into_inner().pod_resources;
             let container = found.and_then(|mut pod| pod.containers.pop());
             container.context("a container")
@@ -176,11 +166,7 @@ fn a_device_plugin_gives_each_device_to_one_pod() -> Result<()> {
     node.apply(&pod("second", widgets(1)))?;
     ensure!(node.devices_of("second")? == "w0");
     node.apply(&pod("third", widgets(1)))?;
-    node.shows(
-        "pod third",
-        "{.status.conditions[0].reason}",
-        "Unschedulable",
-    )?;
+    node.shows("pod third", "{.status.conditions[0].reason}", "Unschedulable")?;
 
     node.set_devices("w0 unhealthy\nw1\nw2")?;
     node.has_capacity("2/3")?;
@@ -200,11 +186,7 @@ fn a_device_plugin_gives_each_device_to_one_pod() -> Result<()> {
     let devices = node.resources_of("first")?.devices.into_iter();
     let ids: Vec<String> = devices.flat_map(|d| d.device_ids).collect();
     ensure!(ids == ["w1", "w2"], "{ids:?}");
-    node.shows(
-        "pod first",
-        "{.status.containerStatuses[0].restartCount}",
-        "0",
-    )
+    node.shows("pod first", "{.status.containerStatuses[0].restartCount}", "0")
 }
 
 fn pod_with_claim(name: &str, source: &str, object: &str) -> Value {
@@ -226,11 +208,7 @@ fn a_dra_driver_prepares_a_claim_for_as_long_as_a_pod_uses_it() -> Result<()> {
     node.apply(&object("DeviceClass", "widget", class))?;
     let spec = json!({"devices": {"requests": [{"name": "one", "exactly": {"deviceClassName": "widget"}}]}});
     node.apply(&object("ResourceClaim", "shared", spec.clone()))?;
-    node.apply(&object(
-        "ResourceClaimTemplate",
-        "own",
-        json!({"spec": spec}),
-    ))?;
+    node.apply(&object("ResourceClaimTemplate", "own", json!({"spec": spec})))?;
     node.apply(&pod_with_claim("first", "resourceClaimName", "shared"))?;
     node.apply(&pod_with_claim("second", "resourceClaimName", "shared"))?;
     node.apply(&pod_with_claim("third", "resourceClaimTemplateName", "own"))?;

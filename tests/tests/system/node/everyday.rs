@@ -62,14 +62,8 @@ fn day(kubectl: &Kubectl) -> Result<()> {
 
 /// Checks the tables and descriptions that kubectl prints for users.
 fn looks(kubectl: &Kubectl) -> Result<()> {
-    contains(
-        &kubectl.run("get nodes -o wide")?,
-        "NAME     STATUS   ROLES           AGE",
-    )?;
-    contains(
-        &kubectl.run("get pods -o wide -l app=hello")?,
-        "NOMINATED NODE   READINESS GATES",
-    )?;
+    contains(&kubectl.run("get nodes -o wide")?, "NAME     STATUS   ROLES           AGE")?;
+    contains(&kubectl.run("get pods -o wide -l app=hello")?, "NOMINATED NODE   READINESS GATES")?;
     let everything = kubectl.run("get all -A")?;
     contains(&everything, "replicationcontroller/hello-rc")?;
     for part in ["Allocated resources:", "Non-terminated Pods:", "kubelet"] {
@@ -78,14 +72,8 @@ fn looks(kubectl: &Kubectl) -> Result<()> {
     for part in ["NodePort:", "Endpoints:", "10.42."] {
         contains(&kubectl.run("describe service hello")?, part)?;
     }
-    contains(
-        &kubectl.run("describe deployment hello")?,
-        "NewReplicaSet:   hello-",
-    )?;
-    contains(
-        &kubectl.run("explain pod.spec.containers.readinessProbe --recursive")?,
-        "periodSeconds",
-    )?;
+    contains(&kubectl.run("describe deployment hello")?, "NewReplicaSet:   hello-")?;
+    contains(&kubectl.run("explain pod.spec.containers.readinessProbe --recursive")?, "periodSeconds")?;
     contains(&kubectl.run("auth can-i delete nodes")?, "yes")?;
     contains(&kubectl.run("api-resources --namespaced=false")?, "nodes")?;
     ensure!(kubectl.run("create token default --duration=10m")?.len() > 100);
@@ -111,17 +99,10 @@ fn follow(kubectl: &Kubectl) -> Result<()> {
 fn terminal(kubectl: &Kubectl) -> Result<()> {
     // The size comes after the start, as a message of its own.
     let inside = "until stty size | grep \"24 80\"; do sleep 0.1; done; test -t 0 && test -t 1 && echo a terminal";
-    let typed = format!(
-        "{} exec -it deploy/hello -- sh -c '{inside}'",
-        kubectl.program().display()
-    );
+    let typed = format!("{} exec -it deploy/hello -- sh -c '{inside}'", kubectl.program().display());
     // `script` gives the command a terminal, 80 columns wide.
     let mut command = Command::new("script");
-    command.args([
-        "-qec",
-        &format!("stty rows 24 cols 80; {typed}"),
-        "/dev/null",
-    ]);
+    command.args(["-qec", &format!("stty rows 24 cols 80; {typed}"), "/dev/null"]);
     for (name, value) in kubectl.command("version").get_envs() {
         command.env(name, value.unwrap_or_default());
     }
@@ -134,10 +115,7 @@ fn terminal(kubectl: &Kubectl) -> Result<()> {
 fn edit(kubectl: &Kubectl) -> Result<()> {
     let mut command = kubectl.command("edit deployment hello");
     command.env("KUBE_EDITOR", "sed -i 's/^  replicas: 3$/  replicas: 2/'");
-    contains(
-        &tests::run(&mut command, "")?.ok()?,
-        "deployment.apps/hello edited",
-    )?;
+    contains(&tests::run(&mut command, "")?.ok()?, "deployment.apps/hello edited")?;
     kubectl.run("rollout status deployment/hello --timeout=90s")?;
     let replicas = kubectl.run("get deployment hello -o jsonpath={.status.replicas}")?;
     eventually("two replicas", WAIT_TIMEOUT, || {
@@ -164,18 +142,13 @@ fn watch(kubectl: &Kubectl) -> Result<()> {
     let image = "get deployment hello -o jsonpath={.spec.template.spec.containers[0].image}";
     ensure!(kubectl.run(image)? == "xebec-example:1");
     kubectl.run("rollout restart deployment/hello")?;
-    kubectl
-        .run("rollout status deployment/hello --timeout=90s")
-        .map(drop)
+    kubectl.run("rollout status deployment/hello --timeout=90s").map(drop)
 }
 
 /// Checks labelling and annotating nodes and pods, and making a node unschedulable for a while.
 fn mark(kubectl: &Kubectl) -> Result<()> {
     kubectl.run("label node node-1 disk=fast --overwrite")?;
-    contains(
-        &kubectl.run("get nodes -l disk=fast -o name")?,
-        "node/node-1",
-    )?;
+    contains(&kubectl.run("get nodes -l disk=fast -o name")?, "node/node-1")?;
     kubectl.run("label node node-1 disk-")?;
     // kubectl lists first, and fails if a pod of the last rollout goes meanwhile.
     eventually("one pod is left", WAIT_TIMEOUT, || {
@@ -185,8 +158,7 @@ fn mark(kubectl: &Kubectl) -> Result<()> {
     })?;
     kubectl.run("label pods -l app=hello checked=yes")?;
     kubectl.run("annotate pods -l app=hello note='by hand'")?;
-    let note =
-        kubectl.run("get pods -l checked=yes -o jsonpath={.items[0].metadata.annotations.note}")?;
+    let note = kubectl.run("get pods -l checked=yes -o jsonpath={.items[0].metadata.annotations.note}")?;
     ensure!(note == "by hand", "{note}");
     let drained = kubectl.run("drain node-1 --ignore-daemonsets --force --timeout=90s")?;
     contains(&drained, "node/node-1 drained")?;

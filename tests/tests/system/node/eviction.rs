@@ -11,8 +11,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Starts a pod whose container runs `script` and then keeps running. `spec` adds fields to the pod's spec.
 fn start(kubectl: &Kubectl, name: &str, script: &str, resources: Value, spec: Value) -> Result<()> {
-    let mut pod =
-        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
+    let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
     pod["spec"]["nodeName"] = "master".into();
     pod["spec"]["terminationGracePeriodSeconds"] = 1.into();
     pod["spec"]["volumes"] = json!([{"name": "scratch", "emptyDir": {"sizeLimit": "5Mi"}}]);
@@ -21,9 +20,7 @@ fn start(kubectl: &Kubectl, name: &str, script: &str, resources: Value, spec: Va
         "command": ["sh", "-c", format!("{script}; exec sleep 3600")],
         "volumeMounts": [{"name": "scratch", "mountPath": "/scratch"}],
     }]);
-    eventually("the pod is created", WAIT_TIMEOUT, || {
-        kubectl.run_with("apply -f -", &pod.to_string()).map(drop)
-    })
+    eventually("the pod is created", WAIT_TIMEOUT, || kubectl.run_with("apply -f -", &pod.to_string()).map(drop))
 }
 
 /// Waits until what kubectl prints has all of these words.
@@ -36,29 +33,20 @@ fn shows(kubectl: &Kubectl, command: &str, words: &[&str]) -> Result<()> {
 
 fn has_status(kubectl: &Kubectl, pod: &str, words: &[&str]) -> Result<()> {
     let status = "{.status.phase}/{.status.reason}/{.status.message}{.status.conditions..reason}";
-    shows(
-        kubectl,
-        &format!("get pod {pod} -o jsonpath={status}"),
-        words,
-    )
+    shows(kubectl, &format!("get pod {pod} -o jsonpath={status}"), words)
 }
 
 #[test]
-fn pods_are_evicted_for_exceeding_limits_for_memory_pressure_and_to_admit_a_critical_pod()
--> Result<()> {
+fn pods_are_evicted_for_exceeding_limits_for_memory_pressure_and_to_admit_a_critical_pod() -> Result<()> {
     let network = Network::new()?;
     let mut master = Machine::start(network.host(10)?, "server", "master", &[])?;
     let kubectl = master.kubectl()?;
     ready_nodes(&kubectl, 1)?;
     let capacity = kubectl.run("get node master -o jsonpath={.status.capacity.memory}")?;
     let number = capacity.trim_end_matches(char::is_alphabetic);
-    let unit = ["Ki", "Mi", "Gi", "Ti"]
-        .iter()
-        .position(|unit| capacity.ends_with(unit));
+    let unit = ["Ki", "Mi", "Gi", "Ti"].iter().position(|unit| capacity.ends_with(unit));
     let reserved = (number.parse::<u64>()? << (10 * unit.map_or(0, |unit| unit + 1))) - (400 << 20);
-    master
-        .arguments
-        .push(format!("--kube-reserved=memory={reserved}"));
+    master.arguments.push(format!("--kube-reserved=memory={reserved}"));
     master.upgrade(binary()?)?;
     let allocatable = "get node master -o jsonpath={.status.allocatable.memory}";
     eventually("300 MiB are allocatable", WAIT_TIMEOUT, || {
@@ -81,33 +69,15 @@ fn limits_and_preemption(kubectl: &Kubectl) -> Result<()> {
     let limit = json!({"limits": {"ephemeral-storage": "5Mi"}});
     start(kubectl, "idle", "true", none(), none())?;
     start(kubectl, "large", "true", asks(), none())?;
-    start(
-        kubectl,
-        "volume",
-        &format!("{write}/scratch/file"),
-        none(),
-        none(),
-    )?;
+    start(kubectl, "volume", &format!("{write}/scratch/file"), none(), none())?;
     start(kubectl, "layer", &format!("{write}/file"), limit, none())?;
     has_status(kubectl, "large", &["Running/"])?;
     let critical = json!({"priorityClassName": "system-node-critical"});
     start(kubectl, "critical", "true", asks(), critical)?;
-    has_status(
-        kubectl,
-        "large",
-        &["Failed/Preempting/", "TerminationByKubelet"],
-    )?;
+    has_status(kubectl, "large", &["Failed/Preempting/", "TerminationByKubelet"])?;
     has_status(kubectl, "critical", &["Running/"])?;
-    has_status(
-        kubectl,
-        "volume",
-        &["Failed/Evicted/Usage of EmptyDir volume"],
-    )?;
-    has_status(
-        kubectl,
-        "layer",
-        &["Failed/Evicted/Pod ephemeral local storage"],
-    )?;
+    has_status(kubectl, "volume", &["Failed/Evicted/Usage of EmptyDir volume"])?;
+    has_status(kubectl, "layer", &["Failed/Evicted/Pod ephemeral local storage"])?;
     Ok(())
 }
 
@@ -118,11 +88,7 @@ fn memory(kubectl: &Kubectl) -> Result<()> {
     let low = "Failed/Evicted/The node was low on resource: memory. Threshold quantity: 100Mi";
     has_status(kubectl, "hog", &[low, "TerminationByKubelet"])?;
     let conditions = "get node master -o jsonpath={.status.conditions..reason}";
-    shows(
-        kubectl,
-        conditions,
-        &["KubeletHasInsufficientMemory", "KubeletReady"],
-    )?;
+    shows(kubectl, conditions, &["KubeletHasInsufficientMemory", "KubeletReady"])?;
     let events = "get events --field-selector=involvedObject.name=hog,reason=Evicted -o json";
     shows(kubectl, events, &[r#""starved_resource": "memory""#])?;
     let metrics = [
@@ -130,11 +96,7 @@ fn memory(kubectl: &Kubectl) -> Result<()> {
         r#"kubelet_evictions{eviction_signal="emptydirfs.limit"} 1"#,
         r#"kubelet_preemptions{preemption_signal="memory"} 1"#,
     ];
-    shows(
-        kubectl,
-        "get --raw /api/v1/nodes/master/proxy/metrics",
-        &metrics,
-    )?;
+    shows(kubectl, "get --raw /api/v1/nodes/master/proxy/metrics", &metrics)?;
     has_status(kubectl, "idle", &["Running/"])
 }
 
@@ -143,14 +105,8 @@ fn system_containers(kubectl: &Kubectl) -> Result<()> {
     let summary: Value = serde_json::from_str(&summary)?;
     for (index, name) in ["kubelet", "runtime", "pods"].into_iter().enumerate() {
         let one = &summary["node"]["systemContainers"][index];
-        let used = [
-            &one["cpu"]["usageCoreNanoSeconds"],
-            &one["memory"]["workingSetBytes"],
-        ];
-        ensure!(
-            one["name"] == name && used.iter().all(|n| n.as_u64() > Some(0)),
-            "{one}"
-        );
+        let used = [&one["cpu"]["usageCoreNanoSeconds"], &one["memory"]["workingSetBytes"]];
+        ensure!(one["name"] == name && used.iter().all(|n| n.as_u64() > Some(0)), "{one}");
     }
     Ok(())
 }

@@ -69,9 +69,7 @@ fn image_gc_on_a_full_disk_removes_only_images_that_can_be_pulled_again() -> Res
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "waiting"}, "spec": {
         "initContainers": [{"name": "wait", "image": "xebec-example:1", "command": ["sleep", "9999"]}],
         "containers": [{"name": "c", "image": format!("{REPOSITORY}/named:1")}]}});
-    eventually("the pod is accepted", TIMEOUT, || {
-        kubectl.run_with("apply -f -", &pod.to_string())
-    })?;
+    eventually("the pod is accepted", TIMEOUT, || kubectl.run_with("apply -f -", &pod.to_string()))?;
     eventually("the init container runs", TIMEOUT, || {
         let path = "{.status.initContainerStatuses[0].state}";
         let state = kubectl.run(&format!("get pod waiting -o jsonpath={path}"))?;

@@ -48,12 +48,8 @@ fn network_is_stored(node: &Machine) -> Result<()> {
 fn shows(kubectl: &Kubectl, expected: &str) -> Result<()> {
     let pod = "{.metadata.name}:{.status.containerStatuses[0].restartCount}:{.status.containerStatuses[0].ready}";
     eventually(expected, TIMEOUT, || {
-        let shown =
-            ["app", "db-0"].map(|name| kubectl.run(&format!("get pod {name} -o jsonpath={pod}")));
-        contains(
-            &shown.into_iter().collect::<Result<Vec<_>>>()?.join(" "),
-            expected,
-        )
+        let shown = ["app", "db-0"].map(|name| kubectl.run(&format!("get pod {name} -o jsonpath={pod}")));
+        contains(&shown.into_iter().collect::<Result<Vec<_>>>()?.join(" "), expected)
     })
 }
 
@@ -62,17 +58,11 @@ fn pods_run_without_a_master_through_a_restart_and_a_reboot() -> Result<()> {
     let (network, keys) = (Network::new()?, tempfile::tempdir()?);
     let first = network.host(10)?;
     let server = format!("--server=https://{}:6443", first.address);
-    let flags = [
-        "--disable-agent".to_owned(),
-        format!("--advertise-address={}", first.address),
-    ];
+    let flags = ["--disable-agent".to_owned(), format!("--advertise-address={}", first.address)];
     let mut master = Machine::start(first, "server", "master", &flags)?;
     let kubectl = master.kubectl()?;
     ready_nodes(&kubectl, 0)?;
-    let token = format!(
-        "--token={}",
-        token(&master.kubeconfig(), &["create"])?.trim()
-    );
+    let token = format!("--token={}", token(&master.kubeconfig(), &["create"])?.trim());
     let mut node = Machine::start(network.host(11)?, "agent", "edge", &[server, token])?;
     let stored = node.data_dir().join("agent/offline");
     ready_nodes(&kubectl, 1)?;
@@ -100,9 +90,7 @@ fn pods_run_without_a_master_through_a_restart_and_a_reboot() -> Result<()> {
     eventually("all objects are stored", TIMEOUT, || {
         // Three pods with their tokens, two ConfigMaps, two Secrets, a claim with its volume, and the Node's labels.
         let files = std::fs::read_dir(&stored)?.flatten();
-        let count = files
-            .filter(|file| file.path().extension().is_none())
-            .count();
+        let count = files.filter(|file| file.path().extension().is_none()).count();
         ensure!(count == 13, "{count} files");
         Ok(())
     })?;
@@ -117,13 +105,7 @@ fn pods_run_without_a_master_through_a_restart_and_a_reboot() -> Result<()> {
     node.host.set_plugged(true)?;
     ensure!(application_works("again")? == row);
     eventually("the deleted pod is removed", TIMEOUT, || {
-        ensure!(
-            !node
-                .data_dir()
-                .join("agent/kubelet/pods")
-                .join(&doomed)
-                .exists()
-        );
+        ensure!(!node.data_dir().join("agent/kubelet/pods").join(&doomed).exists());
         Ok(())
     })?;
     shows(&kubectl, "app:2:true db-0:1:true")?;
@@ -173,18 +155,7 @@ fn master_with_offline_start_runs_its_pods_after_a_reboot_even_without_a_quorum(
 #[test]
 fn agent_rejects_the_flag_offline_start_together_with_the_flag_self_fence() -> Result<()> {
     let mut agent = Command::new(binary()?);
-    agent.args([
-        "agent",
-        "--server=https://127.0.0.1:1",
-        "--offline-start",
-        "--self-fence",
-    ]);
-    let error = run(&mut agent, "")?
-        .ok()
-        .err()
-        .map(|error| format!("{error:#}"));
-    contains(
-        &error.unwrap_or_default(),
-        "cannot be used with '--self-fence'",
-    )
+    agent.args(["agent", "--server=https://127.0.0.1:1", "--offline-start", "--self-fence"]);
+    let error = run(&mut agent, "")?.ok().err().map(|error| format!("{error:#}"));
+    contains(&error.unwrap_or_default(), "cannot be used with '--self-fence'")
 }

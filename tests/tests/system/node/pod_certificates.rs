@@ -9,8 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, CertifiedIssuer, DnType,
-    IsCa, KeyPair,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, CertifiedIssuer, DnType, IsCa, KeyPair,
 };
 use serde_json::{Value, json};
 use tests::{CLOCK_OFFSET, Cluster, Kubectl, Preload, built, contains, eventually, run};
@@ -61,9 +60,7 @@ fn new_ca(name: &str) -> Result<Ca> {
 fn publish(kubectl: &Kubectl, ca: &Ca) -> Result<()> {
     let bundle = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "ClusterTrustBundle",
         "metadata": {"name": "example.com:signer:1"}, "spec": {"signerName": SIGNER, "trustBundle": ca.pem()}});
-    kubectl
-        .run_with("apply -f -", &bundle.to_string())
-        .map(drop)
+    kubectl.run_with("apply -f -", &bundle.to_string()).map(drop)
 }
 
 /// Returns the manifest of a pod that runs a TLS server with a pod certificate. The server runs on the host's Python, because the example
@@ -75,7 +72,8 @@ fn pod(name: &str, key_type: &str) -> String {
         {"clusterTrustBundle": {"signerName": "kubernetes.io/kube-apiserver-serving", "labelSelector": {}, "path": "api.pem"}},
     ]);
     let script = r#"ln -sf usr/lib usr/lib64 /host/ && exec chroot /host /usr/bin/python3 -c "$0""#;
-    let mounts = json!([{"name": "usr", "mountPath": "/host/usr", "readOnly": true}, {"name": "tls", "mountPath": "/host/tls"}]);
+    let mounts =
+        json!([{"name": "usr", "mountPath": "/host/usr", "readOnly": true}, {"name": "tls", "mountPath": "/host/tls"}]);
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
         "terminationGracePeriodSeconds": 0,
         "volumes": [{"name": "usr", "hostPath": {"path": "/usr"}}, {"name": "tls", "projected": {"sources": sources}}],
@@ -86,52 +84,30 @@ fn pod(name: &str, key_type: &str) -> String {
 fn open_requests(kubectl: &Kubectl, pod: &str) -> Result<Vec<Value>> {
     let list: Value = serde_json::from_str(&kubectl.run("get podcertificaterequests -o json")?)?;
     let mut all = list["items"].as_array().context("a list")?.clone();
-    all.retain(|request| {
-        request["spec"]["podName"] == pod && request["status"]["conditions"].is_null()
-    });
+    all.retain(|request| request["spec"]["podName"] == pod && request["status"]["conditions"].is_null());
     Ok(all)
 }
 
 /// Waits for the pod's PodCertificateRequest and answers it. The request gets the status that the function `status` returns for it, and a
 /// true condition of the type `condition`.
-fn answer(
-    kubectl: &Kubectl,
-    pod: &str,
-    condition: &str,
-    status: impl Fn(&Value) -> Result<Value>,
-) -> Result<()> {
-    let mut request = eventually("the node asks", TIMEOUT, || {
-        open_requests(kubectl, pod)?
-            .pop()
-            .context("no open request")
-    })?;
+fn answer(kubectl: &Kubectl, pod: &str, condition: &str, status: impl Fn(&Value) -> Result<Value>) -> Result<()> {
+    let mut request =
+        eventually("the node asks", TIMEOUT, || open_requests(kubectl, pod)?.pop().context("no open request"))?;
     request["status"] = status(&request)?;
     request["status"]["conditions"] = json!([{"type": condition, "status": "True", "reason": "Tested", "message": "by the test",
         "lastTransitionTime": "2026-01-01T00:00:00Z"}]);
-    kubectl
-        .run_with("replace --subresource=status -f -", &request.to_string())
-        .map(drop)
+    kubectl.run_with("replace --subresource=status -f -", &request.to_string()).map(drop)
 }
 
 /// Acts as the signer for a pod's PodCertificateRequest. The certificate is valid for two hours from the request's creation time, so that
 /// it matches the cluster's clock.
 fn issue(kubectl: &Kubectl, ca: &Ca, common_name: &str) -> Result<()> {
     answer(kubectl, "web", "Issued", |request| {
-        let stub = STANDARD.decode(
-            request["spec"]["stubPKCS10Request"]
-                .as_str()
-                .context("a stub")?,
-        )?;
-        let start: Timestamp = request["metadata"]["creationTimestamp"]
-            .as_str()
-            .context("a time")?
-            .parse()?;
+        let stub = STANDARD.decode(request["spec"]["stubPKCS10Request"].as_str().context("a stub")?)?;
+        let start: Timestamp = request["metadata"]["creationTimestamp"].as_str().context("a time")?.parse()?;
         let mut params = CertificateParams::new(["web.test".to_owned()])?;
-        params
-            .distinguished_name
-            .push(DnType::CommonName, common_name);
-        params.not_before =
-            rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(start.as_second().try_into()?);
+        params.distinguished_name.push(DnType::CommonName, common_name);
+        params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(start.as_second().try_into()?);
         params.not_after = params.not_before + Duration::from_secs(7200);
         let key = CertificateSigningRequestParams::from_der(&stub.into())?.public_key;
         let after = |minutes| (start + SignedDuration::from_mins(minutes)).to_string();
@@ -145,11 +121,7 @@ fn serves(kubectl: &Kubectl, ca: &Ca, common_name: &str) -> Result<()> {
     eventually("the pod serves its certificate", TIMEOUT, || {
         let address = kubectl.run("get pod web -o jsonpath={.status.podIP}")?;
         ensure!(!address.is_empty(), "{}", kubectl.run("get events")?);
-        let subject = run(
-            Command::new("python3").args(["-c", CLIENT, &address]),
-            &ca.pem(),
-        )?
-        .ok()?;
+        let subject = run(Command::new("python3").args(["-c", CLIENT, &address]), &ca.pem())?.ok()?;
         contains(&subject, common_name)
     })
 }
@@ -167,9 +139,7 @@ fn pod_serves_tls_with_its_pod_certificate_and_gets_the_renewed_certificate() ->
     let mut cluster = Cluster::with_node()?;
     let (kubectl, ca) = (cluster.kubectl()?, new_ca("one")?);
     publish(&kubectl, &ca)?;
-    eventually("the pod is created", TIMEOUT, || {
-        kubectl.run_with("create -f -", &pod("web", "ED25519"))
-    })?;
+    eventually("the pod is created", TIMEOUT, || kubectl.run_with("create -f -", &pod("web", "ED25519")))?;
     kubectl.run_with("create -f -", &pod("denied", "ECDSAP521"))?;
     issue(&kubectl, &ca, "first")?;
     answer(&kubectl, "denied", "Denied", |_| Ok(json!({})))?;
@@ -178,8 +148,7 @@ fn pod_serves_tls_with_its_pod_certificate_and_gets_the_renewed_certificate() ->
     reads(&kubectl, "api.pem", &api_ca)?;
     reads(&kubectl, "trust.pem", &ca.pem())?;
     eventually("the denial is reported", TIMEOUT, || {
-        let events =
-            kubectl.run("get events --field-selector=involvedObject.name=denied,reason=Denied")?;
+        let events = kubectl.run("get events --field-selector=involvedObject.name=denied,reason=Denied")?;
         contains(&events, r#"was denied, reason="Tested""#)
     })?;
     kubectl.run("delete pod denied --wait=false")?;
@@ -193,10 +162,7 @@ fn pod_serves_tls_with_its_pod_certificate_and_gets_the_renewed_certificate() ->
     let other = new_ca("two")?;
     publish(&kubectl, &other)?;
     reads(&kubectl, "trust.pem", &other.pem())?;
-    ensure!(
-        open_requests(&kubectl, "web")?.is_empty(),
-        "the restarted agent asked again"
-    );
+    ensure!(open_requests(&kubectl, "web")?.is_empty(), "the restarted agent asked again");
     serves(&kubectl, &ca, "first")?;
 
     clock.set_clock(PAST_RENEWAL.as_secs())?;

@@ -19,29 +19,24 @@ fn shows(kubectl: &Kubectl, fields: &str, expected: &str) -> Result<()> {
 }
 
 #[test]
-fn restart_all_containers_rule_restarts_the_pod_and_pod_level_resources_can_be_resized()
--> Result<()> {
+fn restart_all_containers_rule_restarts_the_pod_and_pod_level_resources_can_be_resized() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     let container = |name: &str, script: &str| {
         json!({"name": name, "image": "xebec-example:1", "command": ["sh", "-c", script],
             "volumeMounts": [{"name": "work", "mountPath": "/work"}]})
     };
-    let mut source = container(
-        "source",
-        "[ -e /work/once ] && exec sleep 3600; touch /work/once; exit 42",
-    );
+    let mut source = container("source", "[ -e /work/once ] && exec sleep 3600; touch /work/once; exit 42");
     source["restartPolicy"] = json!("Never");
-    source["restartPolicyRules"] = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}]);
+    source["restartPolicyRules"] =
+        json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}]);
     let resources = |memory| json!({"requests": {"memory": memory}, "limits": {"memory": memory}});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {
         "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "resources": resources("64Mi"),
         "volumes": [{"name": "work", "emptyDir": {}}],
         "initContainers": [container("init", "echo initialized")],
         "containers": [source, container("other", "exec sleep 3600")]}});
-    eventually("the pod is created", TIMEOUT, || {
-        kubectl.run_with("apply -f -", &pod.to_string())
-    })?;
+    eventually("the pod is created", TIMEOUT, || kubectl.run_with("apply -f -", &pod.to_string()))?;
     let restarts = "{..restartCount},{.status.containerStatuses[*].ready}";
     shows(&kubectl, restarts, "1 1 1,true true")?;
 

@@ -8,9 +8,7 @@ use prost::Message;
 use tests::{Cluster, eventually};
 use tonic::Streaming;
 use xebec_proto::pods::pods_client::PodsClient;
-use xebec_proto::pods::{
-    EventType, GetPodRequest, ListPodsRequest, WatchPodsEvent, WatchPodsRequest,
-};
+use xebec_proto::pods::{EventType, GetPodRequest, ListPodsRequest, WatchPodsEvent, WatchPodsRequest};
 
 /// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -22,11 +20,7 @@ fn uid(pod: &Pod) -> Option<String> {
 }
 
 /// Reads events until one has this type and a pod that satisfies `holds`, and returns that pod.
-async fn next(
-    events: &mut Streaming<WatchPodsEvent>,
-    kind: EventType,
-    holds: impl Fn(&Pod) -> bool,
-) -> Result<Pod> {
+async fn next(events: &mut Streaming<WatchPodsEvent>, kind: EventType, holds: impl Fn(&Pod) -> bool) -> Result<Pod> {
     loop {
         let event = tokio::time::timeout(TIMEOUT, events.message()).await;
         let event = event.with_context(|| format!("no event {}", kind.as_str_name()))??;
@@ -42,9 +36,7 @@ async fn next(
 fn pods_api_client_on_the_node_sees_the_whole_lifecycle_of_a_pod() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
-    let socket = cluster
-        .data_dir()
-        .join("agent/kubelet/pods-api/pods-api.sock");
+    let socket = cluster.data_dir().join("agent/kubelet/pods-api/pods-api.sock");
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build()?;
     let (mut client, mut events) = eventually("the watch begins", TIMEOUT, || {
@@ -54,15 +46,11 @@ fn pods_api_client_on_the_node_sees_the_whole_lifecycle_of_a_pod() -> Result<()>
             anyhow::Ok((client, events))
         })
     })?;
-    eventually("the pod is created", TIMEOUT, || {
-        kubectl.run_with("apply -f -", &format!("---\n{POD}"))
-    })?;
+    eventually("the pod is created", TIMEOUT, || kubectl.run_with("apply -f -", &format!("---\n{POD}")))?;
     let pod_uid = kubectl.run("get pod app -o jsonpath={.metadata.uid}")?;
     let pod_uid = pod_uid.trim().to_owned();
     let is_app = |pod: &Pod| uid(pod).as_ref() == Some(&pod_uid);
-    let request = || GetPodRequest {
-        pod_uid: pod_uid.clone(),
-    };
+    let request = || GetPodRequest { pod_uid: pod_uid.clone() };
     runtime.block_on(async {
         next(&mut events, EventType::InitialSyncComplete, |_| true).await?;
         next(&mut events, EventType::Added, is_app).await?;
@@ -74,10 +62,7 @@ fn pods_api_client_on_the_node_sees_the_whole_lifecycle_of_a_pod() -> Result<()>
         };
         next(&mut events, EventType::Modified, runs_with_label).await?;
         let listed = client.list_pods(ListPodsRequest {}).await?.into_inner();
-        let mut listed = listed
-            .pods
-            .iter()
-            .flat_map(|pod| Pod::decode(pod.as_slice()));
+        let mut listed = listed.pods.iter().flat_map(|pod| Pod::decode(pod.as_slice()));
         ensure!(listed.any(|pod| is_app(&pod)), "the list lacks the pod");
         let found = client.get_pod(request()).await?.into_inner();
         ensure!(runs_with_label(&Pod::decode(found.pod.as_slice())?));

@@ -109,23 +109,16 @@ impl Caller {
 async fn objects(caller: &Caller, address: &str) -> Result<()> {
     let spec = json!({"nodeName": "far", "containers": [{"name": "c", "image": "i"}]});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec});
-    eventually_async("the service account is there", WAIT_TIMEOUT, async || {
-        caller.create(PODS, pod.clone()).await
-    })
-    .await?;
+    eventually_async("the service account is there", WAIT_TIMEOUT, async || caller.create(PODS, pod.clone()).await)
+        .await?;
     let status = json!({"podIP": address, "podIPs": [{"ip": address}]});
     caller.set_status(&format!("{PODS}/p"), status).await?;
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "far"}});
     caller.create("/api/v1/nodes", node).await?;
     let addresses = json!({"addresses": [{"type": "InternalIP", "address": address}]});
     caller.set_status("/api/v1/nodes/far", addresses).await?;
-    for (name, target) in [
-        (
-            "s",
-            json!({"kind": "Pod", "namespace": "default", "name": "p"}),
-        ),
-        ("foreign", Value::Null),
-    ] {
+    for (name, target) in [("s", json!({"kind": "Pod", "namespace": "default", "name": "p"})), ("foreign", Value::Null)]
+    {
         let ports = json!([{"name": "web", "port": 80}, {"name": "tls", "port": 443}]);
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
             "spec": {"ports": ports}});
@@ -141,8 +134,7 @@ async fn objects(caller: &Caller, address: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn proxy_subresources_reach_other_machines_without_forwarding_the_callers_credentials()
--> Result<()> {
+async fn proxy_subresources_reach_other_machines_without_forwarding_the_callers_credentials() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     let network = Network::new()?;
     let host = network.host(2)?;
@@ -152,9 +144,7 @@ async fn proxy_subresources_reach_other_machines_without_forwarding_the_callers_
     objects(&caller, &address).await?;
 
     // The client would wait for minutes after a rejection that says that it may come back.
-    eventually("the server listens", WAIT_TIMEOUT, || {
-        Ok(TcpStream::connect((host.address, 8443))?)
-    })?;
+    eventually("the server listens", WAIT_TIMEOUT, || Ok(TcpStream::connect((host.address, 8443))?))?;
     let plain = format!("{PODS}/p:8080/proxy");
     let response = caller.get(&format!("{plain}/a%20b/?c=d")).await?;
     ensure!(response["path"] == "/a%20b/?c=d", "{response}");
@@ -168,18 +158,9 @@ async fn proxy_subresources_reach_other_machines_without_forwarding_the_callers_
     ] {
         for method in ["GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"] {
             let request = Request::builder().method(method).uri(&path);
-            let response = caller
-                .call(request, "body")
-                .await
-                .with_context(|| path.clone())?;
-            ensure!(
-                response["method"] == method && response["path"] == "/x",
-                "{path}: {response}"
-            );
-            ensure!(
-                response["tls"] == tls && response["body"] == "body",
-                "{path}: {response}"
-            );
+            let response = caller.call(request, "body").await.with_context(|| path.clone())?;
+            ensure!(response["method"] == method && response["path"] == "/x", "{path}: {response}");
+            ensure!(response["tls"] == tls && response["body"] == "body", "{path}: {response}");
         }
     }
     secrets_stay(&caller, &plain).await?;
@@ -203,10 +184,7 @@ async fn secrets_stay(caller: &Caller, plain: &str) -> Result<()> {
     ensure!(*offered == "v5.channel.k8s.io", "{headers}");
     ensure!(headers["cookie"] == "a=b", "{headers}");
     ensure!(headers.get("x-remote-user").is_none(), "{headers}");
-    ensure!(
-        headers["x-forwarded-uri"] == format!("{plain}/"),
-        "{headers}"
-    );
+    ensure!(headers["x-forwarded-uri"] == format!("{plain}/"), "{headers}");
     Ok(())
 }
 
@@ -216,17 +194,11 @@ async fn redirects(caller: &Caller, plain: &str) -> Result<()> {
         let response = caller.0.send(request.body(Vec::new().into())?).await?;
         let location = response.headers().get("location").context("Location")?;
         ensure!(response.status() == code, "{}", response.status());
-        ensure!(
-            location.to_str()? == format!("{plain}{expect}"),
-            "{location:?}"
-        );
+        ensure!(location.to_str()? == format!("{plain}{expect}"), "{location:?}");
     }
     let page = Request::get(format!("{plain}/page")).body(Vec::new())?;
     let page = caller.0.request_text(page).await?;
-    ensure!(
-        page == format!("<a href=\"{plain}/there\">there</a>"),
-        "{page}"
-    );
+    ensure!(page == format!("<a href=\"{plain}/there\">there</a>"), "{page}");
     Ok(())
 }
 
@@ -241,10 +213,7 @@ async fn node_and_pod_proxy_reject_targets_on_the_api_servers_loopback() -> Resu
     for address in ["127.0.0.1", "::ffff:127.0.0.1", "0.0.0.0"] {
         let addresses = json!({"addresses": [{"type": "InternalIP", "address": address}]});
         caller.set_status("/api/v1/nodes/far", addresses).await?;
-        let mut paths = vec![
-            format!("/api/v1/nodes/far:{port}/proxy/"),
-            "/api/v1/nodes/far/proxy/".into(),
-        ];
+        let mut paths = vec![format!("/api/v1/nodes/far:{port}/proxy/"), "/api/v1/nodes/far/proxy/".into()];
         // Pods have no addresses in a foreign form.
         if !address.contains(':') {
             let status = json!({"podIP": address, "podIPs": [{"ip": address}]});
@@ -254,16 +223,10 @@ async fn node_and_pod_proxy_reject_targets_on_the_api_servers_loopback() -> Resu
         }
         for path in paths {
             let refused = caller.refused(&path).await?;
-            ensure!(
-                refused == (400, "address not allowed".into()),
-                "{path}: {refused:?}"
-            );
+            ensure!(refused == (400, "address not allowed".into()), "{path}: {refused:?}");
         }
     }
     let seen = own.accept();
-    ensure!(
-        seen.is_err_and(|e| e.kind() == std::io::ErrorKind::WouldBlock),
-        "a connection was made"
-    );
+    ensure!(seen.is_err_and(|e| e.kind() == std::io::ErrorKind::WouldBlock), "a connection was made");
     Ok(())
 }

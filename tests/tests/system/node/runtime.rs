@@ -24,10 +24,7 @@ fn unpacked(name: &str) -> Result<PathBuf> {
 
 fn write_script(path: &Path, text: &str) -> Result<()> {
     std::fs::write(path, format!("#!/bin/sh\n{text}\n"))?;
-    Ok(std::fs::set_permissions(
-        path,
-        PermissionsExt::from_mode(0o755),
-    )?)
+    Ok(std::fs::set_permissions(path, PermissionsExt::from_mode(0o755))?)
 }
 
 /// Runs `xebec ctr` with these arguments, and returns its output.
@@ -42,9 +39,7 @@ fn create_pod(kubectl: &Kubectl, name: &str, image: &str, mut spec: Value) -> Re
     spec["containers"] = json!([{"name": "main", "image": image}]);
     spec["terminationGracePeriodSeconds"] = 0.into();
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
-    eventually("the pod is created", WAIT_TIMEOUT, || {
-        kubectl.run_with("apply -f -", &pod.to_string()).map(drop)
-    })
+    eventually("the pod is created", WAIT_TIMEOUT, || kubectl.run_with("apply -f -", &pod.to_string()).map(drop))
 }
 
 /// Waits until the pod's container runs, and returns its id.

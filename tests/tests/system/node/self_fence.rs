@@ -72,11 +72,7 @@ fn cut_off_node_stops_its_pods_before_their_replacements_run() -> Result<()> {
     let join = [server, token, "--self-fence".to_owned()];
     let lost = Machine::start(network.host(11)?, "agent", "lost", &join)?;
     ready_nodes(&kubectl, 1)?;
-    for (kind, name) in [
-        ("StatefulSet", "db"),
-        ("Deployment", "web"),
-        ("DaemonSet", "everywhere"),
-    ] {
+    for (kind, name) in [("StatefulSet", "db"), ("Deployment", "web"), ("DaemonSet", "everywhere")] {
         let object = workload(kind, name, beats).to_string();
         kubectl.run_with("apply -f -", &object)?;
     }

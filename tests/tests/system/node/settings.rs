@@ -30,12 +30,8 @@ fn run_pod(kubectl: &Kubectl, name: &str, claim: &str) -> Result<()> {
             "containers": [{"name": "c", "image": "xebec-example:1", "command": ["sh", "-c", "while seq 100; do sleep 1; done"],
                 "volumeMounts": [{"name": "data", "mountPath": "/data"}]}]}},
     ]});
-    eventually("the objects are accepted", TIMEOUT, || {
-        kubectl.run_with("apply -f -", &objects.to_string())
-    })?;
-    kubectl.run(&format!(
-        "wait --for=condition=Ready pod/{name} --timeout=180s"
-    ))?;
+    eventually("the objects are accepted", TIMEOUT, || kubectl.run_with("apply -f -", &objects.to_string()))?;
+    kubectl.run(&format!("wait --for=condition=Ready pod/{name} --timeout=180s"))?;
     Ok(())
 }
 
@@ -66,8 +62,7 @@ fn inherits_nothing_from_the_agent(status: &str) -> Result<()> {
 }
 
 #[test]
-fn node_settings_take_effect_and_volumes_keep_their_data_when_the_storage_path_changes()
--> Result<()> {
+fn node_settings_take_effect_and_volumes_keep_their_data_when_the_storage_path_changes() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let (file, disk) = (scratch.path().join("k.yaml"), scratch.path().join("disk"));
     std::fs::write(&file, KUBELET_CONFIG)?;
@@ -90,9 +85,7 @@ fn node_settings_take_effect_and_volumes_keep_their_data_when_the_storage_path_c
     })?;
 
     run_pod(&kubectl, "first", "old")?;
-    eventually("the agent's API answers", TIMEOUT, || {
-        kubectl.run("exec first -- cp /proc/1/status /data/status")
-    })?;
+    eventually("the agent's API answers", TIMEOUT, || kubectl.run("exec first -- cp /proc/1/status /data/status"))?;
     let status = kubectl.run("exec first -- cat /data/status")?;
     contains(&status, "Seccomp:\t2")?;
     inherits_nothing_from_the_agent(&status)?;

@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tests::{
-    Cluster, Kubectl, Machine, Network, Process, binary, contains, eventually, ready_nodes, token,
-};
+use tests::{Cluster, Kubectl, Machine, Network, Process, binary, contains, eventually, ready_nodes, token};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -73,9 +71,7 @@ fn path_with_state(folder: &Path, state: &str) -> Result<String> {
 /// Starts the server again with a fake `systemctl` that reports the system state `state`, waits for its pods, and then stops the server.
 fn stop_while(cluster: &Cluster, folder: &Path, state: &str) -> Result<()> {
     let mut command = Command::new(binary()?);
-    command
-        .env("PATH", path_with_state(folder, state)?)
-        .args(&cluster.arguments);
+    command.env("PATH", path_with_state(folder, state)?).args(&cluster.arguments);
     let mut server = Process::start(&mut command, &cluster.log())?;
     wait_for_pods(&cluster.kubectl()?)?;
     stop(&mut server)
@@ -100,9 +96,7 @@ fn pods_stop_in_order_at_a_system_shutdown_and_restart_with_their_data() -> Resu
     };
     let mut cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
-    eventually("the pods are created", WAIT_TIMEOUT, || {
-        kubectl.run_with("apply -f -", &workload(folder).to_string())
-    })?;
+    eventually("the pods are created", WAIT_TIMEOUT, || kubectl.run_with("apply -f -", &workload(folder).to_string()))?;
     wait_for_pods(&kubectl)?;
     kubectl.run("exec db -- touch /data/kept /cache/kept")?;
     cluster.stop()?;
@@ -144,19 +138,10 @@ fn three_masters(network: &Network, folder: &Path) -> Result<Vec<Machine>> {
             flags.push(format!("--join=https://{}:6443", first.host.address));
             flags.push(format!("--token={}", secret.trim()));
         }
-        let mut master = Machine::prepare(
-            binary()?,
-            host,
-            "server",
-            &format!("master-{number}"),
-            &flags,
-        )?;
+        let mut master = Machine::prepare(binary()?, host, "server", &format!("master-{number}"), &flags)?;
         let mut command = master.host.command(&master.program);
         command.env("PATH", &path).args(&master.arguments);
-        master.process = Some(Process::start(
-            &mut command,
-            &folder.join(format!("{number}.log")),
-        )?);
+        master.process = Some(Process::start(&mut command, &folder.join(format!("{number}.log")))?);
         ready_nodes(&master.kubectl()?, masters.len() + 1)?;
         masters.push(master);
     }
@@ -165,11 +150,8 @@ fn three_masters(network: &Network, folder: &Path) -> Result<Vec<Machine>> {
 
 fn leader(kubectl: &Kubectl) -> Result<usize> {
     eventually("a master leads", WAIT_TIMEOUT, || {
-        let holder = kubectl
-            .run("get lease -n kube-system kube-scheduler -o jsonpath={.spec.holderIdentity}")?;
-        (0..3)
-            .find(|number| holder.starts_with(&format!("master-{number}")))
-            .context(holder)
+        let holder = kubectl.run("get lease -n kube-system kube-scheduler -o jsonpath={.spec.holderIdentity}")?;
+        (0..3).find(|number| holder.starts_with(&format!("master-{number}"))).context(holder)
     })
 }
 
@@ -183,8 +165,7 @@ fn leading_master_stops_its_pods_and_transfers_leadership_at_a_system_shutdown()
     let term = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [format!("master-{first}")]});
     let preferred = json!([{"weight": 100, "preference": {"matchExpressions": [term]}}]);
     let mut spec = pod("web", folder)["spec"].take();
-    spec["affinity"] =
-        json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}});
+    spec["affinity"] = json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}});
     let labels = json!({"app": "web"});
     let deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
@@ -197,9 +178,7 @@ fn leading_master_stops_its_pods_and_transfers_leadership_at_a_system_shutdown()
     let still_leads = leader(&kubectl)? == first;
     stop(masters[first].process.as_mut().context("not running")?)?;
     let log = std::fs::read_to_string(folder.join(format!("{first}.log")))?;
-    let (_, afterwards) = log
-        .split_once("all pods have stopped")
-        .context(log.clone())?;
+    let (_, afterwards) = log.split_once("all pods have stopped").context(log.clone())?;
     if still_leads {
         // On a busy machine the successor's election may outlast the wait for it.
         contains(afterwards, "transferred leadership")
@@ -207,12 +186,8 @@ fn leading_master_stops_its_pods_and_transfers_leadership_at_a_system_shutdown()
     } else {
         println!("a busy machine has elected another leader before the shutdown")
     }
-    eventually(
-        "another master leads, and the pod runs elsewhere",
-        WAIT_TIMEOUT,
-        || {
-            ensure!(leader(&kubectl)? != first, "master-{first} holds the Lease");
-            contains(&order()?, "web-start\nweb-preStop\nweb-end\nweb-start")
-        },
-    )
+    eventually("another master leads, and the pod runs elsewhere", WAIT_TIMEOUT, || {
+        ensure!(leader(&kubectl)? != first, "master-{first} holds the Lease");
+        contains(&order()?, "web-start\nweb-preStop\nweb-end\nweb-start")
+    })
 }

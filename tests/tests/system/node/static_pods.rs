@@ -88,8 +88,7 @@ fn mirror(kubectl: &Kubectl, former: &str, version: &str) -> Result<String> {
 }
 
 #[test]
-fn static_pod_is_updated_and_removed_with_its_manifest_whether_or_not_a_master_runs() -> Result<()>
-{
+fn static_pod_is_updated_and_removed_with_its_manifest_whether_or_not_a_master_runs() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(10)?;
     let server = format!("--server=https://{}:6443", host.address);
@@ -97,20 +96,14 @@ fn static_pod_is_updated_and_removed_with_its_manifest_whether_or_not_a_master_r
     let flags = ["--disable-agent".to_owned(), advertise];
     let mut master = Machine::start(host, "server", "master", &flags)?;
     let kubectl = master.kubectl()?;
-    let secret = eventually("a token", TIMEOUT, || {
-        token(&master.kubeconfig(), &["create"])
-    })?;
+    let secret = eventually("a token", TIMEOUT, || token(&master.kubeconfig(), &["create"]))?;
     let join = [server, format!("--token={}", secret.trim())];
-    let mut node = Node {
-        machine: Machine::start(network.host(11)?, "agent", "worker", &join)?,
-        notes: tempfile::tempdir()?,
-    };
+    let mut node =
+        Node { machine: Machine::start(network.host(11)?, "agent", "worker", &join)?, notes: tempfile::tempdir()? };
     ready_nodes(&kubectl, 1)?;
     eventually("the folder exists", TIMEOUT, || node.write("one"))?;
     let first = mirror(&kubectl, "", "+one")?;
-    eventually("exec works", TIMEOUT, || {
-        contains(&kubectl.run(&format!("exec {MIRROR} -- hostname"))?, MIRROR)
-    })?;
+    eventually("exec works", TIMEOUT, || contains(&kubectl.run(&format!("exec {MIRROR} -- hostname"))?, MIRROR))?;
     kubectl.run(&format!("delete pod {MIRROR} --wait=false"))?;
     let second = mirror(&kubectl, &first, "+one")?;
 
@@ -134,9 +127,7 @@ fn static_pod_is_updated_and_removed_with_its_manifest_whether_or_not_a_master_r
     node.notes_end_with("+two -two +three")?;
     master.spawn()?;
     mirror(&kubectl, &third, "+three")?;
-    eventually("the API's pod was left alone", TIMEOUT, || {
-        kubectl.run("exec other -- true")
-    })?;
+    eventually("the API's pod was left alone", TIMEOUT, || kubectl.run("exec other -- true"))?;
 
     master.kill()?;
     std::fs::write(node.notes.path().join("web"), "")?;

@@ -6,9 +6,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    Background, Host, Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, run, token,
-};
+use tests::{Background, Host, Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, run, token};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -78,35 +76,20 @@ fn masters_without_a_node_reach_a_node_that_accepts_no_connections() -> Result<(
     // A master that comes back is found again at once.
     second.kill()?;
     second.spawn()?;
-    eventually("the master is back", WAIT_TIMEOUT, || {
-        other.run("get --raw /readyz")
-    })?;
-    contains(
-        &other.run(&format!("get --raw {PODS}/{pod}:8080/proxy/"))?,
-        "on worker",
-    )?;
+    eventually("the master is back", WAIT_TIMEOUT, || other.run("get --raw /readyz"))?;
+    contains(&other.run(&format!("get --raw {PODS}/{pod}:8080/proxy/"))?, "on worker")?;
     drop(worker);
     Ok(())
 }
 
 fn everything_is_reached(kubectl: &Kubectl, pod: &str) -> Result<()> {
-    eventually(
-        "the agent has a tunnel to each master",
-        WAIT_TIMEOUT,
-        || {
-            contains(
-                &kubectl.run(&format!("exec {pod} -- echo inside"))?,
-                "inside",
-            )
-        },
-    )?;
+    eventually("the agent has a tunnel to each master", WAIT_TIMEOUT, || {
+        contains(&kubectl.run(&format!("exec {pod} -- echo inside"))?, "inside")
+    })?;
     kubectl.run(&format!("logs {pod}"))?;
     for (path, expect) in [
         (format!("{PODS}/{pod}:8080/proxy/"), "on worker"),
-        (
-            "/api/v1/namespaces/default/services/web:80/proxy/".into(),
-            "on worker",
-        ),
+        ("/api/v1/namespaces/default/services/web:80/proxy/".into(), "on worker"),
         (format!("{PODS}/on-host:8080/proxy/"), "on the host"),
         ("/api/v1/nodes/worker:8080/proxy/".into(), "on the host"),
         ("/api/v1/nodes/worker/proxy/healthz".into(), "ok"),
@@ -118,10 +101,7 @@ fn everything_is_reached(kubectl: &Kubectl, pod: &str) -> Result<()> {
     let mut forward = Background::start(&mut command)?;
     forward.says("Forwarding from 127.0.0.1:", WAIT_TIMEOUT)?;
     let printed = forward.so_far().join("\n");
-    let port = printed
-        .split("127.0.0.1:")
-        .nth(1)
-        .and_then(|rest| rest.split(' ').next());
+    let port = printed.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next());
     let mut stream = TcpStream::connect(format!("127.0.0.1:{}", port.context("a port")?))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
     let mut response = String::new();
@@ -135,15 +115,9 @@ fn only_what_runs_there(kubectl: &Kubectl, worker: &Machine) -> Result<()> {
     let refused = kubectl.fail("get --raw /api/v1/nodes/worker:8090/proxy/", "")?;
     contains(&refused, "belongs to no pod of the node")?;
     let pki = worker.data_dir().join("agent/pki");
-    let node = format!(
-        "--client-certificate={0}/client.pem --client-key={0}/client.pem",
-        pki.display()
-    );
+    let node = format!("--client-certificate={0}/client.pem --client-key={0}/client.pem", pki.display());
     let refused = kubectl.fail(&format!("get --raw {PODS}/on-host:8080/proxy/ {node}"), "")?;
-    ensure!(
-        refused.contains("Forbidden") || refused.contains("forbidden"),
-        "{refused}"
-    );
+    ensure!(refused.contains("Forbidden") || refused.contains("forbidden"), "{refused}");
     // Whoever is no node has nothing to offer; the superuser is let in by RBAC, and refused by the tunnel itself.
     let refused = kubectl.fail("create --raw /xebec/tunnel -f -", "{}")?;
     contains(&refused, "only a node may open a tunnel")?;

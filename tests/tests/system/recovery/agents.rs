@@ -28,16 +28,9 @@ impl Cluster {
         let flags = ["--disable-agent".to_owned(), advertise];
         let mut master = Machine::start(host, "server", "master", &flags)?;
         let kubectl = master.kubectl()?;
-        let secret = eventually("a token", TIMEOUT, || {
-            token(&master.kubeconfig(), &["create"])
-        })?;
+        let secret = eventually("a token", TIMEOUT, || token(&master.kubeconfig(), &["create"]))?;
         let join = [server, format!("--token={}", secret.trim())];
-        Ok(Self {
-            master,
-            kubectl,
-            join,
-            network,
-        })
+        Ok(Self { master, kubectl, join, network })
     }
 
     fn agent(&self, host: u8) -> Result<Machine> {
@@ -46,9 +39,7 @@ impl Cluster {
 
     fn node_shows(&self, path: &str, expected: &str) -> Result<()> {
         eventually(path, TIMEOUT, || {
-            let shown = self
-                .kubectl
-                .run(&format!("get node {NAME} -o jsonpath={{{path}}}"))?;
+            let shown = self.kubectl.run(&format!("get node {NAME} -o jsonpath={{{path}}}"))?;
             ensure!(shown == expected, "{shown:?} is not {expected:?}");
             Ok(())
         })
@@ -64,12 +55,7 @@ impl Cluster {
 fn health_says(machine: &Machine, expected: &str) -> Result<()> {
     eventually(expected, TIMEOUT, || {
         let mut curl: Command = machine.host.command("curl");
-        curl.args([
-            "-sS",
-            "--noproxy",
-            "*",
-            "http://127.0.0.1:10248/healthz?verbose",
-        ]);
+        curl.args(["-sS", "--noproxy", "*", "http://127.0.0.1:10248/healthz?verbose"]);
         contains(&run(&mut curl, "")?.ok()?, expected)
     })
 }
@@ -87,12 +73,7 @@ fn log(machine: &Machine) -> Result<String> {
 }
 
 fn has_ended(machine: &mut Machine) -> Result<bool> {
-    Ok(machine
-        .process
-        .as_mut()
-        .context("not started")?
-        .ended()?
-        .is_some())
+    Ok(machine.process.as_mut().context("not started")?.ended()?.is_some())
 }
 
 fn is_refused(mut machine: Machine) -> Result<()> {
@@ -117,10 +98,7 @@ fn only_one_of_two_machines_with_the_same_node_name_joins() -> Result<()> {
     })?;
     ensure!(!loser.data_dir().join("agent/pki/client.pem").exists());
     is_refused(loser)?;
-    contains(
-        &log(&cluster.master)?,
-        "denied a node's certificate request",
-    )?;
+    contains(&log(&cluster.master)?, "denied a node's certificate request")?;
     cluster.node_is(&winner)?;
 
     let secret = token(&cluster.master.kubeconfig(), &["create", "--role=server"])?;
@@ -161,9 +139,7 @@ fn agent_that_starts_while_its_master_is_down_waits_and_then_registers_its_node(
     health_says(&agent, "[-]api-server: no ")?;
     agent.restart()?;
     health_says(&agent, "[-]startup: waiting for the node to be registered")?;
-    eventually("the pod network is set up", TIMEOUT, || {
-        contains(&ip(&agent, "-4 address")?, "10.42.0.1/24")
-    })?;
+    eventually("the pod network is set up", TIMEOUT, || contains(&ip(&agent, "-4 address")?, "10.42.0.1/24"))?;
     cluster.master.host.set_plugged(true)?;
     is_healthy(&agent)?;
     follows_its_address(&cluster, &mut agent)
@@ -173,9 +149,7 @@ fn agent_that_starts_while_its_master_is_down_waits_and_then_registers_its_node(
 /// certificate follow when the machine's address later changes.
 fn follows_its_address(cluster: &Cluster, agent: &mut Machine) -> Result<()> {
     agent.kill()?;
-    agent
-        .arguments
-        .retain(|flag| !flag.starts_with("--node-ip"));
+    agent.arguments.retain(|flag| !flag.starts_with("--node-ip"));
     ip(agent, "address flush dev eth0")?;
     agent.spawn()?;
     health_says(agent, "[-]address: waiting for an address")?;
@@ -183,18 +157,12 @@ fn follows_its_address(cluster: &Cluster, agent: &mut Machine) -> Result<()> {
         let [a, b, c, _] = agent.host.address.octets();
         agent.host.address = [a, b, c, last].into();
         ip(agent, "address flush dev eth0")?;
-        ip(
-            agent,
-            &format!("address add {}/24 dev eth0", agent.host.address),
-        )?;
+        ip(agent, &format!("address add {}/24 dev eth0", agent.host.address))?;
         cluster.node_is(agent)?;
         // The master checks the serving certificate against the address.
         let through_master = format!("get --raw /api/v1/nodes/{NAME}/proxy/healthz?verbose");
         eventually("the master reaches the agent", TIMEOUT, || {
-            contains(
-                &cluster.kubectl.run(&through_master)?,
-                "[+]serving-certificate ok",
-            )
+            contains(&cluster.kubectl.run(&through_master)?, "[+]serving-certificate ok")
         })?;
     }
     Ok(())
@@ -211,19 +179,14 @@ fn agent_registers_its_node_again_after_a_restore_from_a_snapshot_without_it() -
     save.args(["snapshot", "save"]).arg(&snapshot);
     run(save.arg("--data-dir").arg(&data_dir), "")?.ok()?;
 
-    let absent = format!(
-        "--container-runtime-endpoint=unix://{}/absent",
-        data_dir.display()
-    );
+    let absent = format!("--container-runtime-endpoint=unix://{}/absent", data_dir.display());
     let flags = [cluster.join.as_slice(), &[absent]].concat();
     let _agent = Machine::start(cluster.network.host(11)?, "agent", NAME, &flags)?;
     let says_why = |kubectl: &Kubectl| {
         eventually("the Node says why it is not ready", TIMEOUT, || {
             let node = kubectl.run(&format!("get node {NAME} -o json"))?;
             contains(&node, "waiting for the container runtime. Fix: ")?;
-            let lease = format!(
-                "get lease -n kube-node-lease {NAME} -o jsonpath={{.metadata.ownerReferences[0].uid}}"
-            );
+            let lease = format!("get lease -n kube-node-lease {NAME} -o jsonpath={{.metadata.ownerReferences[0].uid}}");
             let owner = kubectl.run(&lease)?;
             contains(&node, &format!("\"uid\": \"{owner}\""))?;
             Ok(owner)

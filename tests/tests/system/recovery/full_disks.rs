@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::{
-    Host, Kubectl, Machine, Network, RELEASES, binary, contains, eventually, provide_images,
-    ready_nodes, released_at, run, token, xebec,
+    Host, Kubectl, Machine, Network, RELEASES, binary, contains, eventually, provide_images, ready_nodes, released_at,
+    run, token, xebec,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -55,16 +55,10 @@ impl SmallMaster {
         let script = r#"truncate -s 400M "$2/image" && mkfs.ext4 -q -m 0 -N 4000 "$2/image" && rm -r "$1"/* &&
             mount -o loop "$2/image" "$1" && ln -s "$2/log" "$1/log""#;
         let mut mount = Command::new("sh");
-        mount
-            .args(["-c", script, "sh"])
-            .arg(&path)
-            .arg(outside.path());
+        mount.args(["-c", script, "sh"]).arg(&path).arg(outside.path());
         run(&mut mount, "")?.ok()?;
         provide_images(&path)?;
-        let disk = Disk {
-            path,
-            _outside: outside,
-        };
+        let disk = Disk { path, _outside: outside };
         machine.program = program;
         machine.spawn()?;
         Ok(Self { machine, disk })
@@ -79,23 +73,17 @@ impl Drop for Disk {
 }
 
 fn writes(kubectl: &Kubectl, name: &str) -> Result<()> {
-    eventually("it takes writes", WAIT_TIMEOUT, || {
-        kubectl.run(&format!("create configmap {name}")).map(drop)
-    })
+    eventually("it takes writes", WAIT_TIMEOUT, || kubectl.run(&format!("create configmap {name}")).map(drop))
 }
 
 fn refuses_writes(kubectl: &Kubectl) -> Result<()> {
     let object = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "c"}}"#;
-    eventually("it refuses writes", WAIT_TIMEOUT, || {
-        contains(&kubectl.fail("create -f -", object)?, OUT_OF_SPACE)
-    })
+    eventually("it refuses writes", WAIT_TIMEOUT, || contains(&kubectl.fail("create -f -", object)?, OUT_OF_SPACE))
 }
 
 /// Waits until the master's `/readyz` fails with a response that contains `words`, which come from its health check `disk`.
 fn reports(kubectl: &Kubectl, words: &str) -> Result<()> {
-    eventually("its health says so", WAIT_TIMEOUT, || {
-        contains(&kubectl.fail("get --raw /readyz", "")?, words)
-    })
+    eventually("its health says so", WAIT_TIMEOUT, || contains(&kubectl.fail("get --raw /readyz", "")?, words))
 }
 
 #[test]
@@ -107,9 +95,7 @@ fn a_single_master_on_a_full_disk_starts_and_deletes_the_pod_that_filled_it() ->
     // `fill_disk` needs this directory, for which the pod will leave no block.
     std::fs::create_dir(master.disk.path.join("filler"))?;
     kubectl.run_with("apply -f -", HOG)?;
-    eventually("the pod begins", WAIT_TIMEOUT, || {
-        kubectl.run("exec deployment/hog -- touch /scratch/go")
-    })?;
+    eventually("the pod begins", WAIT_TIMEOUT, || kubectl.run("exec deployment/hog -- touch /scratch/go"))?;
     refuses_writes(&kubectl)?;
     master.machine.kill()?;
     tests::fill_disk::inodes(&master.disk.path)?;
@@ -155,10 +141,7 @@ fn master_with_a_full_disk_leaves_the_api_endpoints_and_later_rejoins_them() -> 
     let mut full = SmallMaster::start(binary()?, network.host(11)?, "full", &flags)?;
     let at_full = full.machine.kubectl()?;
     let secret = token(&full.machine.kubeconfig(), &["create", "--role=server"])?;
-    flags.extend([
-        format!("--join=https://{}:6443", full.machine.host.address),
-        format!("--token={}", secret.trim()),
-    ]);
+    flags.extend([format!("--join=https://{}:6443", full.machine.host.address), format!("--token={}", secret.trim())]);
     let mut second = Machine::start(network.host(12)?, "server", "second", &flags)?;
     let kubectl = second.kubectl()?;
     let _third = Machine::start(network.host(13)?, "server", "third", &flags)?;
@@ -196,8 +179,7 @@ fn nospace_alarm_that_xebec_0_2_raised_on_a_full_disk_is_cleared_after_an_upgrad
 }
 
 #[test]
-fn previous_release_can_be_upgraded_while_the_disk_is_full_and_rolled_back_afterwards() -> Result<()>
-{
+fn previous_release_can_be_upgraded_while_the_disk_is_full_and_rolled_back_afterwards() -> Result<()> {
     upgrade_on_a_full_disk(RELEASES[RELEASES.len() - 1])
 }
 
@@ -217,9 +199,7 @@ fn upgrade_on_a_full_disk(release: &str) -> Result<()> {
     master.machine.kill()?;
     master.machine.program = binary()?;
     master.machine.spawn()?;
-    eventually("a Deployment is scaled down", WAIT_TIMEOUT, || {
-        kubectl.run("scale deployment web --replicas=0")
-    })?;
+    eventually("a Deployment is scaled down", WAIT_TIMEOUT, || kubectl.run("scale deployment web --replicas=0"))?;
     tests::fill_disk::undo(&master.disk.path)?;
     writes(&kubectl, "after")?;
     if RELEASES.last() != Some(&release) {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::{
-    CLOCK_OFFSET, Cluster, Host, Machine, Network, Output, Preload, Process, binary, built,
-    contains, eventually, ready_nodes, run, token, xebec,
+    CLOCK_OFFSET, Cluster, Host, Machine, Network, Output, Preload, Process, binary, built, contains, eventually,
+    ready_nodes, run, token, xebec,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -42,14 +42,11 @@ fn curl(host: &Host, path: &str) -> Result<String> {
 }
 
 fn ip(host: &Host, arguments: &str) -> Result<()> {
-    run(host.command("ip").args(arguments.split(' ')), "")?
-        .ok()
-        .map(drop)
+    run(host.command("ip").args(arguments.split(' ')), "")?.ok().map(drop)
 }
 
 #[test]
-fn master_without_a_quorum_reports_that_in_readyz_componentstatuses_and_xebec_status() -> Result<()>
-{
+fn master_without_a_quorum_reports_that_in_readyz_componentstatuses_and_xebec_status() -> Result<()> {
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];
     let mut first = Machine::start(network.host(11)?, "server", "first", &flags)?;
@@ -63,10 +60,7 @@ fn master_without_a_quorum_reports_that_in_readyz_componentstatuses_and_xebec_st
 
     second.kill()?;
     eventually("it is not ready", WAIT_TIMEOUT, || {
-        contains(
-            &curl(&first.host, "/readyz")?,
-            "[-]etcd failed: reason withheld",
-        )
+        contains(&curl(&first.host, "/readyz")?, "[-]etcd failed: reason withheld")
     })?;
     contains(&curl(&first.host, "/readyz")?, "check failed\n 500")?;
     contains(&curl(&first.host, "/livez")?, "ok 200")?;
@@ -86,29 +80,20 @@ fn master_without_a_quorum_reports_that_in_readyz_componentstatuses_and_xebec_st
     // The other returns with its clock years behind, and issues a certificate that is expired for the first.
     let clock = Preload::of(second.data_dir());
     second.environment = wrong_clock(&clock, -800)?;
-    std::fs::remove_file(
-        second
-            .data_dir()
-            .join("server/tls/etcd/peer-server-client.crt"),
-    )?;
+    std::fs::remove_file(second.data_dir().join("server/tls/etcd/peer-server-client.crt"))?;
     second.spawn()?;
     shows(&second, "etcd: no quorum: the API starts when")?;
     clock.set_clock(0)?;
-    eventually(
-        "only the lack of a third voter is left",
-        WAIT_TIMEOUT,
-        || {
-            let printed = status(&first)?;
-            contains(&printed.stdout, "2 of 2 voters are healthy")?;
-            contains(&printed.stderr, "1 problem")
-        },
-    )?;
+    eventually("only the lack of a third voter is left", WAIT_TIMEOUT, || {
+        let printed = status(&first)?;
+        contains(&printed.stdout, "2 of 2 voters are healthy")?;
+        contains(&printed.stderr, "1 problem")
+    })?;
     contains(&curl(&first.host, "/readyz")?, "ok 200")
 }
 
 #[test]
-fn first_master_that_lost_its_store_reports_an_error_instead_of_creating_a_new_cluster()
--> Result<()> {
+fn first_master_that_lost_its_store_reports_an_error_instead_of_creating_a_new_cluster() -> Result<()> {
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned()];
     let mut first = Machine::start(network.host(11)?, "server", "first", &flags)?;
@@ -119,9 +104,7 @@ fn first_master_that_lost_its_store_reports_an_error_instead_of_creating_a_new_c
     let _second = Machine::start(network.host(12)?, "server", "second", &flags)?;
     shows(&first, "the cluster has two voters")?;
     let server = first.data_dir().join("server");
-    eventually("the other member is recorded", WAIT_TIMEOUT, || {
-        Ok(server.join("peers.json").metadata()?)
-    })?;
+    eventually("the other member is recorded", WAIT_TIMEOUT, || Ok(server.join("peers.json").metadata()?))?;
 
     std::fs::remove_file(server.join("store/state/CURRENT"))?;
     shows(&first, "the datastore is damaged")?;
@@ -148,27 +131,21 @@ fn first_master_with_a_virtual_ip_waits_until_its_network_interface_has_a_carrie
 }
 
 #[test]
-fn master_waits_for_its_ip_address_and_disks_at_startup_and_adapts_to_a_new_address() -> Result<()>
-{
+fn master_waits_for_its_ip_address_and_disks_at_startup_and_adapts_to_a_new_address() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(11)?;
     let [a, b, c, _] = host.address.octets();
     ip(&host, "address flush dev eth0")?;
     let mut master = Machine::start(host, "server", "moving", &[])?;
     master.kill()?;
-    master
-        .arguments
-        .retain(|flag| !flag.starts_with("--node-ip"));
+    master.arguments.retain(|flag| !flag.starts_with("--node-ip"));
     let disks = tempfile::tempdir()?;
     let volumes = disks.path().join("volumes");
     symlink(&volumes, master.data_dir().join("agent/storage"))?;
     master.spawn()?;
     shows(&master, "address: waiting for an address")?;
 
-    ip(
-        &master.host,
-        &format!("address add {a}.{b}.{c}.21/24 dev eth0"),
-    )?;
+    ip(&master.host, &format!("address add {a}.{b}.{c}.21/24 dev eth0"))?;
     shows(&master, "agent/storage is a link to")?;
     contains(&curl(&master.host, "/readyz")?, "ok 200")?;
     std::fs::create_dir(volumes)?;
@@ -182,10 +159,7 @@ fn master_waits_for_its_ip_address_and_disks_at_startup_and_adapts_to_a_new_addr
         contains(&std::fs::read_to_string(master.kubeconfig())?, &new)
     })?;
     eventually("everything follows", WAIT_TIMEOUT, || {
-        contains(
-            &kubectl.run("get endpoints kubernetes")?,
-            &format!(" {new}:6443 "),
-        )?;
+        contains(&kubectl.run("get endpoints kubernetes")?, &format!(" {new}:6443 "))?;
         contains(&kubectl.run("get nodes -o wide")?, &new)?;
         let members = xebec(&master.kubeconfig(), &["member", "list"])?;
         contains(&members, &format!("{new}:2380"))
@@ -205,23 +179,18 @@ fn wrong_clock(clock: &Preload, days: i64) -> Result<Vec<(String, String)>> {
 
 /// Checks that the master's certificates are valid after every jump of its clock. kubectl keeps the correct time throughout.
 #[test]
-fn master_serves_valid_certificates_after_its_clock_jumps_by_years_in_either_direction()
--> Result<()> {
+fn master_serves_valid_certificates_after_its_clock_jumps_by_years_in_either_direction() -> Result<()> {
     let network = Network::new()?;
     for (number, at_first_start) in [(11, -800), (12, 800)] {
         let directory = tempfile::tempdir()?;
         let (host, data) = (network.host(number)?, directory.path());
         let clock = Preload::of(data);
         let mut command = host.command(binary()?);
-        command
-            .args(["server", "--disable-agent", "--data-dir"])
-            .arg(data);
+        command.args(["server", "--disable-agent", "--data-dir"]).arg(data);
         command.envs(wrong_clock(&clock, at_first_start)?);
         let _master = Process::start(&mut command, &data.join("log"))?;
         let kubeconfig = data.join("server/admin.kubeconfig");
-        eventually("it starts", WAIT_TIMEOUT, || {
-            Ok(std::fs::metadata(&kubeconfig)?)
-        })?;
+        eventually("it starts", WAIT_TIMEOUT, || Ok(std::fs::metadata(&kubeconfig)?))?;
         let kubectl = tests::kubectls().pop().context("no kubectl")?;
         let kubectl = tests::Kubectl::new(kubectl, &kubeconfig);
         for days in [0, 2000, 0, -2000, 0] {
@@ -237,22 +206,14 @@ fn master_serves_valid_certificates_after_its_clock_jumps_by_years_in_either_dir
 }
 
 #[test]
-fn xebec_commands_reach_the_local_api_server_regardless_of_the_http_proxy_variables() -> Result<()>
-{
+fn xebec_commands_reach_the_local_api_server_regardless_of_the_http_proxy_variables() -> Result<()> {
     let cluster = Cluster::control_plane()?;
     // Nothing listens there.
     let proxy = format!("http://127.0.0.1:{}", tests::free_port()?);
     let environments: [&[(&str, &str)]; 4] = [
         &[("HTTPS_PROXY", &proxy)],
-        &[
-            ("HTTPS_PROXY", &proxy),
-            ("NO_PROXY", "localhost,127.0.0.0/8"),
-        ],
-        &[
-            ("https_proxy", &proxy),
-            ("http_proxy", &proxy),
-            ("ALL_PROXY", &proxy),
-        ],
+        &[("HTTPS_PROXY", &proxy), ("NO_PROXY", "localhost,127.0.0.0/8")],
+        &[("https_proxy", &proxy), ("http_proxy", &proxy), ("ALL_PROXY", &proxy)],
         &[("HTTPS_PROXY", "not a URL")],
     ];
     let commands = [
@@ -267,10 +228,7 @@ fn xebec_commands_reach_the_local_api_server_regardless_of_the_http_proxy_variab
     for environment in environments {
         let output = |arguments: &str| {
             let mut command = Command::new(binary()?);
-            command
-                .args(arguments.split(' '))
-                .env_remove("NO_PROXY")
-                .env_remove("no_proxy");
+            command.args(arguments.split(' ')).env_remove("NO_PROXY").env_remove("no_proxy");
             command.env("KUBECONFIG", cluster.kubeconfig());
             run(command.envs(environment.iter().copied()), "")
         };
@@ -281,14 +239,8 @@ fn xebec_commands_reach_the_local_api_server_regardless_of_the_http_proxy_variab
         // These end otherwise here, but only after the master has responded.
         let join = format!("check agent --server=https://127.0.0.1:{}", cluster.port());
         contains(&output(&join)?.stdout, "ok       master")?;
-        contains(
-            &output("member remove nobody")?.stderr,
-            "there is no master",
-        )?;
-        contains(
-            &output("certificate rotate-ca --revert")?.stderr,
-            "no rotation is in progress",
-        )?;
+        contains(&output("member remove nobody")?.stderr, "there is no master")?;
+        contains(&output("certificate rotate-ca --revert")?.stderr, "no rotation is in progress")?;
     }
     Ok(())
 }
@@ -318,12 +270,7 @@ webhooks:
     cluster.arguments.push("--disable=coredns".into());
     cluster.spawn()?;
     eventually("the second start is complete", WAIT_TIMEOUT, || {
-        ensure!(
-            std::fs::read_to_string(cluster.log())?
-                .matches("xebec server is ready")
-                .count()
-                == 2
-        );
+        ensure!(std::fs::read_to_string(cluster.log())?.matches("xebec server is ready").count() == 2);
         Ok(())
     })?;
     ensure!(kubectl.run("create configmap a").is_err());

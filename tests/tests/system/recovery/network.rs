@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tests::{
-    Kubectl, Machine, Network, WEB, across_nodes, binary, contains, eventually, ready_nodes, run,
-    token,
-};
+use tests::{Kubectl, Machine, Network, WEB, across_nodes, binary, contains, eventually, ready_nodes, run, token};
 
 /// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -24,8 +21,7 @@ spec:
     command: [sh, -c, 'while :; do nslookup -type=a web.default.svc.cluster.local. >/dev/null && echo found || echo failed; sleep 0.1; done']
 "#;
 
-const UNDO: &str =
-    "ip link set eth0 down; ip link set eth0 up; ip link del xebec0; nft flush ruleset
+const UNDO: &str = "ip link set eth0 down; ip link set eth0 up; ip link del xebec0; nft flush ruleset
     ip addr del 10.43.0.10/32 dev lo; echo 0 >/proc/sys/net/ipv4/ip_forward";
 
 fn sh(machine: &Machine, script: &str) -> Result<String> {
@@ -46,10 +42,7 @@ fn replaced(machine: &Machine, former: &str) -> Result<String> {
     eventually("another DNS process serves", TIMEOUT, || {
         let found = dns_processes(machine)?;
         ensure!(found.len() == 1 && found[0] != former, "{found:?}");
-        let health = sh(
-            machine,
-            "curl -s --noproxy '*' http://127.0.0.1:10248/healthz",
-        )?;
+        let health = sh(machine, "curl -s --noproxy '*' http://127.0.0.1:10248/healthz")?;
         ensure!(health == "ok", "{health}");
         Ok(found[0].clone())
     })
@@ -111,8 +104,7 @@ fn node_keeps_dns_without_its_agent_and_restores_its_network_without_a_master() 
     eventually("name and Service are back", TIMEOUT, || {
         sh(&worker, "ip addr show lo | grep -q 10.43.0.10")?;
         contains(&sh(&worker, look_up)?, &address)?;
-        let calls =
-            format!("for i in $(seq 16); do curl -s -m 2 --noproxy '*' http://{address}; done");
+        let calls = format!("for i in $(seq 16); do curl -s -m 2 --noproxy '*' http://{address}; done");
         let answers = sh(&worker, &calls)?;
         contains(&answers, "on master").and(contains(&answers, "on worker"))
     })?;

@@ -92,66 +92,36 @@ fn finishing(new_directory: &str) -> Vec<(Value, String)> {
 
 /// Returns the test pods that keep running instead of completing.
 fn staying() -> [Value; 3] {
-    let probe =
-        json!({"exec": {"command": ["sh", "-c", "sleep 3600 | grep ok"]}, "failureThreshold": 1});
-    let init = json!({"name": "i", "image": IMAGE, "command": ["sleep", "3600"], "resources": {"limits": {"cpu": "100m"}}});
+    let probe = json!({"exec": {"command": ["sh", "-c", "sleep 3600 | grep ok"]}, "failureThreshold": 1});
+    let init =
+        json!({"name": "i", "image": IMAGE, "command": ["sleep", "3600"], "resources": {"limits": {"cpu": "100m"}}});
     [
-        pod(
-            "invalid",
-            "true",
-            json!({"image": "MyTeam/App:1"}),
-            json!({}),
-        ),
-        pod(
-            "stuck",
-            "sleep 3600",
-            json!({"livenessProbe": probe}),
-            json!({}),
-        ),
-        pod(
-            "resized",
-            "true",
-            json!({}),
-            json!({"initContainers": [init]}),
-        ),
+        pod("invalid", "true", json!({"image": "MyTeam/App:1"}), json!({})),
+        pod("stuck", "sleep 3600", json!({"livenessProbe": probe}), json!({})),
+        pod("resized", "true", json!({}), json!({"initContainers": [init]})),
     ]
 }
 
 fn becomes(kubectl: &Kubectl, pod: &str, path: &str, wanted: &str) -> Result<()> {
-    eventually(
-        &format!("{path} of {pod} is {wanted}"),
-        WAIT_TIMEOUT,
-        || {
-            let seen = kubectl.run(&format!("get pod {pod} -o jsonpath={{{path}}}"))?;
-            ensure!(
-                seen == wanted,
-                "{}",
-                kubectl.run(&format!("describe pod {pod}"))?
-            );
-            Ok(())
-        },
-    )
+    eventually(&format!("{path} of {pod} is {wanted}"), WAIT_TIMEOUT, || {
+        let seen = kubectl.run(&format!("get pod {pod} -o jsonpath={{{path}}}"))?;
+        ensure!(seen == wanted, "{}", kubectl.run(&format!("describe pod {pod}"))?);
+        Ok(())
+    })
 }
 
 #[test]
-fn typical_helm_chart_pods_start_or_are_rejected_with_the_same_message_as_in_kubernetes()
--> Result<()> {
+fn typical_helm_chart_pods_start_or_are_rejected_with_the_same_message_as_in_kubernetes() -> Result<()> {
     let network = Network::new()?;
     let host = network.host(11)?;
     let flags = [format!("--advertise-address={}", host.address)];
     let mut master = Machine::start(host, "server", "node", &flags)?;
     let kubectl = master.kubectl()?;
     ready_nodes(&kubectl, 1)?;
-    eventually("pods can be made", WAIT_TIMEOUT, || {
-        kubectl.run("get serviceaccount default")
-    })?;
+    eventually("pods can be made", WAIT_TIMEOUT, || kubectl.run("get serviceaccount default"))?;
     kubectl.run_with("apply -f -", OBJECTS)?;
     let finishing = finishing(&master.data_dir().join("not/there").display().to_string());
-    let all: Vec<Value> = finishing
-        .iter()
-        .map(|(pod, _)| pod.clone())
-        .chain(staying())
-        .collect();
+    let all: Vec<Value> = finishing.iter().map(|(pod, _)| pod.clone()).chain(staying()).collect();
     let list = json!({"apiVersion": "v1", "kind": "List", "items": all});
     kubectl.run_with("create -f -", &list.to_string())?;
 
@@ -161,33 +131,19 @@ fn typical_helm_chart_pods_start_or_are_rejected_with_the_same_message_as_in_kub
         let log = kubectl.run(&format!("logs {name}"))?;
         ensure!(log == *printed, "{name} printed {log:?}");
     }
-    becomes(
-        &kubectl,
-        "nested",
-        ".status.conditions[*].observedGeneration",
-        "1 1 1 1 1",
-    )?;
+    becomes(&kubectl, "nested", ".status.conditions[*].observedGeneration", "1 1 1 1 1")?;
     let reason = ".status.containerStatuses[0].state.waiting.reason";
     becomes(&kubectl, "invalid", reason, "InvalidImageName")?;
 
     let limit = ".status.initContainerStatuses[0].resources.limits.cpu";
-    becomes(
-        &kubectl,
-        "resized",
-        ".status.initContainerStatuses[0].started",
-        "true",
-    )?;
+    becomes(&kubectl, "resized", ".status.initContainerStatuses[0].started", "true")?;
     let patch = json!({"spec": {"initContainers": [{"name": "i", "resources": {"limits": {"cpu": "200m"}}}]}});
-    kubectl.run(&format!(
-        "patch pod resized --subresource=resize --patch={patch}"
-    ))?;
+    kubectl.run(&format!("patch pod resized --subresource=resize --patch={patch}"))?;
     becomes(&kubectl, "resized", limit, "200m")?;
 
     // As the node lifecycle controller or a restore does it: the node says again what is true.
     let patch = json!({"status": {"conditions": [{"type": "PodReadyToStartContainers", "status": "False"}]}});
-    kubectl.run(&format!(
-        "patch pod resized --subresource=status --patch={patch}"
-    ))?;
+    kubectl.run(&format!("patch pod resized --subresource=status --patch={patch}"))?;
     let condition = r#".status.conditions[?(@.type=="PodReadyToStartContainers")].status"#;
     becomes(&kubectl, "resized", condition, "True")?;
 

@@ -5,10 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    Host, Kubectl, Machine, Network, binary, block, contains, eventually, ready_nodes, run, token,
-    xebec,
-};
+use tests::{Host, Kubectl, Machine, Network, binary, block, contains, eventually, ready_nodes, run, token, xebec};
 
 /// The timeout for one step on a busy machine.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -31,10 +28,7 @@ spec:
 ";
 
 pub(super) fn master(host: Host, name: &str, flags: &[String]) -> Result<Machine> {
-    let own = [
-        "--disable-agent".to_owned(),
-        format!("--advertise-address={}", host.address),
-    ];
+    let own = ["--disable-agent".to_owned(), format!("--advertise-address={}", host.address)];
     let machine = Machine::start(host, "server", name, &[&own, flags].concat())?;
     serves(&machine)?;
     Ok(machine)
@@ -54,10 +48,7 @@ pub(super) fn start(master: &mut Machine) -> Result<()> {
 /// Runs `xebec ARGUMENTS --data-dir …` on a machine, and returns its output.
 pub(super) fn on(machine: &Machine, arguments: &[&str]) -> Result<String> {
     let mut command = machine.host.command(binary()?);
-    command
-        .args(arguments)
-        .arg("--data-dir")
-        .arg(machine.data_dir());
+    command.args(arguments).arg("--data-dir").arg(machine.data_dir());
     Ok(run(&mut command, "")?.ok()?.trim().to_owned())
 }
 
@@ -69,15 +60,10 @@ pub(super) fn write(kubectl: &Kubectl, name: &str) -> Result<u64> {
 
 fn stops_for_good(master: &mut Machine) -> Result<()> {
     let mut process = master.process.take().context("not started")?;
-    let status = eventually("the master ends", WAIT_TIMEOUT, || {
-        process.ended()?.context("it runs")
-    })?;
+    let status = eventually("the master ends", WAIT_TIMEOUT, || process.ended()?.context("it runs"))?;
     ensure!(!status.success());
     let tail = process.tail();
-    contains(
-        tail.lines().last().unwrap_or_default(),
-        "run `xebec cluster rejoin --data-dir",
-    )
+    contains(tail.lines().last().unwrap_or_default(), "run `xebec cluster rejoin --data-dir")
 }
 
 #[test]
@@ -86,10 +72,7 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     let mut first = master(network.host(11)?, "master-1", &[])?;
     let join = [
         format!("--join=https://{}:6443", first.host.address),
-        format!(
-            "--token={}",
-            token(&first.kubeconfig(), &["create", "--role=server"])?.trim()
-        ),
+        format!("--token={}", token(&first.kubeconfig(), &["create", "--role=server"])?.trim()),
     ];
     let mut second = master(network.host(12)?, "master-2", &join)?;
     let mut third = master(network.host(13)?, "master-3", &join)?;
@@ -97,9 +80,7 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
 
     // The other two are cut off, and go on as a majority.
     first.kill()?;
-    let seen = eventually("they write", WAIT_TIMEOUT, || {
-        write(&second.kubectl()?, "lost")
-    })?;
+    let seen = eventually("they write", WAIT_TIMEOUT, || write(&second.kubectl()?, "lost"))?;
     third.host.set_plugged(false)?;
     on(&first, &["cluster", "reset"])?;
     start(&mut first)?;
@@ -135,16 +116,7 @@ fn masters_left_out_of_a_restore_stop_until_they_rejoin() -> Result<()> {
     let mut copy = master(network.host(14)?, "test", &[])?;
     copy.kill()?;
     let secret = std::fs::read_to_string(first.data_dir().join("server/token"))?;
-    on(
-        &copy,
-        &[
-            "cluster",
-            "restore",
-            &on(&first, &["snapshot", "save"])?,
-            "--token",
-            secret.trim(),
-        ],
-    )?;
+    on(&copy, &["cluster", "restore", &on(&first, &["snapshot", "save"])?, "--token", secret.trim()])?;
     start(&mut copy)?;
     copy.kubectl()?.run("get configmap after-the-reset")?;
     write(&third.kubectl()?, "at-last").map(drop)
@@ -187,23 +159,17 @@ impl Volumes {
     }
 
     fn in_database(&self, command: &str) -> Result<String> {
-        eventually("the database runs", WAIT_TIMEOUT, || {
-            self.kubectl.run(&format!("exec db-0 -- {command}"))
-        })
+        eventually("the database runs", WAIT_TIMEOUT, || self.kubectl.run(&format!("exec db-0 -- {command}")))
     }
 }
 
 #[test]
-fn a_running_node_keeps_working_after_cluster_restores_and_its_volumes_are_found_again()
--> Result<()> {
+fn a_running_node_keeps_working_after_cluster_restores_and_its_volumes_are_found_again() -> Result<()> {
     let network = Network::new()?;
     let mut master = master(network.host(11)?, "master-1", &[])?;
     let flags = [
         format!("--server=https://{}:6443", master.host.address),
-        format!(
-            "--token={}",
-            token(&master.kubeconfig(), &["create"])?.trim()
-        ),
+        format!("--token={}", token(&master.kubeconfig(), &["create"])?.trim()),
     ];
     let mut volumes = Volumes {
         node: Machine::start(network.host(21)?, "agent", "node-1", &flags)?,
@@ -234,19 +200,14 @@ fn a_running_node_keeps_working_after_cluster_restores_and_its_volumes_are_found
         run(restore.arg(server.join("store")), "")?.ok()?;
         start(&mut master)?;
         let before = std::mem::replace(&mut seen, write(&kubectl, "later")?);
-        let watch = format!(
-            "get --raw /api/v1/configmaps?watch=1&timeoutSeconds=5&resourceVersion={before}"
-        );
+        let watch = format!("get --raw /api/v1/configmaps?watch=1&timeoutSeconds=5&resourceVersion={before}");
         contains(&kubectl.run(&watch)?, r#""code":410"#)?;
     }
 
     let orphaned = "A volume without a PersistentVolume";
     eventually("the volume is named", WAIT_TIMEOUT, || {
         let events = volumes.follow(orphaned, 0)?;
-        contains(
-            &events,
-            &format!("{} (claim default/data-db-0)", volumes.volume),
-        )
+        contains(&events, &format!("{} (claim default/data-db-0)", volumes.volume))
     })?;
     volumes.follow(orphaned, 1)?;
     volumes.follow("Move a volume", 0)?;

@@ -24,22 +24,14 @@ impl Node {
         let (network, programs) = (Network::new()?, tempfile::tempdir()?);
         let (dir, xebec) = (programs.path().display(), programs.path().join("xebec"));
         let real = binary()?;
-        let script = format!(
-            "#!/bin/sh\n. {dir}/env\nPATH={dir}:$PATH exec {} \"$@\"\n",
-            real.display()
-        );
+        let script = format!("#!/bin/sh\n. {dir}/env\nPATH={dir}:$PATH exec {} \"$@\"\n", real.display());
         std::fs::write(&xebec, script)?;
         std::fs::set_permissions(&xebec, std::fs::Permissions::from_mode(0o755))?;
         shell(&format!(": >{dir}/env; cp $(command -v containerd) {dir}"))?;
         let mut machine = Machine::start_program(xebec, network.host(2)?, "server", "one", &[])?;
         let kubectl = machine.kubectl()?;
         ready_nodes(&kubectl, 1)?;
-        Ok(Node {
-            machine,
-            kubectl,
-            programs,
-            _network: network,
-        })
+        Ok(Node { machine, kubectl, programs, _network: network })
     }
 
     fn path(&self, below: &str) -> PathBuf {
@@ -70,8 +62,7 @@ impl Node {
 
     fn status(&self, pod: &str, field: &str) -> Result<String> {
         let path = format!("{{.status.containerStatuses[0].{field}}}");
-        self.kubectl
-            .run(&format!("get pod {pod} -o jsonpath={path}"))
+        self.kubectl.run(&format!("get pod {pod} -o jsonpath={path}"))
     }
 
     fn ctr(&self, arguments: &str) -> Result<String> {
@@ -93,10 +84,7 @@ impl Node {
     }
 
     /// Applies `change`, and waits until a new containerd process has replaced the old one. Returns the new process's environment.
-    fn replaces_containerd(
-        &mut self,
-        change: impl FnOnce(&mut Node) -> Result<()>,
-    ) -> Result<String> {
+    fn replaces_containerd(&mut self, change: impl FnOnce(&mut Node) -> Result<()>) -> Result<String> {
         let before = self.process("config.toml")?;
         change(self)?;
         eventually("containerd is replaced", WAIT_TIMEOUT, || {
@@ -160,11 +148,8 @@ fn no_container_exit_is_missed_while_containerd_is_replaced() -> Result<()> {
 fn an_interrupted_exec_fails(node: &Node) -> Result<()> {
     let kubectl = &node.kubectl;
     std::thread::scope(|scope| {
-        let exec =
-            scope.spawn(|| kubectl.fail("exec stays -- sh -c 'touch /tmp/began; sleep 200'", ""));
-        eventually("the command runs", WAIT_TIMEOUT, || {
-            kubectl.run("exec stays -- ls /tmp/began")
-        })?;
+        let exec = scope.spawn(|| kubectl.fail("exec stays -- sh -c 'touch /tmp/began; sleep 200'", ""));
+        eventually("the command runs", WAIT_TIMEOUT, || kubectl.run("exec stays -- ls /tmp/began"))?;
         shell(&format!("kill -9 {}", node.process("config.toml")?))?;
         let error = exec.join().expect("no panic")?;
         tests::contains(&error, "the container runtime closed the connection")
@@ -179,9 +164,7 @@ fn power_cut_leaves_no_damaged_image_and_no_leaked_pod_address() -> Result<()> {
     node.run_pods(&["first"])?;
     node.machine.kill()?;
     let mut halt = node.machine.host.command(binary()?);
-    let halt = halt
-        .args(["halt", "--data-dir"])
-        .arg(node.machine.data_dir());
+    let halt = halt.args(["halt", "--data-dir"]).arg(node.machine.data_dir());
     run(halt, "")?.ok()?;
     shell(&format!(
         "cd {}

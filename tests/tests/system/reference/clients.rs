@@ -114,11 +114,7 @@ impl Clients {
             let sticky_path = [Network, Sessions, Part::machine(name)];
             for (kind, depends_on, request) in [
                 ("a connection", &path[..], sockets::connection(address)),
-                (
-                    "a sticky session",
-                    &sticky_path[..],
-                    sockets::session(address),
-                ),
+                ("a sticky session", &sticky_path[..], sockets::session(address)),
                 ("a UDP flow", &path[..], sockets::flow(address)?),
                 ("a DNS client", &path[..], sockets::lookups(address)),
             ] {
@@ -200,10 +196,6 @@ fn client_failure_is_attributed_to_the_machines_that_served_it_but_data_loss_is_
     }
     let causes = record.incidents.iter().map(|one| one.depends_on.clone());
     let (a, b) = (Part::machine("a"), Part::machine("b"));
-    let expected = [
-        vec![Part::Network, a.clone()],
-        vec![Part::Network, b, a],
-        vec![],
-    ];
+    let expected = [vec![Part::Network, a.clone()], vec![Part::Network, b, a], vec![]];
     assert_eq!(causes.collect::<Vec<_>>(), expected);
 }

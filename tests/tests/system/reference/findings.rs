@@ -84,14 +84,8 @@ fn observed_disruption_is_excused_only_if_the_test_interrupted_something_it_depe
         incident("client", "moved", std::slice::from_ref(&b)),
         incident("rows", "lost", &[]),
     ];
-    assert_eq!(
-        unexplained(&incidents, &[Part::namespace("a")]),
-        ["client: failed (the first of 2)", "rows: lost"]
-    );
-    assert_eq!(
-        unexplained(&incidents, &[a]),
-        ["client: moved", "rows: lost"]
-    );
+    assert_eq!(unexplained(&incidents, &[Part::namespace("a")]), ["client: failed (the first of 2)", "rows: lost"]);
+    assert_eq!(unexplained(&incidents, &[a]), ["client: moved", "rows: lost"]);
     assert_eq!(unexplained(&incidents, &[b]), ["rows: lost"]);
 }
 
@@ -104,9 +98,6 @@ fn log_scan_finds_only_the_errors_and_panics_that_the_given_xebec_version_logged
 15:04:04Z  WARN node: ERROR from a peer
 15:04:05Z ERROR node: no disk
 thread 'main' panicked at main.rs";
-    let expected = [
-        "15:04:05Z ERROR node: no disk",
-        "thread 'main' panicked at main.rs",
-    ];
+    let expected = ["15:04:05Z ERROR node: no disk", "thread 'main' panicked at main.rs"];
     assert_eq!(errors(log, "0.5.0"), expected);
 }

@@ -17,17 +17,12 @@ pub fn fill(kubectl: &Kubectl, node: &str, pods: usize) -> Result<()> {
     let present = format!("get pods -A -o name --field-selector=spec.nodeName={node}");
     let room = pods - kubectl.run(&present)?.lines().count();
     let mut documents: Vec<String> = (0..NAMESPACES)
-        .map(|number| {
-            format!("apiVersion: v1\nkind: Namespace\nmetadata: {{name: tenant-{number}}}")
-        })
+        .map(|number| format!("apiVersion: v1\nkind: Namespace\nmetadata: {{name: tenant-{number}}}"))
         .collect();
     let (tenant, claim) = (manifest("tenant.yaml")?, manifest("tenant-claim.yaml")?);
     for number in 0..room {
         let (objects, volume) = match number % PODS_PER_CLAIM {
-            0 => (
-                format!("{claim}---\n{tenant}"),
-                "persistentVolumeClaim: {claimName: $NAME}",
-            ),
+            0 => (format!("{claim}---\n{tenant}"), "persistentVolumeClaim: {claimName: $NAME}"),
             _ => (tenant.clone(), "emptyDir: {}"),
         };
         documents.push(
@@ -47,8 +42,7 @@ pub fn change_page(kubectl: &Kubectl, number: usize, text: &str) -> Result<()> {
     let (namespace, name) = (number % NAMESPACES, format!("app-{number}"));
     let patch = format!(r#"{{"data":{{"index.html":"{text}"}}}}"#);
     eventually("the pod has the new page", TIMEOUT, || {
-        let change =
-            format!("patch -n tenant-{namespace} configmap {name} --patch-file=/dev/stdin");
+        let change = format!("patch -n tenant-{namespace} configmap {name} --patch-file=/dev/stdin");
         kubectl.run_with(&change, &patch)?;
         let read = format!("exec -n tenant-{namespace} {name}-0 -- cat /www/config/index.html");
         contains(&kubectl.run(&read)?, text)

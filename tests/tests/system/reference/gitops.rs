@@ -24,10 +24,7 @@ impl Repository {
         let mut daemon = Command::new("git");
         daemon.args(["daemon", "--export-all", &format!("--listen={address}")]);
         daemon.arg(format!("--base-path={}", base.display()));
-        let repository = Self {
-            folder: base.join("shop"),
-            _daemon: Background::start(&mut daemon)?,
-        };
+        let repository = Self { folder: base.join("shop"), _daemon: Background::start(&mut daemon)? };
         std::fs::create_dir(&repository.folder)?;
         repository.git("init --initial-branch=main")?;
         repository.commit(0)?;
@@ -46,9 +43,7 @@ impl Repository {
             site.kubectl.run(&format!("annotate -n argocd {refresh}"))?;
             let status = "get -n argocd application/shop -o jsonpath={.status.conditions}";
             let status = site.kubectl.run(status)?;
-            let page = ingress_address(site)
-                .and_then(page)
-                .context(status.clone())?;
+            let page = ingress_address(site).and_then(page).context(status.clone())?;
             contains(&page, &format!("<{revision}>")).context(status)
         })
     }

@@ -19,8 +19,7 @@ const WATCHDOG: &str = "Watchdog";
 const EXPECTED: &str = "XebecFrequentLeaderChanges";
 
 pub fn install(site: &Site) -> Result<()> {
-    let shipped =
-        |name| std::fs::read_to_string(repository().join("packaging/monitoring").join(name));
+    let shipped = |name| std::fs::read_to_string(repository().join("packaging/monitoring").join(name));
     apply(site, &shipped("service.yaml")?)?;
     apply(site, &manifest("monitoring.yaml")?)?;
     let rules: Value = serde_saphyr::from_str(&shipped("rules.yaml")?)?;

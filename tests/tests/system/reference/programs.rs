@@ -31,10 +31,7 @@ impl Programs {
             let objects = std::fs::read_to_string(&file)?;
             apply(site, &objects).with_context(|| file.display().to_string())?;
         }
-        Ok(Self {
-            repository,
-            revision: 0,
-        })
+        Ok(Self { repository, revision: 0 })
     }
 
     /// Checks that the applications in the reference cluster test still work. Argo CD and Helm must each deploy a change, all Prometheus
@@ -44,13 +41,10 @@ impl Programs {
         self.repository.deploy(site, self.revision)?;
         release_database(site, self.revision)?;
         eventually("PostgreSQL's pod sees Helm's change", TIMEOUT, || {
-            let read =
-                format!("exec -n {DATABASE_NAMESPACE} postgresql-0 -- cat /release/revision");
+            let read = format!("exec -n {DATABASE_NAMESPACE} postgresql-0 -- cat /release/revision");
             contains(&site.kubectl.run(&read)?, &format!("<{}>", self.revision))
         })?;
-        eventually("all targets are up, and no alert fires", TIMEOUT, || {
-            monitoring::is_quiet(site)
-        })
+        eventually("all targets are up, and no alert fires", TIMEOUT, || monitoring::is_quiet(site))
     }
 }
 
@@ -118,8 +112,6 @@ fn release_database(site: &Site, revision: u32) -> Result<()> {
         .args(["upgrade", "--install", "--create-namespace", "postgresql"])
         .arg(manifest_path("database"))
         .args(["--namespace", DATABASE_NAMESPACE, "--set"])
-        .arg(format!(
-            "address={address},node={DATABASE_NODE},revision={revision}"
-        ));
+        .arg(format!("address={address},node={DATABASE_NODE},revision={revision}"));
     run(&mut helm, "")?.ok().map(drop).context("helm upgrade")
 }

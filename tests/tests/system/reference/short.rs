@@ -18,15 +18,10 @@ pub fn run(pods: usize) -> Result<()> {
     let network = Network::new()?;
     let host = network.host(11)?;
     let server = format!("--server=https://{}:6443", host.address);
-    let flags = [
-        format!("--advertise-address={}", host.address),
-        "--disable-agent".to_owned(),
-    ];
+    let flags = [format!("--advertise-address={}", host.address), "--disable-agent".to_owned()];
     let mut master = Machine::start(host, "server", "master", &flags)?;
     let kubectl = master.kubectl()?;
-    let token = eventually("a token is made", TIMEOUT, || {
-        token(kubectl.kubeconfig(), &["create"])
-    })?;
+    let token = eventually("a token is made", TIMEOUT, || token(kubectl.kubeconfig(), &["create"]))?;
     let flags = [
         server,
         format!("--token={}", token.trim()),

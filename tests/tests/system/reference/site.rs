@@ -6,10 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    FreshMachine, Kubectl, Network, binary, cache, eventually, example_images, kubectls, output,
-    ready_nodes,
-};
+use tests::{FreshMachine, Kubectl, Network, binary, cache, eventually, example_images, kubectls, output, ready_nodes};
 
 use super::findings::{Incident, errors};
 use super::{Settings, TIMEOUT, programs};
@@ -57,11 +54,7 @@ pub fn service(name: &str) -> String {
 }
 
 fn role(name: &str) -> &'static str {
-    if MASTERS.contains(&name) {
-        "server"
-    } else {
-        "agent"
-    }
+    if MASTERS.contains(&name) { "server" } else { "agent" }
 }
 
 impl Site {

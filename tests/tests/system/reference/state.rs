@@ -42,10 +42,7 @@ impl State {
         let nodes = items(nodes).map(|node| Ok((name(node), ready_since(node)?)));
         let running = items(pods).filter(|pod| pod["status"]["phase"] != "Succeeded");
         let pods = running.map(|pod| Ok((name(pod), Pod::of(pod)?)));
-        Ok(Self {
-            nodes: nodes.collect::<Result<_>>()?,
-            pods: pods.collect::<Result<_>>()?,
-        })
+        Ok(Self { nodes: nodes.collect::<Result<_>>()?, pods: pods.collect::<Result<_>>()? })
     }
 
     pub fn changes_since(&self, earlier: &Self) -> Vec<Incident> {
@@ -111,11 +108,7 @@ fn has_its_pods(workload: &Value) -> Result<()> {
     let wanted = first([&spec["replicas"], &status["desiredNumberScheduled"]]);
     let ready = first([&status["readyReplicas"], &status["numberReady"]]);
     let is_current = status["observedGeneration"] == workload["metadata"]["generation"];
-    ensure!(
-        is_current && ready == wanted,
-        "{} has {ready} of {wanted} pods",
-        name(workload)
-    );
+    ensure!(is_current && ready == wanted, "{} has {ready} of {wanted} pods", name(workload));
     Ok(())
 }
 
@@ -161,13 +154,9 @@ mod tests {
     }
 
     #[test]
-    fn container_restart_or_brief_unreadiness_counts_as_a_disruption_on_the_pods_machine()
-    -> Result<()> {
+    fn container_restart_or_brief_unreadiness_counts_as_a_disruption_on_the_pods_machine() -> Result<()> {
         let names = ["same", "gone", "restarted", "unready"];
-        let before = State::of(
-            &json!([object("n", "1", "", 0)]),
-            &json!(names.map(|name| object(name, "1", "a", 0))),
-        )?;
+        let before = State::of(&json!([object("n", "1", "", 0)]), &json!(names.map(|name| object(name, "1", "a", 0))))?;
         let after = State::of(
             &json!([object("n", "2", "", 0)]),
             &json!([

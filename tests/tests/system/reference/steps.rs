@@ -20,16 +20,8 @@ pub struct Step {
     pub action: Action,
 }
 
-fn step(
-    name: &str,
-    interrupts: &[Part],
-    action: impl Fn(&mut Site) -> Result<()> + 'static,
-) -> Step {
-    Step {
-        name: name.to_owned(),
-        interrupts: interrupts.to_vec(),
-        action: Box::new(action),
-    }
+fn step(name: &str, interrupts: &[Part], action: impl Fn(&mut Site) -> Result<()> + 'static) -> Step {
+    Step { name: name.to_owned(), interrupts: interrupts.to_vec(), action: Box::new(action) }
 }
 
 /// Returns the steps that upgrade the cluster from the last release to the binary under test.
@@ -39,9 +31,7 @@ pub fn upgrades() -> Vec<Step> {
     let upgrade = |site: &mut Site| site.xebec(&format!("upgrade {BUILD}")).map(drop);
     vec![
         step("the cluster is upgraded", &versions, upgrade),
-        step("the cluster is rolled back", &versions, |site| {
-            site.xebec("upgrade --rollback").map(drop)
-        }),
+        step("the cluster is rolled back", &versions, |site| site.xebec("upgrade --rollback").map(drop)),
         step("the cluster is upgraded again", &versions, upgrade),
     ]
 }
@@ -52,13 +42,10 @@ pub fn opening() -> Vec<Step> {
     vec![
         // An agent needs some seconds to notice a new firewall.
         step("ufw is enabled", &[Part::Network], enable_firewall),
-        step("a node is filled", &[], |site| {
-            full_node::fill(&site.kubectl, FULL, full_node::DEFAULT_PODS)
-        }),
+        step("a node is filled", &[], |site| full_node::fill(&site.kubectl, FULL, full_node::DEFAULT_PODS)),
         step("a new CA and a new key sign", &[], |site| {
             site.xebec("certificate rotate-ca")?;
-            site.xebec("certificate rotate-service-account-key")
-                .map(drop)
+            site.xebec("certificate rotate-service-account-key").map(drop)
         }),
     ]
 }
@@ -68,12 +55,8 @@ pub fn opening() -> Vec<Step> {
 pub fn round() -> Vec<Step> {
     let database = [Part::namespace(DATABASE_NAMESPACE)];
     let mut steps = vec![
-        step("each process restarts", &[Part::Api], |site| {
-            for_each_service(site, "systemctl restart")
-        }),
-        step("each process crashes", &[Part::Api], |site| {
-            for_each_service(site, KILL)
-        }),
+        step("each process restarts", &[Part::Api], |site| for_each_service(site, "systemctl restart")),
+        step("each process crashes", &[Part::Api], |site| for_each_service(site, KILL)),
         step("the leader is killed", &[Part::Api], kill_leader),
         step("keys and certificates rotate", &[], |site| {
             site.xebec("secrets-encrypt rotate-keys")?;
@@ -87,9 +70,7 @@ pub fn round() -> Vec<Step> {
     ];
     steps.extend(MACHINES.map(|name| {
         let interrupts = [Part::machine(name), Part::Api];
-        step(&format!("{name} loses power"), &interrupts, move |site| {
-            site.power_cycle(name)
-        })
+        step(&format!("{name} loses power"), &interrupts, move |site| site.power_cycle(name))
     }));
     steps
 }
@@ -119,9 +100,7 @@ fn kill_leader(site: &mut Site) -> Result<()> {
     let leader = site.leader()?;
     let (machine, service) = (&site.machines[leader], service(leader));
     machine.run(&format!("{KILL} {service}; systemctl stop {service}"))?;
-    let alerted = eventually("an alert fires", TIMEOUT, || {
-        monitoring::reports_a_target_down(site)
-    });
+    let alerted = eventually("an alert fires", TIMEOUT, || monitoring::reports_a_target_down(site));
     machine.run(&format!("systemctl start {service}"))?;
     alerted
 }

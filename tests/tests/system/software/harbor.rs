@@ -8,9 +8,9 @@ use tests::{Kubectl, contains, eventually, python_clients, repository, run};
 
 use super::{WAIT_TIMEOUT, programs};
 
-const BIG: &str = r#"{"apiVersion": "sea.example/v1", "kind": "Harbor", "metadata": {"name": "big"}, "spec": {"berths": 15}}"#;
-const REFUSED: &str =
-    "admission webhook \"berths.sea.example\" denied the request: a harbor has at most 10 berths";
+const BIG: &str =
+    r#"{"apiVersion": "sea.example/v1", "kind": "Harbor", "metadata": {"name": "big"}, "spec": {"berths": 15}}"#;
+const REFUSED: &str = "admission webhook \"berths.sea.example\" denied the request: a harbor has at most 10 berths";
 
 /// Runs `helm` with `arguments` against the cluster of `kubectl`, with empty Helm cache and configuration directories, and returns its
 /// output.
@@ -44,33 +44,21 @@ fn free(kubectl: &Kubectl, harbor: &str, berths: &str) -> Result<()> {
 pub fn works(kubectl: &Kubectl) -> Result<()> {
     let packages = python_clients("kopf")?;
     let values = format!("python={},packages={}", programs()?.0, packages.display());
-    let printed = release(
-        kubectl,
-        &["install", "harbor", &chart(), "--set", &values, "--wait"],
-    )?;
+    let printed = release(kubectl, &["install", "harbor", &chart(), "--set", &values, "--wait"])?;
     contains(&printed, "STATUS: deployed")?;
     free(kubectl, "home", "2")?;
     let table = kubectl.run("get sea")?;
     contains(&table, "NAME   BERTHS   FREE")?;
-    contains(
-        &kubectl.run("get configmap home-register -o yaml")?,
-        "xebec",
-    )?;
+    contains(&kubectl.run("get configmap home-register -o yaml")?, "xebec")?;
     contains(&kubectl.fail("create -f -", BIG)?, REFUSED)?;
     let full = BIG.replace("15", "1, \"ships\": [\"a\", \"b\"]");
-    contains(
-        &kubectl.fail("create -f -", &full)?,
-        "more ships than berths",
-    )
+    contains(&kubectl.fail("create -f -", &full)?, "more ships than berths")
 }
 
 /// Checks that the test chart's Helm release can be upgraded, rolled back and uninstalled.
 pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
     let more = ["--reuse-values", "--set", "most=20", "--wait"];
-    release(
-        kubectl,
-        &[&["upgrade", "harbor", &chart()], &more[..]].concat(),
-    )?;
+    release(kubectl, &[&["upgrade", "harbor", &chart()], &more[..]].concat())?;
     kubectl.run_with("create -f -", BIG)?;
     free(kubectl, "big", "15")?;
     kubectl.run("delete harbor big --timeout=60s")?;
@@ -87,8 +75,7 @@ pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
     kubectl.run("wait --for=delete harbor/home --timeout=60s")?;
 
     release(kubectl, &["uninstall", "harbor", "--wait"])?;
-    let left =
-        kubectl.run("get deployment,service,secret,validatingwebhookconfiguration -o name")?;
+    let left = kubectl.run("get deployment,service,secret,validatingwebhookconfiguration -o name")?;
     ensure!(!left.contains("harbor"), "{left}");
     // CRDs stay: their objects would go with them.
     kubectl.run("get crd harbors.sea.example").map(drop)

@@ -11,9 +11,7 @@ const PATRONI: &str = include_str!("patroni.yaml");
 fn ask(kubectl: &Kubectl, pod: &str, statement: &str) -> Result<String> {
     let psql = format!("{}/bin/psql", programs()?.1);
     let connection = "host=sql user=postgres password=helm dbname=postgres connect_timeout=5";
-    let response = kubectl.run(&format!(
-        "exec {pod} -- {psql} -Atq '{connection}' -c '{statement}'"
-    ))?;
+    let response = kubectl.run(&format!("exec {pod} -- {psql} -Atq '{connection}' -c '{statement}'"))?;
     Ok(response.trim().to_owned())
 }
 
@@ -40,10 +38,7 @@ pub fn works(kubectl: &Kubectl) -> Result<()> {
     let config = PATRONI
         .replace("$PYTHON", &python)
         .replace("$POSTGRESQL", &others)
-        .replace(
-            "$PACKAGES",
-            &python_clients("patroni")?.display().to_string(),
-        );
+        .replace("$PACKAGES", &python_clients("patroni")?.display().to_string());
     kubectl.run_with("apply -f -", &config)?;
     let leader = streaming(kubectl)?;
     ask(kubectl, &leader, "create table log (line text)")?;

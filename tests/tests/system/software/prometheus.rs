@@ -35,10 +35,8 @@ pub fn goes_on(kubectl: &Kubectl) -> Result<()> {
 
 fn query(kubectl: &Kubectl, query: &str) -> Result<Vec<Value>> {
     let url = "http://localhost:9090/api/v1/query";
-    let response = kubectl.run(&format!(
-        "exec deploy/prometheus -- wget -q -O - '{url}?query={}'",
-        query.replace('"', "%22")
-    ))?;
+    let response =
+        kubectl.run(&format!("exec deploy/prometheus -- wget -q -O - '{url}?query={}'", query.replace('"', "%22")))?;
     let mut response: Value = serde_json::from_str(&response)?;
     let found = response["data"]["result"].take();
     Ok(serde_json::from_value(found)?)

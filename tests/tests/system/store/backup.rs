@@ -19,26 +19,16 @@ impl Store {
         let url = format!("http://127.0.0.1:{port}");
         let peer_url = format!("http://127.0.0.1:{peer_port}");
         let mut command = Command::new(binary()?);
-        command
-            .args(["store", "--name=m1", "--log-level=warn"])
-            .arg("--data-dir")
-            .arg(data)
-            .args([
-                "--listen-client-urls",
-                &url,
-                "--advertise-client-urls",
-                &url,
-            ]);
+        command.args(["store", "--name=m1", "--log-level=warn"]).arg("--data-dir").arg(data).args([
+            "--listen-client-urls",
+            &url,
+            "--advertise-client-urls",
+            &url,
+        ]);
         command.args(["--listen-peer-urls", &peer_url]);
-        let process = command
-            .args(flags)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .spawn()?;
+        let process = command.args(flags).stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
         let store = Self { port, process };
-        eventually("the store answers", Duration::from_secs(60), || {
-            store.etcdctl("get ready")?.ok().map(drop)
-        })?;
+        eventually("the store answers", Duration::from_secs(60), || store.etcdctl("get ready")?.ok().map(drop))?;
         Ok(store)
     }
 
@@ -89,19 +79,10 @@ fn cluster_restored_from_a_saved_snapshot_serves_the_saved_data() -> Result<()> 
     for file in [&own, &etcds] {
         let status = snapshot(&["status", text(file), "--write-out=json"])?.ok()?;
         let status: serde_json::Value = serde_json::from_str(&status)?;
-        ensure!(
-            status["revision"] == 21 && status["totalKey"] == 20,
-            "{status}"
-        );
-        let to = dir.path().join(format!(
-            "from-{}",
-            file.file_name().context("named")?.display()
-        ));
+        ensure!(status["revision"] == 21 && status["totalKey"] == 20, "{status}");
+        let to = dir.path().join(format!("from-{}", file.file_name().context("named")?.display()));
         let restore = ["restore", text(file), "--name=m1", "--data-dir", text(&to)];
-        let cluster = [
-            "--initial-cluster=m1=http://127.0.0.1:1",
-            "--initial-advertise-peer-urls=http://127.0.0.1:1",
-        ];
+        let cluster = ["--initial-cluster=m1=http://127.0.0.1:1", "--initial-advertise-peer-urls=http://127.0.0.1:1"];
         snapshot(&[&restore[..], &cluster[..]].concat())?.ok()?;
         let again = snapshot(&[&restore[..], &cluster[..]].concat())?;
         ensure!(again.stderr.contains("not empty"), "{}", again.stderr);
@@ -129,11 +110,7 @@ fn damaged_backup_is_rejected_with_a_clear_error() -> Result<()> {
     for command in ["status", "restore"] {
         let printed = snapshot(&[command, text(&file)])?;
         ensure!(!printed.success);
-        ensure!(
-            printed.stderr.contains("backup is damaged: offset"),
-            "{}",
-            printed.stderr
-        );
+        ensure!(printed.stderr.contains("backup is damaged: offset"), "{}", printed.stderr);
     }
     Ok(())
 }

@@ -45,18 +45,9 @@ fn etcdctl_reads_and_writes_keys_transactions_and_history() -> Result<()> {
     let request = "mod(\"a\") = \"1\"\n\nput c never\n\nget a\n\n";
     store.check("txn", request, "FAILURE\n\na\n3\n")?;
     store.check("compaction 5", "", "compacted revision 5\n")?;
-    store.fail(
-        "get a --rev=4",
-        "etcdserver: mvcc: required revision has been compacted",
-    )?;
-    store.fail(
-        "get a --rev=999",
-        "etcdserver: mvcc: required revision is a future revision",
-    )?;
-    store.fail(
-        "compaction 5",
-        "etcdserver: mvcc: required revision has been compacted",
-    )?;
+    store.fail("get a --rev=4", "etcdserver: mvcc: required revision has been compacted")?;
+    store.fail("get a --rev=999", "etcdserver: mvcc: required revision is a future revision")?;
+    store.fail("compaction 5", "etcdserver: mvcc: required revision has been compacted")?;
     store.check("get a --rev=5", "", "a\n3\n")
 }
 
@@ -66,11 +57,8 @@ fn watches_deliver_past_and_new_events() -> Result<()> {
     store.check("put w 1", "", "OK\n")?;
     store.check("del w", "", "1\n")?;
     let log = store.process.directory().join("watch");
-    let mut watch = store
-        .command("watch w --rev=1")
-        .stdout(std::fs::File::create(&log)?)
-        .stdin(Stdio::null())
-        .spawn()?;
+    let mut watch =
+        store.command("watch w --rev=1").stdout(std::fs::File::create(&log)?).stdin(Stdio::null()).spawn()?;
     store.check("put w 2", "", "OK\n")?;
     let seen = eventually("all events", Duration::from_secs(10), || {
         let seen = std::fs::read_to_string(&log)?;
@@ -87,36 +75,16 @@ fn watches_deliver_past_and_new_events() -> Result<()> {
 fn keys_are_deleted_when_their_lease_ends() -> Result<()> {
     let store = Store::start()?;
     let granted = store.ok("lease grant 2")?;
-    let id = granted
-        .split_whitespace()
-        .nth(1)
-        .context("lease ID granted")?
-        .to_owned();
+    let id = granted.split_whitespace().nth(1).context("lease ID granted")?.to_owned();
     store.check(&format!("put --lease={id} leased x"), "", "OK\n")?;
     let left = store.ok(&format!("lease timetolive {id} --keys"))?;
     ensure!(left.contains("attached keys([leased])"), "{left}");
-    eventually("the lease ends", Duration::from_secs(20), || {
-        store.check("get leased", "", "")
-    })?;
-    store.fail(
-        &format!("put --lease={id} late x"),
-        "etcdserver: requested lease not found",
-    )?;
+    eventually("the lease ends", Duration::from_secs(20), || store.check("get leased", "", ""))?;
+    store.fail(&format!("put --lease={id} late x"), "etcdserver: requested lease not found")?;
     let granted = store.ok("lease grant 600")?;
-    let id = granted
-        .split_whitespace()
-        .nth(1)
-        .context("lease ID granted")?
-        .to_owned();
-    store.check(
-        &format!("lease revoke {id}"),
-        "",
-        &format!("lease {id} revoked\n"),
-    )?;
-    store.fail(
-        &format!("lease revoke {id}"),
-        "etcdserver: requested lease not found",
-    )
+    let id = granted.split_whitespace().nth(1).context("lease ID granted")?.to_owned();
+    store.check(&format!("lease revoke {id}"), "", &format!("lease {id} revoked\n"))?;
+    store.fail(&format!("lease revoke {id}"), "etcdserver: requested lease not found")
 }
 
 #[test]
@@ -146,10 +114,7 @@ fn store_keeps_its_revision_after_deletes_are_compacted_and_the_process_is_kille
     store.process.kill_and_restart()?;
     let response = store.ok("get a --write-out=json")?;
     ensure!(response.contains("\"revision\":5,"), "{response}");
-    store.fail(
-        "get a --rev=4",
-        "etcdserver: mvcc: required revision has been compacted",
-    )?;
+    store.fail("get a --rev=4", "etcdserver: mvcc: required revision has been compacted")?;
     store.check("put a 2", "", "OK\n")?;
     store.check("get a --rev=6", "", "a\n2\n")
 }

@@ -9,8 +9,7 @@ use tests::{StoreCluster, eventually};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn cluster_of_three_keeps_serving_when_a_member_is_killed_or_the_membership_changes() -> Result<()>
-{
+fn cluster_of_three_keeps_serving_when_a_member_is_killed_or_the_membership_changes() -> Result<()> {
     let mut cluster = StoreCluster::bootstrap(&[])?;
     for at in 0..3 {
         cluster.etcdctl(&[at], &format!("put k{at} v{at}"))?;
@@ -21,10 +20,7 @@ fn cluster_of_three_keeps_serving_when_a_member_is_killed_or_the_membership_chan
     }
     let names = cluster.list(1)?;
     let member = |name: &str| (name.to_owned(), "false".to_owned());
-    ensure!(
-        names == BTreeSet::from(["m0", "m1", "m2"].map(member)),
-        "{names:?}"
-    );
+    ensure!(names == BTreeSet::from(["m0", "m1", "m2"].map(member)), "{names:?}");
     cluster.check_hashes(&[0, 1, 2])?;
 
     let killed = cluster.leader(&[0, 1, 2])?;
@@ -44,9 +40,7 @@ fn cluster_of_three_keeps_serving_when_a_member_is_killed_or_the_membership_chan
     let fourth = cluster.add("m3", vec!["--initial-cluster-state=existing".to_owned()])?;
     let peer = cluster.members[fourth].peer.clone();
     let printed = cluster.etcdctl(&[leader], &format!("member add m3 --peer-urls={peer}"))?;
-    let printed = printed
-        .lines()
-        .find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
+    let printed = printed.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
     let initial = printed.context("what to start it with")?.trim_matches('"');
     let flag = format!("--initial-cluster={initial}");
     cluster.members[fourth].flags.push(flag);

@@ -12,8 +12,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn corrupt_member_is_replaced_and_a_survivor_recovers_from_a_lost_quorum() -> Result<()> {
-    let mut cluster =
-        StoreCluster::bootstrap(&["--initial-corrupt-check", "--corrupt-check-time=1s"])?;
+    let mut cluster = StoreCluster::bootstrap(&["--initial-corrupt-check", "--corrupt-check-time=1s"])?;
     cluster.etcdctl(&[0], "put kept before")?;
     replace_the_corrupt(&mut cluster)?;
     leave_the_lost(&mut cluster)
@@ -34,10 +33,7 @@ fn replace_the_corrupt(cluster: &mut StoreCluster) -> Result<()> {
     cluster.kill(corrupt)?;
     cluster.etcdctl(&others, &format!("member remove {id}"))?;
     std::fs::remove_dir_all(cluster.data(corrupt))?;
-    let (name, peer) = (
-        cluster.members[corrupt].name.clone(),
-        cluster.members[corrupt].peer.clone(),
-    );
+    let (name, peer) = (cluster.members[corrupt].name.clone(), cluster.members[corrupt].peer.clone());
     cluster.etcdctl(&others, &format!("member add {name} --peer-urls={peer}"))?;
     let flags = &mut cluster.members[corrupt].flags;
     flags.push("--initial-cluster-state=existing".to_owned());
@@ -46,9 +42,7 @@ fn replace_the_corrupt(cluster: &mut StoreCluster) -> Result<()> {
     cluster.await_response(&[0, 1, 2])?;
     let kept = cluster.etcdctl(&[corrupt], "get kept --print-value-only")?;
     ensure!(kept == "before\n", "{kept:?}");
-    eventually("the members hold the same", WAIT_TIMEOUT, || {
-        cluster.check_hashes(&[0, 1, 2])
-    })
+    eventually("the members hold the same", WAIT_TIMEOUT, || cluster.check_hashes(&[0, 1, 2]))
 }
 
 /// Raises the CORRUPT alarm for a member, as the leader does when that member's hash differs from its own.
@@ -59,17 +53,8 @@ fn raise_corrupt(cluster: &StoreCluster, at: usize, id: &str) -> Result<()> {
         "alarm": "CORRUPT",
     });
     let mut curl = Command::new("curl");
-    curl.args([
-        "--silent",
-        "--show-error",
-        "--fail",
-        "--data",
-        &body.to_string(),
-    ])
-    .arg(format!(
-        "{}/v3/maintenance/alarm",
-        cluster.members[at].client
-    ));
+    curl.args(["--silent", "--show-error", "--fail", "--data", &body.to_string()])
+        .arg(format!("{}/v3/maintenance/alarm", cluster.members[at].client));
     contains(&run(&mut curl, "")?.ok()?, "CORRUPT")
 }
 
@@ -82,9 +67,7 @@ fn leave_the_lost(cluster: &mut StoreCluster) -> Result<()> {
     for at in 0..3 {
         cluster.kill(at)?;
     }
-    cluster.members[0]
-        .flags
-        .push("--force-new-cluster=true".to_owned());
+    cluster.members[0].flags.push("--force-new-cluster=true".to_owned());
     cluster.start(0)?;
     cluster.await_response(&[0])?;
     let kept = cluster.etcdctl(&[0], "get kept --print-value-only")?;

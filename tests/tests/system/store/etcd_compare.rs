@@ -46,11 +46,7 @@ async fn trace(case: &Case, port: u16) -> Result<Vec<String>> {
     let mut lines = session.into_lines();
     // A response that the case did not expect is a difference like any other.
     lines.extend(ended.err().map(|error| format!("{ENDED}: {error:#}")));
-    ensure!(
-        !lines.is_empty(),
-        "{}: the case compares nothing",
-        case.name
-    );
+    ensure!(!lines.is_empty(), "{}: the case compares nothing", case.name);
     Ok(lines)
 }
 
@@ -94,14 +90,12 @@ fn compare_case(
         let listed = differences.take(case, program.name());
         any_listed |= listed;
         match (found, listed) {
-            (Some((_, found)), false) => findings.push(format!(
-                "{case} differs from etcd {}:\n{found}",
-                program.name()
-            )),
-            (None, true) => findings.push(format!(
-                "{case} no longer differs from etcd {}: remove it from the list",
-                program.name()
-            )),
+            (Some((_, found)), false) => {
+                findings.push(format!("{case} differs from etcd {}:\n{found}", program.name()))
+            }
+            (None, true) => {
+                findings.push(format!("{case} no longer differs from etcd {}: remove it from the list", program.name()))
+            }
             _ => {}
         }
     }

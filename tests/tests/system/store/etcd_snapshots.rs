@@ -31,9 +31,7 @@ fn history_and_leases_are_restored_from_an_etcd_snapshot() -> Result<()> {
              compaction --physical 5; snapshot save {file}",
             "long".repeat(9000)
         );
-        script
-            .split(';')
-            .try_for_each(|line| theirs.ok(line).map(drop))?;
+        script.split(';').try_for_each(|line| theirs.ok(line).map(drop))?;
         let status = format!("snapshot status {file} -w json");
         contains(&theirs.ok(&status)?, xebec(&status)?.trim())?;
 
@@ -45,10 +43,7 @@ fn history_and_leases_are_restored_from_an_etcd_snapshot() -> Result<()> {
             etcdctl.ok(&format!("lease revoke {lease}"))?;
         }
         for revision in 5..=12 {
-            ensure!(
-                read(&ours, revision)? == read(&theirs, revision)?,
-                "{program:?} at {revision}"
-            );
+            ensure!(read(&ours, revision)? == read(&theirs, revision)?, "{program:?} at {revision}");
         }
     }
     Ok(())

@@ -23,13 +23,7 @@ fn each_of(starts: &[Start], test: impl Fn(&StoreProcess, &Etcdctl) -> Result<()
         for number in 0..2 {
             let store = start(Program::Xebec, &[])?;
             let ctl = Etcdctl::all(&store)?.swap_remove(number);
-            let what = || {
-                format!(
-                    "etcdctl {}, {} others",
-                    ["3.4", "3.5"][number],
-                    store.others()
-                )
-            };
+            let what = || format!("etcdctl {}, {} others", ["3.4", "3.5"][number], store.others());
             test(&store, &ctl).with_context(what)?;
         }
     }
@@ -46,11 +40,8 @@ impl Running {
     fn start(store: &StoreProcess, name: &str, mut command: Command, input: &str) -> Result<Self> {
         // Members have their folders there, under names of their own.
         let output = store.directory().join(format!("{name}.out"));
-        let mut process = command
-            .stdin(Stdio::piped())
-            .stdout(std::fs::File::create(&output)?)
-            .stderr(Stdio::inherit())
-            .spawn()?;
+        let mut process =
+            command.stdin(Stdio::piped()).stdout(std::fs::File::create(&output)?).stderr(Stdio::inherit()).spawn()?;
         let stdin = process.stdin.as_mut().context("piped above")?;
         stdin.write_all(input.as_bytes())?;
         Ok(Self { process, output })
@@ -92,17 +83,9 @@ fn etcdctl_can_put_get_delete_and_compact_keys_and_run_transactions() -> Result<
         ensure!(fields.contains("\"Count\" : 1"), "{fields}");
         ctl.check("put a 2 --prev-kv", "", "OK\na\n1\n")?;
         ctl.check("get a --rev 2 --consistency=s", "", "a\n1\n")?;
-        ctl.check(
-            "get a z --order=DESCEND --sort-by=KEY --keys-only",
-            "",
-            "b\n\na\n\n",
-        )?;
+        ctl.check("get a z --order=DESCEND --sort-by=KEY --keys-only", "", "b\n\na\n\n")?;
         let interactive = "mod(\"a\") > \"0\"\nvalue(\"b\") = \"x\"\n\nput c 1\n\ndel a\nget b\n\n";
-        ctl.check(
-            "txn -i=false",
-            interactive,
-            "FAILURE\n\n1\n\nb\nfrom input\n",
-        )?;
+        ctl.check("txn -i=false", interactive, "FAILURE\n\n1\n\nb\nfrom input\n")?;
         ctl.check("del b --prev-kv", "", "1\nb\nfrom input\n")?;
         ctl.check("del --prefix nothing", "", "0\n")?;
         ctl.check("compaction 4", "", "compacted revision 4\n")?;
@@ -125,12 +108,7 @@ fn etcdctl_watch_commands_work() -> Result<()> {
             ensure!(text.contains("PUT\nv\n1\nv\n1\n"), "{text:?}");
             Ok(())
         })?;
-        let history = Running::start(
-            store,
-            "history",
-            ctl.command("watch --rev=2 --prefix w"),
-            "",
-        )?;
+        let history = Running::start(store, "history", ctl.command("watch --rev=2 --prefix w"), "")?;
         history.until("history", |text| text.starts_with("PUT\nw\n1\n"))?;
         let command = ctl.command("watch --rev=2 w -- echo seen");
         let runs = Running::start(store, "runs", command, "")?;
@@ -142,46 +120,24 @@ fn etcdctl_watch_commands_work() -> Result<()> {
 fn etcdctl_grants_renews_lists_and_revokes_leases() -> Result<()> {
     each(|store, ctl| {
         let granted = ctl.ok("lease grant 600")?;
-        let id = granted
-            .split_whitespace()
-            .nth(1)
-            .context("an id")?
-            .to_owned();
+        let id = granted.split_whitespace().nth(1).context("an id")?.to_owned();
         ensure!(granted.contains("granted with TTL(600s)"), "{granted}");
         ctl.check(&format!("put --lease={id} leased x"), "", "OK\n")?;
         let kept = ctl.ok(&format!("lease keep-alive --once {id}"))?;
-        ensure!(
-            kept == format!("lease {id} keepalived with TTL(600)\n"),
-            "{kept}"
-        );
+        ensure!(kept == format!("lease {id} keepalived with TTL(600)\n"), "{kept}");
         let granted = ctl.ok("lease grant 6")?;
-        let short = granted
-            .split_whitespace()
-            .nth(1)
-            .context("an id")?
-            .to_owned();
+        let short = granted.split_whitespace().nth(1).context("an id")?.to_owned();
         let command = ctl.command(&format!("lease keep-alive {short}"));
         let keeps = Running::start(store, "keep-alive", command, "")?;
-        keeps.until("it is renewed", |text| {
-            text.contains("keepalived with TTL(6)")
-        })?;
+        keeps.until("it is renewed", |text| text.contains("keepalived with TTL(6)"))?;
         let left = ctl.ok(&format!("lease timetolive --keys {id}"))?;
         ensure!(left.contains("attached keys([leased])"), "{left}");
         let listed = ctl.ok("lease list")?;
-        ensure!(
-            listed.starts_with("found 2 leases\n") && listed.contains(&id),
-            "{listed}"
-        );
-        ctl.check(
-            &format!("lease revoke {id}"),
-            "",
-            &format!("lease {id} revoked\n"),
-        )?;
+        ensure!(listed.starts_with("found 2 leases\n") && listed.contains(&id), "{listed}");
+        ctl.check(&format!("lease revoke {id}"), "", &format!("lease {id} revoked\n"))?;
         ctl.check("get leased", "", "")?;
         ctl.ok(&format!("lease revoke {short}"))?;
-        keeps.until("it learns of the end", |text| {
-            text.contains("expired or revoked")
-        })?;
+        keeps.until("it learns of the end", |text| text.contains("expired or revoked"))?;
         let left = ctl.ok(&format!("lease timetolive {id}"))?;
         ensure!(left.contains("already expired"), "{left}");
         Ok(())
@@ -202,9 +158,7 @@ fn etcdctl_lock_and_elect_commands_work() -> Result<()> {
         held.interrupt()?;
         second.until("the second has it", |text| text.contains("mine now"))?;
         let mut leads = Running::start(store, "elect", ctl.command("elect chair one"), "")?;
-        leads.until("one leads", |text| {
-            text.starts_with("chair/") && text.contains("one")
-        })?;
+        leads.until("one leads", |text| text.starts_with("chair/") && text.contains("one"))?;
         let next = Running::start(store, "next", ctl.command("elect chair two"), "")?;
         let seen = Running::start(store, "listen", ctl.command("elect -l chair"), "")?;
         seen.until("who leads is seen", |text| text.contains("one"))?;
@@ -224,47 +178,23 @@ fn etcdctl_lists_adds_updates_and_removes_members() -> Result<()> {
     each_of(&[StoreProcess::start], |_, ctl| {
         let listed = ctl.ok("member list")?;
         let member = listed.split(", ").next().context("an id")?.to_owned();
-        ensure!(
-            listed.contains("started") && listed.contains("default"),
-            "{listed}"
-        );
+        ensure!(listed.contains("started") && listed.contains("default"), "{listed}");
         ctl.ok("member list -w table")?;
         let added = ctl.ok("member add other --learner --peer-urls=http://127.0.0.1:1")?;
-        let other = added
-            .split_whitespace()
-            .nth(1)
-            .context("Member ID added")?
-            .to_owned();
-        ensure!(
-            added.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""),
-            "{added}"
-        );
+        let other = added.split_whitespace().nth(1).context("Member ID added")?.to_owned();
+        ensure!(added.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""), "{added}");
         let listed = ctl.ok("member list")?;
-        ensure!(
-            listed.contains("unstarted") && listed.lines().count() == 2,
-            "{listed}"
-        );
-        ctl.fail(
-            &format!("member promote {other}"),
-            "can only promote a learner member which is in sync with leader",
-        )?;
-        ctl.ok(&format!(
-            "member update {other} --peer-urls=http://127.0.0.1:2"
-        ))?;
+        ensure!(listed.contains("unstarted") && listed.lines().count() == 2, "{listed}");
+        ctl.fail(&format!("member promote {other}"), "can only promote a learner member which is in sync with leader")?;
+        ctl.ok(&format!("member update {other} --peer-urls=http://127.0.0.1:2"))?;
         let removed = ctl.ok(&format!("member remove {other}"))?;
         ensure!(
             // etcdctl pads the id to sixteen digits.
             removed.contains(&format!("{other} removed from cluster")),
             "{removed}"
         );
-        ctl.fail(
-            &format!("member promote {member}"),
-            "can only promote a learner member",
-        )?;
-        ctl.fail(
-            &format!("member remove {member}"),
-            "not enough started members",
-        )?;
+        ctl.fail(&format!("member promote {member}"), "can only promote a learner member")?;
+        ctl.fail(&format!("member remove {member}"), "not enough started members")?;
         let moved = ctl.ok(&format!("move-leader {member}"))?;
         ensure!(moved.starts_with("Leadership transferred"), "{moved}");
         ctl.fail("move-leader 1234", "bad leader transferee")
@@ -287,18 +217,12 @@ fn etcdctl_maintenance_commands_work() -> Result<()> {
         // etcdctl says this on either of its outputs.
         let health = ctl.run("endpoint health --cluster", "")?;
         let printed = health.stdout + &health.stderr;
-        ensure!(
-            printed.contains("is healthy: successfully committed proposal"),
-            "{printed}"
-        );
+        ensure!(printed.contains("is healthy: successfully committed proposal"), "{printed}");
         ensure!(ctl.ok("endpoint hashkv --rev=2")? == ctl.ok("endpoint hashkv")?);
         ctl.check("alarm list", "", "")?;
         ctl.check("alarm disarm", "", "")?;
         let defragmented = ctl.ok("defrag")?;
-        ensure!(
-            defragmented.contains("Finished defragmenting"),
-            "{defragmented}"
-        );
+        ensure!(defragmented.contains("Finished defragmenting"), "{defragmented}");
         let file = store.directory().join("snapshot");
         let saved = ctl.ok(&format!("snapshot save {}", file.display()))?;
         ensure!(saved.contains("Snapshot saved at"), "{saved}");
@@ -318,9 +242,7 @@ fn etcdctl_make_mirror_copies_keys_to_another_store() -> Result<()> {
         ctl.ok("put before 1")?;
         let command = ctl.command(&format!("make-mirror 127.0.0.1:{}", mirror.port()));
         let _copies = Running::start(store, "mirror", command, "")?;
-        eventually("what was there is copied", WAIT_TIMEOUT, || {
-            there.check("get before", "", "before\n1\n")
-        })?;
+        eventually("what was there is copied", WAIT_TIMEOUT, || there.check("get before", "", "before\n1\n"))?;
         ctl.ok("put after 2")?;
         ctl.ok("del before")?;
         eventually("what changes is copied", WAIT_TIMEOUT, || {

@@ -95,10 +95,7 @@ fn backup_is_restored_as_a_cluster_of_three_members() -> Result<()> {
 }
 
 /// Kills all members, and then calls `then` with the cluster, which still holds the members' URLs and flags.
-fn drop_processes(
-    mut cluster: StoreCluster,
-    then: impl FnOnce(StoreCluster) -> Result<()>,
-) -> Result<()> {
+fn drop_processes(mut cluster: StoreCluster, then: impl FnOnce(StoreCluster) -> Result<()>) -> Result<()> {
     ALL.into_iter().try_for_each(|at| cluster.kill(at))?;
     then(cluster)
 }
@@ -112,20 +109,14 @@ fn etcdctl_cluster_wide_commands_cover_all_members() -> Result<()> {
         ctl.ok("put a 1")?;
         let status = ctl.ok("endpoint status")?;
         ensure!(status.lines().count() == 3, "{status}");
-        ensure!(
-            status.matches(", true, false, ").count() == 1,
-            "one leads: {status}"
-        );
+        ensure!(status.matches(", true, false, ").count() == 1, "one leads: {status}");
         for format in ["simple", "json", "table", "fields"] {
             ctl.ok(&format!("endpoint status --cluster -w {format}"))?;
             ctl.ok(&format!("member list -w {format}"))?;
         }
         cluster.check_hashes(&ALL)?;
         let printed = ctl.ok("defrag --cluster")?;
-        ensure!(
-            printed.matches("Finished defragmenting").count() == 3,
-            "{printed}"
-        );
+        ensure!(printed.matches("Finished defragmenting").count() == 3, "{printed}");
         let leader = cluster.leader(&ALL)?;
         let next = (leader + 1) % 3;
         let ctl_there = ctl.at(cluster.endpoints(&[leader]));
@@ -155,8 +146,6 @@ fn store_rejects_writes_and_watches_but_serves_serializable_reads_without_a_quor
         ctl.fail("watch a", "no leader")?;
         ctl.ok("get a --consistency=s")?;
     }
-    ALL.into_iter()
-        .filter(|at| *at != leader)
-        .try_for_each(|at| cluster.start(at))?;
+    ALL.into_iter().filter(|at| *at != leader).try_for_each(|at| cluster.start(at))?;
     cluster.await_response(&ALL)
 }

@@ -25,14 +25,8 @@ pub fn failed_lines(printed: &str) -> Result<Vec<String>> {
 #[test]
 fn every_failed_check_in_the_output_of_etcdctl_check_perf_is_detected() -> Result<()> {
     let lines = [
-        (
-            "PASS: Throughput is 150 writes/s",
-            "FAIL: Throughput too low: 90 writes/s",
-        ),
-        (
-            "PASS: Slowest request took 0.01s",
-            "Slowest request took too long: 0.55s",
-        ),
+        ("PASS: Throughput is 150 writes/s", "FAIL: Throughput too low: 90 writes/s"),
+        ("PASS: Slowest request took 0.01s", "Slowest request took too long: 0.55s"),
         ("PASS: Stddev is 0.002s", "Stddev too high: 0.2s"),
     ];
     let good = lines.map(|(good, _)| good).join("\n");
@@ -94,9 +88,7 @@ fn full_store_raises_an_alarm_that_can_be_disarmed_after_freeing_space() -> Resu
         }
         contains(&refused.context("the quota is not kept")?, FULL)?;
         let member = ctl.ok("member list -w fields")?;
-        let id = member
-            .lines()
-            .find_map(|line| line.strip_prefix("\"ID\" : "));
+        let id = member.lines().find_map(|line| line.strip_prefix("\"ID\" : "));
         let alarm = format!("memberID:{} alarm:NOSPACE", id.context("an id")?.trim());
         let listed = ctl.ok("alarm list")?;
         ensure!(listed.trim() == alarm, "{listed:?}, not {alarm:?}");
@@ -110,9 +102,7 @@ fn full_store_raises_an_alarm_that_can_be_disarmed_after_freeing_space() -> Resu
         ctl.ok("get k0 --keys-only")?;
         ctl.ok("del --prefix k")?;
         let status = ctl.ok("endpoint status -w fields")?;
-        let revision = status
-            .lines()
-            .find_map(|line| line.strip_prefix("\"Revision\" : "));
+        let revision = status.lines().find_map(|line| line.strip_prefix("\"Revision\" : "));
         let revision = revision.context("a revision")?.trim();
         ctl.ok(&format!("compaction --physical {revision}"))?;
         ctl.ok("defrag")?;
@@ -121,11 +111,7 @@ fn full_store_raises_an_alarm_that_can_be_disarmed_after_freeing_space() -> Resu
         ensure!(disarmed.trim() == alarm, "{disarmed:?}, not {alarm:?}");
         ctl.check("alarm list", "", "")?;
         ctl.check("put k 1", "", "OK\n")?;
-        contains(
-            &ctl.run("endpoint health", "")
-                .map(|printed| printed.stdout + &printed.stderr)?,
-            "is healthy",
-        )?;
+        contains(&ctl.run("endpoint health", "").map(|printed| printed.stdout + &printed.stderr)?, "is healthy")?;
     }
     Ok(())
 }

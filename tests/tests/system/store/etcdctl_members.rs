@@ -20,33 +20,24 @@ fn learner_serves_only_what_an_etcd_learner_serves_until_it_is_promoted() -> Res
     let peer = cluster.members[at].peer.clone();
     let added = cluster.ctls(&[0])?.swap_remove(1);
     let printed = added.ok(&format!("member add m3 --learner --peer-urls={peer}"))?;
-    let printed = printed
-        .lines()
-        .find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
+    let printed = printed.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
     let initial = printed.context("what to start it with")?.trim_matches('"');
     let flag = format!("--initial-cluster={initial}");
     cluster.members[at].flags.push(flag);
     cluster.start(at)?;
     for ctl in cluster.ctls(&[at])? {
-        eventually("the learner has caught up", WAIT_TIMEOUT, || {
-            ctl.check("get a --consistency=s", "", "a\n1\n")
-        })?;
+        eventually("the learner has caught up", WAIT_TIMEOUT, || ctl.check("get a --consistency=s", "", "a\n1\n"))?;
         ctl.fail("get a", REJECTION)?;
         ctl.fail("put a 2", REJECTION)?;
         ctl.fail("lease grant 10", REJECTION)?;
         ctl.fail("member list", REJECTION)?;
         let status = ctl.ok("endpoint status")?;
-        ensure!(
-            status.contains(", false, true, "),
-            "it is a learner: {status}"
-        );
+        ensure!(status.contains(", false, true, "), "it is a learner: {status}");
         let file = cluster.directory().join("of-learner");
         ctl.ok(&format!("snapshot save {}", file.display()))?;
     }
     let id = cluster_id_of(&added, &peer)?;
-    eventually("it is in sync and promoted", WAIT_TIMEOUT, || {
-        added.ok(&format!("member promote {id}")).map(drop)
-    })?;
+    eventually("it is in sync and promoted", WAIT_TIMEOUT, || added.ok(&format!("member promote {id}")).map(drop))?;
     eventually("it serves", WAIT_TIMEOUT, || {
         for ctl in cluster.ctls(&[at])? {
             ctl.check("get a", "", "a\n1\n")?;
@@ -62,9 +53,7 @@ fn store_rejects_adding_a_member_while_one_of_its_three_members_is_down() -> Res
     let at = cluster.add("m3", Vec::new())?;
     let add = format!("member add m3 --peer-urls={}", cluster.members[at].peer);
     cluster.kill(2)?;
-    eventually("two members write", WAIT_TIMEOUT, || {
-        cluster.etcdctl(&[0], "put a 1")
-    })?;
+    eventually("two members write", WAIT_TIMEOUT, || cluster.etcdctl(&[0], "put a 1"))?;
     // Until the next probe has failed, a request with a used address gets another error, and adds nobody.
     let used = format!("member add again --peer-urls={}", cluster.members[0].peer);
     eventually("it is rejected", WAIT_TIMEOUT, || {
@@ -73,9 +62,7 @@ fn store_rejects_adding_a_member_while_one_of_its_three_members_is_down() -> Res
         ctl.fail(&add, "unhealthy cluster")
     })?;
     cluster.start(2)?;
-    eventually("it is added", WAIT_TIMEOUT, || {
-        cluster.etcdctl(&[0], &add).map(drop)
-    })
+    eventually("it is added", WAIT_TIMEOUT, || cluster.etcdctl(&[0], &add).map(drop))
 }
 
 fn cluster_id_of(ctl: &Etcdctl, peer: &str) -> Result<String> {
@@ -87,9 +74,7 @@ fn cluster_id_of(ctl: &Etcdctl, peer: &str) -> Result<String> {
 
 /// Starts the newly added member with index `at`. `added` is the output of `etcdctl member add`, from which the member's flags are taken.
 fn start(cluster: &mut StoreCluster, at: usize, added: &str) -> Result<()> {
-    let printed = added
-        .lines()
-        .find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
+    let printed = added.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
     let initial = printed.context("what to start it with")?.trim_matches('"');
     contains(added, "ETCD_INITIAL_CLUSTER_STATE=\"existing\"")?;
     let flags = &mut cluster.members[at].flags;
@@ -117,29 +102,18 @@ fn come_and_go(cluster: &mut StoreCluster, ctl: &Etcdctl, number: usize) -> Resu
         let at = cluster.add(&name, Vec::new())?;
         let peer = cluster.members[at].peer.clone();
         let printed = ctl.ok(&format!("member add {name} {flag} --peer-urls={peer}"))?;
-        ctl.fail(
-            &format!("member add again --peer-urls={peer}"),
-            "Peer URLs already exists",
-        )?;
+        ctl.fail(&format!("member add again --peer-urls={peer}"), "Peer URLs already exists")?;
         start(cluster, at, &printed)?;
         let id = cluster_id_of(ctl, &peer)?;
         if kind == "learner" {
-            eventually("the learner is promoted", WAIT_TIMEOUT, || {
-                ctl.ok(&format!("member promote {id}")).map(drop)
-            })?;
-            ctl.fail(
-                &format!("member promote {id}"),
-                "can only promote a learner member",
-            )?;
+            eventually("the learner is promoted", WAIT_TIMEOUT, || ctl.ok(&format!("member promote {id}")).map(drop))?;
+            ctl.fail(&format!("member promote {id}"), "can only promote a learner member")?;
         }
         cluster.await_response(&[at])?;
         added.push((at, id, peer));
     }
     let listed = ctl.ok("member list")?;
-    ensure!(
-        listed.lines().count() == 5 && listed.matches(", started, ").count() == 5,
-        "{listed}"
-    );
+    ensure!(listed.lines().count() == 5 && listed.matches(", started, ").count() == 5, "{listed}");
     let (at, id, peer) = &added[0];
     let further = "http://127.0.0.1:1";
     let printed = ctl.ok(&format!("member update {id} --peer-urls={peer},{further}"))?;
@@ -151,9 +125,7 @@ fn come_and_go(cluster: &mut StoreCluster, ctl: &Etcdctl, number: usize) -> Resu
         contains(&printed, &format!("{id} removed from cluster"))?;
         let process = cluster.members[*at].process.take();
         let mut process = process.context("it ran")?;
-        eventually("the removed member ends", WAIT_TIMEOUT, || {
-            process.ended()?.context("it still runs")
-        })?;
+        eventually("the removed member ends", WAIT_TIMEOUT, || process.ended()?.context("it still runs"))?;
         ctl.fail(&format!("member remove {id}"), "member not found")?;
     }
     let listed = ctl.ok("member list")?;
@@ -173,11 +145,7 @@ fn xebec_reads_its_own_snapshots_but_etcdctl_cannot_inspect_or_restore_them() ->
         let restored = store.directory().join(format!("restored{number}"));
         for arguments in [
             format!("snapshot status {}", file.display()),
-            format!(
-                "snapshot restore {} --data-dir={}",
-                file.display(),
-                restored.display()
-            ),
+            format!("snapshot restore {} --data-dir={}", file.display(), restored.display()),
         ] {
             let output = ctl.run(&arguments, "")?;
             ensure!(!output.success, "etcdctl {arguments}: {}", output.stdout);

@@ -6,10 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use tests::{
-    Certificates, Etcdctl, Output, Process, binary, contains, etcd_3_4, etcd_3_5, eventually,
-    free_port, run,
-};
+use tests::{Certificates, Etcdctl, Output, Process, binary, contains, etcd_3_4, etcd_3_5, eventually, free_port, run};
 
 /// The timeout for each condition that these tests wait for. It is long enough for a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,12 +50,7 @@ fn get(url: &str) -> Result<String> {
 
 /// Returns the arguments after `etcd` in `/etc/kubernetes/manifests/etcd.yaml`, as kubeadm 1.36 writes them for etcd 3.6 or, with
 /// `experimental`, as it wrote them for etcd 3.5.
-fn of_kubeadm(
-    files: &Certificates,
-    data: &Path,
-    ports: [u16; 3],
-    experimental: bool,
-) -> Vec<String> {
+fn of_kubeadm(files: &Certificates, data: &Path, ports: [u16; 3], experimental: bool) -> Vec<String> {
     let [client, peer, metrics] = ports;
     let (corrupt, progress) = if experimental {
         ("experimental-initial-corrupt-check=true", "experimental-")
@@ -231,10 +223,7 @@ fn store_starts_with_the_settings_of_an_etcd_configuration_file() -> Result<()> 
     let arguments = ["--name=by-flag", "--config-file", "etcd.conf.yml"].map(str::to_owned);
     let mut command = command(folder.path(), &arguments, &[])?;
     let process = start(&mut command, folder.path(), &ctl, &own)?;
-    contains(
-        &ctl.ok(&format!("{own} member list"))?,
-        "started, by-file, ",
-    )?;
+    contains(&ctl.ok(&format!("{own} member list"))?, "started, by-file, ")?;
     // Who names a CA wants certificates by it, whatever client-cert-auth says.
     ctl.fail(&format!("{} --command-timeout=2s get a", files.trust()), "")?;
     let printed = log(folder.path())?;
@@ -251,9 +240,7 @@ fn no_space(ctl: &Etcdctl, own: &str, folder: &Path) -> Result<()> {
         // Nothing that could be compressed.
         let value = folder.join("value");
         let mut make = Command::new("openssl");
-        make.args(["rand", "-base64", "-out"])
-            .arg(&value)
-            .arg("700000");
+        make.args(["rand", "-base64", "-out"]).arg(&value).arg("700000");
         run(&mut make, "")?.ok()?;
         let text = std::fs::read_to_string(value)?;
         ctl.run(&format!("{own} put big/{key}"), &text)
@@ -272,9 +259,7 @@ fn no_space(ctl: &Etcdctl, own: &str, folder: &Path) -> Result<()> {
     ctl.ok(&format!("{own} get --keys-only big/0"))?;
     ctl.ok(&format!("{own} del --prefix big/"))?;
     let status = ctl.ok(&format!("{own} endpoint status --write-out=fields"))?;
-    let revision = status
-        .lines()
-        .find_map(|line| line.strip_prefix("\"Revision\" : "));
+    let revision = status.lines().find_map(|line| line.strip_prefix("\"Revision\" : "));
     let revision = revision.context("a revision")?;
     ctl.ok(&format!("{own} compaction --physical {revision}"))?;
     ctl.ok(&format!("{own} alarm disarm"))?;
@@ -293,9 +278,7 @@ fn flags_of(etcd: &mut Command) -> Result<Vec<String>> {
     let described = printed.lines().filter_map(|line| line.strip_prefix("  --"));
     let flags = described.map(|line| {
         let (name, value) = line.split_once(' ').unwrap_or((line, "0"));
-        let value = value
-            .trim_matches('\'')
-            .replace("math.MaxUint32", "4294967295");
+        let value = value.trim_matches('\'').replace("math.MaxUint32", "4294967295");
         format!("--{name}={value}")
     });
     let flags: Vec<String> = flags.collect();
@@ -306,10 +289,7 @@ fn flags_of(etcd: &mut Command) -> Result<Vec<String>> {
 #[test]
 fn every_etcd_flag_is_accepted_with_its_default_value() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    for mut etcd in [
-        Command::new(etcd_3_4("etcd")?),
-        Command::new(etcd_3_5("etcd")?),
-    ] {
+    for mut etcd in [Command::new(etcd_3_4("etcd")?), Command::new(etcd_3_5("etcd")?)] {
         let mut arguments = flags_of(&mut etcd)?;
         arguments.push("--help".to_owned());
         let printed = run(&mut command(folder.path(), &arguments, &[])?, "")?.ok()?;
@@ -342,52 +322,25 @@ const WRONG: &[(&str, &str)] = &[
         "--heartbeat-interval=300",
         "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[300ms]",
     ),
-    (
-        "--election-timeout=60000",
-        "--election-timeout[60000ms] is too long, and should be set less than 50000ms",
-    ),
+    ("--election-timeout=60000", "--election-timeout[60000ms] is too long, and should be set less than 50000ms"),
     ("--max-txn-ops=0", "--max-txn-ops"),
     ("--max-concurrent-streams=0", "--max-concurrent-streams"),
     ("--max-request-bytes=0", "--max-request-bytes"),
-    (
-        "--max-request-bytes=67108864",
-        "--max-request-bytes[67108864]",
-    ),
+    ("--max-request-bytes=67108864", "--max-request-bytes[67108864]"),
     ("--quota-backend-bytes=many", "--quota-backend-bytes"),
     ("--initial-cluster=a", "--initial-cluster"),
     ("--initial-cluster-state=old", "--initial-cluster-state"),
     ("--auto-compaction-mode=daily", "--auto-compaction-mode"),
-    (
-        "--auto-compaction-retention=5x",
-        "--auto-compaction-retention",
-    ),
-    (
-        "--watch-progress-notify-interval=5",
-        "--watch-progress-notify-interval",
-    ),
+    ("--auto-compaction-retention=5x", "--auto-compaction-retention"),
+    ("--watch-progress-notify-interval=5", "--watch-progress-notify-interval"),
     ("--corrupt-check-time=often", "--corrupt-check-time"),
-    (
-        "--feature-gates=Nothing=true",
-        "unrecognized feature gate: Nothing",
-    ),
+    ("--feature-gates=Nothing=true", "unrecognized feature gate: Nothing"),
     ("--log-level=loud", "--log-level"),
     ("--log-format=xml", "--log-format"),
-    (
-        "--listen-metrics-urls=unix://socket",
-        "--listen-metrics-urls",
-    ),
-    (
-        "--listen-client-urls=127.0.0.1:2379",
-        "--listen-client-urls",
-    ),
-    (
-        "--cert-file=server.crt",
-        "--cert-file and --key-file must be set together",
-    ),
-    (
-        "--discovery=https://discovery.example/x",
-        "--initial-cluster",
-    ),
+    ("--listen-metrics-urls=unix://socket", "--listen-metrics-urls"),
+    ("--listen-client-urls=127.0.0.1:2379", "--listen-client-urls"),
+    ("--cert-file=server.crt", "--cert-file and --key-file must be set together"),
+    ("--discovery=https://discovery.example/x", "--initial-cluster"),
     ("--auto-tls", "--cert-file"),
     ("-proxy=on", "--proxy=on"),
     ("--auth-token=jwt", "--auth-token=jwt"),
@@ -411,9 +364,6 @@ fn store_rejects_an_invalid_flag_value_with_an_error_that_names_the_flag() -> Re
     refuses(
         &[],
         &variable("ETCD_LISTEN_CLIENT_HTTP_URLS", "http://127.0.0.1:1"),
-        &[
-            "from ETCD_LISTEN_CLIENT_HTTP_URLS, is not supported: ",
-            "--listen-client-urls",
-        ],
+        &["from ETCD_LISTEN_CLIENT_HTTP_URLS, is not supported: ", "--listen-client-urls"],
     )
 }

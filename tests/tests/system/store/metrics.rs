@@ -38,9 +38,8 @@ fn families(page: &str) -> Families {
     let family = |series: &str| {
         let name = series.split('{').next().unwrap_or(series);
         let of_histogram = ["_bucket", "_sum", "_count"].iter();
-        let base = of_histogram
-            .filter_map(|end| name.strip_suffix(end))
-            .find(|base| kinds.get(base) == Some(&"histogram"));
+        let base =
+            of_histogram.filter_map(|end| name.strip_suffix(end)).find(|base| kinds.get(base) == Some(&"histogram"));
         let name = base.unwrap_or(name);
         let typed = name.strip_suffix("_total").unwrap_or(name);
         let kind = kinds.get(name).or_else(|| kinds.get(typed));
@@ -70,9 +69,7 @@ fn value(page: &str, name: &str) -> f64 {
         let rest = series.strip_prefix(name);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['{', ',']))
     });
-    found
-        .filter_map(|(_, value)| value.parse::<f64>().ok())
-        .sum()
+    found.filter_map(|(_, value)| value.parse::<f64>().ok()).sum()
 }
 
 #[test]
@@ -88,19 +85,13 @@ fn documented_metrics_match_the_served_metrics() -> Result<()> {
             served.extend(families(&page(cluster.port(at))?));
         }
         let missing = |here: &Families, there: &Families| -> Vec<String> {
-            let rows = here
-                .iter()
-                .filter(|(name, kind)| there.get(*name) != Some(kind));
-            rows.map(|(name, kind)| format!("{name} ({kind})"))
-                .collect()
+            let rows = here.iter().filter(|(name, kind)| there.get(*name) != Some(kind));
+            rows.map(|(name, kind)| format!("{name} ({kind})")).collect()
         };
         let unserved = missing(&documented, &served);
         ensure!(unserved.is_empty(), "documented, not served: {unserved:?}");
         let undocumented = missing(&served, &documented);
-        ensure!(
-            undocumented.is_empty(),
-            "served, not in docs/datastore/metrics.md: {undocumented:?}"
-        );
+        ensure!(undocumented.is_empty(), "served, not in docs/datastore/metrics.md: {undocumented:?}");
         Ok(())
     })
 }

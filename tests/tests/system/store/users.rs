@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tests::{
-    Certificates, Etcdctl, Program, RELEASES, StoreCluster, StoreProcess, binary, contains,
-    convert_data, eventually, released_at, run,
+    Certificates, Etcdctl, Program, RELEASES, StoreCluster, StoreProcess, binary, contains, convert_data, eventually,
+    released_at, run,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,10 +21,7 @@ fn says(ctl: &Etcdctl, arguments: &str, expect: &str) -> Result<()> {
     eventually(arguments, WAIT_TIMEOUT, || {
         let output = ctl.run(&format!("{TIMEOUTS} {arguments}"), "")?;
         let printed = output.stdout + &output.stderr;
-        ensure!(
-            expect.split('|').any(|text| printed.contains(text)),
-            "{printed}"
-        );
+        ensure!(expect.split('|').any(|text| printed.contains(text)), "{printed}");
         Ok(())
     })
 }
@@ -36,77 +33,42 @@ fn enable(ctl: &Etcdctl) -> Result<()> {
     }
     says(ctl, "user grant-role root root", "is granted")?;
     says(ctl, "user grant-role client app", "is granted")?;
-    says(
-        ctl,
-        "role grant-permission app --prefix readwrite /app/",
-        "updated",
-    )?;
+    says(ctl, "role grant-permission app --prefix readwrite /app/", "updated")?;
     says(ctl, "auth enable", "Enabled|user name")
 }
 
 fn is_enforced(ctl: &Etcdctl) -> Result<()> {
     says(ctl, "--user=client:c put /app/a 1", "OK")?;
     says(ctl, "--user=client:c get /other", "permission denied")?;
-    says(
-        ctl,
-        "--user=client:wrong get /app/a",
-        "authentication failed",
-    )?;
+    says(ctl, "--user=client:wrong get /app/a", "authentication failed")?;
     says(ctl, "get /app/a", "user name is empty")
 }
 
 fn gateway(port: u16, token: &str, path: &str, request: &Value) -> Result<Value> {
     let mut curl = Command::new("curl");
-    curl.args([
-        "-sS",
-        "--noproxy",
-        "*",
-        "-d",
-        "@-",
-        "-H",
-        &format!("Authorization: {token}"),
-    ]);
-    let output = run(
-        curl.arg(format!("http://127.0.0.1:{port}/v3/{path}")),
-        &request.to_string(),
-    )?;
+    curl.args(["-sS", "--noproxy", "*", "-d", "@-", "-H", &format!("Authorization: {token}")]);
+    let output = run(curl.arg(format!("http://127.0.0.1:{port}/v3/{path}")), &request.to_string())?;
     Ok(serde_json::from_str(&output.ok()?)?)
 }
 
 /// Checks that a token issued by the store at port `from` grants access to a key at port `to`.
 fn token_is_shared(from: u16, to: u16) -> Result<()> {
     let issued = eventually("a token is issued", WAIT_TIMEOUT, || {
-        let response = gateway(
-            from,
-            "",
-            "auth/authenticate",
-            &json!({"name": "root", "password": "r"}),
-        )?;
+        let response = gateway(from, "", "auth/authenticate", &json!({"name": "root", "password": "r"}))?;
         Ok(serde_json::from_value::<String>(response["token"].clone())?)
     })?;
     eventually("the token is accepted", WAIT_TIMEOUT, || {
-        contains(
-            &gateway(to, &issued, "kv/put", &json!({"key": "YQ=="}))?.to_string(),
-            "cluster_id",
-        )
+        contains(&gateway(to, &issued, "kv/put", &json!({"key": "YQ=="}))?.to_string(), "cluster_id")
     })
 }
 
 /// Saves a snapshot as the etcd user `root`, restores a store from it, and checks that the restored store still enforces authentication.
 fn restores(ctl: &Etcdctl, folder: &Path) -> Result<()> {
     let (file, data) = (folder.join("saved"), folder.join("restored"));
-    says(
-        ctl,
-        &format!("--user=root:r snapshot save {}", file.display()),
-        "Snapshot saved",
-    )?;
+    says(ctl, &format!("--user=root:r snapshot save {}", file.display()), "Snapshot saved")?;
     let data_dir = format!("--data-dir={}", data.display());
     let mut restore = Command::new(binary()?);
-    run(
-        restore.args(["snapshot", "restore", &data_dir]).arg(file),
-        "",
-    )?
-    .ok()?;
+    run(restore.args(["snapshot", "restore", &data_dir]).arg(file), "")?.ok()?;
     let store = StoreProcess::start(Program::Xebec, &[&data_dir])?;
     is_enforced(&Etcdctl::all(&store)?[0])
 }
@@ -150,10 +112,7 @@ fn jwts_of_etcd_and_xebec_are_interchangeable() -> Result<()> {
     let key = folder.path().join("key");
     let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256)?;
     std::fs::write(&key, pair.serialize_pem())?;
-    let jwt = format!(
-        "--auth-token=jwt,sign-method=RS512,priv-key={},ttl=1h",
-        key.display()
-    );
+    let jwt = format!("--auth-token=jwt,sign-method=RS512,priv-key={},ttl=1h", key.display());
     let ours = StoreProcess::start(Program::Xebec, &[CHEAP, &jwt])?;
     let theirs = StoreProcess::start(Program::Etcd35, &[CHEAP, &jwt])?;
     for store in [&ours, &theirs] {
@@ -162,20 +121,10 @@ fn jwts_of_etcd_and_xebec_are_interchangeable() -> Result<()> {
     is_enforced(&Etcdctl::all(&ours)?[1])?;
     token_is_shared(ours.port(), theirs.port())?;
     token_is_shared(theirs.port(), ours.port())?;
-    let issued = gateway(
-        ours.port(),
-        "",
-        "auth/authenticate",
-        &json!({"name": "root", "password": "r"}),
-    )?;
+    let issued = gateway(ours.port(), "", "auth/authenticate", &json!({"name": "root", "password": "r"}))?;
     let token = issued["token"].as_str().unwrap_or_default();
     for store in [&ours, &theirs] {
-        gateway(
-            store.port(),
-            token,
-            "auth/role/add",
-            &json!({"name": "later"}),
-        )?;
+        gateway(store.port(), token, "auth/role/add", &json!({"name": "later"}))?;
         let response = gateway(store.port(), token, "kv/range", &json!({"key": "YQ=="}))?;
         contains(&response.to_string(), " is old")?;
     }
@@ -186,11 +135,7 @@ fn jwts_of_etcd_and_xebec_are_interchangeable() -> Result<()> {
 fn client_certificate_identifies_its_user() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let files = Certificates::write(folder.path())?;
-    let tls = [
-        ("cert", "server.crt"),
-        ("key", "server.key"),
-        ("trusted-ca", "ca.crt"),
-    ];
+    let tls = [("cert", "server.crt"), ("key", "server.key"), ("trusted-ca", "ca.crt")];
     let [cert, key, ca] = tls.map(|(flag, file)| format!("--{flag}-file={}", files.path(file)));
     for program in [Program::Xebec, Program::Etcd35] {
         let store = StoreProcess::start(program, &[CHEAP, &cert, &key, &ca, "--client-cert-auth"])?;
@@ -230,11 +175,7 @@ fn release_without_auth_support_never_serves_a_store_that_has_users() -> Result<
     cluster.start_with(2, old_store())?;
     says(&ctl, "put a 1", "OK")?;
     cluster.await_response(&[2])?;
-    says(
-        &ctl,
-        "role add first",
-        "needs every member running Xebec 0.3",
-    )?;
+    says(&ctl, "role add first", "needs every member running Xebec 0.3")?;
     cluster.kill(2)?;
     cluster.start(2)?;
     enable(&ctl)?;
@@ -242,9 +183,6 @@ fn release_without_auth_support_never_serves_a_store_that_has_users() -> Result<
     cluster.kill(2)?;
     cluster.start_with(2, old_store())?;
     eventually("the old release stops", WAIT_TIMEOUT, || {
-        contains(
-            &std::fs::read_to_string(cluster.directory().join("m2.log"))?,
-            "has format 2",
-        )
+        contains(&std::fs::read_to_string(cluster.directory().join("m2.log"))?, "has format 2")
     })
 }

@@ -34,10 +34,7 @@ struct Environment {
 impl Environment {
     fn new(flags: &str) -> Result<Self> {
         let (home, port) = (Home::new()?, free_port()?);
-        let assets = run(&mut home.command("xebec", &format!("envtest {flags}")), "")?
-            .ok()?
-            .trim()
-            .into();
+        let assets = run(&mut home.command("xebec", &format!("envtest {flags}")), "")?.ok()?.trim().into();
         Certificates::write(&home.path(""))?;
         fs::copy(home.path("server.crt"), home.path("apiserver.crt"))?;
         fs::copy(home.path("server.key"), home.path("apiserver.key"))?;
@@ -52,13 +49,7 @@ impl Environment {
         });
         fs::write(home.path("kubeconfig"), kubeconfig.to_string())?;
         let kubectl = Kubectl::new("kubectl", home.path("kubeconfig"));
-        Ok(Self {
-            home,
-            assets,
-            etcd: format!("127.0.0.1:{}", free_port()?),
-            port,
-            kubectl,
-        })
+        Ok(Self { home, assets, etcd: format!("127.0.0.1:{}", free_port()?), port, kubectl })
     }
 
     fn api_flags(&self, more: &str) -> String {
@@ -80,34 +71,23 @@ impl Environment {
         );
         let start = |name: &str, flags: &str, health: String| {
             let line = format!("{parent} {} {flags}", self.assets.join(name).display());
-            let process = Process::start(
-                &mut self.home.command("/usr/bin/env", &line),
-                &self.home.path(format!("{name}.log")),
-            )?;
+            let process =
+                Process::start(&mut self.home.command("/usr/bin/env", &line), &self.home.path(format!("{name}.log")))?;
             eventually(name, TIMEOUT, || {
-                run(
-                    Command::new("curl").args(["-fsSk", "--noproxy", "*", &health]),
-                    "",
-                )?
-                .ok()
+                run(Command::new("curl").args(["-fsSk", "--noproxy", "*", &health]), "")?.ok()
             })?;
             anyhow::Ok(process)
         };
         let etcd = start("etcd", &flags, format!("http://{}/health", self.etcd))?;
         Ok([
-            start(
-                "kube-apiserver",
-                &self.api_flags(api_flags),
-                format!("https://127.0.0.1:{}/healthz", self.port),
-            )?,
+            start("kube-apiserver", &self.api_flags(api_flags), format!("https://127.0.0.1:{}/healthz", self.port))?,
             etcd,
         ])
     }
 }
 
 #[test]
-fn envtest_runs_an_api_server_without_controllers_and_its_objects_survive_a_restart() -> Result<()>
-{
+fn envtest_runs_an_api_server_without_controllers_and_its_objects_survive_a_restart() -> Result<()> {
     let env = Environment::new("")?;
     // If Node replaced RBAC, the anonymous health check would fail.
     let more = "--feature-gates=Any=true --v 2 --authorization-mode=Node";
@@ -115,28 +95,16 @@ fn envtest_runs_an_api_server_without_controllers_and_its_objects_survive_a_rest
     contains(&api.tail(), "--feature-gates has no effect")?;
     assert_eq!(listeners(api.pid())?, [format!("127.0.0.1:{}", env.port)]);
     assert_eq!(listeners(etcd.pid())?, [env.etcd.as_str()]);
-    contains(
-        &kubectl.fail("--user client get pods", "")?,
-        r#"User "client" cannot list"#,
-    )?;
+    contains(&kubectl.fail("--user client get pods", "")?, r#"User "client" cannot list"#)?;
     kubectl.run_with("create -f -", &format!("---{OBJECTS}"))?;
     kubectl.run("delete namespace shop --wait=false")?;
     let list = "get pods,pvc,secrets -A -o yaml";
     let before = kubectl.run(list)?;
     for (flags, message) in [
         ("", "another API server uses this etcd"),
-        (
-            "--allow-privileged=false",
-            "--allow-privileged=false is not supported",
-        ),
-        (
-            "--service-cluster-ip-range=none",
-            "--service-cluster-ip-range",
-        ),
-        (
-            "--etcd-servers= --client-ca-file=tokens",
-            "--client-ca-file: tokens is not usable",
-        ),
+        ("--allow-privileged=false", "--allow-privileged=false is not supported"),
+        ("--service-cluster-ip-range=none", "--service-cluster-ip-range"),
+        ("--etcd-servers= --client-ca-file=tokens", "--client-ca-file: tokens is not usable"),
         ("--no-such-flag=1", "--no-such-flag"),
     ] {
         env.home.refuses(
@@ -150,38 +118,27 @@ fn envtest_runs_an_api_server_without_controllers_and_its_objects_survive_a_rest
     let processes = env.start("", "--authorization-mode=AlwaysAllow")?;
     assert_eq!(kubectl.run(&format!("--user client {list}"))?, before);
     ensure!(
-        before.contains("owned")
-            && !before.contains("PodScheduled")
-            && !before.contains("storageClassName"),
+        before.contains("owned") && !before.contains("PodScheduled") && !before.contains("storageClassName"),
         "{before}"
     );
     let upstreams = "service/kubernetes configmap/extension-apiserver-authentication \
                      configmap/kube-apiserver-legacy-service-account-token-tracking";
-    shows(
-        kubectl,
-        "get sc,csidrivers,svc,sa,cm,leases,events -A -o name",
-        upstreams,
-    )?;
+    shows(kubectl, "get sc,csidrivers,svc,sa,cm,leases,events -A -o name", upstreams)?;
     processes.into_iter().try_for_each(Process::stop)?;
     env.home.is_clean()
 }
 
 #[test]
-fn envtest_runs_the_garbage_collector_if_enabled_and_exits_when_its_parent_is_killed() -> Result<()>
-{
+fn envtest_runs_the_garbage_collector_if_enabled_and_exits_when_its_parent_is_killed() -> Result<()> {
     let env = Environment::new("--garbage-collection")?;
     let parents = env.start("timeout 1h", "")?;
-    env.kubectl
-        .run_with("create -f -", &format!("---{OBJECTS}"))?;
+    env.kubectl.run_with("create -f -", &format!("---{OBJECTS}"))?;
     env.kubectl.run("delete namespace shop --timeout=120s")?;
     shows(&env.kubectl, "get secrets,pods,pvc -A -o name", "")?;
     parents.into_iter().try_for_each(Process::kill)?;
     eventually("nothing is left", TIMEOUT, || env.home.is_clean())?;
-    ensure!(
-        !env.home.path("k8s_test_framework_1").exists() && env.home.path("apiserver.crt").exists()
-    );
+    ensure!(!env.home.path("k8s_test_framework_1").exists() && env.home.path("apiserver.crt").exists());
 
     fs::write(env.home.path("etcd"), "a real one")?;
-    env.home
-        .refuses("xebec", "envtest --dir .", "etcd exists and is not a link")
+    env.home.refuses("xebec", "envtest --dir .", "etcd exists and is not a link")
 }

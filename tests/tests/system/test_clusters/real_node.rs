@@ -20,7 +20,8 @@ const WEB: &str = "---
 {apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 8080}]}}
 ";
 /// A script that prints the machine's state that must not change while a test node runs.
-const UNTOUCHED: &str = "ls /sys/class/net /var/lib /var/log; ip route; nft list ruleset; cat /proc/mounts /proc/sys/net/ipv4/ip_forward";
+const UNTOUCHED: &str =
+    "ls /sys/class/net /var/lib /var/log; ip route; nft list ruleset; cat /proc/mounts /proc/sys/net/ipv4/ip_forward";
 /// A script that lists the machine's cgroups and the test's loop devices. Once the test node has stopped, it must print the same as before
 /// the node started.
 const RESTORED: &str = "find /sys/fs/cgroup -type d | sort; losetup --list | grep $TMPDIR/; true";
@@ -30,51 +31,30 @@ fn sh(script: &str) -> Result<String> {
 }
 
 fn serves(cluster: &Run) -> Result<()> {
-    cluster
-        .kubectl
-        .run("wait pod web --for condition=Ready --timeout 180s")?;
+    cluster.kubectl.run("wait pod web --for condition=Ready --timeout 180s")?;
     eventually("the Service responds", TIMEOUT, || {
-        contains(
-            &cluster
-                .kubectl
-                .run("exec web -- wget -qO- http://web:8080")?,
-            "hello",
-        )
+        contains(&cluster.kubectl.run("exec web -- wget -qO- http://web:8080")?, "hello")
     })?;
     contains(&cluster.kubectl.run("logs web")?, "hello")?;
-    contains(
-        &cluster
-            .kubectl
-            .run("get --raw /api/v1/namespaces/default/services/web:8080/proxy/")?,
-        "hello",
-    )
+    contains(&cluster.kubectl.run("get --raw /api/v1/namespaces/default/services/web:8080/proxy/")?, "hello")
 }
 
 #[test]
 fn a_real_node_runs_pods_and_leaves_the_machine_as_it_was() -> Result<()> {
     let (home, images) = (Home::new()?, example_images()?);
     let start = |flags: &str| {
-        Run::start(home.privileged(
-            "xebec",
-            &format!("run --node --image-archive {} {flags}", images.display()),
-        ))
+        Run::start(home.privileged("xebec", &format!("run --node --image-archive {} {flags}", images.display())))
     };
     let (untouched, restored) = (sh(UNTOUCHED)?, sh(RESTORED)?);
     let outside = TcpListener::bind((HOST, 0))?;
     outside.set_nonblocking(true)?;
-    let call = format!(
-        "exec web -- timeout 2 wget -qO- http://{}",
-        outside.local_addr()?
-    );
+    let call = format!("exec web -- timeout 2 wget -qO- http://{}", outside.local_addr()?);
 
     let offline = start("--offline --save state")?;
     offline.kubectl.run_with("create -f -", WEB)?;
     serves(&offline)?;
     offline.kubectl.fail(&call, "")?;
-    ensure!(
-        outside.accept().is_err(),
-        "an offline pod has reached the machine"
-    );
+    ensure!(outside.accept().is_err(), "an offline pod has reached the machine");
     offline.finish()?;
     assert_eq!(sh(RESTORED)?, restored);
     home.is_clean()?;
@@ -88,9 +68,7 @@ fn a_real_node_runs_pods_and_leaves_the_machine_as_it_was() -> Result<()> {
     assert_eq!(sh(UNTOUCHED)?, untouched);
     connected.child.kill()?;
     connected.child.wait()?;
-    eventually("the node ends with xebec", TIMEOUT, || {
-        home.has_no_process()
-    })?;
+    eventually("the node ends with xebec", TIMEOUT, || home.has_no_process())?;
     assert_eq!(sh(RESTORED)?, restored);
     Ok(())
 }
@@ -100,10 +78,7 @@ fn damaged_image_archive_fails_the_start_of_a_test_cluster_with_a_node() -> Resu
     let home = Home::new()?;
     std::fs::write(home.path("image.tar"), "damaged")?;
     let output = run(
-        &mut home.privileged(
-            "xebec",
-            "run --node --offline --start-timeout 4m --image-archive image.tar true",
-        ),
+        &mut home.privileged("xebec", "run --node --offline --start-timeout 4m --image-archive image.tar true"),
         "",
     )?;
     ensure!(!output.success, "the command has run");

@@ -39,19 +39,13 @@ const WEBHOOK: &str = "---
 pub(super) const HOST: &str = "198.19.255.2";
 
 #[test]
-fn test_cluster_starts_again_from_its_saved_state_file_and_a_damaged_file_is_rejected() -> Result<()>
-{
+fn test_cluster_starts_again_from_its_saved_state_file_and_a_damaged_file_is_rejected() -> Result<()> {
     let home = Home::new()?;
     fs::write(home.path("state"), FORMAT_1)?;
     let first = home.start("--from state --save state --simulated-nodes 1")?;
     first.kubectl.run("create deployment web --image none")?;
-    first
-        .kubectl
-        .run("expose deployment web --port 80 --type NodePort")?;
-    let (ready, list) = (
-        "get deployment web -o jsonpath={..readyReplicas}",
-        "get cm/old svc/web deploy/web -o yaml",
-    );
+    first.kubectl.run("expose deployment web --port 80 --type NodePort")?;
+    let (ready, list) = ("get deployment web -o jsonpath={..readyReplicas}", "get cm/old svc/web deploy/web -o yaml");
     shows(&first.kubectl, ready, "1")?;
     let before = first.kubectl.run(list)?;
     contains(&before, "a: b")?;
@@ -68,14 +62,8 @@ fn test_cluster_starts_again_from_its_saved_state_file_and_a_damaged_file_is_rej
 
     for (text, message) in [
         (&FORMAT_1[..FORMAT_1.len() - 9], "line 2 is damaged"),
-        (
-            FORMAT_1.lines().next().unwrap_or_default(),
-            "0 keys instead of 1",
-        ),
-        (
-            FORMAT_1.replace("State\":1", "State\":2").as_str(),
-            "needs a newer version",
-        ),
+        (FORMAT_1.lines().next().unwrap_or_default(), "0 keys instead of 1"),
+        (FORMAT_1.replace("State\":1", "State\":2").as_str(), "needs a newer version"),
         ("kind: Pod", "cannot be read as a snapshot"),
     ] {
         fs::write(home.path("damaged"), text)?;
@@ -87,26 +75,14 @@ fn test_cluster_starts_again_from_its_saved_state_file_and_a_damaged_file_is_rej
 #[test]
 fn test_cluster_from_a_snapshot_contacts_no_address_of_the_original_cluster() -> Result<()> {
     let (home, port) = (Home::new()?, tests::free_port()?);
-    let filled = |text: &str| {
-        text.replace("HOST", HOST)
-            .replace("PORT", &port.to_string())
-    };
+    let filled = |text: &str| text.replace("HOST", HOST).replace("PORT", &port.to_string());
     // This also fails outside the sandbox, before any object names the address.
     drop(TcpListener::bind((HOST, port))?);
-    let mut original =
-        Cluster::control_plane_and(&["--store-client-port", &tests::free_port()?.to_string()])?;
+    let mut original = Cluster::control_plane_and(&["--store-client-port", &tests::free_port()?.to_string()])?;
     let kubectl = original.kubectl()?;
-    kubectl.run_with(
-        "create -f -",
-        &(filled(OF_THE_ORIGINAL) + filled(WEBHOOK).as_str()),
-    )?;
+    kubectl.run_with("create -f -", &(filled(OF_THE_ORIGINAL) + filled(WEBHOOK).as_str()))?;
     let ca = "config view --raw -o jsonpath={..certificate-authority-data}";
-    run(
-        home.privileged("xebec", "snapshot save snapshot --data-dir")
-            .arg(original.data_dir()),
-        "",
-    )?
-    .ok()?;
+    run(home.privileged("xebec", "snapshot save snapshot --data-dir").arg(original.data_dir()), "")?.ok()?;
     fs::set_permissions(home.path("snapshot"), PermissionsExt::from_mode(0o444))?;
     let token = fs::read_to_string(original.data_dir().join("server/token"))?;
     original.stop()?;
@@ -115,44 +91,25 @@ fn test_cluster_from_a_snapshot_contacts_no_address_of_the_original_cluster() ->
 
     let copy = home.start(&format!("--from snapshot --save state --token {token}"))?;
     assert_ne!(copy.kubectl.run(ca)?, kubectl.run(ca)?);
-    shows(
-        &copy.kubectl,
-        "get secret password -o jsonpath={.data.a}",
-        "Yg==",
-    )?;
+    shows(&copy.kubectl, "get secret password -o jsonpath={.data.a}", "Yg==")?;
     copy.kubectl.run("run pod --image none")?;
-    shows(
-        &copy.kubectl,
-        "get pod pod -o jsonpath={.spec.nodeName},{.status.phase}",
-        "worker,Running",
-    )?;
+    shows(&copy.kubectl, "get pod pod -o jsonpath={.spec.nodeName},{.status.phase}", "worker,Running")?;
     copy.kubectl.fail("logs pod", "")?;
-    copy.kubectl.fail(
-        "get --raw /api/v1/namespaces/default/services/outside/proxy/",
-        "",
-    )?;
+    copy.kubectl.fail("get --raw /api/v1/namespaces/default/services/outside/proxy/", "")?;
     copy.kubectl.run("create configmap accepted")?;
     copy.kubectl.run_with("create -f -", &filled(WEBHOOK))?;
     tests::eventually("the webhook applies", super::TIMEOUT, || {
-        copy.kubectl
-            .fail("create configmap refused --dry-run=server", "")
+        copy.kubectl.fail("create configmap refused --dry-run=server", "")
     })?;
     copy.finish()?;
     // A webhook that fails must not keep the cluster from starting.
     home.start("--from state")?.finish()?;
 
     let without_token = home.start("--from snapshot")?;
-    shows(
-        &without_token.kubectl,
-        "get secrets,nodes -o name",
-        "node/worker",
-    )?;
+    shows(&without_token.kubectl, "get secrets,nodes -o name", "node/worker")?;
     without_token.finish()?;
     let mut with_node = home.privileged("xebec", "run --node --from state true");
     contains(&run(&mut with_node, "")?.stderr, "leave out --node")?;
-    ensure!(
-        servers.accept().is_err(),
-        "a server of the original was contacted"
-    );
+    ensure!(servers.accept().is_err(), "a server of the original was contacted");
     home.is_clean()
 }

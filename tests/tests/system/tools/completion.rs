@@ -22,17 +22,12 @@ fn bash_completes_namespaces_objects_and_masters() -> Result<()> {
     kubectl.run("create deployment web -n shop --image=web --replicas=0")?;
     let complete = |line: &str| {
         let mut bash = Command::new("bash");
-        bash.args(["-c", COMPLETE])
-            .arg(binary()?)
-            .args(line.split(' '));
+        bash.args(["-c", COMPLETE]).arg(binary()?).args(line.split(' '));
         run(bash.env("KUBECONFIG", kubectl.kubeconfig()), "")?.ok()
     };
     let members = tests::xebec(kubectl.kubeconfig(), &["member", "list"])?;
     let master = complete("member remove ")?;
-    ensure!(
-        !master.is_empty() && members.contains(&format!(" {master} ")),
-        "{master}: {members}"
-    );
+    ensure!(!master.is_empty() && members.contains(&format!(" {master} ")), "{master}: {members}");
     for (line, expected) in [
         ("history -n sh", "shop"),
         ("undo deploym", "deployments"),

@@ -79,11 +79,7 @@ fn failing_commands_print_the_cause_and_how_to_fix_it() -> Result<()> {
         ("UNKNOWN", format!("{hash}::abcdef.0123456789abcdef")),
     ];
     for (command, cause, advice) in FAILURES {
-        let line = values
-            .iter()
-            .fold(command.to_owned(), |line, (name, value)| {
-                line.replace(name, value)
-            });
+        let line = values.iter().fold(command.to_owned(), |line, (name, value)| line.replace(name, value));
         let printed = station.says(&line, cause)?;
         let is_about_token = command.contains("FOREIGN") || advice.contains(NEW_TOKEN);
         ensure!(

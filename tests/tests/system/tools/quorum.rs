@@ -12,8 +12,7 @@ const ADVICE: &str = "if the cluster has no quorum, start the other masters";
 const PRE_SHARED: &str = "--token=a-long-pre-shared-token";
 
 #[test]
-fn without_a_quorum_commands_end_within_seconds_and_advise_starting_the_other_masters() -> Result<()>
-{
+fn without_a_quorum_commands_end_within_seconds_and_advise_starting_the_other_masters() -> Result<()> {
     let network = Network::new()?;
     let mut flags = vec!["--disable-agent".to_owned(), PRE_SHARED.to_owned()];
     let mut first = Machine::start(network.host(11)?, "server", "m1", &flags)?;
@@ -31,17 +30,13 @@ fn without_a_quorum_commands_end_within_seconds_and_advise_starting_the_other_ma
     second.kill()?;
     third.kill()?;
     let mut agents = Vec::new();
-    for (last, name, token) in [
-        (14, "a1", PRE_SHARED.to_owned()),
-        (15, "a2", format!("--token={}", generated.trim())),
-    ] {
+    for (last, name, token) in [(14, "a1", PRE_SHARED.to_owned()), (15, "a2", format!("--token={}", generated.trim()))]
+    {
         let flags = [format!("--server={url}"), token];
         agents.push(Machine::start(network.host(last)?, "agent", name, &flags)?);
     }
     for agent in &agents {
-        eventually("the agent's advice", WAIT_TIMEOUT, || {
-            contains(&std::fs::read_to_string(agent.log())?, ADVICE)
-        })?;
+        eventually("the agent's advice", WAIT_TIMEOUT, || contains(&std::fs::read_to_string(agent.log())?, ADVICE))?;
     }
 
     let station = Workstation::with_master(first.data_dir())?;
@@ -53,10 +48,7 @@ fn without_a_quorum_commands_end_within_seconds_and_advise_starting_the_other_ma
         ("history".to_owned(), ADVICE),
         ("undo configmap/a --timeout 1s".to_owned(), ADVICE),
         (format!("{check} {}", generated.trim()), ADVICE),
-        (
-            format!("{check} a-wrong-pre-shared-token"),
-            "the token may be wrong",
-        ),
+        (format!("{check} a-wrong-pre-shared-token"), "the token may be wrong"),
     ] {
         let began = Instant::now();
         station.says(&command, expected)?;

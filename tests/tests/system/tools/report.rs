@@ -47,69 +47,38 @@ const FINDINGS: [&str; 12] = [
 
 fn has_no_marker(report: &str) -> Result<()> {
     let leaks = Vec::from_iter(report.lines().filter(|line| line.contains(MARKER)));
-    ensure!(
-        leaks.is_empty(),
-        "{} lines have a secret:\n{}",
-        leaks.len(),
-        leaks.join("\n")
-    );
+    ensure!(leaks.is_empty(), "{} lines have a secret:\n{}", leaks.len(), leaks.join("\n"));
     Ok(())
 }
 
 #[test]
 fn xebec_report_redacts_every_secret_that_a_failure_message_quotes() -> Result<()> {
     let mut cluster = Cluster::with_node()?;
-    let (kubectl, station) = (
-        cluster.kubectl()?,
-        Workstation::with_master(cluster.data_dir())?,
-    );
+    let (kubectl, station) = (cluster.kubectl()?, Workstation::with_master(cluster.data_dir())?);
     station.write("etc/xebec/server.yaml.d/s3.yaml", DROP_IN)?;
-    station.write(
-        "etc/xebec/server.env",
-        "AWS_ACCESS_KEY_ID=\"bison-environment\"\n",
-    )?;
+    station.write("etc/xebec/server.env", "AWS_ACCESS_KEY_ID=\"bison-environment\"\n")?;
     station.write("old.log", OLD_LOG)?;
-    eventually("the objects", WAIT_TIMEOUT, || {
-        kubectl.run_with("apply -f -", include_str!("markers.yaml"))
-    })?;
-    fs::write(
-        cluster.data_dir().join("server/manifests/rejected.yaml"),
-        include_str!("rejected.yaml"),
-    )?;
+    eventually("the objects", WAIT_TIMEOUT, || kubectl.run_with("apply -f -", include_str!("markers.yaml")))?;
+    fs::write(cluster.data_dir().join("server/manifests/rejected.yaml"), include_str!("rejected.yaml"))?;
     eventually("the failures quote their secrets", WAIT_TIMEOUT, || {
         let events = kubectl.run("get events -A")?;
-        [
-            "bison-secret",
-            "bison-probe",
-            "bison-template",
-            "FailedPostStartHook",
-            "ApplyFailed",
-        ]
-        .iter()
-        .try_for_each(|part| contains(&events, part))
+        ["bison-secret", "bison-probe", "bison-template", "FailedPostStartHook", "ApplyFailed"]
+            .iter()
+            .try_for_each(|part| contains(&events, part))
     })?;
 
-    let arguments = format!(
-        "report - --pod-logs --log-file old.log --log-file {}",
-        cluster.log().display()
-    );
+    let arguments = format!("report - --pod-logs --log-file old.log --log-file {}", cluster.log().display());
     eventually("all findings", WAIT_TIMEOUT, || {
         let report = station.run(&arguments)?.ok()?;
         // A leak is not waited out.
         let outcome = has_no_marker(&report);
-        FINDINGS
-            .iter()
-            .filter(|_| outcome.is_ok())
-            .try_for_each(|part| contains(&report, part))?;
+        FINDINGS.iter().filter(|_| outcome.is_ok()).try_for_each(|part| contains(&report, part))?;
         Ok(outcome)
     })??;
 
     // Without the API the values are not known, and the logs must be clean all the same.
     cluster.stop()?;
     has_no_marker(&station.says(&arguments, "executable file not found")?)?;
-    station.write(
-        "etc/xebec/server.yaml.d/broken.yaml",
-        "a: bison-broken\n  b: bison-broken\n",
-    )?;
+    station.write("etc/xebec/server.yaml.d/broken.yaml", "a: bison-broken\n  b: bison-broken\n")?;
     has_no_marker(&station.says("report -", "this is not YAML")?)
 }

@@ -31,9 +31,7 @@ fn agent_and_master_join_through_a_dns_name_whose_first_address_drops_packets() 
     let joining_host = |last: u8| {
         let host = network.host(last)?;
         // No interface has this MAC address. Without the entry, ARP would fail and report the address as unreachable.
-        host.ip(&format!(
-            "neighbour add {silent} lladdr 02:00:00:00:00:12 dev eth0 nud permanent"
-        ))?;
+        host.ip(&format!("neighbour add {silent} lladdr 02:00:00:00:00:12 dev eth0 nud permanent"))?;
         let found = run(host.command("getent").args(["ahosts", "api.test"]), "")?.ok()?;
         ensure!(
             found.starts_with(&format!("{silent} ")) && found.contains(&working.to_string()),
@@ -44,20 +42,14 @@ fn agent_and_master_join_through_a_dns_name_whose_first_address_drops_packets() 
 
     let url = "https://api.test:6443";
     let generated = token(&first.kubeconfig(), &["create"])?;
-    let join = [
-        format!("--server={url}"),
-        format!("--token={}", generated.trim()),
-    ];
+    let join = [format!("--server={url}"), format!("--token={}", generated.trim())];
     let _agent = Machine::start(joining_host(13)?, "agent", "a1", &join)?;
     ready_nodes(&kubectl, 1)?;
 
     flags.push(format!("--join={url}"));
     let mut second = Machine::start(joining_host(14)?, "server", "m2", &flags)?;
     let through_second = second.kubectl()?;
-    eventually("the second master serves", WAIT_TIMEOUT, || {
-        through_second.run("get node a1")
-    })
-    .map(drop)
+    eventually("the second master serves", WAIT_TIMEOUT, || through_second.run("get node a1")).map(drop)
 }
 
 #[test]
@@ -66,11 +58,8 @@ fn join_token_check_succeeds_through_a_dns_name_whose_first_address_never_respon
     // Like a frozen master, the listener accepts connections and never responds.
     let frozen = TcpListener::bind("127.0.0.1:0")?;
     let port = frozen.local_addr()?.port();
-    let flags = [
-        "--disable-agent".to_owned(),
-        "--token=a-long-pre-shared-token".to_owned(),
-        format!("--https-port={port}"),
-    ];
+    let flags =
+        ["--disable-agent".to_owned(), "--token=a-long-pre-shared-token".to_owned(), format!("--https-port={port}")];
     let mut master = Machine::start(network.host(11)?, "server", "m1", &flags)?;
     ready_nodes(&master.kubectl()?, 0)?;
     let hosts = format!("127.0.0.1 api.test\n{} api.test\n", master.host.address);

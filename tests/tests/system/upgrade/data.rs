@@ -17,18 +17,10 @@ use tests::{Cluster, Kubectl, contains, eventually, repository, xebec};
 /// The timeout for any step of these tests on two busy cores.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Kinds whose objects the server itself rewrites at each start.
-const ITS_OWN: [&str; 5] = [
-    "APIService",
-    "ClusterRole",
-    "ClusterRoleBinding",
-    "Role",
-    "RoleBinding",
-];
+const ITS_OWN: [&str; 5] = ["APIService", "ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding"];
 
 fn file(name: &str) -> PathBuf {
-    repository()
-        .join("tests/tests/system/upgrade/data")
-        .join(name)
+    repository().join("tests/tests/system/upgrade/data").join(name)
 }
 
 fn unpacked(name: &str) -> Result<Vec<u8>> {
@@ -52,8 +44,7 @@ fn data_directory_and_snapshot_written_by_xebec_0_2_can_still_be_opened_and_used
 }
 
 #[test]
-fn master_data_and_snapshot_written_by_version_0_3_are_fully_readable_and_keep_working()
--> Result<()> {
+fn master_data_and_snapshot_written_by_version_0_3_are_fully_readable_and_keep_working() -> Result<()> {
     opens_with_its_snapshot("118910e", |_| Ok(()))
 }
 
@@ -61,13 +52,9 @@ fn master_data_and_snapshot_written_by_version_0_3_are_fully_readable_and_keep_w
 /// blob file, and its journal has the deletion of a Secret. That entry is still there, because a journal drops no entries in the first
 /// hour.
 #[test]
-fn master_data_and_snapshot_written_by_version_0_4_are_readable_with_their_undo_journal()
--> Result<()> {
+fn master_data_and_snapshot_written_by_version_0_4_are_readable_with_their_undo_journal() -> Result<()> {
     opens_with_its_snapshot("6a710e88", |kubectl| {
-        xebec(
-            kubectl.kubeconfig(),
-            &["undo", "-n=harbour", "secret/deleted", "--yes"],
-        )?;
+        xebec(kubectl.kubeconfig(), &["undo", "-n=harbour", "secret/deleted", "--yes"])?;
         kubectl.run("get secret deleted -n harbour").map(drop)
     })
 }
@@ -76,10 +63,7 @@ fn opens_with_its_snapshot(release: &str, verify: impl Fn(&Kubectl) -> Result<()
     let opened = Cluster::from_archive(&file(&format!("{release}/server-data.tar.xz")))?;
     let token = std::fs::read_to_string(opened.data_dir().join("server/token"))?;
     let snapshot = tempfile::NamedTempFile::new()?;
-    std::fs::write(
-        &snapshot,
-        unpacked(&format!("{release}/server.snapshot.xz"))?,
-    )?;
+    std::fs::write(&snapshot, unpacked(&format!("{release}/server.snapshot.xz"))?)?;
     let restored = Cluster::from_snapshot(snapshot.path(), token.trim())?;
     for cluster in [opened, restored] {
         let kubectl = cluster.kubectl()?;
@@ -99,25 +83,16 @@ fn everything_is_there(kubectl: &Kubectl, release: &str) -> Result<()> {
     let mut by_kind: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
     for object in &before {
         let (group, kind) = (object["apiVersion"].as_str(), object["kind"].as_str());
-        let group = group
-            .context("apiVersion")?
-            .rsplit_once('/')
-            .map_or("", |(group, _)| group);
+        let group = group.context("apiVersion")?.rsplit_once('/').map_or("", |(group, _)| group);
         let name = format!("{}.{group}", kind.context("kind")?);
-        by_kind
-            .entry(name.trim_end_matches('.').to_owned())
-            .or_default()
-            .push(object);
+        by_kind.entry(name.trim_end_matches('.').to_owned()).or_default().push(object);
     }
     for (kind, objects) in by_kind {
         let list: Value = serde_json::from_str(&kubectl.run(&format!("get {kind} -A -o json"))?)?;
         let items = list["items"].as_array().context("items")?;
         for old in objects {
             let uid = &old["metadata"]["uid"];
-            let name = format!(
-                "{kind} {} {}",
-                old["metadata"]["namespace"], old["metadata"]["name"]
-            );
+            let name = format!("{kind} {} {}", old["metadata"]["namespace"], old["metadata"]["name"]);
             let new = items.iter().find(|item| item["metadata"]["uid"] == *uid);
             let new = new.with_context(|| format!("{name} is gone"))?;
             if ITS_OWN.iter().any(|own| kind.starts_with(own)) {
@@ -148,9 +123,9 @@ fn everything_is_there(kubectl: &Kubectl, release: &str) -> Result<()> {
 /// Returns whether `new` still contains everything in `old`. The server may have added to it.
 fn kept(old: &Value, new: &Value) -> bool {
     match (old, new) {
-        (Value::Object(old), Value::Object(new)) => old
-            .iter()
-            .all(|(name, old)| new.get(name).is_some_and(|new| kept(old, new))),
+        (Value::Object(old), Value::Object(new)) => {
+            old.iter().all(|(name, old)| new.get(name).is_some_and(|new| kept(old, new)))
+        }
         (Value::Array(old), Value::Array(new)) => {
             old.len() <= new.len() && old.iter().zip(new).all(|(old, new)| kept(old, new))
         }
@@ -161,7 +136,8 @@ fn kept(old: &Value, new: &Value) -> bool {
 /// Checks that a CRD becomes Established. The old version stored CRDs, but did nothing with them.
 fn a_crd_is_established(kubectl: &Kubectl) -> Result<()> {
     kubectl.run("wait crd/widgets.example.com --for=condition=Established --timeout=60s")?;
-    let widget = r#"{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 3}}"#;
+    let widget =
+        r#"{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 3}}"#;
     kubectl.run_with("create -n default -f -", widget)?;
     let size = kubectl.run("get widget a -n default -o jsonpath={.spec.size}")?;
     ensure!(size == "3", "{size}");

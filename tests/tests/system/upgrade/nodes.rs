@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tests::{
-    Kubectl, Machine, Network, RELEASES, WEB, across_nodes, binary, contains, eventually,
-    ready_nodes, released, released_at, run,
+    Kubectl, Machine, Network, RELEASES, WEB, across_nodes, binary, contains, eventually, ready_nodes, released,
+    released_at, run,
 };
 
 /// The timeout for one step on a busy machine.
@@ -34,10 +34,7 @@ fn cluster_of(old: PathBuf, network: &Network) -> Result<(Kubectl, [Machine; 3])
     create.args(["token", "create"]);
     create.arg(format!("--kubeconfig={}", master.kubeconfig().display()));
     let secret = run(&mut create, "")?.ok()?;
-    let join = [
-        format!("--server={server}"),
-        format!("--token={}", secret.trim()),
-    ];
+    let join = [format!("--server={server}"), format!("--token={}", secret.trim())];
     let one = Machine::start_program(old.clone(), network.host(11)?, "agent", NODES[1], &join)?;
     let two = Machine::start_program(old, network.host(12)?, "agent", NODES[2], &join)?;
     ready_nodes(&kubectl, NODES.len())?;
@@ -181,9 +178,7 @@ fn pods_that_waited_for_volumes_under_the_first_release_get_them_after_the_upgra
     })?;
 
     master.upgrade(binary()?)?;
-    eventually("the master is back", WAIT_TIMEOUT, || {
-        kubectl.run("get nodes").map(drop)
-    })?;
+    eventually("the master is back", WAIT_TIMEOUT, || kubectl.run("get nodes").map(drop))?;
     kubectl.run("rollout status statefulset/db --timeout=90s")?;
     kubectl.run("wait --for=condition=Ready pod/old --timeout=90s")?;
     contains(&kubectl.run("exec old -- cat /data/kept")?, "since then")

@@ -5,9 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    Kubectl, Machine, Network, RELEASES, binary, contains, eventually, released_at, run, xebec,
-};
+use tests::{Kubectl, Machine, Network, RELEASES, binary, contains, eventually, released_at, run, xebec};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const CRD: &str = "
@@ -21,8 +19,7 @@ spec:
   versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
 ";
 const CREATE: &str = "create --raw /apis/example.com/v1/widgets -f -";
-const WIDGET: &str =
-    r#"{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"generateName": "w"}}"#;
+const WIDGET: &str = r#"{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"generateName": "w"}}"#;
 
 /// Starts three masters with `old`, the binary of the first release. Returns a kubectl for the first master, and the three machines.
 fn three_masters(old: &Path, network: &Network) -> Result<(Kubectl, Vec<Machine>)> {
@@ -39,10 +36,7 @@ fn three_masters(old: &Path, network: &Network) -> Result<(Kubectl, Vec<Machine>
         run(&mut command, "")?.ok()
     };
     let secret = old_xebec(&["token", "create", "--role=server"])?;
-    flags.extend([
-        format!("--join=https://{}:6443", first.host.address),
-        format!("--token={}", secret.trim()),
-    ]);
+    flags.extend([format!("--join=https://{}:6443", first.host.address), format!("--token={}", secret.trim())]);
     let mut masters = vec![first];
     for (last, name) in [(12, "second"), (13, "third")] {
         let mut master = start(last, name, &flags)?;
@@ -69,9 +63,7 @@ fn cluster_can_skip_a_minor_version_only_while_all_masters_are_stopped() -> Resu
     let (kubectl, mut masters) = three_masters(&old, &network)?;
     masters[0].upgrade(binary()?)?;
     let mut refused = masters[0].process.take().context("not running")?;
-    eventually("it ends", WAIT_TIMEOUT, || {
-        refused.ended()?.context("it runs")
-    })?;
+    eventually("it ends", WAIT_TIMEOUT, || refused.ended()?.context("it runs"))?;
     contains(&refused.tail(), "go to 0.2 first")?;
 
     // Killed, so that their leases stay in the store.
@@ -81,40 +73,25 @@ fn cluster_can_skip_a_minor_version_only_while_all_masters_are_stopped() -> Resu
         master.program = binary()?;
         master.spawn()?;
     }
-    eventually("the cluster is back", WAIT_TIMEOUT, || {
-        kubectl.run_with("apply -f -", CRD)
-    })?;
+    eventually("the cluster is back", WAIT_TIMEOUT, || kubectl.run_with("apply -f -", CRD))?;
     // The third could still come back with its old version.
     eventually("a custom resource is refused", WAIT_TIMEOUT, || {
         contains(&kubectl.fail(CREATE, WIDGET)?, "third runs 0.1.0")
     })?;
     let kubeconfig = masters[0].kubeconfig();
-    eventually("it is removed", WAIT_TIMEOUT, || {
-        xebec(&kubeconfig, &["member", "remove", "third"])
-    })?;
-    eventually("it is written", WAIT_TIMEOUT, || {
-        kubectl.run_with(CREATE, WIDGET).map(drop)
-    })
+    eventually("it is removed", WAIT_TIMEOUT, || xebec(&kubeconfig, &["member", "remove", "third"]))?;
+    eventually("it is written", WAIT_TIMEOUT, || kubectl.run_with(CREATE, WIDGET).map(drop))
 }
 
 #[test]
-fn server_refuses_a_data_directory_from_a_much_later_xebec_version_and_leaves_it_unchanged()
--> Result<()> {
+fn server_refuses_a_data_directory_from_a_much_later_xebec_version_and_leaves_it_unchanged() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let server = directory.path().join("server");
     std::fs::create_dir(&server)?;
     std::fs::write(server.join("version"), "0.99.1\n")?;
     let mut command = Command::new(binary()?);
-    command.args([
-        "server",
-        "--disable-agent",
-        "--bind-address=127.0.0.1",
-        "--data-dir",
-    ]);
-    contains(
-        &run(command.arg(directory.path()), "")?.stderr,
-        "go to 0.98 first",
-    )?;
+    command.args(["server", "--disable-agent", "--bind-address=127.0.0.1", "--data-dir"]);
+    contains(&run(command.arg(directory.path()), "")?.stderr, "go to 0.98 first")?;
     ensure!(std::fs::read_dir(server)?.count() == 1);
     Ok(())
 }

@@ -22,11 +22,7 @@ fn claim(name: &str, class: &str, more: &str) -> String {
 
 /// Returns the manifest of a pod that mounts the claim `claim` at `/data`.
 fn pod(name: &str, claim: &str, node: &str) -> String {
-    let node = if node.is_empty() {
-        String::new()
-    } else {
-        format!("nodeName: {node}, ")
-    };
+    let node = if node.is_empty() { String::new() } else { format!("nodeName: {node}, ") };
     format!(
         "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}}}, spec: {{{node}terminationGracePeriodSeconds: 1, \
          securityContext: {{fsGroup: 2000}}, containers: [{{name: c, image: 'xebec-example:1', command: [sleep, '3600'], \
@@ -40,11 +36,7 @@ fn run_pods(kubectl: &Kubectl, driver: &mut Driver, pods: &[&str]) -> Result<()>
     driver.eventually("the pods run", || {
         for pod in pods {
             let phase = kubectl.run(&format!("get pod {pod} -o jsonpath={{.status.phase}}"))?;
-            let events = || {
-                kubectl.run(&format!(
-                    "get events --field-selector involvedObject.name={pod}"
-                ))
-            };
+            let events = || kubectl.run(&format!("get events --field-selector involvedObject.name={pod}"));
             ensure!(phase == "Running", "{pod} is {phase}: {}", events()?);
         }
         Ok(())

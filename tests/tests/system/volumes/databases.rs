@@ -5,10 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use tests::{
-    Host, Kubectl, Machine, Network, contains, eventually, from_conda, ready_nodes, run, token,
-    xebec,
-};
+use tests::{Host, Kubectl, Machine, Network, contains, eventually, from_conda, ready_nodes, run, token, xebec};
 
 /// The timeout for one step on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -85,28 +82,19 @@ pub(super) fn bootstrap() -> Result<Cluster> {
     let mut kubectls = vec![machines[0].kubectl()?];
     ready_nodes(&kubectls[0], 1)?;
     let secret = token(&machines[0].kubeconfig(), &["create", "--role=server"])?;
-    let join = [
-        format!("--join=https://{}:6443", machines[0].host.address),
-        format!("--token={}", secret.trim()),
-    ];
+    let join = [format!("--join=https://{}:6443", machines[0].host.address), format!("--token={}", secret.trim())];
     for (last, name) in [(20, MASTERS[1]), (30, MASTERS[2])] {
         let mut machine = start(network.host(last)?, name, &join)?;
         kubectls.push(machine.kubectl()?);
         machines.push(machine);
         ready_nodes(&kubectls[0], machines.len())?;
     }
-    Ok(Cluster {
-        machines,
-        kubectls,
-        _network: network,
-    })
+    Ok(Cluster { machines, kubectls, _network: network })
 }
 
 /// Runs an SQL statement on a PostgreSQL server, and returns the result.
 pub(super) fn ask(kubectl: &Kubectl, server: &str, statement: &str) -> Result<String> {
-    let response = kubectl.run(&format!(
-        "exec {server} -- psql -h /tmp -U postgres -Atqc '{statement}'"
-    ))?;
+    let response = kubectl.run(&format!("exec {server} -- psql -h /tmp -U postgres -Atqc '{statement}'"))?;
     Ok(response.trim().to_owned())
 }
 
@@ -150,9 +138,7 @@ fn kill_a_server(cluster: &mut Cluster) -> Result<()> {
     let kubectl = &cluster.kubectls[0];
     let uid = field(kubectl, SERVERS[0], ".metadata.uid")?;
     // Some end by themselves, once the first one is gone.
-    let kill = format!(
-        "grep -lsz '^POD_UID={uid}$' /proc/[0-9]*/environ | cut -d/ -f3 | xargs kill -9; true"
-    );
+    let kill = format!("grep -lsz '^POD_UID={uid}$' /proc/[0-9]*/environ | cut -d/ -f3 | xargs kill -9; true");
     run(Command::new("sh").args(["-c", &kill]), "")?.ok()?;
     eventually("it was started again", WAIT_TIMEOUT, || {
         let count = ".status.containerStatuses[0].restartCount";
@@ -180,9 +166,8 @@ fn kill_the_leader(cluster: &mut Cluster) -> Result<()> {
         all.map(|server| field(&other, server, CONTAINER)).collect()
     };
     let before = containers()?;
-    let on = |server: &&str| -> bool {
-        field(&other, server, ".spec.nodeName").is_ok_and(|node| node == MASTERS[leader])
-    };
+    let on =
+        |server: &&str| -> bool { field(&other, server, ".spec.nodeName").is_ok_and(|node| node == MASTERS[leader]) };
     let orphan = SERVERS.iter().find(|server| on(server));
     let orphan = *orphan.context("every master runs a server")?;
     let from = SERVERS.iter().find(|server| **server != orphan);
@@ -191,9 +176,7 @@ fn kill_the_leader(cluster: &mut Cluster) -> Result<()> {
     cluster.machines[leader].kill()?;
     let psql = format!("exec {from} -- psql -h {address} -U postgres -Atqc 'select 1'");
     // PostgreSQL trusts itself alone: that it says so shows that it goes on.
-    eventually("others reach it", WAIT_TIMEOUT, || {
-        contains(&other.fail(&psql, "")?, "no pg_hba.conf entry")
-    })?;
+    eventually("others reach it", WAIT_TIMEOUT, || contains(&other.fail(&psql, "")?, "no pg_hba.conf entry"))?;
     cluster.machines[leader].spawn()?;
     ready_nodes(&cluster.kubectls[leader], 3)?;
     let after = containers()?;
@@ -222,30 +205,20 @@ fn drain_a_node(cluster: &mut Cluster) -> Result<()> {
     let kubectl = &cluster.kubectls[0];
     let server = SERVERS[2];
     let node = field(kubectl, server, ".spec.nodeName")?;
-    kubectl.run(&format!(
-        "drain {node} --ignore-daemonsets --delete-emptydir-data --timeout=90s"
-    ))?;
+    kubectl.run(&format!("drain {node} --ignore-daemonsets --delete-emptydir-data --timeout=90s"))?;
     eventually("it waits", WAIT_TIMEOUT, || {
-        let why = field(
-            kubectl,
-            server,
-            ".status.conditions[?(@.reason==\"Unschedulable\")].message",
-        )?;
+        let why = field(kubectl, server, ".status.conditions[?(@.reason==\"Unschedulable\")].message")?;
         contains(&why, "1 node(s) were unschedulable")?;
         contains(&why, "didn't match PersistentVolume's node affinity")
     })?;
     kubectl.run(&format!("uncordon {node}"))?;
-    kubectl
-        .run("rollout status statefulset/db --timeout=300s")
-        .map(drop)
+    kubectl.run("rollout status statefulset/db --timeout=300s").map(drop)
 }
 
 fn roll(cluster: &mut Cluster) -> Result<()> {
     let kubectl = &cluster.kubectls[0];
     kubectl.run("rollout restart statefulset/db")?;
-    kubectl
-        .run("rollout status statefulset/db --timeout=300s")
-        .map(drop)
+    kubectl.run("rollout status statefulset/db --timeout=300s").map(drop)
 }
 
 /// Checks that claims outlive the StatefulSet, and that volumes are deleted with their claims.

@@ -50,17 +50,12 @@ spec:
 "#;
 
 #[test]
-fn volume_permissions_kubelet_paths_and_image_imports_work_as_other_programs_expect() -> Result<()>
-{
+fn volume_permissions_kubelet_paths_and_image_imports_work_as_other_programs_expect() -> Result<()> {
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
-    let shows = |command: &str, expected: &str| {
-        eventually(command, TIMEOUT, || {
-            contains(&kubectl.run(command)?, expected)
-        })
-    };
-    let allocatable =
-        || kubectl.run("get node node-1 -o jsonpath={.status.allocatable.ephemeral-storage}");
+    let shows =
+        |command: &str, expected: &str| eventually(command, TIMEOUT, || contains(&kubectl.run(command)?, expected));
+    let allocatable = || kubectl.run("get node node-1 -o jsonpath={.status.allocatable.ephemeral-storage}");
     let before = allocatable()?;
 
     let script = "mkdir -p /var/lib/old/pods/old; touch /var/lib/old/cpu_manager_state; rm -f /var/lib/kubelet; \
@@ -70,18 +65,14 @@ fn volume_permissions_kubelet_paths_and_image_imports_work_as_other_programs_exp
     run(shell.args(["-ec", script]), "")?.ok()?;
     eventually("the node has caught up", TIMEOUT, || {
         ensure!(std::path::Path::new("/var/lib/kubelet").is_symlink());
-        let record = cluster
-            .data_dir()
-            .join("agent/containerd/root/xebec-imported.json");
+        let record = cluster.data_dir().join("agent/containerd/root/xebec-imported.json");
         contains(&std::fs::read_to_string(record)?, "example.tar.zst")?;
         let health = kubectl.fail("get --raw /api/v1/nodes/node-1/proxy/healthz", "")?;
         contains(&health, "cannot import damaged.tgz")?;
         contains(&health, "list.txt is not imported")
     })?;
 
-    eventually("the pod is created", TIMEOUT, || {
-        kubectl.run_with("apply -f -", OBJECTS)
-    })?;
+    eventually("the pod is created", TIMEOUT, || kubectl.run_with("apply -f -", OBJECTS))?;
     let stat = "exec app -c good -- stat -c %a:%g /config /config/file /empty";
     shows(stat, "2777:2000\n777:2000\n3777:2000")?;
     kubectl.run("exec app -c good -- touch /write/file")?;
@@ -90,14 +81,8 @@ fn volume_permissions_kubelet_paths_and_image_imports_work_as_other_programs_exp
         contains(&kubectl.fail(&touch, "")?, "Read-only file system")?;
     }
     shows("exec app -c good -- id -G", "3000")?;
-    shows(
-        "exec app -c good -- ls /kubelet/device-plugins",
-        "kubelet.sock",
-    )?;
-    shows(
-        "get pod app -o jsonpath={..waiting.message}",
-        "missing value for",
-    )?;
+    shows("exec app -c good -- ls /kubelet/device-plugins", "kubelet.sock")?;
+    shows("get pod app -o jsonpath={..waiting.message}", "missing value for")?;
     eventually("the volume lowers the allocatable storage", TIMEOUT, || {
         ensure!(allocatable()? != before, "{before}");
         Ok(())

@@ -104,11 +104,7 @@ fn grows(kubectl: &Kubectl) -> Result<()> {
     let start = Instant::now();
     let patch = r#"{"spec":{"resources":{"requests":{"storage":"512Mi"}}}}"#;
     kubectl.run(&format!("patch pvc greedy -p {patch}"))?;
-    eventually("there is room again", WAIT_TIMEOUT, || {
-        kubectl
-            .run(&format!("exec greedy -- {APPEND}100"))
-            .map(drop)
-    })?;
+    eventually("there is room again", WAIT_TIMEOUT, || kubectl.run(&format!("exec greedy -- {APPEND}100")).map(drop))?;
     println!("the volume has grown after {:.1?}", start.elapsed());
     eventually("the claim says so", WAIT_TIMEOUT, || {
         contains(&kubectl.run("get pvc greedy --no-headers")?, " 512Mi ")
@@ -135,9 +131,7 @@ fn databases_outlive_faults() -> Result<()> {
     let mut command = Command::new(program);
     command.args(["run", "--level=nodes", "--minutes=1.25", "--seed=2"]);
     command.arg("--faults=kill,agent,containers,reboot,provision,drain");
-    command
-        .arg("--data-dir")
-        .arg(directory.path().join("chaos"));
+    command.arg("--data-dir").arg(directory.path().join("chaos"));
     let output = command.output().context("chaos run")?;
     let printed = String::from_utf8_lossy(&output.stdout);
     println!("{printed}");

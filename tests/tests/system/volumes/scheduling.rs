@@ -24,10 +24,7 @@ fn cluster() -> Result<(Cluster, Kubectl)> {
             }),
         )?;
     }
-    for (name, provisioner) in [
-        ("made", "disks.example"),
-        ("found", "kubernetes.io/no-provisioner"),
-    ] {
+    for (name, provisioner) in [("made", "disks.example"), ("found", "kubernetes.io/no-provisioner")] {
         create(
             &kubectl,
             json!({
@@ -40,24 +37,17 @@ fn cluster() -> Result<(Cluster, Kubectl)> {
 }
 
 fn create(kubectl: &Kubectl, object: Value) -> Result<()> {
-    kubectl
-        .run_with("create -f -", &object.to_string())
-        .map(drop)
+    kubectl.run_with("create -f -", &object.to_string()).map(drop)
 }
 
 fn get(kubectl: &Kubectl, what: &str) -> Result<Value> {
-    Ok(serde_json::from_str(
-        &kubectl.run(&format!("get {what} -o json"))?,
-    )?)
+    Ok(serde_json::from_str(&kubectl.run(&format!("get {what} -o json"))?)?)
 }
 
 /// Creates a pod with a PersistentVolumeClaim of its own. The pod tolerates not-ready and unreachable nodes, so it can be scheduled
 /// although the test's nodes have no agent.
 fn pod_with_claim(kubectl: &Kubectl, name: &str, class: &str) -> Result<()> {
-    let taints = [
-        "node.kubernetes.io/not-ready",
-        "node.kubernetes.io/unreachable",
-    ];
+    let taints = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
     let tolerations = taints.map(|key| json!({"key": key, "operator": "Exists"}));
     create(
         kubectl,
@@ -93,8 +83,7 @@ fn volume(name: &str, class: &str, node: &str) -> Value {
 fn node_of(kubectl: &Kubectl, pod: &str) -> Result<String> {
     let pod = get(kubectl, &format!("pod {pod}"))?;
     let node = pod["spec"]["nodeName"].as_str();
-    node.map(str::to_owned)
-        .with_context(|| format!("no node: {}", pod["status"]))
+    node.map(str::to_owned).with_context(|| format!("no node: {}", pod["status"]))
 }
 
 /// Returns the claim, and the node that the scheduler has selected for its volume.
@@ -109,26 +98,16 @@ fn wanted_on(kubectl: &Kubectl, claim: &str) -> Result<(Value, String)> {
 fn pod_waits_for_its_new_volume_and_is_scheduled_to_that_volumes_node() -> Result<()> {
     let (_cluster, kubectl) = cluster()?;
     pod_with_claim(&kubectl, "db", "made")?;
-    let wanted = || {
-        eventually("the scheduler asks for a volume", WAIT_TIMEOUT, || {
-            wanted_on(&kubectl, "db")
-        })
-    };
+    let wanted = || eventually("the scheduler asks for a volume", WAIT_TIMEOUT, || wanted_on(&kubectl, "db"));
     let (_, first) = wanted()?;
-    ensure!(
-        node_of(&kubectl, "db").is_err(),
-        "bound before its volume is there"
-    );
+    ensure!(node_of(&kubectl, "db").is_err(), "bound before its volume is there");
 
     // No capacity on that node, says the provisioner.
     kubectl.run(&format!("cordon {first}"))?;
     kubectl.run(&format!("annotate pvc db {SELECTED_NODE}-"))?;
     eventually("users are told", WAIT_TIMEOUT, || {
         let events = kubectl.run("get events --field-selector involvedObject.name=db")?;
-        contains(
-            &events,
-            "binding volumes: provisioning failed for PVC \"db\"",
-        )
+        contains(&events, "binding volumes: provisioning failed for PVC \"db\"")
     })?;
     let (claim, second) = wanted()?;
     ensure!(first != second, "asked for {first} again");

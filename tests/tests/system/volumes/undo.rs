@@ -38,9 +38,8 @@ fn undo_restores_a_namespace_with_its_database_rows_after_the_leader_died() -> R
     let kubectl = cluster.kubectls[home].clone();
     let others = format!("-l kubernetes.io/hostname!={}", MASTERS[home]);
     kubectl.run(&format!("cordon {others}"))?;
-    let database = POSTGRESQL
-        .replace("$POSTGRESQL", &programs.display().to_string())
-        .replace("replicas: 3", "replicas: 1");
+    let database =
+        POSTGRESQL.replace("$POSTGRESQL", &programs.display().to_string()).replace("replicas: 3", "replicas: 1");
     let helm = |verb: &str, cents: u32, buffers: &str| {
         let mut helm = Command::new(programs.join("bin/helm"));
         helm.env("KUBECONFIG", kubectl.kubeconfig())
@@ -70,17 +69,13 @@ fn undo_restores_a_namespace_with_its_database_rows_after_the_leader_died() -> R
     println!("{plan}");
     contains(&plan, &format!("kept on node {} until", MASTERS[home]))?;
     let answers = |statement: &str, expect: &str| {
-        eventually(statement, WAIT_TIMEOUT, || {
-            contains(&ask(&kubectl, SERVER, statement)?, expect)
-        })
+        eventually(statement, WAIT_TIMEOUT, || contains(&ask(&kubectl, SERVER, statement)?, expect))
     };
     answers("select sum(id) from orders", "500500")?;
     println!("the rows are back after {:.1?}", start.elapsed());
     prints(&kubectl, ADDRESS, &address)?;
     eventually("the Service leads to the database", WAIT_TIMEOUT, || {
-        kubectl.run(&format!(
-            "exec {SERVER} -- pg_isready -U postgres -h {address}"
-        ))
+        kubectl.run(&format!("exec {SERVER} -- pg_isready -U postgres -h {address}"))
     })?;
     prints(&kubectl, PRICE, "250")?;
 
@@ -95,10 +90,7 @@ fn undo_restores_a_namespace_with_its_database_rows_after_the_leader_died() -> R
     uninstall.env("KUBECONFIG", kubectl.kubeconfig());
     run(uninstall.args(["uninstall", "shop", "-n=shop"]), "")?.ok()?;
     kubectl.run("-n shop delete pvc --all --timeout=180s")?;
-    println!(
-        "{}",
-        xebec(kubectl.kubeconfig(), &["undo", &since, "--yes"])?
-    );
+    println!("{}", xebec(kubectl.kubeconfig(), &["undo", &since, "--yes"])?);
     contains(&helm("upgrade", 350, "20MB")?, "REVISION: 3")?;
     answers("select sum(id) from orders", "500500")
 }
@@ -130,8 +122,7 @@ fn create_claims_and_their_user(kubectl: &Kubectl) -> Result<()> {
         json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": {
             "storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}})
     }));
-    let volumes = CLAIMS
-        .map(|(name, ..)| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    let volumes = CLAIMS.map(|(name, ..)| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
     let mounts = CLAIMS.map(|(name, ..)| json!({"name": name, "mountPath": format!("/{name}")}));
     let pod = json!({"terminationGracePeriodSeconds": 1, "volumes": volumes,
         "containers": [{"name": "c", "image": "xebec-example:1", "volumeMounts": mounts}]});
@@ -146,8 +137,7 @@ fn create_claims_and_their_user(kubectl: &Kubectl) -> Result<()> {
 #[test]
 fn undo_plan_says_for_each_deleted_pvc_whether_its_data_will_be_restored() -> Result<()> {
     const EXEC: &str = "-n shop exec deployment/user --";
-    const SIZE: &str =
-        "get pv -o jsonpath={.items[?(@.spec.claimRef.name==\"grown\")].spec.capacity.storage}";
+    const SIZE: &str = "get pv -o jsonpath={.items[?(@.spec.claimRef.name==\"grown\")].spec.capacity.storage}";
     let cluster = Cluster::with_node()?;
     let kubectl = cluster.kubectl()?;
     kubectl.run_with("create -f -", CLASSES)?;
@@ -155,9 +145,7 @@ fn undo_plan_says_for_each_deleted_pvc_whether_its_data_will_be_restored() -> Re
     for (name, ..) in CLAIMS {
         prints(&kubectl, &format!("{EXEC} touch /{name}/file"), "")?;
     }
-    kubectl.run(
-        r#"-n shop patch pvc grown -p {"spec":{"resources":{"requests":{"storage":"32Mi"}}}}"#,
-    )?;
+    kubectl.run(r#"-n shop patch pvc grown -p {"spec":{"resources":{"requests":{"storage":"32Mi"}}}}"#)?;
     prints(&kubectl, SIZE, "32Mi")?;
 
     kubectl.run(DELETE)?;
@@ -166,11 +154,7 @@ fn undo_plan_says_for_each_deleted_pvc_whether_its_data_will_be_restored() -> Re
     let purged = kubectl.run_with(purge, r#"{"claim": "shop/private"}"#)?;
     contains(&purged, r#"["shop/private"]"#)?;
     eventually("the Node says so", WAIT_TIMEOUT, || {
-        ensure!(
-            !kubectl
-                .run("get node node-1 -o yaml")?
-                .contains("shop/private")
-        );
+        ensure!(!kubectl.run("get node node-1 -o yaml")?.contains("shop/private"));
         contains(&kubectl.run("get events")?, "KeptVolumeRemoved")
     })?;
     let plan = xebec(&cluster.kubeconfig(), &UNDO)?;
@@ -190,9 +174,5 @@ fn undo_plan_says_for_each_deleted_pvc_whether_its_data_will_be_restored() -> Re
     // The next owner of these names gets none of the data.
     kubectl.run(DELETE)?;
     create_claims_and_their_user(&kubectl)?;
-    prints(
-        &kubectl,
-        &format!("{EXEC} find /grown /archive -type f"),
-        "",
-    )
+    prints(&kubectl, &format!("{EXEC} find /grown /archive -type f"), "")
 }

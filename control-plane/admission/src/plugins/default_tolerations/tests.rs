@@ -13,10 +13,7 @@ use crate::testing::admission_context;
 /// `unreachable` are the configured default toleration seconds.
 async fn check(not_ready: u32, unreachable: u32, own: Value, expect: &[&str]) {
     let context = AdmissionContext {
-        default_tolerations: DefaultTolerations {
-            not_ready_seconds: not_ready,
-            unreachable_seconds: unreachable,
-        },
+        default_tolerations: DefaultTolerations { not_ready_seconds: not_ready, unreachable_seconds: unreachable },
         ..admission_context(&Arc::default())
     };
     let plugin = admission_plugins(&context)
@@ -51,10 +48,7 @@ async fn check(not_ready: u32, unreachable: u32, own: Value, expect: &[&str]) {
 
 #[tokio::test]
 async fn pods_get_the_configured_toleration_seconds() {
-    let (not_ready, unreachable) = (
-        "node.kubernetes.io/not-ready",
-        "node.kubernetes.io/unreachable",
-    );
+    let (not_ready, unreachable) = ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable");
     let (own_not_ready, own_unreachable) = (format!("{not_ready}=1"), format!("{unreachable}=1"));
     let (seven, eight) = (format!("{not_ready}=7"), format!("{unreachable}=8"));
     let own = |key: &str| json!([{"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}]);

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api_machinery::{
-    Form, ObjectExt, ObjectMutExt, Schema, apply_defaults, decode, dns_subdomain_errors,
-    strict_decoding_message, validate_meta_create,
+    Form, ObjectExt, ObjectMutExt, Schema, apply_defaults, decode, dns_subdomain_errors, strict_decoding_message,
+    validate_meta_create,
 };
 use config_files::{ConfigError, documents, each, require};
 use serde::Deserialize;
@@ -39,13 +39,10 @@ pub(super) fn load(plugin: &Plugin, files: &[(PathBuf, String)]) -> Result<Objec
         }
     }
     for (index, (path, object)) in all.iter().enumerate() {
-        check_names(object, &all[..index], &all)
-            .map_err(|error| about(object, error).in_file(path))?;
+        check_names(object, &all[..index], &all).map_err(|error| about(object, error).in_file(path))?;
     }
     all.sort_by(|(_, a), (_, b)| a.name().cmp(b.name()));
-    Ok(Vec::from_iter(
-        all.into_iter().map(|(_, object)| Arc::new(object)),
-    ))
+    Ok(Vec::from_iter(all.into_iter().map(|(_, object)| Arc::new(object))))
 }
 
 fn about(object: &Value, error: impl std::fmt::Display) -> ConfigError {
@@ -92,8 +89,7 @@ fn complete(kind: &str, object: &mut Value) -> Result<(), String> {
     apply_defaults(schema, id, object);
     let strategy = strategy_for(GROUP, kind);
     strategy.default(object);
-    let mut errors =
-        validate_meta_create(object, false, |name| dns_subdomain_errors(&name.checked()));
+    let mut errors = validate_meta_create(object, false, |name| dns_subdomain_errors(&name.checked()));
     strategy.validate_create(object, &mut errors);
     aggregate(errors.iter().map(ToString::to_string).collect()).map_or(Ok(()), Err)
 }
@@ -118,11 +114,7 @@ fn check_self_contained(object: &Value) -> Result<(), ConfigError> {
 
 /// Checks that the name of a manifest's object ends with the suffix reserved for static manifests, and is not used by an `earlier` object
 /// of its kind. For a binding, it also checks that the policy is among `all` objects.
-fn check_names(
-    object: &Value,
-    earlier: &[(&Path, Value)],
-    all: &[(&Path, Value)],
-) -> Result<(), ConfigError> {
+fn check_names(object: &Value, earlier: &[(&Path, Value)], all: &[(&Path, Value)]) -> Result<(), ConfigError> {
     let (kind, name) = (object.kind(), object.name());
     let find = |objects: &[(&Path, Value)], kind: &str, name: &str| {
         let mut objects = objects.iter();
@@ -137,8 +129,7 @@ fn check_names(
     }
     let policy = object.text(&POLICY_NAME);
     require(
-        kind.strip_suffix("Binding")
-            .is_none_or(|kind| find(all, kind, policy).is_some()),
+        kind.strip_suffix("Binding").is_none_or(|kind| find(all, kind, policy).is_some()),
         "spec.policyName",
         format!("there is no policy {policy:?} in this directory"),
     )

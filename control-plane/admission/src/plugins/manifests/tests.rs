@@ -17,15 +17,13 @@ fn object(kind: &str, name: &str, mut fields: Value) -> Value {
 }
 
 fn policy(name: &str) -> Value {
-    let rule =
-        json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*"]});
+    let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*"]});
     let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}]});
     object("ValidatingAdmissionPolicy", name, json!({"spec": spec}))
 }
 
 fn binding(name: &str) -> Value {
-    let spec =
-        json!({"policyName": format!("{name}.static.k8s.io"), "validationActions": ["Deny"]});
+    let spec = json!({"policyName": format!("{name}.static.k8s.io"), "validationActions": ["Deny"]});
     let fields = json!({"spec": spec});
     object("ValidatingAdmissionPolicyBinding", name, fields)
 }
@@ -79,10 +77,7 @@ fn webhook_from_a_manifest_file_must_have_a_url() {
     for (client, expected) in [
         (json!({"url": "https://localhost/"}), None),
         (json!({}), Some("webhooks[0].clientConfig")),
-        (
-            json!({"service": {"namespace": "a", "name": "b"}}),
-            Some("webhooks[0].clientConfig.service: not supported"),
-        ),
+        (json!({"service": {"namespace": "a", "name": "b"}}), Some("webhooks[0].clientConfig.service: not supported")),
     ] {
         let found = loaded(&VALIDATING_WEBHOOKS, &[webhooks("a", client)]);
         let holds = expected.map_or(found == "a.static.k8s.io", |part| found.contains(part));
@@ -108,10 +103,7 @@ fn manifests_directory_must_be_absolute_and_readable_and_needs_the_feature_gate(
         (new, missing.as_path(), "cannot read"),
     ] {
         let error = open(version, directory).err().unwrap().to_string();
-        assert!(
-            error.starts_with(FIELD) && error.contains(expected),
-            "{error}"
-        );
+        assert!(error.starts_with(FIELD) && error.contains(expected), "{error}");
     }
     assert!(open(old, Path::new("")).unwrap().is_none());
 }
@@ -124,18 +116,12 @@ fn manifest_policies_run_before_stored_ones_and_also_on_writes_exempt_from_store
     std::fs::write(folder.path().join("notes.txt"), "not a manifest").unwrap();
     let hooks = StaticHooks::new(open(KubernetesVersion::V1_37, folder.path()).unwrap());
     for (group, expected) in [("apps", "abs"), ("admissionregistration.k8s.io", "ab")] {
-        let write = Attributes {
-            group: group.into(),
-            ..Attributes::default()
-        };
+        let write = Attributes { group: group.into(), ..Attributes::default() };
         let stored: Compiled<String> = Arc::new([Arc::new("s".to_owned())]);
         let found = hooks.for_write(&write, stored, |objects| {
             let initials = objects.iter().map(|one| one.name()[..1].to_owned());
             initials.map(Arc::new).collect()
         });
-        assert_eq!(
-            String::from_iter(found.iter().map(|s| s.as_str())),
-            expected
-        );
+        assert_eq!(String::from_iter(found.iter().map(|s| s.as_str())), expected);
     }
 }

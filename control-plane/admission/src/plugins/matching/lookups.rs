@@ -19,20 +19,14 @@ pub(crate) struct Lookups<'a> {
 
 impl<'a> Lookups<'a> {
     pub fn new(reader: &'a dyn ObjectReader, interfaces: &'a dyn ObjectInterfaces) -> Self {
-        Self {
-            reader,
-            interfaces,
-            equivalents: OnceLock::new(),
-            namespace: tokio::sync::OnceCell::new(),
-        }
+        Self { reader, interfaces, equivalents: OnceLock::new(), namespace: tokio::sync::OnceCell::new() }
     }
 
     /// Returns the resources that are equivalent to the one being written, which are the same resource in other API groups or versions.
     pub fn equivalents(&self, write: &Attributes) -> &[ResourceMapping] {
         self.equivalents.get_or_init(|| {
             let (group, resource) = (&write.group, &write.resource);
-            self.interfaces
-                .equivalents(group, resource, &write.subresource)
+            self.interfaces.equivalents(group, resource, &write.subresource)
         })
     }
 

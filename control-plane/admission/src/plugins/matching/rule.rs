@@ -34,9 +34,7 @@ impl Rule {
     fn new(rule: &Value) -> Self {
         let texts = |field: &str| -> Vec<String> {
             let texts = rule.list(&[field]).iter();
-            texts
-                .filter_map(|v| v.as_str().map(str::to_owned))
-                .collect()
+            texts.filter_map(|v| v.as_str().map(str::to_owned)).collect()
         };
         let split = |resource: String| match resource.split_once('/') {
             Some((plural, subresource)) => (plural.to_owned(), subresource.to_owned()),

@@ -37,12 +37,7 @@ impl ObjectInterfaces for TwoVersions {
         }
     }
 
-    async fn convert(
-        &self,
-        object: Value,
-        _: &ResourceMapping,
-        _: &ResourceMapping,
-    ) -> Result<Value, Status> {
+    async fn convert(&self, object: Value, _: &ResourceMapping, _: &ResourceMapping) -> Result<Value, Status> {
         Ok(object)
     }
 
@@ -131,31 +126,17 @@ async fn admission_rules_match_on_operation_group_version_and_resource() {
         ],
     )
     .await;
-    check(
-        &json!({"rules": [rule("* */*/*")]}),
-        &[
-            ("CREATE /v1/nodes /n", "/v1"),
-            ("UPDATE /v1/nodes/status /n", "-"),
-        ],
-    )
-    .await;
+    check(&json!({"rules": [rule("* */*/*")]}), &[("CREATE /v1/nodes /n", "/v1"), ("UPDATE /v1/nodes/status /n", "-")])
+        .await;
     check(&json!({}), &[("CREATE /v1/pods a/p", "-")]).await;
 }
 
 #[tokio::test]
 async fn admission_rule_scope_treats_namespace_objects_as_cluster_scoped() {
-    for (scope, expect) in [
-        ("*", ["/v1"; 3]),
-        ("Cluster", ["-", "/v1", "/v1"]),
-        ("Namespaced", ["/v1", "-", "-"]),
-    ] {
+    for (scope, expect) in [("*", ["/v1"; 3]), ("Cluster", ["-", "/v1", "/v1"]), ("Namespaced", ["/v1", "-", "-"])] {
         let mut rule = rule("* */*/*");
         rule["scope"] = scope.into();
-        let writes = [
-            "CREATE /v1/pods a/p",
-            "CREATE /v1/namespaces a/a",
-            "CREATE /v1/nodes /n",
-        ];
+        let writes = ["CREATE /v1/pods a/p", "CREATE /v1/namespaces a/a", "CREATE /v1/nodes /n"];
         let rows: Vec<_> = writes.into_iter().zip(expect).collect();
         check(&json!({"rules": [rule]}), &rows).await;
     }
@@ -166,11 +147,7 @@ async fn admission_rule_matches_equivalent_api_versions_unless_match_policy_is_e
     let rules = json!([rule("* autoscaling/v2/horizontalpodautoscalers")]);
     let old = "UPDATE autoscaling/v1/horizontalpodautoscalers a/h";
     let new = "UPDATE autoscaling/v2/horizontalpodautoscalers a/h";
-    check(
-        &json!({"rules": rules}),
-        &[(old, "autoscaling/v2"), (new, "autoscaling/v2")],
-    )
-    .await;
+    check(&json!({"rules": rules}), &[(old, "autoscaling/v2"), (new, "autoscaling/v2")]).await;
     let exact = json!({"rules": rules, "matchPolicy": "Exact"});
     check(&exact, &[(old, "-"), (new, "autoscaling/v2")]).await;
 }
@@ -204,11 +181,8 @@ async fn admission_policy_without_resource_rules_matches_every_write_that_it_doe
     let mut named = rule("DELETE /v1/pods");
     named["resourceNames"] = json!(["p"]);
     let criteria = MatchResources::of_policy(&json!({"excludeResourceRules": [named]}));
-    for (text, expect) in [
-        ("CREATE /v1/pods a/p", "/v1"),
-        ("DELETE /v1/pods a/p", "-"),
-        ("DELETE /v1/pods a/q", "/v1"),
-    ] {
+    for (text, expect) in [("CREATE /v1/pods a/p", "/v1"), ("DELETE /v1/pods a/p", "-"), ("DELETE /v1/pods a/q", "/v1")]
+    {
         assert_eq!(outcome(&criteria, text).await, expect, "{text}");
     }
 }

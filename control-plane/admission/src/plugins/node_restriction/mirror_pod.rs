@@ -5,11 +5,8 @@ use serde_json::Value;
 
 use api_machinery::pod_references;
 
-const NAMED: [(Referent, &str); 3] = [
-    (Referent::ServiceAccount, "serviceaccounts"),
-    (Referent::Secret, "secrets"),
-    (Referent::ConfigMap, "configmaps"),
-];
+const NAMED: [(Referent, &str); 3] =
+    [(Referent::ServiceAccount, "serviceaccounts"), (Referent::Secret, "secrets"), (Referent::ConfigMap, "configmaps")];
 
 /// The volume sources that a mirror pod may use, because they need no API object. Some of them can also refer to a Secret, which is checked
 /// separately. Any source that is not listed is rejected, so that a newly added one has to be reviewed first.
@@ -49,19 +46,13 @@ const API_VOLUMES: [(&str, &str); 7] = [
     ("csi", "csidrivers (via CSI volumes)"),
     ("glusterfs", "endpoints (via glusterFS volumes)"),
     ("persistentVolumeClaim", "persistentvolumeclaims"),
-    (
-        "ephemeral",
-        "persistentvolumeclaims (via ephemeral volumes)",
-    ),
+    ("ephemeral", "persistentvolumeclaims (via ephemeral volumes)"),
     ("azureFile", "secrets (via azureFile volumes)"),
 ];
 const API_PROJECTIONS: [(&str, &str); 5] = [
     ("configMap", "configmaps (via projected volumes)"),
     ("secret", "secrets (via projected volumes)"),
-    (
-        "serviceAccountToken",
-        "serviceaccounts (via projected volumes)",
-    ),
+    ("serviceAccountToken", "serviceaccounts (via projected volumes)"),
     ("clusterTrustBundle", "clustertrustbundles"),
     ("podCertificate", "podcertificates"),
 ];

@@ -9,16 +9,9 @@ use super::{Decision, NodeRestriction};
 use crate::interfaces::{Attributes, Operation};
 
 impl NodeRestriction {
-    pub(super) async fn pod_certificate(
-        &self,
-        attributes: &Attributes,
-        node: &str,
-    ) -> Result<Decision, Status> {
+    pub(super) async fn pod_certificate(&self, attributes: &Attributes, node: &str) -> Result<Decision, Status> {
         let (Operation::Create, Some(request)) = (attributes.operation, &attributes.object) else {
-            return Ok(Err(format!(
-                "unexpected operation {}",
-                attributes.operation.as_str()
-            )));
+            return Ok(Err(format!("unexpected operation {}", attributes.operation.as_str())));
         };
         let stated = |field: &str| request.text(&["spec", field]);
         if stated("nodeName") != node {
@@ -34,17 +27,9 @@ impl NodeRestriction {
         }
         for (resource, namespace, name, uid) in [
             ("nodes", "", node, "nodeUID"),
-            (
-                "serviceaccounts",
-                &*attributes.namespace,
-                stated("serviceAccountName"),
-                "serviceAccountUID",
-            ),
+            ("serviceaccounts", &*attributes.namespace, stated("serviceAccountName"), "serviceAccountUID"),
         ] {
-            let found = self
-                .reader
-                .get_latest("", resource, namespace, name)
-                .await?;
+            let found = self.reader.get_latest("", resource, namespace, name).await?;
             let found = found.ok_or_else(|| Status::not_found("", resource, name))?;
             if let Err(why) = check_uid(request, uid, &found) {
                 return Ok(Err(why));
@@ -70,11 +55,7 @@ impl NodeRestriction {
             name: pod.text(&["spec", "serviceAccountName"]),
             ..AccessQuery::default()
         };
-        if self
-            .authorization
-            .decide(&attributes.user, &query)
-            .is_allowed()
-        {
+        if self.authorization.decide(&attributes.user, &query).is_allowed() {
             return Ok(());
         }
         Err(format!(
@@ -90,15 +71,12 @@ fn check_pod(request: &Value, pod: &Value, node: &str) -> Decision {
     let name = quoted_name(pod);
     if pod.text(&["spec", "nodeName"]) != node {
         let node = go_quote(node);
-        return Err(format!(
-            "pod {name} is not running on node {node} named in the PodCertificateRequest"
-        ));
+        return Err(format!("pod {name} is not running on node {node} named in the PodCertificateRequest"));
     }
     if is_mirror(pod) {
         return Err(format!("pod {name} is a mirror pod"));
     }
-    let [stated, actual] =
-        [request, pod].map(|of| go_quote(of.text(&["spec", "serviceAccountName"])));
+    let [stated, actual] = [request, pod].map(|of| go_quote(of.text(&["spec", "serviceAccountName"])));
     if stated != actual {
         return Err(format!(
             "PodCertificateRequest for pod {name} contains serviceAccountName ({stated}) that differs from running pod ({actual})"

@@ -54,53 +54,31 @@ pub(super) struct Violation {
 impl std::fmt::Display for Violation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.reason)?;
-        if self.detail.is_empty() {
-            Ok(())
-        } else {
-            write!(f, " ({})", self.detail)
-        }
+        if self.detail.is_empty() { Ok(()) } else { write!(f, " ({})", self.detail) }
     }
 }
 
 /// Returns the violations of the policy in the pod's metadata and spec.
 pub(super) fn violations(policy: Policy, pod: &Value) -> Vec<Violation> {
-    let minor = policy
-        .minor
-        .unwrap_or(u32::MAX)
-        .min(features::current().version().minor());
+    let minor = policy.minor.unwrap_or(u32::MAX).min(features::current().version().minor());
     let checks = CHECKS.iter().filter(|(level, since, replaced, _)| {
-        let is_replaced =
-            policy.level == Restricted && replaced.is_some_and(|since| minor >= since);
+        let is_replaced = policy.level == Restricted && replaced.is_some_and(|since| minor >= since);
         policy.level >= *level && minor >= *since && !is_replaced
     });
-    checks
-        .filter_map(|(.., check)| check(pod, minor))
-        .map(|(reason, detail)| Violation { reason, detail })
-        .collect()
+    checks.filter_map(|(.., check)| check(pod, minor)).map(|(reason, detail)| Violation { reason, detail }).collect()
 }
 
 /// Names of the containers for which `is_bad` holds.
 fn bad(pod: &Value, is_bad: impl Fn(&Value) -> bool) -> Vec<String> {
-    containers(pod)
-        .filter(|c| is_bad(c))
-        .map(|c| c.text(&["name"]).to_owned())
-        .collect()
+    containers(pod).filter(|c| is_bad(c)).map(|c| c.text(&["name"]).to_owned()).collect()
 }
 
 fn quoted<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
-    items
-        .into_iter()
-        .map(|i| format!("\"{i}\""))
-        .collect::<Vec<_>>()
-        .join(", ")
+    items.into_iter().map(|i| format!("\"{i}\"")).collect::<Vec<_>>().join(", ")
 }
 
 fn plural(word: &str, count: usize) -> String {
-    if count == 1 {
-        word.to_owned()
-    } else {
-        format!("{word}s")
-    }
+    if count == 1 { word.to_owned() } else { format!("{word}s") }
 }
 
 fn named(names: &[String]) -> String {
@@ -163,11 +141,7 @@ fn app_armor(pod: &Value) -> Option<(String, String)> {
         return None;
     }
     let values: Vec<String> = values.into_iter().chain(annotations).collect();
-    let detail = format!(
-        "{} must not set AppArmor profile type to {}",
-        who.join(" and "),
-        quoted(&values)
-    );
+    let detail = format!("{} must not set AppArmor profile type to {}", who.join(" and "), quoted(&values));
     Some((plural("forbidden AppArmor profile", values.len()), detail))
 }
 
@@ -190,45 +164,26 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
 /// Returns the containers that add capabilities beyond `allowed`, and those capabilities.
 fn added(pod: &Value, allowed: &[&str]) -> (Vec<String>, BTreeSet<String>) {
     let beyond = |c: &Value| -> Vec<String> {
-        let added = c
-            .list(&["securityContext", "capabilities", "add"])
-            .iter()
-            .filter_map(Value::as_str);
-        added
-            .filter(|a| !allowed.contains(a))
-            .map(String::from)
-            .collect()
+        let added = c.list(&["securityContext", "capabilities", "add"]).iter().filter_map(Value::as_str);
+        added.filter(|a| !allowed.contains(a)).map(String::from).collect()
     };
-    (
-        bad(pod, |c| !beyond(c).is_empty()),
-        containers(pod).flat_map(beyond).collect(),
-    )
+    (bad(pod, |c| !beyond(c).is_empty()), containers(pod).flat_map(beyond).collect())
 }
 
 fn capabilities_baseline(pod: &Value) -> Option<(String, String)> {
     let (names, which) = added(pod, &DEFAULT_CAPABILITIES);
     (!names.is_empty()).then(|| {
-        let detail = format!(
-            "{} must not include {} in securityContext.capabilities.add",
-            named(&names),
-            quoted(&which)
-        );
+        let detail =
+            format!("{} must not include {} in securityContext.capabilities.add", named(&names), quoted(&which));
         ("non-default capabilities".into(), detail)
     })
 }
 
 fn capabilities_restricted(pod: &Value) -> Option<(String, String)> {
     let mut details = Vec::new();
-    let keeps = bad(pod, |c| {
-        !c.list(&["securityContext", "capabilities", "drop"])
-            .iter()
-            .any(|d| d == "ALL")
-    });
+    let keeps = bad(pod, |c| !c.list(&["securityContext", "capabilities", "drop"]).iter().any(|d| d == "ALL"));
     if !keeps.is_empty() {
-        details.push(format!(
-            "{} must set securityContext.capabilities.drop=[\"ALL\"]",
-            named(&keeps)
-        ));
+        details.push(format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", named(&keeps)));
     }
     let (names, which) = added(pod, &["NET_BIND_SERVICE"]);
     if !names.is_empty() {
@@ -251,40 +206,21 @@ fn host_namespaces(pod: &Value) -> Option<(String, String)> {
 }
 
 fn host_path(pod: &Value) -> Option<(String, String)> {
-    let volumes = pod
-        .list(&["spec", "volumes"])
-        .iter()
-        .filter(|v| v.get("hostPath").is_some());
+    let volumes = pod.list(&["spec", "volumes"]).iter().filter(|v| v.get("hostPath").is_some());
     let names: Vec<String> = volumes.map(|v| v.text(&["name"]).to_owned()).collect();
-    (!names.is_empty()).then(|| {
-        (
-            "hostPath volumes".into(),
-            format!("{} {}", plural("volume", names.len()), quoted(&names)),
-        )
-    })
+    (!names.is_empty())
+        .then(|| ("hostPath volumes".into(), format!("{} {}", plural("volume", names.len()), quoted(&names))))
 }
 
 fn host_ports(pod: &Value) -> Option<(String, String)> {
     let of = |c: &Value| -> Vec<i64> {
-        c.list(&["ports"])
-            .iter()
-            .filter_map(|p| p.number(&["hostPort"]))
-            .filter(|p| *p != 0)
-            .collect()
+        c.list(&["ports"]).iter().filter_map(|p| p.number(&["hostPort"])).filter(|p| *p != 0).collect()
     };
     let names = bad(pod, |c| !of(c).is_empty());
-    let ports: BTreeSet<String> = containers(pod)
-        .flat_map(of)
-        .map(|p| p.to_string())
-        .collect();
+    let ports: BTreeSet<String> = containers(pod).flat_map(of).map(|p| p.to_string()).collect();
     (!names.is_empty()).then(|| {
         let list = ports.iter().cloned().collect::<Vec<_>>().join(", ");
-        let detail = format!(
-            "{} {} {} {list}",
-            named(&names),
-            uses(names.len()),
-            plural("hostPort", ports.len())
-        );
+        let detail = format!("{} {} {} {list}", named(&names), uses(names.len()), plural("hostPort", ports.len()));
         ("hostPort".into(), detail)
     })
 }
@@ -298,9 +234,7 @@ fn probe_hosts(pod: &Value) -> Option<(String, String)> {
             &c["lifecycle"]["postStart"],
             &c["lifecycle"]["preStop"],
         ];
-        let hosts = holders
-            .iter()
-            .flat_map(|h| [h.text(&["httpGet", "host"]), h.text(&["tcpSocket", "host"])]);
+        let hosts = holders.iter().flat_map(|h| [h.text(&["httpGet", "host"]), h.text(&["tcpSocket", "host"])]);
         hosts.filter(|h| !h.is_empty()).map(String::from).collect()
     };
     let mut names = bad(pod, |c| !of(c).is_empty());
@@ -308,27 +242,15 @@ fn probe_hosts(pod: &Value) -> Option<(String, String)> {
     let hosts: BTreeSet<String> = containers(pod).flat_map(of).collect();
     (!names.is_empty()).then(|| {
         let what = plural("probe or lifecycle host", hosts.len());
-        let detail = format!(
-            "{} {} {what} {}",
-            named(&names),
-            uses(names.len()),
-            quoted(&hosts)
-        );
+        let detail = format!("{} {} {what} {}", named(&names), uses(names.len()), quoted(&hosts));
         ("probe or lifecycle host".into(), detail)
     })
 }
 
 fn privileged(pod: &Value) -> Option<(String, String)> {
     let names = bad(pod, |c| c.flag(&["securityContext", "privileged"]));
-    (!names.is_empty()).then(|| {
-        (
-            "privileged".into(),
-            format!(
-                "{} must not set securityContext.privileged=true",
-                named(&names)
-            ),
-        )
-    })
+    (!names.is_empty())
+        .then(|| ("privileged".into(), format!("{} must not set securityContext.privileged=true", named(&names))))
 }
 
 fn proc_mount(pod: &Value) -> Option<(String, String)> {
@@ -337,11 +259,7 @@ fn proc_mount(pod: &Value) -> Option<(String, String)> {
     let names = bad(pod, is_bad);
     let kinds: BTreeSet<String> = containers(pod).filter(|c| is_bad(c)).map(of).collect();
     (!names.is_empty()).then(|| {
-        let detail = format!(
-            "{} must not set securityContext.procMount to {}",
-            named(&names),
-            quoted(&kinds)
-        );
+        let detail = format!("{} must not set securityContext.procMount to {}", named(&names), quoted(&kinds));
         ("procMount".into(), detail)
     })
 }
@@ -362,40 +280,24 @@ fn selinux(pod: &Value, minor: u32) -> Option<(String, String)> {
     if who.is_empty() {
         return None;
     }
-    let all = || {
-        containers(pod)
-            .map(|c| &c["securityContext"]["seLinuxOptions"])
-            .chain([of_pod])
-    };
-    let types: BTreeSet<String> = all()
-        .map(|o| o.text(&["type"]))
-        .filter(|t| !is_allowed(t))
-        .map(String::from)
-        .collect();
+    let all = || containers(pod).map(|c| &c["securityContext"]["seLinuxOptions"]).chain([of_pod]);
+    let types: BTreeSet<String> =
+        all().map(|o| o.text(&["type"])).filter(|t| !is_allowed(t)).map(String::from).collect();
     let mut what = Vec::new();
     if !types.is_empty() {
-        what.push(format!(
-            "{} {}",
-            plural("type", types.len()),
-            quoted(&types)
-        ));
+        what.push(format!("{} {}", plural("type", types.len()), quoted(&types)));
     }
     for field in ["user", "role"] {
         if all().any(|o| !o.text(&[field]).is_empty()) {
             what.push(format!("{field} may not be set"));
         }
     }
-    let detail = format!(
-        "{who} set forbidden securityContext.seLinuxOptions: {}",
-        what.join("; ")
-    );
+    let detail = format!("{who} set forbidden securityContext.seLinuxOptions: {}", what.join("; "));
     Some(("seLinuxOptions".into(), detail))
 }
 
 fn seccomp_type(holder: &Value) -> Option<&str> {
-    holder
-        .field(&["securityContext", "seccompProfile", "type"])
-        .and_then(Value::as_str)
+    holder.field(&["securityContext", "seccompProfile", "type"]).and_then(Value::as_str)
 }
 
 fn is_bad_seccomp(holder: &Value) -> bool {
@@ -406,16 +308,10 @@ fn seccomp_baseline(pod: &Value) -> Option<(String, String)> {
     let names = bad(pod, is_bad_seccomp);
     let who = setters(is_bad_seccomp(&pod["spec"]), &names);
     let holders = containers(pod).chain([&pod["spec"]]);
-    let kinds: BTreeSet<String> = holders
-        .filter(|h| is_bad_seccomp(h))
-        .filter_map(seccomp_type)
-        .map(String::from)
-        .collect();
+    let kinds: BTreeSet<String> =
+        holders.filter(|h| is_bad_seccomp(h)).filter_map(seccomp_type).map(String::from).collect();
     (!who.is_empty()).then(|| {
-        let detail = format!(
-            "{who} must not set securityContext.seccompProfile.type to {}",
-            quoted(&kinds)
-        );
+        let detail = format!("{who} must not set securityContext.seccompProfile.type to {}", quoted(&kinds));
         ("seccompProfile".into(), detail)
     })
 }
@@ -424,9 +320,7 @@ fn seccomp_restricted(pod: &Value) -> Option<(String, String)> {
     if let Some(found) = seccomp_baseline(pod) {
         return Some(found);
     }
-    let names = bad(pod, |c| {
-        seccomp_type(c).is_none() && seccomp_type(&pod["spec"]).is_none()
-    });
+    let names = bad(pod, |c| seccomp_type(c).is_none() && seccomp_type(&pod["spec"]).is_none());
     (!names.is_empty()).then(|| {
         let detail = format!(
             "pod or {} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"",
@@ -455,15 +349,8 @@ const SAFE_SYSCTLS: [(&str, u32); 14] = [
 ];
 
 fn sysctls(pod: &Value, minor: u32) -> Option<(String, String)> {
-    let set = pod
-        .list(&["spec", "securityContext", "sysctls"])
-        .iter()
-        .map(|s| s.text(&["name"]));
-    let is_safe = |name: &str| {
-        SAFE_SYSCTLS
-            .iter()
-            .any(|(safe, since)| *safe == name && minor >= *since)
-    };
+    let set = pod.list(&["spec", "securityContext", "sysctls"]).iter().map(|s| s.text(&["name"]));
+    let is_safe = |name: &str| SAFE_SYSCTLS.iter().any(|(safe, since)| *safe == name && minor >= *since);
     let bad: Vec<&str> = set.filter(|name| !is_safe(name)).collect();
     (!bad.is_empty()).then(|| ("forbidden sysctls".into(), bad.join(", ")))
 }
@@ -471,23 +358,14 @@ fn sysctls(pod: &Value, minor: u32) -> Option<(String, String)> {
 fn windows_host_process(pod: &Value) -> Option<(String, String)> {
     let field = ["securityContext", "windowsOptions", "hostProcess"];
     let who = setters(pod["spec"].flag(&field), &bad(pod, |c| c.flag(&field)));
-    (!who.is_empty()).then(|| {
-        (
-            "hostProcess".into(),
-            format!("{who} must not set securityContext.windowsOptions.hostProcess=true"),
-        )
-    })
+    (!who.is_empty())
+        .then(|| ("hostProcess".into(), format!("{who} must not set securityContext.windowsOptions.hostProcess=true")))
 }
 
 fn privilege_escalation(pod: &Value) -> Option<(String, String)> {
-    let names = bad(pod, |c| {
-        c["securityContext"]["allowPrivilegeEscalation"] != false
-    });
+    let names = bad(pod, |c| c["securityContext"]["allowPrivilegeEscalation"] != false);
     (!names.is_empty()).then(|| {
-        let detail = format!(
-            "{} must set securityContext.allowPrivilegeEscalation=false",
-            named(&names)
-        );
+        let detail = format!("{} must set securityContext.allowPrivilegeEscalation=false", named(&names));
         ("allowPrivilegeEscalation != false".into(), detail)
     })
 }
@@ -504,21 +382,10 @@ fn restricted_volumes(pod: &Value) -> Option<(String, String)> {
         "projected",
         "secret",
     ];
-    let kind = |v: &Value| {
-        v.as_object()
-            .and_then(|v| v.keys().find(|k| *k != "name").cloned())
-    };
-    let volumes = pod
-        .list(&["spec", "volumes"])
-        .iter()
-        .map(|v| (v, kind(v).unwrap_or_else(|| "unknown".into())));
-    let bad: Vec<_> = volumes
-        .filter(|(_, kind)| !ALLOWED.contains(&kind.as_str()))
-        .collect();
-    let names: Vec<String> = bad
-        .iter()
-        .map(|(v, _)| v.text(&["name"]).to_owned())
-        .collect();
+    let kind = |v: &Value| v.as_object().and_then(|v| v.keys().find(|k| *k != "name").cloned());
+    let volumes = pod.list(&["spec", "volumes"]).iter().map(|v| (v, kind(v).unwrap_or_else(|| "unknown".into())));
+    let bad: Vec<_> = volumes.filter(|(_, kind)| !ALLOWED.contains(&kind.as_str())).collect();
+    let names: Vec<String> = bad.iter().map(|(v, _)| v.text(&["name"]).to_owned()).collect();
     let kinds: BTreeSet<String> = bad.into_iter().map(|(_, kind)| kind).collect();
     (!names.is_empty()).then(|| {
         let detail = format!(
@@ -537,35 +404,17 @@ fn run_as_non_root(pod: &Value) -> Option<(String, String)> {
     const FIELD: [&str; 2] = ["securityContext", "runAsNonRoot"];
     let set = |holder: &Value| holder.field(&FIELD).and_then(Value::as_bool);
     let reason = "runAsNonRoot != true".to_owned();
-    let who = setters(
-        set(&pod["spec"]) == Some(false),
-        &bad(pod, |c| set(c) == Some(false)),
-    );
+    let who = setters(set(&pod["spec"]) == Some(false), &bad(pod, |c| set(c) == Some(false)));
     if !who.is_empty() {
-        return Some((
-            reason,
-            format!("{who} must not set securityContext.runAsNonRoot=false"),
-        ));
+        return Some((reason, format!("{who} must not set securityContext.runAsNonRoot=false")));
     }
     let names = bad(pod, |c| set(c).is_none() && set(&pod["spec"]).is_none());
-    (!names.is_empty()).then(|| {
-        (
-            reason,
-            format!(
-                "pod or {} must set securityContext.runAsNonRoot=true",
-                named(&names)
-            ),
-        )
-    })
+    (!names.is_empty())
+        .then(|| (reason, format!("pod or {} must set securityContext.runAsNonRoot=true", named(&names))))
 }
 
 fn run_as_user(pod: &Value) -> Option<(String, String)> {
     let is_root = |holder: &Value| holder.number(&["securityContext", "runAsUser"]) == Some(0);
     let who = setters(is_root(&pod["spec"]), &bad(pod, is_root));
-    (!who.is_empty()).then(|| {
-        (
-            "runAsUser=0".into(),
-            format!("{who} must not set runAsUser=0"),
-        )
-    })
+    (!who.is_empty()).then(|| ("runAsUser=0".into(), format!("{who} must not set runAsUser=0")))
 }

@@ -37,15 +37,9 @@ impl Exemptions {
         let reasons = [
             ("namespace", &self.namespaces, namespace),
             ("user", &self.usernames, user),
-            (
-                "runtimeClass",
-                &self.runtime_classes,
-                pod.text(&["spec", "runtimeClassName"]),
-            ),
+            ("runtimeClass", &self.runtime_classes, pod.text(&["spec", "runtimeClassName"])),
         ];
-        let found = reasons
-            .into_iter()
-            .find(|(_, list, name)| !name.is_empty() && list.iter().any(|one| one == name));
+        let found = reasons.into_iter().find(|(_, list, name)| !name.is_empty() && list.iter().any(|one| one == name));
         found.map(|(reason, ..)| reason)
     }
 }
@@ -58,44 +52,20 @@ pub(crate) struct Configuration {
 
 impl Configuration {
     pub(crate) fn decode(document: Value) -> Result<Self, ConfigError> {
-        let Document {
-            mut defaults,
-            exemptions,
-        } = decode_kind(document, "PodSecurityConfiguration", &API_VERSIONS)?;
+        let Document { mut defaults, exemptions } = decode_kind(document, "PodSecurityConfiguration", &API_VERSIONS)?;
         let [enforce, audit, warn] = MODES.map(|mode| {
             let mut take = |field: &str, default: &str| {
-                defaults
-                    .remove(field)
-                    .filter(|text| !text.is_empty())
-                    .unwrap_or(default.into())
+                defaults.remove(field).filter(|text| !text.is_empty()).unwrap_or(default.into())
             };
-            let (level, version) = (
-                take(mode, "privileged"),
-                take(&format!("{mode}-version"), "latest"),
-            );
-            require(
-                is_version(&version),
-                &format!("defaults.{mode}-version"),
-                VERSIONS,
-            )?;
-            let policy = Level::parse(&level).map(|level| Policy {
-                level,
-                minor: minor_version(&version),
-            });
+            let (level, version) = (take(mode, "privileged"), take(&format!("{mode}-version"), "latest"));
+            require(is_version(&version), &format!("defaults.{mode}-version"), VERSIONS)?;
+            let policy = Level::parse(&level).map(|level| Policy { level, minor: minor_version(&version) });
             policy.ok_or_else(|| ConfigError::field(format!("defaults.{mode}"), LEVELS))
         });
         if let Some(field) = defaults.keys().next() {
-            let expected =
-                "unknown field, expected enforce, audit or warn, or one of them with -version";
+            let expected = "unknown field, expected enforce, audit or warn, or one of them with -version";
             return Err(ConfigError::field(format!("defaults.{field}"), expected));
         }
-        Ok(Self {
-            defaults: Policies {
-                enforce: enforce?,
-                audit: audit?,
-                warn: warn?,
-            },
-            exemptions,
-        })
+        Ok(Self { defaults: Policies { enforce: enforce?, audit: audit?, warn: warn? }, exemptions })
     }
 }

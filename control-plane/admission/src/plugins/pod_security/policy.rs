@@ -69,17 +69,11 @@ impl Policies {
     /// Returns these default policies, overridden by the namespace's labels.
     pub(super) fn in_namespace(self, namespace: &Value) -> Self {
         let of = |mode, version, default: Policy, unknown| Policy {
-            level: label(namespace, mode)
-                .map_or(default.level, |name| Level::parse(name).unwrap_or(unknown)),
+            level: label(namespace, mode).map_or(default.level, |name| Level::parse(name).unwrap_or(unknown)),
             minor: label(namespace, version).map_or(default.minor, minor_version),
         };
         // A level that cannot be read is enforced as the strictest, and warns of nothing.
-        let enforce = of(
-            "enforce",
-            "enforce-version",
-            self.enforce,
-            Level::Restricted,
-        );
+        let enforce = of("enforce", "enforce-version", self.enforce, Level::Restricted);
         let warn_follows = label(namespace, "warn").is_none()
             && label(namespace, "enforce").and_then(Level::parse) > Some(self.warn.level);
         let warn = if warn_follows { enforce } else { self.warn };
@@ -93,10 +87,7 @@ impl Policies {
 
 pub(super) fn minor_version(text: &str) -> Option<u32> {
     let digits = text.strip_prefix("v1.")?;
-    digits
-        .parse()
-        .ok()
-        .filter(|minor: &u32| minor.to_string() == digits)
+    digits.parse().ok().filter(|minor: &u32| minor.to_string() == digits)
 }
 
 pub(super) fn is_version(text: &str) -> bool {
@@ -110,19 +101,11 @@ pub(super) fn label_errors(namespace: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for mode in MODES {
         if let Some(level) = label(namespace, mode).filter(|l| Level::parse(l).is_none()) {
-            errors.push(FieldError::invalid(
-                &labels.key(&format!("{PREFIX}{mode}")),
-                level,
-                LEVELS,
-            ));
+            errors.push(FieldError::invalid(&labels.key(&format!("{PREFIX}{mode}")), level, LEVELS));
         }
         let name = format!("{mode}-version");
         if let Some(version) = label(namespace, &name).filter(|v| !is_version(v)) {
-            errors.push(FieldError::invalid(
-                &labels.key(&format!("{PREFIX}{name}")),
-                version,
-                VERSIONS,
-            ));
+            errors.push(FieldError::invalid(&labels.key(&format!("{PREFIX}{name}")), version, VERSIONS));
         }
     }
     errors

@@ -56,21 +56,11 @@ pub(super) struct Hooks {
 }
 
 impl Hooks {
-    pub fn new(
-        reader: Arc<dyn ObjectReader>,
-        is_mutating: bool,
-        manifests: Option<Manifests>,
-    ) -> Self {
+    pub fn new(reader: Arc<dyn ObjectReader>, is_mutating: bool, manifests: Option<Manifests>) -> Self {
         let (policies, bindings) = if is_mutating {
-            (
-                "mutatingadmissionpolicies",
-                "mutatingadmissionpolicybindings",
-            )
+            ("mutatingadmissionpolicies", "mutatingadmissionpolicybindings")
         } else {
-            (
-                "validatingadmissionpolicies",
-                "validatingadmissionpolicybindings",
-            )
+            ("validatingadmissionpolicies", "validatingadmissionpolicybindings")
         };
         Self {
             current: Memoized::new(&*reader, GROUP, [policies, bindings]),
@@ -98,11 +88,7 @@ impl Hooks {
     }
 }
 
-fn prepare(
-    mut policies: Vec<Arc<Value>>,
-    mut bindings: Vec<Arc<Value>>,
-    compiled: &mut Compiled,
-) -> AllHooks {
+fn prepare(mut policies: Vec<Arc<Value>>, mut bindings: Vec<Arc<Value>>, compiled: &mut Compiled) -> AllHooks {
     bindings.sort_by(|a, b| a.name().cmp(b.name()));
     let mut by_policy: HashMap<&str, Vec<Binding>> = HashMap::new();
     for object in &bindings {
@@ -114,9 +100,7 @@ fn prepare(
     let hooks = policies.iter().filter_map(|object| {
         let bindings = by_policy.remove(object.name())?;
         let version = object.text(&["metadata", "resourceVersion"]);
-        let known = before
-            .get(object.name())
-            .filter(|(known, _)| known == version);
+        let known = before.get(object.name()).filter(|(known, _)| known == version);
         let policy = match known {
             Some((_, policy)) => policy.clone(),
             None => Arc::new(Policy::new(object)),
@@ -134,15 +118,9 @@ fn binding(object: &Value) -> Binding {
     let has = |wanted: &str| actions.iter().any(|action| action == wanted);
     Binding {
         name: object.name().to_owned(),
-        criteria: spec
-            .field(&["matchResources"])
-            .map(MatchResources::of_policy),
+        criteria: spec.field(&["matchResources"]).map(MatchResources::of_policy),
         params: spec.field(&["paramRef"]).cloned(),
-        actions: Actions {
-            deny: has("Deny"),
-            warn: has("Warn"),
-            audit: has("Audit"),
-        },
+        actions: Actions { deny: has("Deny"), warn: has("Warn"), audit: has("Audit") },
         action_names: Value::from(actions),
     }
 }

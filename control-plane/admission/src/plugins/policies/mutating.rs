@@ -5,9 +5,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use api_machinery::{
-    JsonPatch, ObjectExt, PatchError, Reason, Status, StatusCause, strict_decoding_message,
-};
+use api_machinery::{JsonPatch, ObjectExt, PatchError, Reason, Status, StatusCause, strict_decoding_message};
 use cel::{Budget, LIMIT_PER_OBJECT, Value as Evaluated};
 use serde_json::Value;
 
@@ -64,12 +62,10 @@ impl Failures {
         let mut status = forbid(write, "");
         status.message.clone_from(message);
         status.reason = reason.clone();
-        Err(self.0.into_iter().fold(status, |status, (message, _)| {
-            status.with_cause(StatusCause {
-                message,
-                ..StatusCause::default()
-            })
-        }))
+        Err(self
+            .0
+            .into_iter()
+            .fold(status, |status, (message, _)| status.with_cause(StatusCause { message, ..StatusCause::default() })))
     }
 }
 
@@ -78,36 +74,21 @@ impl Failures {
 /// # Errors
 ///
 /// Fails if a policy that does not ignore failures fails, or if a policy produces an invalid object of the kind.
-pub(super) async fn run(
-    shared: &Shared,
-    hooks: &[Arc<Hook>],
-    write: &mut Attributes,
-) -> Result<(), Status> {
+pub(super) async fn run(shared: &Shared, hooks: &[Arc<Hook>], write: &mut Attributes) -> Result<(), Status> {
     let mut failures = Failures::default();
     let lookups = Lookups::new(&*shared.reader, &*shared.interfaces);
     let mut invocations = Vec::new();
     for selected in select(shared, hooks, write, &lookups).await {
         match selected {
             Ok(invocation) => invocations.push(invocation),
-            Err(Misconfigured {
-                policy,
-                binding,
-                why,
-            }) => failures.add(policy, binding, &why, Reason::Forbidden),
+            Err(Misconfigured { policy, binding, why }) => failures.add(policy, binding, &why, Reason::Forbidden),
         }
     }
     if !invocations.is_empty() {
         write.reinvocation.enter(PLUGIN, write.object.as_ref());
         let (mut versioned_cache, mut is_changed) = (VersionedAttributesCache::default(), false);
         for invocation in &invocations {
-            let changed = change(
-                shared,
-                invocation,
-                write,
-                &lookups,
-                &mut versioned_cache,
-                &mut failures,
-            );
+            let changed = change(shared, invocation, write, &lookups, &mut versioned_cache, &mut failures);
             if let Some(object) = changed.await? {
                 write.object = Some(object);
                 write.reinvocation.changed(PLUGIN);
@@ -147,16 +128,9 @@ async fn change(
 ) -> Result<Option<Value>, Status> {
     let (policy, binding) = (invocation.policy, invocation.binding);
     let mapping = &invocation.mapping;
-    let versioned = versioned_cache
-        .get(&*shared.interfaces, write, mapping.clone())
-        .await?;
-    let namespace = if policy.reads.namespace {
-        lookups.own_namespace(write).await?
-    } else {
-        None
-    };
-    let mut source =
-        ActivationSource::new(&shared.authorization, write, &versioned).within(namespace);
+    let versioned = versioned_cache.get(&*shared.interfaces, write, mapping.clone()).await?;
+    let namespace = if policy.reads.namespace { lookups.own_namespace(write).await? } else { None };
+    let mut source = ActivationSource::new(&shared.authorization, write, &versioned).within(namespace);
     let params = invocation.params.as_deref();
     match policy.matches_conditions(&source, params) {
         Ok(true) => {}
@@ -170,12 +144,7 @@ async fn change(
         return Ok(None);
     }
     for (change, expression) in &policy.mutations {
-        let step = Step {
-            shared,
-            policy,
-            mapping,
-            params,
-        };
+        let step = Step { shared, policy, mapping, params };
         match step.mutated(*change, expression, &source) {
             Ok(Some(object)) => source.set_object(object),
             Ok(None) => {}
@@ -227,25 +196,17 @@ impl Step<'_> {
         if unknown.is_empty() {
             Ok(Some(object))
         } else {
-            Err(Failure::Fatal(Status::internal_error(
-                strict_decoding_message(&unknown),
-            )))
+            Err(Failure::Fatal(Status::internal_error(strict_decoding_message(&unknown))))
         }
     }
 
     /// Evaluates a mutation's expression, and returns its value as JSON.
-    fn stated(
-        &self,
-        expression: &Expression,
-        source: &ActivationSource<'_>,
-    ) -> Result<Value, Failure> {
+    fn stated(&self, expression: &Expression, source: &ActivationSource<'_>) -> Result<Value, Failure> {
         let activation = self.policy.activation(source, self.params, true);
         let outcome = expression.evaluate(&activation, &mut Budget::new(LIMIT_PER_OBJECT));
         let value = outcome.map_err(|error| Failure::OfPolicy(error.to_string()))?;
         let value: Evaluated<'_> = value.map_err(Failure::OfPolicy)?;
-        value
-            .check_message_names()
-            .map_err(|why| Failure::OfPolicy(format!("type mismatch: {why}")))?;
+        value.check_message_names().map_err(|why| Failure::OfPolicy(format!("type mismatch: {why}")))?;
         value.to_json().map_err(|error| {
             Failure::OfPolicy(format!(
                 "JSONPath valueExpression evaluated to a type that could not marshal to JSON: {error}"

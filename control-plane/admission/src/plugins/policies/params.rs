@@ -36,19 +36,10 @@ impl ParamKind {
     /// Fails if the kind is not served.
     pub fn find(&self, interfaces: &dyn ObjectInterfaces) -> Result<ParamResource, String> {
         let (mapping, is_namespaced) = interfaces.resource_of(&self.0).ok_or_else(|| {
-            let GroupVersionKind {
-                group,
-                version,
-                kind,
-            } = &self.0;
-            format!(
-                "failed to find resource referenced by paramKind: '{group}/{version}, Kind={kind}'"
-            )
+            let GroupVersionKind { group, version, kind } = &self.0;
+            format!("failed to find resource referenced by paramKind: '{group}/{version}, Kind={kind}'")
         })?;
-        Ok(ParamResource {
-            mapping,
-            is_namespaced,
-        })
+        Ok(ParamResource { mapping, is_namespaced })
     }
 }
 
@@ -88,9 +79,7 @@ impl ParamResource {
             None => return Err("one of name or selector must be provided".into()),
         };
         if found.is_empty() && reference.text(&["parameterNotFoundAction"]) == "Deny" {
-            return Err(
-                "no params found for policy binding with `Deny` parameterNotFoundAction".into(),
-            );
+            return Err("no params found for policy binding with `Deny` parameterNotFoundAction".into());
         }
         let mut params = Vec::with_capacity(found.len());
         for object in found {
@@ -105,23 +94,17 @@ impl ParamResource {
     fn namespace<'n>(&self, reference: &'n Value, writes: &'n str) -> Result<&'n str, String> {
         match (self.is_namespaced, reference.text(&["namespace"])) {
             (false, "") => Ok(""),
-            (false, _) => Err(
-                "paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into(),
-            ),
-            (true, "") if writes.is_empty() => Err(
-                "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".into(),
-            ),
+            (false, _) => Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into()),
+            (true, "") if writes.is_empty() => {
+                Err("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".into())
+            }
             (true, "") => Ok(writes),
             (true, own) => Ok(own),
         }
     }
 
     /// Converts a parameter object from the stored version, which the cache has, to the version that the policy expects.
-    async fn converted(
-        &self,
-        interfaces: &dyn ObjectInterfaces,
-        object: Arc<Value>,
-    ) -> Result<Arc<Value>, String> {
+    async fn converted(&self, interfaces: &dyn ObjectInterfaces, object: Arc<Value>) -> Result<Arc<Value>, String> {
         let (group, version) = split(object.api_version());
         if (group, version) == (&*self.mapping.kind.group, &*self.mapping.kind.version) {
             return Ok(object);
@@ -130,9 +113,6 @@ impl ParamResource {
         stored.version = version.to_owned().into();
         stored.kind.version = stored.version.clone();
         let converted = interfaces.convert(Value::clone(&object), &stored, &self.mapping);
-        converted
-            .await
-            .map(Arc::new)
-            .map_err(|status| status.message)
+        converted.await.map(Arc::new).map_err(|status| status.message)
     }
 }

@@ -51,11 +51,7 @@ impl Policy {
     pub fn new(object: &Value) -> Self {
         let spec = &object["spec"];
         let params = spec.field(&["paramKind"]).map(ParamKind::new);
-        let mut expressions = ExpressionCompiler {
-            params: params.is_some(),
-            authorizer: true,
-            variables: None,
-        };
+        let mut expressions = ExpressionCompiler { params: params.is_some(), authorizer: true, variables: None };
         let conditions = Conditions::new(spec.list(&["matchConditions"]), &expressions);
         let (mut variables, mut reads) = (Vec::new(), UsedVariables::default());
         for variable in spec.list(&["variables"]) {
@@ -96,21 +92,13 @@ impl Policy {
     /// # Errors
     ///
     /// Fails if the conditions cannot be evaluated.
-    pub fn matches_conditions(
-        &self,
-        source: &ActivationSource<'_>,
-        params: Option<&Value>,
-    ) -> Result<bool, String> {
+    pub fn matches_conditions(&self, source: &ActivationSource<'_>, params: Option<&Value>) -> Result<bool, String> {
         if self.conditions.is_empty() {
             return Ok(true);
         }
-        let reads = UsedVariables {
-            namespace: false,
-            ..self.conditions.reads
-        };
+        let reads = UsedVariables { namespace: false, ..self.conditions.reads };
         let activation = source.activation(reads, params);
-        self.conditions
-            .hold(&activation.value("namespaceObject", cel::Value::Null))
+        self.conditions.hold(&activation.value("namespaceObject", cel::Value::Null))
     }
 
     /// Builds the CEL activation for the policy's expressions. Message expressions get no `authorizer`.
@@ -120,10 +108,7 @@ impl Policy {
         params: Option<&'v Value>,
         with_authorizer: bool,
     ) -> Activation<'v> {
-        let reads = UsedVariables {
-            authorizer: self.reads.authorizer && with_authorizer,
-            ..self.reads
-        };
+        let reads = UsedVariables { authorizer: self.reads.authorizer && with_authorizer, ..self.reads };
         let variables = self.variables.iter();
         let variables = variables.map(|(name, program)| (name.as_str(), program));
         source.activation(reads, params).variables(variables)
@@ -132,21 +117,14 @@ impl Policy {
 
 fn validations(spec: &Value, expressions: &ExpressionCompiler) -> Vec<Validation> {
     // Messages are for everybody: they must not reveal the authorizer's decisions.
-    let for_messages = ExpressionCompiler {
-        authorizer: false,
-        ..expressions.clone()
-    };
+    let for_messages = ExpressionCompiler { authorizer: false, ..expressions.clone() };
     let validations = spec.list(&["validations"]).iter();
     let validations = validations.map(|validation| {
         let message_expression = validation.text(&["messageExpression"]);
         let message_expression = (!message_expression.is_empty())
             .then(|| Expression::new(&for_messages, message_expression, ReturnType::Text));
         Validation {
-            test: Expression::new(
-                expressions,
-                validation.text(&["expression"]),
-                ReturnType::Bool,
-            ),
+            test: Expression::new(expressions, validation.text(&["expression"]), ReturnType::Bool),
             message: validation.text(&["message"]).trim().to_owned(),
             message_expression,
             reason: validation.text(&["reason"]).to_owned(),
@@ -172,11 +150,7 @@ fn mutations(spec: &Value, expressions: &ExpressionCompiler) -> Vec<(Change, Exp
     let mutations = mutations.map(|mutation| {
         let (change, field, wanted) = match mutation.text(&["patchType"]) {
             "JSONPatch" => (Change::Patch, "jsonPatch", ReturnType::Patches),
-            _ => (
-                Change::Configuration,
-                "applyConfiguration",
-                ReturnType::Configuration,
-            ),
+            _ => (Change::Configuration, "applyConfiguration", ReturnType::Configuration),
         };
         let text = mutation.text(&[field, "expression"]);
         (change, Expression::new(expressions, text, wanted))

@@ -41,11 +41,7 @@ pub(super) async fn select<'h>(
     for hook in hooks {
         let policy = &*hook.policy;
         let misconfigured = |why: String| {
-            Err(Misconfigured {
-                policy,
-                binding: None,
-                why: format!("failed to configure policy: {why}"),
-            })
+            Err(Misconfigured { policy, binding: None, why: format!("failed to configure policy: {why}") })
         };
         let mapping = match policy.criteria.matches(write, lookups).await {
             Ok(Some(mapping)) => mapping,
@@ -65,14 +61,11 @@ pub(super) async fn select<'h>(
         };
         for binding in &hook.bindings {
             match params(shared, binding, resource.as_ref(), write, lookups).await {
-                Ok(params) => selected.extend(params.into_iter().map(|params| {
-                    Ok(Invocation {
-                        policy,
-                        binding,
-                        mapping: mapping.clone(),
-                        params,
-                    })
-                })),
+                Ok(params) => selected.extend(
+                    params
+                        .into_iter()
+                        .map(|params| Ok(Invocation { policy, binding, mapping: mapping.clone(), params })),
+                ),
                 Err(why) => selected.push(Err(Misconfigured {
                     policy,
                     binding: Some(binding),
@@ -100,9 +93,7 @@ async fn params(
         }
     }
     match (resource, &binding.params) {
-        (Some(resource), Some(reference)) => {
-            resource.collect(shared, reference, &write.namespace).await
-        }
+        (Some(resource), Some(reference)) => resource.collect(shared, reference, &write.namespace).await,
         // Expressions get null.
         _ => Ok(vec![None]),
     }

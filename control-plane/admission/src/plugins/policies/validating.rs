@@ -40,12 +40,7 @@ struct Failure {
 
 impl Failure {
     fn of_evaluation(message: String) -> Self {
-        Self {
-            index: 0,
-            message,
-            reason: String::new(),
-            error_type: "invalid_error",
-        }
+        Self { index: 0, message, reason: String::new(), error_type: "invalid_error" }
     }
 }
 
@@ -65,9 +60,7 @@ impl Findings {
         if self.denial.is_some() {
             return;
         }
-        let with = binding.map_or_else(String::new, |binding| {
-            format!(" with binding '{}'", binding.name)
-        });
+        let with = binding.map_or_else(String::new, |binding| format!(" with binding '{}'", binding.name));
         let name = &policy.name;
         let message = format!("ValidatingAdmissionPolicy '{name}'{with} denied request: {message}");
         self.denial = Some((message, reason.to_owned()));
@@ -100,11 +93,7 @@ impl Findings {
 /// # Errors
 ///
 /// Returns the first denial.
-pub(super) async fn run(
-    shared: &Shared,
-    hooks: &[Arc<Hook>],
-    write: &Attributes,
-) -> Result<(), Status> {
+pub(super) async fn run(shared: &Shared, hooks: &[Arc<Hook>], write: &Attributes) -> Result<(), Status> {
     let lookups = Lookups::new(&*shared.reader, &*shared.interfaces);
     let mut findings = Findings::default();
     let mut versioned_cache = VersionedAttributesCache::default();
@@ -117,10 +106,7 @@ pub(super) async fn run(
             }
         };
         let mapping = invocation.mapping.clone();
-        let versioned = match versioned_cache
-            .get(&*shared.interfaces, write, mapping)
-            .await
-        {
+        let versioned = match versioned_cache.get(&*shared.interfaces, write, mapping).await {
             Ok(versioned) => versioned,
             Err(status) => {
                 let why = "failed to configure binding: failed to convert object version";
@@ -132,13 +118,8 @@ pub(super) async fn run(
                 continue;
             }
         };
-        let namespace = if invocation.policy.reads.namespace {
-            lookups.own_namespace(write).await?
-        } else {
-            None
-        };
-        let source =
-            ActivationSource::new(&shared.authorization, write, &versioned).within(namespace);
+        let namespace = if invocation.policy.reads.namespace { lookups.own_namespace(write).await? } else { None };
+        let source = ActivationSource::new(&shared.authorization, write, &versioned).within(namespace);
         evaluate(&invocation, &source, write, &mut findings);
     }
     for (key, values) in findings.annotations {
@@ -158,11 +139,7 @@ pub(super) async fn run(
 
 /// Returns how many failed validations the audit annotation of one request lists.
 fn audited_failures_limit() -> usize {
-    if since(KubernetesVersion::V1_37) {
-        50
-    } else {
-        1
-    }
+    if since(KubernetesVersion::V1_37) { 50 } else { 1 }
 }
 
 fn denied(write: &Attributes, message: String, reason: &str) -> Status {
@@ -173,19 +150,11 @@ fn denied(write: &Attributes, message: String, reason: &str) -> Status {
         "RequestEntityTooLarge" => (413, Reason::RequestEntityTooLarge),
         _ => (422, Reason::Invalid),
     };
-    status.with_cause(StatusCause {
-        message,
-        ..StatusCause::default()
-    })
+    status.with_cause(StatusCause { message, ..StatusCause::default() })
 }
 
 /// Evaluates a policy for one of its bindings and one parameter object.
-fn evaluate(
-    invocation: &Invocation<'_>,
-    source: &ActivationSource<'_>,
-    write: &Attributes,
-    findings: &mut Findings,
-) {
+fn evaluate(invocation: &Invocation<'_>, source: &ActivationSource<'_>, write: &Attributes, findings: &mut Findings) {
     let (policy, params) = (invocation.policy, invocation.params.as_deref());
     let failures = match policy.matches_conditions(source, params) {
         Ok(false) => return,
@@ -193,13 +162,8 @@ fn evaluate(
         Err(why) => Err(why),
     };
     let is_evaluated = failures.is_ok();
-    let failures = failures.unwrap_or_else(|why| {
-        if policy.ignores_failures {
-            Vec::new()
-        } else {
-            vec![Failure::of_evaluation(why)]
-        }
-    });
+    let failures = failures
+        .unwrap_or_else(|why| if policy.ignores_failures { Vec::new() } else { vec![Failure::of_evaluation(why)] });
     for failure in failures {
         act(invocation, &failure, write, findings);
     }
@@ -209,18 +173,8 @@ fn evaluate(
 }
 
 /// Carries out the binding's validation actions for a failed validation.
-fn act(
-    invocation: &Invocation<'_>,
-    failure: &Failure,
-    write: &Attributes,
-    findings: &mut Findings,
-) {
-    let Failure {
-        index,
-        message,
-        reason,
-        error_type,
-    } = failure;
+fn act(invocation: &Invocation<'_>, failure: &Failure, write: &Attributes, findings: &mut Findings) {
+    let Failure { index, message, reason, error_type } = failure;
     let (policy, binding) = (invocation.policy, invocation.binding);
     let count = |action| {
         crate::metrics::enforced(&policy.name, &binding.name, error_type, action);
@@ -252,11 +206,7 @@ fn act(
 /// # Errors
 ///
 /// Fails if the validations together exceed the cost budget.
-fn failures(
-    policy: &Policy,
-    source: &ActivationSource<'_>,
-    params: Option<&Value>,
-) -> Result<Vec<Failure>, String> {
+fn failures(policy: &Policy, source: &ActivationSource<'_>, params: Option<&Value>) -> Result<Vec<Failure>, String> {
     let activation = policy.activation(source, params, true);
     let mut budget = Budget::new(LIMIT_PER_OBJECT);
     let mut found = Vec::new();
@@ -272,10 +222,7 @@ fn failures(
     let failures = found.into_iter().map(|(index, why)| {
         let validation = &policy.validations[index];
         match why {
-            Some(message) => Failure {
-                index,
-                ..Failure::of_evaluation(message)
-            },
+            Some(message) => Failure { index, ..Failure::of_evaluation(message) },
             None => Failure {
                 index,
                 message: message(policy, validation, source, params, &mut budget),

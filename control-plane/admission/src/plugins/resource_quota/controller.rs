@@ -41,17 +41,11 @@ type Watches = StreamMap<(String, String), BoxStream<'static, String>>;
 /// # Errors
 ///
 /// Fails if a watch cannot be started.
-pub async fn run_quota_controller(
-    client: Client,
-    reader: Arc<dyn ObjectReader>,
-) -> Result<(), Status> {
+pub async fn run_quota_controller(client: Client, reader: Arc<dyn ObjectReader>) -> Result<(), Status> {
     let client = client.as_user(User::controller("resourcequota-controller"));
     let mut watches = Watches::new();
     for plural in MEASURED {
-        watches.insert(
-            (String::new(), plural.to_owned()),
-            watch(&client, "", plural)?,
-        );
+        watches.insert((String::new(), plural.to_owned()), watch(&client, "", plural)?);
     }
     let mut resync = tokio::time::interval(RESYNC);
     let mut missed = BTreeSet::new();
@@ -79,10 +73,7 @@ pub async fn run_quota_controller(
         let quotas = if namespaces.contains("") {
             reader.list("", QUOTAS, None)
         } else {
-            namespaces
-                .iter()
-                .flat_map(|n| reader.list("", QUOTAS, Some(n)))
-                .collect()
+            namespaces.iter().flat_map(|n| reader.list("", QUOTAS, Some(n))).collect()
         };
         let started = tokio::time::Instant::now();
         for quota in quotas {
@@ -109,9 +100,7 @@ async fn next_batch(watches: &mut Watches) -> Vec<((String, String), String)> {
 fn watch(client: &Client, group: &str, plural: &str) -> Result<BoxStream<'static, String>, Status> {
     let events = client.backend().watch(group, plural)?;
     let plural = if group.is_empty() { plural } else { "" }.to_owned();
-    Ok(events
-        .filter_map(move |event| std::future::ready(touched(&plural, &event)))
-        .boxed())
+    Ok(events.filter_map(move |event| std::future::ready(touched(&plural, &event))).boxed())
 }
 
 /// Starts and stops watches, so that `watches` covers exactly the resources that quotas currently count. Returns false if one of those
@@ -120,11 +109,7 @@ fn watch_counted(client: &Client, reader: &dyn ObjectReader, watches: &mut Watch
     let quotas = reader.list("", QUOTAS, None);
     let mut wanted: BTreeSet<_> = quotas.iter().flat_map(|quota| counted(quota)).collect();
     wanted.extend(MEASURED.map(|plural| (String::new(), plural.to_owned())));
-    let needless: Vec<_> = watches
-        .keys()
-        .filter(|r| !wanted.contains(*r))
-        .cloned()
-        .collect();
+    let needless: Vec<_> = watches.keys().filter(|r| !wanted.contains(*r)).cloned().collect();
     for resource in needless {
         watches.remove(&resource);
     }
@@ -153,13 +138,8 @@ fn touched(plural: &str, event: &RawEvent) -> Option<String> {
     let relevant = match plural {
         _ if gone => true,
         "resourcequotas" => true,
-        "pods" => {
-            has_any(json, &["\"Succeeded\"", "\"Failed\"", "\"PodResize"]) || may_be_resized(json)
-        }
-        "persistentvolumeclaims" => has_any(
-            json,
-            &["\"allocatedResources", "olumeAttributesClassName\""],
-        ),
+        "pods" => has_any(json, &["\"Succeeded\"", "\"Failed\"", "\"PodResize"]) || may_be_resized(json),
+        "persistentvolumeclaims" => has_any(json, &["\"allocatedResources", "olumeAttributesClassName\""]),
         _ => false,
     };
     if !relevant {
@@ -177,10 +157,7 @@ fn is_counted(quota: &Value) -> bool {
     let hard = quota.field(&["spec", "hard"]).and_then(Value::as_object);
     let used = quota.field(&["status", "used"]);
     quota["status"]["hard"] == quota["spec"]["hard"]
-        && hard.is_none_or(|hard| {
-            hard.keys()
-                .all(|name| used.is_some_and(|used| used.get(name).is_some()))
-        })
+        && hard.is_none_or(|hard| hard.keys().all(|name| used.is_some_and(|used| used.get(name).is_some())))
 }
 
 /// Returns whether the pod may have been resized, which is the case if its spec has changed since its creation. A downsized pod frees quota
@@ -195,11 +172,7 @@ fn has_any(json: &[u8], texts: &[&str]) -> bool {
 }
 
 /// Recounts a ResourceQuota's usage, and updates its status if the usage differs. If this fails, the caller must try again later.
-async fn correct(
-    client: &Client,
-    reader: &Arc<dyn ObjectReader>,
-    quota: &Arc<Value>,
-) -> Result<(), Status> {
+async fn correct(client: &Client, reader: &Arc<dyn ObjectReader>, quota: &Arc<Value>) -> Result<(), Status> {
     // What is counted must be at least as new as the quota: what was made with it must be among it.
     reader.get_latest("", "resourcequotas", "", "").await?;
     // It parses every object of the namespace, for which the other controllers shall not wait.
@@ -210,20 +183,8 @@ async fn correct(
     };
     let mut quota = Value::clone(quota);
     quota["status"] = status;
-    let path = format!(
-        "/api/v1/namespaces/{}/resourcequotas/{}/status",
-        quota.namespace(),
-        quota.name()
-    );
-    match client
-        .raw(
-            Verb::Put,
-            path,
-            "application/json",
-            Bytes::from(quota.to_string()),
-        )
-        .await
-    {
+    let path = format!("/api/v1/namespaces/{}/resourcequotas/{}/status", quota.namespace(), quota.name());
+    match client.raw(Verb::Put, path, "application/json", Bytes::from(quota.to_string())).await {
         Err(status) if !status.is_not_found() => Err(status),
         _ => Ok(()),
     }

@@ -88,11 +88,7 @@ fn pod_usage(reader: &dyn ObjectReader, claim: &Value) -> Option<ResourceList> {
     }
     let age = |claim: &Value| {
         let created = claim.text(&["metadata", "creationTimestamp"]);
-        (
-            created.is_empty(),
-            created.to_owned(),
-            claim.name().to_owned(),
-        )
+        (created.is_empty(), created.to_owned(), claim.name().to_owned())
     };
     // A claim that is not stored yet comes after all that are, also within one second.
     let stored = reader.get(GROUP, CLAIMS, claim.namespace(), claim.name());
@@ -141,8 +137,7 @@ mod tests {
     #[test]
     fn extended_resources_already_charged_to_a_pod_are_exempt_from_quota_in_only_one_claim() {
         let objects = Objects::default();
-        let class =
-            json!({"metadata": {"name": "a"}, "spec": {"extendedResourceName": "example.com/gpu"}});
+        let class = json!({"metadata": {"name": "a"}, "spec": {"extendedResourceName": "example.com/gpu"}});
         objects.put(GROUP, "deviceclasses", class);
         let pod = json!({"metadata": {"namespace": "n", "name": "p", "uid": "1"},
             "spec": {"containers": [{"name": "c", "resources": {"requests": {"example.com/gpu": "2"}}}]}});

@@ -7,14 +7,8 @@ use serde_json::{Value, json};
 /// Returns whether an object matches all scopes of a quota. Pods can match scopes, and PersistentVolumeClaims can match only the scope
 /// `VolumeAttributesClass`. Any other object matches only a quota without scopes.
 pub(super) fn matches(quota: &Value, group: &str, resource: &str, object: &Value) -> bool {
-    let plain = quota
-        .list(&["spec", "scopes"])
-        .iter()
-        .map(|s| json!({"scopeName": s, "operator": "Exists"}));
-    let selected = quota
-        .list(&["spec", "scopeSelector", "matchExpressions"])
-        .iter()
-        .cloned();
+    let plain = quota.list(&["spec", "scopes"]).iter().map(|s| json!({"scopeName": s, "operator": "Exists"}));
+    let selected = quota.list(&["spec", "scopeSelector", "matchExpressions"]).iter().cloned();
     plain.chain(selected).all(|scope| match (group, resource) {
         ("", "pods") => pod_matches(&scope, object),
         ("", "persistentvolumeclaims") => {
@@ -25,9 +19,7 @@ pub(super) fn matches(quota: &Value, group: &str, resource: &str, object: &Value
 }
 
 fn pod_matches(scope: &Value, pod: &Value) -> bool {
-    let terminating = pod
-        .number(&["spec", "activeDeadlineSeconds"])
-        .is_some_and(|s| s >= 0);
+    let terminating = pod.number(&["spec", "activeDeadlineSeconds"]).is_some_and(|s| s >= 0);
     match scope.text(&["scopeName"]) {
         "Terminating" => terminating,
         "NotTerminating" => !terminating,
@@ -44,19 +36,13 @@ fn claim_selected(scope: &Value, claim: &Value) -> bool {
     let classes = [
         &["spec", "volumeAttributesClassName"][..],
         &["status", "currentVolumeAttributesClassName"],
-        &[
-            "status",
-            "modifyVolumeStatus",
-            "targetVolumeAttributesClassName",
-        ],
+        &["status", "modifyVolumeStatus", "targetVolumeAttributesClassName"],
     ]
     .map(|path| claim.text(path));
     if classes.iter().all(|class| class.is_empty()) {
         selects(scope, "")
     } else {
-        classes
-            .iter()
-            .any(|class| !class.is_empty() && selects(scope, class))
+        classes.iter().any(|class| !class.is_empty() && selects(scope, class))
     }
 }
 
@@ -71,15 +57,10 @@ fn is_best_effort(pod: &Value) -> bool {
 }
 
 fn has_cross_namespace_affinity(pod: &Value) -> bool {
-    let crosses = |term: &Value| {
-        !term.list(&["namespaces"]).is_empty() || !term["namespaceSelector"].is_null()
-    };
+    let crosses = |term: &Value| !term.list(&["namespaces"]).is_empty() || !term["namespaceSelector"].is_null();
     ["podAffinity", "podAntiAffinity"].iter().any(|kind| {
         let affinity = &pod["spec"]["affinity"][kind];
-        affinity
-            .list(&["requiredDuringSchedulingIgnoredDuringExecution"])
-            .iter()
-            .any(crosses)
+        affinity.list(&["requiredDuringSchedulingIgnoredDuringExecution"]).iter().any(crosses)
             || affinity
                 .list(&["preferredDuringSchedulingIgnoredDuringExecution"])
                 .iter()

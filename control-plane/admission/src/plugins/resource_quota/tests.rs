@@ -22,11 +22,7 @@ fn pod(name: &str, cpu: Option<&str>) -> Value {
 }
 
 /// Runs the quota plugin on an object, and returns the quota usage that would be committed with it, or the rejection message.
-async fn plan_commit(
-    objects: &Arc<Objects>,
-    resource: &str,
-    object: Value,
-) -> Result<Value, String> {
+async fn plan_commit(objects: &Arc<Objects>, resource: &str, object: Value) -> Result<Value, String> {
     let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
     let attributes = Attributes {
         operation: Operation::Create,
@@ -44,10 +40,7 @@ async fn plan_commit(
     };
     let plugin = ResourceQuota::new(objects.clone());
     assert!(plugin.handles(&attributes));
-    let plan = plugin
-        .plan_commit(&attributes)
-        .await
-        .map_err(|s| s.message)?;
+    let plan = plugin.plan_commit(&attributes).await.map_err(|s| s.message)?;
     let status = plan.companions.first().map(|write| &write.object["status"]);
     Ok(status.map_or(Value::Null, |status| status["used"].clone()))
 }
@@ -78,10 +71,7 @@ async fn writes_are_charged_to_the_quota_and_rejected_beyond_it() {
     objects.put("", "resourcequotas", none);
     let rejection = "deployments.apps \"d\" is forbidden: exceeded quota: q, requested: count/deployments.apps=1, used: count/deployments.apps=0, limited: count/deployments.apps=0";
     let deployment = json!({"metadata": {"namespace": "a", "name": "d"}});
-    assert_eq!(
-        plan_commit(&objects, "deployments.apps", deployment).await,
-        Err(rejection.into())
-    );
+    assert_eq!(plan_commit(&objects, "deployments.apps", deployment).await, Err(rejection.into()));
 }
 
 /// Checks that quota also applies to status updates of a claim, because a resizer records the requested capacity in

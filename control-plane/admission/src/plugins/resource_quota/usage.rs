@@ -15,15 +15,8 @@ use super::devices;
 
 /// The resources whose object count a ResourceQuota can also limit under the plain resource name, such as `pods`, in addition to
 /// `count/pods`.
-const PLAIN_NAMES: [&str; 7] = [
-    "configmaps",
-    "persistentvolumeclaims",
-    "pods",
-    "replicationcontrollers",
-    "resourcequotas",
-    "secrets",
-    "services",
-];
+const PLAIN_NAMES: [&str; 7] =
+    ["configmaps", "persistentvolumeclaims", "pods", "replicationcontrollers", "resourcequotas", "secrets", "services"];
 const COMPUTE: [&str; 9] = [
     "cpu",
     "memory",
@@ -36,14 +29,7 @@ const COMPUTE: [&str; 9] = [
     "limits.ephemeral-storage",
 ];
 /// The quota resources that every container must set if a quota tracks them.
-const MUST_BE_SET: [&str; 6] = [
-    "cpu",
-    "memory",
-    "requests.cpu",
-    "requests.memory",
-    "limits.cpu",
-    "limits.memory",
-];
+const MUST_BE_SET: [&str; 6] = ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 const DEVICE_CLASS_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
 const STORAGE_CLASS_SUFFIX: &str = ".storageclass.storage.k8s.io/";
 
@@ -53,11 +39,7 @@ fn one() -> Quantity {
 
 /// Returns the name of a resource's object count quota, `count/RESOURCE.GROUP`.
 fn count_name(group: &str, resource: &str) -> String {
-    if group.is_empty() {
-        format!("count/{resource}")
-    } else {
-        format!("count/{resource}.{group}")
-    }
+    if group.is_empty() { format!("count/{resource}") } else { format!("count/{resource}.{group}") }
 }
 
 /// Whether objects of a kind count towards the quota resource `name`.
@@ -72,9 +54,7 @@ pub(super) fn counts(group: &str, resource: &str, name: &str) -> bool {
         _ if PLAIN_NAMES.contains(&resource) && name == resource => true,
         "pods" => COMPUTE.contains(&name) || is_huge_pages(name) || is_extended_request(name),
         "services" => matches!(name, "services.loadbalancers" | "services.nodeports"),
-        "persistentvolumeclaims" => {
-            name == "requests.storage" || name.contains(STORAGE_CLASS_SUFFIX)
-        }
+        "persistentvolumeclaims" => name == "requests.storage" || name.contains(STORAGE_CLASS_SUFFIX),
         _ => false,
     }
 }
@@ -91,18 +71,11 @@ fn is_extended(resource: &str) -> bool {
 }
 
 fn is_huge_pages(name: &str) -> bool {
-    name.strip_prefix("requests.")
-        .unwrap_or(name)
-        .starts_with("hugepages-")
+    name.strip_prefix("requests.").unwrap_or(name).starts_with("hugepages-")
 }
 
 /// Returns one object's usage of each quota resource.
-pub(super) fn of(
-    reader: &dyn ObjectReader,
-    group: &str,
-    resource: &str,
-    object: &Value,
-) -> ResourceList {
+pub(super) fn of(reader: &dyn ObjectReader, group: &str, resource: &str, object: &Value) -> ResourceList {
     let mut usage = ResourceList::from([(count_name(group, resource), one())]);
     if (group, resource) == (devices::GROUP, devices::CLAIMS) {
         usage.extend(devices::of_claim(reader, object));
@@ -111,11 +84,7 @@ pub(super) fn of(
         return usage;
     }
     match resource {
-        "pods" => usage.extend(if is_over(object) {
-            ResourceList::new()
-        } else {
-            of_pod(object)
-        }),
+        "pods" => usage.extend(if is_over(object) { ResourceList::new() } else { of_pod(object) }),
         "services" => usage.extend(of_service(object)),
         "persistentvolumeclaims" => usage.extend(of_claim(object)),
         _ => {}
@@ -131,10 +100,7 @@ fn is_over(pod: &Value) -> bool {
     if is_pod_terminal(pod) {
         return true;
     }
-    let deleted = pod
-        .text(&["metadata", "deletionTimestamp"])
-        .parse::<Timestamp>()
-        .ok();
+    let deleted = pod.text(&["metadata", "deletionTimestamp"]).parse::<Timestamp>().ok();
     let grace = pod.number(&["metadata", "deletionGracePeriodSeconds"]);
     deleted
         .zip(grace)
@@ -143,10 +109,7 @@ fn is_over(pod: &Value) -> bool {
 }
 
 fn of_pod(pod: &Value) -> ResourceList {
-    let options = Options {
-        use_status_resources: true,
-        ..Options::default()
-    };
+    let options = Options { use_status_resources: true, ..Options::default() };
     let mut usage = compute(&pod_requests(pod, options), &pod_limits(pod, options));
     usage.insert("pods".into(), one());
     usage
@@ -155,8 +118,7 @@ fn of_pod(pod: &Value) -> ResourceList {
 fn compute(requests: &ResourceList, limits: &ResourceList) -> ResourceList {
     let mut usage = ResourceList::new();
     for (name, amount) in requests {
-        let native =
-            matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") || is_huge_pages(name);
+        let native = matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") || is_huge_pages(name);
         if native {
             usage.insert(name.clone(), *amount);
         }
@@ -178,10 +140,9 @@ fn of_service(service: &Value) -> ResourceList {
     let node_ports = match service.text(&["spec", "type"]) {
         "NodePort" => ports.len(),
         // Without node ports of its own it uses those that were asked for.
-        "LoadBalancer" if service["spec"]["allocateLoadBalancerNodePorts"] == false => ports
-            .iter()
-            .filter(|p| p.number(&["nodePort"]).is_some_and(|n| n != 0))
-            .count(),
+        "LoadBalancer" if service["spec"]["allocateLoadBalancerNodePorts"] == false => {
+            ports.iter().filter(|p| p.number(&["nodePort"]).is_some_and(|n| n != 0)).count()
+        }
         "LoadBalancer" => ports.len(),
         _ => 0,
     };
@@ -200,10 +161,7 @@ fn of_claim(claim: &Value) -> ResourceList {
         class => class,
     };
     if !class.is_empty() {
-        usage.insert(
-            format!("{class}{STORAGE_CLASS_SUFFIX}persistentvolumeclaims"),
-            one(),
-        );
+        usage.insert(format!("{class}{STORAGE_CLASS_SUFFIX}persistentvolumeclaims"), one());
     }
     let size = |path: &[&str]| quantities(claim.field(path)).get("storage").copied();
     if let Some(asked) = size(&["spec", "resources", "requests"]) {
@@ -222,38 +180,22 @@ fn of_claim(claim: &Value) -> ResourceList {
 
 /// Returns an error message if the pod's containers do not set the requests or limits that a quota on `tracked` requires.
 pub(super) fn missing_requests(pod: &Value, tracked: &[&String]) -> Option<String> {
-    if pod["spec"]["resources"]
-        .as_object()
-        .is_some_and(|r| !r.is_empty())
-    {
+    if pod["spec"]["resources"].as_object().is_some_and(|r| !r.is_empty()) {
         return None;
     }
-    let required = tracked
-        .iter()
-        .filter(|name| MUST_BE_SET.contains(&name.as_str()));
+    let required = tracked.iter().filter(|name| MUST_BE_SET.contains(&name.as_str()));
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for name in required {
-        for container in ["containers", "initContainers"]
-            .iter()
-            .flat_map(|f| pod.list(&["spec", f]))
-        {
+        for container in ["containers", "initContainers"].iter().flat_map(|f| pod.list(&["spec", f])) {
             let of = |field| quantities(container.field(&["resources", field]));
             if !compute(&of("requests"), &of("limits")).contains_key(*name) {
-                missing
-                    .entry(name.as_str())
-                    .or_default()
-                    .insert(container.text(&["name"]));
+                missing.entry(name.as_str()).or_default().insert(container.text(&["name"]));
             }
         }
     }
     let parts: Vec<String> = missing
         .iter()
-        .map(|(name, containers)| {
-            format!(
-                "{name} for: {}",
-                containers.iter().copied().collect::<Vec<_>>().join(",")
-            )
-        })
+        .map(|(name, containers)| format!("{name} for: {}", containers.iter().copied().collect::<Vec<_>>().join(",")))
         .collect();
     (!parts.is_empty()).then(|| format!("must specify {}", parts.join("; ")))
 }

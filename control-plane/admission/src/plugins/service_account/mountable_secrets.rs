@@ -9,11 +9,8 @@ use api_machinery::pod_references;
 const ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 const EPHEMERAL: &str = "ephemeralContainers";
 /// The fields of a pod spec that list containers, each with the name that upstream's error messages use for such a container.
-const CONTAINERS: [(&str, &str); 3] = [
-    ("initContainers", "init container"),
-    ("containers", "container"),
-    (EPHEMERAL, "ephemeral container"),
-];
+const CONTAINERS: [(&str, &str); 3] =
+    [("initContainers", "init container"), ("containers", "container"), (EPHEMERAL, "ephemeral container")];
 
 /// The part of a pod whose Secret references are checked.
 #[derive(Clone, Copy, PartialEq, Eq)]

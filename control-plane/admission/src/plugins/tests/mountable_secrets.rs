@@ -73,24 +73,17 @@ async fn pods_may_use_only_the_secrets_that_their_service_account_lists() {
         for allowed in [spec("limited", "listed"), spec("free", "other")] {
             cluster.write("pods", allowed, None).await.expect(expect);
         }
-        let what = if expect.starts_with("image") {
-            "imagePullSecret"
-        } else {
-            "secret"
-        };
+        let what = if expect.starts_with("image") { "imagePullSecret" } else { "secret" };
         let expect = format!("pods \"p\" is forbidden: {expect} {BY} {what}");
-        cluster
-            .refused("pods", spec("limited", "other"), &expect)
-            .await;
+        cluster.refused("pods", spec("limited", "other"), &expect).await;
     }
 }
 
 #[tokio::test]
 async fn ephemeral_containers_may_use_only_secrets_that_the_account_lists() {
     let cluster = cluster();
-    let old = pod(
-        json!({"serviceAccountName": "limited", "volumes": [{"name": "v", "secret": {"secretName": "old"}}]}),
-    );
+    let old =
+        pod(json!({"serviceAccountName": "limited", "volumes": [{"name": "v", "secret": {"secretName": "old"}}]}));
     let with = |name: &str| {
         let mut pod = old.clone();
         let container = json!({"name": "e", "envFrom": [{"secretRef": {"name": name}}]});
@@ -100,9 +93,7 @@ async fn ephemeral_containers_may_use_only_secrets_that_the_account_lists() {
     let resource = "pods/ephemeralcontainers";
     let listed = cluster.write(resource, with("listed"), Some(old.clone()));
     listed.await.expect("listed");
-    let refused = cluster
-        .write(resource, with("other"), Some(old.clone()))
-        .await;
+    let refused = cluster.write(resource, with("other"), Some(old.clone())).await;
     let expect = format!(
         "pods \"p\" is forbidden: ephemeral container e with envFrom referencing secret.secretName=\"other\" {BY} secret"
     );

@@ -9,17 +9,15 @@ fn only(plugin: &str, configuration: Option<Value>) -> Cluster {
     let folder = tempfile::tempdir().unwrap();
     let file = configuration.map(|configuration| {
         let plugins = json!([{"name": plugin, "path": "plugin.yaml"}]);
-        let all = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": plugins});
+        let all =
+            json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": plugins});
         std::fs::write(folder.path().join("plugin.yaml"), configuration.to_string()).unwrap();
         std::fs::write(folder.path().join("all.yaml"), all.to_string()).unwrap();
         folder.path().join("all.yaml")
     });
     let mut cluster = Cluster::new();
     let options = AdmissionOptions::load(&[plugin.into()], &[], file.as_deref()).unwrap();
-    cluster.plugins = admission_plugins(&AdmissionContext {
-        options,
-        ..admission_context(&cluster.objects)
-    });
+    cluster.plugins = admission_plugins(&AdmissionContext { options, ..admission_context(&cluster.objects) });
     cluster.plugins.retain(|one| one.name() == plugin);
     cluster
 }
@@ -29,19 +27,12 @@ impl Cluster {
     /// rejection message.
     async fn gives(&self, resource: &str, new: Value, old: Option<Value>, expect: &str) {
         let outcome = self.write(resource, new, old).await;
-        let found = outcome.map_or_else(
-            |error| error,
-            |(object, _)| format!("admitted {}", object["spec"]),
-        );
+        let found = outcome.map_or_else(|error| error, |(object, _)| format!("admitted {}", object["spec"]));
         assert!(found.contains(expect), "expected {expect} in {found}");
     }
 
     fn set_namespace(&self, field: &str, values: Value) {
-        self.objects.put(
-            "",
-            "namespaces",
-            json!({"metadata": {"name": "a", field: values}}),
-        );
+        self.objects.put("", "namespaces", json!({"metadata": {"name": "a", field: values}}));
     }
 }
 
@@ -49,13 +40,8 @@ impl Cluster {
 fn every_admission_plugin_is_listed_as_on_by_default_or_off_by_default_or_always_on() {
     let context = admission_context(&Arc::default());
     let mut names = PLUGINS.map(|row| row(&context).name()).to_vec();
-    let own = [
-        "CertificateRequester",
-        "PodCertificateSigning",
-        "RBACEscalation",
-        "ParamPermissions",
-        "DevicePermissions",
-    ];
+    let own =
+        ["CertificateRequester", "PodCertificateSigning", "RBACEscalation", "ParamPermissions", "DevicePermissions"];
     let mut known = [&ON_BY_DEFAULT[..], &OFF_BY_DEFAULT, &own].concat();
     names.sort_unstable();
     known.sort_unstable();
@@ -64,18 +50,14 @@ fn every_admission_plugin_is_listed_as_on_by_default_or_off_by_default_or_always
 
 #[tokio::test]
 async fn each_optional_admission_plugin_that_needs_no_configuration_enforces_its_rule() {
-    let image = |image: &str| {
-        pod(json!({"initContainers": [{"image": image, "imagePullPolicy": "Never"}]}))
-    };
+    let image = |image: &str| pod(json!({"initContainers": [{"image": image, "imagePullPolicy": "Never"}]}));
     let ips = |ips: Value| json!({"spec": {"externalIPs": ips}});
     let apart = |key: &str| {
         pod(
             json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": key}]}}}),
         )
     };
-    let gpu = pod(
-        json!({"containers": [{"resources": {"requests": {"cpu": "1", "example.org/gpu": "1"}}}]}),
-    );
+    let gpu = pod(json!({"containers": [{"resources": {"requests": {"cpu": "1", "example.org/gpu": "1"}}}]}));
     let owned = |blocks: bool| json!({"metadata": {"ownerReferences": [{"uid": "1", "blockOwnerDeletion": blocks}]}});
     #[rustfmt::skip]
     let cases = [
@@ -100,38 +82,26 @@ async fn each_optional_admission_plugin_that_needs_no_configuration_enforces_its
 
 #[tokio::test]
 async fn namespace_restricts_the_node_selectors_and_tolerations_of_its_pods() {
-    let selectors = json!({"podNodeSelectorPluginConfig": {"clusterDefaultNodeSelector": "pool=a", "a": "pool=a, disk=ssd"}});
+    let selectors =
+        json!({"podNodeSelectorPluginConfig": {"clusterDefaultNodeSelector": "pool=a", "a": "pool=a, disk=ssd"}});
     let cluster = only("PodNodeSelector", Some(selectors));
     for (selector, expect) in [
         (json!({"disk": "ssd"}), r#"{"disk":"ssd","pool":"a"}"#),
         (json!({"pool": "b"}), "conflicts with its namespace"),
         (json!({"disk": "hdd"}), "whitelist"),
     ] {
-        cluster
-            .gives("pods", pod(json!({"nodeSelector": selector})), None, expect)
-            .await;
+        cluster.gives("pods", pod(json!({"nodeSelector": selector})), None, expect).await;
     }
-    cluster.set_namespace(
-        "annotations",
-        json!({"scheduler.alpha.kubernetes.io/node-selector": "disk=ssd"}),
-    );
-    cluster
-        .gives("pods", pod(json!({})), None, r#"{"disk":"ssd"}"#)
-        .await;
+    cluster.set_namespace("annotations", json!({"scheduler.alpha.kubernetes.io/node-selector": "disk=ssd"}));
+    cluster.gives("pods", pod(json!({})), None, r#"{"disk":"ssd"}"#).await;
 
-    let (cluster, list) = (
-        only("PodTolerationRestriction", None),
-        r#"[{"key":"team","operator":"Exists"}]"#,
-    );
+    let (cluster, list) = (only("PodTolerationRestriction", None), r#"[{"key":"team","operator":"Exists"}]"#);
     let annotations = json!({"scheduler.alpha.kubernetes.io/defaultTolerations": list, "scheduler.alpha.kubernetes.io/tolerationsWhitelist": list});
     cluster.set_namespace("annotations", annotations);
-    for (own, expect) in [
-        (json!({"key": "team", "value": "a"}), list),
-        (json!({"operator": "Exists"}), "namespace whitelist"),
-    ] {
-        cluster
-            .gives("pods", pod(json!({"tolerations": [own]})), None, expect)
-            .await;
+    for (own, expect) in
+        [(json!({"key": "team", "value": "a"}), list), (json!({"operator": "Exists"}), "namespace whitelist")]
+    {
+        cluster.gives("pods", pod(json!({"tolerations": [own]})), None, expect).await;
     }
 }
 
@@ -142,37 +112,18 @@ async fn pod_security_applies_configured_defaults_policy_versions_and_exemptions
         "defaults": {"enforce": "baseline", "enforce-version": "v1.28"}, "exemptions": {"runtimeClasses": ["kata"], "usernames": ["joe"]},
     });
     let mut cluster = only("PodSecurity", Some(configuration));
-    let sysctl =
-        pod(json!({"securityContext": {"sysctls": [{"name": "net.ipv4.tcp_fin_timeout"}]}}));
-    cluster
-        .gives(
-            "pods",
-            sysctl.clone(),
-            None,
-            "\"baseline:v1.28\": forbidden sysctls",
-        )
-        .await;
-    cluster
-        .gives(
-            "pods",
-            pod(json!({"hostPID": true, "runtimeClassName": "kata"})),
-            None,
-            "admitted",
-        )
-        .await;
+    let sysctl = pod(json!({"securityContext": {"sysctls": [{"name": "net.ipv4.tcp_fin_timeout"}]}}));
+    cluster.gives("pods", sysctl.clone(), None, "\"baseline:v1.28\": forbidden sysctls").await;
+    cluster.gives("pods", pod(json!({"hostPID": true, "runtimeClassName": "kata"})), None, "admitted").await;
     let non_root = pod(json!({"securityContext": {"runAsNonRoot": true}}));
     for (level, version, pod, expect) in [
         ("baseline", "v1.29", &sysctl, "admitted"),
         ("restricted", "v1.7", &non_root, "admitted"),
         ("restricted", "v1.8", &non_root, "allowPrivilegeEscalation"),
-        (
-            "restricted",
-            "v1.99",
-            &non_root,
-            "unrestricted capabilities",
-        ),
+        ("restricted", "v1.99", &non_root, "unrestricted capabilities"),
     ] {
-        let labels = json!({"pod-security.kubernetes.io/enforce": level, "pod-security.kubernetes.io/enforce-version": version});
+        let labels =
+            json!({"pod-security.kubernetes.io/enforce": level, "pod-security.kubernetes.io/enforce-version": version});
         cluster.set_namespace("labels", labels);
         cluster.gives("pods", pod.clone(), None, expect).await;
     }

@@ -24,25 +24,10 @@ async fn user_cannot_grant_rbac_permissions_that_the_user_does_not_have() {
             "subjects": [{"kind": "User", "name": user, "apiGroup": group}],
         })
     };
-    let refused = cluster
-        .write(
-            "rbac.authorization.k8s.io:rolebindings",
-            binding("b", "joe"),
-            None,
-        )
-        .await;
-    assert!(
-        refused.is_err_and(
-            |e| e.contains("is attempting to grant RBAC permissions not currently held")
-        )
-    );
-    cluster
-        .objects
-        .put(group, "rolebindings", binding("b", "jane"));
-    cluster
-        .write(resource, role, None)
-        .await
-        .expect("now it is held");
+    let refused = cluster.write("rbac.authorization.k8s.io:rolebindings", binding("b", "joe"), None).await;
+    assert!(refused.is_err_and(|e| e.contains("is attempting to grant RBAC permissions not currently held")));
+    cluster.objects.put(group, "rolebindings", binding("b", "jane"));
+    cluster.write(resource, role, None).await.expect("now it is held");
 }
 
 /// Grants the test user jane one RBAC rule, in all namespaces.
@@ -93,9 +78,7 @@ async fn trust_bundle_update_needs_attest_permission_unless_only_finalizers_chan
     let refused = "clustertrustbundles.certificates.k8s.io \"example.org:s:b\" is forbidden: user not permitted to attest for signerName \"example.org/s\"";
     let changed = cluster.write(resource, bundle(json!([]), "b"), Some(old));
     assert_eq!(changed.await.expect_err("refused"), refused);
-    cluster
-        .refused(resource, bundle(json!([]), "a"), refused)
-        .await;
+    cluster.refused(resource, bundle(json!([]), "a"), refused).await;
     let rule = json!({"verbs": ["attest"], "apiGroups": ["certificates.k8s.io"], "resources": ["signers"], "resourceNames": ["example.org/*"]});
     allow(&cluster, rule);
     let made = cluster.write(resource, bundle(json!([]), "a"), None).await;

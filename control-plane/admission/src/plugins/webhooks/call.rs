@@ -27,10 +27,7 @@ pub(super) enum Failure {
 
 impl Failure {
     pub fn of_webhook(code: u16, reason: impl Into<String>) -> Self {
-        Self::Webhook {
-            code,
-            reason: reason.into(),
-        }
+        Self::Webhook { code, reason: reason.into() }
     }
 }
 
@@ -61,11 +58,7 @@ impl Dispatcher {
         let started = Instant::now();
         let outcome = call.await;
         let took = started.elapsed();
-        let call = WebhookCall {
-            name: &webhook.name,
-            step: self.step,
-            operation: write.operation.as_str(),
-        };
+        let call = WebhookCall { name: &webhook.name, step: self.step, operation: write.operation.as_str() };
         match outcome {
             Ok(value) => {
                 metrics::called(call, took, 200, false);
@@ -85,12 +78,7 @@ impl Dispatcher {
                 let rejected = !webhook.ignores_failures;
                 metrics::called(call, took, code, rejected);
                 let name = go_quote(&webhook.name);
-                let Attributes {
-                    resource,
-                    namespace,
-                    name: object,
-                    ..
-                } = write;
+                let Attributes { resource, namespace, name: object, .. } = write;
                 tracing::warn!(
                     webhook = webhook.name,
                     resource,
@@ -107,9 +95,7 @@ impl Dispatcher {
                 }
                 metrics::failed_open(call);
                 let recorder = &write.recorder;
-                recorder.annotate(AuditLevel::Metadata, &failed_open(), || {
-                    webhook.name.clone()
-                });
+                recorder.annotate(AuditLevel::Metadata, &failed_open(), || webhook.name.clone());
                 Ok(None)
             }
         }
@@ -175,11 +161,7 @@ impl Webhook {
             Failure::of_webhook(503, reason)
         })?;
         self.record(write, &verdict);
-        if verdict.allowed {
-            Ok(verdict)
-        } else {
-            Err(Failure::Denied(review::denied(&self.name, verdict.result)))
-        }
+        if verdict.allowed { Ok(verdict) } else { Err(Failure::Denied(review::denied(&self.name, verdict.result))) }
     }
 
     fn no_dry_run(&self) -> Failure {
@@ -198,10 +180,7 @@ impl Webhook {
             None => Duration::MAX,
         };
         if left.is_zero() {
-            Err(Failure::Impossible(Status::timeout(
-                "request did not complete within requested timeout",
-                0,
-            )))
+            Err(Failure::Impossible(Status::timeout("request did not complete within requested timeout", 0)))
         } else {
             Ok(self.timeout.min(left))
         }
@@ -211,14 +190,9 @@ impl Webhook {
         for (key, value) in &verdict.audit_annotations {
             let key = format!("{}/{key}", self.name);
             if qualified_name_errors(&key).is_empty() {
-                write
-                    .recorder
-                    .annotate(AuditLevel::Metadata, &key, || value.clone())
+                write.recorder.annotate(AuditLevel::Metadata, &key, || value.clone())
             } else {
-                tracing::warn!(
-                    key,
-                    "dropped an invalid audit annotation of an admission webhook"
-                )
+                tracing::warn!(key, "dropped an invalid audit annotation of an admission webhook")
             }
         }
         for sentence in &verdict.warnings {

@@ -101,13 +101,7 @@ impl Configurations {
         prepared.collect()
     }
 
-    fn webhook(
-        &self,
-        configuration: &str,
-        id: String,
-        webhook: &Value,
-        expressions: &ExpressionCompiler,
-    ) -> Webhook {
+    fn webhook(&self, configuration: &str, id: String, webhook: &Value, expressions: &ExpressionCompiler) -> Webhook {
         let name = webhook.text(&["name"]);
         let seconds = webhook.number(&["timeoutSeconds"]);
         let seconds = seconds.unwrap_or(DEFAULT_TIMEOUT_SECONDS).max(0);
@@ -125,9 +119,7 @@ impl Configurations {
                 "" => None,
                 class => Some(matches!(class, "None" | "NoneOnDryRun")),
             },
-            review: versions
-                .filter_map(Value::as_str)
-                .find_map(ReviewVersion::parse),
+            review: versions.filter_map(Value::as_str).find_map(ReviewVersion::parse),
             server: self.servers.at(&webhook["clientConfig"]),
         }
     }

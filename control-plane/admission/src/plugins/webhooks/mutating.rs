@@ -26,11 +26,7 @@ const LARGE_PATCH_BYTES: usize = 64 << 10;
 /// # Errors
 ///
 /// Returns the first denial, or the error of a webhook whose failure is not ignored.
-pub(super) async fn run(
-    shared: &Shared,
-    webhooks: &[Arc<Webhook>],
-    write: &mut Attributes,
-) -> Result<(), Status> {
+pub(super) async fn run(shared: &Shared, webhooks: &[Arc<Webhook>], write: &mut Attributes) -> Result<(), Status> {
     write.reinvocation.enter(PLUGIN, write.object.as_ref());
     let interfaces = &*shared.interfaces;
     let lookups = Lookups::new(&*shared.reader, interfaces);
@@ -77,8 +73,7 @@ impl Invocation<'_> {
         let round = u8::from(write.reinvocation.is_reinvocation());
         let key = format!("round_{round}_index_{}", self.index);
         let call = async {
-            let verdict =
-                flow_control::release_while(self.webhook.call(write, versioned, true)).await?;
+            let verdict = flow_control::release_while(self.webhook.call(write, versioned, true)).await?;
             let changed = patched(shared, write, versioned, &self.webhook.name, &verdict).await?;
             if !verdict.patch.is_empty() {
                 self.annotate_patch(write, &key, &verdict.patch);
@@ -86,9 +81,7 @@ impl Invocation<'_> {
             Ok(changed)
         };
         let failed_open = || format!("failed-open.{DOMAIN}/{key}");
-        let outcome = shared
-            .dispatcher
-            .run(self.webhook, write, failed_open, call);
+        let outcome = shared.dispatcher.run(self.webhook, write, failed_open, call);
         let outcome = outcome.await;
         let mutated = matches!(outcome, Ok(Some(Some(_))));
         let value = || self.annotation(json!({"mutated": mutated}));
@@ -106,8 +99,7 @@ impl Invocation<'_> {
     }
 
     fn annotation(&self, more: Value) -> String {
-        let mut value =
-            json!({"configuration": self.webhook.configuration, "webhook": self.webhook.name});
+        let mut value = json!({"configuration": self.webhook.configuration, "webhook": self.webhook.name});
         for (key, part) in more.as_object().into_iter().flatten() {
             value[key] = part.clone();
         }
@@ -145,11 +137,7 @@ async fn patched(
     let changed = if verdict.patch.len() < LARGE_PATCH_BYTES {
         applied(&**interfaces, &versioned.mapping, object, &patch)
     } else {
-        let (interfaces, mapping, object) = (
-            interfaces.clone(),
-            versioned.mapping.clone(),
-            object.clone(),
-        );
+        let (interfaces, mapping, object) = (interfaces.clone(), versioned.mapping.clone(), object.clone());
         let work = move || applied(&*interfaces, &mapping, &object, &patch);
         let done = tokio::task::spawn_blocking(work).await;
         done.unwrap_or_else(|error| Err(Status::internal_error(error)))

@@ -80,11 +80,7 @@ struct Kind<'a> {
 
 impl<'a> From<&'a GroupVersionKind> for Kind<'a> {
     fn from(kind: &'a GroupVersionKind) -> Self {
-        Self {
-            group: &kind.group,
-            version: &kind.version,
-            kind: &kind.kind,
-        }
+        Self { group: &kind.group, version: &kind.version, kind: &kind.kind }
     }
 }
 
@@ -109,12 +105,7 @@ struct User<'a> {
 
 impl<'a> From<&'a UserInfo> for User<'a> {
     fn from(user: &'a UserInfo) -> Self {
-        Self {
-            username: &user.name,
-            uid: &user.uid,
-            groups: &user.groups,
-            extra: &user.extra,
-        }
+        Self { username: &user.name, uid: &user.uid, groups: &user.groups, extra: &user.extra }
     }
 }
 
@@ -129,18 +120,10 @@ pub(super) fn review_request(
     let request = Request {
         uid,
         kind: Kind::from(&mapping.kind),
-        resource: Resource {
-            group: &mapping.group,
-            version: &mapping.version,
-            resource: &mapping.resource,
-        },
+        resource: Resource { group: &mapping.group, version: &mapping.version, resource: &mapping.resource },
         sub_resource: &mapping.subresource,
         request_kind: Kind::from(&write.kind),
-        request_resource: Resource {
-            group: &write.group,
-            version: &write.version,
-            resource: &write.resource,
-        },
+        request_resource: Resource { group: &write.group, version: &write.version, resource: &write.resource },
         request_sub_resource: &write.subresource,
         name: &write.name,
         namespace: &write.namespace,
@@ -151,11 +134,7 @@ pub(super) fn review_request(
         dry_run: write.dry_run,
         options: write.options.to_json(),
     };
-    let review_request = ReviewRequest {
-        kind: "AdmissionReview",
-        api_version: version.api_version(),
-        request,
-    };
+    let review_request = ReviewRequest { kind: "AdmissionReview", api_version: version.api_version(), request };
     serde_json::to_vec(&review_request).expect("a review has string keys only")
 }
 
@@ -223,12 +202,7 @@ pub(super) struct Denial {
 /// # Errors
 ///
 /// Returns upstream's message if the response is invalid.
-pub(super) fn verdict(
-    version: ReviewVersion,
-    uid: &str,
-    mutating: bool,
-    body: &[u8],
-) -> Result<Verdict, String> {
+pub(super) fn verdict(version: ReviewVersion, uid: &str, mutating: bool, body: &[u8]) -> Result<Verdict, String> {
     let review: ReviewResponse = decode_response(body).map_err(|error| error.to_string())?;
     let response = review.response.ok_or("webhook response was absent")?;
     let patch = response.patch.map_or(Ok(Vec::new()), Patch::into_bytes)?;
@@ -238,10 +212,7 @@ pub(super) fn verdict(
             let (uid, given) = (go_quote(uid), go_quote(&given));
             return Err(format!("expected response.uid={uid}, got {given}"));
         }
-        let (api_version, kind) = (
-            review.api_version.unwrap_or_default(),
-            review.kind.unwrap_or_default(),
-        );
+        let (api_version, kind) = (review.api_version.unwrap_or_default(), review.kind.unwrap_or_default());
         if (api_version.as_str(), kind.as_str()) != (version.api_version(), "AdmissionReview") {
             let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
             return Err(format!(
@@ -286,9 +257,7 @@ pub(super) fn denied(webhook: &str, denial: Option<Denial>) -> Status {
     };
     let code = denial.code.and_then(|code| u16::try_from(code).ok());
     // A rejection must not look like a success.
-    let code = code
-        .filter(|code| (400..1000).contains(code))
-        .unwrap_or(400);
+    let code = code.filter(|code| (400..1000).contains(code)).unwrap_or(400);
     let mut status = Status::new(code, reason.map_or(Reason::Unknown, Reason::from), message);
     status.details = denial.details;
     status

@@ -18,11 +18,7 @@ use crate::plugins::versioned_attributes::VersionedAttributesCache;
 /// # Errors
 ///
 /// Returns the first denial, or the error of a webhook whose failure is not ignored.
-pub(super) async fn run(
-    shared: &Shared,
-    webhooks: &[Arc<Webhook>],
-    write: &Attributes,
-) -> Result<(), Status> {
+pub(super) async fn run(shared: &Shared, webhooks: &[Arc<Webhook>], write: &Attributes) -> Result<(), Status> {
     let interfaces = &*shared.interfaces;
     let lookups = Lookups::new(&*shared.reader, interfaces);
     let mut versioned_cache = VersionedAttributesCache::default();
@@ -36,15 +32,10 @@ pub(super) async fn run(
             continue;
         }
         let number = calls.len();
-        let failed_open = move || {
-            format!("failed-open.validating.webhook.admission.k8s.io/round_0_index_{number}")
-        };
+        let failed_open = move || format!("failed-open.validating.webhook.admission.k8s.io/round_0_index_{number}");
         calls.push(async move {
             let call = webhook.call(write, &versioned, false);
-            let outcome = shared
-                .dispatcher
-                .run(webhook, write, failed_open, call)
-                .await;
+            let outcome = shared.dispatcher.run(webhook, write, failed_open, call).await;
             outcome.map(drop)
         });
     }

@@ -56,9 +56,7 @@ pub(super) async fn run(core: Arc<Core>, backend: Arc<dyn Backend>, name: Arc<st
             Ok(true) => return,
             Ok(false) => conflicts = 0,
             // Another server was faster, or the CRD changed: its newest state says what is left to do.
-            Err(status)
-                if matches!(status.code, 404 | 409 | 422) && conflicts < CONFLICTS_LIMIT =>
-            {
+            Err(status) if matches!(status.code, 404 | 409 | 422) && conflicts < CONFLICTS_LIMIT => {
                 conflicts += 1;
                 tokio::time::sleep(CONFLICT_RETRY_AFTER).await;
             }
@@ -80,11 +78,7 @@ async fn step(core: &Core, backend: &dyn Backend, name: &str) -> Result<bool, St
         return Ok(true);
     }
     let Some(resource) = crd.stored.as_ref().filter(|_| crd.spec.established) else {
-        let why = (
-            "False",
-            "NeverEstablished",
-            "resource was never established",
-        );
+        let why = ("False", "NeverEstablished", "resource was never established");
         return finish(backend, &crd.object, &spec, why).await;
     };
     let reason = terminating(&spec).text(&["reason"]);
@@ -107,11 +101,7 @@ async fn step(core: &Core, backend: &dyn Backend, name: &str) -> Result<bool, St
     if !is_needed(&spec) || crd.cache.len() > 0 {
         return Ok(false);
     }
-    let why = (
-        "False",
-        "InstanceDeletionCompleted",
-        "removed all instances",
-    );
+    let why = ("False", "InstanceDeletionCompleted", "removed all instances");
     finish(backend, &crd.object, &spec, why).await
 }
 
@@ -123,17 +113,11 @@ async fn newest(core: &Core, name: &str) -> Result<Option<Arc<CrdInfo>>, Status>
 /// The status, reason and message of a CRD's condition `Terminating`.
 type Progress = (&'static str, &'static str, &'static str);
 
-const IN_PROGRESS: Progress = (
-    "True",
-    "InstanceDeletionInProgress",
-    "CustomResource deletion is in progress",
-);
+const IN_PROGRESS: Progress = ("True", "InstanceDeletionInProgress", "CustomResource deletion is in progress");
 
 fn terminating(spec: &Value) -> &Value {
     let conditions = spec.list(&["status", "conditions"]);
-    let found = conditions
-        .iter()
-        .find(|c| c.text(&["type"]) == "Terminating");
+    let found = conditions.iter().find(|c| c.text(&["type"]) == "Terminating");
     found.unwrap_or(&Value::Null)
 }
 
@@ -151,10 +135,7 @@ async fn set_terminating(
         format_time(Timestamp::now())
     };
     let others = spec.list(&["status", "conditions"]).iter();
-    let mut conditions: Vec<Value> = others
-        .filter(|c| c.text(&["type"]) != "Terminating")
-        .cloned()
-        .collect();
+    let mut conditions: Vec<Value> = others.filter(|c| c.text(&["type"]) != "Terminating").cloned().collect();
     conditions.push(json!({
         "type": "Terminating", "status": status, "reason": reason, "message": message,
         "lastTransitionTime": since,
@@ -174,10 +155,7 @@ async fn finish(
     spec: &Value,
     progress: Progress,
 ) -> Result<bool, Status> {
-    let kept: Vec<&str> = spec
-        .finalizers()
-        .filter(|f| *f != CLEANUP_FINALIZER)
-        .collect();
+    let kept: Vec<&str> = spec.finalizers().filter(|f| *f != CLEANUP_FINALIZER).collect();
     let release = json!({"op": "add", "path": "/metadata/finalizers", "value": kept});
     set_terminating(backend, object, spec, progress, &[release]).await?;
     Ok(true)
@@ -224,16 +202,10 @@ async fn remove_all(core: &Core, resource: &Resource, crd_name: &str) -> Result<
     }
 }
 
-async fn remove(
-    core: &Core,
-    resource: &Resource,
-    objects: &[Arc<CachedObject>],
-) -> Result<(), Status> {
+async fn remove(core: &Core, resource: &Resource, objects: &[Arc<CachedObject>]) -> Result<(), Status> {
     let removals = objects.iter().map(|object| async move {
-        let options = &DeleteOptions {
-            resource_version: Some(object.revision.to_string()),
-            ..DeleteOptions::default()
-        };
+        let options =
+            &DeleteOptions { resource_version: Some(object.revision.to_string()), ..DeleteOptions::default() };
         let cx = context(resource, object);
         let name = object.name();
         match verbs::delete_object(core, &cx, resource, name, options, &unchecked).await {
@@ -242,10 +214,8 @@ async fn remove(
         }
     });
     let removals: Vec<_> = removals.collect();
-    let outcomes: Vec<Result<(), Status>> = futures::stream::iter(removals)
-        .buffer_unordered(CONCURRENT)
-        .collect()
-        .await;
+    let outcomes: Vec<Result<(), Status>> =
+        futures::stream::iter(removals).buffer_unordered(CONCURRENT).collect().await;
     outcomes.into_iter().collect()
 }
 
@@ -270,11 +240,7 @@ fn context(resource: &Resource, object: &CachedObject) -> Context {
         method: Method::DELETE,
         raw_query: String::new(),
         query: Query::default(),
-        user: Arc::new(UserInfo {
-            name: user.name.clone(),
-            groups: user.groups.clone(),
-            ..UserInfo::default()
-        }),
+        user: Arc::new(UserInfo { name: user.name.clone(), groups: user.groups.clone(), ..UserInfo::default() }),
         origin: Origin::default(),
         accepted: Accepted::default(),
         headers: HeaderMap::new(),

@@ -31,13 +31,7 @@ pub(super) struct StatusUpdate {
 pub(super) async fn write(core: Arc<Core>, backend: Arc<dyn Backend>, decision: StatusUpdate) {
     let set = json!({"op": "add", "path": "/status", "value": decision.status});
     while !core.stopping() {
-        let written = change(
-            &*backend,
-            &decision.name,
-            decision.revision,
-            std::slice::from_ref(&set),
-        )
-        .await;
+        let written = change(&*backend, &decision.name, decision.revision, std::slice::from_ref(&set)).await;
         match written {
             Err(status) if status.code >= 500 || status.code == 429 => {
                 tokio::time::sleep(RETRY_AFTER).await;

@@ -27,10 +27,7 @@ pub(crate) struct IncomingBody {
 impl IncomingBody {
     pub fn new(body: Incoming, is_held_back: bool) -> Self {
         let ended = body.is_end_stream();
-        Self {
-            body: (!ended).then_some(body),
-            is_held_back,
-        }
+        Self { body: (!ended).then_some(body), is_held_back }
     }
 }
 
@@ -38,10 +35,7 @@ impl Body for IncomingBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         // To be read is to be asked for.
         self.is_held_back = false;
         let Some(body) = &mut self.body else {
@@ -59,9 +53,7 @@ impl Body for IncomingBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body
-            .as_ref()
-            .map_or(SizeHint::with_exact(0), Body::size_hint)
+        self.body.as_ref().map_or(SizeHint::with_exact(0), Body::size_hint)
     }
 }
 

@@ -96,13 +96,8 @@ impl Items {
     pub(crate) fn length(self, objects: &[Arc<CachedObject>]) -> usize {
         let lengths = objects.iter().map(|object| self.length_of(object));
         match self {
-            Self::Json | Self::UntypedJson => {
-                lengths.sum::<usize>() + objects.len().saturating_sub(1)
-            }
-            _ => lengths
-                .filter(|length| *length > 0)
-                .map(|length| protobuf_item_head_length(length) + length)
-                .sum(),
+            Self::Json | Self::UntypedJson => lengths.sum::<usize>() + objects.len().saturating_sub(1),
+            _ => lengths.filter(|length| *length > 0).map(|length| protobuf_item_head_length(length) + length).sum(),
         }
     }
 }

@@ -47,17 +47,9 @@ pub(crate) struct ListBody {
 
 impl ListBody {
     /// Creates a list body. `head` precedes the first item, and `tail` follows the last.
-    pub fn new(
-        head: Bytes,
-        objects: Vec<Arc<CachedObject>>,
-        tail: &'static [u8],
-        items: Items,
-    ) -> Self {
+    pub fn new(head: Bytes, objects: Vec<Arc<CachedObject>>, tail: &'static [u8], items: Items) -> Self {
         let remaining = (head.len() + items.length(&objects) + tail.len()) as u64;
-        let left = Remaining {
-            objects: objects.into_iter(),
-            pieces: 0,
-        };
+        let left = Remaining { objects: objects.into_iter(), pieces: 0 };
         Self {
             head,
             items,
@@ -114,12 +106,7 @@ impl ListBody {
 
     /// Appends objects to a chunk of the list response, until the chunk has `enough` bytes. It also stops at an object of at least that
     /// size, which is then sent separately without being copied.
-    fn fill(
-        &mut self,
-        objects: &mut std::vec::IntoIter<Arc<CachedObject>>,
-        chunk: &mut BytesMut,
-        enough: usize,
-    ) {
+    fn fill(&mut self, objects: &mut std::vec::IntoIter<Arc<CachedObject>>, chunk: &mut BytesMut, enough: usize) {
         chunk.put_slice(&std::mem::take(&mut self.head));
         let mut taken = 0;
         while chunk.len() < enough {
@@ -184,11 +171,7 @@ mod tests {
     fn a_list_response_that_the_client_stops_reading_releases_its_objects() {
         let entry = Entry {
             key: "/a".into(),
-            value: format!(
-                r#"{{"metadata":{{}},"data":"{}"}}"#,
-                "x".repeat(CHUNK_BYTES)
-            )
-            .into(),
+            value: format!(r#"{{"metadata":{{}},"data":"{}"}}"#, "x".repeat(CHUNK_BYTES)).into(),
             create_revision: 1,
             mod_revision: 1,
             lease: 0,

@@ -49,21 +49,14 @@ impl RequestBody {
     pub async fn read_for(self, user: &str) -> Result<Bytes, Status> {
         let body = match self {
             Self::Ready(bytes) => {
-                return if bytes.len() > BODY_BYTES_LIMIT {
-                    Err(too_large())
-                } else {
-                    Ok(bytes)
-                };
+                return if bytes.len() > BODY_BYTES_LIMIT { Err(too_large()) } else { Ok(bytes) };
             }
             Self::Incoming(body) if body.is_end_stream() => return Ok(Bytes::new()),
             Self::Incoming(body) => body,
         };
         match tokio::time::timeout(BODY_TIMEOUT, read(body, user)).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(Status::timeout(
-                "the body of the request did not arrive in time",
-                0,
-            )),
+            Err(_) => Err(Status::timeout("the body of the request did not arrive in time", 0)),
         }
     }
 }
@@ -96,8 +89,7 @@ async fn read(mut body: IncomingBody, user: &str) -> Result<Bytes, Status> {
             }
         };
         let Some(frame) = frame else { break };
-        let frame =
-            frame.map_err(|e| Status::bad_request(format!("error reading the body: {e}")))?;
+        let frame = frame.map_err(|e| Status::bad_request(format!("error reading the body: {e}")))?;
         let Ok(data) = frame.into_data() else {
             continue;
         };
@@ -116,24 +108,14 @@ async fn read(mut body: IncomingBody, user: &str) -> Result<Bytes, Status> {
         all.extend_from_slice(&data);
     }
     let body = if all.is_empty() { first } else { all.freeze() };
-    Ok(if body.len() < SMALL_BYTES {
-        body
-    } else {
-        Bytes::from_owner(Reserved {
-            body,
-            _reservation: reservation,
-        })
-    })
+    Ok(if body.len() < SMALL_BYTES { body } else { Bytes::from_owner(Reserved { body, _reservation: reservation }) })
 }
 
 fn reserve(reservation: &mut Reservation<'_>, bytes: usize) -> Result<(), Status> {
     if reservation.grow_to(bytes) {
         Ok(())
     } else {
-        Err(Status::too_many_requests(
-            "Too many large or slow requests, please try again later.",
-            1,
-        ))
+        Err(Status::too_many_requests("Too many large or slow requests, please try again later.", 1))
     }
 }
 

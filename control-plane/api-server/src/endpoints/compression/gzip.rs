@@ -98,9 +98,7 @@ impl Gzip {
         output.resize(start + 2 * BLOCK_BYTES, 0);
         let (read, written) = (self.encoder.total_in(), self.encoder.total_out());
         // A flush ends at a byte boundary, where a block of any kind can follow.
-        let status =
-            self.encoder
-                .compress(&self.block, &mut output[start..], DeflateFlush::SyncFlush);
+        let status = self.encoder.compress(&self.block, &mut output[start..], DeflateFlush::SyncFlush);
         if status.is_err() || self.encoder.total_in() - read != self.block.len() as u64 {
             return Err(io::Error::other("failed to compress the response"));
         }
@@ -148,11 +146,7 @@ impl ChunkedGzip {
 
     fn output(&mut self) -> Vec<u8> {
         let has_begun = std::mem::replace(&mut self.has_begun, true);
-        if has_begun {
-            Vec::new()
-        } else {
-            HEADER.to_vec()
-        }
+        if has_begun { Vec::new() } else { HEADER.to_vec() }
     }
 }
 
@@ -163,8 +157,7 @@ fn deflate_alone(chunk: &[u8], output: &mut Vec<u8>) -> bool {
     output.resize(start + chunk.len(), 0);
     let status = encoder.compress(chunk, &mut output[start..], DeflateFlush::SyncFlush);
     let length = encoder.total_out() as usize;
-    let has_shrunk =
-        status.is_ok() && encoder.total_in() == chunk.len() as u64 && length < chunk.len();
+    let has_shrunk = status.is_ok() && encoder.total_in() == chunk.len() as u64 && length < chunk.len();
     output.truncate(if has_shrunk { start + length } else { start });
     has_shrunk
 }
@@ -205,9 +198,7 @@ mod tests {
     fn noise(length: usize, bits: u8) -> Vec<u8> {
         let mut state = length as u64;
         let next = |_| {
-            state = state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             ((state >> 56) >> (8 - bits)) as u8
         };
         (0..length).map(next).collect()
@@ -215,9 +206,7 @@ mod tests {
 
     fn gzip(pieces: Vec<Vec<u8>>) -> Vec<u8> {
         let source = pieces.into_iter().map(|piece| Ok(piece.into()));
-        Gzip::new(Box::new(source))
-            .flat_map(Result::unwrap)
-            .collect()
+        Gzip::new(Box::new(source)).flat_map(Result::unwrap).collect()
     }
 
     proptest! {
@@ -255,12 +244,7 @@ mod tests {
 
         let (mut gzip, mut sent) = (ChunkedGzip::default(), Vec::new());
         let mut reader = flate2::write::GzDecoder::new(Vec::new());
-        for (length, bits, shrinks) in [
-            (10, 1, false),
-            (100_000, 1, true),
-            (100_000, 8, false),
-            (40_000, 1, true),
-        ] {
+        for (length, bits, shrinks) in [(10, 1, false), (100_000, 1, true), (100_000, 8, false), (40_000, 1, true)] {
             let chunk = noise(length, bits);
             let compressed = gzip.chunk(&chunk);
             assert_eq!(compressed.len() < length, shrinks, "{length}");

@@ -59,11 +59,7 @@ impl Costs {
 
     fn due(&self, sort: u64) -> u64 {
         let slot = self.0[(sort % SLOTS) as usize].load(Ordering::Relaxed);
-        if slot / SLOTS == sort / SLOTS {
-            slot % SLOTS
-        } else {
-            0
-        }
+        if slot / SLOTS == sort / SLOTS { slot % SLOTS } else { 0 }
     }
 
     fn set_due(&self, sort: u64, due: u64) {
@@ -81,17 +77,11 @@ fn cost_of<T>(step: impl FnOnce() -> T) -> (T, Duration) {
         READING.set((began, before));
     }
     let output = step();
-    if began.elapsed() < COSTLY {
-        (output, Duration::ZERO)
-    } else {
-        (output, processor_time().saturating_sub(before))
-    }
+    if began.elapsed() < COSTLY { (output, Duration::ZERO) } else { (output, processor_time().saturating_sub(before)) }
 }
 
 fn processor_time() -> Duration {
-    ClockId::CLOCK_THREAD_CPUTIME_ID
-        .now()
-        .map_or(Duration::ZERO, Duration::from)
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
 }
 
 #[cfg(test)]
@@ -101,8 +91,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn request_class_counts_as_cpu_heavy_after_a_costly_request_until_enough_cheap_ones_follow()
-     {
+    async fn request_class_counts_as_cpu_heavy_after_a_costly_request_until_enough_cheap_ones_follow() {
         let costs = Costs::default();
         let work = lazy(|_| {
             let end = processor_time() + COSTLY * 5;

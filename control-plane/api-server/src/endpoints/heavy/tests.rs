@@ -77,13 +77,7 @@ async fn nested_heavy_work_does_not_deadlock() {
         all.push(heavy.run(async move { inner.run(async { Ok(2) }).await }));
     }
     let outcomes = tokio::time::timeout(Duration::from_secs(20), futures::future::join_all(all));
-    assert!(
-        outcomes
-            .await
-            .expect("none waits for itself")
-            .iter()
-            .all(Result::is_ok)
-    );
+    assert!(outcomes.await.expect("none waits for itself").iter().all(Result::is_ok));
 }
 
 #[tokio::test]

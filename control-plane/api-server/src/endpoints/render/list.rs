@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use api_machinery::{
-    IncludeObject, ListMeta, ObjectExt, Status, Timestamp, default_class, is_default_storage_class,
-    scan,
+    IncludeObject, ListMeta, ObjectExt, Status, Timestamp, default_class, is_default_storage_class, scan,
 };
 use bytes::Bytes;
 use features::KubernetesVersion;
@@ -56,10 +55,7 @@ impl Form {
                 _ => untyped(served),
             });
         };
-        let served = self
-            .conversion
-            .as_ref()
-            .map(|_| self.served(stored.clone()));
+        let served = self.conversion.as_ref().map(|_| self.served(stored.clone()));
         let served = served.as_ref().unwrap_or(&stored);
         let mut row = table::row(&self.columns, &stored, served, self.include, self.now)?;
         if let Some(default) = &self.only_default
@@ -80,10 +76,7 @@ impl Form {
 
 /// Returns the name of the effective default StorageClass among `objects`. Since Kubernetes 1.37, a Table marks only that class as the
 /// default. Returns `None` for other kinds and for earlier versions.
-fn only_default(
-    resource: &Resource,
-    objects: &[Arc<CachedObject>],
-) -> Result<Option<String>, Status> {
+fn only_default(resource: &Resource, objects: &[Arc<CachedObject>]) -> Result<Option<String>, Status> {
     let kind = &resource.kind;
     if kind.group != "storage.k8s.io"
         || kind.kind != "StorageClass"
@@ -153,19 +146,8 @@ impl ListPieces {
             }),
         };
         let ended = objects.is_empty();
-        let head = if ended {
-            serializer.document(&document)?
-        } else {
-            serializer.head(&document)?
-        };
-        Ok(Self {
-            serializer,
-            form,
-            head,
-            objects: objects.into_iter().peekable(),
-            is_first: true,
-            ended,
-        })
+        let head = if ended { serializer.document(&document)? } else { serializer.head(&document)? };
+        Ok(Self { serializer, form, head, objects: objects.into_iter().peekable(), is_first: true, ended })
     }
 
     fn piece(&mut self) -> Result<Bytes, Status> {

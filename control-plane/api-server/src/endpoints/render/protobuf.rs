@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use api_machinery::{
-    ListMeta, PROTOBUF_LIST_TAIL, ProtobufObject, Status, protobuf_item_head_length,
-    protobuf_list_head, put_protobuf_item_head,
+    ListMeta, PROTOBUF_LIST_TAIL, ProtobufObject, Status, protobuf_item_head_length, protobuf_list_head,
+    put_protobuf_item_head,
 };
 use bytes::{Bytes, BytesMut};
 use http::StatusCode;
@@ -29,11 +29,7 @@ const OBJECTS_PER_YIELD: usize = 64;
 const PIECE_BYTES: usize = 64 << 10;
 
 /// Builds a response from an object that is already encoded as protobuf.
-pub(super) fn object(
-    status: StatusCode,
-    shape: Shape,
-    object: &ProtobufObject,
-) -> Result<Response, Status> {
+pub(super) fn object(status: StatusCode, shape: Shape, object: &ProtobufObject) -> Result<Response, Status> {
     if object.bytes().is_empty() {
         return Err(Status::internal_error("a stored value is not valid JSON"));
     }
@@ -62,16 +58,10 @@ pub(super) async fn list(
     objects: Vec<Arc<CachedObject>>,
 ) -> Result<Response, Status> {
     let (items, api_version, kind) = match cx.accepted.shape {
-        Shape::Metadata(version) => (
-            Items::ProtobufMetadata,
-            format!("meta.k8s.io/{version}"),
-            "PartialObjectMetadataList",
-        ),
-        _ => (
-            Items::Protobuf,
-            resource.api_version.clone(),
-            &*resource.kind.list_kind,
-        ),
+        Shape::Metadata(version) => {
+            (Items::ProtobufMetadata, format!("meta.k8s.io/{version}"), "PartialObjectMetadataList")
+        }
+        _ => (Items::Protobuf, resource.api_version.clone(), &*resource.kind.list_kind),
     };
     let body = match &resource.conversion {
         None => {
@@ -87,10 +77,7 @@ pub(super) async fn list(
             }
         }
         Some(conversion) => {
-            let converted = Converted {
-                conversion: conversion.clone(),
-                items,
-            };
+            let converted = Converted { conversion: conversion.clone(), items };
             let (length, objects) = converted.clone().measured(heavy, objects).await?;
             let head = protobuf_list_head(&api_version, kind, meta, length);
             let pieces = Box::new(converted.pieces(head, objects));
@@ -102,10 +89,7 @@ pub(super) async fn list(
 
 /// Computes and caches the size that each object has in protobuf, on the thread pool for CPU-heavy work, and returns the same objects. If
 /// the objects whose size is still unknown are small in total, it returns at once without computing anything.
-async fn measured(
-    heavy: &HeavyWork,
-    objects: Vec<Arc<CachedObject>>,
-) -> Result<Vec<Arc<CachedObject>>, Status> {
+async fn measured(heavy: &HeavyWork, objects: Vec<Arc<CachedObject>>) -> Result<Vec<Arc<CachedObject>>, Status> {
     let is_new = |object: &&Arc<CachedObject>| object.known_protobuf_lengths().is_none();
     let new = objects.iter().filter(is_new);
     if new.map(|o| o.json_len()).sum::<usize>() < HEAVY_BYTES {
@@ -166,11 +150,7 @@ impl Converted {
             }
             Ok((length, objects))
         };
-        if bytes < HEAVY_BYTES {
-            work.await
-        } else {
-            heavy.run(work).await
-        }
+        if bytes < HEAVY_BYTES { work.await } else { heavy.run(work).await }
     }
 
     fn pieces(

@@ -55,9 +55,7 @@ impl Serializer {
                 Ok(json)
             }
             Self::Pretty => serde_json::to_vec_pretty(value).map_err(Status::internal_error),
-            Self::Yaml => crate::endpoints::yaml::write(value)
-                .map(String::into_bytes)
-                .map_err(Status::internal_error),
+            Self::Yaml => crate::endpoints::yaml::write(value).map(String::into_bytes).map_err(Status::internal_error),
         }
     }
 
@@ -67,12 +65,7 @@ impl Serializer {
             Self::Pretty => ("[]\n}", "[\n", ",\n", "\n  ]\n}"),
             Self::Yaml => (" []\n", "\n", "", ""),
         };
-        Frame {
-            empty,
-            open,
-            between,
-            close,
-        }
+        Frame { empty, open, between, close }
     }
 
     /// Serializes the part of a list document that precedes its first item, so that the items can be appended. The last field of `document`
@@ -82,9 +75,7 @@ impl Serializer {
         let mut text = self.document(document)?;
         let end = text.len().saturating_sub(frame.empty.len());
         if text.get(end..) != Some(frame.empty.as_bytes()) {
-            return Err(Status::internal_error(
-                "the list is not the last field of its document",
-            ));
+            return Err(Status::internal_error("the list is not the last field of its document"));
         }
         text.truncate(end);
         text.extend_from_slice(frame.open.as_bytes());
@@ -123,22 +114,15 @@ mod tests {
 
     fn check(items: Vec<Value>) {
         for serializer in [Serializer::Compact, Serializer::Pretty, Serializer::Yaml] {
-            let document = |items: Vec<Value>| json!({"kind": "List", "metadata": {"resourceVersion": "7"}, "items": items});
-            let whole = serializer
-                .document(&document(items.clone()))
-                .expect("whole");
+            let document =
+                |items: Vec<Value>| json!({"kind": "List", "metadata": {"resourceVersion": "7"}, "items": items});
+            let whole = serializer.document(&document(items.clone())).expect("whole");
             let mut pieces = serializer.head(&document(Vec::new())).expect("head");
             for (at, item) in items.iter().enumerate() {
-                serializer
-                    .item(item.clone(), at == 0, &mut pieces)
-                    .expect("item");
+                serializer.item(item.clone(), at == 0, &mut pieces).expect("item");
             }
             pieces.extend_from_slice(serializer.tail());
-            assert_eq!(
-                String::from_utf8_lossy(&pieces),
-                String::from_utf8_lossy(&whole),
-                "{serializer:?}"
-            );
+            assert_eq!(String::from_utf8_lossy(&pieces), String::from_utf8_lossy(&whole), "{serializer:?}");
         }
     }
 

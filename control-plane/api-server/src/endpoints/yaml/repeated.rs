@@ -11,9 +11,8 @@ use serde_saphyr::{Options, Spanned};
 
 /// Returns one message for each duplicate key, with the line number of its value.
 pub(super) fn repeated(text: &str, options: Options) -> Vec<String> {
-    let node = serde_saphyr::with_deserializer_from_str_with_options(text, options, |document| {
-        Node::deserialize(document)
-    });
+    let node =
+        serde_saphyr::with_deserializer_from_str_with_options(text, options, |document| Node::deserialize(document));
     node.map(|node| node.0).unwrap_or_default()
 }
 

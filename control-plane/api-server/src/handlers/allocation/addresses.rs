@@ -5,9 +5,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, Status, Timestamp, format_time,
-};
+use api_machinery::{FieldError, FieldPath, ObjectExt, ObjectMutExt, Status, Timestamp, format_time};
 use bytes::Bytes;
 use rand::Rng;
 use serde_json::{Value, json};
@@ -58,21 +56,13 @@ fn cidrs(core: &Core) -> Vec<(IpAddr, u8)> {
 }
 
 fn is_headless(service: &Value) -> bool {
-    let first = service
-        .list(&["spec", "clusterIPs"])
-        .first()
-        .and_then(Value::as_str);
+    let first = service.list(&["spec", "clusterIPs"]).first().and_then(Value::as_str);
     service.text(&["spec", "clusterIP"]) == "None" || first == Some("None")
 }
 
 /// Allocates the cluster IPs of the Service `new`, and releases those of `old` that `new` no longer has. The store operations for both are
 /// added to `extra_ops`.
-pub(super) fn plan(
-    core: &Core,
-    old: Option<&Value>,
-    new: &mut Value,
-    extra_ops: &mut ExtraOps,
-) -> Result<(), Status> {
+pub(super) fn plan(core: &Core, old: Option<&Value>, new: &mut Value, extra_ops: &mut ExtraOps) -> Result<(), Status> {
     let before = old.map(held).unwrap_or_default();
     let mut after = Vec::new();
     if needs_address(new) {
@@ -92,32 +82,18 @@ pub(super) fn plan(
         }
     }
     let gone = before.iter().filter(|address| !after.contains(address));
-    extra_ops
-        .ops
-        .extend(gone.map(|address| Op::Delete { key: key(*address) }));
+    extra_ops.ops.extend(gone.map(|address| Op::Delete { key: key(*address) }));
     for &address in after.iter().filter(|address| !before.contains(address)) {
-        extra_ops.compares.push(Compare::ModRevision {
-            key: key(address),
-            revision: 0,
-        });
+        extra_ops.compares.push(Compare::ModRevision { key: key(address), revision: 0 });
         let (key, value) = entry(address, new);
-        extra_ops.ops.push(Op::Put {
-            key,
-            value,
-            lease: 0,
-        });
+        extra_ops.ops.push(Op::Put { key, value, lease: 0 });
     }
     Ok(())
 }
 
 /// Returns a cluster IP for each of the Service's IP families: the address that the Service already has or requests, or else a free one.
 /// `before` holds the addresses that the Service had before this write.
-fn choose(
-    core: &Core,
-    cidrs: &[(IpAddr, u8)],
-    service: &Value,
-    before: &[IpAddr],
-) -> Result<Vec<IpAddr>, Status> {
+fn choose(core: &Core, cidrs: &[(IpAddr, u8)], service: &Value, before: &[IpAddr]) -> Result<Vec<IpAddr>, Status> {
     let given = own(service);
     let of_family = |(index, family): (usize, &Value)| {
         let cidr = cidrs.iter().find(|cidr| *family == families::of(cidr.0));
@@ -127,9 +103,9 @@ fn choose(
             Some(Ok(address)) => check(core, cidr, service, *address).map(|()| *address),
             // What is no address is refused by validation; this is for those who skip it.
             Some(Err(text)) => Err(refused(service, text, "must be a valid IP address")),
-            None => free(core, cidr).ok_or_else(|| {
-                Status::internal_error("failed to allocate a serviceIP: range is full")
-            }),
+            None => {
+                free(core, cidr).ok_or_else(|| Status::internal_error("failed to allocate a serviceIP: range is full"))
+            }
         }
     };
     let families = service.list(&["spec", "ipFamilies"]).iter();
@@ -145,10 +121,7 @@ pub(super) fn release(old: &Value, extra_ops: &mut ExtraOps) {
 fn refused(service: &Value, address: &str, why: &str) -> Status {
     let path = FieldPath::root("spec");
     let detail = format!("failed to allocate IP {address}: {why}");
-    invalid(
-        service,
-        FieldError::invalid(&path.child("clusterIPs"), json!([address]), detail),
-    )
+    invalid(service, FieldError::invalid(&path.child("clusterIPs"), json!([address]), detail))
 }
 
 fn check(core: &Core, cidr: (IpAddr, u8), service: &Value, address: IpAddr) -> Result<(), Status> {
@@ -165,19 +138,13 @@ fn check(core: &Core, cidr: (IpAddr, u8), service: &Value, address: IpAddr) -> R
         return Err(refused(service, &address.to_string(), &why));
     }
     if is_taken(core, address) {
-        return Err(refused(
-            service,
-            &address.to_string(),
-            "provided IP is already allocated",
-        ));
+        return Err(refused(service, &address.to_string(), "provided IP is already allocated"));
     }
     Ok(())
 }
 
 fn is_taken(core: &Core, address: IpAddr) -> bool {
-    core.caches
-        .by_prefix(PREFIX)
-        .is_some_and(|cache| cache.get(&address.to_string()).is_some())
+    core.caches.by_prefix(PREFIX).is_some_and(|cache| cache.get(&address.to_string()).is_some())
 }
 
 /// The usable addresses of a range, as the first address and a count. The network and broadcast addresses are excluded.
@@ -222,11 +189,7 @@ fn range(network: IpAddr, length: u8) -> Range {
     let mask = !(size - 1);
     Range {
         first: (number(network) & mask) + 1,
-        size: if network.is_ipv4() {
-            size.saturating_sub(2)
-        } else {
-            size - 1
-        },
+        size: if network.is_ipv4() { size.saturating_sub(2) } else { size - 1 },
     }
 }
 
@@ -249,12 +212,8 @@ fn free_in(core: &Core, range: &Range, is_ipv4: bool) -> Option<IpAddr> {
         }
     }
     // The very first one is the API server's own.
-    let in_order = (lower..size)
-        .chain(1..lower)
-        .map(|offset| from_number(first + offset, is_ipv4));
-    in_order
-        .into_iter()
-        .find(|candidate| !is_taken(core, *candidate))
+    let in_order = (lower..size).chain(1..lower).map(|offset| from_number(first + offset, is_ipv4));
+    in_order.into_iter().find(|candidate| !is_taken(core, *candidate))
 }
 
 fn number(address: IpAddr) -> u128 {

@@ -78,15 +78,14 @@ fn is_free(service: &Value) -> bool {
 fn contradictions(service: &Value, old: &Value, errors: &mut FieldErrors) {
     let path = FieldPath::root("spec.ipFamilyPolicy");
     let policy = service.text(&["spec", "ipFamilyPolicy"]);
-    for (field, one, several) in [
-        ("clusterIPs", "cluster IP", "cluster IPs"),
-        ("ipFamilies", "IP family", "IP families"),
-    ] {
+    for (field, one, several) in
+        [("clusterIPs", "cluster IP", "cluster IPs"), ("ipFamilies", "IP family", "IP families")]
+    {
         let count = |service: &Value| service.list(&["spec", field]).len();
         let why = match (policy == SINGLE, count(service)) {
-            (true, 2) => format!(
-                "must be 'RequireDualStack' or 'PreferDualStack' when multiple {several} are specified"
-            ),
+            (true, 2) => {
+                format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {several} are specified")
+            }
             (false, 1) if count(old) > 1 => {
                 format!("must be 'SingleStack' to release the secondary {one}")
             }
@@ -122,11 +121,7 @@ fn missing(service: &Value, families: &[Value], own: &[&str], errors: &mut Field
     let policy = service.text(&["spec", "ipFamilyPolicy"]);
     if policy == "RequireDualStack" && own.len() < 2 {
         let why = "this cluster is not configured for dual-stack services";
-        errors.push(FieldError::invalid(
-            &path.child("ipFamilyPolicy"),
-            policy,
-            why,
-        ));
+        errors.push(FieldError::invalid(&path.child("ipFamilyPolicy"), policy, why));
     }
     let list = path.child("ipFamilies");
     for (i, family) in families.iter().enumerate() {
@@ -145,12 +140,7 @@ mod tests {
 
     fn settled(spec: Value) -> Result<Value, String> {
         let mut service = json!({"metadata": {"name": "s"}, "spec": spec});
-        let spec = |service: &Value| {
-            json!([
-                service["spec"]["ipFamilyPolicy"],
-                service["spec"]["ipFamilies"]
-            ])
-        };
+        let spec = |service: &Value| json!([service["spec"]["ipFamilyPolicy"], service["spec"]["ipFamilies"]]);
         match settle(&mut service, None, &["IPv4"]) {
             Ok(()) => Ok(spec(&service)),
             Err(status) => Err(status.message),
@@ -162,22 +152,10 @@ mod tests {
         let selector = json!({"a": "b"});
         for (spec, expected) in [
             (json!({}), json!([SINGLE, ["IPv4"]])),
-            (
-                json!({"clusterIP": "None", "selector": selector}),
-                json!([SINGLE, ["IPv4"]]),
-            ),
-            (
-                json!({"clusterIP": "None"}),
-                json!(["RequireDualStack", ["IPv4", "IPv6"]]),
-            ),
-            (
-                json!({"clusterIP": "None", "ipFamilies": ["IPv6"]}),
-                json!(["RequireDualStack", ["IPv6", "IPv4"]]),
-            ),
-            (
-                json!({"ipFamilyPolicy": "PreferDualStack"}),
-                json!(["PreferDualStack", ["IPv4"]]),
-            ),
+            (json!({"clusterIP": "None", "selector": selector}), json!([SINGLE, ["IPv4"]])),
+            (json!({"clusterIP": "None"}), json!(["RequireDualStack", ["IPv4", "IPv6"]])),
+            (json!({"clusterIP": "None", "ipFamilies": ["IPv6"]}), json!(["RequireDualStack", ["IPv6", "IPv4"]])),
+            (json!({"ipFamilyPolicy": "PreferDualStack"}), json!(["PreferDualStack", ["IPv4"]])),
         ] {
             assert_eq!(settled(spec), Ok(expected));
         }
@@ -186,18 +164,12 @@ mod tests {
     #[test]
     fn ip_families_that_the_cluster_lacks_are_rejected() {
         for (spec, expected) in [
-            (
-                json!({"ipFamilyPolicy": "RequireDualStack"}),
-                "this cluster is not configured for dual-stack services",
-            ),
+            (json!({"ipFamilyPolicy": "RequireDualStack"}), "this cluster is not configured for dual-stack services"),
             (
                 json!({"ipFamilies": ["IPv6"]}),
                 "spec.ipFamilies[0]: Invalid value: \"IPv6\": not configured on this cluster",
             ),
-            (
-                json!({"clusterIPs": ["fd00::1"]}),
-                "IPv6 is not configured on this cluster",
-            ),
+            (json!({"clusterIPs": ["fd00::1"]}), "IPv6 is not configured on this cluster"),
             (
                 json!({"ipFamilies": ["IPv4", "IPv6"]}),
                 "must be 'RequireDualStack' or 'PreferDualStack' when multiple IP families are specified",

@@ -35,17 +35,14 @@ pub(super) fn entry(port: i64, service: &Value) -> (Bytes, Bytes) {
 fn has_ports(service: &Value) -> bool {
     match service_type(service) {
         "NodePort" => true,
-        "LoadBalancer" => {
-            service.field(&["spec", "allocateLoadBalancerNodePorts"]) != Some(&Value::Bool(false))
-        }
+        "LoadBalancer" => service.field(&["spec", "allocateLoadBalancerNodePorts"]) != Some(&Value::Bool(false)),
         _ => false,
     }
 }
 
 /// Returns whether the Service needs a health check node port, which a LoadBalancer with `externalTrafficPolicy: Local` does.
 fn wants_health_port(service: &Value) -> bool {
-    service_type(service) == "LoadBalancer"
-        && service.text(&["spec", "externalTrafficPolicy"]) == "Local"
+    service_type(service) == "LoadBalancer" && service.text(&["spec", "externalTrafficPolicy"]) == "Local"
 }
 
 fn port_of(port: &Value) -> Option<i64> {
@@ -73,11 +70,7 @@ pub(super) fn plan(
         check(core, new, *port)?;
     }
     // Only when picking at random has failed is it worth looking at all Services.
-    let mut taken = if attempt > 2 {
-        used(core)
-    } else {
-        BTreeSet::new()
-    };
+    let mut taken = if attempt > 2 { used(core) } else { BTreeSet::new() };
     taken.extend(before.iter().chain(&after));
     if has_ports(new)
         && let Some(ports) = new.pointer_mut("/spec/ports").and_then(Value::as_array_mut)
@@ -90,10 +83,7 @@ pub(super) fn plan(
                 continue;
             }
             // The same port in another protocol shares the node port.
-            let same = shared
-                .iter()
-                .find(|(n, p, _)| *n == number && *p != protocol)
-                .map(|(.., own)| *own);
+            let same = shared.iter().find(|(n, p, _)| *n == number && *p != protocol).map(|(.., own)| *own);
             let own = match same {
                 Some(own) => own,
                 None => free(core, &mut taken)?,
@@ -109,16 +99,9 @@ pub(super) fn plan(
         after.insert(own);
     }
     for port in after.difference(&before) {
-        extra_ops.compares.push(Compare::ModRevision {
-            key: key(*port),
-            revision: 0,
-        });
+        extra_ops.compares.push(Compare::ModRevision { key: key(*port), revision: 0 });
         let (key, value) = entry(*port, new);
-        extra_ops.ops.push(Op::Put {
-            key,
-            value,
-            lease: 0,
-        });
+        extra_ops.ops.push(Op::Put { key, value, lease: 0 });
     }
     if let Some(old) = old {
         release(old, &after.into_iter().collect::<Vec<_>>(), extra_ops);
@@ -129,18 +112,13 @@ pub(super) fn plan(
 /// Releases the node ports of `old`, except those in `kept`.
 pub(super) fn release(old: &Value, kept: &[i64], extra_ops: &mut ExtraOps) {
     let gone = held(old).into_iter().filter(|p| !kept.contains(p));
-    extra_ops
-        .ops
-        .extend(gone.map(|port| Op::Delete { key: key(port) }));
+    extra_ops.ops.extend(gone.map(|port| Op::Delete { key: key(port) }));
 }
 
 fn check(core: &Core, service: &Value, port: i64) -> Result<(), Status> {
     let spec = FieldPath::root("spec");
     let ports = service.list(&["spec", "ports"]);
-    let index = ports
-        .iter()
-        .position(|p| port_of(p) == Some(port))
-        .unwrap_or(0);
+    let index = ports.iter().position(|p| port_of(p) == Some(port)).unwrap_or(0);
     let list = spec.child("ports");
     let item = list.index(index);
     let path = item.child("nodePort");
@@ -181,8 +159,7 @@ fn free(core: &Core, taken: &mut BTreeSet<i64>) -> Result<i64, Status> {
     let start = rand::rng().random_range(upper..=last);
     let candidates = (start..=last).chain(upper..start).chain(first..upper);
     let port = candidates.into_iter().find(|port| !taken.contains(port));
-    let port =
-        port.ok_or_else(|| Status::internal_error("failed to allocate a nodePort: range is full"))?;
+    let port = port.ok_or_else(|| Status::internal_error("failed to allocate a nodePort: range is full"))?;
     taken.insert(port);
     Ok(port)
 }

@@ -4,8 +4,8 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/discovery`.
 
 use api_machinery::{
-    AGGREGATED_V2, AGGREGATED_V2BETA1, Status, aggregated_api, aggregated_apis, api_group,
-    api_group_list, api_resource_list, api_versions,
+    AGGREGATED_V2, AGGREGATED_V2BETA1, Status, aggregated_api, aggregated_apis, api_group, api_group_list,
+    api_resource_list, api_versions,
 };
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -23,10 +23,7 @@ pub(super) fn api(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
     let served = core.registry.snapshot();
     match (rest, cx.accepted.shape) {
         ("", Shape::Discovery(version)) => aggregated(core, cx, "/api", version),
-        ("", _) => document(
-            cx,
-            Some(api_versions(&core.settings.advertise_address.to_string())),
-        ),
+        ("", _) => document(cx, Some(api_versions(&core.settings.advertise_address.to_string()))),
         (version, _) => document(cx, api_resource_list(&served.table, "", version)),
     }
 }
@@ -50,11 +47,7 @@ pub(super) fn apis(core: &Core, cx: &Context, rest: &str) -> Result<Response, St
 }
 
 fn form(version: &str) -> &'static str {
-    if version == "v2beta1" {
-        AGGREGATED_V2BETA1
-    } else {
-        AGGREGATED_V2
-    }
+    if version == "v2beta1" { AGGREGATED_V2BETA1 } else { AGGREGATED_V2 }
 }
 
 fn value(document: impl Serialize) -> Result<Value, Status> {
@@ -80,26 +73,14 @@ fn aggregated(core: &Core, cx: &Context, path: &str, version: &str) -> Result<Re
         serde_json::to_vec(&document).map_err(Status::internal_error)
     })?;
     let tag = format!("\"{}\"", URL_SAFE_NO_PAD.encode(document.hash));
-    let known = cx
-        .headers
-        .get(IF_NONE_MATCH)
-        .is_some_and(|v| v.as_bytes() == tag.as_bytes());
+    let known = cx.headers.get(IF_NONE_MATCH).is_some_and(|v| v.as_bytes() == tag.as_bytes());
     let mut response = if known {
-        Response::new(
-            StatusCode::NOT_MODIFIED,
-            JSON,
-            ResponseBody::Bytes(bytes::Bytes::new()),
-        )
+        Response::new(StatusCode::NOT_MODIFIED, JSON, ResponseBody::Bytes(bytes::Bytes::new()))
     } else {
         Response::json(StatusCode::OK, document.body)
     };
-    let content_type =
-        format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList");
-    for (name, text) in [
-        (ETAG, tag.as_str()),
-        (http::header::CONTENT_TYPE, &content_type),
-        (VARY, "Accept"),
-    ] {
+    let content_type = format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList");
+    for (name, text) in [(ETAG, tag.as_str()), (http::header::CONTENT_TYPE, &content_type), (VARY, "Accept")] {
         if let Ok(value) = HeaderValue::from_str(text) {
             response.headers.insert(name, value);
         }

@@ -19,9 +19,7 @@ pub(super) async fn run(core: &Core, cx: &Context) -> Result<Response, Status> {
     let status = match cx.method {
         Method::GET | Method::HEAD => encryption.status().await,
         // A caller who goes away does not stop it half way.
-        Method::POST => tokio::spawn(async move { encryption.rotate().await })
-            .await
-            .map_err(Status::internal_error)?,
+        Method::POST => tokio::spawn(async move { encryption.rotate().await }).await.map_err(Status::internal_error)?,
         _ => return Err(Status::method_not_allowed()),
     };
     let status = status.map_err(|error| match error {

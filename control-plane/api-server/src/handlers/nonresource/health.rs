@@ -21,14 +21,7 @@ const ALWAYS: [&str; 2] = ["ping", "log"];
 const SHUTDOWN: &str = "shutdown";
 /// The health checks whose failure makes this master not ready, because another master would serve clients better. Other failures are only
 /// displayed. They are shared by all masters or do not affect requests, and must not make a load balancer drop every master.
-const NOT_READY_ON: [&str; 6] = [
-    ETCD,
-    INFORMER_SYNC,
-    "disk",
-    "watch-cache",
-    "custom-resources",
-    SHUTDOWN,
-];
+const NOT_READY_ON: [&str; 6] = [ETCD, INFORMER_SYNC, "disk", "watch-cache", "custom-resources", SHUTDOWN];
 
 type Checks = Vec<(&'static str, Option<Problem>)>;
 
@@ -52,10 +45,7 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
     let may_see = |name: &str| {
         let info = RequestInfo::parse(&Method::GET, &format!("/{endpoint}/{name}"), "");
         // A webhook that hangs must not hang a probe.
-        let decision = core
-            .authorizer
-            .authorize_async(&cx.user, &info)
-            .now_or_never();
+        let decision = core.authorizer.authorize_async(&cx.user, &info).now_or_never();
         decision.is_some_and(|decision| decision.verdict == Verdict::Allow)
     };
     let (passed, lines) = summary(endpoint, &checks, is_excluded, may_see);
@@ -63,10 +53,7 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
     Ok(match (passed, is_verbose) {
         (true, false) => Response::text(StatusCode::OK, "ok"),
         (true, true) => Response::text(StatusCode::OK, format!("{lines}{endpoint} check passed\n")),
-        (false, _) => Response::text(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            format!("{lines}{endpoint} check failed\n"),
-        ),
+        (false, _) => Response::text(StatusCode::INTERNAL_SERVER_ERROR, format!("{lines}{endpoint} check failed\n")),
     })
 }
 
@@ -119,11 +106,7 @@ fn summary(
     let (mut passed, mut lines) = (true, String::new());
     for (name, problem) in checks.iter().filter(|(name, _)| belongs(name, endpoint)) {
         let shown = |problem: &Problem| {
-            if may_see(name) {
-                reason(problem)
-            } else {
-                "reason withheld".to_owned()
-            }
+            if may_see(name) { reason(problem) } else { "reason withheld".to_owned() }
         };
         lines += &match problem {
             _ if is_excluded(name) => format!("[+]{name} excluded: ok\n"),
@@ -159,11 +142,8 @@ mod tests {
             ("livez", "disk", true, true, ""),
         ];
         for (endpoint, name, may_see, passes, line) in table {
-            let problem = Problem {
-                check: name.to_owned(),
-                cause: "it\nbroke".to_owned(),
-                fix: "repair it".to_owned(),
-            };
+            let problem =
+                Problem { check: name.to_owned(), cause: "it\nbroke".to_owned(), fix: "repair it".to_owned() };
             let checks = vec![("ping", None), (name, Some(problem))];
             assert_eq!(
                 summary(endpoint, &checks, |name| name == "watch-cache", |_| may_see),

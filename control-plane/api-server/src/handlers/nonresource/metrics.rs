@@ -32,21 +32,13 @@ pub(super) fn run(core: &Core, cx: &Context, rest: &str) -> Result<Response, Sta
         _ => return Err(Status::no_such_path()),
     }
     let body = ResponseBody::Bytes(page.finish().into());
-    Ok(Response::new(
-        StatusCode::OK,
-        HeaderValue::from_static(CONTENT_TYPE),
-        body,
-    ))
+    Ok(Response::new(StatusCode::OK, HeaderValue::from_static(CONTENT_TYPE), body))
 }
 
 /// Returns whether the resource belonged to a CRD that was deleted. It recognizes this by the resource no longer being served while it
 /// still has an empty watch cache. A resource of an aggregated API has no such cache.
 fn is_deleted_crd(core: &Core, group: &str, plural: &str) -> bool {
-    core.registry.preferred(group, plural).is_none()
-        && core
-            .caches
-            .by_prefix(&custom_prefix(group, plural))
-            .is_some()
+    core.registry.preferred(group, plural).is_none() && core.caches.by_prefix(&custom_prefix(group, plural)).is_some()
 }
 
 fn component(query: &str) -> Result<Component, Status> {
@@ -56,9 +48,7 @@ fn component(query: &str) -> Result<Component, Status> {
         Some("kube-scheduler") => Ok(Component::Scheduler),
         Some("kube-controller-manager") => Ok(Component::ControllerManager),
         Some("store") => Ok(Component::Store),
-        Some(_) => Err(Status::bad_request(
-            "component must be kube-scheduler, kube-controller-manager or store",
-        )),
+        Some(_) => Err(Status::bad_request("component must be kube-scheduler, kube-controller-manager or store")),
     }
 }
 
@@ -79,10 +69,7 @@ fn build_info(core: &Core, page: &mut Page) {
 
 fn objects(core: &Core, page: &mut Page) {
     let served = core.registry.snapshot();
-    let stored = served
-        .table
-        .iter()
-        .filter(|kind| kind.storage_group == kind.group);
+    let stored = served.table.iter().filter(|kind| kind.storage_group == kind.group);
     let counts = stored.filter_map(|kind| {
         let cache = core.caches.by_prefix(&kind.storage_list_prefix(None)?)?;
         Some((&*kind.group, &*kind.plural, cache.len() as f64))
@@ -92,12 +79,7 @@ fn objects(core: &Core, page: &mut Page) {
     page.family(name, Kind::Gauge, "Stored objects");
     for (group, plural, count) in &counts {
         let resource = format!("{plural}.{group}");
-        page.series(
-            name,
-            &[("resource", resource.trim_end_matches('.'))],
-            *count,
-            None,
-        );
+        page.series(name, &[("resource", resource.trim_end_matches('.'))], *count, None);
     }
     let name = "apiserver_resource_objects";
     page.family(name, Kind::Gauge, "Stored objects");
@@ -111,11 +93,7 @@ fn flow_control(core: &Core, page: &mut Page) {
     let name = "apiserver_current_inqueue_requests";
     page.family(name, Kind::Gauge, "Requests queued for a seat");
     let (reads, writes) = core.flow.waiting();
-    for (kind, count) in [
-        ("readOnly", reads),
-        ("mutating", writes),
-        ("heavy", core.heavy.waiting()),
-    ] {
+    for (kind, count) in [("readOnly", reads), ("mutating", writes), ("heavy", core.heavy.waiting())] {
         page.series(name, &[("request_kind", kind)], count as f64, None);
     }
 }

@@ -4,8 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use api_machinery::{
-    OpenApiParts, Status, openapi_v2, openapi_v2_protobuf, openapi_v3_hash, openapi_v3_index,
-    write_openapi_v3,
+    OpenApiParts, Status, openapi_v2, openapi_v2_protobuf, openapi_v3_hash, openapi_v3_index, write_openapi_v3,
 };
 use auth::query_pairs;
 use http::StatusCode;
@@ -30,17 +29,10 @@ const FAR_FUTURE: HeaderValue = HeaderValue::from_static("Fri, 31 Dec 2099 23:59
 
 pub(super) fn v2(core: &Core, cx: &Context, _rest: &str) -> Result<Response, Status> {
     let served = core.registry.snapshot();
-    let accept = cx
-        .headers
-        .get(ACCEPT)
-        .and_then(|v| v.to_str().ok())
-        .unwrap_or_default();
+    let accept = cx.headers.get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let as_protobuf = accept.contains(V2_PROTOBUF_ACCEPT) || accept.contains(V2_PROTOBUF);
     let (name, content_type) = if as_protobuf {
-        (
-            "/openapi/v2 protobuf",
-            HeaderValue::from_static(V2_PROTOBUF),
-        )
+        ("/openapi/v2 protobuf", HeaderValue::from_static(V2_PROTOBUF))
     } else {
         ("/openapi/v2", JSON)
     };
@@ -74,16 +66,8 @@ pub(super) fn v3(core: &Core, cx: &Context, rest: &str) -> Result<Response, Stat
         })?;
         return Ok(Response::json(StatusCode::OK, index.body));
     }
-    let accept = cx
-        .headers
-        .get(ACCEPT)
-        .and_then(|v| v.to_str().ok())
-        .unwrap_or_default();
-    if accept
-        .split(',')
-        .all(|clause| clause.trim().starts_with(V3_PROTOBUF))
-        && !accept.is_empty()
-    {
+    let accept = cx.headers.get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or_default();
+    if accept.split(',').all(|clause| clause.trim().starts_with(V3_PROTOBUF)) && !accept.is_empty() {
         return Err(Status::not_acceptable(&["application/json"]));
     }
     let Some(hash) = openapi_v3_hash(table, rest) else {
@@ -99,11 +83,7 @@ pub(super) fn v3(core: &Core, cx: &Context, rest: &str) -> Result<Response, Stat
             Some(written) => written.map(|()| true),
             None => write_openapi_v3(&served.table, rest, &mut document),
         };
-        if written.map_err(Status::internal_error)? {
-            Ok(document)
-        } else {
-            Err(Status::no_such_path())
-        }
+        if written.map_err(Status::internal_error)? { Ok(document) } else { Err(Status::no_such_path()) }
     })?;
     response.body = ResponseBody::Bytes(document.body);
     if query_pairs(&cx.raw_query).any(|(key, value)| key == "hash" && value == hash) {
@@ -115,11 +95,7 @@ pub(super) fn v3(core: &Core, cx: &Context, rest: &str) -> Result<Response, Stat
 
 /// Writes the OpenAPI v3 document for the custom resources of the group and version that `path` names. Returns `None` if `path` is not that
 /// of such a group and version.
-fn custom_version(
-    served: &RegistrySnapshot,
-    path: &str,
-    out: &mut Vec<u8>,
-) -> Option<io::Result<()>> {
+fn custom_version(served: &RegistrySnapshot, path: &str, out: &mut Vec<u8>) -> Option<io::Result<()>> {
     let (group, version) = path.strip_prefix("apis/")?.split_once('/')?;
     let kinds = served.table.in_version(group, version);
     if !kinds.iter().all(|kind| kind.is_custom()) {
@@ -131,8 +107,7 @@ fn custom_version(
     };
     let shown: Vec<&Arc<CrdInfo>> = served.crds.values().filter(shows).collect();
     let objects: Vec<Value> = shown.iter().map(|crd| crd.object.parse()).collect();
-    let definitions: Vec<(&Crd, &Value)> =
-        shown.iter().map(|crd| &*crd.spec).zip(&objects).collect();
+    let definitions: Vec<(&Crd, &Value)> = shown.iter().map(|crd| &*crd.spec).zip(&objects).collect();
     Some(structural::write_openapi_v3(&definitions, version, out))
 }
 
@@ -153,15 +128,6 @@ fn tagged(cx: &Context, response: &mut Response, tag: &str) -> Option<Response> 
     if let Ok(value) = HeaderValue::from_str(tag) {
         response.headers.insert(ETAG, value);
     }
-    let known = cx
-        .headers
-        .get(IF_NONE_MATCH)
-        .is_some_and(|v| v.as_bytes() == tag.as_bytes());
-    known.then(|| {
-        Response::new(
-            StatusCode::NOT_MODIFIED,
-            JSON,
-            ResponseBody::Bytes(bytes::Bytes::new()),
-        )
-    })
+    let known = cx.headers.get(IF_NONE_MATCH).is_some_and(|v| v.as_bytes() == tag.as_bytes());
+    known.then(|| Response::new(StatusCode::NOT_MODIFIED, JSON, ResponseBody::Bytes(bytes::Bytes::new())))
 }

@@ -26,36 +26,15 @@ pub(crate) fn accept(core: &Core, cx: &Context) -> Result<Response, Status> {
         return Err(Status::method_not_allowed());
     }
     let node = node_name(&cx.user).filter(|node| !node.is_empty());
-    let node = node.ok_or_else(|| {
-        Status::forbidden(
-            "",
-            "",
-            "",
-            "only a node may open a tunnel, and only its own",
-        )
-    })?;
+    let node = node.ok_or_else(|| Status::forbidden("", "", "", "only a node may open a tunnel, and only its own"))?;
     let wanted = cx.headers.get(UPGRADE);
-    let wanted =
-        wanted.is_some_and(|wanted| wanted.as_bytes().eq_ignore_ascii_case(PROTOCOL.as_bytes()));
+    let wanted = wanted.is_some_and(|wanted| wanted.as_bytes().eq_ignore_ascii_case(PROTOCOL.as_bytes()));
     let upgrade = cx.upgrade.lock().take().filter(|_| wanted);
     let upgrade = upgrade.ok_or_else(|| Status::bad_request("Upgrade request required"))?;
-    tokio::spawn(dialer::serve_tunnel(
-        core.dialer.clone(),
-        node.to_owned(),
-        upgrade,
-        core.drained.clone(),
-    ));
-    let mut response = Response::new(
-        StatusCode::SWITCHING_PROTOCOLS,
-        TEXT,
-        ResponseBody::default(),
-    );
+    tokio::spawn(dialer::serve_tunnel(core.dialer.clone(), node.to_owned(), upgrade, core.drained.clone()));
+    let mut response = Response::new(StatusCode::SWITCHING_PROTOCOLS, TEXT, ResponseBody::default());
     response.headers.clear();
-    response
-        .headers
-        .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    response
-        .headers
-        .insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
+    response.headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    response.headers.insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
     Ok(response)
 }

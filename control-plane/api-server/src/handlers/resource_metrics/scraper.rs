@@ -54,11 +54,7 @@ impl NodeEntry {
     fn wait_timeout(&self) -> Duration {
         let is_silent = self.since.is_some() && self.metrics.is_none();
         let waited = self.asked.map_or(Duration::ZERO, |at| at.elapsed());
-        let left = if is_silent {
-            Duration::ZERO
-        } else {
-            WAIT_TIMEOUT.saturating_sub(waited)
-        };
+        let left = if is_silent { Duration::ZERO } else { WAIT_TIMEOUT.saturating_sub(waited) };
         left.max(UNRESPONSIVE_WAIT_TIMEOUT)
     }
 }
@@ -74,11 +70,7 @@ pub(crate) struct Scraper {
 
 impl Scraper {
     pub fn new(source: Arc<dyn Source>) -> Self {
-        Self {
-            source,
-            nodes: Mutex::default(),
-            permits: Arc::new(Semaphore::new(CONCURRENT_SCRAPES)),
-        }
+        Self { source, nodes: Mutex::default(), permits: Arc::new(Semaphore::new(CONCURRENT_SCRAPES)) }
     }
 
     /// Returns the metrics of `nodes`, by node name. A node is left out if its metrics are not cached and it does not respond in time.
@@ -110,9 +102,7 @@ impl Scraper {
         let _ = timeout(wait_timeout, known.wait_for(|known| known.asked.is_none())).await;
         // Who waits in vain gets what was known before, unless that is old.
         let known = known.borrow();
-        let recent = known
-            .since
-            .is_some_and(|at| at.elapsed() < CACHE_TTL + SCRAPE_TIMEOUT);
+        let recent = known.since.is_some_and(|at| at.elapsed() < CACHE_TTL + SCRAPE_TIMEOUT);
         known.metrics.clone().filter(|_| recent)
     }
 
@@ -156,7 +146,8 @@ mod tests {
 
     use super::*;
 
-    const METRICS: &str = r#"{"node": {"cpu": {"time": "2026-01-01T00:00:10Z", "usageNanoCores": 5}, "memory": {"workingSetBytes": 1}}}"#;
+    const METRICS: &str =
+        r#"{"node": {"cpu": {"time": "2026-01-01T00:00:10Z", "usageNanoCores": 5}, "memory": {"workingSetBytes": 1}}}"#;
 
     /// A fake stats source: a node called `slow` responds after a minute, and one called `broken` does not respond.
     #[derive(Default)]

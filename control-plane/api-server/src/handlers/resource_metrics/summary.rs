@@ -48,9 +48,7 @@ impl NodeStats {
 impl Usage {
     /// Parses the usage from an agent's stats. Returns `None` if the CPU or the memory usage is not known yet.
     fn parse(stats: &Value) -> Option<Self> {
-        let seconds = stats
-            .field(&["cpu", "windowSeconds"])
-            .and_then(Value::as_f64);
+        let seconds = stats.field(&["cpu", "windowSeconds"]).and_then(Value::as_f64);
         let milliseconds = seconds.map(|seconds| (seconds * 1000.0).round() as i64);
         let bytes = stats.field(&["memory", "workingSetBytes"])?.as_u64();
         Some(Self {
@@ -93,10 +91,7 @@ mod tests {
             panic!("one pod is shown");
         };
         assert_eq!(key.1, "whole");
-        let shown: Vec<_> = used
-            .iter()
-            .map(|(name, u)| (name.as_str(), u.quantities()))
-            .collect();
+        let shown: Vec<_> = used.iter().map(|(name, u)| (name.as_str(), u.quantities())).collect();
         assert_eq!(shown[0], ("a", json!({"cpu": "0", "memory": "2Mi"})));
         assert_eq!(shown[1].1["cpu"], "1500n");
     }

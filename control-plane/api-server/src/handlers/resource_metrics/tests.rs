@@ -60,9 +60,7 @@ async fn agent(cluster: &Cluster) -> u16 {
                 let stream = acceptor.accept(stream).await.expect("TLS");
                 let response = service_fn(|request: Request<Incoming>| {
                     assert_eq!(request.uri().path(), "/stats/summary");
-                    async {
-                        Ok::<_, Infallible>(Response::new(Full::<bytes::Bytes>::from(summary())))
-                    }
+                    async { Ok::<_, Infallible>(Response::new(Full::<bytes::Bytes>::from(summary()))) }
                 });
                 let http = hyper::server::conn::http1::Builder::new();
                 let _ = http.serve_connection(TokioIo::new(stream), response).await;
@@ -83,10 +81,7 @@ async fn broken_agent() -> u16 {
 /// Starts a cluster with a node `n` that has a working agent, a node whose agent reports nothing, and pods on both.
 async fn cluster() -> Cluster {
     let cluster = Cluster::start().await;
-    let ports = [
-        ("n", agent(&cluster).await),
-        ("silent", broken_agent().await),
-    ];
+    let ports = [("n", agent(&cluster).await), ("silent", broken_agent().await)];
     for (name, port) in ports {
         let node = json!({"metadata": {"name": name, "labels": {"zone": name}}});
         cluster.post("/api/v1/nodes", &node).await;
@@ -99,53 +94,32 @@ async fn cluster() -> Cluster {
         patched.await.expect("patched");
     }
     let account = json!({"metadata": {"name": "default"}});
-    cluster
-        .post(
-            "/api/v1/namespaces",
-            &json!({"metadata": {"name": "other"}}),
-        )
-        .await;
-    cluster
-        .post("/api/v1/namespaces/other/serviceaccounts", &account)
-        .await;
-    for (namespace, name, node) in [
-        ("default", "web", "n"),
-        ("default", "new", "n"),
-        ("default", "lost", "silent"),
-        ("other", "web", "n"),
-    ] {
+    cluster.post("/api/v1/namespaces", &json!({"metadata": {"name": "other"}})).await;
+    cluster.post("/api/v1/namespaces/other/serviceaccounts", &account).await;
+    for (namespace, name, node) in
+        [("default", "web", "n"), ("default", "new", "n"), ("default", "lost", "silent"), ("other", "web", "n")]
+    {
         let pod = json!({"metadata": {"name": name, "labels": {"app": name}},
             "spec": {"nodeName": node, "containers": [{"name": "main", "image": "i"}]}});
-        cluster
-            .post(&format!("/api/v1/namespaces/{namespace}/pods"), &pod)
-            .await;
+        cluster.post(&format!("/api/v1/namespaces/{namespace}/pods"), &pod).await;
     }
     cluster
 }
 
 fn names(list: &Value) -> Vec<String> {
     let items = list["items"].as_array().expect("items").iter();
-    let text =
-        |item: &Value, field: &str| item["metadata"][field].as_str().unwrap_or("-").to_owned();
-    items
-        .map(|item| format!("{}/{}", text(item, "namespace"), text(item, "name")))
-        .collect()
+    let text = |item: &Value, field: &str| item["metadata"][field].as_str().unwrap_or("-").to_owned();
+    items.map(|item| format!("{}/{}", text(item, "namespace"), text(item, "name"))).collect()
 }
 
 #[tokio::test]
 async fn resource_metrics_are_fetched_from_the_node_agents() {
     let cluster = cluster().await;
     let nodes = cluster.get(&format!("{METRICS}/nodes")).await;
-    assert_eq!(
-        (&nodes["kind"], names(&nodes)),
-        (&json!("NodeMetricsList"), vec!["-/n".into()])
-    );
+    assert_eq!((&nodes["kind"], names(&nodes)), (&json!("NodeMetricsList"), vec!["-/n".into()]));
     let node = &nodes["items"][0];
     assert_eq!(node["usage"], json!({"cpu": "500m", "memory": "1Gi"}));
-    assert_eq!(
-        (&node["window"], &node["timestamp"]),
-        (&json!("15s"), &json!("2026-01-01T00:00:10Z"))
-    );
+    assert_eq!((&node["window"], &node["timestamp"]), (&json!("15s"), &json!("2026-01-01T00:00:10Z")));
     assert_eq!(node["metadata"]["labels"], json!({"zone": "n"}));
 
     let pods = cluster.get(&format!("{METRICS}/pods")).await;
@@ -158,67 +132,38 @@ async fn resource_metrics_are_fetched_from_the_node_agents() {
         ("fieldSelector=metadata.name%3Dweb", &["default/web"]),
         ("fieldSelector=metadata.name%3Dnew", &[]),
     ] {
-        let list = cluster
-            .get(&format!("{METRICS}/namespaces/default/pods?{query}"))
-            .await;
+        let list = cluster.get(&format!("{METRICS}/namespaces/default/pods?{query}")).await;
         assert_eq!(names(&list), expect, "{query}");
     }
-    let pod = cluster
-        .get(&format!("{METRICS}/namespaces/default/pods/web"))
-        .await;
-    assert_eq!(
-        (&pod["kind"], &pod["apiVersion"]),
-        (&json!("PodMetrics"), &json!("metrics.k8s.io/v1beta1"))
-    );
+    let pod = cluster.get(&format!("{METRICS}/namespaces/default/pods/web")).await;
+    assert_eq!((&pod["kind"], &pod["apiVersion"]), (&json!("PodMetrics"), &json!("metrics.k8s.io/v1beta1")));
 }
 
 #[tokio::test]
 async fn metrics_requests_for_missing_or_forbidden_objects_are_rejected() {
     let cluster = cluster().await;
     for (path, code, message) in [
-        (
-            "namespaces/default/pods/none",
-            404,
-            "pods \"none\" not found",
-        ),
-        (
-            "namespaces/default/pods/new",
-            404,
-            "podmetrics.metrics.k8s.io \"default/new\" not found",
-        ),
+        ("namespaces/default/pods/none", 404, "pods \"none\" not found"),
+        ("namespaces/default/pods/new", 404, "podmetrics.metrics.k8s.io \"default/new\" not found"),
         ("nodes/none", 404, "nodes \"none\" not found"),
-        (
-            "nodes/silent",
-            404,
-            "nodemetrics.metrics.k8s.io \"silent\" not found",
-        ),
+        ("nodes/silent", 404, "nodemetrics.metrics.k8s.io \"silent\" not found"),
         (
             "pods?fieldSelector=spec.nodeName%3Dn",
             400,
             "\"spec.nodeName\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\"",
         ),
     ] {
-        let refused = cluster
-            .ask(Verb::Get, &format!("{METRICS}/{path}"), JSON, &Value::Null)
-            .await;
+        let refused = cluster.ask(Verb::Get, &format!("{METRICS}/{path}"), JSON, &Value::Null).await;
         assert_eq!(refused.expect_err(path), (code, message.to_owned()));
     }
     let path = format!("{METRICS}/namespaces/default/pods");
-    let refused = cluster
-        .by("reader", Verb::Get, &path, JSON, &Value::Null)
-        .await;
+    let refused = cluster.by("reader", Verb::Get, &path, JSON, &Value::Null).await;
     assert_eq!(refused.expect_err("no right").0, 403);
     // Permission to read pods is no permission to read their metrics.
     cluster.grant("reader", &["list"], "", &["pods"]).await;
-    let refused = cluster
-        .by("reader", Verb::Get, &path, JSON, &Value::Null)
-        .await;
+    let refused = cluster.by("reader", Verb::Get, &path, JSON, &Value::Null).await;
     assert_eq!(refused.expect_err("no right").0, 403);
-    cluster
-        .grant("reader", &["list"], "metrics.k8s.io", &["pods"])
-        .await;
-    let allowed = cluster
-        .by("reader", Verb::Get, &path, JSON, &Value::Null)
-        .await;
+    cluster.grant("reader", &["list"], "metrics.k8s.io", &["pods"]).await;
+    let allowed = cluster.by("reader", Verb::Get, &path, JSON, &Value::Null).await;
     assert_eq!(names(&allowed.expect("allowed")), ["default/web"]);
 }

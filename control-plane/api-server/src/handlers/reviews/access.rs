@@ -26,84 +26,49 @@ pub(super) async fn own(reviews: &Reviews, user: &UserInfo, object: &Value) -> S
 }
 
 /// Evaluates a `LocalSubjectAccessReview`, which is about any user in one namespace.
-pub(super) async fn local(
-    reviews: &Reviews,
-    namespace: &str,
-    object: &Value,
-) -> StatusResult<Value> {
+pub(super) async fn local(reviews: &Reviews, namespace: &str, object: &Value) -> StatusResult<Value> {
     let mut errors = check_attributes(object);
     errors.extend(check_subject(object));
     let spec = FieldPath::root("spec");
     if !object["spec"]["nonResourceAttributes"].is_null() {
         let path = spec.child("nonResourceAttributes");
         let value = object["spec"]["nonResourceAttributes"].clone();
-        errors.push(FieldError::invalid(
-            &path,
-            value,
-            "disallowed on this kind of request",
-        ));
+        errors.push(FieldError::invalid(&path, value, "disallowed on this kind of request"));
     }
     let given = object.text(&["spec", "resourceAttributes", "namespace"]);
     if given != namespace {
         let attributes = spec.child("resourceAttributes");
         let path = attributes.child("namespace");
-        errors.push(FieldError::invalid(
-            &path,
-            given,
-            "must match metadata.namespace",
-        ));
+        errors.push(FieldError::invalid(&path, given, "must match metadata.namespace"));
     }
     refuse("LocalSubjectAccessReview", &errors)?;
     Ok(response(reviews, &named_user(object), object).await)
 }
 
 fn refuse(kind: &str, errors: &[FieldError]) -> StatusResult<()> {
-    if errors.is_empty() {
-        Ok(())
-    } else {
-        Err(Status::invalid(GROUP, kind, "", errors))
-    }
+    if errors.is_empty() { Ok(()) } else { Err(Status::invalid(GROUP, kind, "", errors)) }
 }
 
 fn check_attributes(object: &Value) -> Vec<FieldError> {
     let spec = FieldPath::root("spec");
-    let (resource, path) = (
-        &object["spec"]["resourceAttributes"],
-        &object["spec"]["nonResourceAttributes"],
-    );
+    let (resource, path) = (&object["spec"]["resourceAttributes"], &object["spec"]["nonResourceAttributes"]);
     match (resource.is_null(), path.is_null()) {
         (false, false) => {
             let detail = "cannot be specified in combination with resourceAttributes";
-            vec![FieldError::invalid(
-                &spec.child("nonResourceAttributes"),
-                path.clone(),
-                detail,
-            )]
+            vec![FieldError::invalid(&spec.child("nonResourceAttributes"), path.clone(), detail)]
         }
         (true, true) => {
-            let detail =
-                "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-            vec![FieldError::invalid(
-                &spec.child("resourceAttributes"),
-                Value::Null,
-                detail,
-            )]
+            let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+            vec![FieldError::invalid(&spec.child("resourceAttributes"), Value::Null, detail)]
         }
         _ => Vec::new(),
     }
 }
 
 fn check_subject(object: &Value) -> Option<FieldError> {
-    let nobody =
-        object.text(&["spec", "user"]).is_empty() && object.list(&["spec", "groups"]).is_empty();
+    let nobody = object.text(&["spec", "user"]).is_empty() && object.list(&["spec", "groups"]).is_empty();
     let spec = FieldPath::root("spec");
-    nobody.then(|| {
-        FieldError::invalid(
-            &spec.child("user"),
-            "",
-            "at least one of user or group must be specified",
-        )
-    })
+    nobody.then(|| FieldError::invalid(&spec.child("user"), "", "at least one of user or group must be specified"))
 }
 
 fn named_user(object: &Value) -> UserInfo {
@@ -111,26 +76,17 @@ fn named_user(object: &Value) -> UserInfo {
     UserInfo {
         name: object.text(&["spec", "user"]).into(),
         uid: object.text(&["spec", "uid"]).into(),
-        groups: groups
-            .filter_map(|g| g.as_str().map(String::from))
-            .collect(),
+        groups: groups.filter_map(|g| g.as_str().map(String::from)).collect(),
         extra: BTreeMap::deserialize(&object["spec"]["extra"]).unwrap_or_default(),
     }
 }
 
 async fn response(reviews: &Reviews, user: &UserInfo, object: &Value) -> Value {
-    let (resource, path) = (
-        &object["spec"]["resourceAttributes"],
-        &object["spec"]["nonResourceAttributes"],
-    );
+    let (resource, path) = (&object["spec"]["resourceAttributes"], &object["spec"]["nonResourceAttributes"]);
     let selector = field_selector(&resource["fieldSelector"]);
     let labels = label_selector(&resource["labelSelector"]);
     let query = if resource.is_null() {
-        AccessQuery {
-            verb: path.text(&["verb"]),
-            path: path.text(&["path"]),
-            ..AccessQuery::default()
-        }
+        AccessQuery { verb: path.text(&["verb"]), path: path.text(&["path"]), ..AccessQuery::default() }
     } else {
         AccessQuery {
             verb: resource.text(&["verb"]),
@@ -164,16 +120,10 @@ fn field_selector(selector: &Value) -> String {
     if !raw.is_empty() {
         return raw.to_owned();
     }
-    let equalities =
-        selector
-            .list(&["requirements"])
-            .iter()
-            .filter_map(|r| match r.list(&["values"]) {
-                [value] if r.text(&["operator"]) == "In" => {
-                    Some(format!("{}={}", r.text(&["key"]), value.as_str()?))
-                }
-                _ => None,
-            });
+    let equalities = selector.list(&["requirements"]).iter().filter_map(|r| match r.list(&["values"]) {
+        [value] if r.text(&["operator"]) == "In" => Some(format!("{}={}", r.text(&["key"]), value.as_str()?)),
+        _ => None,
+    });
     equalities.collect::<Vec<_>>().join(",")
 }
 
@@ -181,10 +131,8 @@ fn field_selector(selector: &Value) -> String {
 fn label_selector(selector: &Value) -> String {
     match selector.list(&["requirements"]) {
         [] => selector.text(&["rawSelector"]).to_owned(),
-        requirements => {
-            LabelSelector::from_object(Some(&json!({"matchExpressions": requirements})))
-                .map(|selector| selector.to_string())
-                .unwrap_or_default()
-        }
+        requirements => LabelSelector::from_object(Some(&json!({"matchExpressions": requirements})))
+            .map(|selector| selector.to_string())
+            .unwrap_or_default(),
     }
 }

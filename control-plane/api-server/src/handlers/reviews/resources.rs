@@ -18,21 +18,9 @@ const AUTHORIZATION: &str = "authorization.k8s.io";
 /// The group, plural and kind of each review resource.
 const RESOURCES: [(&str, &str, &str); 6] = [
     (AUTHORIZATION, "subjectaccessreviews", "SubjectAccessReview"),
-    (
-        AUTHORIZATION,
-        "selfsubjectaccessreviews",
-        "SelfSubjectAccessReview",
-    ),
-    (
-        AUTHORIZATION,
-        "localsubjectaccessreviews",
-        "LocalSubjectAccessReview",
-    ),
-    (
-        AUTHORIZATION,
-        "selfsubjectrulesreviews",
-        "SelfSubjectRulesReview",
-    ),
+    (AUTHORIZATION, "selfsubjectaccessreviews", "SelfSubjectAccessReview"),
+    (AUTHORIZATION, "localsubjectaccessreviews", "LocalSubjectAccessReview"),
+    (AUTHORIZATION, "selfsubjectrulesreviews", "SelfSubjectRulesReview"),
     (AUTHENTICATION, "selfsubjectreviews", "SelfSubjectReview"),
     (AUTHENTICATION, "tokenreviews", "TokenReview"),
 ];
@@ -51,12 +39,7 @@ pub(crate) fn review_resources(
 ) -> Vec<Arc<dyn VirtualResource>> {
     let reviews = Reviews::new(authentication.clone(), authorization.clone());
     let resource = |(group, plural, kind)| -> Arc<dyn VirtualResource> {
-        Arc::new(ReviewResource {
-            reviews: reviews.clone(),
-            group,
-            plural,
-            kind,
-        })
+        Arc::new(ReviewResource { reviews: reviews.clone(), group, plural, kind })
     };
     RESOURCES.into_iter().map(resource).collect()
 }
@@ -68,11 +51,7 @@ impl VirtualResource for ReviewResource {
     }
 
     async fn create(&self, request: VirtualRequest<'_>) -> Result<Value, Status> {
-        let mut review =
-            pin!(
-                self.reviews
-                    .create(request.user, request.namespace, self.kind, request.object)
-            );
+        let mut review = pin!(self.reviews.create(request.user, request.namespace, self.kind, request.object));
         match review.as_mut().now_or_never() {
             Some(outcome) => outcome,
             // It waits for a webhook or an issuer.

@@ -17,13 +17,8 @@ fn reviews() -> Reviews {
 }
 
 fn check(kind: &str, spec: Value, expect: Result<Value, &str>) {
-    let user = UserInfo {
-        name: "jane".into(),
-        groups: vec!["system:authenticated".into()],
-        ..UserInfo::default()
-    };
-    let response =
-        futures::executor::block_on(reviews().create(&user, "a", kind, json!({"spec": spec})));
+    let user = UserInfo { name: "jane".into(), groups: vec!["system:authenticated".into()], ..UserInfo::default() };
+    let response = futures::executor::block_on(reviews().create(&user, "a", kind, json!({"spec": spec})));
     let response = response.map(|o| o["status"].clone()).map_err(|s| s.message);
     assert_eq!(response, expect.map_err(String::from), "{kind} {spec}");
 }
@@ -31,11 +26,7 @@ fn check(kind: &str, spec: Value, expect: Result<Value, &str>) {
 #[test]
 fn access_reviews_report_whether_the_user_is_allowed_to_make_the_request() {
     let pods = json!({"verb": "list", "resource": "pods", "namespace": "a"});
-    check(
-        "SelfSubjectAccessReview",
-        json!({"resourceAttributes": pods}),
-        Ok(json!({"allowed": false})),
-    );
+    check("SelfSubjectAccessReview", json!({"resourceAttributes": pods}), Ok(json!({"allowed": false})));
     check(
         "SelfSubjectAccessReview",
         json!({"nonResourceAttributes": {"verb": "get", "path": "/version"}}),
@@ -45,16 +36,8 @@ fn access_reviews_report_whether_the_user_is_allowed_to_make_the_request() {
         })),
     );
     let masters = json!({"user": "x", "groups": ["system:masters"], "resourceAttributes": pods});
-    check(
-        "SubjectAccessReview",
-        masters.clone(),
-        Ok(json!({"allowed": true})),
-    );
-    check(
-        "LocalSubjectAccessReview",
-        masters,
-        Ok(json!({"allowed": true})),
-    );
+    check("SubjectAccessReview", masters.clone(), Ok(json!({"allowed": true})));
+    check("LocalSubjectAccessReview", masters, Ok(json!({"allowed": true})));
     check(
         "LocalSubjectAccessReview",
         json!({"user": "x", "resourceAttributes": {"verb": "get", "resource": "pods", "namespace": "b"}}),
@@ -78,11 +61,7 @@ fn self_subject_review_and_token_review_report_the_identity() {
         json!({}),
         Ok(json!({"userInfo": {"username": "jane", "groups": ["system:authenticated"]}})),
     );
-    check(
-        "TokenReview",
-        json!({}),
-        Err("token is required for TokenReview in authentication"),
-    );
+    check("TokenReview", json!({}), Err("token is required for TokenReview in authentication"));
     let reviews = reviews();
     let bad = futures::executor::block_on(reviews.create(
         &UserInfo::default(),
@@ -90,11 +69,7 @@ fn self_subject_review_and_token_review_report_the_identity() {
         "TokenReview",
         json!({"spec": {"token": "x"}}),
     ));
-    assert!(
-        bad.expect("answered")["status"]["error"]
-            .as_str()
-            .is_some_and(|e| e.contains("invalid bearer token"))
-    );
+    assert!(bad.expect("answered")["status"]["error"].as_str().is_some_and(|e| e.contains("invalid bearer token")));
     let rules = futures::executor::block_on(reviews.create(
         &UserInfo::default(),
         "",

@@ -3,8 +3,8 @@
 use admission::Operation;
 use api_machinery::versions::since;
 use api_machinery::{
-    FieldError, FieldPath, ObjectExt, ObjectMutExt, Reason, Status, Timestamp, aggregate_message,
-    dns_subdomain_errors, format_time, validate_meta_create,
+    FieldError, FieldPath, ObjectExt, ObjectMutExt, Reason, Status, Timestamp, aggregate_message, dns_subdomain_errors,
+    format_time, validate_meta_create,
 };
 use auth::RequestInfo;
 use features::KubernetesVersion;
@@ -18,22 +18,12 @@ use crate::handlers::verbs::UpdatePath;
 use crate::handlers::{Core, admission_chain, verbs, virtual_resources};
 use crate::registry::{Resource, conditions};
 
-const EXPECTED: Expected<'static> = Expected {
-    api_version: "v1",
-    kind: "Binding",
-};
+const EXPECTED: Expected<'static> = Expected { api_version: "v1", kind: "Binding" };
 
-pub(super) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     let binding = virtual_resources::body_of(cx, &EXPECTED, &body.read().await?)?;
     if binding.name() != cx.info.name {
-        return Err(Status::bad_request(
-            "name in URL does not match name in Binding object",
-        ));
+        return Err(Status::bad_request("name in URL does not match name in Binding object"));
     }
     assign(core, cx, resource, binding).await
 }
@@ -53,30 +43,17 @@ pub(crate) async fn bind(core: &Core, cx: &Context, body: RequestBody) -> Result
     assign(core, &of_pod, &pods, binding).await
 }
 
-async fn assign(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    binding: Value,
-) -> Result<Response, Status> {
+async fn assign(core: &Core, cx: &Context, resource: &Resource, binding: Value) -> Result<Response, Status> {
     let dry_run = cx.query.dry_run("CreateOptions")?;
     let (operation, object) = (Operation::Create, Some(binding));
-    let mut attributes =
-        admission_chain::attributes(cx, resource, operation, object, None, dry_run);
+    let mut attributes = admission_chain::attributes(cx, resource, operation, object, None, dry_run);
     core.admit(&mut attributes).await?;
     check(attributes.object.as_ref().unwrap_or(&Value::Null))?;
     core.validate(&attributes).await?;
     let binding = attributes.object.unwrap_or_default();
     let change = |pod: &Value| bound(resource, pod, &binding);
-    let pod = verbs::update_object(
-        core,
-        cx,
-        resource,
-        UpdatePath::Admitted,
-        verbs::Change::Update(&change),
-        dry_run,
-    )
-    .await?;
+    let pod =
+        verbs::update_object(core, cx, resource, UpdatePath::Admitted, verbs::Change::Update(&change), dry_run).await?;
     super::created(cx, &pod)
 }
 
@@ -91,11 +68,7 @@ fn check(binding: &Value) -> Result<(), Status> {
     let kind = binding.text(&["target", "kind"]);
     if !matches!(kind, "" | "Node") {
         let supported = ["<empty>", "Node"];
-        errors.push(FieldError::not_supported(
-            &target.child("kind"),
-            kind,
-            &supported,
-        ));
+        errors.push(FieldError::not_supported(&target.child("kind"), kind, &supported));
     }
     match binding.text(&["target", "name"]) {
         "" => errors.push(FieldError::required(&target.child("name"), "")),
@@ -110,11 +83,7 @@ fn check(binding: &Value) -> Result<(), Status> {
         Ok(())
     } else {
         // Upstream does not make these a 422.
-        Err(Status::new(
-            500,
-            Reason::Unknown,
-            aggregate_message(&errors),
-        ))
+        Err(Status::new(500, Reason::Unknown, aggregate_message(&errors)))
     }
 }
 
@@ -134,9 +103,7 @@ fn bound(resource: &Resource, pod: &Value, binding: &Value) -> Result<Value, Sta
     preconditions::check_stored(resource, binding, pod, Field::Uid)?;
     preconditions::check_stored(resource, binding, pod, Field::ResourceVersion)?;
     if pod.is_being_deleted() {
-        return refuse(format!(
-            "pod {name} is being deleted, cannot be assigned to a host"
-        ));
+        return refuse(format!("pod {name} is being deleted, cannot be assigned to a host"));
     }
     let node = pod.text(&["spec", "nodeName"]);
     if !node.is_empty() {
@@ -165,16 +132,9 @@ mod tests {
     #[test]
     fn pod_binding_needs_a_valid_node_name_and_valid_labels() {
         features::set(features::Features::of(KubernetesVersion::V1_37));
-        for (node, label, expected) in [
-            ("n", "a", ""),
-            ("N", "a", "target.name"),
-            ("n", "a b", "metadata.labels"),
-        ] {
+        for (node, label, expected) in [("n", "a", ""), ("N", "a", "target.name"), ("n", "a b", "metadata.labels")] {
             let binding = json!({"metadata": {"labels": {"l": label}}, "target": {"name": node}});
-            let message = check(&binding)
-                .err()
-                .map(|status| status.message)
-                .unwrap_or_default();
+            let message = check(&binding).err().map(|status| status.message).unwrap_or_default();
             assert_eq!(message.split(':').next(), Some(expected), "{message}");
         }
     }

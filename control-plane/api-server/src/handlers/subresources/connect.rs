@@ -62,21 +62,10 @@ fn document(kind: &str, parameters: Parameters, query: &str) -> Value {
     for (name, form) in parameters {
         let mut given = query_pairs(query).filter(|(key, _)| key == name);
         let value = match form {
-            Form::Flag => given
-                .next()
-                .filter(|(_, text)| query_bool(text))
-                .map(|_| true.into()),
-            Form::Text => given
-                .next()
-                .filter(|(_, text)| !text.is_empty())
-                .map(|(_, text)| text.into()),
+            Form::Flag => given.next().filter(|(_, text)| query_bool(text)).map(|_| true.into()),
+            Form::Text => given.next().filter(|(_, text)| !text.is_empty()).map(|(_, text)| text.into()),
             Form::Texts => Some(given.map(|(_, text)| Value::from(text)).collect()),
-            Form::Numbers => Some(
-                given
-                    .filter_map(|(_, text)| text.parse::<i32>().ok())
-                    .map(Value::from)
-                    .collect(),
-            ),
+            Form::Numbers => Some(given.filter_map(|(_, text)| text.parse::<i32>().ok()).map(Value::from).collect()),
         };
         let is_set = |value: &Value| value.as_array().is_none_or(|list| !list.is_empty());
         if let Some(value) = value.filter(is_set) {
@@ -91,12 +80,7 @@ fn document(kind: &str, parameters: Parameters, query: &str) -> Value {
 /// # Errors
 ///
 /// Returns the first plugin's rejection.
-pub(super) async fn admit(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    options: Value,
-) -> Result<(), Status> {
+pub(super) async fn admit(core: &Core, cx: &Context, resource: &Resource, options: Value) -> Result<(), Status> {
     let (operation, object) = (Operation::Connect, Some(options));
     let mut attributes = admission_chain::attributes(cx, resource, operation, object, None, false);
     core.admit_and_validate(&mut attributes).await

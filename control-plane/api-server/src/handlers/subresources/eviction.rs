@@ -6,9 +6,7 @@ use std::sync::Arc;
 
 use admission::{DeleteOptions, Operation};
 use api_machinery::versions::since;
-use api_machinery::{
-    LabelSelector, ObjectExt, ObjectMutExt, Reason, Status, StatusCause, Timestamp, format_time,
-};
+use api_machinery::{LabelSelector, ObjectExt, ObjectMutExt, Reason, Status, StatusCause, Timestamp, format_time};
 use bytes::Bytes;
 use features::KubernetesVersion;
 use serde_json::{Value, json};
@@ -24,22 +22,14 @@ use crate::storage::cache::CachedObject;
 use crate::storage::codec;
 use crate::storage::scope::Scope;
 
-const EXPECTED: Expected<'static> = Expected {
-    api_version: "policy/v1",
-    kind: "Eviction",
-};
+const EXPECTED: Expected<'static> = Expected { api_version: "policy/v1", kind: "Eviction" };
 /// The maximum number of attempts when the disruption budget changes concurrently.
 const ATTEMPTS_LIMIT: usize = 20;
 /// The maximum number of pods in a PodDisruptionBudget's `status.disruptedPods`. Beyond it, further evictions must wait until the
 /// disruption controller has caught up.
 const DISRUPTED_PODS_LIMIT: usize = 2000;
 
-pub(super) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     let dry_run = cx.query.dry_run("CreateOptions")?;
     let body = body.read().await?;
     let (mut eviction, _) = decoding::parse(cx.content_type(), &body, &EXPECTED)?;
@@ -51,8 +41,7 @@ pub(super) async fn run(
     // Bad input is rejected before any webhook is called.
     let dry_run = dry_run | options_of(cx, &eviction)?.dry_run;
     let (operation, eviction) = (Operation::Create, Some(eviction));
-    let mut attributes =
-        admission_chain::attributes(cx, resource, operation, eviction, None, dry_run);
+    let mut attributes = admission_chain::attributes(cx, resource, operation, eviction, None, dry_run);
     core.admit(&mut attributes).await?;
     // A webhook may have changed the options, for example to a dry run because it drains the pod itself.
     let mut options = options_of(cx, attributes.object.as_ref().unwrap_or(&Value::Null))?;
@@ -63,19 +52,12 @@ pub(super) async fn run(
 
 fn options_of(cx: &Context, eviction: &Value) -> Result<DeleteOptions, Status> {
     if eviction.name() != cx.info.name {
-        return Err(Status::bad_request(
-            "name in URL does not match name in Eviction object",
-        ));
+        return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
     crate::endpoints::options::delete_options(eviction.field(&["deleteOptions"]), &cx.query)
 }
 
-async fn evict(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    options: &DeleteOptions,
-) -> Result<Bytes, Status> {
+async fn evict(core: &Core, cx: &Context, resource: &Resource, options: &DeleteOptions) -> Result<Bytes, Status> {
     // Who names a version wants that one or none.
     let own_version = options.resource_version.is_some();
     let pinned = |pod: &CachedObject| {
@@ -131,12 +113,7 @@ async fn evict_healthy(
 }
 
 /// Marks the pod as evicted, then deletes it. Returns its last state.
-async fn remove(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    options: &DeleteOptions,
-) -> Result<Bytes, Status> {
+async fn remove(core: &Core, cx: &Context, resource: &Resource, options: &DeleteOptions) -> Result<Bytes, Status> {
     let mut options = options.clone();
     if !options.dry_run {
         let change = |pod: &Value| {
@@ -149,23 +126,15 @@ async fn remove(
             conditions::set(&mut pod, condition, &format_time(Timestamp::now()));
             Ok(pod)
         };
-        let json = verbs::update_object(
-            core,
-            cx,
-            resource,
-            UpdatePath::Admitted,
-            verbs::Change::Update(&change),
-            false,
-        )
-        .await?;
+        let json =
+            verbs::update_object(core, cx, resource, UpdatePath::Admitted, verbs::Change::Update(&change), false)
+                .await?;
         if options.resource_version.is_some() {
             let pod = codec::decode(&json)?;
             options.resource_version = Some(pod.resource_version().to_owned());
         }
     }
-    verbs::delete_object(core, cx, resource, &cx.info.name, &options, &|_| Ok(()))
-        .await
-        .map(|deleted| deleted.json)
+    verbs::delete_object(core, cx, resource, &cx.info.name, &options, &|_| Ok(())).await.map(|deleted| deleted.json)
 }
 
 fn pod_is_over(pod: &Value) -> bool {
@@ -179,9 +148,7 @@ fn ignores_budgets(pod: &Value) -> bool {
 
 fn is_ready(pod: &Value) -> bool {
     let conditions = pod.list(&["status", "conditions"]);
-    conditions
-        .iter()
-        .any(|c| c.text(&["type"]) == "Ready" && c.text(&["status"]) == "True")
+    conditions.iter().any(|c| c.text(&["type"]) == "Ready" && c.text(&["status"]) == "True")
 }
 
 enum Obstacle {
@@ -199,13 +166,8 @@ async fn take_from_budget(
     pod: &Arc<CachedObject>,
     dry_run: bool,
 ) -> Result<Obstacle, Status> {
-    let budgets = core
-        .registry
-        .preferred("policy", "poddisruptionbudgets")
-        .ok_or_else(Status::no_such_path)?;
-    let selected = budgets
-        .stored("list")?
-        .all(&Scope::in_namespace(pod.namespace()));
+    let budgets = core.registry.preferred("policy", "poddisruptionbudgets").ok_or_else(Status::no_such_path)?;
+    let selected = budgets.stored("list")?.all(&Scope::in_namespace(pod.namespace()));
     let mut matching = selected.into_iter().filter(|budget| {
         LabelSelector::from_object(budget.parse().field(&["spec", "selector"]))
             .is_ok_and(|selector| selector.matches(pod.as_ref()))
@@ -232,22 +194,11 @@ async fn take_from_budget(
     }
     object.remove_field(&["metadata", "resourceVersion"]);
     let value = codec::encode(&object)?;
-    let put = write::put(
-        core,
-        cx,
-        &budgets,
-        &budget.key,
-        Some(&budget),
-        value,
-        Default::default(),
-    );
+    let put = write::put(core, cx, &budgets, &budget.key, Some(&budget), value, Default::default());
     match put.await? {
         Outcome::Done(_) => Ok(Obstacle::Nothing),
         _ => {
-            core.caches
-                .catch_up()
-                .await
-                .map_err(crate::storage::errors::from_feed)?;
+            core.caches.catch_up().await.map_err(crate::storage::errors::from_feed)?;
             Ok(Obstacle::Changed)
         }
     }
@@ -256,16 +207,10 @@ async fn take_from_budget(
 /// Decrements `disruptionsAllowed` of the PodDisruptionBudget for the eviction of `pod`. Fails if the budget allows no disruption.
 fn charge(budget: &mut Value, pod: &str) -> Result<(), Status> {
     let name = budget.name().to_owned();
-    if budget
-        .number(&["status", "observedGeneration"])
-        .unwrap_or(0)
-        < budget.generation()
-    {
+    if budget.number(&["status", "observedGeneration"]).unwrap_or(0) < budget.generation() {
         return Err(still_processed(&name));
     }
-    let allowed = budget
-        .number(&["status", "disruptionsAllowed"])
-        .unwrap_or(0);
+    let allowed = budget.number(&["status", "disruptionsAllowed"]).unwrap_or(0);
     let forbidden = |why: String| {
         let status = Status::forbidden("policy", "poddisruptionbudget", &name, &why);
         if !since(KubernetesVersion::V1_37) {
@@ -273,23 +218,15 @@ fn charge(budget: &mut Value, pod: &str) -> Result<(), Status> {
         }
         Err(status.with_cause(StatusCause {
             cause_type: "DisruptionBudget".into(),
-            message: format!(
-                "The disruption budget {name} does not allow evicting pods currently: {why}"
-            ),
+            message: format!("The disruption budget {name} does not allow evicting pods currently: {why}"),
             ..StatusCause::default()
         }))
     };
     if allowed < 0 {
         return forbidden("pdb disruptions allowed is negative".into());
     }
-    if budget
-        .map(&["status", "disruptedPods"])
-        .map_or(0, |pods| pods.len())
-        > DISRUPTED_PODS_LIMIT
-    {
-        return forbidden(
-            "DisruptedPods map too big - too many evictions not confirmed by PDB controller".into(),
-        );
+    if budget.map(&["status", "disruptedPods"]).map_or(0, |pods| pods.len()) > DISRUPTED_PODS_LIMIT {
+        return forbidden("DisruptedPods map too big - too many evictions not confirmed by PDB controller".into());
     }
     if allowed == 0 {
         return Err(violates(why_none(budget), 0));
@@ -320,38 +257,25 @@ fn why_none(budget: &Value) -> String {
     let (healthy, desired) = (count("currentHealthy"), count("desiredHealthy"));
     match denied {
         Some(("SyncFailed", why)) => {
-            format!(
-                "The disruption budget {name} does not allow evicting pods currently because it failed sync: {why}"
-            )
+            format!("The disruption budget {name} does not allow evicting pods currently because it failed sync: {why}")
         }
         _ if healthy <= desired => {
-            format!(
-                "The disruption budget {name} needs {desired} healthy pods and has {healthy} currently"
-            )
+            format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently")
         }
         Some((reason, why)) => {
-            format!(
-                "The disruption budget {name} does not allow evicting pods currently ({reason}): {why}"
-            )
+            format!("The disruption budget {name} does not allow evicting pods currently ({reason}): {why}")
         }
         None => format!("The disruption budget {name} does not allow evicting pods currently"),
     }
 }
 
 fn still_processed(budget: &str) -> Status {
-    violates(
-        format!("The disruption budget {budget} is still being processed by the server."),
-        10,
-    )
+    violates(format!("The disruption budget {budget} is still being processed by the server."), 10)
 }
 
 fn violates(message: String, retry_after_seconds: i32) -> Status {
     let why = "Cannot evict pod as it would violate the pod's disruption budget.";
-    let cause = StatusCause {
-        cause_type: "DisruptionBudget".into(),
-        message,
-        field: String::new(),
-    };
+    let cause = StatusCause { cause_type: "DisruptionBudget".into(), message, field: String::new() };
     Status::too_many_requests(why, retry_after_seconds).with_cause(cause)
 }
 

@@ -39,15 +39,9 @@ impl<'a> SchemeNamePort<'a> {
         };
         if name.is_empty() || !matches!(scheme, "" | "http" | "https") {
             let text = go_quote(text);
-            return Err(Status::bad_request(format!(
-                "invalid {what} request {text}"
-            )));
+            return Err(Status::bad_request(format!("invalid {what} request {text}")));
         }
-        Ok(Self {
-            is_https: scheme == "https",
-            name,
-            port,
-        })
+        Ok(Self { is_https: scheme == "https", name, port })
     }
 
     fn default_port(&self) -> u16 {
@@ -55,31 +49,19 @@ impl<'a> SchemeNamePort<'a> {
     }
 }
 
-pub(super) async fn pod(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(super) async fn pod(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     let requested = SchemeNamePort::parse(&cx.info.name, "pod")?;
     let pod = object(core, cx, resource, requested.name).await?;
-    let ports = || {
-        pod.list(&["spec", "containers"])
-            .iter()
-            .flat_map(|c| c.list(&["ports"]))
-    };
+    let ports = || pod.list(&["spec", "containers"]).iter().flat_map(|c| c.list(&["ports"]));
     let port = match requested.port.parse::<u16>() {
         Ok(port) => port,
-        Err(_) if requested.port.is_empty() => ports()
-            .next()
-            .and_then(|p| number(p, "containerPort"))
-            .unwrap_or(requested.default_port()),
+        Err(_) if requested.port.is_empty() => {
+            ports().next().and_then(|p| number(p, "containerPort")).unwrap_or(requested.default_port())
+        }
         Err(_) => ports()
             .find(|p| p.text(&["name"]) == requested.port)
             .and_then(|p| number(p, "containerPort"))
-            .ok_or_else(|| {
-                Status::service_unavailable(format!("no such port {}", go_quote(requested.port)))
-            })?,
+            .ok_or_else(|| Status::service_unavailable(format!("no such port {}", go_quote(requested.port))))?,
     };
     let target = Target {
         node: pod.text(&["spec", "nodeName"]).to_owned(),
@@ -104,13 +86,9 @@ pub(super) async fn service(
             || p.text(&["name"]) == port
             || port.parse() == Ok(p["port"].as_u64().unwrap_or(0))
     });
-    let chosen = chosen.ok_or_else(|| {
-        Status::service_unavailable(format!(
-            "no service port {port:?} found for service {name:?}"
-        ))
-    })?;
-    let none =
-        || Status::service_unavailable(format!("no endpoints available for service {name:?}"));
+    let chosen = chosen
+        .ok_or_else(|| Status::service_unavailable(format!("no service port {port:?} found for service {name:?}")))?;
+    let none = || Status::service_unavailable(format!("no endpoints available for service {name:?}"));
     let slices = core.dialer.slices(&cx.info.namespace, name);
     // Endpoints that a user wrote have no slices until they are mirrored.
     let endpoints = if since(KubernetesVersion::V1_37) && !slices.is_empty() {
@@ -132,12 +110,7 @@ fn subset_of(slice: &Value) -> Value {
 
 /// Picks a random endpoint of a Service's port. Only pods are eligible, because a user who may write endpoints could otherwise make the API
 /// server connect to any address.
-fn endpoint(
-    core: &Core,
-    cx: &Context,
-    endpoints: &Value,
-    port: &str,
-) -> Result<Option<Target>, Status> {
+fn endpoint(core: &Core, cx: &Context, endpoints: &Value, port: &str) -> Result<Option<Target>, Status> {
     for subset in endpoints.list(&["subsets"]) {
         let mut ports = subset.list(&["ports"]).iter();
         let port = ports.find(|p| p.text(&["name"]) == port);
@@ -168,26 +141,15 @@ fn node_of_pod(core: &Core, cx: &Context, address: &Value) -> Result<Option<Stri
     Ok(pod.map(|pod| pod.text(&["spec", "nodeName"]).to_owned()))
 }
 
-pub(super) async fn node(
-    core: &Core,
-    cx: &Context,
-    _: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(super) async fn node(core: &Core, cx: &Context, _: &Resource, body: RequestBody) -> Result<Response, Status> {
     let requested = SchemeNamePort::parse(&cx.info.name, "node")?;
     let (address, agent_port) = node_connection::agent(core, requested.name)?;
     let host = AllowedAddress::for_proxy(&address.to_string())?;
     let port = match requested.port {
         "" => agent_port,
-        port => port
-            .parse()
-            .map_err(|_| Status::bad_request(format!("invalid port {}", go_quote(port))))?,
+        port => port.parse().map_err(|_| Status::bad_request(format!("invalid port {}", go_quote(port))))?,
     };
-    let target = Target {
-        node: requested.name.to_owned(),
-        host,
-        port,
-    };
+    let target = Target { node: requested.name.to_owned(), host, port };
     if port != agent_port {
         return send(core, cx, &requested, target, body).await;
     }
@@ -224,21 +186,9 @@ async fn forward_proxied(
         // Relative links of the page are right only below a slash.
         return moved(&format!("{prefix}/{query}"));
     }
-    let rest = if rest.is_empty() {
-        "/".into()
-    } else {
-        resolved(rest)
-    };
-    let proxy_prefix = ProxyPrefix {
-        prefix: prefix.to_owned(),
-        path: cx.info.path.clone(),
-    };
-    let to = Destination {
-        target,
-        tls,
-        path: format!("{rest}{query}"),
-        proxy_prefix: Some(proxy_prefix),
-    };
+    let rest = if rest.is_empty() { "/".into() } else { resolved(rest) };
+    let proxy_prefix = ProxyPrefix { prefix: prefix.to_owned(), path: cx.info.path.clone() };
+    let to = Destination { target, tls, path: format!("{rest}{query}"), proxy_prefix: Some(proxy_prefix) };
     forward(&core.dialer, cx, to, body, false).await
 }
 
@@ -281,31 +231,15 @@ fn resolved(path: &str) -> Cow<'_, str> {
             _ => parts.push(part),
         }
     }
-    let end = if path.ends_with('/') && !parts.is_empty() {
-        "/"
-    } else {
-        ""
-    };
+    let end = if path.ends_with('/') && !parts.is_empty() { "/" } else { "" };
     format!("/{}{end}", parts.join("/")).into()
 }
 
 /// Reads the current state of the object that the request names.
-async fn object(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    name: &str,
-) -> Result<Value, Status> {
-    core.caches
-        .catch_up()
-        .await
-        .map_err(crate::storage::errors::from_feed)?;
+async fn object(core: &Core, cx: &Context, resource: &Resource, name: &str) -> Result<Value, Status> {
+    core.caches.catch_up().await.map_err(crate::storage::errors::from_feed)?;
     let key = resource.key(&cx.info.namespace, name);
-    Ok(resource
-        .stored("get")?
-        .get(&key)
-        .ok_or_else(|| resource.not_found(name))?
-        .parse())
+    Ok(resource.stored("get")?.get(&key).ok_or_else(|| resource.not_found(name))?.parse())
 }
 
 /// Returns the object `name` of the core resource `plural` in the request's namespace, or `None` if it does not exist.
@@ -357,16 +291,8 @@ mod tests {
     fn url_path_after_the_proxy_subresource_is_forwarded_unchanged() {
         for (path, is_namespaced, expect) in [
             ("/api/v1/namespaces/a/pods/p/proxy", true, ("proxy", "")),
-            (
-                "/api/v1/namespaces/a/pods/proxy/proxy/",
-                true,
-                ("proxy", "/"),
-            ),
-            (
-                "/api/v1/namespaces/a/services/https:s:/proxy/b%2Fc/",
-                true,
-                ("proxy", "/b%2Fc/"),
-            ),
+            ("/api/v1/namespaces/a/pods/proxy/proxy/", true, ("proxy", "/")),
+            ("/api/v1/namespaces/a/services/https:s:/proxy/b%2Fc/", true, ("proxy", "/b%2Fc/")),
             ("/api/v1/nodes/n/proxy/logs/x", false, ("proxy", "/logs/x")),
             ("//api/v1/nodes//n/proxy//x", false, ("proxy", "//x")),
         ] {

@@ -23,28 +23,13 @@ const DEFAULT_PORT: u16 = 10250;
 const ADDRESS_TYPES: [&str; 3] = ["InternalIP", "ExternalIP", "Hostname"];
 /// The boolean query parameters of `pods/log` that the node's agent understands.
 const LOG_FLAGS: [&str; 3] = ["follow", "previous", "timestamps"];
-const LOG_PARAMETERS: [&str; 5] = [
-    "sinceSeconds",
-    "sinceTime",
-    "tailLines",
-    "limitBytes",
-    "stream",
-];
+const LOG_PARAMETERS: [&str; 5] = ["sinceSeconds", "sinceTime", "tailLines", "limitBytes", "stream"];
 /// The query parameters of `exec` and `attach`. Each pair holds a parameter's name in the Kubernetes API, and its name in the node agent's
 /// API.
-const STREAM_PARAMETERS: [(&str, &str); 4] = [
-    ("stdin", "input"),
-    ("stdout", "output"),
-    ("stderr", "error"),
-    ("tty", "tty"),
-];
+const STREAM_PARAMETERS: [(&str, &str); 4] =
+    [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")];
 
-pub(super) async fn log(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(super) async fn log(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     let pod = verbs::latest(core, cx, resource).await?.parse();
     let container = container(&pod, parameter(cx, "container").as_deref())?;
     if pod.text(&["spec", "nodeName"]).is_empty() {
@@ -59,9 +44,7 @@ pub(super) async fn log(
         let messages = client.bytes();
         return Ok(client.response(pieces, messages));
     }
-    response
-        .headers
-        .insert(http::header::CONTENT_TYPE, crate::endpoints::TEXT);
+    response.headers.insert(http::header::CONTENT_TYPE, crate::endpoints::TEXT);
     Ok(response)
 }
 
@@ -109,18 +92,13 @@ fn may_open(core: &Core, cx: &Context) -> Result<(), Status> {
     if !features::enabled(features::Gate::AuthorizePodWebsocketUpgradeCreatePermission) {
         return Ok(());
     }
-    let info = RequestInfo {
-        verb: "create",
-        ..cx.info.clone()
-    };
+    let info = RequestInfo { verb: "create", ..cx.info.clone() };
     core.authorize(&cx.user, &info)
 }
 
 /// Returns whether a boolean query parameter is true. If it is repeated, the first value counts, as it does for admission.
 fn is_set(query: &str, flag: &str) -> bool {
-    query_pairs(query)
-        .find(|(key, _)| key == flag)
-        .is_some_and(|(_, value)| query_bool(&value))
+    query_pairs(query).find(|(key, _)| key == flag).is_some_and(|(_, value)| query_bool(&value))
 }
 
 fn named_pairs(query: &str, names: &[&str]) -> impl Iterator<Item = (String, String)> {
@@ -137,26 +115,18 @@ fn log_parameters(query: &str) -> Vec<(String, String)> {
 }
 
 fn stream_parameters(query: &str) -> Vec<(String, String)> {
-    let flags = STREAM_PARAMETERS
-        .into_iter()
-        .filter(|(api, _)| is_set(query, api));
+    let flags = STREAM_PARAMETERS.into_iter().filter(|(api, _)| is_set(query, api));
     let flags = flags.map(|(_, agent)| (agent.to_owned(), "1".to_owned()));
     named_pairs(query, &["command"]).chain(flags).collect()
 }
 
 fn parameter(cx: &Context, key: &str) -> Option<String> {
-    query_pairs(&cx.raw_query)
-        .find(|(k, _)| k == key)
-        .map(|(_, v)| v.into_owned())
-        .filter(|v| !v.is_empty())
+    query_pairs(&cx.raw_query).find(|(k, _)| k == key).map(|(_, v)| v.into_owned()).filter(|v| !v.is_empty())
 }
 
 fn scheduled(pod: &Value) -> Result<(), Status> {
     match pod.text(&["spec", "nodeName"]) {
-        "" => Err(Status::bad_request(format!(
-            "pod {} does not have a host assigned",
-            pod.name()
-        ))),
+        "" => Err(Status::bad_request(format!("pod {} does not have a host assigned", pod.name()))),
         _ => Ok(()),
     }
 }
@@ -164,41 +134,22 @@ fn scheduled(pod: &Value) -> Result<(), Status> {
 /// Returns the container to use: the named one, or else the pod's only container.
 fn container(pod: &Value, named: Option<&str>) -> Result<String, Status> {
     let names = |field: &str| -> Vec<String> {
-        pod.list(&["spec", field])
-            .iter()
-            .map(|c| c.text(&["name"]).to_owned())
-            .collect()
+        pod.list(&["spec", field]).iter().map(|c| c.text(&["name"]).to_owned()).collect()
     };
-    let (main, init, ephemeral) = (
-        names("containers"),
-        names("initContainers"),
-        names("ephemeralContainers"),
-    );
+    let (main, init, ephemeral) = (names("containers"), names("initContainers"), names("ephemeralContainers"));
     if let Some(named) = named {
-        if [&main, &init, &ephemeral]
-            .iter()
-            .any(|list| list.iter().any(|n| n == named))
-        {
+        if [&main, &init, &ephemeral].iter().any(|list| list.iter().any(|n| n == named)) {
             return Ok(named.to_owned());
         }
-        return Err(Status::bad_request(format!(
-            "container {named} is not valid for pod {}",
-            pod.name()
-        )));
+        return Err(Status::bad_request(format!("container {named} is not valid for pod {}", pod.name())));
     }
     if let [only] = main.as_slice() {
         return Ok(only.clone());
     }
-    let mut message = format!(
-        "a container name must be specified for pod {}, choose one of: [{}]",
-        pod.name(),
-        main.join(" ")
-    );
+    let mut message =
+        format!("a container name must be specified for pod {}, choose one of: [{}]", pod.name(), main.join(" "));
     if !init.is_empty() {
-        message.push_str(&format!(
-            " or one of the init containers: [{}]",
-            init.join(" ")
-        ));
+        message.push_str(&format!(" or one of the init containers: [{}]", init.join(" ")));
     }
     Err(Status::bad_request(message))
 }
@@ -221,9 +172,7 @@ fn path(verb: &str, pod: &Value, container: Option<&str>, pairs: &[(String, Stri
 fn encode_into(text: &str, out: &mut String) {
     for byte in text.bytes() {
         match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                out.push(byte as char)
-            }
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(byte as char),
             _ => out.push_str(&format!("%{byte:02X}")),
         }
     }
@@ -246,11 +195,7 @@ fn to_agent(core: &Core, pod: &Value, path: String) -> Result<Destination, Statu
 fn at_node(core: &Core, node: &str, path: String) -> Result<Destination, Status> {
     let (address, port) = agent(core, node)?;
     Ok(Destination {
-        target: Target {
-            node: node.to_owned(),
-            host: AllowedAddress::for_agent(address)?,
-            port,
-        },
+        target: Target { node: node.to_owned(), host: AllowedAddress::for_agent(address)?, port },
         tls: Some(agent_tls(core)?),
         path,
         proxy_prefix: None,
@@ -259,31 +204,21 @@ fn at_node(core: &Core, node: &str, path: String) -> Result<Destination, Status>
 
 /// Returns the TLS configuration for connections to agents: the API server's client certificate, and the CAs that verify agents.
 pub(super) fn agent_tls(core: &Core) -> Result<Arc<rustls::ClientConfig>, Status> {
-    core.kubelet_tls.clone().ok_or_else(|| {
-        Status::service_unavailable("this server has no certificate for connections to nodes")
-    })
+    core.kubelet_tls
+        .clone()
+        .ok_or_else(|| Status::service_unavailable("this server has no certificate for connections to nodes"))
 }
 
 /// Returns the address and port of a node's agent, as its Node reports them.
 pub(super) fn agent(core: &Core, name: &str) -> Result<(IpAddr, u16), Status> {
-    let nodes = core
-        .registry
-        .preferred("", "nodes")
-        .ok_or_else(Status::no_such_path)?;
-    let node = nodes
-        .stored("get")?
-        .get(name)
-        .ok_or_else(|| nodes.not_found(name))?
-        .parse();
+    let nodes = core.registry.preferred("", "nodes").ok_or_else(Status::no_such_path)?;
+    let node = nodes.stored("get")?.get(name).ok_or_else(|| nodes.not_found(name))?.parse();
     let host = address(&node).ok_or_else(|| {
         let message = format!("no preferred addresses found; known addresses: [] of node {name}");
         Status::new(500, Reason::InternalError, message)
     })?;
     let port = node.number(&["status", "daemonEndpoints", "kubeletEndpoint", "Port"]);
-    let port = port
-        .and_then(|p| u16::try_from(p).ok())
-        .filter(|p| *p != 0)
-        .unwrap_or(DEFAULT_PORT);
+    let port = port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0).unwrap_or(DEFAULT_PORT);
     Ok((host, port))
 }
 
@@ -291,9 +226,7 @@ fn address(node: &Value) -> Option<IpAddr> {
     let addresses = node.list(&["status", "addresses"]);
     ADDRESS_TYPES.iter().find_map(|requested| {
         let of_type = addresses.iter().filter(|a| a.text(&["type"]) == *requested);
-        of_type
-            .filter_map(|a| a.text(&["address"]).parse().ok())
-            .next()
+        of_type.filter_map(|a| a.text(&["address"]).parse().ok()).next()
     })
 }
 
@@ -306,24 +239,15 @@ mod tests {
     #[test]
     fn exec_request_path_has_the_format_that_the_node_agent_expects() {
         let pod = json!({"metadata": {"namespace": "a", "name": "b"}});
-        let pairs = [
-            ("command".to_owned(), "sh -c".to_owned()),
-            ("tty".to_owned(), "1".to_owned()),
-        ];
-        assert_eq!(
-            path("exec", &pod, Some("c"), &pairs),
-            "/exec/a/b/c?command=sh%20-c&tty=1"
-        );
+        let pairs = [("command".to_owned(), "sh -c".to_owned()), ("tty".to_owned(), "1".to_owned())];
+        assert_eq!(path("exec", &pod, Some("c"), &pairs), "/exec/a/b/c?command=sh%20-c&tty=1");
     }
 
     #[test]
     fn container_name_is_optional_for_a_pod_with_one_container() {
         let one = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}]}});
         assert_eq!(container(&one, None).expect("container"), "c");
-        assert_eq!(
-            container(&one, Some("x")).expect_err("unknown").message,
-            "container x is not valid for pod p"
-        );
+        assert_eq!(container(&one, Some("x")).expect_err("unknown").message, "container x is not valid for pod p");
         let two = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}, {"name": "d"}]}});
         assert_eq!(
             container(&two, None).expect_err("two").message,
@@ -333,18 +257,11 @@ mod tests {
 
     #[test]
     fn boolean_exec_and_log_parameters_are_normalized_for_the_node_agent() {
-        let text = |pairs: Vec<(String, String)>| {
-            Vec::from_iter(pairs.iter().map(|(key, value)| format!("{key}={value}")))
-        };
+        let text =
+            |pairs: Vec<(String, String)>| Vec::from_iter(pairs.iter().map(|(key, value)| format!("{key}={value}")));
         let exec = "command=ls&stdout=True&stderr&tty=False&stdin=0&stdin=1";
-        assert_eq!(
-            text(stream_parameters(exec)),
-            ["command=ls", "output=1", "error=1"]
-        );
+        assert_eq!(text(stream_parameters(exec)), ["command=ls", "output=1", "error=1"]);
         let log = "follow=False&timestamps=True&tailLines=1";
-        assert_eq!(
-            text(log_parameters(log)),
-            ["timestamps=true", "tailLines=1"]
-        );
+        assert_eq!(text(log_parameters(log)), ["timestamps=true", "tailLines=1"]);
     }
 }

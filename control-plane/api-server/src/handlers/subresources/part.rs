@@ -34,11 +34,7 @@ pub(super) async fn run(
             return render::cached(cx, resource, &object);
         }
         "patch" => verbs::patch_object(core, cx, resource, path, body).await?,
-        _ => {
-            verbs::replace_object(core, cx, resource, path, body)
-                .await?
-                .1
-        }
+        _ => verbs::replace_object(core, cx, resource, path, body).await?.1,
     };
     render::object(cx, resource, StatusCode::OK, json)
 }

@@ -2,9 +2,8 @@
 //! autoscalers).
 
 use api_machinery::{
-    FieldManager, FieldSet, LabelSelector, ObjectExt, ObjectMutExt, ScaleHandler, Schema, Status,
-    StrictError, TypeId, apply, apply_merge_patch, scale_columns, strict_decoding_message,
-    update_managed_fields,
+    FieldManager, FieldSet, LabelSelector, ObjectExt, ObjectMutExt, ScaleHandler, Schema, Status, StrictError, TypeId,
+    apply, apply_merge_patch, scale_columns, strict_decoding_message, update_managed_fields,
 };
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -20,22 +19,11 @@ use crate::handlers::{Core, field_manager, verbs, virtual_resources};
 use crate::registry::manager_versions::Conversions;
 use crate::registry::{Resource, prepare};
 
-const EXPECTED: Expected<'static> = Expected {
-    api_version: "autoscaling/v1",
-    kind: "Scale",
-};
+const EXPECTED: Expected<'static> = Expected { api_version: "autoscaling/v1", kind: "Scale" };
 const REPLICAS: &[&str] = &["spec", "replicas"];
-static BODY: Body = Body {
-    of: patched_scale,
-    set: changed,
-};
+static BODY: Body = Body { of: patched_scale, set: changed };
 
-pub(super) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     if cx.info.verb == "get" {
         let object = verbs::latest(core, cx, resource).await?;
         return response(cx, scale_of(resource, &resource.parse(&object))?);
@@ -88,9 +76,7 @@ impl ScalePatch {
             .map_err(|status| self.patch.invalid(&patched, &status.message))?;
         let found: Vec<StrictError> = self.duplicates.iter().cloned().chain(unknown).collect();
         if self.validation == FieldValidation::Strict && !found.is_empty() {
-            return Err(self
-                .patch
-                .invalid(&patched, &strict_decoding_message(&found)));
+            return Err(self.patch.invalid(&patched, &strict_decoding_message(&found)));
         }
         decoding::report(cx, self.validation, &found, &EXPECTED)?;
         Ok(scale)
@@ -98,12 +84,7 @@ impl ScalePatch {
 }
 
 impl ScaleUpdate {
-    fn parse(
-        cx: &Context,
-        resource: &Resource,
-        validation: FieldValidation,
-        body: &[u8],
-    ) -> Result<Self, Status> {
+    fn parse(cx: &Context, resource: &Resource, validation: FieldValidation, body: &[u8]) -> Result<Self, Status> {
         if cx.info.verb != "patch" {
             let scale = virtual_resources::body_of(cx, &EXPECTED, body)?;
             return Ok(Self::Scale(scale));
@@ -121,11 +102,7 @@ impl ScaleUpdate {
             }
             other => {
                 let (patch, duplicates) = Patch::parse(other, body)?;
-                Ok(Self::Patch(ScalePatch {
-                    patch,
-                    duplicates,
-                    validation,
-                }))
+                Ok(Self::Patch(ScalePatch { patch, duplicates, validation }))
             }
         }
     }
@@ -180,8 +157,7 @@ impl ScaleUpdate {
                     live.remove_field(REPLICAS);
                 }
                 let force = field_manager::is_forced(cx)?;
-                let mut applied =
-                    apply(writer, Some(&live), config, force).map_err(field_manager::rejection)?;
+                let mut applied = apply(writer, Some(&live), config, force).map_err(field_manager::rejection)?;
                 virtual_resources::typed(&EXPECTED, &mut applied)?;
                 applied
             }
@@ -209,10 +185,7 @@ fn replicas_field(resource: &Resource, api_version: &str) -> Option<FieldSet> {
         return Some(own.replicas_field());
     }
     let version = resource.versions.as_ref()?.find(api_version)?;
-    let field = version
-        .scale
-        .as_ref()
-        .map(structural::Scale::replicas_field);
+    let field = version.scale.as_ref().map(structural::Scale::replicas_field);
     Some(field.unwrap_or_default())
 }
 
@@ -225,12 +198,7 @@ fn changed(resource: &Resource, current: &Value, scale: &Value) -> Result<Value,
         let path = api_machinery::FieldPath::root("spec.replicas");
         let why = "must be greater than or equal to 0";
         let error = api_machinery::FieldError::invalid(&path, replicas, why);
-        return Err(Status::invalid(
-            "autoscaling",
-            "Scale",
-            current.name(),
-            &[error],
-        ));
+        return Err(Status::invalid("autoscaling", "Scale", current.name(), &[error]));
     }
     let name = scale.name();
     if !name.is_empty() && name != current.name() {

@@ -51,9 +51,7 @@ fn spec_of(kind: &str) -> Value {
         "CertificateSigningRequest" => {
             let key = KeyPair::generate().expect("a key");
             let request = CertificateParams::default().serialize_request(&key);
-            let pem = request
-                .and_then(|request| request.pem())
-                .expect("a request");
+            let pem = request.and_then(|request| request.pem()).expect("a request");
             json!({"request": STANDARD.encode(pem), "signerName": "example.com/s", "usages": ["client auth"]})
         }
         "ValidatingAdmissionPolicy" => {
@@ -106,17 +104,10 @@ async fn status_update_changes_only_the_fields_that_upstream_allows() {
         "labels": {"x": "new"},
         "ownerReferences": [{"apiVersion": "v1", "kind": "ConfigMap", "name": "new", "uid": "u"}],
     });
-    for kind in kinds
-        .iter()
-        .filter(|kind| kind.is_stored() && kind.has_status())
-    {
+    for kind in kinds.iter().filter(|kind| kind.is_stored() && kind.has_status()) {
         let version = kind.api_version(&kind.versions[0]);
         let root = if kind.group.is_empty() { "api" } else { "apis" };
-        let namespace = if kind.namespaced {
-            "/namespaces/default"
-        } else {
-            ""
-        };
+        let namespace = if kind.namespaced { "/namespaces/default" } else { "" };
         let path = format!("/{root}/{version}{namespace}/{}", kind.plural);
         let name = match kind.kind.as_ref() {
             "CustomResourceDefinition" => "ps.example.com",
@@ -127,9 +118,7 @@ async fn status_update_changes_only_the_fields_that_upstream_allows() {
         let old = cluster.post(&path, &object).await;
         let user = format!("status-of-{}", kind.plural);
         let status = format!("{}/status", kind.plural);
-        cluster
-            .grant(&user, &["patch"], &kind.group, &[&status])
-            .await;
+        cluster.grant(&user, &["patch"], &kind.group, &[&status]).await;
         let patch = json!({"metadata": wanted, "spec": null});
         let path = format!("{path}/{name}/status");
         let new = cluster.by(&user, Verb::Patch, &path, MERGE, &patch).await;
@@ -145,17 +134,10 @@ async fn status_update_changes_only_the_fields_that_upstream_allows() {
 #[tokio::test]
 async fn csr_approval_cannot_set_the_certificate_and_csr_status_cannot_approve() {
     let cluster = Cluster::start().await;
-    for (user, verb, part) in [
-        ("approver", "approve", "approval"),
-        ("signer", "sign", "status"),
-    ] {
-        cluster
-            .grant(user, &[verb], CERTIFICATES, &["signers"])
-            .await;
+    for (user, verb, part) in [("approver", "approve", "approval"), ("signer", "sign", "status")] {
+        cluster.grant(user, &[verb], CERTIFICATES, &["signers"]).await;
         let part = format!("certificatesigningrequests/{part}");
-        cluster
-            .grant(user, &["update", "patch"], CERTIFICATES, &[&part])
-            .await;
+        cluster.grant(user, &["update", "patch"], CERTIFICATES, &[&part]).await;
     }
     let request = json!({"metadata": {"name": "r"}, "spec": spec_of("CertificateSigningRequest")});
     let mut request = cluster.post(REQUESTS, &request).await;
@@ -163,76 +145,37 @@ async fn csr_approval_cannot_set_the_certificate_and_csr_status_cannot_approve()
     let status = json!({"certificate": "eA==", "conditions": approved});
     request["status"] = status.clone();
     request["metadata"]["resourceVersion"] = Value::Null;
-    let (approval, status_path) = (
-        format!("{REQUESTS}/r/approval"),
-        format!("{REQUESTS}/r/status"),
-    );
+    let (approval, status_path) = (format!("{REQUESTS}/r/approval"), format!("{REQUESTS}/r/status"));
     let may_not_add = "updates may not add a condition of type \"Approved\"";
     let conditions = json!({"status": {"conditions": approved}});
-    let signed = cluster
-        .by("signer", Verb::Patch, &status_path, MERGE, &conditions)
-        .await;
+    let signed = cluster.by("signer", Verb::Patch, &status_path, MERGE, &conditions).await;
     refused(signed, 422, may_not_add);
-    let signed = cluster
-        .by("signer", Verb::Put, &status_path, JSON, &request)
-        .await;
+    let signed = cluster.by("signer", Verb::Put, &status_path, JSON, &request).await;
     refused(signed, 422, may_not_add);
-    for (verb, media, body) in [
-        (Verb::Patch, MERGE, &json!({"status": status})),
-        (Verb::Put, JSON, &request),
-    ] {
-        let new = cluster
-            .by("approver", verb, &approval, media, body)
-            .await
-            .expect("approved");
+    for (verb, media, body) in [(Verb::Patch, MERGE, &json!({"status": status})), (Verb::Put, JSON, &request)] {
+        let new = cluster.by("approver", verb, &approval, media, body).await.expect("approved");
         assert_eq!(new["status"]["certificate"], Value::Null);
         assert_eq!(new["status"]["conditions"][0]["type"], "Approved");
         assert!(new["status"]["conditions"][0]["lastTransitionTime"].is_string());
     }
-    let reverted = cluster
-        .by(
-            "approver",
-            Verb::Patch,
-            &approval,
-            MERGE,
-            &json!({"status": null}),
-        )
-        .await;
-    refused(
-        reverted,
-        422,
-        "updates may not remove a condition of type \"Approved\"",
-    );
+    let reverted = cluster.by("approver", Verb::Patch, &approval, MERGE, &json!({"status": null})).await;
+    refused(reverted, 422, "updates may not remove a condition of type \"Approved\"");
 }
 
 /// Returns one request for each way of updating the spec field `field` of the pod `name`, such as a PUT or a patch. Each request is given
 /// as its verb, media type and body. `strategic` is the field's value for requests that merge lists by key, and `whole` is its value for
 /// those that replace it.
-fn variants(
-    name: &str,
-    field: &str,
-    strategic: Value,
-    whole: Value,
-) -> Vec<(Verb, &'static str, Value)> {
+fn variants(name: &str, field: &str, strategic: Value, whole: Value) -> Vec<(Verb, &'static str, Value)> {
     let mut put = pod(name, json!({}));
     put["metadata"]["labels"]["a"] = "new".into();
     put["spec"]["containers"][0]["image"] = "new".into();
-    let mut apply =
-        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {}});
+    let mut apply = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {}});
     apply["spec"][field] = strategic.clone();
     put["spec"][field] = whole.clone();
     let labels = json!({"labels": {"a": "new"}});
     vec![
-        (
-            Verb::Patch,
-            STRATEGIC,
-            json!({"metadata": labels, "spec": {field: strategic}}),
-        ),
-        (
-            Verb::Patch,
-            MERGE,
-            json!({"metadata": labels, "spec": {field: whole}}),
-        ),
+        (Verb::Patch, STRATEGIC, json!({"metadata": labels, "spec": {field: strategic}})),
+        (Verb::Patch, MERGE, json!({"metadata": labels, "spec": {field: whole}})),
         (
             Verb::Patch,
             "application/json-patch+json",
@@ -249,49 +192,19 @@ fn variants(
 #[tokio::test]
 async fn ephemeralcontainers_subresource_changes_only_ephemeral_containers() {
     let cluster = Cluster::start().await;
-    cluster
-        .grant(
-            "helper",
-            &["patch", "update"],
-            "",
-            &["pods/ephemeralcontainers"],
-        )
-        .await;
+    cluster.grant("helper", &["patch", "update"], "", &["pods/ephemeralcontainers"]).await;
     let look = json!([{"name": "look", "image": "tools", "targetContainerName": "c"}]);
-    for (i, (verb, media, body)) in variants("p", "ephemeralContainers", look.clone(), look)
-        .into_iter()
-        .enumerate()
-    {
+    for (i, (verb, media, body)) in variants("p", "ephemeralContainers", look.clone(), look).into_iter().enumerate() {
         let name = format!("p{i}");
         let old = cluster.post(PODS, &pod(&name, json!({}))).await;
-        let body = body
-            .to_string()
-            .replace("\"name\":\"p\"", &format!("\"name\":\"{name}\""));
+        let body = body.to_string().replace("\"name\":\"p\"", &format!("\"name\":\"{name}\""));
         let body = serde_json::from_str(&body).expect("JSON");
         let path = format!("{PODS}/{name}/ephemeralcontainers?fieldManager=m");
-        let new = cluster
-            .by("helper", verb, &path, media, &body)
-            .await
-            .expect(media);
-        assert_eq!(
-            new["spec"]["ephemeralContainers"][0]["image"], "tools",
-            "{media}"
-        );
-        assert_eq!(
-            new["spec"]["containers"], old["spec"]["containers"],
-            "{media}"
-        );
-        assert_eq!(
-            new["metadata"]["labels"], old["metadata"]["labels"],
-            "{media}"
-        );
-        assert_eq!(
-            (
-                &new["metadata"]["generation"],
-                &old["metadata"]["generation"]
-            ),
-            (&json!(2), &json!(1))
-        );
+        let new = cluster.by("helper", verb, &path, media, &body).await.expect(media);
+        assert_eq!(new["spec"]["ephemeralContainers"][0]["image"], "tools", "{media}");
+        assert_eq!(new["spec"]["containers"], old["spec"]["containers"], "{media}");
+        assert_eq!(new["metadata"]["labels"], old["metadata"]["labels"], "{media}");
+        assert_eq!((&new["metadata"]["generation"], &old["metadata"]["generation"]), (&json!(2), &json!(1)));
     }
 }
 
@@ -302,10 +215,7 @@ async fn ephemeral_container_is_subject_to_pod_security() {
     cluster.post(PODS, &pod_before).await;
     let label = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
     let namespace = "/api/v1/namespaces/default";
-    cluster
-        .ask(Verb::Patch, namespace, MERGE, &label)
-        .await
-        .expect("labelled");
+    cluster.ask(Verb::Patch, namespace, MERGE, &label).await.expect("labelled");
     // A read waits for the cache, which admission looks at.
     cluster.get(namespace).await;
     let with = |context: Value| {
@@ -314,56 +224,30 @@ async fn ephemeral_container_is_subject_to_pod_security() {
     };
     let path = format!("{PODS}/p/ephemeralcontainers");
     let privileged = with(json!({"privileged": true}));
-    let outcome = cluster
-        .ask(Verb::Patch, &path, STRATEGIC, &privileged)
-        .await;
-    refused(
-        outcome,
-        403,
-        "violates PodSecurity \"baseline:latest\": privileged (container \"look\"",
-    );
+    let outcome = cluster.ask(Verb::Patch, &path, STRATEGIC, &privileged).await;
+    refused(outcome, 403, "violates PodSecurity \"baseline:latest\": privileged (container \"look\"");
     let plain = with(json!({}));
-    cluster
-        .ask(Verb::Patch, &path, STRATEGIC, &plain)
-        .await
-        .expect("allowed");
+    cluster.ask(Verb::Patch, &path, STRATEGIC, &plain).await.expect("allowed");
 }
 
 #[tokio::test]
 async fn resize_subresource_changes_only_container_resources() {
     let cluster = Cluster::start().await;
-    cluster
-        .grant("sizer", &["patch", "update"], "", &["pods/resize"])
-        .await;
+    cluster.grant("sizer", &["patch", "update"], "", &["pods/resize"]).await;
     let size = |cpu: &str| json!({"requests": {"cpu": cpu}, "limits": {"cpu": "1"}});
     let strategic = json!([{"name": "c", "resources": {"requests": {"cpu": "200m"}}}]);
     let whole = json!([{"name": "c", "image": "new", "resources": size("200m")}]);
-    for (i, (verb, media, body)) in variants("p", "containers", strategic, whole)
-        .into_iter()
-        .enumerate()
-    {
+    for (i, (verb, media, body)) in variants("p", "containers", strategic, whole).into_iter().enumerate() {
         let name = format!("p{i}");
         let old = cluster.post(PODS, &pod(&name, size("100m"))).await;
-        let body = body
-            .to_string()
-            .replace("\"name\":\"p\"", &format!("\"name\":\"{name}\""));
+        let body = body.to_string().replace("\"name\":\"p\"", &format!("\"name\":\"{name}\""));
         let body = serde_json::from_str(&body).expect("JSON");
         let path = format!("{PODS}/{name}/resize?fieldManager=m&force=true");
-        let new = cluster
-            .by("sizer", verb, &path, media, &body)
-            .await
-            .expect(media);
+        let new = cluster.by("sizer", verb, &path, media, &body).await.expect(media);
         let container = |pod: &Value| pod["spec"]["containers"][0].clone();
         assert_eq!(container(&new)["resources"], size("200m"), "{media}");
-        assert_eq!(
-            container(&new)["image"],
-            container(&old)["image"],
-            "{media}"
-        );
-        assert_eq!(
-            new["metadata"]["labels"], old["metadata"]["labels"],
-            "{media}"
-        );
+        assert_eq!(container(&new)["image"], container(&old)["image"], "{media}");
+        assert_eq!(new["metadata"]["labels"], old["metadata"]["labels"], "{media}");
         assert_eq!(new["metadata"]["generation"], 2, "{media}");
     }
 }
@@ -373,19 +257,14 @@ async fn resize_respects_node_capacity_limit_ranges_and_quota() {
     let cluster = Cluster::start().await;
     let node = json!({"metadata": {"name": "n"}, "status": {"capacity": {"cpu": "2", "memory": "2Gi", "pods": "9"}}});
     let node = cluster.post("/api/v1/nodes", &node).await;
-    assert_eq!(
-        node["status"]["allocatable"]["cpu"], "2",
-        "a node keeps the status that it is created with"
-    );
+    assert_eq!(node["status"]["allocatable"]["cpu"], "2", "a node keeps the status that it is created with");
     let mut bound = pod("p", json!({"requests": {"cpu": "100m"}}));
     bound["spec"]["nodeName"] = "n".into();
     cluster.post(PODS, &bound).await;
     let resize = async |cpu: &str| {
         let resources = json!({"requests": {"cpu": cpu}});
         let patch = json!({"spec": {"containers": [{"name": "c", "resources": resources}]}});
-        cluster
-            .ask(Verb::Patch, &format!("{PODS}/p/resize"), STRATEGIC, &patch)
-            .await
+        cluster.ask(Verb::Patch, &format!("{PODS}/p/resize"), STRATEGIC, &patch).await
     };
     refused(
         resize("3").await,
@@ -396,14 +275,9 @@ async fn resize_respects_node_capacity_limit_ranges_and_quota() {
     let ranges = "/api/v1/namespaces/default/limitranges";
     cluster.post(ranges, &range).await;
     refused(resize("1500m").await, 403, "maximum cpu usage per Pod is 1");
-    cluster
-        .ask(Verb::Delete, &format!("{ranges}/r"), JSON, &Value::Null)
-        .await
-        .expect("deleted");
+    cluster.ask(Verb::Delete, &format!("{ranges}/r"), JSON, &Value::Null).await.expect("deleted");
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"requests.cpu": "500m"}}});
-    cluster
-        .post("/api/v1/namespaces/default/resourcequotas", &quota)
-        .await;
+    cluster.post("/api/v1/namespaces/default/resourcequotas", &quota).await;
     refused(resize("600m").await, 403, "exceeded quota: q");
     resize("400m").await.expect("resized");
 }
@@ -415,22 +289,11 @@ async fn pod_can_be_bound_through_the_legacy_bindings_route() {
     let binding = |kind: &str| json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "p", "labels": {"b": "c"}}, "target": {"kind": kind, "name": "n"}});
     let path = "/api/v1/namespaces/default/bindings";
     let outcome = cluster.ask(Verb::Post, path, JSON, &binding("Pod")).await;
-    refused(
-        outcome,
-        500,
-        "target.kind: Unsupported value: \"Pod\": supported values: \"<empty>\", \"Node\"",
-    );
+    refused(outcome, 500, "target.kind: Unsupported value: \"Pod\": supported values: \"<empty>\", \"Node\"");
     cluster.post(path, &binding("Node")).await;
     let pod = cluster.get(&format!("{PODS}/p")).await;
-    assert_eq!(
-        (&pod["spec"]["nodeName"], &pod["metadata"]["labels"]["b"]),
-        (&json!("n"), &json!("c"))
-    );
-    refused(
-        cluster.ask(Verb::Post, path, JSON, &binding("Node")).await,
-        409,
-        "already assigned to node \"n\"",
-    );
+    assert_eq!((&pod["spec"]["nodeName"], &pod["metadata"]["labels"]["b"]), (&json!("n"), &json!("c")));
+    refused(cluster.ask(Verb::Post, path, JSON, &binding("Node")).await, 409, "already assigned to node \"n\"");
 }
 
 #[tokio::test]
@@ -441,22 +304,11 @@ async fn scale_rejects_replicas_that_are_not_a_number() {
     cluster.post(path, &deployment).await;
     let scale = format!("{path}/d/scale");
     let body = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "d"}, "spec": {"replicas": "three"}});
-    refused(
-        cluster.ask(Verb::Put, &scale, JSON, &body).await,
-        400,
-        "replicas",
-    );
+    refused(cluster.ask(Verb::Put, &scale, JSON, &body).await, 400, "replicas");
     let patch = json!({"spec": {"replicas": "three"}});
-    refused(
-        cluster.ask(Verb::Patch, &scale, MERGE, &patch).await,
-        422,
-        "replicas",
-    );
+    refused(cluster.ask(Verb::Patch, &scale, MERGE, &patch).await, 422, "replicas");
     let patch = json!({"spec": {"replicas": 3}});
-    let scaled = cluster
-        .ask(Verb::Patch, &scale, MERGE, &patch)
-        .await
-        .expect("scaled");
+    let scaled = cluster.ask(Verb::Patch, &scale, MERGE, &patch).await.expect("scaled");
     assert_eq!(scaled["spec"]["replicas"], 3);
 }
 
@@ -513,21 +365,11 @@ async fn namespace_finalize_subresource_changes_only_the_finalizers() {
     namespace["spec"]["finalizers"] = json!(["nonsense"]);
     namespace["status"]["phase"] = "Terminating".into();
     let outcome = cluster.ask(Verb::Put, path, JSON, &namespace).await;
-    refused(
-        outcome,
-        422,
-        "name is neither a standard finalizer name nor is it fully qualified",
-    );
+    refused(outcome, 422, "name is neither a standard finalizer name nor is it fully qualified");
     namespace["spec"]["finalizers"] = json!(["example.com/f"]);
-    let changed = cluster
-        .ask(Verb::Put, path, JSON, &namespace)
-        .await
-        .expect("changed");
+    let changed = cluster.ask(Verb::Put, path, JSON, &namespace).await.expect("changed");
     assert_eq!(
-        (
-            &changed["spec"]["finalizers"][0],
-            &changed["status"]["phase"]
-        ),
+        (&changed["spec"]["finalizers"][0], &changed["status"]["phase"]),
         (&json!("example.com/f"), &json!("Active"))
     );
 }

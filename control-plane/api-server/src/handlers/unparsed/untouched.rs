@@ -105,11 +105,7 @@ pub(super) struct Splice<'a> {
 impl<'a> Splice<'a> {
     pub fn new(json: &'a [u8]) -> Self {
         let pieces = Vec::with_capacity(16);
-        Self {
-            json,
-            pieces,
-            at: 0,
-        }
+        Self { json, pieces, at: 0 }
     }
 
     /// Replaces `value` with `other` in the output. `value` must be a subslice of the original JSON text, and must come after all values
@@ -137,9 +133,8 @@ mod tests {
 
     fn object() -> impl Strategy<Value = Value> {
         let leaves = vec![Value::Null, json!(""), json!(1), json!([{"a": []}])];
-        let value = prop::sample::select(leaves).prop_recursive(3, 24, 4, |inner| {
-            vec(("[abc\"]", inner), 0..4).prop_map(Value::from_iter)
-        });
+        let value = prop::sample::select(leaves)
+            .prop_recursive(3, 24, 4, |inner| vec(("[abc\"]", inner), 0..4).prop_map(Value::from_iter));
         vec(("[abc\"]", value), 0..5).prop_map(Value::from_iter)
     }
 
@@ -167,11 +162,7 @@ mod tests {
         let json = br#"{"a":{"x":[1],"y":2},"z":[3]}"#;
         let (untouched, rest) = Untouched::cut(json, &json!({"a": {"y": 3}}), &need);
         assert_eq!(rest, br#"{"a":{"x":"","y":2},"z":""}"#);
-        for changed in [
-            r#"{"a":{"x":""}}"#,
-            r#"{"a":{"x":1},"z":""}"#,
-            r#"{"a":"","z":""}"#,
-        ] {
+        for changed in [r#"{"a":{"x":""}}"#, r#"{"a":{"x":1},"z":""}"#, r#"{"a":"","z":""}"#] {
             assert_eq!(untouched.restore(changed.as_bytes()), None, "{changed}");
         }
     }

@@ -40,17 +40,13 @@ pub(super) async fn apply_object(
     let request = RequestHash::new(cx, resource, &body);
     let unchanged_at = request.and_then(|request| core.unchanged_applies.get(request));
     let parsed = LazyLock::new(|| {
-        crate::endpoints::yaml::parse(&body)
-            .map_err(|e| Status::bad_request(format!("error decoding YAML: {e}")))
+        crate::endpoints::yaml::parse(&body).map_err(|e| Status::bad_request(format!("error decoding YAML: {e}")))
     });
     // A body that is remembered is known to parse.
     if unchanged_at.is_none() {
         parsed.as_ref().map_err(Status::clone)?;
     }
-    let expected = Expected {
-        api_version: &resource.api_version,
-        kind: &resource.kind.kind,
-    };
+    let expected = Expected { api_version: &resource.api_version, kind: &resource.kind.kind };
     let merged = |current: Option<&Value>, conversions: &Conversions| {
         let (config, repeated) = parsed.as_ref().map_err(Status::clone)?;
         let mut object = field_manager::merge(cx, resource, conversions, current, config)?;
@@ -99,13 +95,6 @@ fn check_no_uid(resource: &Resource, object: &Value) -> Result<(), Status> {
     if uid.is_empty() {
         return Ok(());
     }
-    let why = format!(
-        "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
-    );
-    Err(Status::conflict(
-        &kind.group,
-        &kind.plural,
-        object.name(),
-        why,
-    ))
+    let why = format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
+    Err(Status::conflict(&kind.group, &kind.plural, object.name(), why))
 }

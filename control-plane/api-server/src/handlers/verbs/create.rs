@@ -20,12 +20,7 @@ use crate::storage::scope::ReadRevision;
 /// The maximum number of names that are tried for a `generateName`.
 const GENERATED_NAMES_LIMIT: usize = 8;
 
-pub(super) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     let dry_run = cx.query.dry_run("CreateOptions")?;
     let validation = cx.query.field_validation("CreateOptions")?;
     let body = body.read().await?;
@@ -49,8 +44,7 @@ pub(super) async fn create_object(
     if cx.origin.keeps_managers() {
         return Box::pin(create_applied(core, cx, resource, object, dry_run)).await;
     }
-    let attributes =
-        admission_chain::attributes(cx, resource, Operation::Create, None, None, dry_run);
+    let attributes = admission_chain::attributes(cx, resource, Operation::Create, None, None, dry_run);
     if !core.reads_whole_object(&attributes)
         && let Some(unparsed) = Unparsed::created(cx, resource, &mut object)
     {
@@ -68,8 +62,7 @@ pub(super) async fn create_applied(
     object: Value,
     dry_run: bool,
 ) -> Result<Bytes, Status> {
-    let attributes =
-        admission_chain::attributes(cx, resource, Operation::Create, None, None, dry_run);
+    let attributes = admission_chain::attributes(cx, resource, Operation::Create, None, None, dry_run);
     admit(core, cx, resource, attributes, object, Unparsed::default()).await
 }
 
@@ -137,9 +130,7 @@ async fn insert(
     for field in &empty {
         field.put_back(&mut object, None);
     }
-    prepare::create(resource, &mut object, cx.origin.uid())?
-        .into_iter()
-        .for_each(|sentence| cx.warn(sentence));
+    prepare::create(resource, &mut object, cx.origin.uid())?.into_iter().for_each(|sentence| cx.warn(sentence));
     cx.origin.restore_state(&mut object);
     resource.forget_empty(&mut object, &empty);
     attributes.name = object.name().to_owned();
@@ -170,22 +161,12 @@ async fn insert(
             return Err(already_exists(resource, &name, existing.as_deref()));
         };
         if names == GENERATED_NAMES_LIMIT {
-            return Err(Status::generate_name_conflict(
-                &resource.kind.group,
-                &resource.kind.plural,
-                &name,
-                1,
-            ));
+            return Err(Status::generate_name_conflict(&resource.kind.group, &resource.kind.plural, &name, 1));
         }
         names += 1;
         object.set(&["metadata", "name"], generate_name(base, rand::random()));
     }
-    Err(Status::server_timeout(
-        &resource.kind.group,
-        &resource.kind.plural,
-        "create",
-        1,
-    ))
+    Err(Status::server_timeout(&resource.kind.group, &resource.kind.plural, "create", 1))
 }
 
 /// Builds the 409 AlreadyExists error for a name that is taken. The message mentions it if the existing object is waiting for its
@@ -208,16 +189,8 @@ fn created<'a>(stored: &'a mut Option<Value>, attributes: &'a mut Attributes) ->
 }
 
 /// Returns the result that a create would have had, for a dry run.
-async fn tried(
-    core: &Core,
-    resource: &Resource,
-    key: &str,
-    name: &str,
-    value: Bytes,
-) -> Result<Bytes, Status> {
-    let existing = resource
-        .read(&core.caches, ReadRevision::Newest, key)
-        .await?;
+async fn tried(core: &Core, resource: &Resource, key: &str, name: &str, value: Bytes) -> Result<Bytes, Status> {
+    let existing = resource.read(&core.caches, ReadRevision::Newest, key).await?;
     if existing.is_some() {
         return Err(already_exists(resource, name, existing.as_deref()));
     }

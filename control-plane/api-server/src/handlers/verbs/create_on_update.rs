@@ -40,10 +40,7 @@ where
             Err(status) if status == resource.not_found(name) => {}
             updated => return Ok((StatusCode::OK, updated?)),
         }
-        let info = RequestInfo {
-            verb: "create",
-            ..cx.info.clone()
-        };
+        let info = RequestInfo { verb: "create", ..cx.info.clone() };
         core.authorize(&cx.user, &info)?;
         match Box::pin(create()).await {
             Err(status) if is_taken(&status) => {}

@@ -26,9 +26,7 @@ pub(super) async fn run(
     let body = body.read().await?;
     for _ in 1..ATTEMPTS_LIMIT {
         let outcome = run_on(core, cx, &resource, RequestBody::Ready(body.clone())).await;
-        let code = outcome
-            .as_ref()
-            .map_or_else(|status| status.code, |response| response.status.as_u16());
+        let code = outcome.as_ref().map_or_else(|status| status.code, |response| response.status.as_u16());
         if !is_outdated(core, cx, &resource, code).await? {
             return outcome;
         }
@@ -40,12 +38,7 @@ pub(super) async fn run(
 
 /// Returns whether a request for a custom resource, which ended with the status `code`, was handled under a definition of its CRD that had
 /// already been replaced.
-async fn is_outdated(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    code: u16,
-) -> Result<bool, Status> {
+async fn is_outdated(core: &Core, cx: &Context, resource: &Resource, code: u16) -> Result<bool, Status> {
     let Some(crd_state) = &resource.crd_state else {
         return Ok(false);
     };

@@ -25,10 +25,7 @@ use crate::storage::scope::ReadRevision;
 /// The maximum number of attempts of a delete when the object changes concurrently.
 const ATTEMPTS_LIMIT: usize = 64;
 
-const OPTIONS: Expected<'static> = Expected {
-    api_version: "v1",
-    kind: "DeleteOptions",
-};
+const OPTIONS: Expected<'static> = Expected { api_version: "v1", kind: "DeleteOptions" };
 
 /// The result of a delete.
 pub(crate) struct Deleted {
@@ -39,12 +36,7 @@ pub(crate) struct Deleted {
     pub uid: String,
 }
 
-pub(super) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     let options = options(cx, body).await?;
     if options.ignores_read_errors {
         return Box::pin(super::delete_unreadable::run(core, cx, resource, &options)).await;
@@ -56,11 +48,7 @@ pub(super) async fn run(
         return render::value(cx, StatusCode::OK, &status);
     }
     let accepted = !deleted.removed && options.orphan_dependents == Some(false);
-    let status = if accepted {
-        StatusCode::ACCEPTED
-    } else {
-        StatusCode::OK
-    };
+    let status = if accepted { StatusCode::ACCEPTED } else { StatusCode::OK };
     render::object(cx, resource, status, deleted.json)
 }
 
@@ -109,9 +97,7 @@ pub(super) async fn delete_listed(
     let mut newest = current.is_none();
     for _ in 0..ATTEMPTS_LIMIT {
         if newest && current.is_none() {
-            current = resource
-                .read(&core.caches, ReadRevision::Newest, &key)
-                .await?;
+            current = resource.read(&core.caches, ReadRevision::Newest, &key).await?;
         }
         let Some(found) = &current else {
             return Err(resource.not_found(name));
@@ -128,29 +114,18 @@ pub(super) async fn delete_listed(
             other => {
                 if !newest {
                     newest = true;
-                    let again = resource
-                        .read(&core.caches, ReadRevision::Newest, &key)
-                        .await?;
+                    let again = resource.read(&core.caches, ReadRevision::Newest, &key).await?;
                     if again.as_ref().map(|o| o.revision) != Some(found.revision) {
                         current = again;
                         continue;
                     }
                 }
                 let json = found.json().into_owned();
-                return other.map(|(_, _, uid)| Deleted {
-                    json,
-                    removed: false,
-                    uid,
-                });
+                return other.map(|(_, _, uid)| Deleted { json, removed: false, uid });
             }
         }
     }
-    Err(Status::server_timeout(
-        &resource.kind.group,
-        &resource.kind.plural,
-        "delete",
-        1,
-    ))
+    Err(Status::server_timeout(&resource.kind.group, &resource.kind.plural, "delete", 1))
 }
 
 async fn attempt(
@@ -161,8 +136,7 @@ async fn attempt(
     options: &DeleteOptions,
     check: Check<'_>,
 ) -> Result<(Outcome, bool, String), Status> {
-    let mut attributes =
-        admission_chain::attributes(cx, resource, Operation::Delete, None, None, options.dry_run);
+    let mut attributes = admission_chain::attributes(cx, resource, Operation::Delete, None, None, options.dry_run);
     let json = current.json();
     let split = if core.reads_whole_object(&attributes) {
         None
@@ -170,8 +144,7 @@ async fn attempt(
         // A deletion changes only metadata, and applies no schema.
         Unparsed::split(cx, resource, &json, Some(&Value::Null))
     };
-    let (object, unparsed) =
-        split.unwrap_or_else(|| (resource.parse(current), Unparsed::default()));
+    let (object, unparsed) = split.unwrap_or_else(|| (resource.parse(current), Unparsed::default()));
     let object = Arc::new(object);
     preconditions::check_delete(resource, &object, options)?;
     check(&object)?;
@@ -189,16 +162,6 @@ async fn attempt(
     }
     let step = decide(resource, &object, options, Timestamp::now());
     let removes = matches!(step, Step::Remove);
-    let outcome = carry_out(
-        core,
-        cx,
-        resource,
-        current,
-        &object,
-        &unparsed,
-        step,
-        options.dry_run,
-    )
-    .await?;
+    let outcome = carry_out(core, cx, resource, current, &object, &unparsed, step, options.dry_run).await?;
     Ok((outcome, removes, uid))
 }

@@ -17,12 +17,7 @@ fn unchecked(_: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-pub(super) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     let options = delete::options(cx, body).await?;
     if options.ignores_read_errors {
         let why = "is not allowed with DELETECOLLECTION, try again after removing the option";
@@ -32,24 +27,11 @@ pub(super) async fn run(
     let options = &options;
     let deletes = objects.clone().into_iter().map(|object| async move {
         let listed = Some(object.clone());
-        match delete::delete_listed(
-            core,
-            cx,
-            resource,
-            object.name(),
-            listed,
-            options,
-            &unchecked,
-        )
-        .await
-        {
+        match delete::delete_listed(core, cx, resource, object.name(), listed, options, &unchecked).await {
             Err(status) if !status.is_not_found() => Err(status),
             _ => Ok(()),
         }
     });
-    stream::iter(deletes)
-        .buffer_unordered(CONCURRENT)
-        .try_collect::<()>()
-        .await?;
+    stream::iter(deletes).buffer_unordered(CONCURRENT).try_collect::<()>().await?;
     render::list(&core.heavy, cx, resource, &meta, objects).await
 }

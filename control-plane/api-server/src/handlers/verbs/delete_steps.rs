@@ -32,12 +32,7 @@ pub(super) enum Step {
 }
 
 /// Decides what a delete does to the object. `now` is the time of the request.
-pub(super) fn decide(
-    resource: &Resource,
-    object: &Value,
-    options: &DeleteOptions,
-    now: Timestamp,
-) -> Step {
+pub(super) fn decide(resource: &Resource, object: &Value, options: &DeleteOptions, now: Timestamp) -> Step {
     let prepared = resource.strategy().prepare_delete(object, now);
     let goes_through_stages = prepared.is_some() || is_namespace(resource) || is_pod(resource);
     if !goes_through_stages && finalizers(resource, object, options).is_empty() {
@@ -61,11 +56,7 @@ pub(super) fn decide(
     if waits && !graceful {
         mark(&mut marked, now);
     }
-    if same(&marked, object) {
-        Step::Nothing
-    } else {
-        Step::Mark(marked)
-    }
+    if same(&marked, object) { Step::Nothing } else { Step::Mark(marked) }
 }
 
 /// Whether a pod's grace period is running, and this delete does not shorten it.
@@ -83,49 +74,33 @@ enum Grace {
 }
 
 /// Sets the deletion timestamp for kinds with a grace period (pods).
-fn grace(
-    resource: &Resource,
-    object: &mut Value,
-    options: &DeleteOptions,
-    now: Timestamp,
-) -> Grace {
+fn grace(resource: &Resource, object: &mut Value, options: &DeleteOptions, now: Timestamp) -> Grace {
     if !is_pod(resource) {
         return Grace::None;
     }
-    let asked = options
-        .grace_period_seconds
-        .map(|s| if s < 0 { 1 } else { s });
+    let asked = options.grace_period_seconds.map(|s| if s < 0 { 1 } else { s });
     if let Some(since) = object.deletion_timestamp().map(str::to_owned) {
-        let running = object
-            .number(&["metadata", "deletionGracePeriodSeconds"])
-            .unwrap_or(0);
+        let running = object.number(&["metadata", "deletionGracePeriodSeconds"]).unwrap_or(0);
         return match asked {
             _ if running == 0 => Grace::None,
             Some(asked) if asked < running => shorten(object, &since, running, asked, now),
             _ => Grace::Pending,
         };
     }
-    let mut period = asked
-        .or_else(|| object.number(&["spec", "terminationGracePeriodSeconds"]))
-        .unwrap_or(0);
+    let mut period = asked.or_else(|| object.number(&["spec", "terminationGracePeriodSeconds"])).unwrap_or(0);
     if object.text(&["spec", "nodeName"]).is_empty() || component_helpers::is_pod_terminal(object) {
         period = 0;
     }
     let period = if period < 0 { 1 } else { period };
     set_deletion(object, now, period);
     if object.generation() > 0 {
-        object.set(
-            &["metadata", "generation"],
-            object.generation().saturating_add(1),
-        );
+        object.set(&["metadata", "generation"], object.generation().saturating_add(1));
     }
     Grace::Seconds(period)
 }
 
 fn shorten(object: &mut Value, since: &str, running: i64, asked: i64, now: Timestamp) -> Grace {
-    let started = since
-        .parse::<Timestamp>()
-        .map_or(now.as_second(), |t| t.as_second().saturating_sub(running));
+    let started = since.parse::<Timestamp>().map_or(now.as_second(), |t| t.as_second().saturating_sub(running));
     let end = started.saturating_add(asked);
     let (end, period) = if end < now.as_second() {
         // The period is over, but a graceful delete still lets the node have the last word.
@@ -150,10 +125,7 @@ fn set_deletion(object: &mut Value, now: Timestamp, seconds: i64) {
 fn mark(object: &mut Value, now: Timestamp) {
     if !object.is_being_deleted() {
         if object.generation() > 0 {
-            object.set(
-                &["metadata", "generation"],
-                object.generation().saturating_add(1),
-            );
+            object.set(&["metadata", "generation"], object.generation().saturating_add(1));
         }
         object.set(&["metadata", "deletionTimestamp"], format_time(now));
     }
@@ -163,15 +135,9 @@ fn mark(object: &mut Value, now: Timestamp) {
 /// Returns the finalizers that the object should have under the delete's propagation policy.
 fn finalizers(resource: &Resource, object: &Value, options: &DeleteOptions) -> Vec<String> {
     let own = |wanted: &str| object.finalizers().any(|f| f == wanted);
-    let mut kept: Vec<String> = object
-        .finalizers()
-        .filter(|f| *f != ORPHAN && *f != FOREGROUND)
-        .map(str::to_owned)
-        .collect();
-    let (orphan, foreground) = match (
-        resource.strategy_options.dependents,
-        options.orphan_dependents,
-    ) {
+    let mut kept: Vec<String> =
+        object.finalizers().filter(|f| *f != ORPHAN && *f != FOREGROUND).map(str::to_owned).collect();
+    let (orphan, foreground) = match (resource.strategy_options.dependents, options.orphan_dependents) {
         (GarbageCollectionPolicy::Unsupported, _) => (false, false),
         (_, Some(orphan)) => (orphan, false),
         (default, None) => match options.propagation_policy.as_deref() {
@@ -235,10 +201,7 @@ pub(super) fn is_finished(resource: &Resource, object: &Value, old: &Value) -> b
         return object.list(&["spec", "finalizers"]).is_empty();
     }
     let had = old.finalizers().next().is_some();
-    had && object
-        .number(&["metadata", "deletionGracePeriodSeconds"])
-        .unwrap_or(0)
-        == 0
+    had && object.number(&["metadata", "deletionGracePeriodSeconds"]).unwrap_or(0) == 0
 }
 
 /// Removes a terminating object whose finalizers and grace period no longer hold it back.
@@ -279,16 +242,7 @@ pub(super) async fn carry_out(
                 return Ok(Outcome::Done(resource.shown(json).await?));
             }
             let extra_ops = Default::default();
-            write::put(
-                core,
-                cx,
-                resource,
-                &current.key,
-                Some(current),
-                value,
-                extra_ops,
-            )
-            .await
+            write::put(core, cx, resource, &current.key, Some(current), value, extra_ops).await
         }
     }
 }

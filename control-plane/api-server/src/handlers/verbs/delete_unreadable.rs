@@ -29,12 +29,8 @@ pub(super) async fn run(
 ) -> Result<Response, Status> {
     check_options(options)?;
     let annotation = "apiserver.k8s.io/unsafe-delete-ignore-read-error";
-    cx.recorder
-        .annotate(AuditLevel::Metadata, annotation, String::new);
-    let permission = RequestInfo {
-        verb: PERMISSION,
-        ..cx.info.clone()
-    };
+    cx.recorder.annotate(AuditLevel::Metadata, annotation, String::new);
+    let permission = RequestInfo { verb: PERMISSION, ..cx.info.clone() };
     core.authorize(&cx.user, &permission)?;
     let (kind, name) = (&resource.kind, &cx.info.name);
     let cache = resource.source().ok_or_else(|| resource.not_found(name))?;
@@ -49,10 +45,7 @@ pub(super) async fn run(
     }
     if !options.dry_run {
         let delete = Txn {
-            compares: vec![Compare::ModRevision {
-                key: key.clone(),
-                revision,
-            }],
+            compares: vec![Compare::ModRevision { key: key.clone(), revision }],
             then: vec![Op::Delete { key }],
             otherwise: Vec::new(),
             fence: cx.fence.clone(),
@@ -79,9 +72,7 @@ fn check_options(options: &DeleteOptions) -> Result<(), Status> {
         ("preconditions", has_preconditions),
     ];
     match others.iter().find(|(_, is_set)| *is_set) {
-        Some((other, _)) => Err(invalid_option(&format!(
-            "cannot be set together with .{other}"
-        ))),
+        Some((other, _)) => Err(invalid_option(&format!("cannot be set together with .{other}"))),
         None => Ok(()),
     }
 }

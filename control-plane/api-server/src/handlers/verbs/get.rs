@@ -14,19 +14,12 @@ use crate::registry::Resource;
 use crate::storage::cache::CachedObject;
 use crate::storage::scope::ReadRevision;
 
-pub(super) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-) -> Result<Response, Status> {
+pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource) -> Result<Response, Status> {
     let stated = cx.query.revision().map_err(|invalid| {
         if !since(KubernetesVersion::V1_37) {
             return invalid;
         }
-        Status::bad_request(format!(
-            "invalid resource version: {}",
-            go_quote(&cx.query.resource_version)
-        ))
+        Status::bad_request(format!("invalid resource version: {}", go_quote(&cx.query.resource_version)))
     });
     let read_revision = match stated? {
         None => ReadRevision::Newest,
@@ -42,11 +35,7 @@ pub(super) async fn run(
 /// # Errors
 ///
 /// Returns 404 if the object does not exist.
-pub(crate) async fn latest(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-) -> Result<Arc<CachedObject>, Status> {
+pub(crate) async fn latest(core: &Core, cx: &Context, resource: &Resource) -> Result<Arc<CachedObject>, Status> {
     read(core, cx, resource, ReadRevision::Newest).await
 }
 

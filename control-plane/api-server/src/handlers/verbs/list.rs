@@ -13,11 +13,7 @@ use crate::storage::cache::{CachedObject, KindCache, Page, Selected};
 use crate::storage::errors::from_store;
 use crate::storage::scope::{ReadRevision, Scope};
 
-pub(super) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-) -> Result<Response, Status> {
+pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource) -> Result<Response, Status> {
     let (meta, objects) = read(core, cx, resource).await?;
     render::list(&core.heavy, cx, resource, &meta, objects).await
 }
@@ -29,33 +25,19 @@ pub(super) async fn read(
     resource: &Resource,
 ) -> Result<(ListMeta, Vec<Arc<CachedObject>>), Status> {
     let mut scope = cx.scope(resource)?;
-    let mut page = Page {
-        limit: cx.query.page_limit(),
-        ..Page::default()
-    };
+    let mut page = Page { limit: cx.query.page_limit(), ..Page::default() };
     let selected = if cx.query.continue_token.is_empty() {
         at(core, resource, &scope, &page).await?
     } else {
         let token = ContinueToken::decode(&cx.query.continue_token)?;
-        if !matches!(
-            scope.read_revision,
-            ReadRevision::Newest | ReadRevision::Any
-        ) {
-            return Err(Status::bad_request(
-                "specifying resource version is not allowed when using continue",
-            ));
+        if !matches!(scope.read_revision, ReadRevision::Newest | ReadRevision::Any) {
+            return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
         }
-        scope.read_revision = token
-            .revision
-            .map_or(ReadRevision::Newest, ReadRevision::At);
+        scope.read_revision = token.revision.map_or(ReadRevision::Newest, ReadRevision::At);
         page.from.clone_from(&token.start);
         let read = at(core, resource, &scope, &page).await;
         read.map_err(|status| {
-            if status.is_expired() {
-                Status::continue_expired(Some(token.without_revision().encode()))
-            } else {
-                status
-            }
+            if status.is_expired() { Status::continue_expired(Some(token.without_revision().encode())) } else { status }
         })?
     };
     let mut meta = meta(&selected, &scope);
@@ -66,10 +48,7 @@ pub(super) async fn read(
 }
 
 fn meta(selected: &Selected, scope: &Scope) -> ListMeta {
-    let mut meta = ListMeta {
-        resource_version: selected.revision.to_string(),
-        ..ListMeta::default()
-    };
+    let mut meta = ListMeta { resource_version: selected.revision.to_string(), ..ListMeta::default() };
     if let (true, Some(last)) = (selected.more, selected.objects.last()) {
         // All pages show one revision; one that goes on after its own was forgotten has begun a new one.
         let last = scope.keys().relative(&last.key);
@@ -80,24 +59,14 @@ fn meta(selected: &Selected, scope: &Scope) -> ListMeta {
 }
 
 /// Selects a page of objects at the revision that the scope requests.
-async fn at(
-    core: &Core,
-    resource: &Resource,
-    scope: &Scope,
-    page: &Page,
-) -> Result<Selected, Status> {
-    let source = resource
-        .wait_until_fresh_or_source(&core.caches, scope.read_revision)
-        .await?;
+async fn at(core: &Core, resource: &Resource, scope: &Scope, page: &Page) -> Result<Selected, Status> {
+    let source = resource.wait_until_fresh_or_source(&core.caches, scope.read_revision).await?;
     // A filter looks into objects of this version: those among the keys are converted first.
     let is_past = matches!(scope.read_revision, ReadRevision::At(_));
     if scope.is_unfiltered() || source.is_none() && !(is_past && resource.view.is_some()) {
         return select(core, resource, source, scope, page).await;
     }
-    let rest = Page {
-        from: page.from.clone(),
-        limit: 0,
-    };
+    let rest = Page { from: page.from.clone(), limit: 0 };
     let all = select(core, resource, source, &scope.unfiltered(), &rest).await?;
     Ok(page.filter(all.objects, scope, all.revision))
 }

@@ -3,8 +3,8 @@
 //! Upstream: `staging/src/k8s.io/apiserver/pkg/endpoints/handlers/patch.go`.
 
 use api_machinery::{
-    DecodeError, FieldError, FieldPath, JsonPatch, ObjectExt, ObjectMutExt, Status, StrictError,
-    apply_merge_patch, parse_json, strict_decoding_message,
+    DecodeError, FieldError, FieldPath, JsonPatch, ObjectExt, ObjectMutExt, Status, StrictError, apply_merge_patch,
+    parse_json, strict_decoding_message,
 };
 use bytes::Bytes;
 use http::StatusCode;
@@ -29,11 +29,8 @@ const MEDIA_TYPES: [&str; 4] = [
 ];
 
 /// The supported patch media types for custom resources, which have no strategic merge patch.
-pub(crate) const WITHOUT_STRATEGIC: [&str; 3] = [
-    "application/json-patch+json",
-    "application/merge-patch+json",
-    apply::MEDIA_TYPE,
-];
+pub(crate) const WITHOUT_STRATEGIC: [&str; 3] =
+    ["application/json-patch+json", "application/merge-patch+json", apply::MEDIA_TYPE];
 
 /// A parsed patch.
 pub(crate) enum Patch {
@@ -42,12 +39,7 @@ pub(crate) enum Patch {
     Strategic(Value),
 }
 
-pub(super) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     let (status, patched) = if media_type(cx.content_type()) == apply::MEDIA_TYPE {
         apply::apply_object(core, cx, resource, UpdatePath::Main, body).await?
     } else {
@@ -78,10 +70,7 @@ pub(crate) async fn patch_object(
     }
     let body = body.read().await?;
     let (patch, duplicates) = Patch::parse(&content_type, &body)?;
-    let expected = Expected {
-        api_version: &resource.api_version,
-        kind: &resource.kind.kind,
-    };
+    let expected = Expected { api_version: &resource.api_version, kind: &resource.kind.kind };
     let change = |current: &Value| {
         let mut object = patch.apply(resource, current)?;
         if resource.kind.is_custom() {
@@ -110,9 +99,7 @@ pub(crate) async fn patch_object(
     };
     let change = match (&patch, path) {
         _ if patch.may_touch_unparsed(path) => Change::Edit(&change),
-        (Patch::Merge(patch), UpdatePath::Main | UpdatePath::Status) => {
-            Change::MergePatch(&change, patch)
-        }
+        (Patch::Merge(patch), UpdatePath::Main | UpdatePath::Status) => Change::MergePatch(&change, patch),
         _ => Change::Update(&change),
     };
     update_object(core, cx, resource, path, change, dry_run).await
@@ -128,9 +115,7 @@ fn require_type_meta(patched: &Value) -> Result<(), Status> {
         return Err(invalid_patch(shown, &why));
     }
     if lacks("apiVersion") {
-        return Err(Status::internal_error(
-            "Object 'apiVersion' is missing in 'object has no apiVersion field'",
-        ));
+        return Err(Status::internal_error("Object 'apiVersion' is missing in 'object has no apiVersion field'"));
     }
     Ok(())
 }
@@ -151,18 +136,12 @@ impl Patch {
         match content_type {
             "application/json-patch+json" => Ok((Self::Json(JsonPatch::parse(body)?), Vec::new())),
             "application/merge-patch+json" | "application/strategic-merge-patch+json" => {
-                let parsed = parse_json(body)
-                    .map_err(|e| Status::bad_request(format!("error decoding patch: {}", e.0)))?;
+                let parsed =
+                    parse_json(body).map_err(|e| Status::bad_request(format!("error decoding patch: {}", e.0)))?;
                 if !parsed.value.is_object() {
-                    return Err(Status::bad_request(
-                        "error decoding patch: the patch is not an object",
-                    ));
+                    return Err(Status::bad_request("error decoding patch: the patch is not an object"));
                 }
-                let duplicates = parsed
-                    .duplicates
-                    .into_iter()
-                    .map(StrictError::Duplicate)
-                    .collect();
+                let duplicates = parsed.duplicates.into_iter().map(StrictError::Duplicate).collect();
                 let patch = match content_type {
                     "application/merge-patch+json" => Self::Merge(parsed.value),
                     _ => Self::Strategic(parsed.value),
@@ -231,10 +210,8 @@ fn go_text(value: &Value) -> String {
             format!("[{}]", items.join(" "))
         }
         Value::Object(fields) => {
-            let mut fields: Vec<String> = fields
-                .iter()
-                .map(|(name, value)| format!("{name}:{}", go_text(value)))
-                .collect();
+            let mut fields: Vec<String> =
+                fields.iter().map(|(name, value)| format!("{name}:{}", go_text(value))).collect();
             fields.sort();
             format!("map[{}]", fields.join(" "))
         }
@@ -250,9 +227,6 @@ mod tests {
     #[test]
     fn json_values_are_formatted_like_go_maps_and_slices() {
         let value = json!({"spec": {"replicas": "two", "a": [1, null, true]}});
-        assert_eq!(
-            go_text(&value),
-            "map[spec:map[a:[1 <nil> true] replicas:two]]"
-        );
+        assert_eq!(go_text(&value), "map[spec:map[a:[1 <nil> true] replicas:two]]");
     }
 }

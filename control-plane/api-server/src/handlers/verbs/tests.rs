@@ -25,45 +25,22 @@ async fn update_or_patch_permission_does_not_allow_creating_an_object() {
     let cluster = Cluster::start().await;
     let rbac = "rbac.authorization.k8s.io";
     let put = [
-        (
-            "coordination.k8s.io",
-            "leases",
-            object("Lease", "coordination.k8s.io/v1", json!({})),
-        ),
-        (
-            "",
-            "services",
-            object("Service", "v1", json!({"spec": {"ports": [{"port": 80}]}})),
-        ),
-        (
-            rbac,
-            "roles",
-            object("Role", "rbac.authorization.k8s.io/v1", json!({})),
-        ),
+        ("coordination.k8s.io", "leases", object("Lease", "coordination.k8s.io/v1", json!({}))),
+        ("", "services", object("Service", "v1", json!({"spec": {"ports": [{"port": 80}]}}))),
+        (rbac, "roles", object("Role", "rbac.authorization.k8s.io/v1", json!({}))),
     ];
-    let applied = [
-        ("", "secrets", object("Secret", "v1", json!({}))),
-        ("", "pods", pod()),
-    ];
+    let applied = [("", "secrets", object("Secret", "v1", json!({}))), ("", "pods", pod())];
     let put = put.map(|row| (Verb::Put, JSON, row));
     let applied = applied.map(|row| (Verb::Patch, APPLY, row));
     for (verb, media, (group, plural, object)) in put.into_iter().chain(applied) {
         let user = format!("writer-of-{plural}");
-        cluster
-            .grant(&user, &["get", "update", "patch"], group, &[plural])
-            .await;
+        cluster.grant(&user, &["get", "update", "patch"], group, &[plural]).await;
         let version = object["apiVersion"].as_str().expect("version");
         let root = if group.is_empty() { "api" } else { "apis" };
         let path = format!("/{root}/{version}/namespaces/default/{plural}/p?fieldManager=m");
-        let (code, message) = cluster
-            .by(&user, verb, &path, media, &object)
-            .await
-            .expect_err(plural);
+        let (code, message) = cluster.by(&user, verb, &path, media, &object).await.expect_err(plural);
         assert_eq!(code, 403, "{plural}: {message}");
-        assert!(
-            message.contains(&format!("cannot create resource {plural:?}")),
-            "{message}"
-        );
+        assert!(message.contains(&format!("cannot create resource {plural:?}")), "{message}");
         cluster.grant(&user, &["create"], group, &[plural]).await;
         let created = cluster.by(&user, verb, &path, media, &object).await;
         assert_eq!(created.expect(plural)["metadata"]["name"], "p");
@@ -78,20 +55,13 @@ async fn a_request_to_a_subresource_never_creates_a_missing_object() {
     for kind in kinds.iter().filter(|kind| kind.is_stored()) {
         let version = kind.api_version(&kind.versions[0]);
         let root = if kind.group.is_empty() { "api" } else { "apis" };
-        let namespace = if kind.namespaced {
-            "/namespaces/default"
-        } else {
-            ""
-        };
+        let namespace = if kind.namespaced { "/namespaces/default" } else { "" };
         for subresource in &kind.subresources {
             if subresource.name == "proxy" {
                 continue;
             }
             let plural = &kind.plural;
-            let path = format!(
-                "/{root}/{version}{namespace}/{plural}/p/{}?fieldManager=m",
-                subresource.name
-            );
+            let path = format!("/{root}/{version}{namespace}/{plural}/p/{}?fieldManager=m", subresource.name);
             let of_kind = subresource.group.is_none() && subresource.kind == kind.kind;
             let object = if !of_kind {
                 object("Scale", "autoscaling/v1", json!({"spec": {"replicas": 1}}))
@@ -107,11 +77,7 @@ async fn a_request_to_a_subresource_never_creates_a_missing_object() {
                 (Verb::Patch, APPLY, "patch"),
             ];
             for (verb, media, name) in variants {
-                if subresource
-                    .verbs
-                    .iter()
-                    .all(|offered| offered.as_str() != name)
-                {
+                if subresource.verbs.iter().all(|offered| offered.as_str() != name) {
                     continue;
                 }
                 tried += 1;
@@ -121,31 +87,16 @@ async fn a_request_to_a_subresource_never_creates_a_missing_object() {
         }
     }
     assert!(tried > 40, "{tried}");
-    assert_eq!(
-        cluster
-            .ask(Verb::Get, POD, JSON, &Value::Null)
-            .await
-            .expect_err("none")
-            .0,
-        404
-    );
+    assert_eq!(cluster.ask(Verb::Get, POD, JSON, &Value::Null).await.expect_err("none").0, 404);
 }
 
 #[tokio::test]
 async fn delete_returns_the_object_or_a_status_as_upstream_does() {
     let cluster = Cluster::start().await;
-    let class = object(
-        "StorageClass",
-        "storage.k8s.io/v1",
-        json!({"provisioner": "example.com/p"}),
-    );
+    let class = object("StorageClass", "storage.k8s.io/v1", json!({"provisioner": "example.com/p"}));
     let map = object("ConfigMap", "v1", json!({}));
     for (path, object, expect) in [
-        (
-            "/apis/storage.k8s.io/v1/storageclasses",
-            class,
-            "StorageClass",
-        ),
+        ("/apis/storage.k8s.io/v1/storageclasses", class, "StorageClass"),
         ("/api/v1/namespaces/default/configmaps", map, "Status"),
     ] {
         cluster.post(path, &object).await;

@@ -94,27 +94,16 @@ pub(crate) enum Change<'a> {
 impl<'a> Change<'a> {
     /// Returns `None` if this change needs the stored object fully parsed. Otherwise parts of the object may stay unparsed JSON, and it
     /// returns the function that builds the new object, and the merge patch, if any, to pass to [`Unparsed::split`].
-    fn on_unparsed(
-        self,
-        resource: &Resource,
-        current: &CachedObject,
-    ) -> Option<(Make<'a>, Option<&'a Value>)> {
+    fn on_unparsed(self, resource: &Resource, current: &CachedObject) -> Option<(Make<'a>, Option<&'a Value>)> {
         match self {
-            Self::MergePatch(make, patch) if resource.is_cached_as_stored(current) => {
-                Some((make, Some(patch)))
-            }
+            Self::MergePatch(make, patch) if resource.is_cached_as_stored(current) => Some((make, Some(patch))),
             Self::Update(make) | Self::MergePatch(make, _) => Some((make, None)),
             Self::Edit(_) | Self::Apply(_) => None,
         }
     }
 }
 
-pub(super) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-    body: RequestBody,
-) -> Result<Response, Status> {
+pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource, body: RequestBody) -> Result<Response, Status> {
     let (status, json) = replace_object(core, cx, resource, UpdatePath::Main, body).await?;
     render::object(cx, resource, status, json)
 }
@@ -199,11 +188,7 @@ pub(crate) async fn update_object(
             Ok(Outcome::Changed(None)) => return Err(resource.not_found(&cx.info.name)),
             Ok(Outcome::ExtraCompareFailed) => newest = false,
             outcome @ (Err(_) | Ok(Outcome::Unchanged)) => {
-                let found = if newest {
-                    current.clone()
-                } else {
-                    super::latest(core, cx, resource).await?
-                };
+                let found = if newest { current.clone() } else { super::latest(core, cx, resource).await? };
                 if found.revision == current.revision {
                     return outcome.map(|_| current.json().into_owned());
                 }
@@ -212,12 +197,7 @@ pub(crate) async fn update_object(
             }
         }
     }
-    Err(Status::server_timeout(
-        &resource.kind.group,
-        &resource.kind.plural,
-        "update",
-        1,
-    ))
+    Err(Status::server_timeout(&resource.kind.group, &resource.kind.plural, "update", 1))
 }
 
 /// The object as a request has changed it, before admission and validation.
@@ -245,15 +225,8 @@ impl<'a> Draft<'a> {
         let old = Arc::new(old);
         let served_old = served(resource, &old);
         let mut object = make(&served_old).ok()?;
-        let same_owners =
-            !path.has_owner() || unparsed.track(cx, resource, &served_old, &mut object)?;
-        Some(Self {
-            old,
-            served_old,
-            object,
-            unparsed,
-            same_owners,
-        })
+        let same_owners = !path.has_owner() || unparsed.track(cx, resource, &served_old, &mut object)?;
+        Some(Self { old, served_old, object, unparsed, same_owners })
     }
 
     async fn parsed(
@@ -278,13 +251,7 @@ impl<'a> Draft<'a> {
             }
         };
         let object = Conversions::resolve(resource, make).await?;
-        Ok(Self {
-            old,
-            served_old,
-            object,
-            unparsed: Unparsed::default(),
-            same_owners: true,
-        })
+        Ok(Self { old, served_old, object, unparsed: Unparsed::default(), same_owners: true })
     }
 }
 
@@ -298,20 +265,13 @@ async fn attempt_update(
     current: &Arc<CachedObject>,
     attempt: usize,
 ) -> Result<Outcome, Status> {
-    let attributes =
-        admission_chain::attributes(cx, resource, Operation::Update, None, None, dry_run);
+    let attributes = admission_chain::attributes(cx, resource, Operation::Update, None, None, dry_run);
     let json = current.json();
     let draft = change
         .on_unparsed(resource, current)
         .filter(|_| !core.reads_whole_object(&attributes) && !cx.origin.keeps_managers())
         .and_then(|(make, patch)| Draft::unparsed(cx, resource, path, make, patch, &json));
-    let Draft {
-        old,
-        served_old,
-        object,
-        unparsed,
-        same_owners,
-    } = match draft {
+    let Draft { old, served_old, object, unparsed, same_owners } = match draft {
         Some(draft) => draft,
         None => Draft::parsed(cx, resource, path, change, current).await?,
     };
@@ -353,16 +313,7 @@ async fn attempt_update(
         let json = write_dry(&value, current.revision)?;
         return Ok(Outcome::Done(resource.shown(json).await?));
     }
-    write::put(
-        core,
-        cx,
-        resource,
-        &current.key,
-        Some(current),
-        value,
-        extra_ops,
-    )
-    .await
+    write::put(core, cx, resource, &current.key, Some(current), value, extra_ops).await
 }
 
 /// Restores the `managedFields` timestamps of `old` in `object` if the two objects differ in nothing else, so that no write is needed. This
@@ -371,19 +322,9 @@ async fn attempt_update(
 /// Upstream: `IgnoreManagedFieldsTimestampsTransformer`.
 fn keep_timestamps(object: &mut Value, old: &Value) {
     const MANAGED: &[&str] = &["metadata", "managedFields"];
-    const FIELDS: [&str; 5] = [
-        "manager",
-        "operation",
-        "apiVersion",
-        "subresource",
-        "fieldsV1",
-    ];
+    const FIELDS: [&str; 5] = ["manager", "operation", "apiVersion", "subresource", "fieldsV1"];
     let (now, before) = (object.list(MANAGED), old.list(MANAGED));
-    let is_known = |entry: &Value| {
-        before
-            .iter()
-            .any(|known| FIELDS.iter().all(|&field| known[field] == entry[field]))
-    };
+    let is_known = |entry: &Value| before.iter().any(|known| FIELDS.iter().all(|&field| known[field] == entry[field]));
     if now == before || now.len() != before.len() || !now.iter().all(is_known) {
         return;
     }
@@ -410,10 +351,7 @@ async fn validated(
         _ => None,
     };
     let (shown, shown_old) = match body {
-        Some(body) => (
-            (body.of)(resource, &object)?,
-            Arc::new((body.of)(resource, &served_old)?),
-        ),
+        Some(body) => ((body.of)(resource, &object)?, Arc::new((body.of)(resource, &served_old)?)),
         None => (std::mem::take(&mut object), served_old.clone()),
     };
     (attributes.object, attributes.old) = (Some(shown), Some(shown_old));
@@ -456,9 +394,7 @@ fn prepared(
 ) -> Result<(), Status> {
     let mut warnings = Vec::new();
     let outcome = match path {
-        UpdatePath::Main | UpdatePath::Body(_) => {
-            prepare::update(resource, object, old, &mut warnings)
-        }
+        UpdatePath::Main | UpdatePath::Body(_) => prepare::update(resource, object, old, &mut warnings),
         UpdatePath::Status => prepare::update_status(resource, object, old, &mut warnings),
         UpdatePath::Part(part) => prepare::update_part(resource, part, object, old),
         UpdatePath::Admitted => Ok(()),

@@ -28,27 +28,19 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The upper limit of a watch's `timeoutSeconds`. It keeps the deadline from overflowing the clock.
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
-pub(super) async fn run(
-    core: &Core,
-    cx: &Context,
-    resource: &Resource,
-) -> Result<Response, Status> {
+pub(super) async fn run(core: &Core, cx: &Context, resource: &Resource) -> Result<Response, Status> {
     let query = &cx.query;
     let form = WatchForm::new(core, cx, &cx.info)?;
     let channel = (form.content_type(), form.messages());
     let scope = Arc::new(cx.scope(resource)?);
     let cache = resource.stored("watch")?;
-    resource
-        .wait_until_fresh(&core.caches, ReadRevision::Any)
-        .await?;
+    resource.wait_until_fresh(&core.caches, ReadRevision::Any).await?;
     let watch = match scope.read_revision {
         ReadRevision::At(revision) => {
             let resumed = match resource.view {
                 None => core.caches.watch_after(cache, revision, scope).await,
                 // The store has these objects as they were before a webhook converted them.
-                Some(_) => cache
-                    .watch_after(revision, scope)
-                    .map_err(ResumeError::TooOld),
+                Some(_) => cache.watch_after(revision, scope).map_err(ResumeError::TooOld),
             };
             match resumed {
                 Ok(watch) => watch,
@@ -62,9 +54,7 @@ pub(super) async fn run(
             }
         }
         read_revision => {
-            resource
-                .wait_until_fresh(&core.caches, read_revision)
-                .await?;
+            resource.wait_until_fresh(&core.caches, read_revision).await?;
             let initial = query.send_initial_events != Some(false);
             let watch = core.caches.watch_from_now(cache, scope, initial).await;
             watch.map_err(from_store)?

@@ -21,8 +21,7 @@ use crate::endpoints::{Context, JSON, render};
 use crate::handlers::Core;
 use crate::registry::Resource;
 use crate::storage::cache::{
-    CacheEvent, CachedObject, Caches, Change, EventType, ResumeError, Watch, event_line,
-    recent_protobuf,
+    CacheEvent, CachedObject, Caches, Change, EventType, ResumeError, Watch, event_line, recent_protobuf,
 };
 use crate::storage::errors::from_store;
 
@@ -33,10 +32,7 @@ const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
 /// The approximate size of the chunks into which several waiting events are joined.
 const CHUNK_BYTES: usize = 32 << 10;
 const PROTOBUF_EVENTS: HeaderValue = HeaderValue::from_static(FORMATS[1]);
-const FORMATS: [&str; 2] = [
-    "application/json;stream=watch",
-    "application/vnd.kubernetes.protobuf;stream=watch",
-];
+const FORMATS: [&str; 2] = ["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
 
 /// The version and format in which a watch sends its objects.
 pub(crate) struct WatchForm {
@@ -58,17 +54,10 @@ impl WatchForm {
         if cx.accepted.format == Format::Yaml {
             return Err(Status::not_acceptable(&FORMATS));
         }
-        let resource = core
-            .registry
-            .resource(&info.group, &info.version, &info.resource)
-            .ok_or_else(Status::no_such_path)?;
+        let resource =
+            core.registry.resource(&info.group, &info.version, &info.resource).ok_or_else(Status::no_such_path)?;
         let mut hasher = std::hash::DefaultHasher::new();
-        (
-            &cx.accepted,
-            &resource.api_version,
-            &cx.query.include_object,
-        )
-            .hash(&mut hasher);
+        (&cx.accepted, &resource.api_version, &cx.query.include_object).hash(&mut hasher);
         Ok(Self {
             resource,
             accepted: cx.accepted,
@@ -118,13 +107,7 @@ impl WatchForm {
         if self.is_stored_protobuf() {
             return self.protobuf(event_type, &recent_protobuf(json));
         }
-        match render::event_object(
-            &self.resource,
-            self.accepted,
-            &self.include_object,
-            first,
-            json,
-        ) {
+        match render::event_object(&self.resource, self.accepted, &self.include_object, first, json) {
             Ok(object) => self.written(event_type.as_str(), &object),
             Err(status) => self.error(&status),
         }
@@ -132,12 +115,8 @@ impl WatchForm {
 
     fn protobuf(&self, event_type: EventType, object: &ProtobufObject) -> Bytes {
         match self.accepted.shape {
-            _ if object.bytes().is_empty() => {
-                self.error(&Status::internal_error("a stored value is not valid JSON"))
-            }
-            Shape::Metadata(version) => {
-                protobuf_event(event_type.as_str(), &object.partial(version))
-            }
+            _ if object.bytes().is_empty() => self.error(&Status::internal_error("a stored value is not valid JSON")),
+            Shape::Metadata(version) => protobuf_event(event_type.as_str(), &object.partial(version)),
             _ => protobuf_event(event_type.as_str(), object.bytes()),
         }
     }
@@ -147,9 +126,7 @@ impl WatchForm {
             let encoded = render::encoded(object).unwrap_or_default();
             return protobuf_event(event_type, encoded.bytes());
         }
-        Bytes::from(format!(
-            "{{\"type\":\"{event_type}\",\"object\":{object}}}\n"
-        ))
+        Bytes::from(format!("{{\"type\":\"{event_type}\",\"object\":{object}}}\n"))
     }
 
     /// Encodes a status as a watch event of type `ERROR`.
@@ -164,9 +141,7 @@ impl WatchForm {
         }
         // Tables alone differ in their first event.
         let first = first && matches!(self.accepted.shape, Shape::Table(_));
-        let id = self
-            .id
-            .wrapping_add(event_type as u64 * 2 + u64::from(first));
+        let id = self.id.wrapping_add(event_type as u64 * 2 + u64::from(first));
         event.rendition(id, || match (event_type, &event.current) {
             (EventType::Added | EventType::Modified, Some(object)) if self.is_stored_protobuf() => {
                 self.protobuf(event_type, &object.recent_protobuf())
@@ -205,10 +180,7 @@ impl WatchForm {
                 Shape::Table(_) => &mut object["rows"][0]["object"],
                 _ => &mut object,
             };
-            end.set(
-                &["metadata", "annotations", "k8s.io/initial-events-end"],
-                "true",
-            );
+            end.set(&["metadata", "annotations", "k8s.io/initial-events-end"], "true");
         }
         self.written("BOOKMARK", &object)
     }
@@ -261,16 +233,9 @@ impl WatchBody {
         let mut at = self.deadline;
         if self.bookmarks {
             let now = Instant::now();
-            let last = self
-                .deadline
-                .checked_sub(BOOKMARK_BEFORE_END)
-                .unwrap_or(self.deadline);
+            let last = self.deadline.checked_sub(BOOKMARK_BEFORE_END).unwrap_or(self.deadline);
             let next = now + BOOKMARK_INTERVAL;
-            at = if now < last {
-                next.min(last)
-            } else {
-                self.deadline
-            };
+            at = if now < last { next.min(last) } else { self.deadline };
         }
         self.timer.as_mut().reset(at);
     }
@@ -290,11 +255,7 @@ impl WatchBody {
                 _ => joined.extend_from_slice(&line),
             }
         }
-        if joined.is_empty() {
-            single
-        } else {
-            Some(joined.freeze())
-        }
+        if joined.is_empty() { single } else { Some(joined.freeze()) }
     }
 
     fn next_line(&mut self) -> Option<Bytes> {

@@ -8,17 +8,12 @@ mod metrics;
 
 use api_machinery::{Form, ObjectExt, ObjectMutExt, Schema, as_internal, decode, go_json};
 use serde_json::{Value, json};
-use validation::hpa_annotations::{
-    BEHAVIOR, CONDITIONS, CURRENT_METRICS, METRICS, drop_round_trip_annotations,
-};
+use validation::hpa_annotations::{BEHAVIOR, CONDITIONS, CURRENT_METRICS, METRICS, drop_round_trip_annotations};
 
 use super::ConversionFuncs;
 use metrics::Section;
 
-pub(super) const V1: ConversionFuncs = ConversionFuncs {
-    to_stored,
-    from_stored,
-};
+pub(super) const V1: ConversionFuncs = ConversionFuncs { to_stored, from_stored };
 
 /// The path of the target CPU percentage in an `autoscaling/v1` HorizontalPodAutoscaler. In `v2`, that target is an entry in the list of
 /// metrics.
@@ -126,11 +121,7 @@ fn from_stored(object: &mut Value) {
     let conditions = conditions.iter().map(|c| metrics::pick(c, &fields));
     let conditions: Vec<Value> = conditions.collect();
     let of_cpu = |metric: &&Value| is_of_cpu(metric, &UTILIZATION);
-    if let Some(percentage) = measured
-        .iter()
-        .find(of_cpu)
-        .and_then(|m| m.field(&UTILIZATION))
-    {
+    if let Some(percentage) = measured.iter().find(of_cpu).and_then(|m| m.field(&UTILIZATION)) {
         object.set(&PERCENTAGE, percentage.clone());
     }
     let of_cpu = |metric: &&Value| is_of_cpu(metric, &CURRENT_UTILIZATION);
@@ -139,31 +130,18 @@ fn from_stored(object: &mut Value) {
         object.set(&CURRENT_PERCENTAGE, percentage.clone());
     }
     object.set_default(&["status", "currentReplicas"], 0);
-    let others = measured
-        .iter()
-        .filter(|metric| !is_of_cpu(metric, &UTILIZATION));
-    let others: Vec<Value> = others
-        .map(|metric| metrics::to_v1(metric, Section::Spec))
-        .collect();
-    let current = current
-        .iter()
-        .map(|metric| metrics::to_v1(metric, Section::Status));
+    let others = measured.iter().filter(|metric| !is_of_cpu(metric, &UTILIZATION));
+    let others: Vec<Value> = others.map(|metric| metrics::to_v1(metric, Section::Spec)).collect();
+    let current = current.iter().map(|metric| metrics::to_v1(metric, Section::Status));
     let current: Vec<Value> = current.collect();
-    for (annotation, list) in [
-        (METRICS, others),
-        (CURRENT_METRICS, current),
-        (CONDITIONS, conditions),
-    ] {
+    for (annotation, list) in [(METRICS, others), (CURRENT_METRICS, current), (CONDITIONS, conditions)] {
         if !list.is_empty() {
             let text = go_json(&list.into());
             object.set(&["metadata", "annotations", annotation], text);
         }
     }
     if let Some(behavior) = object.remove_field(&["spec", "behavior"]) {
-        let text = go_json(&as_internal(
-            "autoscaling.HorizontalPodAutoscalerBehavior",
-            &behavior,
-        ));
+        let text = go_json(&as_internal("autoscaling.HorizontalPodAutoscalerBehavior", &behavior));
         object.set(&["metadata", "annotations", BEHAVIOR], text);
     }
     object.set(&["apiVersion"], "autoscaling/v1");
@@ -201,9 +179,10 @@ mod tests {
             Some(r#"[{"type":"Pods","pods":{"metricName":"m","targetAverageValue":"1"}}]"#)
         );
         let behavior = object.annotation(BEHAVIOR).expect("a behaviour");
-        assert!(behavior.starts_with(
-            r#"{"ScaleUp":null,"ScaleDown":{"StabilizationWindowSeconds":null,"SelectPolicy":"Max""#
-        ));
+        assert!(
+            behavior
+                .starts_with(r#"{"ScaleUp":null,"ScaleDown":{"StabilizationWindowSeconds":null,"SelectPolicy":"Max""#)
+        );
         to_stored(&mut object);
         assert_eq!(object, stored());
     }
@@ -212,10 +191,7 @@ mod tests {
     fn malformed_autoscaler_annotations_are_ignored_in_conversion() {
         let mut object = json!({"metadata": {"annotations": {METRICS: "[{\"type\":5}", BEHAVIOR: "{\"ScaleUp\":[]}"}}, "spec": {"maxReplicas": 3}});
         to_stored(&mut object);
-        assert_eq!(
-            object["spec"],
-            json!({"maxReplicas": 3, "metrics": [cpu_metric(80.into())]})
-        );
+        assert_eq!(object["spec"], json!({"maxReplicas": 3, "metrics": [cpu_metric(80.into())]}));
         assert_eq!(object.annotations(), None);
     }
 }

@@ -6,10 +6,7 @@ use serde_json::Value;
 
 use super::ConversionFuncs;
 
-pub(super) const V1: ConversionFuncs = ConversionFuncs {
-    to_stored,
-    from_stored,
-};
+pub(super) const V1: ConversionFuncs = ConversionFuncs { to_stored, from_stored };
 
 /// The renamed fields of an event: the name in `events.k8s.io/v1`, then the name in core `v1`.
 const FIELDS: [(&str, &str); 7] = [

@@ -22,10 +22,7 @@ pub(crate) struct Converter {
 
 impl Converter {
     pub fn new(webhook: Arc<Value>, servers: &WebhookServers) -> Self {
-        Self {
-            server: servers.at(&webhook["clientConfig"]),
-            webhook,
-        }
+        Self { server: servers.at(&webhook["clientConfig"]), webhook }
     }
 
     /// Converts objects to the version `wanted`, keeping their order. Objects already in that version are not sent to the webhook.
@@ -33,11 +30,7 @@ impl Converter {
     /// # Errors
     ///
     /// Returns 500 if the webhook does not respond or returns different objects.
-    pub async fn convert(
-        &self,
-        objects: Vec<Value>,
-        wanted: &Version,
-    ) -> Result<Vec<Value>, Status> {
+    pub async fn convert(&self, objects: Vec<Value>, wanted: &Version) -> Result<Vec<Value>, Status> {
         let is_other = |object: &Value| object.api_version() != &*wanted.api_version;
         let others: Vec<Value> = objects.iter().filter(|o| is_other(o)).cloned().collect();
         if others.is_empty() {
@@ -49,11 +42,7 @@ impl Converter {
         let converted = converted.map_err(|why| Status::new(500, Reason::Unknown, why))?;
         let mut converted = converted.into_iter();
         let take = |object: Value| {
-            if is_other(&object) {
-                converted.next().unwrap_or(object)
-            } else {
-                object
-            }
+            if is_other(&object) { converted.next().unwrap_or(object) } else { object }
         };
         Ok(objects.into_iter().map(take).collect())
     }
@@ -61,8 +50,7 @@ impl Converter {
     async fn ask(&self, review: &ConversionReview<'_>) -> Result<Vec<Value>, String> {
         let body = review.request().to_string().into();
         let lost = |why: String| format!("{} failed: {why}", review.name());
-        let reply =
-            flow_control::release_while(Box::pin(self.server.post(body, CALL_TIMEOUT))).await;
+        let reply = flow_control::release_while(Box::pin(self.server.post(body, CALL_TIMEOUT))).await;
         let reply = reply.map_err(|error| lost(error.to_string()))?;
         // It may hold as many values as a request.
         let response = parse_json(&reply.body).map_err(|error| lost(error.to_string()))?;

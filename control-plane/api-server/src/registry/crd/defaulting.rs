@@ -30,17 +30,10 @@ pub(crate) fn apply_defaults(crd: &CrdInfo) {
     // What a webhook has to convert stays as it is until somebody asks for it.
     let converts = matches!(crd.spec.conversion, Conversion::None);
     let is_meant = |object: &CachedObject| {
-        object.revision < since
-            && (converts || object.field("apiVersion").as_deref() == Some(&version.api_version))
+        object.revision < since && (converts || object.field("apiVersion").as_deref() == Some(&version.api_version))
     };
     let defaulting = Defaulting::new(version);
-    crd.cache.renew(|object| {
-        if is_meant(object) {
-            defaulting.of(object)
-        } else {
-            None
-        }
-    });
+    crd.cache.renew(|object| if is_meant(object) { defaulting.of(object) } else { None });
 }
 
 /// One defaulting pass over the objects of a resource.

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use admission::WebhookServers;
-use api_machinery::{
-    FieldSelectorErrors, Kind, ObjectExt, STORAGE_ROOT, Subresource, Text, Verb, Verbs,
-};
+use api_machinery::{FieldSelectorErrors, Kind, ObjectExt, STORAGE_ROOT, Subresource, Text, Verb, Verbs};
 use serde_json::Value;
 use structural::{Crd, Version, condition};
 
@@ -32,12 +30,7 @@ pub(crate) struct CrdInfo {
 }
 
 impl CrdInfo {
-    pub fn new(
-        object: Arc<CachedObject>,
-        value: &Value,
-        caches: &Caches,
-        webhooks: &WebhookServers,
-    ) -> Self {
+    pub fn new(object: Arc<CachedObject>, value: &Value, caches: &Caches, webhooks: &WebhookServers) -> Self {
         let spec = Arc::new(Crd::with_text(value, object.json().into_owned()));
         let name = object.name();
         let crd_state = CrdState::new(name, object.revision, spec.terminating);
@@ -49,15 +42,8 @@ impl CrdInfo {
         } else {
             caches.at_prefix(&key_prefix)
         };
-        let mut crd = Self {
-            cache,
-            is_reserved,
-            crd_state: Arc::new(crd_state),
-            served: Vec::new(),
-            stored: None,
-            object,
-            spec,
-        };
+        let mut crd =
+            Self { cache, is_reserved, crd_state: Arc::new(crd_state), served: Vec::new(), stored: None, object, spec };
         let stored = crd.spec.storage_version().cloned();
         let Some(stored) = stored.filter(|_| !is_reserved) else {
             return crd;
@@ -65,14 +51,9 @@ impl CrdInfo {
         let state = format!("{} {}", value.uid(), value.generation());
         let converter = match &crd.spec.conversion {
             structural::Conversion::None => None,
-            structural::Conversion::Webhook(webhook) => {
-                Some(Arc::new(Converter::new(webhook.clone(), webhooks)))
-            }
+            structural::Conversion::Webhook(webhook) => Some(Arc::new(Converter::new(webhook.clone(), webhooks))),
         };
-        let all = Arc::new(CustomVersions {
-            spec: crd.spec.clone(),
-            converter: converter.clone(),
-        });
+        let all = Arc::new(CustomVersions { spec: crd.spec.clone(), converter: converter.clone() });
         let resource = |version: &Arc<Version>| {
             let kind = kind(&crd.spec, version, &stored, &state, &prefix);
             crd.resource(kind, version, &stored, &all)
@@ -95,11 +76,7 @@ impl CrdInfo {
             })
         };
         let versions = crd.spec.versions.iter().filter(|v| v.served);
-        let served = if crd.spec.established {
-            versions.map(served).collect()
-        } else {
-            Vec::new()
-        };
+        let served = if crd.spec.established { versions.map(served).collect() } else { Vec::new() };
         let stored = Arc::new(resource(&stored));
         crd.served = served;
         crd.stored = Some(stored);
@@ -109,15 +86,10 @@ impl CrdInfo {
     /// Returns whether all objects of this CRD are stored in the API version `stored`. It checks the cached objects as well as the CRD's
     /// `status.storedVersions`, because an old version may have been removed from that list too early.
     fn holds_only(&self, stored: &Version, spec: &Value) -> bool {
-        let is_in_version = |object: &Arc<CachedObject>| {
-            object.field("apiVersion").as_deref() == Some(&stored.api_version)
-        };
+        let is_in_version =
+            |object: &Arc<CachedObject>| object.field("apiVersion").as_deref() == Some(&stored.api_version);
         spec.list(&["status", "storedVersions"]).len() <= 1
-            && self
-                .cache
-                .all(&Scope::everything())
-                .iter()
-                .all(is_in_version)
+            && self.cache.all(&Scope::everything()).iter().all(is_in_version)
     }
 
     fn resource(
@@ -127,10 +99,8 @@ impl CrdInfo {
         stored: &Arc<Version>,
         all: &Arc<CustomVersions>,
     ) -> Resource {
-        let conversion = (version.name != stored.name).then(|| Conversion::Custom {
-            served: version.clone(),
-            stored: stored.clone(),
-        });
+        let conversion = (version.name != stored.name)
+            .then(|| Conversion::Custom { served: version.clone(), stored: stored.clone() });
         Resource {
             kind: Arc::new(kind),
             version: version.name.to_string(),
@@ -167,9 +137,7 @@ impl CrdInfo {
     /// Returns whether watches of this CRD's objects stay open when the CRD is updated to `next`. They do only if the CRD is being deleted
     /// and its UID and definition are unchanged, so that the watches can report the deletion of its objects.
     fn hands_watches_to(&self, next: &Self) -> bool {
-        next.spec.terminating
-            && next.spec.uid == self.spec.uid
-            && self.has_same_definition(&next.object)
+        next.spec.terminating && next.spec.uid == self.spec.uid && self.has_same_definition(&next.object)
     }
 
     fn views(&self) -> impl Iterator<Item = &Arc<View>> {
@@ -211,9 +179,7 @@ impl CrdInfo {
 
 /// Returns the bytes of the nested JSON object at `path`.
 fn part<'o>(whole: &'o [u8], path: &[&str]) -> Option<&'o [u8]> {
-    path.iter().try_fold(whole, |within, name| {
-        api_machinery::scan::sub_object(within, name)
-    })
+    path.iter().try_fold(whole, |within, name| api_machinery::scan::sub_object(within, name))
 }
 
 fn prefix(spec: &Crd) -> String {

@@ -55,10 +55,7 @@ impl CrdState {
 
     /// Returns the transaction condition that the CRD is unchanged, which guards writes of its objects.
     pub fn unchanged(&self) -> Compare {
-        Compare::ModRevision {
-            key: self.key.clone(),
-            revision: self.revision(),
-        }
+        Compare::ModRevision { key: self.key.clone(), revision: self.revision() }
     }
 
     /// Waits until the served API of this CRD reflects the newest revision of the CRD object in the watch cache. It does not wait if only
@@ -83,23 +80,13 @@ impl CrdState {
     /// # Errors
     ///
     /// Returns a server timeout if the request was prepared for a definition of `resource` that is now outdated.
-    pub async fn refresh(
-        &self,
-        registry: &Registry,
-        caches: &Caches,
-        resource: &Resource,
-    ) -> Result<(), Status> {
+    pub async fn refresh(&self, registry: &Registry, caches: &Caches, resource: &Resource) -> Result<(), Status> {
         registry.catch_up(caches).await?;
         if !self.is_outdated() {
             return Ok(());
         }
         let kind = &resource.kind;
-        Err(Status::server_timeout(
-            &kind.group,
-            &kind.plural,
-            "write",
-            1,
-        ))
+        Err(Status::server_timeout(&kind.group, &kind.plural, "write", 1))
     }
 
     /// Checks that the CRD is not being deleted.

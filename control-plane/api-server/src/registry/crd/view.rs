@@ -62,12 +62,7 @@ struct Progress {
 }
 
 impl View {
-    pub fn new(
-        source: Arc<KindCache>,
-        version: Arc<Version>,
-        stored: Arc<Version>,
-        converter: Arc<Converter>,
-    ) -> Self {
+    pub fn new(source: Arc<KindCache>, version: Arc<Version>, stored: Arc<Version>, converter: Arc<Converter>) -> Self {
         let revision = Arc::new(AtomicU64::new(0));
         let cache = KindCache::new(source.prefix.clone(), Layout::Whole, revision.clone(), 0);
         Self {
@@ -158,10 +153,7 @@ impl View {
     ///
     /// Returns the conversion webhook's errors.
     pub async fn to_stored(&self, object: &Value) -> Result<Value, Status> {
-        let mut converted = self
-            .converter
-            .convert(vec![object.clone()], &self.stored)
-            .await?;
+        let mut converted = self.converter.convert(vec![object.clone()], &self.stored).await?;
         let mut object = converted.pop().unwrap_or_default();
         self.stored.schema.restore(&mut object);
         Ok(object)
@@ -190,10 +182,7 @@ impl View {
     /// # Errors
     ///
     /// Returns the conversion webhook's errors.
-    pub async fn present(
-        &self,
-        objects: &[Arc<CachedObject>],
-    ) -> Result<Vec<Arc<CachedObject>>, Status> {
+    pub async fn present(&self, objects: &[Arc<CachedObject>]) -> Result<Vec<Arc<CachedObject>>, Status> {
         let entries = self.entries(objects).await?;
         let pairs = objects.iter().zip(&entries);
         let present = pairs.filter_map(|(o, entry)| CachedObject::new(o.key.clone(), entry));
@@ -275,8 +264,7 @@ impl View {
     }
 
     fn arrived(&self, revision: Revision) {
-        self.progress
-            .send_modify(|progress| progress.changed = Some(revision));
+        self.progress.send_modify(|progress| progress.changed = Some(revision));
     }
 
     /// Converts objects with the conversion webhook. It retries for as long as the webhook fails, and notifies waiting requests of each

@@ -24,22 +24,14 @@ pub(crate) struct Document {
 pub(super) struct Documents(Mutex<HashMap<String, (u64, Document)>>);
 
 impl Documents {
-    pub fn get<E>(
-        &self,
-        state: u64,
-        name: &str,
-        make: impl FnOnce() -> Result<Vec<u8>, E>,
-    ) -> Result<Document, E> {
+    pub fn get<E>(&self, state: u64, name: &str, make: impl FnOnce() -> Result<Vec<u8>, E>) -> Result<Document, E> {
         if let Some((at, cached)) = self.0.lock().get(name)
             && *at == state
         {
             return Ok(cached.clone());
         }
         let body = make()?;
-        let document = Document {
-            hash: Sha256::digest(&body).into(),
-            body: body.into(),
-        };
+        let document = Document { hash: Sha256::digest(&body).into(), body: body.into() };
         let mut kept = self.0.lock();
         kept.remove(name);
         let bytes: usize = kept.values().map(|(_, document)| document.body.len()).sum();

@@ -4,8 +4,7 @@
 use std::sync::LazyLock;
 
 use api_machinery::{
-    ListType, Node, ObjectType, PathElement, Schema, Shape, TypeId, TypeRef, keyed_element,
-    set_element,
+    ListType, Node, ObjectType, PathElement, Schema, Shape, TypeId, TypeRef, keyed_element, set_element,
 };
 use serde_json::{Map, Value};
 use structural::Merge;
@@ -59,9 +58,7 @@ impl TypeRef for CustomNode<'_> {
         };
         match cursor.merge() {
             Merge::Scalar(_) => Shape::Scalar,
-            Merge::List(list_type, _) => Shape::List {
-                atomic: list_type == ListType::Atomic,
-            },
+            Merge::List(list_type, _) => Shape::List { atomic: list_type == ListType::Atomic },
             Merge::Map { atomic } => Shape::Map { atomic },
             Merge::Untyped | Merge::Metadata => Shape::deduce(value),
         }

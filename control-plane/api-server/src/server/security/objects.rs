@@ -51,29 +51,19 @@ pub async fn ensure_api_server_objects(
         .buffer_unordered(CONCURRENT)
         .try_collect::<()>()
         .await?;
-    let authentication = config_map(
-        "kube-system",
-        "extension-apiserver-authentication",
-        authentication_data(pki),
-    );
+    let authentication = config_map("kube-system", "extension-apiserver-authentication", authentication_data(pki));
     ensure_config_map(client, &**reader, &authentication).await?;
     ensure_token_tracking(client, &**reader).await?;
     // Whoever starts next is authorized from the caches: they must have seen the roles.
-    reader
-        .get_latest("", "namespaces", "", "default")
-        .await
-        .map(drop)
+    reader.get_latest("", "namespaces", "", "default").await.map(drop)
 }
 
 /// Fills in the rules of aggregated roles, so that they work before the aggregation controller has run.
 fn with_aggregated_rules(mut objects: Vec<BootstrapObject>) -> Vec<BootstrapObject> {
     let is_role = |o: &BootstrapObject| o.resource == "clusterroles";
     loop {
-        let roles: Vec<Arc<Value>> = objects
-            .iter()
-            .filter(|o| is_role(o))
-            .map(|o| Arc::new(o.object.clone()))
-            .collect();
+        let roles: Vec<Arc<Value>> =
+            objects.iter().filter(|o| is_role(o)).map(|o| Arc::new(o.object.clone())).collect();
         let mut changed = false;
         for role in objects.iter_mut().filter(|o| is_role(o)) {
             if let Some(rules) = aggregated_rules(&role.object, &roles) {
@@ -87,21 +77,12 @@ fn with_aggregated_rules(mut objects: Vec<BootstrapObject>) -> Vec<BootstrapObje
     }
 }
 
-async fn ensure_policy(
-    client: &Client,
-    reader: &dyn ObjectReader,
-    wanted: &BootstrapObject,
-) -> Result<(), Status> {
+async fn ensure_policy(client: &Client, reader: &dyn ObjectReader, wanted: &BootstrapObject) -> Result<(), Status> {
     let collection = match wanted.namespace.as_str() {
         "" => format!("{RBAC}/{}", wanted.resource),
         namespace => format!("{RBAC}/namespaces/{namespace}/{}", wanted.resource),
     };
-    let held = reader.get(
-        "rbac.authorization.k8s.io",
-        wanted.resource,
-        &wanted.namespace,
-        &wanted.name,
-    );
+    let held = reader.get("rbac.authorization.k8s.io", wanted.resource, &wanted.namespace, &wanted.name);
     match held {
         None => create(client, collection, &wanted.object).await,
         Some(held) => match reconciled(&wanted.object, &held) {
@@ -122,10 +103,7 @@ fn config_map(namespace: &str, name: &str, data: Value) -> Value {
 /// Creates or repairs the ConfigMap that records the date on which tracking of the use of legacy service account tokens began. Tokens that
 /// stay unused for long enough may be deleted.
 async fn ensure_token_tracking(client: &Client, reader: &dyn ObjectReader) -> Result<(), Status> {
-    let (namespace, name) = (
-        "kube-system",
-        "kube-apiserver-legacy-service-account-token-tracking",
-    );
+    let (namespace, name) = ("kube-system", "kube-apiserver-legacy-service-account-token-tracking");
     let held = reader.get("", "configmaps", namespace, name);
     let since = held.as_ref().and_then(|o| o["data"]["since"].as_str());
     if since.is_some_and(|day| day.parse::<Date>().is_ok()) {
@@ -169,11 +147,7 @@ async fn ensure_cluster_info(
     ensure_config_map(client, reader, &config_map(namespace, name, data)).await
 }
 
-async fn ensure_config_map(
-    client: &Client,
-    reader: &dyn ObjectReader,
-    wanted: &Value,
-) -> Result<(), Status> {
+async fn ensure_config_map(client: &Client, reader: &dyn ObjectReader, wanted: &Value) -> Result<(), Status> {
     let path = format!("/api/v1/namespaces/{}/configmaps", wanted.namespace());
     match reader.get("", "configmaps", wanted.namespace(), wanted.name()) {
         None => create(client, path, wanted).await,
@@ -187,15 +161,7 @@ async fn ensure_config_map(
 }
 
 async fn create(client: &Client, path: String, object: &Value) -> Result<(), Status> {
-    match client
-        .raw(
-            Verb::Post,
-            path,
-            "application/json",
-            Bytes::from(object.to_string()),
-        )
-        .await
-    {
+    match client.raw(Verb::Post, path, "application/json", Bytes::from(object.to_string())).await {
         // Another server was faster.
         Err(status) if !status.is_already_exists() => Err(status),
         _ => Ok(()),
@@ -203,15 +169,7 @@ async fn create(client: &Client, path: String, object: &Value) -> Result<(), Sta
 }
 
 async fn replace(client: &Client, path: String, object: &Value) -> Result<(), Status> {
-    match client
-        .raw(
-            Verb::Put,
-            path,
-            "application/json",
-            Bytes::from(object.to_string()),
-        )
-        .await
-    {
+    match client.raw(Verb::Put, path, "application/json", Bytes::from(object.to_string())).await {
         Err(status) if !status.is_conflict() => Err(status),
         _ => Ok(()),
     }
@@ -224,36 +182,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn missing_default_roles_bindings_and_ca_objects_are_created_and_existing_ones_are_kept()
-    {
+    async fn missing_default_roles_bindings_and_ca_objects_are_created_and_existing_ones_are_kept() {
         let directory = tempfile::tempdir().expect("directory");
         let pki = crate::testing::pki(directory.path());
         let objects = Arc::new(Objects::default());
         let reader: Arc<dyn ObjectReader> = objects.clone();
         let calls = Arc::new(Calls::default());
         let client = Client::new(calls.clone(), api_client::User::api_server());
-        ensure_security_objects(&client, &reader, &pki, "https://x")
-            .await
-            .expect("made");
+        ensure_security_objects(&client, &reader, &pki, "https://x").await.expect("made");
         let made = calls.take();
         assert_eq!(made.len(), bootstrap_objects().len() + 3);
-        let admin = made
-            .iter()
-            .find(|(_, o)| o.name() == "admin" && o.kind() == "ClusterRole")
-            .expect("admin");
+        let admin = made.iter().find(|(_, o)| o.name() == "admin" && o.kind() == "ClusterRole").expect("admin");
         assert!(admin.1.list(&["rules"]).len() > 20, "aggregated at once");
         for (path, object) in made {
             let plural = path.rsplit('/').next().expect("plural").to_owned();
-            let group = if path.starts_with("/apis/") {
-                "rbac.authorization.k8s.io"
-            } else {
-                ""
-            };
+            let group = if path.starts_with("/apis/") { "rbac.authorization.k8s.io" } else { "" };
             objects.put(group, &plural, object);
         }
-        ensure_security_objects(&client, &reader, &pki, "https://x")
-            .await
-            .expect("nothing to do");
+        ensure_security_objects(&client, &reader, &pki, "https://x").await.expect("nothing to do");
         assert_eq!(calls.take(), []);
     }
 }

@@ -31,10 +31,7 @@ impl Encoded {
         let bytes = object.bytes().len();
         Self {
             kept: reserve(bytes).then(|| object.clone()),
-            lengths: Lengths {
-                whole: object.message().len(),
-                metadata: object.metadata().len(),
-            },
+            lengths: Lengths { whole: object.message().len(), metadata: object.metadata().len() },
         }
     }
 }

@@ -44,15 +44,8 @@ pub(crate) struct CacheEvent {
 }
 
 impl CacheEvent {
-    pub fn new(
-        revision: Revision,
-        current: Option<Arc<CachedObject>>,
-        previous: Option<Arc<CachedObject>>,
-    ) -> Self {
-        assert!(
-            current.is_some() || previous.is_some(),
-            "a change has an object before or after it"
-        );
+    pub fn new(revision: Revision, current: Option<Arc<CachedObject>>, previous: Option<Arc<CachedObject>>) -> Self {
+        assert!(current.is_some() || previous.is_some(), "a change has an object before or after it");
         Self {
             revision,
             weight: weight(current.as_deref(), previous.as_deref()),
@@ -66,29 +59,20 @@ impl CacheEvent {
     /// Returns the object that a watch event of this type carries, and its bytes.
     pub fn object(&self, event_type: EventType) -> Option<(&Arc<CachedObject>, Bytes)> {
         match event_type {
-            EventType::Deleted => self
-                .previous
-                .as_ref()
-                .map(|o| (o, o.json_at(self.revision))),
+            EventType::Deleted => self.previous.as_ref().map(|o| (o, o.json_at(self.revision))),
             _ => self.current.as_ref().map(|o| (o, o.json().into_owned())),
         }
     }
 
     /// The key of the object that changed.
     pub fn key(&self) -> &str {
-        self.current
-            .as_ref()
-            .or(self.previous.as_ref())
-            .map_or("", |o| &o.key)
+        self.current.as_ref().or(self.previous.as_ref()).map_or("", |o| &o.key)
     }
 
     /// The nodes that the object was or is bound to, each once.
     pub fn nodes(&self) -> impl Iterator<Item = Cow<'_, str>> {
         let [before, now] = [&self.previous, &self.current].map(|object| object.as_ref()?.node());
-        before
-            .filter(|before| now.as_ref() != Some(before))
-            .into_iter()
-            .chain(now)
+        before.filter(|before| now.as_ref() != Some(before)).into_iter().chain(now)
     }
 
     /// Returns whether any of the `metadata` fields named in `members` has different JSON text before and after this change. It also
@@ -102,10 +86,7 @@ impl CacheEvent {
 
     /// Returns the event as one line of a watch response, with the object in its storage version.
     pub fn line(&self, event_type: EventType) -> Bytes {
-        let make = || {
-            self.object(event_type)
-                .map_or_else(Bytes::new, |(_, json)| line(event_type, &json))
-        };
+        let make = || self.object(event_type).map_or_else(Bytes::new, |(_, json)| line(event_type, &json));
         self.lines[event_type as usize].get_or_init(make).clone()
     }
 

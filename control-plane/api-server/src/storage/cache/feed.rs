@@ -119,13 +119,7 @@ impl Caches {
         let make = || {
             // Whatever was written below the prefix since then would have made the cache.
             let since = self.loaded.load(Ordering::Acquire);
-            KindCache::new(
-                prefix.to_owned(),
-                Layout::Whole,
-                self.revision.clone(),
-                since,
-            )
-            .into()
+            KindCache::new(prefix.to_owned(), Layout::Whole, self.revision.clone(), since).into()
         };
         let mut kinds = self.kinds.write();
         kinds.entry(prefix.to_owned()).or_insert_with(make).clone()
@@ -171,14 +165,10 @@ impl Caches {
             return Ok(());
         }
         let mut applied = self.applied.subscribe();
-        let reached =
-            tokio::time::timeout(CATCH_UP_TIMEOUT, applied.wait_for(|r| *r >= wanted)).await;
+        let reached = tokio::time::timeout(CATCH_UP_TIMEOUT, applied.wait_for(|r| *r >= wanted)).await;
         match reached {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(FeedError::Behind {
-                wanted,
-                current: self.revision(),
-            }),
+            _ => Err(FeedError::Behind { wanted, current: self.revision() }),
         }
     }
 
@@ -242,10 +232,7 @@ impl Caches {
             None => self.load().await?,
         };
         *position = Some(at);
-        let mut changes = self
-            .store
-            .watch_for_cache(KeyRange::prefix(STORAGE_ROOT.as_bytes()), at + 1)
-            .await?;
+        let mut changes = self.store.watch_for_cache(KeyRange::prefix(STORAGE_ROOT.as_bytes()), at + 1).await?;
         loop {
             let batch = changes.next().await?;
             self.apply(batch.events);
@@ -285,10 +272,7 @@ impl Caches {
     /// Reads all objects at `revision`, grouped by key prefix. It first lists only the keys, so that it can then fetch the values in many
     /// small range requests.
     async fn read_all(&self, revision: Revision) -> Result<BTreeMap<String, Objects>, StoreError> {
-        let keys = self
-            .store
-            .keys(KeyRange::prefix(STORAGE_ROOT.as_bytes()), revision)
-            .await?;
+        let keys = self.store.keys(KeyRange::prefix(STORAGE_ROOT.as_bytes()), revision).await?;
         self.loaded.store(revision, Ordering::Release);
         let mut loaded = BTreeMap::new();
         let mut rest = keys.as_slice();
@@ -298,39 +282,22 @@ impl Caches {
                 continue;
             };
             let own = rest.partition_point(|key| key.starts_with(cache.prefix.as_bytes()));
-            loaded.insert(
-                cache.prefix.clone(),
-                self.read_kind(&cache, &rest[..own], revision).await?,
-            );
+            loaded.insert(cache.prefix.clone(), self.read_kind(&cache, &rest[..own], revision).await?);
             rest = &rest[own..];
         }
         Ok(loaded)
     }
 
-    async fn read_kind(
-        &self,
-        cache: &KindCache,
-        keys: &[Bytes],
-        revision: Revision,
-    ) -> Result<Objects, StoreError> {
+    async fn read_kind(&self, cache: &KindCache, keys: &[Bytes], revision: Revision) -> Result<Objects, StoreError> {
         let mut objects = Objects::new(cache.layout);
         if !cache.holds_objects() {
-            let keys = keys
-                .iter()
-                .flat_map(|key| std::str::from_utf8(&key[cache.prefix.len()..]));
+            let keys = keys.iter().flat_map(|key| std::str::from_utf8(&key[cache.prefix.len()..]));
             keys.for_each(|key| objects.insert_key(key));
             return Ok(objects);
         }
-        let at_once = if cache.prefix == SECRETS_PREFIX {
-            SECRETS_PER_RANGE
-        } else {
-            RANGE_KEYS
-        };
+        let at_once = if cache.prefix == SECRETS_PREFIX { SECRETS_PER_RANGE } else { RANGE_KEYS };
         for keys in keys.chunks(at_once) {
-            let range = KeyRange {
-                start: keys[0].clone(),
-                end: [&keys[keys.len() - 1][..], b"\0"].concat().into(),
-            };
+            let range = KeyRange { start: keys[0].clone(), end: [&keys[keys.len() - 1][..], b"\0"].concat().into() };
             let entries = self.store.range(range, 0, revision).await?.entries;
             for object in entries.iter().filter_map(|entry| cache.object(entry)) {
                 objects.insert(&object);
@@ -400,14 +367,8 @@ mod tests {
     #[test]
     fn keys_of_custom_resources_are_recognized_by_their_group() {
         for (key, expect) in [
-            (
-                "/registry/example.com/widgets/ns/a",
-                Some(("/registry/example.com/widgets/", "ns/a")),
-            ),
-            (
-                "/registry/example.com/widgets/a",
-                Some(("/registry/example.com/widgets/", "a")),
-            ),
+            ("/registry/example.com/widgets/ns/a", Some(("/registry/example.com/widgets/", "ns/a"))),
+            ("/registry/example.com/widgets/a", Some(("/registry/example.com/widgets/", "a"))),
             ("/registry/example.com/widgets/", None),
             ("/registry/example.com/widgets", None),
             ("/registry/ranges/serviceips/a", None),
@@ -423,12 +384,7 @@ mod tests {
         let prefix = custom_prefix("example.com", "widgets");
         let key = Bytes::from(format!("{prefix}a"));
         let apply = |revision, current| {
-            caches.apply(vec![StoreEvent {
-                key: key.clone(),
-                revision,
-                current,
-                previous: None,
-            }]);
+            caches.apply(vec![StoreEvent { key: key.clone(), revision, current, previous: None }]);
         };
         let entry = Entry {
             key: key.clone(),
@@ -447,25 +403,14 @@ mod tests {
         drop(in_use);
         assert_eq!(caches.remove_unused(), BTreeSet::from([prefix.clone()]));
         // A new cache must not hide the deletion from a watch that resumes before it.
-        let watch = caches
-            .at_prefix(&prefix)
-            .watch_after(1, Arc::new(Scope::everything()));
+        let watch = caches.at_prefix(&prefix).watch_after(1, Arc::new(Scope::everything()));
         assert_eq!(watch.err(), Some(2));
     }
 
     async fn put(store: &MemoryStore, key: &str) -> Revision {
         let value = r#"{"metadata":{"name":"a"}}"#.into();
-        let put = Op::Put {
-            key: key.to_owned().into(),
-            value,
-            lease: 0,
-        };
-        let txn = Txn {
-            compares: Vec::new(),
-            then: vec![put],
-            otherwise: Vec::new(),
-            fence: None,
-        };
+        let put = Op::Put { key: key.to_owned().into(), value, lease: 0 };
+        let txn = Txn { compares: Vec::new(), then: vec![put], otherwise: Vec::new(), fence: None };
         store.txn(txn).await.expect("written").revision
     }
 
@@ -483,10 +428,7 @@ mod tests {
         caches.catch_up().await.expect("current");
         let names = |prefix: &str| {
             let objects = caches.at_prefix(prefix).all(&Scope::everything());
-            objects
-                .iter()
-                .map(|o| o.key.to_string())
-                .collect::<Vec<_>>()
+            objects.iter().map(|o| o.key.to_string()).collect::<Vec<_>>()
         };
         assert_eq!(names("/registry/example.com/widgets/"), ["before"]);
         assert_eq!(names("/registry/example.com/gadgets/"), ["ns/a", "ns/b"]);

@@ -35,11 +35,7 @@ pub(super) struct History {
 
 impl History {
     pub fn new(since: Revision) -> Self {
-        Self {
-            events: VecDeque::new(),
-            bytes: 0,
-            since,
-        }
+        Self { events: VecDeque::new(), bytes: 0, since }
     }
 
     /// The revision after which the history contains every change.
@@ -52,9 +48,7 @@ impl History {
         self.bytes += event.weight();
         self.events.push_back(event);
         let bytes_limit = BYTES_LIMIT + objects * BYTES_PER_OBJECT;
-        self.trim(EVENTS_RETAINED, |history| {
-            history.events.len() > EVENTS_LIMIT || history.bytes > bytes_limit
-        });
+        self.trim(EVENTS_RETAINED, |history| history.events.len() > EVENTS_LIMIT || history.bytes > bytes_limit);
         self.trim(2, |history| history.bytes > bytes_limit + RETAINED_BYTES);
     }
 
@@ -64,9 +58,7 @@ impl History {
         let retained = if objects == 0 { 0 } else { EVENTS_RETAINED };
         let is_old = |history: &Self| history.events[0].revision <= revision;
         self.trim(retained, is_old);
-        self.trim(0, |history| {
-            is_old(history) && history.bytes > COMPACTED_BYTES
-        });
+        self.trim(0, |history| is_old(history) && history.bytes > COMPACTED_BYTES);
         self.events.shrink_to_fit();
     }
 
@@ -91,11 +83,7 @@ impl History {
 
     /// Returns the objects in the range `keys` that have changed since `revision`, each as it was at `revision`. An object that did not
     /// exist then is `None`.
-    pub fn undo(
-        &self,
-        revision: Revision,
-        keys: &Keys,
-    ) -> BTreeMap<&str, Option<&Arc<CachedObject>>> {
+    pub fn undo(&self, revision: Revision, keys: &Keys) -> BTreeMap<&str, Option<&Arc<CachedObject>>> {
         let mut then = BTreeMap::new();
         for event in self.after(revision).rev().filter(|e| keys.contain(e.key())) {
             then.insert(event.key(), event.previous.as_ref());

@@ -26,9 +26,7 @@ impl InUse {
             let left = all.len();
             all.reserve(left);
         }
-        let held = all
-            .entry((object.key.clone(), object.revision))
-            .or_default();
+        let held = all.entry((object.key.clone(), object.revision)).or_default();
         held.upgrade().unwrap_or_else(|| {
             *held = Arc::downgrade(&object);
             object

@@ -72,12 +72,7 @@ pub(crate) struct Page {
 impl KindCache {
     /// Creates an empty watch cache for one kind. The cache must be given every change after the revision `since`.
     pub fn new(prefix: String, layout: Layout, revision: Arc<AtomicU64>, since: Revision) -> Self {
-        let state = State {
-            objects: Objects::new(layout),
-            history: History::new(since),
-            changed: since,
-            renewed: 0,
-        };
+        let state = State { objects: Objects::new(layout), history: History::new(since), changed: since, renewed: 0 };
         Self {
             prefix,
             layout,
@@ -97,19 +92,13 @@ impl KindCache {
 
     /// Converts an entry of the store to a cached object of this kind.
     pub(super) fn object(&self, entry: &Entry) -> Option<Arc<CachedObject>> {
-        let key = std::str::from_utf8(&entry.key)
-            .ok()?
-            .strip_prefix(&self.prefix)?;
+        let key = std::str::from_utf8(&entry.key).ok()?.strip_prefix(&self.prefix)?;
         self.object_at(key.into(), entry)
     }
 
     fn object_at(&self, key: Arc<str>, entry: &Entry) -> Option<Arc<CachedObject>> {
         let object = CachedObject::new(key, entry)?;
-        Some(Arc::new(if self.prefix == SECRETS_PREFIX {
-            object.pack()
-        } else {
-            object
-        }))
+        Some(Arc::new(if self.prefix == SECRETS_PREFIX { object.pack() } else { object }))
     }
 
     /// Returns the key at which the second page starts, if the range `keys` is split into pages. A page ends once it holds `count` objects
@@ -133,10 +122,7 @@ impl KindCache {
     pub fn on_node(&self, keys: &Keys, node: &str) -> Vec<Arc<CachedObject>> {
         let state = self.state.read();
         let candidates = state.objects.candidates(keys, Some(node));
-        candidates
-            .filter(|object| object.node().as_deref() == Some(node))
-            .cloned()
-            .collect()
+        candidates.filter(|object| object.node().as_deref() == Some(node)).cloned().collect()
     }
 
     pub fn get(&self, key: &str) -> Option<Arc<CachedObject>> {
@@ -177,11 +163,7 @@ impl KindCache {
                 json: object.map(|object| object.json().into_owned()),
             }
         });
-        ChangedObjects {
-            revision: state.changed,
-            is_full_list: since.is_none(),
-            objects: objects.collect(),
-        }
+        ChangedObjects { revision: state.changed, is_full_list: since.is_none(), objects: objects.collect() }
     }
 
     pub fn len(&self) -> usize {
@@ -209,11 +191,7 @@ impl KindCache {
         if scope.is_unfiltered() {
             return page.take(state.objects.within(&keys), revision);
         }
-        let candidates: Vec<_> = state
-            .objects
-            .candidates(&keys, scope.node())
-            .cloned()
-            .collect();
+        let candidates: Vec<_> = state.objects.candidates(&keys, scope.node()).cloned().collect();
         drop(state);
         page.filter(candidates, scope, revision)
     }
@@ -222,16 +200,10 @@ impl KindCache {
     pub fn select_at(&self, revision: Revision, scope: &Scope, page: &Page) -> Option<Selected> {
         let keys = scope.keys().starting_at(&page.from);
         let state = self.state.read();
-        if !self.holds_objects()
-            || revision > self.exact(&state)
-            || revision < state.history.since()
-        {
+        if !self.holds_objects() || revision > self.exact(&state) || revision < state.history.since() {
             return None;
         }
-        let then = with_past(
-            state.objects.candidates(&keys, scope.node()),
-            state.history.undo(revision, &keys),
-        );
+        let then = with_past(state.objects.candidates(&keys, scope.node()), state.history.undo(revision, &keys));
         if scope.is_unfiltered() {
             return Some(page.take(then, revision));
         }
@@ -244,21 +216,9 @@ impl KindCache {
     pub fn watch_from_now(&self, scope: Arc<Scope>, initial: bool) -> Watch {
         let state = self.state.read();
         let revision = self.exact(&state);
-        let mut existing: Vec<_> = if initial {
-            state
-                .objects
-                .candidates(scope.keys(), scope.node())
-                .cloned()
-                .collect()
-        } else {
-            Vec::new()
-        };
-        let watcher = self.watchers.lock().add(
-            self.interest(&scope),
-            scope.clone(),
-            revision,
-            VecDeque::new(),
-        );
+        let mut existing: Vec<_> =
+            if initial { state.objects.candidates(scope.keys(), scope.node()).cloned().collect() } else { Vec::new() };
+        let watcher = self.watchers.lock().add(self.interest(&scope), scope.clone(), revision, VecDeque::new());
         drop(state);
         if !initial {
             return Watch::of_changes(watcher);
@@ -303,12 +263,7 @@ impl KindCache {
 
     pub(super) fn replace(&self, objects: Objects, revision: Revision) {
         let mut state = self.state.write();
-        *state = State {
-            objects,
-            history: History::new(revision),
-            changed: revision,
-            renewed: state.renewed,
-        };
+        *state = State { objects, history: History::new(revision), changed: revision, renewed: state.renewed };
         self.changes.store(revision, Ordering::Release);
         self.watchers.lock().close();
     }
@@ -317,10 +272,7 @@ impl KindCache {
     /// a change. Afterwards, reads and watches can no longer start at earlier revisions.
     pub fn renew(&self, form: impl Fn(&CachedObject) -> Option<Arc<CachedObject>>) {
         let objects = self.all(&Scope::everything());
-        let renewed: Vec<_> = objects
-            .iter()
-            .filter_map(|old| Some((old, form(old)?)))
-            .collect();
+        let renewed: Vec<_> = objects.iter().filter_map(|old| Some((old, form(old)?))).collect();
         if renewed.is_empty() {
             return;
         }
@@ -358,10 +310,8 @@ impl KindCache {
     /// Applies the store's changes to the cache, and notifies the watchers. Changes with the same revision become visible together.
     pub fn apply(&self, changes: &[StoreEvent]) {
         let mut state = self.state.write();
-        let events: Vec<Arc<CacheEvent>> = changes
-            .iter()
-            .filter_map(|change| self.apply_one(&mut state, change))
-            .collect();
+        let events: Vec<Arc<CacheEvent>> =
+            changes.iter().filter_map(|change| self.apply_one(&mut state, change)).collect();
         self.changes.store(state.changed, Ordering::Release);
         drop(state);
         let mut watchers = self.watchers.lock();
@@ -402,13 +352,8 @@ impl KindCache {
     }
 
     fn apply_one(&self, state: &mut State, change: &StoreEvent) -> Option<Arc<CacheEvent>> {
-        let key = std::str::from_utf8(&change.key)
-            .ok()?
-            .strip_prefix(&self.prefix)?;
-        let key: Arc<str> = state
-            .objects
-            .get(key)
-            .map_or_else(|| key.into(), |held| held.key.clone());
+        let key = std::str::from_utf8(&change.key).ok()?.strip_prefix(&self.prefix)?;
+        let key: Arc<str> = state.objects.get(key).map_or_else(|| key.into(), |held| held.key.clone());
         let current = change.current.as_ref().and_then(|entry| {
             let object = self.object_at(key.clone(), entry);
             if object.is_none() {
@@ -424,10 +369,7 @@ impl KindCache {
         state.changed = change.revision;
         let existed = state.objects.len() < before + usize::from(current.is_some());
         if existed && !self.holds_objects() {
-            previous = change
-                .previous
-                .as_ref()
-                .and_then(|entry| self.object(entry));
+            previous = change.previous.as_ref().and_then(|entry| self.object(entry));
             if previous.is_none() {
                 // A compaction took it. Watchers cannot be told what changed, so they start again.
                 state.history = History::new(change.revision);
@@ -447,19 +389,10 @@ impl KindCache {
 impl Page {
     /// Returns the first page of `objects`, together with the number of objects that remain after it. It does not filter, so all of
     /// `objects` must already match the list request.
-    pub fn take<'a>(
-        &self,
-        mut objects: impl Iterator<Item = &'a Arc<CachedObject>>,
-        revision: Revision,
-    ) -> Selected {
+    pub fn take<'a>(&self, mut objects: impl Iterator<Item = &'a Arc<CachedObject>>, revision: Revision) -> Selected {
         let taken = objects.by_ref().take(self.at_most()).cloned().collect();
         let remaining = objects.count();
-        Selected {
-            objects: taken,
-            revision,
-            more: remaining > 0,
-            remaining: Some(remaining),
-        }
+        Selected { objects: taken, revision, more: remaining > 0, remaining: Some(remaining) }
     }
 
     /// Takes one page of the objects that `scope` selects. This may be slow, so it must not be called while the cache is locked.

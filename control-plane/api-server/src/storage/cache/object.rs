@@ -76,9 +76,7 @@ impl CachedObject {
 
     /// Returns the object's namespace, which is empty for cluster-scoped kinds.
     pub fn namespace(&self) -> &str {
-        self.key
-            .split_once('/')
-            .map_or("", |(namespace, _)| namespace)
+        self.key.split_once('/').map_or("", |(namespace, _)| namespace)
     }
 
     pub fn name(&self) -> &str {
@@ -103,9 +101,7 @@ impl CachedObject {
     }
 
     pub fn json_len(&self) -> usize {
-        self.packed
-            .as_ref()
-            .map_or(self.text.len(), |packed| packed.json_len)
+        self.packed.as_ref().map_or(self.text.len(), |packed| packed.json_len)
     }
 
     /// Returns the offset in the object's JSON at which the remaining fields start, after the opening brace and the fields `kind` and
@@ -135,12 +131,7 @@ impl CachedObject {
         self.labels.get_or_init(|| {
             let raw = scan::find(&self.text, &["metadata", "labels"]).unwrap_or_default();
             let mut labels: Vec<Label> = scan::members(raw)
-                .filter_map(|(key, value)| {
-                    Some((
-                        std::str::from_utf8(key).ok()?.into(),
-                        scan::text(value)?.into(),
-                    ))
-                })
+                .filter_map(|(key, value)| Some((std::str::from_utf8(key).ok()?.into(), scan::text(value)?.into())))
                 .collect();
             labels.sort();
             labels.into()
@@ -211,8 +202,7 @@ impl CachedObject {
             return Cow::Borrowed(kept);
         }
         let object = encode();
-        self.protobuf
-            .get_or_init(|| Box::new(Encoded::new(&object)));
+        self.protobuf.get_or_init(|| Box::new(Encoded::new(&object)));
         Cow::Owned(object)
     }
 
@@ -298,10 +288,7 @@ fn with_version(stored: &[u8], revision: Revision) -> Option<(Bytes, (u32, u8))>
 /// Removes the resourceVersion from a stored value. Other writers may have stored one, but it has no meaning there.
 fn without_version(stored: &[u8]) -> Option<Vec<u8>> {
     let mut value = parse_stored(stored)?;
-    value
-        .get_mut("metadata")?
-        .as_object_mut()?
-        .shift_remove("resourceVersion")?;
+    value.get_mut("metadata")?.as_object_mut()?.shift_remove("resourceVersion")?;
     serde_json::to_vec(&value).ok()
 }
 
@@ -328,12 +315,7 @@ mod tests {
             *pod.json(),
             r#"{"kind":"Pod","metadata":{"resourceVersion":"99","name":"b","labels":{"x":"1"}},"spec":{"n":2}}"#
         );
-        assert_eq!(
-            pod.json_at(100),
-            std::str::from_utf8(&pod.json())
-                .expect("utf-8")
-                .replace("99", "100")
-        );
+        assert_eq!(pod.json_at(100), std::str::from_utf8(&pod.json()).expect("utf-8").replace("99", "100"));
         assert_eq!((pod.label("x"), pod.label("y")), (Some("1"), None));
         assert_eq!(pod.field("spec.n").as_deref(), Some("2"));
     }
@@ -359,11 +341,7 @@ mod tests {
         ] {
             let object = object(stored, 7);
             let untyped = r#""data":{"kind":"x"},"metadata":{"resourceVersion":"7"}}"#;
-            assert_eq!(
-                &object.json()[object.untyped_at()..],
-                untyped.as_bytes(),
-                "{stored}"
-            );
+            assert_eq!(&object.json()[object.untyped_at()..], untyped.as_bytes(), "{stored}");
             assert_eq!(object.parse()["kind"], "A");
             assert_eq!(object.parse()["apiVersion"], "v1");
         }
@@ -382,10 +360,7 @@ mod tests {
             assert_eq!(map.keeps_protobuf(), is_kept);
             let form = map.protobuf();
             assert_eq!(matches!(form, Cow::Borrowed(_)), is_kept);
-            assert_eq!(
-                (form.message().len(), form.metadata().len()),
-                (lengths.whole, lengths.metadata)
-            );
+            assert_eq!((form.message().len(), form.metadata().len()), (lengths.whole, lengths.metadata));
             assert!(lengths.whole > length);
         }
     }
@@ -393,19 +368,13 @@ mod tests {
     #[test]
     fn cached_object_ignores_a_resource_version_inside_the_stored_value() {
         let pod = object(r#"{"metadata":{"name":"b","resourceVersion":"1"}}"#, 7);
-        assert_eq!(
-            *pod.json(),
-            r#"{"metadata":{"resourceVersion":"7","name":"b"}}"#
-        );
+        assert_eq!(*pod.json(), r#"{"metadata":{"resourceVersion":"7","name":"b"}}"#);
     }
 
     #[test]
     fn watch_cache_rejects_a_stored_value_that_is_not_a_json_object_with_metadata() {
         for value in ["", "null", "{}", r#"{"metadata":1}"#, "k8s\0abc"] {
-            assert!(
-                with_resource_version(value.as_bytes(), 1).is_none(),
-                "{value}"
-            );
+            assert!(with_resource_version(value.as_bytes(), 1).is_none(), "{value}");
         }
     }
 }

@@ -30,12 +30,7 @@ pub(super) struct Objects {
 
 impl Objects {
     pub fn new(layout: Layout) -> Self {
-        Self {
-            layout,
-            by_key: BTreeMap::new(),
-            by_node: BTreeMap::new(),
-            keys: BTreeMap::new(),
-        }
+        Self { layout, by_key: BTreeMap::new(), by_node: BTreeMap::new(), keys: BTreeMap::new() }
     }
 
     pub fn len(&self) -> usize {
@@ -53,15 +48,8 @@ impl Objects {
 
     /// Returns each key in `keys` with the size of its object in bytes.
     pub fn keys(&self, keys: &Keys) -> impl Iterator<Item = (&str, usize)> {
-        let held = self
-            .by_key
-            .range::<str, _>(keys.bounds())
-            .map(|(key, object)| (&**key, object.json_len()));
-        held.chain(
-            self.keys
-                .range::<str, _>(keys.bounds())
-                .map(|(key, size)| (&**key, *size as usize)),
-        )
+        let held = self.by_key.range::<str, _>(keys.bounds()).map(|(key, object)| (&**key, object.json_len()));
+        held.chain(self.keys.range::<str, _>(keys.bounds()).map(|(key, size)| (&**key, *size as usize)))
     }
 
     pub fn within(&self, keys: &Keys) -> impl Iterator<Item = &Arc<CachedObject>> {
@@ -87,8 +75,7 @@ impl Objects {
     /// Inserts an object and returns the one that it replaces.
     pub fn insert(&mut self, object: &Arc<CachedObject>) -> Option<Arc<CachedObject>> {
         if self.layout == Layout::KeysOnly {
-            self.keys
-                .insert((*object.key).into(), object.json_len() as u32);
+            self.keys.insert((*object.key).into(), object.json_len() as u32);
             return None;
         }
         let previous = self.by_key.insert(object.key.clone(), object.clone());
@@ -98,11 +85,7 @@ impl Objects {
 
     /// Inserts a key without its object, for [`Layout::KeysOnly`].
     pub fn insert_key(&mut self, key: &str) {
-        assert_eq!(
-            self.layout,
-            Layout::KeysOnly,
-            "other layouts hold the object of each key"
-        );
+        assert_eq!(self.layout, Layout::KeysOnly, "other layouts hold the object of each key");
         self.keys.insert(key.into(), UNKNOWN_SIZE);
     }
 
@@ -123,10 +106,7 @@ impl Objects {
             return;
         }
         if let Some(node) = old.as_deref() {
-            let bound = self
-                .by_node
-                .get_mut(node)
-                .expect("the node of a bound object is indexed");
+            let bound = self.by_node.get_mut(node).expect("the node of a bound object is indexed");
             let was_indexed = bound.remove(key);
             assert!(was_indexed, "a bound object is indexed under its node");
             if bound.is_empty() {
@@ -134,10 +114,7 @@ impl Objects {
             }
         }
         if let Some(node) = new {
-            self.by_node
-                .entry(node.into())
-                .or_default()
-                .insert(key.clone());
+            self.by_node.entry(node.into()).or_default().insert(key.clone());
         }
     }
 }

@@ -55,20 +55,11 @@ impl Packed {
                 rest.extend_from_slice(&json[copied..start]);
                 copied = start + text.len();
                 let again = BASE64.decode(&once);
-                values.push(Decoded {
-                    at: rest.len(),
-                    twice: again.is_ok(),
-                    bytes: again.unwrap_or(once).into(),
-                });
+                values.push(Decoded { at: rest.len(), twice: again.is_ok(), bytes: again.unwrap_or(once).into() });
             }
         }
         let json_len = json.len();
-        (copied > 0).then(|| {
-            (
-                Self { values, json_len },
-                [&rest[..], &json[copied..]].concat().into(),
-            )
-        })
+        (copied > 0).then(|| (Self { values, json_len }, [&rest[..], &json[copied..]].concat().into()))
     }
 
     /// Reassembles a Secret's original JSON: encodes the packed values as base64 again, and inserts them into `rest`, the JSON without
@@ -94,9 +85,7 @@ impl Packed {
 fn encode(bytes: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
-    BASE64
-        .encode_slice(bytes, &mut out[start..])
-        .expect("three bytes take four");
+    BASE64.encode_slice(bytes, &mut out[start..]).expect("three bytes take four");
 }
 
 #[cfg(test)]
@@ -111,8 +100,7 @@ mod tests {
     /// Returns a strategy that generates test strings. Each starts as valid or almost valid base64 text, or as the base64 encoding of
     /// arbitrary bytes, and is then base64-encoded up to three more times.
     fn text() -> impl Strategy<Value = String> {
-        let bytes =
-            prop::collection::vec(any::<u8>(), 0..200).prop_map(|bytes| BASE64.encode(bytes));
+        let bytes = prop::collection::vec(any::<u8>(), 0..200).prop_map(|bytes| BASE64.encode(bytes));
         (prop_oneof!["[ABQw+/]{0,90}[=\n\"é]{0,2}", bytes], 0..4)
             .prop_map(|(text, times)| (0..times).fold(text, |text, _| BASE64.encode(text)))
     }

@@ -52,29 +52,18 @@ impl Caches {
         }
         let mut watch = cache.watch_from_now(scope.clone(), false);
         let oldest = match scope.interest() {
-            Interest::Object(_) | Interest::Node(_) => {
-                watch.start().saturating_sub(NARROW_REPLAY_LIMIT)
-            }
+            Interest::Object(_) | Interest::Node(_) => watch.start().saturating_sub(NARROW_REPLAY_LIMIT),
             Interest::All | Interest::Namespace(_) => 0,
         };
         let oldest = oldest.max(cache.renewed());
         if revision < oldest {
             return Err(ResumeError::TooOld(oldest));
         }
-        let mut replay = Replay {
-            caches: self.clone(),
-            cache: cache.clone(),
-            scope,
-            position: revision,
-            end: watch.start(),
-        };
+        let mut replay =
+            Replay { caches: self.clone(), cache: cache.clone(), scope, position: revision, end: watch.start() };
         let first = replay.next_batch().await?;
         let rest = stream::try_unfold(replay, |mut replay| async move {
-            if replay.position < replay.end {
-                Ok(Some((replay.next_batch().await?, replay)))
-            } else {
-                Ok(None)
-            }
+            if replay.position < replay.end { Ok(Some((replay.next_batch().await?, replay))) } else { Ok(None) }
         });
         watch.replay_first(first, rest.boxed());
         Ok(watch)
@@ -85,24 +74,13 @@ impl Replay {
     async fn next_batch(&mut self) -> Result<VecDeque<Arc<CacheEvent>>, ResumeError> {
         let _permit = self.caches.range_reads.acquire().await;
         let keys = self.scope.keys().in_store(&self.cache.prefix);
-        let read = async {
-            self.caches
-                .store
-                .watch(keys, self.position + 1)
-                .await?
-                .next()
-                .await
-        };
+        let read = async { self.caches.store.watch(keys, self.position + 1).await?.next().await };
         let batch = read.await.map_err(|error| match error {
             StoreError::Compacted { compacted, .. } => ResumeError::TooOld(compacted),
             other => ResumeError::Store(other),
         })?;
         let mut events = VecDeque::new();
-        for change in batch
-            .events
-            .iter()
-            .filter(|change| change.revision <= self.end)
-        {
+        for change in batch.events.iter().filter(|change| change.revision <= self.end) {
             events.extend(self.event(change)?);
         }
         self.position = batch.revision;
@@ -111,17 +89,12 @@ impl Replay {
 
     /// Converts a change in the store to a cache event. Returns `None` if the value is not an object.
     fn event(&self, change: &StoreEvent) -> Result<Option<Arc<CacheEvent>>, ResumeError> {
-        let is_creation = change
-            .current
-            .as_ref()
-            .is_some_and(|entry| entry.create_revision == entry.mod_revision);
+        let is_creation = change.current.as_ref().is_some_and(|entry| entry.create_revision == entry.mod_revision);
         if !is_creation && change.previous.is_none() {
             // A compaction has taken the state before this change, without which selectors cannot be applied.
             return Err(ResumeError::TooOld(change.revision));
         }
-        let object = |entry: &Option<Entry>| {
-            Some(self.cache.in_use.share(self.cache.object(entry.as_ref()?)?))
-        };
+        let object = |entry: &Option<Entry>| Some(self.cache.in_use.share(self.cache.object(entry.as_ref()?)?));
         let (current, previous) = (object(&change.current), object(&change.previous));
         let is_object = current.is_some() || previous.is_some();
         Ok(is_object.then(|| Arc::new(CacheEvent::new(change.revision, current, previous))))

@@ -19,15 +19,8 @@ pub(super) const RANGE_READS: usize = 4;
 
 impl Caches {
     /// Reads the latest state of one object from the store.
-    pub async fn get_stored(
-        &self,
-        cache: &KindCache,
-        key: &str,
-    ) -> Result<Option<Arc<CachedObject>>, StoreError> {
-        let (entry, _) = self
-            .store
-            .get([&cache.prefix, key].concat().as_bytes())
-            .await?;
+    pub async fn get_stored(&self, cache: &KindCache, key: &str) -> Result<Option<Arc<CachedObject>>, StoreError> {
+        let (entry, _) = self.store.get([&cache.prefix, key].concat().as_bytes()).await?;
         Ok(entry.and_then(|entry| cache.object(&entry)))
     }
 
@@ -54,9 +47,7 @@ impl Caches {
             let limit = if scope.is_unfiltered() { page.limit } else { 0 };
             let _permit = self.range_reads.acquire().await;
             let read = self.store.range(range, limit, revision).await?;
-            unread = usize::try_from(read.count)
-                .unwrap_or(0)
-                .saturating_sub(read.entries.len());
+            unread = usize::try_from(read.count).unwrap_or(0).saturating_sub(read.entries.len());
             let found = read.entries.iter().filter_map(|entry| cache.object(entry));
             let selected = found.filter(|object| scope.selects(object));
             objects.extend(selected.map(|object| cache.in_use.share(object)));
@@ -64,12 +55,7 @@ impl Caches {
         let behind = unread + objects.len().saturating_sub(page.at_most());
         objects.truncate(page.at_most());
         let remaining = || behind + rest.map_or(0, |keys| cache.count(&keys));
-        Ok(Selected {
-            objects,
-            revision,
-            more: behind > 0,
-            remaining: scope.is_unfiltered().then(remaining),
-        })
+        Ok(Selected { objects, revision, more: behind > 0, remaining: scope.is_unfiltered().then(remaining) })
     }
 
     /// Starts a watch of future changes, like [`KindCache::watch_from_now`]. With `initial`, the watch first sends the existing objects. If
@@ -82,9 +68,7 @@ impl Caches {
     ) -> Result<Watch, StoreError> {
         let mut watch = cache.watch_from_now(scope.clone(), initial);
         if let Some(revision) = watch.complete.filter(|_| !cache.holds_objects()) {
-            let existing = self
-                .select_stored(cache, &scope, &Page::default(), revision)
-                .await?;
+            let existing = self.select_stored(cache, &scope, &Page::default(), revision).await?;
             watch.existing = existing.objects.into_iter();
         }
         Ok(watch)

@@ -42,16 +42,8 @@ pub(crate) enum Change {
 
 impl Watch {
     /// Creates a watch that first sends the objects that exist at `revision`.
-    pub(super) fn with_state(
-        watcher: Watcher,
-        existing: Vec<Arc<CachedObject>>,
-        revision: Revision,
-    ) -> Self {
-        Self {
-            complete: Some(revision),
-            existing: existing.into_iter(),
-            ..Self::of_changes(watcher)
-        }
+    pub(super) fn with_state(watcher: Watcher, existing: Vec<Arc<CachedObject>>, revision: Revision) -> Self {
+        Self { complete: Some(revision), existing: existing.into_iter(), ..Self::of_changes(watcher) }
     }
 
     pub(super) fn of_changes(watcher: Watcher) -> Self {

@@ -129,16 +129,8 @@ impl Watchers {
             closed: false,
             may_lag: false,
         });
-        let shared = Arc::new(Shared {
-            queue,
-            waker: AtomicWaker::new(),
-            scope,
-            start,
-        });
-        self.by_interest
-            .entry(interest)
-            .or_default()
-            .push(Arc::downgrade(&shared));
+        let shared = Arc::new(Shared { queue, waker: AtomicWaker::new(), scope, start });
+        self.by_interest.entry(interest).or_default().push(Arc::downgrade(&shared));
         self.len += 1;
         Watcher(shared)
     }
@@ -173,12 +165,7 @@ impl Watchers {
 
     /// Terminates all watchers.
     pub fn close(&mut self) {
-        for watcher in self
-            .by_interest
-            .drain()
-            .flat_map(|(_, w)| w)
-            .filter_map(|w| w.upgrade())
-        {
+        for watcher in self.by_interest.drain().flat_map(|(_, w)| w).filter_map(|w| w.upgrade()) {
             watcher.queue.lock().closed = true;
             watcher.waker.wake();
         }
@@ -197,13 +184,8 @@ impl Shared {
         let waiting = queue.events.len();
         let bytes = queue.bytes + event.weight();
         let factor = if queue.may_lag { LAG_FACTOR } else { 1 };
-        if waiting >= factor * QUEUE_LIMIT
-            || (bytes > factor * QUEUE_BYTES_LIMIT && waiting >= EVENTS_RETAINED)
-        {
-            *queue = Queue {
-                closed: true,
-                ..Queue::default()
-            };
+        if waiting >= factor * QUEUE_LIMIT || (bytes > factor * QUEUE_BYTES_LIMIT && waiting >= EVENTS_RETAINED) {
+            *queue = Queue { closed: true, ..Queue::default() };
         } else {
             queue.bytes = bytes;
             queue.events.push_back(event.clone());

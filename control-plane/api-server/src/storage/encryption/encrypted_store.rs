@@ -16,8 +16,7 @@ use super::ring_file::RingError;
 use super::transformer::DecryptError;
 use super::{EncryptionError, RING_KEY, is_encrypted, ring_file, root};
 use crate::storage::store::{
-    Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreWatch, Txn,
-    TxnResult, WatchBatch,
+    Compare, Entry, KeyRange, Op, RangeResult, Revision, Store, StoreError, StoreWatch, Txn, TxnResult, WatchBatch,
 };
 
 /// The maximum number of attempts for a write that has to be repeated because the encryption key ring changed meanwhile. The key ring
@@ -71,8 +70,7 @@ impl EncryptedStore {
     /// Reloads the key ring from the store and returns it.
     pub(super) async fn refresh(&self) -> Result<KeyRing, EncryptionError> {
         let entry = self.inner().get(RING_KEY.as_bytes()).await?.0;
-        let entry =
-            entry.ok_or_else(|| EncryptionError::Ring("the key ring was deleted".into()))?;
+        let entry = entry.ok_or_else(|| EncryptionError::Ring("the key ring was deleted".into()))?;
         self.adopt(&entry)?;
         decode(&entry, &self.0.root_path)
     }
@@ -80,13 +78,7 @@ impl EncryptedStore {
     fn adopt(&self, entry: &Entry) -> Result<(), EncryptionError> {
         let ring = Arc::new(decode(entry, &self.0.root_path)?);
         // Responses may come in another order than they were asked for.
-        self.0.ring.rcu(|held| {
-            if held.revision < ring.revision {
-                ring.clone()
-            } else {
-                held.clone()
-            }
-        });
+        self.0.ring.rcu(|held| if held.revision < ring.revision { ring.clone() } else { held.clone() });
         Ok(())
     }
 
@@ -141,13 +133,10 @@ impl EncryptedStore {
                 *value = ring.primary().encrypt(key, value);
             }
         }
-        encrypted.compares.push(Compare::ModRevision {
-            key: Bytes::from_static(RING_KEY.as_bytes()),
-            revision: ring.revision,
-        });
-        encrypted.otherwise.push(Op::Get {
-            key: Bytes::from_static(RING_KEY.as_bytes()),
-        });
+        encrypted
+            .compares
+            .push(Compare::ModRevision { key: Bytes::from_static(RING_KEY.as_bytes()), revision: ring.revision });
+        encrypted.otherwise.push(Op::Get { key: Bytes::from_static(RING_KEY.as_bytes()) });
         (encrypted, ring.revision)
     }
 
@@ -162,9 +151,7 @@ impl EncryptedStore {
             let mut result = self.inner().txn(encrypted).await?;
             if !result.succeeded {
                 let ring = result.gets.pop().flatten();
-                let ring = ring.ok_or_else(|| {
-                    StoreError::Internal("the encryption key ring was deleted".into())
-                })?;
+                let ring = ring.ok_or_else(|| StoreError::Internal("the encryption key ring was deleted".into()))?;
                 if ring.mod_revision != ring_revision {
                     self.adopt(&ring).map_err(internal)?;
                     continue;
@@ -199,17 +186,14 @@ fn internal(error: EncryptionError) -> StoreError {
 }
 
 fn roots(path: &Path) -> Result<Vec<super::transformer::AesGcmKey>, EncryptionError> {
-    root::read(path)?.ok_or_else(|| EncryptionError::RootMissing {
-        path: path.to_owned(),
-    })
+    root::read(path)?.ok_or_else(|| EncryptionError::RootMissing { path: path.to_owned() })
 }
 
 pub(super) fn decode(entry: &Entry, root_path: &Path) -> Result<KeyRing, EncryptionError> {
     ring_file::decode(entry, &roots(root_path)?).map_err(|error| match error {
-        RingError::Decrypt(error) => EncryptionError::OtherRoot {
-            path: root_path.to_owned(),
-            reason: error.to_string(),
-        },
+        RingError::Decrypt(error) => {
+            EncryptionError::OtherRoot { path: root_path.to_owned(), reason: error.to_string() }
+        }
         RingError::Content(reason) => EncryptionError::Ring(reason),
     })
 }
@@ -233,15 +217,8 @@ async fn put_ring(
 ) -> Result<bool, EncryptionError> {
     let key = Bytes::from_static(RING_KEY.as_bytes());
     let txn = Txn {
-        compares: vec![Compare::ModRevision {
-            key: key.clone(),
-            revision: ring.revision,
-        }],
-        then: vec![Op::Put {
-            key,
-            value: ring_file::encode(ring, roots),
-            lease: 0,
-        }],
+        compares: vec![Compare::ModRevision { key: key.clone(), revision: ring.revision }],
+        then: vec![Op::Put { key, value: ring_file::encode(ring, roots), lease: 0 }],
         ..Txn::default()
     };
     Ok(store.txn(txn).await?.succeeded)
@@ -257,12 +234,7 @@ impl Store for EncryptedStore {
         Ok((entry, revision))
     }
 
-    async fn range(
-        &self,
-        range: KeyRange,
-        limit: usize,
-        revision: Revision,
-    ) -> Result<RangeResult, StoreError> {
+    async fn range(&self, range: KeyRange, limit: usize, revision: Revision) -> Result<RangeResult, StoreError> {
         let mut result = self.inner().range(range, limit, revision).await?;
         for entry in &mut result.entries {
             self.decrypt_entry(entry).await?;
@@ -284,30 +256,14 @@ impl Store for EncryptedStore {
         Ok(result)
     }
 
-    async fn watch(
-        &self,
-        range: KeyRange,
-        from: Revision,
-    ) -> Result<Box<dyn StoreWatch>, StoreError> {
+    async fn watch(&self, range: KeyRange, from: Revision) -> Result<Box<dyn StoreWatch>, StoreError> {
         let watch = self.inner().watch(range, from).await?;
-        Ok(Box::new(DecryptedWatch {
-            watch,
-            store: self.clone(),
-            has_previous: true,
-        }))
+        Ok(Box::new(DecryptedWatch { watch, store: self.clone(), has_previous: true }))
     }
 
-    async fn watch_for_cache(
-        &self,
-        range: KeyRange,
-        from: Revision,
-    ) -> Result<Box<dyn StoreWatch>, StoreError> {
+    async fn watch_for_cache(&self, range: KeyRange, from: Revision) -> Result<Box<dyn StoreWatch>, StoreError> {
         let watch = self.inner().watch(range, from).await?;
-        Ok(Box::new(DecryptedWatch {
-            watch,
-            store: self.clone(),
-            has_previous: false,
-        }))
+        Ok(Box::new(DecryptedWatch { watch, store: self.clone(), has_previous: false }))
     }
 
     async fn read_index(&self) -> Result<Revision, StoreError> {
@@ -343,10 +299,7 @@ impl StoreWatch for DecryptedWatch {
             if !self.has_previous {
                 event.previous = None;
             }
-            for entry in [&mut event.current, &mut event.previous]
-                .into_iter()
-                .flatten()
-            {
+            for entry in [&mut event.current, &mut event.previous].into_iter().flatten() {
                 self.store.decrypt_entry(entry).await?;
             }
         }

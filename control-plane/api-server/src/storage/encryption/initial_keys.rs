@@ -27,10 +27,6 @@ impl InitialKeys {
 
     /// Returns the value in the form that the store must hold, which is encrypted if `key` belongs to a kind that is encrypted at rest.
     pub fn to_stored(&self, key: &[u8], value: Bytes) -> Bytes {
-        if is_encrypted(key) {
-            self.0.primary().encrypt(key, &value)
-        } else {
-            value
-        }
+        if is_encrypted(key) { self.0.primary().encrypt(key, &value) } else { value }
     }
 }

@@ -28,19 +28,12 @@ pub(super) struct KeyRing {
 impl KeyRing {
     /// Creates the first key ring of a new cluster.
     pub(super) fn first() -> Self {
-        Self {
-            keys: vec![fresh(1)],
-            revision: 0,
-        }
+        Self { keys: vec![fresh(1)], revision: 0 }
     }
 
     /// Returns the primary key, which encrypts new values.
     pub(super) fn primary(&self) -> &AesGcmKey {
-        &self
-            .keys
-            .first()
-            .expect("a ring holds at least one key")
-            .key
+        &self.keys.first().expect("a ring holds at least one key").key
     }
 
     /// Decrypts a stored value. A plaintext value is returned unchanged.
@@ -49,10 +42,7 @@ impl KeyRing {
             return Ok(value.clone());
         };
         let known = self.keys.iter().find(|k| k.key.name == name);
-        known
-            .ok_or_else(|| DecryptError::UnknownKey(name.to_owned()))?
-            .key
-            .decrypt(key, encrypted)
+        known.ok_or_else(|| DecryptError::UnknownKey(name.to_owned()))?.key.decrypt(key, encrypted)
     }
 
     /// Returns whether a stored value is encrypted under the primary key.
@@ -86,17 +76,13 @@ impl KeyRing {
     /// `None` if there are no such keys.
     pub(super) fn without_history_before(mut self, revision: Revision) -> Option<Self> {
         let before = self.keys.len();
-        self.keys
-            .retain(|k| k.unused_since.is_none_or(|since| since > revision));
+        self.keys.retain(|k| k.unused_since.is_none_or(|since| since > revision));
         (self.keys.len() < before).then_some(self)
     }
 }
 
 fn fresh(number: u64) -> RingKey {
-    RingKey {
-        key: AesGcmKey::random(format!("key{number}")),
-        unused_since: None,
-    }
+    RingKey { key: AesGcmKey::random(format!("key{number}")), unused_since: None }
 }
 
 #[cfg(test)]
@@ -123,10 +109,7 @@ mod tests {
         assert_eq!(names(&ring), ["key3", "key2", "key1"]);
         let ring = ring.without_history_before(60).expect("one goes");
         assert_eq!(names(&ring), ["key3", "key2"]);
-        assert_eq!(
-            ring.decrypt(b"/a", &old),
-            Err(DecryptError::UnknownKey("key1".into()))
-        );
+        assert_eq!(ring.decrypt(b"/a", &old), Err(DecryptError::UnknownKey("key1".into())));
         assert!(ring.without_history_before(69).is_none());
     }
 }

@@ -12,10 +12,7 @@ use crate::storage::store::Entry;
 /// # Errors
 ///
 /// Fails if the root key is wrong or a value cannot be decrypted.
-pub fn decrypt_entries(
-    entries: &mut Vec<Entry>,
-    root_path: Option<&Path>,
-) -> Result<(), EncryptionError> {
+pub fn decrypt_entries(entries: &mut Vec<Entry>, root_path: Option<&Path>) -> Result<(), EncryptionError> {
     entries.retain(|entry| !is_history(&entry.key));
     let ring = entries.iter().find(|entry| entry.key == RING_KEY);
     let Some((ring, root_path)) = ring.zip(root_path) else {
@@ -25,9 +22,7 @@ pub fn decrypt_entries(
     let ring = decode(ring, root_path)?;
     for entry in entries.iter_mut().filter(|entry| is_encrypted(&entry.key)) {
         let plain = ring.decrypt(&entry.key, &entry.value);
-        entry.value = plain.map_err(|error| {
-            EncryptionError::Ring(format!("{}: {error}", entry.key.escape_ascii()))
-        })?;
+        entry.value = plain.map_err(|error| EncryptionError::Ring(format!("{}: {error}", entry.key.escape_ascii())))?;
     }
     Ok(())
 }

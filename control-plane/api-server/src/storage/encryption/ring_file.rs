@@ -43,10 +43,7 @@ pub(super) fn encode(ring: &KeyRing, roots: &[AesGcmKey]) -> Bytes {
         secret: STANDARD.encode(k.key.secret()),
         unused_since: k.unused_since,
     });
-    let stored = Stored {
-        version: VERSION,
-        keys: keys.collect(),
-    };
+    let stored = Stored { version: VERSION, keys: keys.collect() };
     let json = serde_json::to_vec(&stored).expect("a ring is JSON");
     let root = roots.first().expect("a root file holds at least one key");
     root.encrypt(RING_KEY.as_bytes(), &json)
@@ -55,32 +52,21 @@ pub(super) fn encode(ring: &KeyRing, roots: &[AesGcmKey]) -> Bytes {
 /// Decrypts and parses the key ring with any of the root keys.
 pub(super) fn decode(entry: &Entry, roots: &[AesGcmKey]) -> Result<KeyRing, RingError> {
     let content = |reason: String| RingError::Content(reason);
-    let (name, encrypted) =
-        parts(&entry.value)?.ok_or_else(|| content("the key ring is not encrypted".into()))?;
+    let (name, encrypted) = parts(&entry.value)?.ok_or_else(|| content("the key ring is not encrypted".into()))?;
     let root = roots.iter().find(|root| root.name == name);
     let root = root.ok_or_else(|| DecryptError::UnknownKey(name.to_owned()))?;
     let json = root.decrypt(&entry.key, encrypted)?;
     let stored: Stored = serde_json::from_slice(&json).map_err(|e| content(e.to_string()))?;
     if stored.version != VERSION {
-        return Err(content(format!(
-            "unsupported key ring version {}",
-            stored.version
-        )));
+        return Err(content(format!("unsupported key ring version {}", stored.version)));
     }
     let keys: Option<Vec<RingKey>> = stored.keys.into_iter().map(key).collect();
-    let keys = keys
-        .filter(|keys| !keys.is_empty())
-        .ok_or_else(|| content("the key ring holds no usable key".into()))?;
-    Ok(KeyRing {
-        keys,
-        revision: entry.mod_revision,
-    })
+    let keys =
+        keys.filter(|keys| !keys.is_empty()).ok_or_else(|| content("the key ring holds no usable key".into()))?;
+    Ok(KeyRing { keys, revision: entry.mod_revision })
 }
 
 fn key(stored: StoredKey) -> Option<RingKey> {
     let secret: [u8; SECRET_BYTES] = STANDARD.decode(stored.secret).ok()?.try_into().ok()?;
-    Some(RingKey {
-        key: AesGcmKey::new(stored.name, secret),
-        unused_since: stored.unused_since,
-    })
+    Some(RingKey { key: AesGcmKey::new(stored.name, secret), unused_since: stored.unused_since })
 }

@@ -16,14 +16,8 @@ pub(super) fn read(path: &Path) -> Result<Option<Vec<AesGcmKey>>, EncryptionErro
     let Some(text) = files::read_if_there(path).map_err(file_error)? else {
         return Ok(None);
     };
-    let unusable = |reason: &str| EncryptionError::Unusable {
-        path: path.to_owned(),
-        reason: reason.into(),
-    };
-    let lines = text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let unusable = |reason: &str| EncryptionError::Unusable { path: path.to_owned(), reason: reason.into() };
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let keys: Vec<AesGcmKey> = lines
         .map(|line| parse(line).ok_or_else(|| unusable("a line is not NAME:BASE64 of 32 bytes")))
         .collect::<Result<_, _>>()?;
@@ -49,15 +43,7 @@ fn parse(line: &str) -> Option<AesGcmKey> {
 
 fn file_error(error: pki::PkiError) -> EncryptionError {
     match error {
-        pki::PkiError::File {
-            action,
-            path,
-            source,
-        } => EncryptionError::File {
-            action,
-            path,
-            source,
-        },
+        pki::PkiError::File { action, path, source } => EncryptionError::File { action, path, source },
         other => EncryptionError::Ring(other.to_string()),
     }
 }

@@ -64,14 +64,12 @@ impl EncryptedStore {
             (_, false) => "Opening",
             (_, true) => "History",
         };
-        let keys = ring.keys.iter().enumerate().map(|(at, k)| KeyStatus {
-            name: k.key.name.clone(),
-            state: state(at, k.unused_since.is_some()),
-        });
-        Ok(EncryptionStatus {
-            keys: keys.collect(),
-            values,
-        })
+        let keys = ring
+            .keys
+            .iter()
+            .enumerate()
+            .map(|(at, k)| KeyStatus { name: k.key.name.clone(), state: state(at, k.unused_since.is_some()) });
+        Ok(EncryptionStatus { keys: keys.collect(), values })
     }
 
     /// Adds a new data key and re-encrypts every encrypted value. If a rotation was interrupted, completes that one instead.
@@ -89,8 +87,7 @@ impl EncryptedStore {
         }
         let unused_since = self.rewrite(&ring).await?;
         // If the ring is another one by now, a further change is under way and cares for these keys too.
-        self.replace_ring(ring.with_old_keys_unused(unused_since))
-            .await?;
+        self.replace_ring(ring.with_old_keys_unused(unused_since)).await?;
         self.status().await
     }
 
@@ -99,8 +96,7 @@ impl EncryptedStore {
     async fn rewrite(&self, ring: &KeyRing) -> Result<Revision, EncryptionError> {
         // Whatever is written after this revision is bound to this ring, or a newer one.
         let at = self.inner().read_index().await?;
-        self.each_old(ring, at, |entry| self.write_again(entry))
-            .await?;
+        self.each_old(ring, at, |entry| self.write_again(entry)).await?;
         let done = self.inner().read_index().await?;
         let left = self.each_old(ring, done, |_| async { Ok(()) }).await?;
         match left {
@@ -110,12 +106,7 @@ impl EncryptedStore {
     }
 
     /// Runs `work` on each entry at revision `at` that is not encrypted under the ring's primary key, and returns their number.
-    async fn each_old<W, F>(
-        &self,
-        ring: &KeyRing,
-        at: Revision,
-        work: W,
-    ) -> Result<usize, EncryptionError>
+    async fn each_old<W, F>(&self, ring: &KeyRing, at: Revision, work: W) -> Result<usize, EncryptionError>
     where
         W: Fn(Entry) -> F,
         F: Future<Output = Result<(), EncryptionError>>,
@@ -126,11 +117,7 @@ impl EncryptedStore {
             while let Some(mut page) = pages.next(self).await? {
                 page.retain(|entry| !ring.is_current(&entry.value));
                 count += page.len();
-                futures::stream::iter(page)
-                    .map(&work)
-                    .buffer_unordered(CONCURRENT)
-                    .try_collect::<()>()
-                    .await?;
+                futures::stream::iter(page).map(&work).buffer_unordered(CONCURRENT).try_collect::<()>().await?;
             }
         }
         Ok(count)
@@ -140,11 +127,7 @@ impl EncryptedStore {
     async fn write_again(&self, entry: Entry) -> Result<(), EncryptionError> {
         let key = entry.key.clone();
         let op = match self.ring().decrypt(&entry.key, &entry.value) {
-            Ok(value) => Op::Put {
-                key,
-                value,
-                lease: entry.lease,
-            },
+            Ok(value) => Op::Put { key, value, lease: entry.lease },
             Err(_) if is_history(&key) => Op::Delete { key },
             Err(error) => {
                 let key = String::from_utf8_lossy(&entry.key);
@@ -152,10 +135,7 @@ impl EncryptedStore {
             }
         };
         let txn = Txn {
-            compares: vec![Compare::ModRevision {
-                key: entry.key,
-                revision: entry.mod_revision,
-            }],
+            compares: vec![Compare::ModRevision { key: entry.key, revision: entry.mod_revision }],
             then: vec![op],
             ..Txn::default()
         };
@@ -172,16 +152,10 @@ struct Pages {
 
 impl Pages {
     fn new(prefix: &str, at: Revision) -> Self {
-        Self {
-            range: Some(KeyRange::prefix(prefix.as_bytes())),
-            at,
-        }
+        Self { range: Some(KeyRange::prefix(prefix.as_bytes())), at }
     }
 
-    async fn next(
-        &mut self,
-        store: &EncryptedStore,
-    ) -> Result<Option<Vec<Entry>>, EncryptionError> {
+    async fn next(&mut self, store: &EncryptedStore) -> Result<Option<Vec<Entry>>, EncryptionError> {
         let Some(mut range) = self.range.take() else {
             return Ok(None);
         };

@@ -23,11 +23,7 @@ async fn master() -> Master {
     let directory = tempfile::tempdir().expect("directory");
     let memory = MemoryStore::default();
     let encrypted = open(&memory, directory.path()).await.expect("opens");
-    Master {
-        memory,
-        encrypted,
-        directory,
-    }
+    Master { memory, encrypted, directory }
 }
 
 async fn open(memory: &MemoryStore, directory: &Path) -> Result<EncryptedStore, EncryptionError> {
@@ -58,11 +54,7 @@ async fn status(store: &EncryptedStore) -> String {
 #[tokio::test]
 async fn secrets_are_stored_encrypted_and_other_objects_are_not() {
     let master = master().await;
-    let mut watch = master
-        .encrypted
-        .watch(KeyRange::prefix(b"/registry/"), 2)
-        .await
-        .expect("watch");
+    let mut watch = master.encrypted.watch(KeyRange::prefix(b"/registry/"), 2).await.expect("watch");
     put(&master.encrypted, SECRET, "{\"x\":1}").await;
     put(&master.encrypted, "/registry/configmaps/ns/a", "{}").await;
     let stored = get(&master.memory, SECRET).await;
@@ -77,9 +69,7 @@ async fn secrets_are_stored_encrypted_and_other_objects_are_not() {
     let ring = get(&master.memory, RING_KEY).await;
     assert!(ring.starts_with("k8s:enc:aesgcm:v1:root1:"), "{ring}");
     let file = master.directory.path().join("encryption.key");
-    let mode = std::os::unix::fs::PermissionsExt::mode(
-        &std::fs::metadata(file).expect("file").permissions(),
-    );
+    let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(file).expect("file").permissions());
     assert_eq!(mode & 0o777, 0o600);
 }
 
@@ -107,12 +97,7 @@ async fn unencrypted_value_is_readable_but_a_value_copied_to_another_store_key_i
 async fn key_rotation_re_encrypts_every_current_value_with_the_new_key() {
     let master = master().await;
     for n in 0..20 {
-        put(
-            &master.encrypted,
-            &format!("/registry/secrets/ns/{n}"),
-            &format!("{{\"n\":{n}}}"),
-        )
-        .await;
+        put(&master.encrypted, &format!("/registry/secrets/ns/{n}"), &format!("{{\"n\":{n}}}")).await;
     }
     put(&master.memory, SECRET, "{\"plain\":1}").await;
     expect![[r#"{"keys":[{"name":"key1","state":"Active"}],"values":{"identity":1,"key1":20}}"#]]
@@ -121,14 +106,9 @@ async fn key_rotation_re_encrypts_every_current_value_with_the_new_key() {
     master.encrypted.rotate().await.expect("rotates");
     expect![[r#"{"keys":[{"name":"key2","state":"Active"},{"name":"key1","state":"History"}],"values":{"key2":21}}"#]]
         .assert_eq(&status(&master.encrypted).await);
-    assert_eq!(
-        get(&master.encrypted, "/registry/secrets/ns/7").await,
-        "{\"n\":7}"
-    );
+    assert_eq!(get(&master.encrypted, "/registry/secrets/ns/7").await, "{\"n\":7}");
     // A server that starts now reads a little of the past first.
-    let again = open(&master.memory, master.directory.path())
-        .await
-        .expect("opens");
+    let again = open(&master.memory, master.directory.path()).await.expect("opens");
     let range = KeyRange::prefix(b"/registry/secrets/");
     let past = again.range(range, 0, before).await.expect("the past");
     assert!(past.entries.iter().all(|e| e.value.starts_with(b"{")));
@@ -149,8 +129,10 @@ async fn an_interrupted_encryption_key_rotation_is_completed_by_the_next_rotatio
     let replaced = master.encrypted.replace_ring(ring.with_new_key()).await;
     assert!(replaced.expect("replaced"));
     put(&master.encrypted, "/registry/secrets/ns/b", "{\"b\":1}").await;
-    expect![[r#"{"keys":[{"name":"key2","state":"Active"},{"name":"key1","state":"Opening"}],"values":{"key1":1,"key2":1}}"#]]
-        .assert_eq(&status(&master.encrypted).await);
+    expect![[
+        r#"{"keys":[{"name":"key2","state":"Active"},{"name":"key1","state":"Opening"}],"values":{"key1":1,"key2":1}}"#
+    ]]
+    .assert_eq(&status(&master.encrypted).await);
     master.encrypted.rotate().await.expect("goes on");
     expect![[r#"{"keys":[{"name":"key2","state":"Active"},{"name":"key1","state":"History"}],"values":{"key2":2}}"#]]
         .assert_eq(&status(&master.encrypted).await);
@@ -159,44 +141,25 @@ async fn an_interrupted_encryption_key_rotation_is_completed_by_the_next_rotatio
 #[tokio::test]
 async fn master_with_outdated_encryption_keys_still_writes_with_the_newest_key() {
     let master = master().await;
-    let other = open(&master.memory, master.directory.path())
-        .await
-        .expect("another master");
+    let other = open(&master.memory, master.directory.path()).await.expect("another master");
     put(&master.encrypted, SECRET, "{\"v\":1}").await;
     master.encrypted.rotate().await.expect("rotates");
     assert_eq!(get(&other, SECRET).await, "{\"v\":1}");
-    let third = open(&master.memory, master.directory.path())
-        .await
-        .expect("another master");
+    let third = open(&master.memory, master.directory.path()).await.expect("another master");
     master.encrypted.rotate().await.expect("rotates again");
     put(&third, SECRET, "{\"v\":2}").await;
-    assert!(
-        get(&master.memory, SECRET)
-            .await
-            .starts_with("k8s:enc:aesgcm:v1:key3:")
-    );
+    assert!(get(&master.memory, SECRET).await.starts_with("k8s:enc:aesgcm:v1:key3:"));
     // The condition of the write itself still decides.
     let stale = Txn {
-        compares: vec![Compare::ModRevision {
-            key: SECRET.into(),
-            revision: 1,
-        }],
-        then: vec![Op::Put {
-            key: SECRET.into(),
-            value: "{}".into(),
-            lease: 0,
-        }],
+        compares: vec![Compare::ModRevision { key: SECRET.into(), revision: 1 }],
+        then: vec![Op::Put { key: SECRET.into(), value: "{}".into(), lease: 0 }],
         otherwise: vec![Op::Get { key: SECRET.into() }],
         fence: None,
     };
     let result = other.txn(stale).await.expect("txn");
     assert!(!result.succeeded);
     assert_eq!(result.gets.len(), 1);
-    assert_eq!(
-        result.gets[0].as_ref().expect("there").value,
-        "{\"v\":2}",
-        "opened"
-    );
+    assert_eq!(result.gets[0].as_ref().expect("there").value, "{\"v\":2}", "opened");
 }
 
 #[tokio::test]
@@ -206,17 +169,9 @@ async fn opening_a_store_without_its_root_key_fails() {
     let missing = open(&master.memory, elsewhere.path()).await.err();
     assert!(matches!(missing, Some(EncryptionError::RootMissing { .. })));
     let other = MemoryStore::default();
-    open(&other, elsewhere.path())
-        .await
-        .expect("another cluster");
-    let wrong = open(&master.memory, elsewhere.path())
-        .await
-        .err()
-        .expect("refused");
-    assert!(
-        wrong.to_string().contains("under another root key"),
-        "{wrong}"
-    );
+    open(&other, elsewhere.path()).await.expect("another cluster");
+    let wrong = open(&master.memory, elsewhere.path()).await.err().expect("refused");
+    assert!(wrong.to_string().contains("under another root key"), "{wrong}");
 }
 
 #[tokio::test]
@@ -229,9 +184,7 @@ async fn root_encryption_key_can_be_replaced_by_editing_its_file_and_rotating() 
     std::fs::write(&path, format!("{new}{old}")).expect("write");
     master.encrypted.rotate().await.expect("rotates");
     std::fs::write(&path, new).expect("write");
-    let again = open(&master.memory, master.directory.path())
-        .await
-        .expect("opens");
+    let again = open(&master.memory, master.directory.path()).await.expect("opens");
     assert_eq!(get(&again, SECRET).await, "{\"a\":1}");
 }
 
@@ -240,24 +193,10 @@ async fn reading_a_value_encrypted_with_an_unknown_key_fails_instead_of_returnin
     let master = master().await;
     let foreign = KeyRing::first().with_new_key();
     let value = foreign.primary().encrypt(SECRET.as_bytes(), b"{}");
-    let txn = Txn {
-        then: vec![Op::Put {
-            key: SECRET.into(),
-            value,
-            lease: 0,
-        }],
-        ..Txn::default()
-    };
+    let txn = Txn { then: vec![Op::Put { key: SECRET.into(), value, lease: 0 }], ..Txn::default() };
     master.memory.txn(txn).await.expect("put");
-    let error = master
-        .encrypted
-        .get(SECRET.as_bytes())
-        .await
-        .expect_err("unknown");
-    assert!(
-        matches!(&error, StoreError::Internal(why) if why.contains("key2")),
-        "{error}"
-    );
+    let error = master.encrypted.get(SECRET.as_bytes()).await.expect_err("unknown");
+    assert!(matches!(&error, StoreError::Internal(why) if why.contains("key2")), "{error}");
 }
 
 #[tokio::test]
@@ -270,15 +209,14 @@ async fn watch_that_feeds_the_cache_omits_previous_values_of_secrets_but_other_w
         put(store, key, "2").await;
     }
     let all = || KeyRange::prefix(b"/registry/");
-    for (watch, expect) in [
-        (store.watch(all(), from).await, ">1 1>2 >1 1>2"),
-        (store.watch_for_cache(all(), from).await, ">1 >2 >1 1>2"),
-    ] {
+    for (watch, expect) in
+        [(store.watch(all(), from).await, ">1 1>2 >1 1>2"), (store.watch_for_cache(all(), from).await, ">1 >2 >1 1>2")]
+    {
         let (mut watch, mut seen) = (watch.expect("a watch"), Vec::new());
         while seen.len() < 4 {
             for event in watch.next().await.expect("a batch").events {
-                let [before, now] = [event.previous, event.current]
-                    .map(|entry| entry.map(|entry| entry.value).unwrap_or_default());
+                let [before, now] =
+                    [event.previous, event.current].map(|entry| entry.map(|entry| entry.value).unwrap_or_default());
                 seen.push(format!("{}>{}", before.escape_ascii(), now.escape_ascii()));
             }
         }

@@ -35,11 +35,7 @@ pub(super) enum DecryptError {
 impl AesGcmKey {
     pub(super) fn new(name: String, secret: [u8; SECRET_BYTES]) -> Self {
         let key = UnboundKey::new(&AES_256_GCM, &secret).expect("a key of 32 bytes");
-        Self {
-            name,
-            secret,
-            aead: LessSafeKey::new(key),
-        }
+        Self { name, secret, aead: LessSafeKey::new(key) }
     }
 
     pub(super) fn random(name: String) -> Self {
@@ -62,11 +58,7 @@ impl AesGcmKey {
         encrypted.extend_from_slice(plain);
         let tag = self
             .aead
-            .seal_in_place_separate_tag(
-                Nonce::assume_unique_for_key(nonce),
-                Aad::from(key),
-                &mut encrypted[head..],
-            )
+            .seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(key), &mut encrypted[head..])
             .expect("values are far below the cipher's limit");
         encrypted.extend_from_slice(tag.as_ref());
         encrypted.into()
@@ -75,17 +67,11 @@ impl AesGcmKey {
     /// Decrypts a stored value. `encrypted` is the nonce and ciphertext that follow the encryption key's name in the value, and `key` is
     /// the store key under which the value is stored.
     pub(super) fn decrypt(&self, key: &[u8], encrypted: &[u8]) -> Result<Bytes, DecryptError> {
-        let (nonce, body) = encrypted
-            .split_at_checked(NONCE_LEN)
-            .ok_or(DecryptError::NotAuthentic)?;
-        let nonce =
-            Nonce::try_assume_unique_for_key(nonce).map_err(|_| DecryptError::NotAuthentic)?;
+        let (nonce, body) = encrypted.split_at_checked(NONCE_LEN).ok_or(DecryptError::NotAuthentic)?;
+        let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| DecryptError::NotAuthentic)?;
         let mut body = body.to_vec();
-        let plain = self
-            .aead
-            .open_in_place(nonce, Aad::from(key), &mut body)
-            .map_err(|_| DecryptError::NotAuthentic)?
-            .len();
+        let plain =
+            self.aead.open_in_place(nonce, Aad::from(key), &mut body).map_err(|_| DecryptError::NotAuthentic)?.len();
         body.truncate(plain);
         Ok(body.into())
     }
@@ -93,9 +79,7 @@ impl AesGcmKey {
 
 impl fmt::Debug for AesGcmKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AesGcmKey")
-            .field("name", &self.name)
-            .finish_non_exhaustive()
+        f.debug_struct("AesGcmKey").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
@@ -108,9 +92,7 @@ pub(super) fn parts(value: &[u8]) -> Result<Option<(&str, &[u8])>, DecryptError>
     if !value.starts_with(ENCRYPTED_MARK) {
         return Ok(None);
     }
-    let rest = value
-        .strip_prefix(PREFIX)
-        .ok_or(DecryptError::UnsupportedProvider)?;
+    let rest = value.strip_prefix(PREFIX).ok_or(DecryptError::UnsupportedProvider)?;
     let end = memchr::memchr(b':', rest).ok_or(DecryptError::UnsupportedProvider)?;
     let name = std::str::from_utf8(&rest[..end]).map_err(|_| DecryptError::UnsupportedProvider)?;
     Ok(Some((name, &rest[end + 1..])))
@@ -129,15 +111,9 @@ mod tests {
         assert_eq!(name, "key1");
         let open = |storage_key: &[u8], bytes: &[u8]| key.decrypt(storage_key, bytes);
         assert_eq!(open(b"/registry/secrets/a/b", rest).expect("open"), "plain");
-        assert_eq!(
-            open(b"/registry/secrets/a/c", rest),
-            Err(DecryptError::NotAuthentic)
-        );
+        assert_eq!(open(b"/registry/secrets/a/c", rest), Err(DecryptError::NotAuthentic));
         for cut in 0..rest.len() {
-            assert_eq!(
-                open(b"/registry/secrets/a/b", &rest[..cut]),
-                Err(DecryptError::NotAuthentic)
-            );
+            assert_eq!(open(b"/registry/secrets/a/b", &rest[..cut]), Err(DecryptError::NotAuthentic));
         }
         let again = key.encrypt(b"/registry/secrets/a/b", b"plain");
         assert_ne!(encrypted, again, "every nonce is fresh");
@@ -156,9 +132,6 @@ mod tests {
         let plain = key.decrypt(b"/registry/secrets/a/b", rest);
         assert_eq!(plain.expect("opens"), "plain");
         assert_eq!(parts(b"{\"kind\":\"Secret\"}"), Ok(None));
-        assert_eq!(
-            parts(b"k8s:enc:secretbox:v1:k:x"),
-            Err(DecryptError::UnsupportedProvider)
-        );
+        assert_eq!(parts(b"k8s:enc:secretbox:v1:k:x"), Err(DecryptError::UnsupportedProvider));
     }
 }

@@ -25,23 +25,13 @@ impl Keys {
             // `0` comes right behind the slash.
             _ => (format!("{namespace}/"), format!("{namespace}0")),
         };
-        Self {
-            start: prefix.clone(),
-            prefix,
-            end,
-            is_object: false,
-        }
+        Self { start: prefix.clone(), prefix, end, is_object: false }
     }
 
     /// Narrows the range to the key of the object `name`.
     pub fn of_object(self, name: &str) -> Self {
         let start = format!("{}{name}", self.prefix);
-        Self {
-            prefix: self.prefix,
-            end: format!("{start}\0"),
-            start,
-            is_object: true,
-        }
+        Self { prefix: self.prefix, end: format!("{start}\0"), start, is_object: true }
     }
 
     /// Returns the part of this key range that starts at the key `from`. `from` is given without the range's namespace prefix.
@@ -50,10 +40,7 @@ impl Keys {
         if !self.end.is_empty() {
             start = start.min(self.end.clone());
         }
-        Self {
-            start,
-            ..self.clone()
-        }
+        Self { start, ..self.clone() }
     }
 
     /// Returns `key` without the range's common prefix.

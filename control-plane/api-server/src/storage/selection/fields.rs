@@ -27,11 +27,7 @@ struct Rule {
 enum SelectedField {
     Name,
     Namespace,
-    Field {
-        label: String,
-        paths: Vec<String>,
-        absent: String,
-    },
+    Field { label: String, paths: Vec<String>, absent: String },
 }
 
 impl Fields {
@@ -72,9 +68,7 @@ impl Fields {
 
     /// Returns the value that the field selector requires for `spec.nodeName`, if it requires one.
     pub fn node(&self) -> Option<&str> {
-        self.required(
-            |p| matches!(p, SelectedField::Field { label, .. } if label == "spec.nodeName"),
-        )
+        self.required(|p| matches!(p, SelectedField::Field { label, .. } if label == "spec.nodeName"))
     }
 
     fn required(&self, is: impl Fn(&SelectedField) -> bool) -> Option<&str> {
@@ -100,12 +94,7 @@ impl SelectedField {
 
 impl Rule {
     fn new(selected: SelectedField) -> Self {
-        Self {
-            selected,
-            equal: None,
-            contradicts: false,
-            unequal: BTreeSet::new(),
-        }
+        Self { selected, equal: None, contradicts: false, unequal: BTreeSet::new() }
     }
 
     fn add(&mut self, equal: bool, value: &str) {
@@ -127,9 +116,7 @@ impl Rule {
             SelectedField::Name => self.allows(object.name()),
             SelectedField::Namespace => self.allows(object.namespace()),
             SelectedField::Field { paths, absent, .. } => {
-                let set = paths
-                    .iter()
-                    .find_map(|path| object.field(path).filter(|value| !value.is_empty()));
+                let set = paths.iter().find_map(|path| object.field(path).filter(|value| !value.is_empty()));
                 self.allows(set.as_deref().unwrap_or(absent))
             }
         }

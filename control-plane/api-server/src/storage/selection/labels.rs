@@ -56,9 +56,7 @@ impl Labels {
         }
         let mut met = 0;
         for (key, value) in object.labels() {
-            let found = self
-                .rules
-                .binary_search_by(|(known, _)| known.as_str().cmp(key));
+            let found = self.rules.binary_search_by(|(known, _)| known.as_str().cmp(key));
             let Ok(at) = found else { continue };
             let rule = &self.rules[at].1;
             if !rule.allows(value) {
@@ -99,18 +97,14 @@ impl Rule {
 
     /// Returns whether this rule matches an object whose label has the value `value`.
     fn allows(&self, value: &str) -> bool {
-        if self.forbidden
-            || self.denied.contains(value)
-            || self.allowed.as_ref().is_some_and(|a| !a.contains(value))
-        {
+        if self.forbidden || self.denied.contains(value) || self.allowed.as_ref().is_some_and(|a| !a.contains(value)) {
             return false;
         }
         if self.above.is_none() && self.below.is_none() {
             return true;
         }
         value.parse::<i64>().is_ok_and(|number| {
-            self.above.is_none_or(|above| number > above)
-                && self.below.is_none_or(|below| number < below)
+            self.above.is_none_or(|above| number > above) && self.below.is_none_or(|below| number < below)
         })
     }
 }

@@ -104,9 +104,8 @@ proptest! {
 #[test]
 fn selectors_with_too_many_terms_are_rejected_but_many_values_are_accepted() {
     let kind = pods();
-    let join = |count: usize, term: &dyn Fn(usize) -> String| -> String {
-        (0..count).map(term).collect::<Vec<_>>().join(",")
-    };
+    let join =
+        |count: usize, term: &dyn Fn(usize) -> String| -> String { (0..count).map(term).collect::<Vec<_>>().join(",") };
     let terms = join(TERMS_LIMIT + 1, &|i| format!("a{i}!=b"));
     let refused = Selection::new(&kind, &terms, "").expect_err("too many");
     assert_eq!(

@@ -28,19 +28,11 @@ const MODES: [Mode; 4] = [
         fits: |wanted, user| {
             let own = user.extra.get(OWN_NODE);
             let is_own = |node: &str| own.is_some_and(|own| *own == [node]);
-            is_only_name(wanted)
-                && service_account(&user.name).is_some()
-                && node(&wanted.name).is_some_and(is_own)
+            is_only_name(wanted) && service_account(&user.name).is_some() && node(&wanted.name).is_some_and(is_own)
         },
     },
-    Mode {
-        name: "arbitrary-node",
-        fits: |wanted, _| is_only_name(wanted) && node(&wanted.name).is_some(),
-    },
-    Mode {
-        name: "serviceaccount",
-        fits: |wanted, _| is_only_name(wanted) && service_account(&wanted.name).is_some(),
-    },
+    Mode { name: "arbitrary-node", fits: |wanted, _| is_only_name(wanted) && node(&wanted.name).is_some() },
+    Mode { name: "serviceaccount", fits: |wanted, _| is_only_name(wanted) && service_account(&wanted.name).is_some() },
     Mode {
         name: "user-info",
         fits: |wanted, _| node(&wanted.name).is_none() && service_account(&wanted.name).is_none(),
@@ -52,8 +44,7 @@ fn is_only_name(wanted: &UserInfo) -> bool {
 }
 
 fn node(user: &str) -> Option<&str> {
-    user.strip_prefix(NODE_PREFIX)
-        .filter(|name| dns_subdomain_errors(name).is_empty())
+    user.strip_prefix(NODE_PREFIX).filter(|name| dns_subdomain_errors(name).is_empty())
 }
 
 /// Checks that constrained impersonation allows `user` to impersonate `wanted` for this request, and returns `wanted` as the request's
@@ -69,10 +60,7 @@ pub(super) async fn act(
     wanted: &UserInfo,
     info: &RequestInfo,
 ) -> Result<UserInfo, Option<Status>> {
-    let fitting: Vec<_> = MODES
-        .iter()
-        .filter(|mode| (mode.fits)(wanted, user))
-        .collect();
+    let fitting: Vec<_> = MODES.iter().filter(|mode| (mode.fits)(wanted, user)).collect();
     let mut rejection = None;
     for mode in fitting {
         match allowed(authorization, user, wanted, info, mode.name).await {
@@ -97,38 +85,25 @@ async fn allowed(
     mode: &str,
 ) -> Result<(), Status> {
     let verb = format!("impersonate-on:{mode}:{}", info.verb);
-    let deed = AccessQuery {
-        verb: &verb,
-        ..AccessQuery::of(info)
-    };
+    let deed = AccessQuery { verb: &verb, ..AccessQuery::of(info) };
     authorization.require_all(user, &[deed]).await?;
     let verb = format!("impersonate:{mode}");
-    let names = Names {
-        verb: &verb,
-        group: GROUP,
-    };
+    let names = Names { verb: &verb, group: GROUP };
     if let Some(node) = node(&wanted.name) {
         let name = match mode {
             // Whichever node the account's pod is on.
             "associated-node" => "*",
             _ => node,
         };
-        return authorization
-            .require_all(user, &[names.ask("nodes", name)])
-            .await;
+        return authorization.require_all(user, &[names.ask("nodes", name)]).await;
     }
     for (group, reason) in [
         ("", "impersonating the empty string group is not allowed"),
-        (
-            SUPERUSERS,
-            "impersonating the system:masters group is not allowed",
-        ),
+        (SUPERUSERS, "impersonating the system:masters group is not allowed"),
     ] {
         if wanted.groups.iter().any(|g| g == group) {
             return Err(denied(user, &names.ask("groups", group), reason));
         }
     }
-    authorization
-        .require_all(user, &questions(wanted, names))
-        .await
+    authorization.require_all(user, &questions(wanted, names)).await
 }

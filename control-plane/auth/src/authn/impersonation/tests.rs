@@ -33,32 +33,21 @@ fn authorization(rules: Value) -> Authorization {
 }
 
 fn user(name: &str, groups: &[&str]) -> UserInfo {
-    UserInfo {
-        name: name.into(),
-        groups: groups.iter().map(|g| (*g).into()).collect(),
-        ..UserInfo::default()
-    }
+    UserInfo { name: name.into(), groups: groups.iter().map(|g| (*g).into()).collect(), ..UserInfo::default() }
 }
 
 /// Authenticates a GET of `path` by `user` with the impersonation headers in `list`. Returns the name and groups of the impersonated user,
 /// `itself` if nobody is impersonated, or the reason for the rejection.
-fn acts(
-    authorization: &Authorization,
-    user: &UserInfo,
-    path: &str,
-    list: &[(&str, &str)],
-) -> Result<String, String> {
+fn acts(authorization: &Authorization, user: &UserInfo, path: &str, list: &[(&str, &str)]) -> Result<String, String> {
     let pair = |(name, value): &(&str, &str)| {
         let name = HeaderName::try_from(*name).expect("name");
         (name, HeaderValue::from_str(value).expect("value"))
     };
     let headers = list.iter().map(pair).collect();
     let info = RequestInfo::parse(&Method::GET, path, "");
-    let found = futures::executor::block_on(impersonated(authorization, user, &headers, &info))
-        .map_err(|s| s.message)?;
-    Ok(found.map_or("itself".into(), |u| {
-        format!("{} {}", u.name, u.groups.join(" "))
-    }))
+    let found =
+        futures::executor::block_on(impersonated(authorization, user, &headers, &info)).map_err(|s| s.message)?;
+    Ok(found.map_or("itself".into(), |u| format!("{} {}", u.name, u.groups.join(" "))))
 }
 
 #[test]
@@ -75,34 +64,18 @@ fn superusers_may_impersonate_anybody() {
         &[("impersonate-user", "system:serviceaccount:a:sa")],
         "system:serviceaccount:a:sa system:serviceaccounts system:serviceaccounts:a system:authenticated",
     );
+    check(&[("impersonate-user", "system:node:n")], "system:node:n system:nodes system:authenticated");
     check(
-        &[("impersonate-user", "system:node:n")],
-        "system:node:n system:nodes system:authenticated",
-    );
-    check(
-        &[
-            ("impersonate-user", "joe"),
-            ("impersonate-group", "system:masters"),
-        ],
+        &[("impersonate-user", "joe"), ("impersonate-group", "system:masters")],
         "joe system:masters system:authenticated",
     );
-    check(
-        &[
-            ("impersonate-user", "system:node:n"),
-            ("impersonate-group", "g"),
-        ],
-        "system:node:n g system:authenticated",
-    );
-    check(
-        &[("impersonate-user", "system:anonymous")],
-        "system:anonymous system:unauthenticated",
-    );
+    check(&[("impersonate-user", "system:node:n"), ("impersonate-group", "g")], "system:node:n g system:authenticated");
+    check(&[("impersonate-user", "system:anonymous")], "system:anonymous system:unauthenticated");
 }
 
 #[test]
 fn ordinary_users_need_a_permission_to_impersonate() {
-    let accounts =
-        json!([{"verbs": ["impersonate"], "apiGroups": [""], "resources": ["serviceaccounts"]}]);
+    let accounts = json!([{"verbs": ["impersonate"], "apiGroups": [""], "resources": ["serviceaccounts"]}]);
     let authorization = authorization(accounts);
     let jane = user("jane", &[]);
     let refused = r#"pods is forbidden: User "jane" cannot impersonate-on:user-info:list resource "pods" in API group "" in the namespace "a""#;
@@ -113,9 +86,7 @@ fn ordinary_users_need_a_permission_to_impersonate() {
     check("joe", Err(refused));
     check(
         "system:serviceaccount:a:sa",
-        Ok(
-            "system:serviceaccount:a:sa system:serviceaccounts system:serviceaccounts:a system:authenticated",
-        ),
+        Ok("system:serviceaccount:a:sa system:serviceaccounts system:serviceaccounts:a system:authenticated"),
     );
     // No service account's name, though it begins like one.
     check("system:serviceaccount:a:sa:b", Err(refused));
@@ -125,9 +96,7 @@ fn ordinary_users_need_a_permission_to_impersonate() {
     let foreign = HeaderValue::from_bytes(b"jos\xe9").expect("value");
     let headers = HeaderMap::from_iter([(HeaderName::from_static("impersonate-user"), foreign)]);
     let info = RequestInfo::parse(&Method::GET, PODS, "");
-    assert!(
-        futures::executor::block_on(impersonated(&authorization, &jane, &headers, &info)).is_err()
-    );
+    assert!(futures::executor::block_on(impersonated(&authorization, &jane, &headers, &info)).is_err());
 }
 
 #[test]
@@ -147,10 +116,7 @@ fn impersonation_can_be_constrained_to_certain_requests() {
     assert!(secrets.is_err_and(|e| e.contains("impersonate-on:user-info:list")));
     let masters = [joe[0], ("impersonate-group", "system:masters")];
     let masters = acts(&authorization, &jane, PODS, &masters);
-    assert!(
-        masters
-            .is_err_and(|e| e.ends_with("impersonating the system:masters group is not allowed"))
-    );
+    assert!(masters.is_err_and(|e| e.ends_with("impersonating the system:masters group is not allowed")));
 
     let mut agent = user("system:serviceaccount:a:agent", &[]);
     let key = "authentication.kubernetes.io/node-name";
@@ -158,20 +124,13 @@ fn impersonation_can_be_constrained_to_certain_requests() {
     let node = |name: &str| acts(&authorization, &agent, PODS, &[("impersonate-user", name)]);
     let own = "system:node:n1 system:nodes system:authenticated";
     assert_eq!(node("system:node:n1").as_deref(), Ok(own));
-    assert!(
-        node("system:node:n2").is_err_and(|e| e.contains("impersonate-on:arbitrary-node:list"))
-    );
+    assert!(node("system:node:n2").is_err_and(|e| e.contains("impersonate-on:arbitrary-node:list")));
 }
 
 #[test]
 fn impersonating_a_user_extra_without_permission_is_rejected_with_the_name_of_the_extra() {
-    let authorization = authorization(
-        json!([{"verbs": ["impersonate"], "apiGroups": [""], "resources": ["users"]}]),
-    );
-    let headers = [
-        ("impersonate-user", "joe"),
-        ("impersonate-extra-session", "1"),
-    ];
+    let authorization = authorization(json!([{"verbs": ["impersonate"], "apiGroups": [""], "resources": ["users"]}]));
+    let headers = [("impersonate-user", "joe"), ("impersonate-extra-session", "1")];
     let rejection = acts(&authorization, &user("jane", &[]), PODS, &headers).expect_err("an extra");
     assert!(rejection.contains("userextras/session"), "{rejection}");
 }

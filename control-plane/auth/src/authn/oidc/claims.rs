@@ -56,19 +56,12 @@ impl Mapping {
         if !spec.expression.is_empty() {
             require(spec.claim.is_empty(), "claim", NOT_BOTH)?;
             require(spec.prefix.is_none(), "prefix", NOT_BOTH)?;
-            return Ok(Some(Self::Expression(Expression::new(
-                "expression",
-                &spec.expression,
-                Variable::Claims,
-            )?)));
+            return Ok(Some(Self::Expression(Expression::new("expression", &spec.expression, Variable::Claims)?)));
         }
         match (spec.claim, spec.prefix) {
             (name, _) if name.is_empty() => Ok(None),
             (name, Some(prefix)) => Ok(Some(Self::Claim { name, prefix })),
-            (_, None) => Err(ConfigError::field(
-                "prefix",
-                "required with claim; write \"\" for none",
-            )),
+            (_, None) => Err(ConfigError::field("prefix", "required with claim; write \"\" for none")),
         }
     }
 
@@ -87,13 +80,8 @@ impl Mapping {
             Self::Expression(expression) => (&expression.text, expression.evaluate(claims)?, ""),
         };
         let values = strings(&value).filter(|_| is_list || value.is_string());
-        let values = values
-            .ok_or_else(|| OidcError::Claim(source.clone()))?
-            .into_iter();
-        Ok(values
-            .filter(|value| !value.is_empty())
-            .map(|value| format!("{prefix}{value}"))
-            .collect())
+        let values = values.ok_or_else(|| OidcError::Claim(source.clone()))?.into_iter();
+        Ok(values.filter(|value| !value.is_empty()).map(|value| format!("{prefix}{value}")).collect())
     }
 }
 
@@ -107,51 +95,27 @@ pub(super) fn strings(value: &Value) -> Option<Vec<String>> {
 }
 
 enum Rule {
-    Claim {
-        name: String,
-        value: String,
-    },
-    Expression {
-        condition: Expression,
-        message: String,
-    },
+    Claim { name: String, value: String },
+    Expression { condition: Expression, message: String },
 }
 
 impl Rule {
     fn new(spec: RuleSpec, variable: Variable) -> Result<Self, ConfigError> {
-        if spec.expression.is_empty()
-            && !spec.claim.is_empty()
-            && matches!(variable, Variable::Claims)
-        {
-            require(
-                spec.message.is_empty(),
-                "message",
-                "must not be set together with claim",
-            )?;
-            return Ok(Self::Claim {
-                name: spec.claim,
-                value: spec.required_value,
-            });
+        if spec.expression.is_empty() && !spec.claim.is_empty() && matches!(variable, Variable::Claims) {
+            require(spec.message.is_empty(), "message", "must not be set together with claim")?;
+            return Ok(Self::Claim { name: spec.claim, value: spec.required_value });
         }
         let condition = Expression::condition(&spec.expression, variable)?;
         require(spec.claim.is_empty(), "claim", NOT_BOTH)?;
         require(spec.required_value.is_empty(), "requiredValue", NOT_BOTH)?;
-        Ok(Self::Expression {
-            condition,
-            message: spec.message,
-        })
+        Ok(Self::Expression { condition, message: spec.message })
     }
 
     fn check(&self, input: &Value) -> Result<(), OidcError> {
         match self {
-            Self::Claim { name, value } if input[name] != *value => {
-                Err(OidcError::RequiredClaim(name.clone()))
-            }
+            Self::Claim { name, value } if input[name] != *value => Err(OidcError::RequiredClaim(name.clone())),
             Self::Expression { condition, message } if !condition.holds(input)? => {
-                Err(OidcError::Rule {
-                    expression: condition.text.clone(),
-                    message: message.clone(),
-                })
+                Err(OidcError::Rule { expression: condition.text.clone(), message: message.clone() })
             }
             _ => Ok(()),
         }
@@ -182,40 +146,25 @@ impl ClaimMapper {
             "claimMappings.username.expression",
             "uses claims.email, so add a claimValidationRule such as claims.?email_verified.orValue(true) == true",
         )?;
-        require(
-            spec.uid.prefix.is_none(),
-            "claimMappings.uid.prefix",
-            "unknown field",
-        )?;
+        require(spec.uid.prefix.is_none(), "claimMappings.uid.prefix", "unknown field")?;
         spec.uid.prefix = spec.uid.expression.is_empty().then(String::new);
-        let mapping = |field: &str, spec| {
-            Mapping::new(spec).map_err(|error| error.below(format!("claimMappings.{field}")))
-        };
+        let mapping =
+            |field: &str, spec| Mapping::new(spec).map_err(|error| error.below(format!("claimMappings.{field}")));
         let username = mapping("username", spec.username)?;
         let mut keys = HashSet::new();
         Ok(Self {
-            claim_rules: each("claimValidationRules", claim_rules, |rule| {
-                Rule::new(rule, Variable::Claims)
-            })?,
-            username: username.ok_or_else(|| {
-                ConfigError::field("claimMappings.username", "needs claim or expression")
-            })?,
+            claim_rules: each("claimValidationRules", claim_rules, |rule| Rule::new(rule, Variable::Claims))?,
+            username: username
+                .ok_or_else(|| ConfigError::field("claimMappings.username", "needs claim or expression"))?,
             groups: mapping("groups", spec.groups)?,
             uid: mapping("uid", spec.uid)?,
             extra: each("claimMappings.extra", spec.extra, |extra| {
                 validate_extra_key(&extra.key)?;
-                require(
-                    keys.insert(extra.key.clone()),
-                    "key",
-                    "another item has the same",
-                )?;
-                let value =
-                    Expression::new("valueExpression", &extra.value_expression, Variable::Claims)?;
+                require(keys.insert(extra.key.clone()), "key", "another item has the same")?;
+                let value = Expression::new("valueExpression", &extra.value_expression, Variable::Claims)?;
                 Ok((extra.key, Mapping::Expression(value)))
             })?,
-            user_rules: each("userValidationRules", user_rules, |rule| {
-                Rule::new(rule, Variable::User)
-            })?,
+            user_rules: each("userValidationRules", user_rules, |rule| Rule::new(rule, Variable::User))?,
         })
     }
 
@@ -225,18 +174,12 @@ impl ClaimMapper {
 
     pub fn user(&self, mut claims: Value) -> Result<UserInfo, OidcError> {
         numbers_as_doubles(&mut claims);
-        self.claim_rules
-            .iter()
-            .try_for_each(|rule| rule.check(&claims))?;
-        if self.username.claim() == Some("email")
-            && claims.get("email_verified").is_some_and(|is| *is != true)
-        {
+        self.claim_rules.iter().try_for_each(|rule| rule.check(&claims))?;
+        if self.username.claim() == Some("email") && claims.get("email_verified").is_some_and(|is| *is != true) {
             return Err(OidcError::EmailNotVerified);
         }
         let optional = |mapping: &Option<Mapping>, is_list| {
-            mapping
-                .as_ref()
-                .map_or(Ok(Vec::new()), |one| one.values(&claims, is_list))
+            mapping.as_ref().map_or(Ok(Vec::new()), |one| one.values(&claims, is_list))
         };
         let name = self.username.values(&claims, false)?.pop();
         let user = UserInfo {
@@ -246,19 +189,14 @@ impl ClaimMapper {
             extra: self.extra(&claims)?,
         };
         let input = json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
-        self.user_rules
-            .iter()
-            .try_for_each(|rule| rule.check(&input))?;
+        self.user_rules.iter().try_for_each(|rule| rule.check(&input))?;
         Ok(user)
     }
 
     fn extra(&self, claims: &Value) -> Result<BTreeMap<String, Vec<String>>, OidcError> {
         let mut extra = BTreeMap::new();
         if let Some(id) = claims["jti"].as_str().filter(|id| !id.is_empty()) {
-            extra.insert(
-                "authentication.kubernetes.io/credential-id".into(),
-                vec![format!("JTI={id}")],
-            );
+            extra.insert("authentication.kubernetes.io/credential-id".into(), vec![format!("JTI={id}")]);
         }
         for (key, mapping) in &self.extra {
             extra.insert(key.clone(), mapping.values(claims, true)?);
@@ -281,9 +219,7 @@ fn numbers_as_doubles(value: &mut Value) {
 /// Returns whether the CEL `expression` refers to the claim named `claim`, as `claims.NAME` or `claims.?NAME`.
 fn reads(expression: &str, claim: &str) -> bool {
     expression.split("claims.").skip(1).any(|rest| {
-        let mut words = rest
-            .trim_start_matches('?')
-            .split(|c: char| !c.is_alphanumeric() && c != '_');
+        let mut words = rest.trim_start_matches('?').split(|c: char| !c.is_alphanumeric() && c != '_');
         words.next() == Some(claim)
     })
 }
@@ -291,19 +227,8 @@ fn reads(expression: &str, claim: &str) -> bool {
 /// Validates the key of a user extra. Kubernetes' own domains are rejected, because authorization and admission trust such keys.
 fn validate_extra_key(key: &str) -> Result<(), ConfigError> {
     let (domain, path) = key.split_once('/').unwrap_or_default();
-    let is_path =
-        dns_subdomain_errors(domain).is_empty() && !path.is_empty() && key == key.to_lowercase();
-    require(
-        is_path,
-        "key",
-        "expected a lower-case path with a domain, such as example.org/team",
-    )?;
-    let is_reserved = [".k8s.io", ".kubernetes.io"]
-        .iter()
-        .any(|own| format!(".{domain}").ends_with(own));
-    require(
-        !is_reserved,
-        "key",
-        "k8s.io, kubernetes.io and their subdomains are reserved",
-    )
+    let is_path = dns_subdomain_errors(domain).is_empty() && !path.is_empty() && key == key.to_lowercase();
+    require(is_path, "key", "expected a lower-case path with a domain, such as example.org/team")?;
+    let is_reserved = [".k8s.io", ".kubernetes.io"].iter().any(|own| format!(".{domain}").ends_with(own));
+    require(!is_reserved, "key", "k8s.io, kubernetes.io and their subdomains are reserved")
 }

@@ -72,9 +72,7 @@ impl<'a> Jws<'a> {
 
     /// Parses the claims. Must be called only after the signature is verified.
     pub fn claims(&self) -> Option<Value> {
-        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(self.payload).ok()?)
-            .ok()
-            .filter(Value::is_object)
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(self.payload).ok()?).ok().filter(Value::is_object)
     }
 }
 
@@ -92,31 +90,14 @@ enum PublicKey {
 impl Jwk {
     /// Parses a JSON Web Key. Returns `None` for a key of an unsupported type or use.
     pub fn parse(jwk: &Value) -> Option<Self> {
-        let bytes = |name: &str| {
-            URL_SAFE_NO_PAD
-                .decode(jwk[name].as_str()?.trim_end_matches('='))
-                .ok()
-        };
-        let number = |name| {
-            Some(
-                bytes(name)?
-                    .into_iter()
-                    .skip_while(|byte| *byte == 0)
-                    .collect(),
-            )
-        };
+        let bytes = |name: &str| URL_SAFE_NO_PAD.decode(jwk[name].as_str()?.trim_end_matches('=')).ok();
+        let number = |name| Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect());
         let key = match jwk["kty"].as_str().filter(|_| jwk["use"] != "enc")? {
-            "RSA" => PublicKey::Rsa(RsaPublicKeyComponents {
-                n: number("n")?,
-                e: number("e")?,
-            }),
+            "RSA" => PublicKey::Rsa(RsaPublicKeyComponents { n: number("n")?, e: number("e")? }),
             "EC" => PublicKey::Ecdsa([vec![4], bytes("x")?, bytes("y")?].concat()),
             _ => return None,
         };
-        Some(Self {
-            id: jwk["kid"].as_str().map(str::to_owned),
-            key,
-        })
+        Some(Self { id: jwk["kid"].as_str().map(str::to_owned), key })
     }
 
     pub fn has_signed(&self, token: &Jws<'_>) -> bool {
@@ -126,13 +107,9 @@ impl Jwk {
         }
         let (message, signature) = (token.signed.as_bytes(), &token.signature);
         match (ALGORITHMS.iter().find(|(name, _)| name == alg), &self.key) {
-            (Some((_, Scheme::Rsa(scheme))), PublicKey::Rsa(key)) => {
-                key.verify(scheme, message, signature).is_ok()
-            }
+            (Some((_, Scheme::Rsa(scheme))), PublicKey::Rsa(key)) => key.verify(scheme, message, signature).is_ok(),
             (Some((_, Scheme::Ecdsa(scheme))), PublicKey::Ecdsa(point)) => {
-                UnparsedPublicKey::new(*scheme, point)
-                    .verify(message, signature)
-                    .is_ok()
+                UnparsedPublicKey::new(*scheme, point).verify(message, signature).is_ok()
             }
             _ => false,
         }
@@ -159,11 +136,7 @@ mod tests {
         let key = Jwk::parse(&key).unwrap();
         let verifies = |token: &str| Jws::parse(token).is_some_and(|token| key.has_signed(&token));
         let sign = |header: &str| {
-            let signed = format!(
-                "{}.{}",
-                encode(header.as_bytes()),
-                encode(br#"{"iss":"a","sub":"jane"}"#)
-            );
+            let signed = format!("{}.{}", encode(header.as_bytes()), encode(br#"{"iss":"a","sub":"jane"}"#));
             let signature = pair.sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
             format!("{signed}.{}", encode(signature.as_ref()))
         };

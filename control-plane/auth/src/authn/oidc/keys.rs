@@ -68,11 +68,7 @@ impl IssuerKeys {
     pub(super) fn new(source: KeySource) -> Result<Self, ConfigError> {
         let base = source.issuer.trim_end_matches('/');
         https_url("url", base)?;
-        require(
-            source.discovery_url.trim_end_matches('/') != base,
-            "discoveryURL",
-            "must differ from url",
-        )?;
+        require(source.discovery_url.trim_end_matches('/') != base, "discoveryURL", "must differ from url")?;
         let discovery = match source.discovery_url.as_str() {
             "" => https_url("url", &format!("{base}/.well-known/openid-configuration"))?,
             url => https_url("discoveryURL", url)?,
@@ -97,10 +93,7 @@ impl IssuerKeys {
         if is_signed() {
             return Ok(());
         }
-        let _waiting = self
-            .waiting
-            .try_acquire()
-            .map_err(|_| OidcError::Signature)?;
+        let _waiting = self.waiting.try_acquire().map_err(|_| OidcError::Signature)?;
         let asked = Instant::now();
         let fetched = self.fetch_unless(|started, _| started >= asked).await;
         if is_signed() {
@@ -115,21 +108,11 @@ impl IssuerKeys {
     /// Fetches the OIDC issuer's public keys again if the refresh interval, or after a failure the retry interval, has passed. Returns the
     /// outcome of the last fetch.
     pub async fn keep_current(&self) -> Result<(), FetchError> {
-        self.fetch_unless(|started, is_ok| {
-            started.elapsed()
-                < if is_ok {
-                    REFRESH_INTERVAL
-                } else {
-                    RETRY_INTERVAL
-                }
-        })
-        .await
+        self.fetch_unless(|started, is_ok| started.elapsed() < if is_ok { REFRESH_INTERVAL } else { RETRY_INTERVAL })
+            .await
     }
 
-    async fn fetch_unless(
-        &self,
-        suffices: impl Fn(Instant, bool) -> bool,
-    ) -> Result<(), FetchError> {
+    async fn fetch_unless(&self, suffices: impl Fn(Instant, bool) -> bool) -> Result<(), FetchError> {
         let mut fetches = self.fetches.lock().await;
         if let Some((started, outcome)) = &fetches.ended
             && suffices(*started, outcome.is_ok())
@@ -140,10 +123,7 @@ impl IssuerKeys {
             tokio::time::sleep_until(started + MIN_INTERVAL).await;
         }
         let started = *fetches.started.insert(Instant::now());
-        let outcome = self.fetch().await.map_err(|cause| FetchError {
-            issuer: self.source.issuer.clone(),
-            cause,
-        });
+        let outcome = self.fetch().await.map_err(|cause| FetchError { issuer: self.source.issuer.clone(), cause });
         fetches.ended = Some((started, outcome.clone()));
         outcome
     }
@@ -151,17 +131,13 @@ impl IssuerKeys {
     async fn fetch(&self) -> Result<(), CallError> {
         let Discovery { issuer, jwks_uri } = self.client.get_json(self.discovery.as_str()).await?;
         if issuer != self.source.issuer {
-            return Err(CallError::Response(format!(
-                "the issuer calls itself {issuer:?}"
-            )));
+            return Err(CallError::Response(format!("the issuer calls itself {issuer:?}")));
         }
         let set: KeySet = self.client.get_json(&jwks_uri).await?;
         let mut keys = self.keys.write();
         *keys = set.keys.iter().filter_map(Jwk::parse).collect();
         if keys.is_empty() {
-            Err(CallError::Response(format!(
-                "{jwks_uri} has no RSA or EC signing key"
-            )))
+            Err(CallError::Response(format!("{jwks_uri} has no RSA or EC signing key")))
         } else {
             Ok(())
         }
@@ -169,14 +145,7 @@ impl IssuerKeys {
 }
 
 fn https_url(field: &str, text: &str) -> Result<Url, ConfigError> {
-    let is_plain = |url: &Url| {
-        url.scheme() == "https" && !url.authority().contains('@') && !text.contains(['?', '#'])
-    };
+    let is_plain = |url: &Url| url.scheme() == "https" && !url.authority().contains('@') && !text.contains(['?', '#']);
     let url = Url::parse(text).ok().filter(is_plain);
-    url.ok_or_else(|| {
-        ConfigError::field(
-            field,
-            "expected https://HOST[/PATH], without user, query or fragment",
-        )
-    })
+    url.ok_or_else(|| ConfigError::field(field, "expected https://HOST[/PATH], without user, query or fragment"))
 }

@@ -77,8 +77,7 @@ fn decide(user: &UserInfo, request: &str, field_selector: &str) -> Decision {
     let (verb, rest) = request.split_once(' ').expect("VERB PATH");
     let (group, rest) = rest.split_once(':').unwrap_or(("", rest));
     let mut parts = rest.split('/').chain(std::iter::repeat(""));
-    let [namespace, resource, name, subresource] =
-        std::array::from_fn(|_| parts.next().unwrap_or_default());
+    let [namespace, resource, name, subresource] = std::array::from_fn(|_| parts.next().unwrap_or_default());
     NodeAuthorizer::new(reader()).decide(
         user,
         &AccessQuery {
@@ -97,19 +96,10 @@ fn decide(user: &UserInfo, request: &str, field_selector: &str) -> Decision {
 
 #[test]
 fn a_node_may_read_the_objects_that_its_pods_need() {
-    let user = UserInfo {
-        name: "system:node:n1".into(),
-        groups: vec![GROUP.into()],
-        ..UserInfo::default()
-    };
+    let user = UserInfo { name: "system:node:n1".into(), groups: vec![GROUP.into()], ..UserInfo::default() };
     let check = |request: &str, expect: bool| {
         let decision = decide(&user, request, "");
-        assert_eq!(
-            decision.is_allowed(),
-            expect,
-            "{request}: {}",
-            decision.reason
-        );
+        assert_eq!(decision.is_allowed(), expect, "{request}: {}", decision.reason);
     };
     for kind in ["pull", "volume", "projected", "key"] {
         check(&format!("get default/secrets/{kind}-mine"), true);
@@ -143,10 +133,7 @@ fn a_node_may_read_the_objects_that_its_pods_need() {
     check("get /nodes/n1", true);
     check("get /nodes/n2", false);
     check("update coordination.k8s.io:kube-node-lease/leases/n1", true);
-    check(
-        "update coordination.k8s.io:kube-node-lease/leases/n2",
-        false,
-    );
+    check("update coordination.k8s.io:kube-node-lease/leases/n2", false);
     check("update coordination.k8s.io:default/leases/n1", false);
     check("list /services", true);
     check("create authentication.k8s.io:/tokenreviews", true);
@@ -155,20 +142,13 @@ fn a_node_may_read_the_objects_that_its_pods_need() {
     assert!(!decide(&user, "list /pods", "spec.nodeName=n2").is_allowed());
     let hidden = r"status.phase!=a\,spec.nodeName=n1";
     assert!(!decide(&user, "list /pods", hidden).is_allowed());
-    let impostor = UserInfo {
-        groups: Vec::new(),
-        ..user
-    };
+    let impostor = UserInfo { groups: Vec::new(), ..user };
     assert!(!decide(&impostor, "get default/pods/mine", "").is_allowed());
 }
 
 #[test]
 fn a_node_may_read_the_claims_and_volumes_of_its_pods() {
-    let user = UserInfo {
-        name: "system:node:n1".into(),
-        groups: vec![GROUP.into()],
-        ..UserInfo::default()
-    };
+    let user = UserInfo { name: "system:node:n1".into(), groups: vec![GROUP.into()], ..UserInfo::default() };
     let check = |request: &str, expect: bool| {
         let decision = decide(&user, request, "");
         assert_eq!(decision.is_allowed(), expect, "{request}");
@@ -180,14 +160,8 @@ fn a_node_may_read_the_claims_and_volumes_of_its_pods() {
     check("watch default/persistentvolumeclaims/claim-other", false);
     check("watch default/persistentvolumeclaims", false);
     check("update default/persistentvolumeclaims/claim-mine", false);
-    check(
-        "patch default/persistentvolumeclaims/claim-mine/status",
-        true,
-    );
-    check(
-        "patch default/persistentvolumeclaims/claim-other/status",
-        false,
-    );
+    check("patch default/persistentvolumeclaims/claim-mine/status", true);
+    check("patch default/persistentvolumeclaims/claim-other/status", false);
     check("get /persistentvolumes/pv", true);
     check("get /persistentvolumes/others", false);
     check("watch /persistentvolumes/pv", false);

@@ -26,10 +26,7 @@ const LAST_RETRY: Duration = Duration::from_secs(60);
 /// # Errors
 ///
 /// Fails if the watch cannot be started.
-pub async fn aggregate_cluster_roles(
-    client: Client,
-    reader: Arc<dyn ObjectReader>,
-) -> Result<(), Status> {
+pub async fn aggregate_cluster_roles(client: Client, reader: Arc<dyn ObjectReader>) -> Result<(), Status> {
     let client = client.as_user(User::controller(CONTROLLER));
     let mut events = client.backend().watch(GROUP, PLURAL)?.ready_chunks(BATCH);
     let mut backoff = health::Backoff::new(FIRST_RETRY, LAST_RETRY);
@@ -66,14 +63,12 @@ async fn aggregate(client: &Client, reader: &dyn ObjectReader) -> bool {
         };
         // With the version that was read: a role that changed meanwhile comes again.
         let metadata = json!({"name": role.name(), "resourceVersion": role.resource_version()});
-        let patch = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "ClusterRole", "metadata": metadata, "rules": rules});
+        let patch =
+            json!({"apiVersion": format!("{GROUP}/v1"), "kind": "ClusterRole", "metadata": metadata, "rules": rules});
         let name = escape(role.name());
         let path = format!("/apis/{GROUP}/v1/{PLURAL}/{name}?fieldManager={CONTROLLER}&force=true");
         let body = Bytes::from(patch.to_string());
-        match client
-            .raw(Verb::Patch, path, "application/apply-patch+yaml", body)
-            .await
-        {
+        match client.raw(Verb::Patch, path, "application/apply-patch+yaml", body).await {
             Err(status) if !status.is_conflict() && !status.is_not_found() => {
                 tracing::warn!(%status, role = role.name(), "failed to aggregate a ClusterRole; retrying");
                 is_done = false;

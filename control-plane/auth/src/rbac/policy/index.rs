@@ -95,11 +95,7 @@ struct StoredSubject {
 
 impl Index {
     pub(super) fn apply(&mut self, kind: ObjectKind, changed: &ChangedObjects) {
-        let deleted = if changed.is_full_list {
-            self.missing_from(kind, &changed.objects)
-        } else {
-            Vec::new()
-        };
+        let deleted = if changed.is_full_list { self.missing_from(kind, &changed.objects) } else { Vec::new() };
         for object in deleted.iter().chain(&changed.objects) {
             let namespace = &object.namespace;
             let scope = if namespace.is_empty() {
@@ -109,9 +105,7 @@ impl Index {
             };
             match kind {
                 ObjectKind::ClusterRole | ObjectKind::Role => scope.set_role(object),
-                ObjectKind::ClusterRoleBinding | ObjectKind::RoleBinding => {
-                    scope.set_binding(object)
-                }
+                ObjectKind::ClusterRoleBinding | ObjectKind::RoleBinding => scope.set_binding(object),
             }
             if scope.roles.is_empty() && scope.bindings.is_empty() {
                 self.namespaces.remove(namespace);
@@ -121,14 +115,13 @@ impl Index {
 
     /// Finds the RBAC objects of `kind` that are in the index but not in the complete list `listed`, and returns a deletion for each.
     fn missing_from(&self, kind: ObjectKind, listed: &[ChangedObject]) -> Vec<ChangedObject> {
-        let listed: HashSet<(&str, &str)> = (listed.iter())
-            .map(|object| (object.namespace.as_str(), object.name.as_str()))
-            .collect();
+        let listed: HashSet<(&str, &str)> =
+            (listed.iter()).map(|object| (object.namespace.as_str(), object.name.as_str())).collect();
         let scopes: Vec<(&str, &Scope)> = match kind {
             ObjectKind::ClusterRole | ObjectKind::ClusterRoleBinding => vec![("", &self.cluster)],
-            ObjectKind::Role | ObjectKind::RoleBinding => (self.namespaces.iter())
-                .map(|(namespace, scope)| (namespace.as_str(), scope))
-                .collect(),
+            ObjectKind::Role | ObjectKind::RoleBinding => {
+                (self.namespaces.iter()).map(|(namespace, scope)| (namespace.as_str(), scope)).collect()
+            }
         };
         let mut deleted = Vec::new();
         for (namespace, scope) in scopes {
@@ -151,25 +144,10 @@ impl Index {
     pub(super) fn grants(&self, user: &UserInfo, namespace: &str) -> Vec<(Grant, Option<Rules>)> {
         let scopes = std::iter::once(&self.cluster).chain(self.namespaces.get(namespace));
         let grants = scopes.flat_map(|scope| {
-            let groups = user
-                .groups
-                .iter()
-                .filter_map(|group| scope.groups.get(group.as_str()));
-            scope
-                .users
-                .get(user.name.as_str())
-                .into_iter()
-                .chain(groups)
-                .flatten()
+            let groups = user.groups.iter().filter_map(|group| scope.groups.get(group.as_str()));
+            scope.users.get(user.name.as_str()).into_iter().chain(groups).flatten()
         });
-        grants
-            .map(|grant| {
-                (
-                    grant.clone(),
-                    self.rules_of(grant.role(), &grant.binding.namespace),
-                )
-            })
-            .collect()
+        grants.map(|grant| (grant.clone(), self.rules_of(grant.role(), &grant.binding.namespace))).collect()
     }
 
     pub(super) fn rules_of(&self, role: &RoleRef, namespace: &str) -> Option<Rules> {
@@ -191,8 +169,7 @@ impl Scope {
         if self.roles.get(&object.name).map(|held| held.0) != Some(object.revision) {
             let role: StoredRole = serde_json::from_slice(json).unwrap_or_default();
             let rules = role.rules.unwrap_or_default().into();
-            self.roles
-                .insert(object.name.clone(), (object.revision, rules));
+            self.roles.insert(object.name.clone(), (object.revision, rules));
         }
     }
 
@@ -201,9 +178,7 @@ impl Scope {
             return;
         }
         if let Some(old) = self.bindings.remove(&object.name) {
-            old.subjects
-                .iter()
-                .for_each(|subject| self.revoke(&old, subject));
+            old.subjects.iter().for_each(|subject| self.revoke(&old, subject));
         }
         let Some(binding) = Binding::parse(object).map(Arc::new) else {
             api_client::shrink(&mut self.users);
@@ -216,13 +191,7 @@ impl Scope {
             let grants = grants.or_insert_with(|| Vec::with_capacity(1));
             if let Err(position) = position(grants, &binding) {
                 let binding = binding.clone();
-                grants.insert(
-                    position,
-                    Grant {
-                        binding,
-                        subject: at,
-                    },
-                );
+                grants.insert(position, Grant { binding, subject: at });
             }
         }
         self.bindings.insert(object.name.clone(), binding);
@@ -266,10 +235,7 @@ impl Binding {
                 }
                 SubjectKind::Unknown => return None,
             };
-            Some(Subject {
-                kind: subject.kind,
-                name: name.into(),
-            })
+            Some(Subject { kind: subject.kind, name: name.into() })
         });
         Some(Self {
             namespace: object.namespace.clone(),
@@ -290,21 +256,11 @@ impl Grant {
 /// Formats the grant as in the reason of a decision: `RoleBinding "b/team" of Role "r" to User "jane"`.
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Binding {
-            namespace,
-            name,
-            role,
-            subjects,
-            ..
-        } = &*self.binding;
+        let Binding { namespace, name, role, subjects, .. } = &*self.binding;
         if namespace.is_empty() {
             write!(f, "ClusterRoleBinding {}", go_quote(name))?
         } else {
-            write!(
-                f,
-                "RoleBinding {}",
-                go_quote(&format!("{name}/{namespace}"))
-            )?
+            write!(f, "RoleBinding {}", go_quote(&format!("{name}/{namespace}")))?
         }
         write!(f, " of {} {} to ", role.kind, go_quote(&role.name))?;
         let Subject { kind, name } = &subjects[self.subject];
@@ -313,11 +269,7 @@ impl fmt::Display for Grant {
             SubjectKind::ServiceAccount => {
                 let account = name.strip_prefix(SERVICE_ACCOUNT_PREFIX).unwrap_or(name);
                 let (namespace, name) = account.rsplit_once(':').unwrap_or_default();
-                write!(
-                    f,
-                    "ServiceAccount {}",
-                    go_quote(&format!("{name}/{namespace}"))
-                )
+                write!(f, "ServiceAccount {}", go_quote(&format!("{name}/{namespace}")))
             }
             _ => write!(f, "User {}", go_quote(name)),
         }

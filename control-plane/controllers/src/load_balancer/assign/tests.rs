@@ -8,11 +8,7 @@ fn ip(text: &str) -> IpAddr {
 
 /// Parses a test request of the form `PORT [want=IP] [has=IP] [local=NODE] [app=LABEL] [ns=NAME] [dual]`.
 fn request(text: &str) -> Request {
-    let mut request = Request {
-        families: vec![false],
-        name: "s".into(),
-        ..Request::default()
-    };
+    let mut request = Request { families: vec![false], name: "s".into(), ..Request::default() };
     for word in text.split(' ') {
         match word.split_once('=') {
             Some(("want", address)) => request.requested.push(address.into()),
@@ -21,11 +17,7 @@ fn request(text: &str) -> Request {
             Some(("local", node)) => request.local_nodes = Some([node.into()].into()),
             Some((_, namespace)) => request.namespace = namespace.into(),
             None if word == "dual" => request.families.push(true),
-            None => drop(
-                request
-                    .ports
-                    .insert(("TCP".into(), word.parse().expect("a port"))),
-            ),
+            None => drop(request.ports.insert(("TCP".into(), word.parse().expect("a port")))),
         }
     }
     if !request.current.is_empty() {
@@ -35,22 +27,12 @@ fn request(text: &str) -> Request {
 }
 
 fn supply(pool: bool) -> Supply {
-    let node = |internal| NodeAddresses {
-        is_ready: true,
-        internal,
-        ..NodeAddresses::default()
-    };
-    let ranges = [
-        ip("10.0.1.1")..=ip("10.0.1.3"),
-        ip("fd01::1")..=ip("fd01::ffff:ffff"),
-    ];
+    let node = |internal| NodeAddresses { is_ready: true, internal, ..NodeAddresses::default() };
+    let ranges = [ip("10.0.1.1")..=ip("10.0.1.3"), ip("fd01::1")..=ip("fd01::ffff:ffff")];
     Supply {
         pool: ranges.into_iter().filter(|_| pool).collect(),
-        nodes: [
-            ("a".into(), node(vec![ip("10.0.0.1"), ip("fd00::1")])),
-            ("b".into(), node(vec![ip("10.0.0.2")])),
-        ]
-        .into(),
+        nodes: [("a".into(), node(vec![ip("10.0.0.1"), ip("fd00::1")])), ("b".into(), node(vec![ip("10.0.0.2")]))]
+            .into(),
         in_use: [ip("10.0.1.2")].into(),
         reserved_ports: [("TCP".into(), 22)].into(),
     }
@@ -60,12 +42,7 @@ fn check(pool: bool, rows: &[(&str, &str)]) {
     let requests: Vec<_> = rows.iter().map(|(text, _)| request(text)).collect();
     for ((text, expect), result) in rows.iter().zip(assign(&requests, &supply(pool))) {
         let found = match result {
-            Ok(assignment) => assignment
-                .addresses
-                .iter()
-                .map(IpAddr::to_string)
-                .collect::<Vec<_>>()
-                .join(" "),
+            Ok(assignment) => assignment.addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" "),
             Err(error) => error.reason().to_owned(),
         };
         assert_eq!(found, *expect, "{text}");
@@ -105,13 +82,7 @@ fn service_keeps_the_pool_address_that_it_already_has() {
             ("80 want=10.0.0.1", "10.0.0.1"),
         ],
     );
-    check(
-        true,
-        &[
-            ("80 has=10.0.0.1", "10.0.1.3"),
-            ("22 has=10.0.1.1", "10.0.1.1"),
-        ],
-    );
+    check(true, &[("80 has=10.0.0.1", "10.0.1.3"), ("22 has=10.0.1.1", "10.0.1.1")]);
 }
 
 #[test]
@@ -151,14 +122,8 @@ fn editing_a_service_does_not_give_its_address_to_an_older_service() {
         true,
         &[
             ("80 want=10.0.1.1 ns=other", "AddressUnavailable"),
-            (
-                "80 dual has=10.0.1.1 want=10.0.1.1 want=fd01::a",
-                "10.0.1.1 fd01::a",
-            ),
-            (
-                "80 has=10.0.1.3 want=10.0.1.3 local=a",
-                "AddressUnavailable",
-            ),
+            ("80 dual has=10.0.1.1 want=10.0.1.1 want=fd01::a", "10.0.1.1 fd01::a"),
+            ("80 has=10.0.1.3 want=10.0.1.3 local=a", "AddressUnavailable"),
             ("81 has=10.0.1.3 want=10.0.1.3", "10.0.1.3"),
         ],
     );
@@ -170,10 +135,7 @@ fn load_balancer_status_omits_a_nodes_internal_ip_if_it_has_an_external_ip_and_s
     let node = supply.nodes.get_mut("a").unwrap();
     (node.external, node.serves_unlisted) = (vec![ip("203.0.113.7")], true);
     let assigned = assign(&[request("80 dual")], &supply).remove(0).unwrap();
-    assert_eq!(
-        assigned.addresses,
-        ["10.0.0.2", "203.0.113.7", "fd00::1"].map(ip)
-    );
+    assert_eq!(assigned.addresses, ["10.0.0.2", "203.0.113.7", "fd00::1"].map(ip));
 }
 
 proptest::proptest! {

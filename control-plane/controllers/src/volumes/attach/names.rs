@@ -46,10 +46,7 @@ impl Attachable {
 }
 
 fn attachment(driver: &str, handle: &str, node: &str) -> String {
-    let digest = Sha256::new()
-        .chain_update(handle)
-        .chain_update(driver)
-        .chain_update(node);
+    let digest = Sha256::new().chain_update(handle).chain_update(driver).chain_update(node);
     format!("{ATTACHMENT}{}", hex::encode(digest.finalize()))
 }
 
@@ -72,8 +69,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn volume(modes: Value) -> PersistentVolume {
-        let spec =
-            json!({"csi": {"driver": "d.example", "volumeHandle": "h^1"}, "accessModes": modes});
+        let spec = json!({"csi": {"driver": "d.example", "volumeHandle": "h^1"}, "accessModes": modes});
         serde_json::from_value(json!({"metadata": {"name": "v"}, "spec": spec})).expect("a volume")
     }
 
@@ -83,14 +79,8 @@ mod tests {
         assert_eq!(volume.unique_name(), "kubernetes.io/csi/d.example^h^1");
         let name = volume.attachment("n1");
         // printf 'h^1d.examplen1' | sha256sum
-        assert_eq!(
-            name,
-            "csi-dfe5a1e007e26daffd744120cebe7b08761dabc46d7fcc114ce805324c699b24"
-        );
-        assert_eq!(
-            attachment_of(&volume.unique_name(), "n1"),
-            Some(name.clone())
-        );
+        assert_eq!(name, "csi-dfe5a1e007e26daffd744120cebe7b08761dabc46d7fcc114ce805324c699b24");
+        assert_eq!(attachment_of(&volume.unique_name(), "n1"), Some(name.clone()));
         assert!(is_attachment(&name) && !is_attachment("csi-own") && !is_attachment("va-1"));
         assert_eq!(attachment_of("kubernetes.io/iscsi/1:2:0", "n1"), None);
     }

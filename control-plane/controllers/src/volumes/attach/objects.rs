@@ -8,9 +8,7 @@ use api_client::storage::{
     BY_CLAIM, claim_key, claim_keys, claim_names, claim_ref, is_bound, is_made_for, volume_name,
 };
 use api_client::{Change, Informer, ObjectKey};
-use k8s_openapi::api::core::v1::{
-    AttachedVolume, Node, PersistentVolume, PersistentVolumeClaim, Pod,
-};
+use k8s_openapi::api::core::v1::{AttachedVolume, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 
 use super::names::{Attachable, is_attachment};
@@ -48,9 +46,9 @@ impl Objects {
             drivers: context.informer(),
         };
         objects.pods.add_index(BY_CLAIM, claim_keys);
-        objects.pods.add_index(USERS_BY_NODE, |pod| {
-            Vec::from_iter(claim_names(pod).next().map(|_| node_name(pod).to_owned()))
-        });
+        objects
+            .pods
+            .add_index(USERS_BY_NODE, |pod| Vec::from_iter(claim_names(pod).next().map(|_| node_name(pod).to_owned())));
         objects.volumes.add_index(BY_UNIQUE_NAME, |volume| {
             let volume = Attachable::of(volume);
             volume.iter().map(Attachable::unique_name).collect()
@@ -60,9 +58,7 @@ impl Objects {
             let ours = source.filter(|_| is_attachment(attachment.name()));
             ours.into_iter().cloned().collect()
         });
-        objects.attachments.add_index(BY_NODE, |attachment| {
-            vec![attachment.spec.node_name.clone()]
-        });
+        objects.attachments.add_index(BY_NODE, |attachment| vec![attachment.spec.node_name.clone()]);
         objects
     }
 
@@ -98,10 +94,7 @@ impl Objects {
             let name = attachment.spec.source.persistent_volume_name.as_deref();
             let volume = name.and_then(|name| objects.volumes.get(&ObjectKey::new("", name)));
             let users = volume.map(|volume| objects.users_of_handle(&volume));
-            users
-                .iter()
-                .flatten()
-                .for_each(|pod| add(&keys, node_name(pod)));
+            users.iter().flatten().for_each(|pod| add(&keys, node_name(pod)));
         });
         let keys = queue.clone();
         self.nodes.on_change(move |change| {
@@ -137,8 +130,7 @@ impl Objects {
         let mut needed: BTreeMap<String, DesiredVolume> = BTreeMap::new();
         let pods = self.pods.by_index(USERS_BY_NODE, node);
         for pod in pods.iter().filter(|pod| uses_volumes(pod)) {
-            let volumes =
-                claim_names(pod).filter_map(|(claim, is_own)| self.volume(pod, &claim, is_own));
+            let volumes = claim_names(pod).filter_map(|(claim, is_own)| self.volume(pod, &claim, is_own));
             for volume in volumes.filter(|volume| self.is_attached(volume)) {
                 let found = needed.entry(volume.attachment(node));
                 let found = found.or_insert_with(|| DesiredVolume {
@@ -159,9 +151,7 @@ impl Objects {
     pub(super) fn unresolved_on(&self, node: &str) -> HashSet<String> {
         let mut pods = self.pods.by_index(USERS_BY_NODE, node);
         pods.retain(|pod| {
-            uses_volumes(pod)
-                && claim_names(pod)
-                    .any(|(claim, is_own)| self.volume(pod, &claim, is_own).is_none())
+            uses_volumes(pod) && claim_names(pod).any(|(claim, is_own)| self.volume(pod, &claim, is_own).is_none())
         });
         pods.iter().map(|pod| pod.uid().to_owned()).collect()
     }
@@ -195,9 +185,7 @@ impl Objects {
         if !is_bound(&claim) || (is_own && !is_made_for(&claim, pod)) {
             return None;
         }
-        let volume = self
-            .volumes
-            .get(&ObjectKey::new("", volume_name(&claim)?))?;
+        let volume = self.volumes.get(&ObjectKey::new("", volume_name(&claim)?))?;
         let holder = claim_ref(&volume)?;
         (holder.uid == claim.metadata.uid).then(|| Attachable::of(&volume))?
     }
@@ -213,9 +201,7 @@ impl Objects {
     fn users_of_handle(&self, volume: &PersistentVolume) -> Vec<Arc<Pod>> {
         let mut users = self.users_of(volume);
         if let Some(attachable) = Attachable::of(volume) {
-            let same = self
-                .volumes
-                .by_index(BY_UNIQUE_NAME, &attachable.unique_name());
+            let same = self.volumes.by_index(BY_UNIQUE_NAME, &attachable.unique_name());
             for other in same.iter().filter(|other| other.name() != volume.name()) {
                 users.extend(self.users_of(other));
             }
@@ -230,9 +216,7 @@ impl Objects {
 
     /// Returns the pods that are scheduled to any node and still use the claim.
     fn users(&self, namespace: &str, claim: &str) -> Vec<Arc<Pod>> {
-        let mut pods = self
-            .pods
-            .by_index(BY_CLAIM, &format!("{namespace}/{claim}"));
+        let mut pods = self.pods.by_index(BY_CLAIM, &format!("{namespace}/{claim}"));
         pods.retain(|pod| !node_name(pod).is_empty() && uses_volumes(pod));
         pods
     }
@@ -247,9 +231,7 @@ fn affected_nodes(change: &Change<Pod>) -> Vec<&str> {
         Change::Deleted(_) => None,
     };
     let is_same = old.is_some_and(|old| {
-        old.uid() == pod.uid()
-            && node_name(old) == node_name(pod)
-            && uses_volumes(old) == uses_volumes(pod)
+        old.uid() == pod.uid() && node_name(old) == node_name(pod) && uses_volumes(old) == uses_volumes(pod)
     });
     if is_same {
         return Vec::new();
@@ -289,11 +271,9 @@ mod tests {
             Arc::new(serde_json::from_value(pod).expect("a pod"))
         };
         let first = pod("1", "a", "Pending");
-        for (new, expect) in [
-            (pod("1", "a", "Running"), ""),
-            (pod("1", "a", "Failed"), "a a"),
-            (pod("2", "b", "Pending"), "a b"),
-        ] {
+        for (new, expect) in
+            [(pod("1", "a", "Running"), ""), (pod("1", "a", "Failed"), "a a"), (pod("2", "b", "Pending"), "a b")]
+        {
             let old = Some(first.clone());
             let change = Change::Applied { old, new };
             assert_eq!(affected_nodes(&change).join(" "), expect);

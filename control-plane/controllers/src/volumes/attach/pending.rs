@@ -16,13 +16,7 @@ impl PendingAttachments {
     /// Records that the VolumeAttachment `attachment` of `volume` to `node` is about to be created, and returns `true`. Returns `false`
     /// instead if the volume is already being attached to another node, or if `is_free` reports that the informer now shows an attachment
     /// of the volume.
-    pub(super) fn begin(
-        &self,
-        attachment: &str,
-        volume: &str,
-        node: &str,
-        is_free: impl FnOnce() -> bool,
-    ) -> bool {
+    pub(super) fn begin(&self, attachment: &str, volume: &str, node: &str, is_free: impl FnOnce() -> bool) -> bool {
         let mut all = self.0.lock();
         let is_taken = |(other, (of, _)): (&String, &Pair)| of == volume && other != attachment;
         // What the informer shows leaves this list later, so that nothing is missed between the two.

@@ -139,8 +139,7 @@ pub(super) fn mounted(node: &Node) -> BTreeMap<String, String> {
 pub(super) fn reported(node: &Node) -> Vec<AttachedVolume> {
     let status = node.status.as_ref();
     let mut all = status.and_then(|s| s.volumes_attached.clone());
-    all.iter_mut()
-        .for_each(|all| all.sort_by(|a, b| a.name.cmp(&b.name)));
+    all.iter_mut().for_each(|all| all.sort_by(|a, b| a.name.cmp(&b.name)));
     all.unwrap_or_default()
 }
 
@@ -186,10 +185,7 @@ impl Plan {
         if deleted.is_none() && status.is_some_and(|s| s.attached) {
             let unique = volume.unique_name();
             if !reported.iter().any(|entry| entry.name == unique) {
-                let message = format!(
-                    "AttachVolume.Attach succeeded for volume {:?} ",
-                    volume.volume
-                );
+                let message = format!("AttachVolume.Attach succeeded for volume {:?} ", volume.volume);
                 let recorded = |_: &Pod| message.clone();
                 self.record(needed, name, "attached", EventType::Normal, recorded);
             }
@@ -243,10 +239,7 @@ impl Plan {
             // Nobody knows what a node has mounted that was never heard of.
             let is_mounted = mounted.as_ref().is_none_or(|all| all.contains_key(name));
             if !is_mounted || by_force {
-                self.detach.push(Detach {
-                    attachment: attachment.clone(),
-                    by_force,
-                });
+                self.detach.push(Detach { attachment: attachment.clone(), by_force });
                 continue;
             }
             if times_out {
@@ -254,8 +247,7 @@ impl Plan {
             }
             let unique = mounted.as_ref().and_then(|all| all.get(name));
             let is_attached = attachment.status.as_ref().is_some_and(|s| s.attached);
-            self.attached
-                .extend(unique.filter(|_| is_attached).cloned().map(entry));
+            self.attached.extend(unique.filter(|_| is_attached).cloned().map(entry));
         }
     }
 
@@ -267,22 +259,16 @@ impl Plan {
         }
         let message = |pod: &Pod| {
             let users = needed.elsewhere.iter().flat_map(|other| &other.pods);
-            let (near, far): (Vec<_>, Vec<_>) =
-                users.partition(|user| user.namespace() == pod.namespace());
+            let (near, far): (Vec<_>, Vec<_>) = users.partition(|user| user.namespace() == pod.namespace());
             let names: Vec<&str> = near.iter().map(|user| user.name()).collect();
             let (names, far) = (names.join(", "), far.len());
             let why = match (near.len(), far) {
                 (0, 0) => "Volume is already exclusively attached to one node and can't be attached to another".into(),
                 (0, _) => format!("Volume is already used by {far} pod(s) in different namespaces"),
                 (_, 0) => format!("Volume is already used by pod(s) {names}"),
-                _ => format!(
-                    "Volume is already used by pod(s) {names} and {far} pod(s) in different namespaces"
-                ),
+                _ => format!("Volume is already used by pod(s) {names} and {far} pod(s) in different namespaces"),
             };
-            format!(
-                "Multi-Attach error for volume {:?} {why}",
-                needed.volume.volume
-            )
+            format!("Multi-Attach error for volume {:?} {why}", needed.volume.volume)
         };
         self.record(needed, attachment, "elsewhere", EventType::Warning, message);
     }
@@ -323,10 +309,7 @@ impl Plan {
 }
 
 fn entry(unique_name: String) -> AttachedVolume {
-    AttachedVolume {
-        name: unique_name,
-        device_path: String::new(),
-    }
+    AttachedVolume { name: unique_name, device_path: String::new() }
 }
 
 #[cfg(test)]

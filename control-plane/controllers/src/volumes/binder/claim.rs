@@ -19,18 +19,11 @@ pub(super) struct VolumeEvent {
 
 impl VolumeEvent {
     pub(super) fn normal(reason: &'static str, message: impl Into<String>) -> Self {
-        Self {
-            is_warning: false,
-            reason,
-            message: message.into(),
-        }
+        Self { is_warning: false, reason, message: message.into() }
     }
 
     pub(super) fn warning(reason: &'static str, message: impl Into<String>) -> Self {
-        Self {
-            is_warning: true,
-            ..Self::normal(reason, message)
-        }
+        Self { is_warning: true, ..Self::normal(reason, message) }
     }
 }
 
@@ -67,18 +60,14 @@ pub(super) enum Step {
 
 pub(super) fn next_step(claim: &PersistentVolumeClaim, view: &View) -> Step {
     if let Some(volume) = former_volume(claim, view) {
-        let message = format!(
-            "waiting for the claim's former volume {} to be deleted",
-            volume.name()
-        );
+        let message = format!("waiting for the claim's former volume {} to be deleted", volume.name());
         return Step::Wait(Some(VolumeEvent::normal("WaitForVolumeDeletion", message)));
     }
     let was_bound = claim.annotation(storage::BIND_COMPLETED).is_some();
     match (storage::volume_name(claim), was_bound) {
-        (None, true) => lose(
-            "ClaimLost",
-            "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!",
-        ),
+        (None, true) => {
+            lose("ClaimLost", "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!")
+        }
         (Some(_), true) => keep(claim, view.named.as_ref()),
         (Some(name), false) => take_named(claim, name, view.named.as_ref()),
         (None, false) => find(claim, view),
@@ -87,13 +76,9 @@ pub(super) fn next_step(claim: &PersistentVolumeClaim, view: &View) -> Step {
 
 /// Returns the volume that the claim was bound to before the claim was deleted, if that volume is still being deleted. This case occurs
 /// when an undo has restored the claim with its old UID.
-fn former_volume<'a>(
-    claim: &PersistentVolumeClaim,
-    view: &'a View,
-) -> Option<&'a Arc<PersistentVolume>> {
+fn former_volume<'a>(claim: &PersistentVolumeClaim, view: &'a View) -> Option<&'a Arc<PersistentVolume>> {
     let mut named = view.named.iter();
-    let named =
-        named.find(|volume| storage::is_leaving(volume) && storage::is_reserved(volume, claim));
+    let named = named.find(|volume| storage::is_leaving(volume) && storage::is_reserved(volume, claim));
     // A claim that names no volume wants a new one, which will have the name of the old one.
     named.or_else(|| {
         view.volumes.iter().find(|volume| {
@@ -112,26 +97,18 @@ fn lose(reason: &'static str, message: &str) -> Step {
 /// which case it becomes Lost.
 fn keep(claim: &PersistentVolumeClaim, volume: Option<&Arc<PersistentVolume>>) -> Step {
     let Some(volume) = volume else {
-        return lose(
-            "ClaimLost",
-            "Bound claim has lost its PersistentVolume. Data on the volume is lost!",
-        );
+        return lose("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
     };
     match storage::claim_ref(volume) {
-        Some(other) if other.uid != claim.metadata.uid => lose(
-            "ClaimMisbound",
-            "Two claims are bound to the same volume, this one is bound incorrectly",
-        ),
+        Some(other) if other.uid != claim.metadata.uid => {
+            lose("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")
+        }
         _ => Step::Bind(volume.clone()),
     }
 }
 
 /// Decides what the binder does next for a claim that requests a specific volume by name: bind the claim to that volume, or wait.
-fn take_named(
-    claim: &PersistentVolumeClaim,
-    name: &str,
-    volume: Option<&Arc<PersistentVolume>>,
-) -> Step {
+fn take_named(claim: &PersistentVolumeClaim, name: &str, volume: Option<&Arc<PersistentVolume>>) -> Step {
     let Some(volume) = volume else {
         return Step::Wait(None);
     };
@@ -153,10 +130,7 @@ fn take_named(
 
 /// Decides what the binder does next for a claim that names no volume and so accepts any that matches.
 fn find(claim: &PersistentVolumeClaim, view: &View) -> Step {
-    let waits = view
-        .class
-        .as_deref()
-        .is_some_and(storage::waits_for_consumer);
+    let waits = view.class.as_deref().is_some_and(storage::waits_for_consumer);
     match storage::suitable(claim, view.volumes.iter().cloned()) {
         MatchingVolumes::Reserved(volume) => return Step::Bind(volume),
         MatchingVolumes::Free(volumes) => {
@@ -191,8 +165,7 @@ fn find(claim: &PersistentVolumeClaim, view: &View) -> Step {
 /// Decides the next action for a claim that has no matching volume. `name` is the claim's StorageClass, which determines the provisioner.
 /// `waits` says whether provisioning must wait for the first consumer.
 fn provision(claim: &PersistentVolumeClaim, name: &str, waits: bool, view: &View) -> Step {
-    let failed =
-        |message: String| Step::Wait(Some(VolumeEvent::warning("ProvisioningFailed", message)));
+    let failed = |message: String| Step::Wait(Some(VolumeEvent::warning("ProvisioningFailed", message)));
     let Some(class) = &view.class else {
         return failed(format!("storageclass.storage.k8s.io \"{name}\" not found"));
     };
@@ -200,18 +173,14 @@ fn provision(claim: &PersistentVolumeClaim, name: &str, waits: bool, view: &View
     let is_manual = class.provisioner.starts_with("kubernetes.io/");
     if waits && claim.annotation(storage::SELECTED_NODE).is_none() {
         return match &view.node {
-            Some(node) if !is_manual => Step::Change(Box::new(annotated(
-                claim,
-                &[(storage::SELECTED_NODE, node.name())],
-            ))),
+            Some(node) if !is_manual => {
+                Step::Change(Box::new(annotated(claim, &[(storage::SELECTED_NODE, node.name())])))
+            }
             _ => Step::Wait(Some(waiting(&view.pods))),
         };
     }
     if is_manual {
-        failed(format!(
-            "no volume plugin matched name: {}",
-            class.provisioner
-        ))
+        failed(format!("no volume plugin matched name: {}", class.provisioner))
     } else {
         Step::Provision(class.provisioner.clone())
     }
@@ -243,23 +212,14 @@ pub(super) fn provisioned_elsewhere(provisioner: &str) -> VolumeEvent {
 }
 
 /// Returns the claim with the annotations by which its provisioner finds it, or `None` if it already has them.
-pub(super) fn with_provisioner(
-    claim: &PersistentVolumeClaim,
-    provisioner: &str,
-) -> Option<PersistentVolumeClaim> {
+pub(super) fn with_provisioner(claim: &PersistentVolumeClaim, provisioner: &str) -> Option<PersistentVolumeClaim> {
     let known = claim.annotation(storage::STORAGE_PROVISIONER);
-    let names = [
-        storage::BETA_STORAGE_PROVISIONER,
-        storage::STORAGE_PROVISIONER,
-    ];
+    let names = [storage::BETA_STORAGE_PROVISIONER, storage::STORAGE_PROVISIONER];
     (known != Some(provisioner)).then(|| annotated(claim, &names.map(|name| (name, provisioner))))
 }
 
 /// Returns a copy of `claim` that is marked as bound to `volume`, or `None` if the claim is already bound to it.
-pub(super) fn with_volume(
-    claim: &PersistentVolumeClaim,
-    volume: &PersistentVolume,
-) -> Option<PersistentVolumeClaim> {
+pub(super) fn with_volume(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<PersistentVolumeClaim> {
     let is_named = storage::volume_name(claim) == Some(volume.name());
     if is_named && claim.annotation(storage::BIND_COMPLETED).is_some() {
         return None;
@@ -284,9 +244,7 @@ fn annotated(claim: &PersistentVolumeClaim, marks: &[(&str, &str)]) -> Persisten
 /// Returns the name of the default StorageClass. If several are marked as the default, it is the newest, and of equally new ones the first
 /// by name.
 pub(super) fn default_class(classes: &[Arc<StorageClass>]) -> Option<String> {
-    let defaults = classes
-        .iter()
-        .filter(|class| storage::is_default_class(class));
+    let defaults = classes.iter().filter(|class| storage::is_default_class(class));
     let newest = defaults.min_by_key(|class| (std::cmp::Reverse(class.created()), class.name()));
     newest.map(|class| class.name().to_owned())
 }

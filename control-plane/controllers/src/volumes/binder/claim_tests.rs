@@ -9,24 +9,16 @@ fn read<T: serde::de::DeserializeOwned>(value: Value) -> T {
 }
 
 fn claim(spec: Value, marks: &[&str]) -> PersistentVolumeClaim {
-    let marks: Value = marks
-        .iter()
-        .map(|m| ((*m).to_owned(), json!("yes")))
-        .collect();
-    let mut all =
-        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let marks: Value = marks.iter().map(|m| ((*m).to_owned(), json!("yes"))).collect();
+    let mut all = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     json_patch::merge(&mut all, &spec);
-    read(
-        json!({"metadata": {"name": "c", "namespace": "ns", "uid": "u", "annotations": marks}, "spec": all}),
-    )
+    read(json!({"metadata": {"name": "c", "namespace": "ns", "uid": "u", "annotations": marks}, "spec": all}))
 }
 
 fn volume(name: &str, spec: Value) -> Arc<PersistentVolume> {
     let mut all = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}});
     json_patch::merge(&mut all, &spec);
-    Arc::new(read(
-        json!({"metadata": {"name": name}, "spec": all, "status": {"phase": "Available"}}),
-    ))
+    Arc::new(read(json!({"metadata": {"name": name}, "spec": all, "status": {"phase": "Available"}})))
 }
 
 fn class(mode: &str, provisioner: &str) -> Option<Arc<StorageClass>> {
@@ -55,10 +47,7 @@ fn previously_bound_pvc_becomes_lost_unless_it_can_be_bound_to_its_own_volume_ag
     let check = |name: Option<&str>, reference: Option<Value>, expect: &str| {
         let claim = claim(json!({"volumeName": name}), &[storage::BIND_COMPLETED]);
         let named = reference.map(|reference| volume("v", json!({"claimRef": reference})));
-        let view = View {
-            named,
-            ..View::default()
-        };
+        let view = View { named, ..View::default() };
         assert_eq!(step(&claim, &view), expect);
     };
     let of = |uid: &str| Some(json!({"namespace": "ns", "name": "c", "uid": uid}));
@@ -72,27 +61,18 @@ fn previously_bound_pvc_becomes_lost_unless_it_can_be_bound_to_its_own_volume_ag
 #[test]
 fn a_claim_may_request_a_specific_volume_by_name() {
     let check = |volume: Option<Arc<PersistentVolume>>, expect: &str| {
-        let view = View {
-            named: volume,
-            ..View::default()
-        };
+        let view = View { named: volume, ..View::default() };
         let claim = claim(json!({"volumeName": "v"}), &[]);
         assert_eq!(step(&claim, &view), expect);
     };
     check(None, "wait");
     check(Some(volume("v", json!({}))), "bind v");
     let small = json!({"capacity": {"storage": "1Mi"}});
-    check(
-        Some(volume("v", small)),
-        "VolumeMismatch: Cannot bind to requested volume \"v\": requested PV is too small",
-    );
+    check(Some(volume("v", small)), "VolumeMismatch: Cannot bind to requested volume \"v\": requested PV is too small");
     let kept = json!({"claimRef": {"namespace": "ns", "name": "c"}});
     check(Some(volume("v", kept)), "bind v");
     let taken = json!({"claimRef": {"namespace": "ns", "name": "other"}});
-    check(
-        Some(volume("v", taken)),
-        "FailedBinding: volume \"v\" already bound to a different claim.",
-    );
+    check(Some(volume("v", taken)), "FailedBinding: volume \"v\" already bound to a different claim.");
 }
 
 #[test]
@@ -124,31 +104,14 @@ fn the_storage_class_decides_who_provisions_a_volume_and_when() {
         let claim = claim(json!({"storageClassName": name}), marks);
         assert_eq!(step(&claim, &view), expect, "{name}");
     };
-    let of = |mode: &str, provisioner: &str| View {
-        class: class(mode, provisioner),
-        ..View::default()
-    };
-    let with_default = || View {
-        default_class: Some("standard".into()),
-        ..View::default()
-    };
-    let none =
-        "FailedBinding: no persistent volumes available for this claim and no storage class is set";
+    let of = |mode: &str, provisioner: &str| View { class: class(mode, provisioner), ..View::default() };
+    let with_default = || View { default_class: Some("standard".into()), ..View::default() };
+    let none = "FailedBinding: no persistent volumes available for this claim and no storage class is set";
     check(Value::Null, &[], View::default(), none);
     check(json!(""), &[], with_default(), none);
     check(Value::Null, &[], with_default(), "class standard, node -");
-    check(
-        json!("fast"),
-        &[],
-        View::default(),
-        "ProvisioningFailed: storageclass.storage.k8s.io \"fast\" not found",
-    );
-    check(
-        json!("fast"),
-        &[],
-        of("Immediate", "example.com/disk"),
-        "provision by example.com/disk",
-    );
+    check(json!("fast"), &[], View::default(), "ProvisioningFailed: storageclass.storage.k8s.io \"fast\" not found");
+    check(json!("fast"), &[], of("Immediate", "example.com/disk"), "provision by example.com/disk");
     check(
         json!("fast"),
         &[],
@@ -175,14 +138,8 @@ fn event_of_a_pending_claim_names_the_pods_that_must_be_scheduled_first() {
         let pod = |name: &&str| Arc::new(read(json!({"metadata": {"name": name}})));
         names.iter().map(pod).collect::<Vec<Arc<Pod>>>()
     };
-    assert_eq!(
-        waiting(&pods(&["a"])).message,
-        "waiting for pod a to be scheduled"
-    );
-    assert_eq!(
-        waiting(&pods(&["a", "b"])).message,
-        "waiting for pods a,b to be scheduled"
-    );
+    assert_eq!(waiting(&pods(&["a"])).message, "waiting for pod a to be scheduled");
+    assert_eq!(waiting(&pods(&["a", "b"])).message, "waiting for pods a,b to be scheduled");
 }
 
 /// Checks that the claim of an already scheduled pod gets a volume on that pod's node, by provisioning one or choosing an existing one. The
@@ -191,21 +148,15 @@ fn event_of_a_pending_claim_names_the_pods_that_must_be_scheduled_first() {
 fn claim_of_an_already_scheduled_pod_gets_a_volume_on_the_node_of_that_pod() {
     let view = |provisioner: &str, volumes: Vec<Arc<PersistentVolume>>| View {
         class: class("WaitForFirstConsumer", provisioner),
-        node: Some(Arc::new(read(
-            json!({"metadata": {"name": "n1", "labels": {"host": "n1"}}}),
-        ))),
+        node: Some(Arc::new(read(json!({"metadata": {"name": "n1", "labels": {"host": "n1"}}})))),
         volumes,
         ..View::default()
     };
     let claim = claim(json!({"storageClassName": "fast"}), &[]);
     let on = |host: &str| {
-        let term =
-            json!({"matchExpressions": [{"key": "host", "operator": "In", "values": [host]}]});
+        let term = json!({"matchExpressions": [{"key": "host", "operator": "In", "values": [host]}]});
         let affinity = json!({"required": {"nodeSelectorTerms": [term]}});
-        volume(
-            host,
-            json!({"storageClassName": "fast", "nodeAffinity": affinity}),
-        )
+        volume(host, json!({"storageClassName": "fast", "nodeAffinity": affinity}))
     };
     let made = view("example.com/disk", vec![]);
     assert_eq!(step(&claim, &made), "class fast, node n1");
@@ -234,10 +185,7 @@ fn a_claim_is_marked_bound_by_controller_only_if_it_named_no_volume() {
 #[test]
 fn a_claim_gets_both_the_stable_and_the_beta_provisioner_annotation() {
     let marked = with_provisioner(&claim(json!({}), &[]), "example.com/disk").expect("a change");
-    for name in [
-        "volume.kubernetes.io/storage-provisioner",
-        "volume.beta.kubernetes.io/storage-provisioner",
-    ] {
+    for name in ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"] {
         assert_eq!(marked.annotation(name), Some("example.com/disk"));
     }
     assert_eq!(with_provisioner(&marked, "example.com/disk"), None);
@@ -247,17 +195,10 @@ fn a_claim_gets_both_the_stable_and_the_beta_provisioner_annotation() {
 fn the_newest_default_storage_class_wins() {
     let class = |name: &str, day: u32, default: &str| -> Arc<StorageClass> {
         let created = format!("2026-01-0{day}T00:00:00Z");
-        Arc::new(read(
-            json!({"provisioner": "p", "metadata": {"name": name, "creationTimestamp": created,
-            "annotations": {storage::IS_DEFAULT_CLASS: default}}}),
-        ))
+        Arc::new(read(json!({"provisioner": "p", "metadata": {"name": name, "creationTimestamp": created,
+            "annotations": {storage::IS_DEFAULT_CLASS: default}}})))
     };
-    let classes = [
-        class("old", 1, "true"),
-        class("b", 2, "true"),
-        class("a", 2, "true"),
-        class("newest", 3, "false"),
-    ];
+    let classes = [class("old", 1, "true"), class("b", 2, "true"), class("a", 2, "true"), class("newest", 3, "false")];
     assert_eq!(default_class(&classes).as_deref(), Some("a"));
     assert_eq!(default_class(&classes[3..]), None);
 }
@@ -265,7 +206,8 @@ fn the_newest_default_storage_class_wins() {
 #[test]
 fn a_restored_claim_is_not_bound_to_a_volume_that_is_being_deleted() {
     let check = |name: Option<&str>, policy: &str, deleted: Option<&str>, expect: &str| {
-        let spec = json!({"persistentVolumeReclaimPolicy": policy, "claimRef": {"namespace": "ns", "name": "c", "uid": "u"}});
+        let spec =
+            json!({"persistentVolumeReclaimPolicy": policy, "claimRef": {"namespace": "ns", "name": "c", "uid": "u"}});
         let mut former = json!(*volume("pvc-u", spec));
         former["status"]["phase"] = "Released".into();
         former["metadata"]["deletionTimestamp"] = json!(deleted);
@@ -287,11 +229,7 @@ fn a_restored_claim_is_not_bound_to_a_volume_that_is_being_deleted() {
 #[test]
 fn claim_selector_filters_candidate_volumes_but_is_ignored_if_volume_name_is_set() {
     let selector = json!({"matchLabels": {"tier": "gold"}});
-    let view = View {
-        named: Some(volume("v", json!({}))),
-        volumes: vec![volume("v", json!({}))],
-        ..View::default()
-    };
+    let view = View { named: Some(volume("v", json!({}))), volumes: vec![volume("v", json!({}))], ..View::default() };
     let searching = claim(json!({"selector": selector}), &[]);
     assert!(step(&searching, &view).starts_with("FailedBinding"));
     let naming = claim(json!({"selector": selector, "volumeName": "v"}), &[]);
@@ -301,19 +239,10 @@ fn claim_selector_filters_candidate_volumes_but_is_ignored_if_volume_name_is_set
 #[test]
 fn claim_is_not_bound_to_a_volume_of_another_class_or_mode_even_if_it_names_the_volume() {
     for (spec, reason) in [
-        (
-            json!({"storageClassName": "fast"}),
-            "storageClassName does not match",
-        ),
-        (
-            json!({"volumeAttributesClassName": "gold"}),
-            "volumeAttributesClassName does not match",
-        ),
+        (json!({"storageClassName": "fast"}), "storageClassName does not match"),
+        (json!({"volumeAttributesClassName": "gold"}), "volumeAttributesClassName does not match"),
         (json!({"volumeMode": "Block"}), "incompatible volumeMode"),
-        (
-            json!({"accessModes": ["ReadOnlyMany"]}),
-            "incompatible accessMode",
-        ),
+        (json!({"accessModes": ["ReadOnlyMany"]}), "incompatible accessMode"),
     ] {
         let view = View {
             named: Some(volume("v", spec.clone())),
@@ -333,10 +262,7 @@ fn interrupted_pvc_binding_is_completed_with_the_same_volume() {
     let check = |uid: &str, expect: &str| {
         let reference = json!({"namespace": "ns", "name": "c", "uid": uid});
         let spec = json!({"claimRef": reference, "capacity": {"storage": "9Gi"}});
-        let view = View {
-            volumes: vec![volume("small", json!({})), volume("large", spec)],
-            ..View::default()
-        };
+        let view = View { volumes: vec![volume("small", json!({})), volume("large", spec)], ..View::default() };
         assert_eq!(step(&claim(json!({}), &[]), &view), expect, "{uid}");
     };
     check("u", "bind large");

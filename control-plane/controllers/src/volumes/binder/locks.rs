@@ -22,10 +22,7 @@ impl VolumeLocks {
     /// Locks a volume. Returns `None` if another worker already holds its lock.
     pub(super) fn take(&self, volume: &str) -> Option<VolumeLock<'_>> {
         let is_first = self.0.lock().insert(volume.to_owned());
-        is_first.then(|| VolumeLock {
-            locks: self,
-            volume: volume.to_owned(),
-        })
+        is_first.then(|| VolumeLock { locks: self, volume: volume.to_owned() })
     }
 }
 

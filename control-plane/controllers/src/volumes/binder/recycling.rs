@@ -5,8 +5,7 @@ use std::sync::Arc;
 use api_client::storage::{self, BY_CLAIM};
 use api_client::{DeleteOptions, ObjectKey, is_not_found};
 use k8s_openapi::api::core::v1::{
-    Affinity, Container, HostPathVolumeSource, NodeAffinity, PersistentVolume, Pod, PodSpec,
-    Volume, VolumeMount,
+    Affinity, Container, HostPathVolumeSource, NodeAffinity, PersistentVolume, Pod, PodSpec, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -19,8 +18,7 @@ use crate::volumes::uses_volumes;
 const NAMESPACE: &str = "default";
 const PREFIX: &str = "recycler-for-";
 const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
-const SCRIPT: &str =
-    "test -e /scrub && find /scrub -mindepth 1 -delete && test -z \"$(ls -A /scrub)\" || exit 1";
+const SCRIPT: &str = "test -e /scrub && find /scrub -mindepth 1 -delete && test -z \"$(ls -A /scrub)\" || exit 1";
 /// The number of seconds that a volume recycler pod may run (`activeDeadlineSeconds`) for each GiB of the volume.
 const SECONDS_PER_GIB: i64 = 30;
 const GIB: i64 = 1 << 30;
@@ -46,9 +44,7 @@ impl Binder {
     pub(super) async fn recycle(&self, volume: &Arc<PersistentVolume>) -> Outcome {
         let Some(wanted) = recycler(volume) else {
             let message = "No recycler plugin found for the volume!";
-            return self
-                .fail(volume, &VolumeEvent::warning(REASON, message))
-                .await;
+            return self.fail(volume, &VolumeEvent::warning(REASON, message)).await;
         };
         let key = ObjectKey::new(NAMESPACE, wanted.name());
         let Some(pod) = self.pods.get(&key) else {
@@ -61,15 +57,9 @@ impl Binder {
         if progress == Progress::Running {
             return Ok(());
         }
-        let options = DeleteOptions {
-            uid: pod.metadata.uid.clone(),
-            ..DeleteOptions::default()
-        };
+        let options = DeleteOptions { uid: pod.metadata.uid.clone(), ..DeleteOptions::default() };
         let client = &self.context.client;
-        match client
-            .delete::<Pod>(key.namespace(), &key.name, &options)
-            .await
-        {
+        match client.delete::<Pod>(key.namespace(), &key.name, &options).await {
             Err(status) if !is_not_found(&status) => return Err(status.into()),
             _ => {}
         }
@@ -77,16 +67,12 @@ impl Binder {
             // The pod's deletion makes room for the next one.
             Progress::Running | Progress::Foreign => Ok(()),
             Progress::Done => {
-                self.record(
-                    volume,
-                    &VolumeEvent::normal("VolumeRecycled", "Volume recycled"),
-                );
+                self.record(volume, &VolumeEvent::normal("VolumeRecycled", "Volume recycled"));
                 self.unbind(volume).await
             }
             Progress::Failed(why) => {
                 let message = format!("Recycle failed: failed to recycle volume: {why}");
-                self.fail(volume, &VolumeEvent::warning(REASON, message.clone()))
-                    .await?;
+                self.fail(volume, &VolumeEvent::warning(REASON, message.clone())).await?;
                 Err(Error::NotReady(message))
             }
         }
@@ -124,16 +110,13 @@ impl Binder {
 /// volume to become available.
 fn users(pods: &[Arc<Pod>], claim_exists: bool) -> Vec<String> {
     let users = pods.iter().filter(|pod| !claim_exists && uses_volumes(pod));
-    users
-        .map(|pod| ObjectKey::of(pod.as_ref()).to_string())
-        .collect()
+    users.map(|pod| ObjectKey::of(pod.as_ref()).to_string()).collect()
 }
 
 fn progress(pod: &Pod, wanted: &Pod, volume: &PersistentVolume) -> Progress {
     let status = volume.status.as_ref();
     let released = status.and_then(|s| s.last_phase_transition_time.as_ref());
-    let is_of_now =
-        phase(pod) != "Succeeded" || released.is_none_or(|time| time.0 <= pod.created());
+    let is_of_now = phase(pod) != "Succeeded" || released.is_none_or(|time| time.0 <= pod.created());
     if !is_controlled_by(pod, volume) || !does_the_same(pod, wanted) || !is_of_now {
         return Progress::Foreign;
     }
@@ -143,9 +126,7 @@ fn progress(pod: &Pod, wanted: &Pod, volume: &PersistentVolume) -> Progress {
         "Failed" => {
             let message = pod.status.as_ref().and_then(|s| s.message.clone());
             let message = message.filter(|text| !text.is_empty());
-            Progress::Failed(
-                message.unwrap_or_else(|| "pod failed, pod.Status.Message unknown".into()),
-            )
+            Progress::Failed(message.unwrap_or_else(|| "pod failed, pod.Status.Message unknown".into()))
         }
         _ => Progress::Running,
     }
@@ -163,12 +144,7 @@ fn does_the_same(pod: &Pod, wanted: &Pod) -> bool {
             (path, volume.nfs.clone())
         });
         let (image, args) = (container.image.clone(), container.args.clone());
-        Some((
-            spec.containers.len(),
-            image,
-            args,
-            volumes_and_paths.collect::<Vec<_>>(),
-        ))
+        Some((spec.containers.len(), image, args, volumes_and_paths.collect::<Vec<_>>()))
     };
     work(pod) == work(wanted)
 }
@@ -219,12 +195,7 @@ fn recycler(volume: &PersistentVolume) -> Option<Pod> {
             automount_service_account_token: Some(false),
             restart_policy: Some("Never".into()),
             containers: vec![scrub],
-            volumes: Some(vec![Volume {
-                name: "vol".into(),
-                host_path,
-                nfs,
-                ..Volume::default()
-            }]),
+            volumes: Some(vec![Volume { name: "vol".into(), host_path, nfs, ..Volume::default() }]),
             ..PodSpec::default()
         }),
         status: None,
@@ -257,8 +228,7 @@ mod tests {
 
     #[test]
     fn the_recycler_pod_has_the_node_affinity_of_its_volume() {
-        let term =
-            json!({"matchExpressions": [{"key": "host", "operator": "In", "values": ["n1"]}]});
+        let term = json!({"matchExpressions": [{"key": "host", "operator": "In", "values": ["n1"]}]});
         let nodes = json!({"nodeSelectorTerms": [term]});
         let spec = json!({"hostPath": {"path": "/a"}, "nodeAffinity": {"required": nodes}});
         let pod = serde_json::to_value(recycler(&volume(spec))).expect("JSON");
@@ -291,10 +261,7 @@ mod tests {
         let failed = json!({"/status": {"phase": "Failed", "message": "too slow"}});
         check(failed, Progress::Failed("too slow".into()));
         let early = json!("2026-01-01T00:00:00Z");
-        check(
-            with("/metadata/creationTimestamp", early),
-            Progress::Foreign,
-        );
+        check(with("/metadata/creationTimestamp", early), Progress::Foreign);
         let other = "/metadata/ownerReferences/0/uid";
         check(with(other, json!("x")), Progress::Foreign);
         let path = "/spec/volumes/0/hostPath/path";

@@ -2,9 +2,7 @@
 
 use api_client::storage::FORMER_CAPACITY;
 use api_machinery::Quantity;
-use k8s_openapi::api::core::v1::{
-    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus,
-};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
 use crate::support::Meta;
@@ -48,8 +46,7 @@ pub(super) fn changed(
                 }
             }
             if phase(claim) == PENDING && new_phase == BOUND {
-                new.current_volume_attributes_class_name =
-                    spec.and_then(|s| s.volume_attributes_class_name.clone());
+                new.current_volume_attributes_class_name = spec.and_then(|s| s.volume_attributes_class_name.clone());
             }
         }
     }
@@ -78,8 +75,7 @@ mod tests {
         check(pending(), BOUND, volume(), Some(bound("2Gi")));
         // The file system has not grown yet.
         check(bound("1Gi"), BOUND, volume(), None);
-        let growing =
-            json!({"metadata": {"annotations": {FORMER_CAPACITY: "1Gi"}}, "spec": spec()});
+        let growing = json!({"metadata": {"annotations": {FORMER_CAPACITY: "1Gi"}}, "spec": spec()});
         check(pending(), BOUND, Some(growing), Some(bound("1Gi")));
         check(bound("2Gi"), LOST, None, Some(json!({"phase": "Lost"})));
     }

@@ -44,21 +44,18 @@ pub(super) fn watch(context: &Context, queue: &Queue, last_events: &LastEvents) 
         let key = storage::claim_key(volume);
         key.iter().map(ToString::to_string).collect()
     });
-    volumes.add_index(FREE, |volume| {
-        if is_free(volume) {
-            vec![storage::volume_class(volume).to_owned()]
-        } else {
-            Vec::new()
-        }
-    });
+    volumes.add_index(
+        FREE,
+        |volume| {
+            if is_free(volume) { vec![storage::volume_class(volume).to_owned()] } else { Vec::new() }
+        },
+    );
     on_claims(&claims, &volumes, queue);
     on_volumes(&claims, &volumes, queue);
     on_classes(context, &claims, queue);
     on_pods(context, &claims, queue);
     let (queue, last_events) = (queue.clone(), last_events.clone());
-    context.keep_running("persistentvolume-binder-timer", move || {
-        renew(queue.clone(), last_events.clone())
-    });
+    context.keep_running("persistentvolume-binder-timer", move || renew(queue.clone(), last_events.clone()));
 }
 
 /// Periodically requeues the pending claims, so that their Events are renewed.
@@ -71,11 +68,7 @@ async fn renew(queue: Queue, last_events: LastEvents) -> Result<(), Infallible> 
 }
 
 /// Queues each claim that changes, and the volumes that belong to it.
-fn on_claims(
-    claims: &Informer<PersistentVolumeClaim>,
-    volumes: &Informer<PersistentVolume>,
-    queue: &Queue,
-) {
+fn on_claims(claims: &Informer<PersistentVolumeClaim>, volumes: &Informer<PersistentVolume>, queue: &Queue) {
     let (queue, volumes) = (queue.clone(), volumes.clone());
     claims.on_change(move |change| {
         let claim = change.object().as_ref();
@@ -91,11 +84,7 @@ fn on_claims(
 }
 
 /// Queues each volume that changes, the claims that belong to it, and the claims that may match it.
-fn on_volumes(
-    claims: &Informer<PersistentVolumeClaim>,
-    volumes: &Informer<PersistentVolume>,
-    queue: &Queue,
-) {
+fn on_volumes(claims: &Informer<PersistentVolumeClaim>, volumes: &Informer<PersistentVolume>, queue: &Queue) {
     let (queue, claims) = (queue.clone(), claims.clone());
     volumes.on_change(move |change| {
         let volume = change.object().as_ref();
@@ -155,9 +144,7 @@ fn on_pods(context: &Context, claims: &Informer<PersistentVolumeClaim>, queue: &
         }
         for (name, _) in storage::claim_names(new) {
             let key = ObjectKey::new(new.namespace(), name);
-            let is_waiting = claims
-                .get(&key)
-                .is_none_or(|claim| !storage::is_bound(&claim));
+            let is_waiting = claims.get(&key).is_none_or(|claim| !storage::is_bound(&claim));
             match (is_waiting, is_placed) {
                 (true, true) => queue.add(key),
                 (true, false) if old.is_none() => queue.add_after(key, SCHEDULING_TIME),

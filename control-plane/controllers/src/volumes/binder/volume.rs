@@ -55,23 +55,14 @@ fn is_provisioned(volume: &PersistentVolume) -> bool {
 
 /// Returns two warning Events for a volume that is reserved for a claim with a different `volumeMode`. The first is for the volume, and the
 /// second is for the claim.
-pub(super) fn mismatch_events(
-    volume: &PersistentVolume,
-    claim: &PersistentVolumeClaim,
-) -> (VolumeEvent, VolumeEvent) {
+pub(super) fn mismatch_events(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> (VolumeEvent, VolumeEvent) {
     let event = |what: String| {
         let message = format!("Cannot bind {what} due to incompatible volumeMode.");
         VolumeEvent::warning("VolumeMismatch", message)
     };
     (
-        event(format!(
-            "PersistentVolume to requested PersistentVolumeClaim \"{}\"",
-            claim.name()
-        )),
-        event(format!(
-            "PersistentVolume \"{}\" to requested PersistentVolumeClaim",
-            volume.name()
-        )),
+        event(format!("PersistentVolume to requested PersistentVolumeClaim \"{}\"", claim.name())),
+        event(format!("PersistentVolume \"{}\" to requested PersistentVolumeClaim", volume.name())),
     )
 }
 
@@ -86,10 +77,7 @@ pub(super) enum Reclaim {
 }
 
 pub(super) fn reclaim(volume: &PersistentVolume) -> Reclaim {
-    if volume
-        .annotation(storage::MIGRATED_TO)
-        .is_some_and(|driver| !driver.is_empty())
-    {
+    if volume.annotation(storage::MIGRATED_TO).is_some_and(|driver| !driver.is_empty()) {
         return Reclaim::LeaveAlone;
     }
     match reclaim_policy(volume) {
@@ -104,9 +92,7 @@ pub(super) fn reclaim(volume: &PersistentVolume) -> Reclaim {
 }
 
 fn deletion(volume: &PersistentVolume) -> Reclaim {
-    let provisioner = volume
-        .annotation(storage::PROVISIONED_BY)
-        .unwrap_or_default();
+    let provisioner = volume.annotation(storage::PROVISIONED_BY).unwrap_or_default();
     let is_csi = volume.spec.as_ref().is_some_and(|s| s.csi.is_some());
     let message = if provisioner.starts_with("kubernetes.io/") {
         format!("no volume plugin matched name: {provisioner}")

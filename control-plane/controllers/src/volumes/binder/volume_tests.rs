@@ -12,8 +12,7 @@ fn volume(spec: Value, annotations: Value) -> PersistentVolume {
 #[test]
 fn volume_becomes_available_bound_released_or_unbound_according_to_its_claim() {
     let check = |spec: Value, marks: Value, claim: Option<Value>, expect: Step| {
-        let claim =
-            claim.map(|spec| serde_json::from_value(json!({"spec": spec})).expect("a claim"));
+        let claim = claim.map(|spec| serde_json::from_value(json!({"spec": spec})).expect("a claim"));
         let found = next_step(&volume(spec.clone(), marks), claim.as_ref());
         assert_eq!(found, expect, "{spec}");
     };
@@ -95,14 +94,8 @@ fn a_volume_reserved_by_a_user_stays_reserved_after_unbinding() {
 fn binder_removes_its_own_finalizer_from_a_volume_and_keeps_those_of_others() {
     let mut volume = volume(json!({}), json!({}));
     assert_eq!(without_own_finalizer(&volume), None);
-    let finalizers = [
-        OWN_FINALIZER,
-        "external-provisioner.volume.kubernetes.io/finalizer",
-    ];
+    let finalizers = [OWN_FINALIZER, "external-provisioner.volume.kubernetes.io/finalizer"];
     volume.metadata.finalizers = Some(finalizers.map(str::to_owned).to_vec());
     let changed = without_own_finalizer(&volume).expect("a change");
-    assert_eq!(
-        changed.metadata.finalizers,
-        Some(vec![finalizers[1].to_owned()])
-    );
+    assert_eq!(changed.metadata.finalizers, Some(vec![finalizers[1].to_owned()]));
 }

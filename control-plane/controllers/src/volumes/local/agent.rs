@@ -51,19 +51,13 @@ pub(super) struct AgentError {
 impl AgentError {
     /// Creates an error for a volume operation that failed for a reason specific to one node, so it may succeed on another node.
     pub(super) fn of_the_node(message: impl Into<String>) -> AgentError {
-        AgentError {
-            message: message.into(),
-            is_of_the_node: true,
-        }
+        AgentError { message: message.into(), is_of_the_node: true }
     }
 
     /// Creates an error after which the operation is not retried on another node. It is used when no node could succeed now, or when it is
     /// unknown whether the operation succeeded on this node.
     pub(super) fn of_all(message: impl Into<String>) -> AgentError {
-        AgentError {
-            message: message.into(),
-            is_of_the_node: false,
-        }
+        AgentError { message: message.into(), is_of_the_node: false }
     }
 
     pub(super) fn is_of_the_node(&self) -> bool {
@@ -73,9 +67,7 @@ impl AgentError {
     fn new(node: &Node, status: &Status) -> AgentError {
         let name = node.name();
         match status.code {
-            404 => AgentError::of_the_node(format!(
-                "the agent of node {name} is too old to make volumes: upgrade it"
-            )),
+            404 => AgentError::of_the_node(format!("the agent of node {name} is too old to make volumes: upgrade it")),
             // It lacks space, or a program.
             507 | 409 => AgentError::of_the_node(format!("node {name}: {}", status.message)),
             400 => AgentError::of_all(status.message.clone()),
@@ -105,9 +97,7 @@ pub(super) async fn create(
 
 pub(super) async fn delete(client: &Client, node: &Node, handle: &str) -> Result<(), AgentError> {
     let deleted = call(client, node.name(), "delete", &json!({"handle": handle})).await;
-    deleted
-        .map(|_: Value| ())
-        .map_err(|status| AgentError::new(node, &status))
+    deleted.map(|_: Value| ()).map_err(|status| AgentError::new(node, &status))
 }
 
 /// Asks the node's agent to delete a volume but keep its data for `seconds`. Returns the time until which the data is kept, or `None` if it
@@ -128,11 +118,7 @@ pub(super) async fn delete_keeping(
 }
 
 /// Asks the node's agent to restore the deleted volume of the claim with the UID `claim_uid`.
-pub(super) async fn restore(
-    client: &Client,
-    node: &Node,
-    claim_uid: &str,
-) -> Result<CreatedVolume, AgentError> {
+pub(super) async fn restore(client: &Client, node: &Node, claim_uid: &str) -> Result<CreatedVolume, AgentError> {
     let name = node.name();
     let restored = call(client, name, "restore", &json!({"claimUid": claim_uid})).await;
     restored.map_err(|status| match status.code {
@@ -144,36 +130,18 @@ pub(super) async fn restore(
 }
 
 /// Asks the agent to expand a volume to at least `bytes`.
-pub(super) async fn expand(
-    client: &Client,
-    volume: &PersistentVolume,
-    bytes: u64,
-) -> Result<CreatedVolume, Status> {
+pub(super) async fn expand(client: &Client, volume: &PersistentVolume, bytes: u64) -> Result<CreatedVolume, Status> {
     let node = node_of(volume).unwrap_or_default();
     let asked = json!({"handle": handle_of(volume), "bytes": bytes});
     call(client, node, "expand", &asked).await
 }
 
-async fn call<T: for<'a> Deserialize<'a>>(
-    client: &Client,
-    node: &str,
-    name: &str,
-    body: &Value,
-) -> Result<T, Status> {
+async fn call<T: for<'a> Deserialize<'a>>(client: &Client, node: &str, name: &str, body: &Value) -> Result<T, Status> {
     let path = format!("/api/v1/nodes/{node}/proxy/volumes/{name}");
-    let asked = client.raw(
-        Verb::Post,
-        path,
-        "application/json",
-        body.to_string().into(),
-    );
+    let asked = client.raw(Verb::Post, path, "application/json", body.to_string().into());
     let result = tokio::time::timeout(LIMIT, asked)
         .await
-        .unwrap_or_else(|_| {
-            Err(Status::service_unavailable(
-                "timed out waiting for the node's agent",
-            ))
-        })?;
+        .unwrap_or_else(|_| Err(Status::service_unavailable("timed out waiting for the node's agent")))?;
     serde_json::from_slice(&result).map_err(|error| Status::internal_error(error.to_string()))
 }
 
@@ -188,25 +156,14 @@ mod tests {
             let condition = json!({"type": "Ready", "status": ready, "lastTransitionTime": null});
             let node = json!({"metadata": {"name": "n"}, "status": {"conditions": [condition]}});
             let node = serde_json::from_value(node).expect("a node");
-            let failure =
-                AgentError::new(&node, &Status::new(code, Reason::Unknown, "why".to_owned()));
-            assert_eq!(
-                (failure.is_of_the_node(), failure.to_string().as_str()),
-                expect
-            );
+            let failure = AgentError::new(&node, &Status::new(code, Reason::Unknown, "why".to_owned()));
+            assert_eq!((failure.is_of_the_node(), failure.to_string().as_str()), expect);
         };
         check("True", 507, (true, "node n: why"));
         check("True", 409, (true, "node n: why"));
         check("True", 400, (false, "why"));
         check("True", 503, (false, "node n: why"));
         check("Unknown", 503, (true, "node n is not ready: why"));
-        check(
-            "True",
-            404,
-            (
-                true,
-                "the agent of node n is too old to make volumes: upgrade it",
-            ),
-        );
+        check("True", 404, (true, "the agent of node n is too old to make volumes: upgrade it"));
     }
 }

@@ -80,9 +80,7 @@ impl Controller for Capacity {
             if !wanted.iter().any(|wanted| wanted.name() == capacity.name()) {
                 let (namespace, name) = (Some(capacity.namespace()), capacity.name());
                 let options = DeleteOptions::default();
-                let deleted = self
-                    .client
-                    .delete::<CSIStorageCapacity>(namespace, name, &options);
+                let deleted = self.client.delete::<CSIStorageCapacity>(namespace, name, &options);
                 tolerate(deleted.await, is_not_found)?;
             }
         }
@@ -115,10 +113,7 @@ impl Capacity {
     }
 }
 
-fn tolerate<T>(
-    result: Result<T, api_machinery::Status>,
-    is_fine: fn(&api_machinery::Status) -> bool,
-) -> Outcome {
+fn tolerate<T>(result: Result<T, api_machinery::Status>, is_fine: fn(&api_machinery::Status) -> bool) -> Outcome {
     match result {
         Err(status) if !is_fine(&status) => Err(status.into()),
         _ => Ok(()),
@@ -148,10 +143,7 @@ fn capacity(node: &Node, class: &StorageClass) -> Option<CSIStorageCapacity> {
         },
         storage_class_name: class.name().into(),
         capacity: Some(size(free_bytes)),
-        node_topology: Some(LabelSelector {
-            match_labels: Some([host].into()),
-            ..LabelSelector::default()
-        }),
+        node_topology: Some(LabelSelector { match_labels: Some([host].into()), ..LabelSelector::default() }),
         maximum_volume_size: None,
     })
 }
@@ -171,10 +163,7 @@ mod tests {
             let found = capacity(&node, &class);
             let amount = found.as_ref().and_then(|c| c.capacity.as_ref());
             assert_eq!(amount.map(|amount| amount.0.as_str()), expect);
-            assert_eq!(
-                found.as_ref().and_then(host).as_deref(),
-                expect.map(|_| "n")
-            );
+            assert_eq!(found.as_ref().and_then(host).as_deref(), expect.map(|_| "n"));
         };
         check(json!({CAPACITY: "3221225472"}), Some("3Gi"));
         check(json!({CAPACITY: "0"}), Some("0"));

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use api_client::storage::{self, local::KEEP_DELETED};
 use component_helpers::parse_duration_with_days;
 use k8s_openapi::api::core::v1::{
-    CSIPersistentVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm,
-    PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, TopologySelectorTerm,
-    VolumeNodeAffinity,
+    CSIPersistentVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
+    PersistentVolumeClaim, PersistentVolumeSpec, TopologySelectorTerm, VolumeNodeAffinity,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 
@@ -31,10 +30,7 @@ const CLASS_KEEP_DELETED: &str = "local.xebec.io/class-keep-deleted";
 
 /// Returns the number of seconds for which a node keeps the volume after its deletion. The volume's own annotation overrides that of its
 /// class.
-pub(super) fn keep_seconds(
-    volume: &PersistentVolume,
-    class: Option<&StorageClass>,
-) -> Result<u64, AgentError> {
+pub(super) fn keep_seconds(volume: &PersistentVolume, class: Option<&StorageClass>) -> Result<u64, AgentError> {
     match (volume.annotation(KEEP_DELETED), class) {
         (Some(own), _) => parse_keep_seconds(Some(own), "PersistentVolume"),
         (None, Some(class)) => parse_keep_seconds(class.annotation(KEEP_DELETED), "StorageClass"),
@@ -62,10 +58,7 @@ fn parse_keep_seconds(text: Option<&str>, kind: &str) -> Result<u64, AgentError>
 }
 
 /// Builds the request with which an agent is asked to create the claim's volume.
-pub(super) fn wanted(
-    claim: &PersistentVolumeClaim,
-    class: &StorageClass,
-) -> Result<CreateVolumeRequest, AgentError> {
+pub(super) fn wanted(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<CreateVolumeRequest, AgentError> {
     let spec = claim.spec.clone().unwrap_or_default();
     let modes = spec.access_modes.unwrap_or_default();
     if let Some(mode) = modes.iter().find(|m| !ACCESS_MODES.contains(&m.as_str())) {
@@ -74,19 +67,12 @@ pub(super) fn wanted(
         )));
     }
     if spec.data_source.is_some() || spec.data_source_ref.is_some() {
-        return Err(AgentError::of_all(
-            "a local volume cannot be made from a snapshot or another claim",
-        ));
+        return Err(AgentError::of_all("a local volume cannot be made from a snapshot or another claim"));
     }
     let parameters = class.parameters.clone().unwrap_or_default();
-    if let Some(name) = parameters
-        .keys()
-        .find(|name| !FS_TYPE.contains(&name.as_str()))
-    {
+    if let Some(name) = parameters.keys().find(|name| !FS_TYPE.contains(&name.as_str())) {
         let known = FS_TYPE[0];
-        return Err(AgentError::of_all(format!(
-            "unknown parameter \"{name}\": {known} is known"
-        )));
+        return Err(AgentError::of_all(format!("unknown parameter \"{name}\": {known} is known")));
     }
     let fs_type = FS_TYPE.iter().find_map(|name| parameters.get(*name));
     let bytes = storage::requested(claim).value();
@@ -101,11 +87,7 @@ pub(super) fn wanted(
 
 /// Returns the node with the most free storage, among the ready and schedulable nodes that the StorageClass allows. Fails if none of them
 /// has `bytes` free.
-pub(super) fn node(
-    nodes: Vec<Arc<Node>>,
-    class: &StorageClass,
-    bytes: u64,
-) -> Result<Arc<Node>, AgentError> {
+pub(super) fn node(nodes: Vec<Arc<Node>>, class: &StorageClass, bytes: u64) -> Result<Arc<Node>, AgentError> {
     let topologies = class.allowed_topologies.as_deref().unwrap_or_default();
     let suits = |node: &Arc<Node>| {
         let is_open = node.spec.as_ref().and_then(|s| s.unschedulable) != Some(true);
@@ -114,10 +96,7 @@ pub(super) fn node(
             && (topologies.is_empty() || topologies.iter().any(|t| is_in_topology(node, t)))
             && free_bytes(node).is_some_and(|free_bytes| free_bytes >= bytes)
     };
-    let found = nodes
-        .into_iter()
-        .filter(suits)
-        .max_by_key(|node| free_bytes(node));
+    let found = nodes.into_iter().filter(suits).max_by_key(|node| free_bytes(node));
     found.ok_or_else(|| AgentError::of_all("no node has enough free storage"))
 }
 
@@ -148,15 +127,9 @@ pub(super) fn volume(
 /// Builds the part of a PersistentVolume's spec that says where the volume is.
 fn volume_spec(node: &Node, handle: &str, made: &CreatedVolume) -> PersistentVolumeSpec {
     // Agents keep this label at their node's name, by which the volume's node is found again.
-    let hostname = NodeSelectorRequirement {
-        key: HOSTNAME.into(),
-        operator: "In".into(),
-        values: Some(vec![node.name().into()]),
-    };
-    let term = NodeSelectorTerm {
-        match_expressions: Some(vec![hostname]),
-        ..NodeSelectorTerm::default()
-    };
+    let hostname =
+        NodeSelectorRequirement { key: HOSTNAME.into(), operator: "In".into(), values: Some(vec![node.name().into()]) };
+    let term = NodeSelectorTerm { match_expressions: Some(vec![hostname]), ..NodeSelectorTerm::default() };
     PersistentVolumeSpec {
         csi: Some(CSIPersistentVolumeSource {
             driver: NAME.into(),
@@ -165,11 +138,7 @@ fn volume_spec(node: &Node, handle: &str, made: &CreatedVolume) -> PersistentVol
             volume_attributes: Some(BTreeMap::from([(PATH.into(), made.path.clone())])),
             ..CSIPersistentVolumeSource::default()
         }),
-        node_affinity: Some(VolumeNodeAffinity {
-            required: Some(NodeSelector {
-                node_selector_terms: vec![term],
-            }),
-        }),
+        node_affinity: Some(VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms: vec![term] }) }),
         ..PersistentVolumeSpec::default()
     }
 }
@@ -192,12 +161,8 @@ mod tests {
                 "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
             json_patch::merge(&mut claim["spec"], &spec);
             let claim = serde_json::from_value(claim).expect("a claim");
-            let metadata =
-                json!({"annotations": {KEEP_DELETED: "an invalid duration stops no claim"}});
-            let found = wanted(
-                &claim,
-                &class(json!({"metadata": metadata, "parameters": parameters})),
-            );
+            let metadata = json!({"annotations": {KEEP_DELETED: "an invalid duration stops no claim"}});
+            let found = wanted(&claim, &class(json!({"metadata": metadata, "parameters": parameters})));
             let found = found.map_err(|failure| failure.to_string());
             let expect = expect.map(|(fs_type, block)| CreateVolumeRequest {
                 handle: "pvc-u".into(),
@@ -212,11 +177,7 @@ mod tests {
         check(json!({"volumeMode": "Block"}), json!({}), Ok(("", true)));
         let xfs = json!({"csi.storage.k8s.io/fstype": "xfs"});
         check(json!({}), xfs, Ok(("xfs", false)));
-        check(
-            json!({}),
-            json!({"type": "ssd"}),
-            Err("unknown parameter \"type\": csi.storage.k8s.io/fstype is known"),
-        );
+        check(json!({}), json!({"type": "ssd"}), Err("unknown parameter \"type\": csi.storage.k8s.io/fstype is known"));
         check(
             json!({"accessModes": ["ReadWriteMany"]}),
             json!({}),
@@ -262,11 +223,7 @@ mod tests {
             });
             Arc::new(serde_json::from_value::<Node>(node).expect("a node"))
         };
-        let nodes = vec![
-            node("a", "x", "5"),
-            node("b", "y", "9"),
-            node("c", "x", "7"),
-        ];
+        let nodes = vec![node("a", "x", "5"), node("b", "y", "9"), node("c", "x", "7")];
         let check = |topologies: Value, bytes: u64, expect: Option<&str>| {
             let class = class(json!({ "allowedTopologies": topologies }));
             let found = super::node(nodes.clone(), &class, bytes).ok();

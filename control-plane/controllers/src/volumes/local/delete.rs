@@ -18,9 +18,7 @@ impl Local {
         // Nobody stops an agent that a former leader calls. So the API is asked whether the volume is still to be deleted: its policy
         // may be `Retain` by now.
         let volume = match client.get::<PersistentVolume>(None, known.name()).await {
-            Ok(now) if now.uid() == known.uid() && provision::is_to_delete(&now, NAME) => {
-                Arc::new(now)
-            }
+            Ok(now) if now.uid() == known.uid() && provision::is_to_delete(&now, NAME) => Arc::new(now),
             Err(status) if !is_not_found(&status) => return Err(status.into()),
             _ => return Ok(()),
         };
@@ -43,9 +41,7 @@ impl Local {
             ..DeleteOptions::default()
         };
         if !volume.is_deleting()
-            && let Err(status) = client
-                .delete::<PersistentVolume>(None, volume.name(), &options)
-                .await
+            && let Err(status) = client.delete::<PersistentVolume>(None, volume.name(), &options).await
             && !is_not_found(&status)
         {
             return Err(status.into());
@@ -57,9 +53,7 @@ impl Local {
         }
         // As it is after that, so that nothing else is written back.
         match client.get::<PersistentVolume>(None, volume.name()).await {
-            Ok(now) if now.uid() == volume.uid() => {
-                set_finalizer(client, &now, FINALIZER, false).await
-            }
+            Ok(now) if now.uid() == volume.uid() => set_finalizer(client, &now, FINALIZER, false).await,
             Err(status) if !is_not_found(&status) => Err(status.into()),
             _ => Ok(()),
         }

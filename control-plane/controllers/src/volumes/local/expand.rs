@@ -44,11 +44,8 @@ pub(super) async fn expand(
             Ok(true)
         }
         Err(status) => {
-            let message = format!(
-                "resize volume \"{}\" by resizer \"{NAME}\" failed: {}",
-                volume.name(),
-                status.message
-            );
+            let message =
+                format!("resize volume \"{}\" by resizer \"{NAME}\" failed: {}", volume.name(), status.message);
             record(EventType::Warning, "VolumeResizeFailed", message);
             if status.code == INSUFFICIENT_STORAGE {
                 let stage = Stage::Infeasible(status.message);
@@ -70,23 +67,11 @@ async fn write_capacity(context: &Context, volume: &PersistentVolume, size: Quan
     Ok(patched.await.map(drop)?)
 }
 
-async fn write_status(
-    context: &Context,
-    claim: &PersistentVolumeClaim,
-    size: Quantity,
-    stage: &Stage,
-) -> Outcome {
+async fn write_status(context: &Context, claim: &PersistentVolumeClaim, size: Quantity, stage: &Stage) -> Outcome {
     let status = Some(expansion::status(claim, size, stage, context.now()));
     if status == claim.status {
         return Ok(());
     }
-    let changed = PersistentVolumeClaim {
-        status,
-        ..claim.clone()
-    };
-    Ok(context
-        .client
-        .update_status(&changed, &changed.status)
-        .await
-        .map(drop)?)
+    let changed = PersistentVolumeClaim { status, ..claim.clone() };
+    Ok(context.client.update_status(&changed, &changed.status).await.map(drop)?)
 }

@@ -38,21 +38,14 @@ impl Orphaned {
     /// Creates the reporter of orphaned volumes. `queue` holds the keys of nodes.
     pub(super) fn new(context: &Context, queue: &Queue) -> Self {
         let volumes = context.informer::<PersistentVolume>();
-        volumes.add_index(BY_NODE, |volume| {
-            node_of(volume).map(str::to_owned).into_iter().collect()
-        });
+        volumes.add_index(BY_NODE, |volume| node_of(volume).map(str::to_owned).into_iter().collect());
         let keys = queue.clone();
         volumes.on_change(move |change| {
             if let Some(node) = node_of(change.object()) {
                 keys.add(ObjectKey::new("", node));
             }
         });
-        Self {
-            volumes,
-            recorder: context.recorder.clone(),
-            queue: queue.clone(),
-            due: Mutex::default(),
-        }
+        Self { volumes, recorder: context.recorder.clone(), queue: queue.clone(), due: Mutex::default() }
     }
 
     pub(super) fn warn(&self, key: &ObjectKey, node: Option<&Arc<Node>>) {
@@ -68,8 +61,7 @@ impl Orphaned {
         let before = due.get(&name).filter(|(known, _)| *known == message);
         let mut at = before.map_or(now + GRACE, |(_, at)| *at);
         if at <= now {
-            self.recorder
-                .record(node, EventType::Warning, "OrphanedVolume", message.clone());
+            self.recorder.record(node, EventType::Warning, "OrphanedVolume", message.clone());
             at = now + EVENT_INTERVAL;
         }
         due.insert(name, (message, at));
@@ -81,9 +73,7 @@ fn warning(used: &str, known: &HashSet<&str>) -> Option<String> {
     let all = used.split(',').filter_map(|entry| entry.split_once('='));
     let orphaned: Vec<_> = all.filter(|(handle, _)| !known.contains(handle)).collect();
     let named = orphaned.iter().take(MAX_NAMED);
-    let mut named: Vec<_> = named
-        .map(|(handle, claim)| format!("{handle} (claim {claim})"))
-        .collect();
+    let mut named: Vec<_> = named.map(|(handle, claim)| format!("{handle} (claim {claim})")).collect();
     if orphaned.len() > MAX_NAMED {
         named.push(format!("and {} more", orphaned.len() - MAX_NAMED));
     }
@@ -106,10 +96,7 @@ mod tests {
         assert_eq!(warning("", &known), None);
         assert_eq!(warning("pvc-1=default/a", &known), None);
         let one = warning("pvc-1=default/a,pvc-2=default/b", &known).unwrap();
-        assert!(
-            one.contains("PersistentVolume: pvc-2 (claim default/b). "),
-            "{one}"
-        );
+        assert!(one.contains("PersistentVolume: pvc-2 (claim default/b). "), "{one}");
         let many = warning(&"pvc-2=default/b,".repeat(10), &known).unwrap();
         assert!(many.contains(", and 2 more. "), "{many}");
     }

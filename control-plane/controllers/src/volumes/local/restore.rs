@@ -32,9 +32,7 @@ impl Local {
             let volume = change.object();
             let is_in_same_phase = matches!(change, Change::Applied { old: Some(old), new }
                 if storage::volume_phase(old) == storage::volume_phase(new));
-            if !is_in_same_phase
-                && let Some(claim) = node_of(volume).and(storage::claim_key(volume))
-            {
+            if !is_in_same_phase && let Some(claim) = node_of(volume).and(storage::claim_key(volume)) {
                 keys.add(claim);
             }
         });
@@ -97,16 +95,11 @@ impl Local {
         };
         let name = node_of(volume)?;
         let node = self.nodes.get(&ObjectKey::new("", name))?;
-        let is_bound =
-            storage::volume_phase(volume) == "Bound" && storage::is_reserved(volume, claim);
+        let is_bound = storage::volume_phase(volume) == "Bound" && storage::is_reserved(volume, claim);
         (is_bound && local::kept_until(&node, claim.uid()).is_some()).then_some(name)
     }
 
-    async fn ask(
-        &self,
-        name: &str,
-        claim: &PersistentVolumeClaim,
-    ) -> Result<(Arc<Node>, CreatedVolume), AgentError> {
+    async fn ask(&self, name: &str, claim: &PersistentVolumeClaim) -> Result<(Arc<Node>, CreatedVolume), AgentError> {
         let node = self.nodes.get(&ObjectKey::new("", name));
         let node = node.filter(|node| is_ready_node(node));
         let node = node.ok_or_else(|| AgentError::of_all(format!("node {name} is not ready")))?;

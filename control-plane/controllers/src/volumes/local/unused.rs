@@ -18,11 +18,7 @@ const PREFIX: &str = "pvc-";
 
 /// Asks the node's agent to delete its local volumes that no pod has ever used, that no claim is waiting for, and that have no
 /// PersistentVolume.
-pub(super) async fn clear(
-    client: &Client,
-    node: &Node,
-    claims: &Informer<PersistentVolumeClaim>,
-) -> Outcome {
+pub(super) async fn clear(client: &Client, node: &Node, claims: &Informer<PersistentVolumeClaim>) -> Outcome {
     let named = node.annotation(UNUSED).unwrap_or_default().split(',');
     let handles: Vec<&str> = named.filter(|name| name.starts_with(PREFIX)).collect();
     // A dead node would only keep others waiting. When it is back, it has changed.
@@ -43,9 +39,7 @@ pub(super) async fn clear(
             Err(_) => {
                 let now = client.list::<PersistentVolumeClaim>(None).await?;
                 let now: Vec<_> = now.into_iter().map(Arc::new).collect();
-                let has_it = |claim: &Arc<PersistentVolumeClaim>| {
-                    storage::volume_name(claim) == Some(handle)
-                };
+                let has_it = |claim: &Arc<PersistentVolumeClaim>| storage::volume_name(claim) == Some(handle);
                 if is_awaited(handle, node.name(), &now) || now.iter().any(has_it) {
                     continue;
                 }
@@ -53,11 +47,7 @@ pub(super) async fn clear(
         }
         let deleted = agent::delete(client, node, handle).await;
         deleted.map_err(|failure| Error::NotReady(failure.to_string()))?;
-        tracing::info!(
-            node = node.name(),
-            handle,
-            "deleted a local volume that has no claim or PersistentVolume"
-        );
+        tracing::info!(node = node.name(), handle, "deleted a local volume that has no claim or PersistentVolume");
     }
     Ok(())
 }
@@ -89,11 +79,7 @@ mod tests {
                 claim["metadata"]["annotations"] = json!({});
             }
             let claim = Arc::new(serde_json::from_value(claim).expect("a claim"));
-            assert_eq!(
-                is_awaited("pvc-u", "n", &[claim]),
-                expect,
-                "{uid} {node} {volume}"
-            );
+            assert_eq!(is_awaited("pvc-u", "n", &[claim]), expect, "{uid} {node} {volume}");
         };
         check("u", json!("n"), json!(null), true);
         check("u", json!(null), json!(null), true);

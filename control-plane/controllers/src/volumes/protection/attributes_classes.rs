@@ -44,10 +44,7 @@ fn users<K: Kind>(context: &Context, queue: &Queue, names: fn(&K) -> Vec<String>
 }
 
 fn of_claim(claim: &PersistentVolumeClaim) -> Vec<String> {
-    let asked = claim
-        .spec
-        .as_ref()
-        .and_then(|s| s.volume_attributes_class_name.clone());
+    let asked = claim.spec.as_ref().and_then(|s| s.volume_attributes_class_name.clone());
     let status = claim.status.as_ref();
     let current = status.and_then(|s| s.current_volume_attributes_class_name.clone());
     let target = status
@@ -58,10 +55,7 @@ fn of_claim(claim: &PersistentVolumeClaim) -> Vec<String> {
 }
 
 fn of_volume(volume: &PersistentVolume) -> Vec<String> {
-    let name = volume
-        .spec
-        .as_ref()
-        .and_then(|s| s.volume_attributes_class_name.clone());
+    let name = volume.spec.as_ref().and_then(|s| s.volume_attributes_class_name.clone());
     name.into_iter().filter(|name| !name.is_empty()).collect()
 }
 
@@ -105,12 +99,8 @@ mod tests {
         check(json!({"spec": spec("a")}), &["a"]);
         let mut status = json!({"currentVolumeAttributesClassName": "b"});
         check(json!({"spec": spec("a"), "status": status}), &["a", "b"]);
-        status["modifyVolumeStatus"] =
-            json!({"status": "InProgress", "targetVolumeAttributesClassName": "c"});
-        check(
-            json!({"spec": spec("a"), "status": status}),
-            &["a", "b", "c"],
-        );
+        status["modifyVolumeStatus"] = json!({"status": "InProgress", "targetVolumeAttributesClassName": "c"});
+        check(json!({"spec": spec("a"), "status": status}), &["a", "b", "c"]);
     }
 
     #[test]

@@ -27,10 +27,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let pods = context.informer::<Pod>();
     claims.add_index(UNSETTLED, |claim| {
         let unsettled = is_unsettled(claim, FINALIZER);
-        unsettled
-            .then(|| claim.namespace().to_owned())
-            .into_iter()
-            .collect()
+        unsettled.then(|| claim.namespace().to_owned()).into_iter().collect()
     });
     pods.add_index(BY_CLAIM, claim_keys);
     let keys = queue.clone();
@@ -43,10 +40,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     pods.on_change(move |change| {
         // A pod may have been replaced by another of its name between two looks.
         let former = match change {
-            Change::Applied {
-                old: Some(old),
-                new,
-            } if old.uid() != new.uid() => Some(old),
+            Change::Applied { old: Some(old), new } if old.uid() != new.uid() => Some(old),
             _ => None,
         };
         let waits = |pod: &Pod| {
@@ -61,11 +55,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             keys.add(ObjectKey::new("", pod.namespace()));
         }
     });
-    Arc::new(Claims {
-        context: context.clone(),
-        claims,
-        pods,
-    })
+    Arc::new(Claims { context: context.clone(), claims, pods })
 }
 
 struct Claims {
@@ -129,7 +119,8 @@ mod tests {
             let owner = json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "p", "controller": true}]);
             let claim = json!({"metadata": {"name": "p-data", "ownerReferences": owner}});
             let claim = serde_json::from_value(claim).expect("a claim");
-            let mut pod = json!({"metadata": metadata, "spec": {"containers": [], "nodeName": node, "volumes": [volume]}});
+            let mut pod =
+                json!({"metadata": metadata, "spec": {"containers": [], "nodeName": node, "volumes": [volume]}});
             pod["metadata"]["name"] = json!("p");
             let pod = serde_json::from_value(pod).expect("a pod");
             assert_eq!(uses(&pod, &claim), expect, "{what}");
@@ -144,28 +135,10 @@ mod tests {
         check(true, "placed", alone(), "n", named.clone());
         check(false, "another claim", alone(), "n", other);
         check(false, "waits alone", alone(), "", named.clone());
-        check(
-            false,
-            "waits, and would be recreated",
-            controlled.clone(),
-            "",
-            named.clone(),
-        );
-        check(
-            true,
-            "placed, with a controller",
-            controlled,
-            "n",
-            named.clone(),
-        );
+        check(false, "waits, and would be recreated", controlled.clone(), "", named.clone());
+        check(true, "placed, with a controller", controlled, "n", named.clone());
         check(true, "its own", alone(), "n", own.clone());
-        check(
-            false,
-            "made for a former pod",
-            json!({"uid": "q"}),
-            "n",
-            own.clone(),
-        );
+        check(false, "made for a former pod", json!({"uid": "q"}), "n", own.clone());
         check(false, "its own, shut down", gone.clone(), "n", own);
         check(true, "named, shut down", gone, "n", named);
     }

@@ -14,10 +14,7 @@ use crate::error::Outcome;
 const FINALIZER: &str = "kubernetes.io/pv-protection";
 
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
-    Arc::new(Volumes {
-        context: context.clone(),
-        volumes: watch(context, queue, FINALIZER),
-    })
+    Arc::new(Volumes { context: context.clone(), volumes: watch(context, queue, FINALIZER) })
 }
 
 struct Volumes {
@@ -29,9 +26,7 @@ struct Volumes {
 impl Controller for Volumes {
     async fn reconcile(&self, key: &ObjectKey) -> Outcome {
         match self.volumes.get(key) {
-            Some(volume) if is_due(&volume) => {
-                settle(&self.context.client, volume.as_ref(), FINALIZER).await
-            }
+            Some(volume) if is_due(&volume) => settle(&self.context.client, volume.as_ref(), FINALIZER).await,
             _ => Ok(()),
         }
     }
@@ -50,8 +45,7 @@ mod tests {
     #[test]
     fn a_bound_volume_is_protected_from_deletion() {
         let check = |phase: &str, expect| {
-            let metadata =
-                json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [FINALIZER]});
+            let metadata = json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [FINALIZER]});
             let volume = json!({"metadata": metadata, "status": {"phase": phase}});
             let volume = serde_json::from_value(volume).expect("a volume");
             assert_eq!(is_due(&volume), expect, "{phase}");
@@ -64,11 +58,8 @@ mod tests {
     #[test]
     fn pv_protection_finalizer_is_added_only_to_a_volume_that_is_not_being_deleted() {
         let deleted = Some("2026-01-01T00:00:00Z");
-        for (deleted, finalizer, expect) in [
-            (None, "other", true),
-            (None, FINALIZER, false),
-            (deleted, "other", false),
-        ] {
+        for (deleted, finalizer, expect) in [(None, "other", true), (None, FINALIZER, false), (deleted, "other", false)]
+        {
             let metadata = json!({"deletionTimestamp": deleted, "finalizers": [finalizer]});
             let volume = json!({"metadata": metadata, "status": {"phase": "Bound"}});
             let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");

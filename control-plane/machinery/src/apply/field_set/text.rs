@@ -8,10 +8,7 @@ impl FieldSet {
     /// Parses `fieldsV1` text like [`FieldSet::from_json`], but also returns `None` for path elements of unknown kinds.
     pub(in crate::apply) fn from_text(fields: &[u8]) -> Option<FieldSet> {
         let entries = children(fields).map(|(key, inner)| {
-            let entry = Entry {
-                member: is_member(inner),
-                below: FieldSet::from_text(inner)?,
-            };
+            let entry = Entry { member: is_member(inner), below: FieldSet::from_text(inner)? };
             Some((element(key)?, entry))
         });
         entries.collect::<Option<_>>().map(FieldSet::new)
@@ -34,9 +31,7 @@ impl FieldSet {
     /// Returns the number of field paths in the set, including nested ones.
     pub(in crate::apply) fn count(&self) -> usize {
         let entries = self.0.iter();
-        entries
-            .map(|(_, entry)| usize::from(entry.member) + entry.below.count())
-            .sum()
+        entries.map(|(_, entry)| usize::from(entry.member) + entry.below.count()).sum()
     }
 
     /// Returns how many members of this set are also in the field set that is encoded as JSON in `fields`.

@@ -8,18 +8,8 @@ use crate::meta::ObjectExt;
 use crate::table::Column;
 
 pub(in crate::columns) static ENDPOINTS: ColumnSet = ColumnSet::new(
-    &[
-        NAME,
-        Column::text("Endpoints", "Addresses and ports behind the service."),
-        AGE,
-    ],
-    |object, now| {
-        vec![
-            cells::name(object),
-            addresses(object).into(),
-            cells::age(object, now),
-        ]
-    },
+    &[NAME, Column::text("Endpoints", "Addresses and ports behind the service."), AGE],
+    |object, now| vec![cells::name(object), addresses(object).into(), cells::age(object, now)],
 );
 
 fn addresses(endpoints: &Value) -> String {
@@ -29,25 +19,18 @@ fn addresses(endpoints: &Value) -> String {
     }
     let mut all = Vec::new();
     for subset in subsets {
-        let ips = || {
-            subset
-                .list(&["addresses"])
-                .iter()
-                .map(|address| address.text(&["ip"]))
-        };
+        let ips = || subset.list(&["addresses"]).iter().map(|address| address.text(&["ip"]));
         let ports = subset.list(&["ports"]);
         if ports.is_empty() {
             all.extend(ips().map(str::to_owned));
         }
         for port in ports {
             let port = cells::count(port, &["port"]);
-            all.extend(ips().map(|ip| {
-                if ip.contains(':') {
-                    format!("[{ip}]:{port}")
-                } else {
-                    format!("{ip}:{port}")
-                }
-            }));
+            all.extend(ips().map(
+                |ip| {
+                    if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
+                },
+            ));
         }
     }
     cells::first_three(&all, "")
@@ -106,10 +89,6 @@ mod tests {
                 "endpoints": [{"addresses": ["10.0.0.1"]}, {"addresses": ["10.0.0.2"]}]}),
             expect!["x | IPv4 | 80 | 10.0.0.1,10.0.0.2 | 10m"],
         );
-        check(
-            &ENDPOINT_SLICE,
-            json!({"metadata": {}}),
-            expect!["x |  | <unset> | <unset> | 10m"],
-        );
+        check(&ENDPOINT_SLICE, json!({"metadata": {}}), expect!["x |  | <unset> | <unset> | 10m"]);
     }
 }

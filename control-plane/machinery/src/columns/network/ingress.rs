@@ -18,11 +18,7 @@ pub(in crate::columns) static INGRESS: ColumnSet = ColumnSet::new(
         AGE,
     ],
     |object, now| {
-        let ports = if object.list(&["spec", "tls"]).is_empty() {
-            "80"
-        } else {
-            "80, 443"
-        };
+        let ports = if object.list(&["spec", "tls"]).is_empty() { "80" } else { "80, 443" };
         vec![
             cells::name(object),
             cells::text_or(object, &["spec", "ingressClassName"], NONE),
@@ -37,18 +33,10 @@ pub(in crate::columns) static INGRESS: ColumnSet = ColumnSet::new(
 fn hosts(ingress: &Value) -> String {
     const SHOWN: usize = 3;
     let rules = ingress.list(&["spec", "rules"]);
-    let hosts: Vec<&str> = rules
-        .iter()
-        .map(|rule| rule.text(&["host"]))
-        .filter(|host| !host.is_empty())
-        .collect();
+    let hosts: Vec<&str> = rules.iter().map(|rule| rule.text(&["host"])).filter(|host| !host.is_empty()).collect();
     match hosts.len() {
         0 => "*".to_owned(),
-        n if n > SHOWN => format!(
-            "{} + {} more...",
-            hosts[..SHOWN].join(","),
-            rules.len() - SHOWN
-        ),
+        n if n > SHOWN => format!("{} + {} more...", hosts[..SHOWN].join(","), rules.len() - SHOWN),
         _ => hosts.join(","),
     }
 }
@@ -61,23 +49,14 @@ pub(in crate::columns) static INGRESS_CLASS: ColumnSet = ColumnSet::new(
         AGE,
     ],
     |object, now| {
-        let is_default =
-            object.annotation("ingressclass.kubernetes.io/is-default-class") == Some("true");
-        let name = if is_default {
-            format!("{} (default)", object.name())
-        } else {
-            object.name().to_owned()
-        };
+        let is_default = object.annotation("ingressclass.kubernetes.io/is-default-class") == Some("true");
+        let name = if is_default { format!("{} (default)", object.name()) } else { object.name().to_owned() };
         let parameters = object.field(&["spec", "parameters"]).map(|parameters| {
             let group = match parameters.text(&["apiGroup"]) {
                 "" => String::new(),
                 group => format!(".{group}"),
             };
-            format!(
-                "{}{group}/{}",
-                parameters.text(&["kind"]),
-                parameters.text(&["name"])
-            )
+            format!("{}{group}/{}", parameters.text(&["kind"]), parameters.text(&["name"]))
         });
         vec![
             name.into(),

@@ -19,11 +19,7 @@ pub(in crate::columns) static SERVICE: ColumnSet = ColumnSet::new(
         Column::text("Selector", "Labels of the pods behind it.").wide(),
     ],
     |service, now| {
-        let cluster_ip = service
-            .list(&["spec", "clusterIPs"])
-            .first()
-            .and_then(Value::as_str)
-            .unwrap_or(NONE);
+        let cluster_ip = service.list(&["spec", "clusterIPs"]).first().and_then(Value::as_str).unwrap_or(NONE);
         vec![
             cells::name(service),
             cells::text(service, &["spec", "type"]),
@@ -37,29 +33,14 @@ pub(in crate::columns) static SERVICE: ColumnSet = ColumnSet::new(
 );
 
 fn external_addresses(service: &Value) -> String {
-    let external = || {
-        service
-            .list(&["spec", "externalIPs"])
-            .iter()
-            .filter_map(Value::as_str)
-    };
+    let external = || service.list(&["spec", "externalIPs"]).iter().filter_map(Value::as_str);
     let (addresses, none): (Vec<&str>, &str) = match service.text(&["spec", "type"]) {
         "ClusterIP" | "NodePort" => (external().collect(), NONE),
-        "LoadBalancer" => (
-            balancer_addresses(service)
-                .into_iter()
-                .chain(external())
-                .collect(),
-            "<pending>",
-        ),
+        "LoadBalancer" => (balancer_addresses(service).into_iter().chain(external()).collect(), "<pending>"),
         "ExternalName" => return service.text(&["spec", "externalName"]).to_owned(),
         _ => return UNKNOWN.to_owned(),
     };
-    if addresses.is_empty() {
-        none.to_owned()
-    } else {
-        addresses.join(",")
-    }
+    if addresses.is_empty() { none.to_owned() } else { addresses.join(",") }
 }
 
 fn ports(service: &Value) -> String {
@@ -74,11 +55,7 @@ fn ports(service: &Value) -> String {
             }
         })
         .collect();
-    if ports.is_empty() {
-        NONE.to_owned()
-    } else {
-        ports.join(",")
-    }
+    if ports.is_empty() { NONE.to_owned() } else { ports.join(",") }
 }
 
 #[cfg(test)]

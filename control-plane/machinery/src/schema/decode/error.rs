@@ -62,20 +62,13 @@ impl fmt::Display for Location {
             return out.write_str("value");
         };
         write!(out, "struct field {structure}")?;
-        self.path
-            .iter()
-            .rev()
-            .try_for_each(|name| write!(out, ".{name}"))
+        self.path.iter().rev().try_for_each(|name| write!(out, ".{name}"))
     }
 }
 
 impl DecodeError {
     pub(super) fn mismatch(value: impl Into<String>, go_type: impl Into<String>) -> DecodeError {
-        DecodeError::Mismatch {
-            value: value.into(),
-            go_type: go_type.into(),
-            location: Location::default(),
-        }
+        DecodeError::Mismatch { value: value.into(), go_type: go_type.into(), location: Location::default() }
     }
 
     /// Prepends `field` of `definition` to the field path at which this error occurred.

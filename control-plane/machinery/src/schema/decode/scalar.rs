@@ -23,27 +23,16 @@ pub fn value_name(value: &Value) -> &'static str {
     }
 }
 
-pub(super) fn check(
-    schema: &Schema,
-    ty: Type,
-    value: &mut Value,
-    go: GoType,
-) -> Result<(), DecodeError> {
+pub(super) fn check(schema: &Schema, ty: Type, value: &mut Value, go: GoType) -> Result<(), DecodeError> {
     let fits = match (ty, &*value) {
-        (Type::String, Value::String(_))
-        | (Type::Bool, Value::Bool(_))
-        | (Type::Double, Value::Number(_)) => true,
-        (Type::Int32, Value::Number(number)) => number
-            .as_i64()
-            .is_some_and(|value| i32::try_from(value).is_ok()),
+        (Type::String, Value::String(_)) | (Type::Bool, Value::Bool(_)) | (Type::Double, Value::Number(_)) => true,
+        (Type::Int32, Value::Number(number)) => number.as_i64().is_some_and(|value| i32::try_from(value).is_ok()),
         (Type::Int64, Value::Number(number)) => number.as_i64().is_some(),
         (Type::Bytes, Value::String(_)) => return bytes(value),
         (Type::Quantity, _) => return quantity(value),
         (Type::Time | Type::MicroTime, Value::String(_)) => return timestamp(ty, value),
         (Type::IntOrString, Value::String(_)) => true,
-        (Type::IntOrString, Value::Number(number)) => number
-            .as_i64()
-            .is_some_and(|value| i32::try_from(value).is_ok()),
+        (Type::IntOrString, Value::Number(number)) => number.as_i64().is_some_and(|value| i32::try_from(value).is_ok()),
         _ => false,
     };
     if fits {
@@ -84,10 +73,7 @@ fn go_type(schema: &Schema, ty: Type, go: GoType) -> Cow<'static, str> {
             return Cow::Owned(format!("[]{}", go_type(schema, schema.list(id).item, None)));
         }
         Type::Map(id) => {
-            return Cow::Owned(format!(
-                "map[string]{}",
-                go_type(schema, schema.map(id).value, None)
-            ));
+            return Cow::Owned(format!("map[string]{}", go_type(schema, schema.map(id).value, None)));
         }
     })
 }
@@ -103,9 +89,7 @@ fn bytes(value: &mut Value) -> Result<(), DecodeError> {
             }
             Ok(())
         }
-        Err(at) => Err(DecodeError::Text(format!(
-            "illegal base64 data at input byte {at}"
-        ))),
+        Err(at) => Err(DecodeError::Text(format!("illegal base64 data at input byte {at}"))),
     }
 }
 
@@ -116,9 +100,7 @@ fn quantity(value: &mut Value) -> Result<(), DecodeError> {
             Cow::Borrowed(same) if same.len() == text.len() => return Ok(()),
             other => other.into_owned(),
         },
-        Value::Number(number) => canonical_quantity(&number.to_string())
-            .map_err(failed)?
-            .into_owned(),
+        Value::Number(number) => canonical_quantity(&number.to_string()).map_err(failed)?.into_owned(),
         _ => return Err(failed(QuantityError::Format)),
     };
     *value = Value::String(canonical);

@@ -6,9 +6,7 @@ use super::*;
 
 fn id(api: &str) -> TypeId {
     let parts: Vec<&str> = api.split('/').collect();
-    Schema::global()
-        .kind(parts[0], parts[1], parts[2])
-        .expect("a known kind")
+    Schema::global().kind(parts[0], parts[1], parts[2]).expect("a known kind")
 }
 
 #[track_caller]
@@ -22,8 +20,7 @@ fn check(api: &str, mut value: Value, expect: Value) {
 
 #[track_caller]
 fn check_error(api: &str, mut value: Value, expect: &str) {
-    let error =
-        decode(Schema::global(), id(api), &mut value, Form::Complete).expect_err("does not fit");
+    let error = decode(Schema::global(), id(api), &mut value, Form::Complete).expect_err("does not fit");
     assert_eq!(error.to_string(), expect);
 }
 
@@ -70,30 +67,15 @@ fn crd_schemas_nested_in_union_fields_such_as_items_are_decoded_too() {
     for (stated, left) in [
         (json!({"items": inner}), json!({"items": clean})),
         (json!({"items": [inner]}), json!({"items": [clean]})),
-        (
-            json!({"additionalProperties": inner}),
-            json!({"additionalProperties": clean}),
-        ),
-        (
-            json!({"additionalProperties": false}),
-            json!({"additionalProperties": false}),
-        ),
-        (
-            json!({"dependencies": {"a": inner, "b": ["c"]}}),
-            json!({"dependencies": {"a": clean, "b": ["c"]}}),
-        ),
+        (json!({"additionalProperties": inner}), json!({"additionalProperties": clean})),
+        (json!({"additionalProperties": false}), json!({"additionalProperties": false})),
+        (json!({"dependencies": {"a": inner, "b": ["c"]}}), json!({"dependencies": {"a": clean, "b": ["c"]}})),
     ] {
         assert_eq!(decoded(stated), Ok(left));
     }
     for (wrong, message) in [
-        (
-            json!({"items": {"type": 5}}),
-            "cannot unmarshal number into Go struct field",
-        ),
-        (
-            json!({"additionalProperties": 5}),
-            "boolean or JSON schema expected",
-        ),
+        (json!({"items": {"type": 5}}), "cannot unmarshal number into Go struct field"),
+        (json!({"additionalProperties": 5}), "boolean or JSON schema expected"),
     ] {
         let error = decoded(wrong).expect_err("does not fit").to_string();
         assert!(error.contains(message), "{error}");
@@ -104,13 +86,7 @@ fn crd_schemas_nested_in_union_fields_such_as_items_are_decoded_too() {
 fn unknown_fields_are_pruned_and_reported() {
     let mut value = json!({"bogus": 1, "metadata": {"name": "a", "Labels": {}}, "spec": {"foo": {"a": 1},
         "template": {"spec": {"containers": [{"name": "a"}, {"name": "b", "imagee": "x", "env": [{"x": 1}]}]}}}});
-    let found = decode(
-        Schema::global(),
-        id("apps/v1/Deployment"),
-        &mut value,
-        Form::Partial,
-    )
-    .expect("decodes");
+    let found = decode(Schema::global(), id("apps/v1/Deployment"), &mut value, Form::Partial).expect("decodes");
     assert_eq!(
         strict_decoding_message(&found),
         "strict decoding error: unknown field \"bogus\", unknown field \"metadata.Labels\", \
@@ -126,19 +102,16 @@ fn unknown_fields_are_pruned_and_reported() {
 
 #[test]
 fn decoding_of_a_partial_object_keeps_fields_that_are_set_to_empty_false_or_null() {
-    let mut value =
-        json!({"metadata": {"labels": {}}, "spec": {"hostNetwork": false, "nodeName": null}});
+    let mut value = json!({"metadata": {"labels": {}}, "spec": {"hostNetwork": false, "nodeName": null}});
     let stated = value.clone();
-    let unknown =
-        decode(Schema::global(), id("/v1/Pod"), &mut value, Form::Partial).expect("decodes");
+    let unknown = decode(Schema::global(), id("/v1/Pod"), &mut value, Form::Partial).expect("decodes");
     assert_eq!((unknown, value), (vec![], stated));
 }
 
 #[test]
 fn wrong_type_errors_match_upstream() {
     let deployment = |spec: Value| json!({"metadata": {"name": "a"}, "spec": spec});
-    let container =
-        |container: Value| json!({"spec": {"template": {"spec": {"containers": [container]}}}});
+    let container = |container: Value| json!({"spec": {"template": {"spec": {"containers": [container]}}}});
     for (value, expect) in [
         (
             deployment(json!({"replicas": "3"})),
@@ -199,11 +172,7 @@ fn wrong_type_errors_match_upstream() {
 
 #[test]
 fn errors_for_unparsable_strings_match_upstream() {
-    check_error(
-        "/v1/Secret",
-        json!({"data": {"a": "not base64"}}),
-        "illegal base64 data at input byte 3",
-    );
+    check_error("/v1/Secret", json!({"data": {"a": "not base64"}}), "illegal base64 data at input byte 3");
     check_error(
         "/v1/Service",
         json!({"spec": {"ports": [{"port": 80, "targetPort": true}]}}),
@@ -231,8 +200,7 @@ fn decode_golden_objects(schema: &Schema) {
         if path.extension().is_none_or(|extension| extension != "json") {
             continue;
         }
-        let mut value: Value =
-            serde_json::from_slice(&std::fs::read(&path).expect("readable")).expect("JSON");
+        let mut value: Value = serde_json::from_slice(&std::fs::read(&path).expect("readable")).expect("JSON");
         let api = value["apiVersion"].as_str().unwrap_or_default().to_owned();
         let (group, version) = api.split_once('/').unwrap_or(("", &api));
         let kind = value["kind"].as_str().unwrap_or_default().to_owned();
@@ -243,10 +211,7 @@ fn decode_golden_objects(schema: &Schema) {
         let before = value.clone();
         match decode(schema, id, &mut value, Form::Complete) {
             Ok(unknown) if unknown.is_empty() && value == before => {}
-            Ok(unknown) => wrong.push(format!(
-                "{api} {kind}: {unknown:?}{}",
-                difference("", &before, &value)
-            )),
+            Ok(unknown) => wrong.push(format!("{api} {kind}: {unknown:?}{}", difference("", &before, &value))),
             Err(error) => wrong.push(format!("{api} {kind}: {error}")),
         }
     }
@@ -275,10 +240,7 @@ fn decoding_fails_if_too_many_missing_required_fields_would_get_zero_values() {
     let pod = |n| json!({"spec": {"containers": vec![json!({}); n]}});
     let decode = |mut value| decode(Schema::global(), id("/v1/Pod"), &mut value, Form::Complete);
     assert_eq!(decode(pod(10_000)), Ok(vec![]));
-    assert_eq!(
-        decode(pod(100_000)).expect_err("too many").to_string(),
-        "more than 50000 required fields are missing"
-    );
+    assert_eq!(decode(pod(100_000)).expect_err("too many").to_string(), "more than 50000 required fields are missing");
     let nulls = json!({"spec": {"containers": vec![Value::Null; 100_000]}});
     assert!(decode(nulls).is_err());
 }

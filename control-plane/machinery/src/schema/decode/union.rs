@@ -8,11 +8,7 @@ use crate::schema::{Definition, Type};
 impl Decoder<'_> {
     /// Decodes a free-form value. If its type is one of the unions `JSONSchemaPropsOr…`, a JSON schema in it is decoded as
     /// `JSONSchemaProps`. Unknown fields of that schema are dropped silently, as upstream's custom decoders do.
-    pub(super) fn union(
-        &mut self,
-        definition: &Definition,
-        value: &mut Value,
-    ) -> Result<(), DecodeError> {
+    pub(super) fn union(&mut self, definition: &Definition, value: &mut Value) -> Result<(), DecodeError> {
         let Some((package, other)) = definition.name.split_once("JSONSchemaPropsOr") else {
             return Ok(());
         };

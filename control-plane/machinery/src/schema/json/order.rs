@@ -32,10 +32,7 @@ pub fn in_document_order(document: &[u8], errors: &mut [StrictError]) {
     positions.order = vec![usize::MAX; errors.len()];
     let mut deserializer = serde_json::Deserializer::from_slice(document);
     // What cannot be parsed was rejected before.
-    if Walk(&mut positions, "")
-        .deserialize(&mut deserializer)
-        .is_ok()
-    {
+    if Walk(&mut positions, "").deserialize(&mut deserializer).is_ok() {
         let mut sorted: Vec<_> = positions.order.iter().zip(errors.iter().cloned()).collect();
         sorted.sort_by_key(|(position, _)| **position);
         for (slot, (_, error)) in errors.iter_mut().zip(sorted) {
@@ -141,21 +138,8 @@ mod tests {
         let unknown = |path: &str| StrictError::Unknown(path.to_owned());
         let duplicate = |path: &str| StrictError::Duplicate(path.to_owned());
         let text = br#"{"a":1,"spec":{"replicas":1,"x":1,"replicas":2},"list":[{},{"y":1}],"a":2}"#;
-        let mut errors = vec![
-            duplicate("spec.replicas"),
-            duplicate("a"),
-            unknown("spec.x"),
-            unknown("list[1].y"),
-        ];
+        let mut errors = vec![duplicate("spec.replicas"), duplicate("a"), unknown("spec.x"), unknown("list[1].y")];
         in_document_order(text, &mut errors);
-        assert_eq!(
-            errors,
-            [
-                unknown("spec.x"),
-                duplicate("spec.replicas"),
-                unknown("list[1].y"),
-                duplicate("a")
-            ]
-        );
+        assert_eq!(errors, [unknown("spec.x"), duplicate("spec.replicas"), unknown("list[1].y"), duplicate("a")]);
     }
 }

@@ -17,12 +17,7 @@ struct ResourceSpec {
 
 /// Validates a list of resources with scoring weights, and returns each resource's name and weight. `most` is the highest allowed weight.
 /// An empty list defaults to CPU and memory.
-fn resources(
-    specs: &[ResourceSpec],
-    most: i64,
-    path: &FieldPath<'_>,
-    errors: &mut Errors,
-) -> Vec<(ResourceName, i64)> {
+fn resources(specs: &[ResourceSpec], most: i64, path: &FieldPath<'_>, errors: &mut Errors) -> Vec<(ResourceName, i64)> {
     if specs.is_empty() {
         return vec![(ResourceName::Cpu, 1), (ResourceName::Memory, 1)];
     }
@@ -30,10 +25,7 @@ fn resources(
     let specs = specs.iter().enumerate().map(|(at, spec)| {
         let path = list.index(at);
         if spec.name.is_empty() {
-            errors.push(FieldError::required(
-                &path.child("name"),
-                "the name of a resource, such as cpu",
-            ));
+            errors.push(FieldError::required(&path.child("name"), "the name of a resource, such as cpu"));
         }
         let cached = spec.weight.filter(|weight| *weight != 0);
         let weight = within(cached, 1, 1..=most, &path.child("weight"), errors);
@@ -86,15 +78,13 @@ pub struct Point {
 
 pub fn fit(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Errors) {
     let cached: NodeResources = decode(value, path, errors);
-    for (field, names) in [
-        ("ignoredResources", &cached.ignored_resources),
-        ("ignoredResourceGroups", &cached.ignored_resource_groups),
-    ] {
+    for (field, names) in
+        [("ignoredResources", &cached.ignored_resources), ("ignoredResourceGroups", &cached.ignored_resource_groups)]
+    {
         let list = path.child(field);
         for (at, name) in names.iter().enumerate() {
             let wrong = qualified_name_errors(name).into_iter();
-            let wrong =
-                wrong.map(|detail| FieldError::invalid(&list.index(at), name.as_str(), detail));
+            let wrong = wrong.map(|detail| FieldError::invalid(&list.index(at), name.as_str(), detail));
             errors.extend(wrong);
         }
     }
@@ -114,20 +104,14 @@ pub fn fit(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Er
     mine.strategy = match (cached.kind.as_str(), cached.requested_to_capacity_ratio) {
         ("LeastAllocated", _) => Strategy::LeastAllocated,
         ("MostAllocated", _) => Strategy::MostAllocated,
-        ("RequestedToCapacityRatio", Some(line)) => {
-            Strategy::Ratio(shape(&line.shape, &ratio.child("shape"), errors))
-        }
+        ("RequestedToCapacityRatio", Some(line)) => Strategy::Ratio(shape(&line.shape, &ratio.child("shape"), errors)),
         ("RequestedToCapacityRatio", None) => {
             let detail = "must be specified when type is RequestedToCapacityRatio";
             errors.push(FieldError::required(&ratio, detail));
             return;
         }
         (kind, _) => {
-            let kinds = [
-                "LeastAllocated",
-                "MostAllocated",
-                "RequestedToCapacityRatio",
-            ];
+            let kinds = ["LeastAllocated", "MostAllocated", "RequestedToCapacityRatio"];
             errors.push(FieldError::not_supported(&path.child("type"), kind, &kinds));
             return;
         }
@@ -137,10 +121,7 @@ pub fn fit(value: &Value, path: &FieldPath<'_>, args: &mut Args, errors: &mut Er
 /// Validates the points of a scoring function's shape, and scales their scores to the range that plugins use.
 pub fn shape(points: &[Point], path: &FieldPath<'_>, errors: &mut Errors) -> Vec<(i64, i64)> {
     if points.is_empty() {
-        errors.push(FieldError::required(
-            path,
-            "at least one point must be specified",
-        ));
+        errors.push(FieldError::required(path, "at least one point must be specified"));
     }
     let mut last = None;
     let mut line = Vec::new();

@@ -9,8 +9,8 @@ use cel::DeviceValue;
 use component_helpers::Quantity;
 use features::KubernetesVersion;
 use k8s_openapi::api::resource::v1::{
-    CapacityRequirements, Device, DeviceClass, DeviceConstraint, DeviceRequest, DeviceSelector,
-    DeviceTaint, DeviceToleration, ResourceClaim,
+    CapacityRequirements, Device, DeviceClass, DeviceConstraint, DeviceRequest, DeviceSelector, DeviceTaint,
+    DeviceToleration, ResourceClaim,
 };
 
 use super::capacity::{Draw, draws};
@@ -60,9 +60,7 @@ pub struct Wanted<'a> {
 
 impl<'a> Wanted<'a> {
     pub fn all_of(request: &'a DeviceRequest) -> Vec<Self> {
-        let count = |mode: Option<&str>, count: Option<i64>| {
-            (mode != Some("All")).then(|| count.unwrap_or(1))
-        };
+        let count = |mode: Option<&str>, count: Option<i64>| (mode != Some("All")).then(|| count.unwrap_or(1));
         let exactly = request.exactly.iter().map(|exact| Self {
             parent: &request.name,
             name: request.name.clone(),
@@ -90,10 +88,7 @@ impl<'a> Wanted<'a> {
     /// configuration. An empty list stands for all requests.
     pub fn is_among(&self, names: Option<&[String]>) -> bool {
         let names = names.unwrap_or_default();
-        names.is_empty()
-            || names
-                .iter()
-                .any(|name| name == self.parent || *name == self.name)
+        names.is_empty() || names.iter().any(|name| name == self.parent || *name == self.name)
     }
 
     fn tolerates<'t>(&self, taints: impl Iterator<Item = &'t DeviceTaint>) -> bool {
@@ -150,20 +145,9 @@ pub struct Candidates<'a> {
 }
 
 impl<'a> Candidates<'a> {
-    pub fn new(
-        devices: &'a Devices,
-        node: &'a NodeInfo,
-        pools: &'a [&'a Pool],
-        steps: &'a Steps,
-    ) -> Self {
+    pub fn new(devices: &'a Devices, node: &'a NodeInfo, pools: &'a [&'a Pool], steps: &'a Steps) -> Self {
         let counters = HashMap::new();
-        Self {
-            devices,
-            node,
-            pools,
-            steps,
-            counters,
-        }
+        Self { devices, node, pools, steps, counters }
     }
 
     pub fn request(
@@ -174,10 +158,7 @@ impl<'a> Candidates<'a> {
     ) -> Result<Request<'a>, AllocationError> {
         let alternatives = Wanted::all_of(request).into_iter();
         let alternatives = alternatives.map(|wanted| self.alternative(claim, wanted));
-        Ok(Request {
-            claim: at,
-            alternatives: alternatives.collect::<Result<_, _>>()?,
-        })
+        Ok(Request { claim: at, alternatives: alternatives.collect::<Result<_, _>>()? })
     }
 
     fn alternative(
@@ -211,22 +192,12 @@ impl<'a> Candidates<'a> {
             Some(count) => usize::try_from(count).unwrap_or(usize::MAX),
             None => candidates.len() + unavailable,
         };
-        Ok(Alternative {
-            wanted,
-            class,
-            count: count.max(1),
-            candidates,
-            error,
-        })
+        Ok(Alternative { wanted, class, count: count.max(1), candidates, error })
     }
 
     /// Returns the device pools whose ResourceSlices have all been published. If `wanted` requests all matching devices, it fails when a
     /// pool is incomplete or invalid, because the full set of devices is then unknown.
-    fn usable_pools(
-        &self,
-        claim: &ResourceClaim,
-        wanted: &Wanted<'_>,
-    ) -> Result<Vec<&'a Pool>, AllocationError> {
+    fn usable_pools(&self, claim: &ResourceClaim, wanted: &Wanted<'_>) -> Result<Vec<&'a Pool>, AllocationError> {
         let mut usable = Vec::new();
         for pool in self.pools {
             let state = match pool.state() {
@@ -260,20 +231,14 @@ impl<'a> Candidates<'a> {
         offer: Offer<'a>,
     ) -> Result<Suits<'a>, AllocationError> {
         let usage = self.usage(offer.pool, &offer.device.name);
-        let is_taken = !wanted.admin_access
-            && usage.is_some_and(|usage| usage.exclusive > 0 || !offer.is_shareable());
+        let is_taken = !wanted.admin_access && usage.is_some_and(|usage| usage.exclusive > 0 || !offer.is_shareable());
         if is_taken && wanted.count.is_some() {
             return Ok(Suits::No);
         }
-        let of_class = class
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.selectors.as_deref());
+        let of_class = class.spec.as_ref().and_then(|spec| spec.selectors.as_deref());
         let of_class = of_class.unwrap_or_default();
         if !self.selects(of_class, offer, || format!("class {}", wanted.class))?
-            || !self.selects(wanted.selectors, offer, || {
-                format!("claim {}", ObjectKey::of(claim))
-            })?
+            || !self.selects(wanted.selectors, offer, || format!("claim {}", ObjectKey::of(claim)))?
         {
             return Ok(Suits::No);
         }
@@ -282,11 +247,7 @@ impl<'a> Candidates<'a> {
             let is_used_up = wanted.count.is_none()
                 && since(KubernetesVersion::V1_37)
                 && draws(&offer.pool.id.0, offer.device, wanted.capacity, None).is_some();
-            return Ok(if is_used_up {
-                Suits::Unavailable
-            } else {
-                Suits::No
-            });
+            return Ok(if is_used_up { Suits::Unavailable } else { Suits::No });
         };
         let constrained = constrained(claim, wanted, offer);
         let is_usable = !is_taken && wanted.tolerates(self.devices.inventory.taints(offer));
@@ -300,12 +261,7 @@ impl<'a> Candidates<'a> {
         if counters.iter().any(|draw| draw.amount > draw.available) {
             return Ok(Suits::Unavailable);
         }
-        Ok(Suits::Yes(Candidate {
-            offer,
-            capacities,
-            counters,
-            constrained,
-        }))
+        Ok(Suits::Yes(Candidate { offer, capacities, counters, constrained }))
     }
 
     fn selects(
@@ -316,20 +272,9 @@ impl<'a> Candidates<'a> {
     ) -> Result<bool, AllocationError> {
         for (index, selector) in selectors.iter().enumerate() {
             self.steps.take(1)?;
-            let expression = selector
-                .cel
-                .as_ref()
-                .map_or("", |cel| cel.expression.as_str());
-            let matches = self
-                .devices
-                .inventory
-                .selectors
-                .matches(expression, offer, self.steps);
-            if !matches.map_err(|source| AllocationError::Selector {
-                of: of(),
-                index,
-                source,
-            })? {
+            let expression = selector.cel.as_ref().map_or("", |cel| cel.expression.as_str());
+            let matches = self.devices.inventory.selectors.matches(expression, offer, self.steps);
+            if !matches.map_err(|source| AllocationError::Selector { of: of(), index, source })? {
                 return Ok(false);
             }
         }
@@ -342,11 +287,7 @@ impl<'a> Candidates<'a> {
                 self.count_pool(offer.pool);
             }
             let available = self.counters.get(&of).copied().unwrap_or(Quantity::ZERO);
-            Draw {
-                of,
-                amount,
-                available,
-            }
+            Draw { of, amount, available }
         });
         draws.collect()
     }
@@ -364,19 +305,14 @@ impl<'a> Candidates<'a> {
             self.steps.spend(1);
             if self.usage(pool, &device.name).is_some() {
                 for (id, amount) in consumption(pool, device) {
-                    self.counters
-                        .entry(id)
-                        .and_modify(|left| *left = *left - amount);
+                    self.counters.entry(id).and_modify(|left| *left = *left - amount);
                 }
             }
         }
     }
 }
 
-fn consumption<'a>(
-    pool: &'a Pool,
-    device: &'a Device,
-) -> impl Iterator<Item = (CounterId<'a>, Quantity)> {
+fn consumption<'a>(pool: &'a Pool, device: &'a Device) -> impl Iterator<Item = (CounterId<'a>, Quantity)> {
     let sets = device.consumes_counters.iter().flatten();
     sets.flat_map(move |set| {
         set.counters.iter().map(move |(name, counter)| {
@@ -388,27 +324,13 @@ fn consumption<'a>(
 
 /// Returns the value that the offered device has for each attribute that a constraint of the claim names. Only the constraints that apply
 /// to the request `wanted` count. Returns `None` if the device lacks one of these attributes.
-fn constrained<'a>(
-    claim: &ResourceClaim,
-    wanted: &Wanted<'_>,
-    offer: Offer<'a>,
-) -> Option<Vec<Constrained<'a>>> {
-    let all = device_claim(claim)
-        .into_iter()
-        .flat_map(|d| d.constraints.iter().flatten());
-    let own = all
-        .enumerate()
-        .filter(|(_, c)| wanted.is_among(c.requests.as_deref()));
+fn constrained<'a>(claim: &ResourceClaim, wanted: &Wanted<'_>, offer: Offer<'a>) -> Option<Vec<Constrained<'a>>> {
+    let all = device_claim(claim).into_iter().flat_map(|d| d.constraints.iter().flatten());
+    let own = all.enumerate().filter(|(_, c)| wanted.is_among(c.requests.as_deref()));
     let of = |(constraint, spec): (usize, &DeviceConstraint)| {
-        let name = spec
-            .match_attribute
-            .as_ref()
-            .or(spec.distinct_attribute.as_ref())?;
+        let name = spec.match_attribute.as_ref().or(spec.distinct_attribute.as_ref())?;
         let attributes = offer.device.attributes.as_ref()?;
-        let short = || {
-            name.strip_prefix(offer.pool.id.0.as_str())?
-                .strip_prefix('/')
-        };
+        let short = || name.strip_prefix(offer.pool.id.0.as_str())?.strip_prefix('/');
         let attribute = attributes.get(name).or_else(|| attributes.get(short()?))?;
         Some(Constrained {
             constraint,

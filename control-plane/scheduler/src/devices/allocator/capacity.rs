@@ -3,9 +3,7 @@
 //! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/structured/internal/incubating/consumable_capacity.go`.
 
 use component_helpers::{Quantity, QuantityFormat};
-use k8s_openapi::api::resource::v1::{
-    CapacityRequestPolicyRange, CapacityRequirements, Device, DeviceCapacity,
-};
+use k8s_openapi::api::resource::v1::{CapacityRequestPolicyRange, CapacityRequirements, Device, DeviceCapacity};
 
 use crate::devices::usage::{DeviceUsage, amount};
 
@@ -103,16 +101,11 @@ mod tests {
             let capacity = json!({"value": "8Gi", "requestPolicy": policy});
             let capacity: DeviceCapacity = serde_json::from_value(capacity).unwrap();
             let found = consumed(asked.map(|text| Quantity::parse(text).unwrap()), &capacity);
-            assert_eq!(
-                found.map(|q| q.to_string()).as_deref(),
-                expect,
-                "{policy} {asked:?}"
-            );
+            assert_eq!(found.map(|q| q.to_string()).as_deref(), expect, "{policy} {asked:?}");
         };
         check(&Value::Null, None, Some("8Gi"));
         check(&Value::Null, Some("1M"), Some("1M"));
-        let range =
-            json!({"default": "2Gi", "validRange": {"min": "1Gi", "step": "1Gi", "max": "4Gi"}});
+        let range = json!({"default": "2Gi", "validRange": {"min": "1Gi", "step": "1Gi", "max": "4Gi"}});
         check(&range, None, Some("2Gi"));
         check(&range, Some("1"), Some("1Gi"));
         check(&range, Some("2049Mi"), Some("3Gi"));
@@ -129,11 +122,7 @@ mod tests {
         features::set(features::Features::of(features::KubernetesVersion::V1_37));
         let device = json!({"name": "d", "capacity": {"memory": {"value": "8Gi"}}});
         let device: Device = serde_json::from_value(device).unwrap();
-        for (name, expected) in [
-            ("memory", Some(2)),
-            ("gpu.example/memory", Some(2)),
-            ("other.example/memory", None),
-        ] {
+        for (name, expected) in [("memory", Some(2)), ("gpu.example/memory", Some(2)), ("other.example/memory", None)] {
             let wanted = serde_json::from_value(json!({"requests": {name: "2"}})).unwrap();
             let found = draws("gpu.example", &device, Some(&wanted), None);
             assert_eq!(found.map(|all| all[0].amount.value()), expected, "{name}");

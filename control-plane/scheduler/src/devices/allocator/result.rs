@@ -6,8 +6,8 @@ use api_client::devices::device_claim;
 use features::KubernetesVersion;
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult,
-    DeviceRequestAllocationResult, ResourceClaim,
+    AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceRequestAllocationResult,
+    ResourceClaim,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
@@ -33,14 +33,8 @@ fn unless_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
 
 fn device(pick: &Pick<'_>) -> DeviceRequestAllocationResult {
     let (offer, wanted) = (pick.candidate.offer, &pick.alternative.wanted);
-    let draws = pick
-        .candidate
-        .capacities
-        .iter()
-        .filter(|_| offer.is_shareable());
-    let consumed: BTreeMap<_, _> = draws
-        .map(|d| (d.of.to_owned(), Quantity(d.amount.to_string())))
-        .collect();
+    let draws = pick.candidate.capacities.iter().filter(|_| offer.is_shareable());
+    let consumed: BTreeMap<_, _> = draws.map(|d| (d.of.to_owned(), Quantity(d.amount.to_string()))).collect();
     DeviceRequestAllocationResult {
         request: wanted.name.clone(),
         driver: offer.pool.id.0.clone(),
@@ -66,25 +60,16 @@ fn configuration(claim: &ResourceClaim, picks: &[&Pick<'_>]) -> Vec<DeviceAlloca
         if chosen[..at].iter().any(|other| is_of_class(&other)) {
             continue;
         }
-        let names = chosen
-            .iter()
-            .filter(is_of_class)
-            .map(|one| one.wanted.name.clone());
+        let names = chosen.iter().filter(is_of_class).map(|one| one.wanted.name.clone());
         let names: Vec<String> = names.collect();
-        let configs = first
-            .class
-            .spec
-            .iter()
-            .flat_map(|spec| spec.config.iter().flatten());
+        let configs = first.class.spec.iter().flat_map(|spec| spec.config.iter().flatten());
         all.extend(configs.map(|config| DeviceAllocationConfiguration {
             source: "FromClass".into(),
             requests: Some(names.clone()),
             opaque: config.opaque.clone(),
         }));
     }
-    let own = device_claim(claim)
-        .into_iter()
-        .flat_map(|d| d.config.iter().flatten());
+    let own = device_claim(claim).into_iter().flat_map(|d| d.config.iter().flatten());
     let own = own.filter(|config| {
         let names = config.requests.as_deref().filter(|names| !names.is_empty());
         names.is_none() || chosen.iter().any(|one| one.wanted.is_among(names))
@@ -97,9 +82,7 @@ fn configuration(claim: &ResourceClaim, picks: &[&Pick<'_>]) -> Vec<DeviceAlloca
     if since(KubernetesVersion::V1_37) {
         // An empty list stands for all requests, and cannot exceed the limit of its length.
         for config in &mut all {
-            config
-                .requests
-                .take_if(|names| chosen.iter().all(|one| one.wanted.is_among(Some(names))));
+            config.requests.take_if(|names| chosen.iter().all(|one| one.wanted.is_among(Some(names))));
         }
     }
     all
@@ -129,14 +112,9 @@ fn node_selector(picks: &[&Pick<'_>], node: &str) -> Option<NodeSelector> {
             }
         }
     }
-    let term = NodeSelectorTerm {
-        match_expressions: unless_empty(expressions),
-        match_fields: unless_empty(fields),
-    };
+    let term = NodeSelectorTerm { match_expressions: unless_empty(expressions), match_fields: unless_empty(fields) };
     let node_selector_terms = (term != NodeSelectorTerm::default()).then(|| vec![term])?;
-    Some(NodeSelector {
-        node_selector_terms,
-    })
+    Some(NodeSelector { node_selector_terms })
 }
 
 fn add_new(all: &mut Vec<NodeSelectorRequirement>, more: Option<&[NodeSelectorRequirement]>) {

@@ -25,21 +25,14 @@ struct Search<'a> {
 }
 
 /// Searches for a combination of devices. Returns the picks in request order, or `None` if there is no combination.
-pub fn run<'a>(
-    requests: &'a [Request<'a>],
-    steps: &'a Steps,
-) -> Result<Option<Vec<Pick<'a>>>, AllocationError> {
+pub fn run<'a>(requests: &'a [Request<'a>], steps: &'a Steps) -> Result<Option<Vec<Pick<'a>>>, AllocationError> {
     if are_too_few(requests, steps)? {
         let alternatives = requests.iter().flat_map(|request| &request.alternatives);
         let mut errors = alternatives.filter_map(|alternative| alternative.error.clone());
         return errors.next().map_or(Ok(None), Err);
     }
     let picks = Vec::new();
-    let mut search = Search {
-        requests,
-        steps,
-        picks,
-    };
+    let mut search = Search { requests, steps, picks };
     Ok(search.request(0)?.then_some(search.picks))
 }
 
@@ -47,29 +40,17 @@ pub fn run<'a>(
 /// have to try every order of the devices before it fails.
 fn are_too_few(requests: &[Request<'_>], steps: &Steps) -> Result<bool, AllocationError> {
     let lacks = |alternative: &Alternative<'_>| alternative.candidates.len() < alternative.count;
-    if requests
-        .iter()
-        .any(|request| request.alternatives.iter().all(lacks))
-    {
+    if requests.iter().any(|request| request.alternatives.iter().all(lacks)) {
         return Ok(true);
     }
     if requests.len() < 2 {
         return Ok(false);
     }
-    let exclusive: Vec<_> = requests
-        .iter()
-        .filter_map(|r| Some((exclusive_devices(r)?, r.fewest())))
-        .collect();
-    let all: HashSet<_> = exclusive
-        .iter()
-        .flat_map(|(devices, _)| devices)
-        .copied()
-        .collect();
+    let exclusive: Vec<_> = requests.iter().filter_map(|r| Some((exclusive_devices(r)?, r.fewest()))).collect();
+    let all: HashSet<_> = exclusive.iter().flat_map(|(devices, _)| devices).copied().collect();
     for devices in exclusive.iter().map(|(devices, _)| devices).chain([&all]) {
         steps.take(exclusive.len() * devices.len())?;
-        let within = exclusive
-            .iter()
-            .filter(|(other, _)| other.is_subset(devices));
+        let within = exclusive.iter().filter(|(other, _)| other.is_subset(devices));
         if within.map(|(_, count)| count).sum::<usize>() > devices.len() {
             return Ok(true);
         }
@@ -98,15 +79,9 @@ impl<'a> Search<'a> {
         let Some(request) = self.requests.get(at) else {
             return Ok(true);
         };
-        let held = self
-            .picks
-            .iter()
-            .filter(|pick| pick.claim == request.claim)
-            .count();
+        let held = self.picks.iter().filter(|pick| pick.claim == request.claim).count();
         for alternative in &request.alternatives {
-            if alternative.count <= CLAIM_LIMIT - held
-                && self.devices(at, alternative, 0, alternative.count)?
-            {
+            if alternative.count <= CLAIM_LIMIT - held && self.devices(at, alternative, 0, alternative.count)? {
                 return Ok(true);
             }
             if let Some(error) = &alternative.error {
@@ -147,32 +122,19 @@ impl<'a> Search<'a> {
 
     /// Tries to allocate the device `candidate` for `alternative`, which is one way to satisfy a ResourceClaim's request. `claim` is the
     /// index of that ResourceClaim. Returns `None` if the device is incompatible with those that the search has already chosen.
-    fn pick(
-        &self,
-        claim: usize,
-        alternative: &'a Alternative<'a>,
-        candidate: &'a Candidate<'a>,
-    ) -> Option<Pick<'a>> {
+    fn pick(&self, claim: usize, alternative: &'a Alternative<'a>, candidate: &'a Candidate<'a>) -> Option<Pick<'a>> {
         let picks = || self.picks.iter();
-        let same = || {
-            picks().filter(|pick| std::ptr::eq(pick.candidate.offer.device, candidate.offer.device))
-        };
+        let same = || picks().filter(|pick| std::ptr::eq(pick.candidate.offer.device, candidate.offer.device));
         let is_first = same().next().is_none();
         let is_free = if candidate.offer.is_shareable() {
-            fit(&candidate.capacities, || {
-                same().flat_map(|pick| &pick.candidate.capacities)
-            })
+            fit(&candidate.capacities, || same().flat_map(|pick| &pick.candidate.capacities))
         } else if alternative.wanted.admin_access {
             same().all(|pick| pick.claim != claim)
         } else {
             is_first
         };
         let consumers = || picks().filter(|pick| pick.is_first);
-        let has_counters = || {
-            fit(&candidate.counters, || {
-                consumers().flat_map(|pick| &pick.candidate.counters)
-            })
-        };
+        let has_counters = || fit(&candidate.counters, || consumers().flat_map(|pick| &pick.candidate.counters));
         let keeps_constraints = || {
             candidate.constrained.iter().all(|own| {
                 let of_claim = picks().filter(|pick| pick.claim == claim);
@@ -182,12 +144,7 @@ impl<'a> Search<'a> {
             })
         };
         let fits = is_free && (!is_first || has_counters()) && keeps_constraints();
-        fits.then_some(Pick {
-            claim,
-            alternative,
-            candidate,
-            is_first,
-        })
+        fits.then_some(Pick { claim, alternative, candidate, is_first })
     }
 }
 

@@ -12,8 +12,7 @@ fn only(request: Value) -> Value {
 
 /// Builds the devices `d0`, `d1`, …, each on the corresponding NUMA node in `nodes`.
 fn on_numa(nodes: &[i64]) -> Value {
-    let device =
-        |(at, numa)| json!({"name": format!("d{at}"), "attributes": {"numa": {"int": numa}}});
+    let device = |(at, numa)| json!({"name": format!("d{at}"), "attributes": {"numa": {"int": numa}}});
     json!({"devices": nodes.iter().enumerate().map(device).collect::<Vec<_>>()})
 }
 
@@ -28,10 +27,7 @@ async fn cel_selectors_choose_devices_and_an_evaluation_error_fails_the_pods_sch
         world.ask(second).await,
         "running \"DynamicResources\" filter plugin: node b: claim ns/c1: selector #0: CEL runtime error: no such key: numa"
     );
-    world.class(
-        "gpu",
-        selecting("!has(device.attributes['example.com'].numa)"),
-    );
+    world.class("gpu", selecting("!has(device.attributes['example.com'].numa)"));
     assert_eq!(world.ask(one_device()).await, "b: r=bare");
 }
 
@@ -39,24 +35,17 @@ async fn cel_selectors_choose_devices_and_an_evaluation_error_fails_the_pods_sch
 async fn device_allocation_backtracks_to_satisfy_match_and_distinct_attribute_constraints() {
     let mut world = World::new();
     world.slice("s", on_numa(&[0, 1, 1, 0, 0, 2]));
-    let requests = [
-        exactly("x", json!({})),
-        exactly("y", selecting("device.attributes['example.com'].numa == 1")),
-    ];
-    let same =
-        json!({"requests": requests, "constraints": [{"matchAttribute": "example.com/numa"}]});
+    let requests = [exactly("x", json!({})), exactly("y", selecting("device.attributes['example.com'].numa == 1"))];
+    let same = json!({"requests": requests, "constraints": [{"matchAttribute": "example.com/numa"}]});
     assert_eq!(world.ask(same).await, "a: x=d1 y=d2");
-    let distinct = merged(
-        only(json!({"count": 2})),
-        json!({"constraints": [{"distinctAttribute": "example.com/numa"}]}),
-    );
+    let distinct =
+        merged(only(json!({"count": 2})), json!({"constraints": [{"distinctAttribute": "example.com/numa"}]}));
     assert_eq!(world.ask(distinct.clone()).await, "a: r=d0 r=d5");
     assert_eq!(world.ask(distinct).await, NO_DEVICES);
 }
 
 #[tokio::test]
-async fn claim_for_all_devices_needs_a_complete_pool_and_either_only_free_devices_or_admin_access()
-{
+async fn claim_for_all_devices_needs_a_complete_pool_and_either_only_free_devices_or_admin_access() {
     let mut world = World::new();
     let all = only(json!({"allocationMode": "All"}));
     assert_eq!(world.ask(all.clone()).await, NO_DEVICES);
@@ -65,26 +54,15 @@ async fn claim_for_all_devices_needs_a_complete_pool_and_either_only_free_device
     world.slice("s", part("d0", 2, 2));
     assert_eq!(world.ask(one_device()).await, NO_DEVICES);
     let outcome = world.ask(all.clone()).await;
-    assert!(
-        outcome.ends_with("resource pool example.com/p is currently being updated"),
-        "{outcome}"
-    );
+    assert!(outcome.ends_with("resource pool example.com/p is currently being updated"), "{outcome}");
     world.slice("t", part("d1", 2, 2));
     let admin = only(json!({"allocationMode": "All", "adminAccess": true}));
     assert_eq!(world.ask(admin.clone()).await, "a: r=d0 r=d1");
     assert_eq!(world.ask(one_device()).await, "a: r=d0");
     assert_eq!(world.ask(all).await, NO_DEVICES);
     assert_eq!(world.ask(admin).await, "a: r=d0 r=d1");
-    world.slice(
-        "twice",
-        json!({"nodeName": "b", "devices": [{"name": "d"}, {"name": "d"}]}),
-    );
-    assert!(
-        world
-            .ask(only(json!({"count": 2})))
-            .await
-            .contains("1 invalid resource pools were encountered")
-    );
+    world.slice("twice", json!({"nodeName": "b", "devices": [{"name": "d"}, {"name": "d"}]}));
+    assert!(world.ask(only(json!({"count": 2}))).await.contains("1 invalid resource pools were encountered"));
 }
 
 #[tokio::test]
@@ -94,20 +72,17 @@ async fn device_claim_gets_its_first_satisfiable_subrequest_and_only_that_subreq
     world.class("gpu", json!({"config": [{"opaque": opaque}]}));
     world.slice("s", on_numa(&[0]));
     world.slice("t", merged(on_numa(&[0, 0]), json!({"nodeName": "b"})));
-    let listed = [("two", 2), ("one", 1)]
-        .map(|(name, count)| json!({"name": name, "deviceClassName": "gpu", "count": count}));
+    let listed =
+        [("two", 2), ("one", 1)].map(|(name, count)| json!({"name": name, "deviceClassName": "gpu", "count": count}));
     let config = ["r/one", "r/two"].map(|name| json!({"requests": [name], "opaque": opaque}));
     let claim = json!({"requests": [{"name": "r", "firstAvailable": listed}], "config": config});
     assert_eq!(world.ask(claim.clone()).await, "b: r/two=d0 r/two=d1");
     assert_eq!(world.ask(claim).await, "a: r/one=d0");
     let written = json!(allocation(&world.stored("c1")));
-    let expect = ["FromClass", "FromClaim"]
-        .map(|source| json!({"source": source, "requests": ["r/one"], "opaque": opaque}));
+    let expect =
+        ["FromClass", "FromClaim"].map(|source| json!({"source": source, "requests": ["r/one"], "opaque": opaque}));
     assert_eq!(written["devices"]["config"], json!(expect));
-    assert_eq!(
-        written["nodeSelector"]["nodeSelectorTerms"][0]["matchFields"][0]["values"],
-        json!(["a"])
-    );
+    assert_eq!(written["nodeSelector"]["nodeSelectorTerms"][0]["matchFields"][0]["values"], json!(["a"]));
 }
 
 #[tokio::test]
@@ -117,8 +92,7 @@ async fn tainted_devices_are_allocated_only_to_claims_that_tolerate_them() {
         .map(|effect| json!({"name": effect, "taints": [{"key": "k", "effect": effect}]}));
     world.slice("s", json!({"devices": devices}));
     assert_eq!(world.ask(one_device()).await, "a: r=None");
-    let tolerant =
-        only(json!({"tolerations": [{"key": "k", "operator": "Exists", "effect": "NoSchedule"}]}));
+    let tolerant = only(json!({"tolerations": [{"key": "k", "operator": "Exists", "effect": "NoSchedule"}]}));
     assert_eq!(world.ask(tolerant.clone()).await, "a: r=NoSchedule");
     assert_eq!(world.ask(tolerant).await, NO_DEVICES);
 }
@@ -128,21 +102,12 @@ async fn device_partitions_share_counters_even_across_nodes() {
     let mut world = World::new();
     let pool = json!({"name": "p", "resourceSliceCount": 2});
     let counters = json!([{"name": "card", "counters": {"memory": {"value": "8Gi"}}}]);
-    world.slice(
-        "counters",
-        json!({"nodeName": null, "allNodes": true, "pool": pool, "sharedCounters": counters}),
-    );
+    world.slice("counters", json!({"nodeName": null, "allNodes": true, "pool": pool, "sharedCounters": counters}));
     let devices = [("whole", "a", "8Gi"), ("left", "b", "4Gi"), ("right", "b", "4Gi")].map(|(name, node, memory)| {
         json!({"name": name, "nodeName": node, "consumesCounters": [{"counterSet": "card", "counters": {"memory": {"value": memory}}}]})
     });
-    world.slice(
-        "devices",
-        json!({"nodeName": null, "perDeviceNodeSelection": true, "pool": pool, "devices": devices}),
-    );
-    assert_eq!(
-        world.ask(only(json!({"count": 2}))).await,
-        "b: r=left r=right"
-    );
+    world.slice("devices", json!({"nodeName": null, "perDeviceNodeSelection": true, "pool": pool, "devices": devices}));
+    assert_eq!(world.ask(only(json!({"count": 2}))).await, "b: r=left r=right");
     assert_eq!(world.ask(one_device()).await, NO_DEVICES);
 }
 
@@ -150,11 +115,9 @@ async fn device_partitions_share_counters_even_across_nodes() {
 async fn shareable_device_is_allocated_until_its_capacity_is_consumed() {
     let mut world = World::new();
     let device = json!({"name": "nic", "allowMultipleAllocations": true, "capacity": {"bandwidth": {"value": "10G"}}});
-    let selector = json!({"nodeSelectorTerms": [{"matchExpressions": [{"key": "host", "operator": "In", "values": ["b"]}]}]});
-    world.slice(
-        "s",
-        json!({"nodeName": null, "nodeSelector": selector, "devices": [device]}),
-    );
+    let selector =
+        json!({"nodeSelectorTerms": [{"matchExpressions": [{"key": "host", "operator": "In", "values": ["b"]}]}]});
+    world.slice("s", json!({"nodeName": null, "nodeSelector": selector, "devices": [device]}));
     let part = |amount: &str| json!({"capacity": {"requests": {"bandwidth": amount}}});
     let twice = json!({"requests": [exactly("x", part("4G")), exactly("y", part("2G"))]});
     assert_eq!(world.ask(twice).await, "b: x=nic y=nic");
@@ -165,11 +128,7 @@ async fn shareable_device_is_allocated_until_its_capacity_is_consumed() {
     assert_ne!(results[0]["shareID"], results[1]["shareID"]);
     let twice = json!({"requests": [exactly("x", part("3G")), exactly("y", part("2G"))]});
     assert_eq!(world.ask(twice).await, NO_DEVICES);
-    assert_eq!(
-        world.ask(one_device()).await,
-        NO_DEVICES,
-        "it asks for the whole"
-    );
+    assert_eq!(world.ask(one_device()).await, NO_DEVICES, "it asks for the whole");
     assert_eq!(world.ask(only(part("4G"))).await, "b: r=nic");
 }
 
@@ -180,20 +139,12 @@ async fn device_search_without_a_solution_terminates() {
     let halves = json!({"requests": [exactly("x", json!({"count": 16})), exactly("y", json!({"count": 16}))]});
     assert_eq!(world.ask(halves).await, NO_DEVICES, "counting shows it");
     world.slice("t", on_numa(&Vec::from_iter((0..64).map(|at| at / 4))));
-    let distinct = merged(
-        only(json!({"count": 17})),
-        json!({"constraints": [{"distinctAttribute": "example.com/numa"}]}),
-    );
+    let distinct =
+        merged(only(json!({"count": 17})), json!({"constraints": [{"distinctAttribute": "example.com/numa"}]}));
     let outcome = world.ask(distinct).await;
-    assert!(
-        outcome.ends_with("node a: timed out trying to allocate devices"),
-        "{outcome}"
-    );
+    assert!(outcome.ends_with("node a: timed out trying to allocate devices"), "{outcome}");
     let outcome = world.ask(only(json!({"count": i64::MAX}))).await;
-    assert!(
-        outcome.ends_with("exceeds the claim limit of 32"),
-        "{outcome}"
-    );
+    assert!(outcome.ends_with("exceeds the claim limit of 32"), "{outcome}");
 }
 
 #[tokio::test]

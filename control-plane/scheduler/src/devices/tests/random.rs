@@ -41,9 +41,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn run(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.unwrap().block_on(test);
 }
 
@@ -53,21 +51,14 @@ fn leader(api: Arc<Api>) -> World {
     store.unseen = store.claims.values().cloned().map(applied).collect();
     drop(store);
     let mut world = World::over(api);
-    let devices: Vec<_> = (0..DEVICES)
-        .map(|at| json!({"name": format!("d{at}")}))
-        .collect();
+    let devices: Vec<_> = (0..DEVICES).map(|at| json!({"name": format!("d{at}")})).collect();
     for node in ["a", "b"] {
         world.slice(node, json!({"nodeName": node, "devices": devices}));
     }
-    let shared = json!({"name": "nic", "allowMultipleAllocations": true, "capacity": {"c": {"value": CAPACITY.to_string()}}});
-    world.slice(
-        "z",
-        json!({"nodeName": null, "allNodes": true, "devices": [shared]}),
-    );
-    world.class(
-        "gpu",
-        json!({"selectors": [{"cel": {"expression": "!device.allowMultipleAllocations"}}]}),
-    );
+    let shared =
+        json!({"name": "nic", "allowMultipleAllocations": true, "capacity": {"c": {"value": CAPACITY.to_string()}}});
+    world.slice("z", json!({"nodeName": null, "allNodes": true, "devices": [shared]}));
+    world.class("gpu", json!({"selectors": [{"cel": {"expression": "!device.allowMultipleAllocations"}}]}));
     world.class("nic", json!({}));
     world.see(usize::MAX);
     world
@@ -77,17 +68,9 @@ fn leader(api: Arc<Api>) -> World {
 fn assert_nothing_twice(world: &World) {
     let mut given = BTreeMap::<String, i64>::new();
     for claim in world.api.0.lock().claims.values() {
-        for result in claim["status"]["allocation"]["devices"]["results"]
-            .as_array()
-            .into_iter()
-            .flatten()
-        {
-            let part = result["consumedCapacity"]["c"]
-                .as_str()
-                .map_or(CAPACITY, |text| text.parse().unwrap());
-            *given
-                .entry(format!("{}/{}", result["pool"], result["device"]))
-                .or_default() += part;
+        for result in claim["status"]["allocation"]["devices"]["results"].as_array().into_iter().flatten() {
+            let part = result["consumedCapacity"]["c"].as_str().map_or(CAPACITY, |text| text.parse().unwrap());
+            *given.entry(format!("{}/{}", result["pool"], result["device"])).or_default() += part;
         }
     }
     assert!(given.values().all(|sum| *sum <= CAPACITY), "{given:?}");
@@ -102,10 +85,7 @@ async fn history(steps: Vec<Step>) {
         } else {
             json!({"deviceClassName": "nic", "capacity": {"requests": {"c": amount.to_string()}}})
         };
-        world.claim(
-            &format!("c{at}"),
-            json!({"requests": [exactly("r", request)]}),
-        );
+        world.claim(&format!("c{at}"), json!({"requests": [exactly("r", request)]}));
     }
     let mut placed: Vec<(Arc<PodInfo>, Vec<Task>)> = Vec::new();
     for (number, step) in steps.into_iter().enumerate() {
@@ -140,9 +120,7 @@ async fn history(steps: Vec<Step>) {
         }
         assert_nothing_twice(&world);
     }
-    placed
-        .into_iter()
-        .for_each(|(pod, _)| world.state.forget(&pod, ""));
+    placed.into_iter().for_each(|(pod, _)| world.state.forget(&pod, ""));
     for _ in 0..4 {
         tokio::task::yield_now().await;
     }
@@ -150,11 +128,7 @@ async fn history(steps: Vec<Step>) {
     for at in 0..9 {
         let key = ObjectKey::new("ns", format!("c{at}"));
         let held = world.state.cluster.devices.claims.held(&key);
-        assert_eq!(
-            held,
-            allocation(&world.stored(&key.name)),
-            "{key}: no device is lost"
-        );
+        assert_eq!(held, allocation(&world.stored(&key.name)), "{key}: no device is lost");
     }
 }
 
@@ -165,21 +139,10 @@ type Request = (usize, i64);
 
 /// Returns whether the assignment `given` satisfies the `requests` and the `constraint` of a test claim. For each of the `devices`, `given`
 /// holds the index of the request that gets it, or `None`.
-fn serves(
-    devices: &[Device],
-    requests: &[Request],
-    constraint: Option<bool>,
-    given: &[Option<usize>],
-) -> bool {
-    let taken: Vec<(Device, usize)> = devices
-        .iter()
-        .zip(given)
-        .filter_map(|(d, to)| Some((*d, (*to)?)))
-        .collect();
+fn serves(devices: &[Device], requests: &[Request], constraint: Option<bool>, given: &[Option<usize>]) -> bool {
+    let taken: Vec<(Device, usize)> = devices.iter().zip(given).filter_map(|(d, to)| Some((*d, (*to)?))).collect();
     let numa: BTreeSet<i64> = taken.iter().map(|((numa, _), _)| *numa).collect();
-    let has_count = |(at, (count, _)): (usize, &Request)| {
-        taken.iter().filter(|(_, to)| *to == at).count() == *count
-    };
+    let has_count = |(at, (count, _)): (usize, &Request)| taken.iter().filter(|(_, to)| *to == at).count() == *count;
     requests.iter().enumerate().all(has_count)
         && taken.iter().all(|((numa, _), to)| *numa >= requests[*to].1)
         && taken.iter().map(|((_, consumed), _)| consumed).sum::<i64>() <= 4
@@ -190,48 +153,28 @@ async fn compare(devices: Vec<Device>, requests: Vec<Request>, constraint: Optio
     let mut world = World::new();
     let pool = json!({"name": "p", "resourceSliceCount": 2});
     let counters = |value: i64| json!({"n": {"value": value.to_string()}});
-    world.slice(
-        "s",
-        json!({"pool": pool, "sharedCounters": [{"name": "set", "counters": counters(4)}]}),
-    );
+    world.slice("s", json!({"pool": pool, "sharedCounters": [{"name": "set", "counters": counters(4)}]}));
     let offered = devices.iter().enumerate().map(|(at, (numa, consumed))| {
         json!({"name": at.to_string(), "attributes": {"numa": {"int": numa}},
             "consumesCounters": [{"counterSet": "set", "counters": counters(*consumed)}]})
     });
-    world.slice(
-        "t",
-        json!({"pool": pool, "devices": offered.collect::<Vec<_>>()}),
-    );
+    world.slice("t", json!({"pool": pool, "devices": offered.collect::<Vec<_>>()}));
     let asked = requests.iter().enumerate().map(|(at, (count, least))| {
         let expression = format!("device.attributes['example.com'].numa >= {least}");
-        exactly(
-            &at.to_string(),
-            json!({"count": count, "selectors": [{"cel": {"expression": expression}}]}),
-        )
+        exactly(&at.to_string(), json!({"count": count, "selectors": [{"cel": {"expression": expression}}]}))
     });
     let field = |same| {
-        if same {
-            "matchAttribute"
-        } else {
-            "distinctAttribute"
-        }
+        if same { "matchAttribute" } else { "distinctAttribute" }
     };
-    let constraints =
-        Vec::from_iter(constraint.map(|same| json!({field(same): "example.com/numa"})));
-    let outcome = world
-        .ask(json!({"requests": asked.collect::<Vec<_>>(), "constraints": constraints}))
-        .await;
+    let constraints = Vec::from_iter(constraint.map(|same| json!({field(same): "example.com/numa"})));
+    let outcome = world.ask(json!({"requests": asked.collect::<Vec<_>>(), "constraints": constraints})).await;
     let Some(found) = outcome.strip_prefix("a: ") else {
         assert_eq!(outcome, NO_DEVICES);
         let base = requests.len() + 1;
         for number in 0..base.pow(devices.len() as u32) {
-            let digits =
-                (0..devices.len()).map(|at| (number / base.pow(at as u32) % base).checked_sub(1));
+            let digits = (0..devices.len()).map(|at| (number / base.pow(at as u32) % base).checked_sub(1));
             let given: Vec<_> = digits.collect();
-            assert!(
-                !serves(&devices, &requests, constraint, &given),
-                "missed {given:?}"
-            );
+            assert!(!serves(&devices, &requests, constraint, &given), "missed {given:?}");
         }
         return;
     };

@@ -20,11 +20,7 @@ use crate::pod_info::PodInfo;
 /// The delay before the scheduler retries a deallocation of a ResourceClaim whose write the API server rejected.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-pub fn post_filter<'a>(
-    cycle: Cycle<'a>,
-    _: &Filters<'a>,
-    diagnosis: &Diagnosis<'a>,
-) -> PostFilterResult {
+pub fn post_filter<'a>(cycle: Cycle<'a>, _: &Filters<'a>, diagnosis: &Diagnosis<'a>) -> PostFilterResult {
     let (pod, devices) = (cycle.pod, &cycle.cluster.devices);
     if let Some(claim) = PodClaims::leftover(pod, devices) {
         // One deletion at a time: a late second one would clear the status that the pod's next attempt has written.
@@ -33,30 +29,18 @@ pub fn post_filter<'a>(
         };
         let (pod, claim) = (pod.clone(), claim.clone());
         let key = ObjectKey::of(claim.as_ref());
-        return writing(
-            "deletion of ResourceClaim completed",
-            key,
-            |client| async move {
-                let _alone = alone;
-                delete(client, pod, claim).await
-            },
-        );
+        return writing("deletion of ResourceClaim completed", key, |client| async move {
+            let _alone = alone;
+            delete(client, pod, claim).await
+        });
     }
     let Ok(Some(own)) = PodClaims::of(pod, devices) else {
         return PostFilterResult::default();
     };
-    let (timeout, now) = (
-        cycle.args.dynamic_resources.binding_timeout,
-        Timestamp::now(),
-    );
-    let nodes = diagnosis
-        .nodes
-        .iter()
-        .filter(|(_, rejection)| rejection.reasons == [NOT_ON_NODE]);
+    let (timeout, now) = (cycle.args.dynamic_resources.binding_timeout, Timestamp::now());
+    let nodes = diagnosis.nodes.iter().filter(|(_, rejection)| rejection.reasons == [NOT_ON_NODE]);
     for claim in own.claims {
-        let is_in_the_way = nodes
-            .clone()
-            .any(|(node, _)| !is_available_on(claim, node, timeout, now));
+        let is_in_the_way = nodes.clone().any(|(node, _)| !is_available_on(claim, node, timeout, now));
         let Some(changed) = given_up(claim, pod).filter(|_| is_in_the_way) else {
             continue;
         };
@@ -65,22 +49,12 @@ pub fn post_filter<'a>(
             continue;
         };
         let key = ObjectKey::of(&changed);
-        return writing(
-            "deallocation of ResourceClaim completed",
-            key,
-            |client| async move {
-                let _alone = alone;
-                client
-                    .update_status(&changed, &changed.status)
-                    .await
-                    .map(drop)
-            },
-        );
+        return writing("deallocation of ResourceClaim completed", key, |client| async move {
+            let _alone = alone;
+            client.update_status(&changed, &changed.status).await.map(drop)
+        });
     }
-    PostFilterResult {
-        message: "still not schedulable".into(),
-        ..PostFilterResult::default()
-    }
+    PostFilterResult { message: "still not schedulable".into(), ..PostFilterResult::default() }
 }
 
 /// Returns a copy of the ResourceClaim that is no longer reserved for the pod. The copy is also deallocated if it has no other reservation.
@@ -101,11 +75,7 @@ fn given_up(claim: &ResourceClaim, pod: &PodInfo) -> Option<ResourceClaim> {
     Some(changed)
 }
 
-fn writing<F>(
-    message: &str,
-    claim: ObjectKey,
-    write: impl FnOnce(Client) -> F + Send + 'static,
-) -> PostFilterResult
+fn writing<F>(message: &str, claim: ObjectKey, write: impl FnOnce(Client) -> F + Send + 'static) -> PostFilterResult
 where
     F: Future<Output = Result<(), Status>> + Send + 'static,
 {
@@ -118,10 +88,7 @@ where
                     // After a conflict the claim's change wakes the pod.
                     Err(status) if !status.is_conflict() && !status.is_not_found() => {
                         tokio::time::sleep(RETRY_DELAY).await;
-                        Err(TaskError::Deallocation {
-                            claim,
-                            status: Box::new(status),
-                        })
+                        Err(TaskError::Deallocation { claim, status: Box::new(status) })
                     }
                     _ => Ok(()),
                 }
@@ -132,35 +99,18 @@ where
 
 pub fn without_finalizer(claim: &ResourceClaim) -> ResourceClaim {
     let mut changed = claim.clone();
-    changed
-        .metadata
-        .finalizers
-        .get_or_insert_default()
-        .retain(|name| name != FINALIZER);
+    changed.metadata.finalizers.get_or_insert_default().retain(|name| name != FINALIZER);
     changed
 }
 
 /// Deletes the ResourceClaim that the scheduler created for the pod's extended resources. The claim is removed from the pod's status first,
 /// because the node that is chosen next may provide these resources through a device plugin, without a claim.
-async fn delete(
-    client: Client,
-    pod: Arc<PodInfo>,
-    claim: Arc<ResourceClaim>,
-) -> Result<(), Status> {
+async fn delete(client: Client, pod: Arc<PodInfo>, claim: Arc<ResourceClaim>) -> Result<(), Status> {
     let key = ObjectKey::of(claim.as_ref());
     // Fails with a conflict where this is a second attempt that has not seen the first.
     client.update(&without_finalizer(&claim)).await?;
-    let patch = Patch::Merge(
-        json!({"metadata": {"uid": pod.uid}, "status": {"extendedResourceClaimStatus": null}}),
-    );
-    client
-        .send_patch::<Pod>(key.namespace(), &pod.key.name, "status", &patch)
-        .await?;
-    let options = DeleteOptions {
-        uid: claim.metadata.uid.clone(),
-        ..DeleteOptions::default()
-    };
-    client
-        .delete::<ResourceClaim>(key.namespace(), &key.name, &options)
-        .await
+    let patch = Patch::Merge(json!({"metadata": {"uid": pod.uid}, "status": {"extendedResourceClaimStatus": null}}));
+    client.send_patch::<Pod>(key.namespace(), &pod.key.name, "status", &patch).await?;
+    let options = DeleteOptions { uid: claim.metadata.uid.clone(), ..DeleteOptions::default() };
+    client.delete::<ResourceClaim>(key.namespace(), &key.name, &options).await
 }

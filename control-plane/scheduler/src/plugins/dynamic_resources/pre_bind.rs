@@ -27,30 +27,18 @@ const SETTLE_BACKOFF: [u64; 9] = [1, 2, 5, 10, 30, 60, 120, 300, 600];
 #[derive(Debug, thiserror::Error)]
 pub enum PreBindError {
     #[error("{action} {object}: {}", .status.message)]
-    Write {
-        action: &'static str,
-        object: ObjectKey,
-        status: Box<Status>,
-    },
+    Write { action: &'static str, object: ObjectKey, status: Box<Status> },
     #[error("claim {0} got {1} in the meantime")]
     Changed(ObjectKey, &'static str),
     #[error("device binding timeout: claim={0}")]
     BindingTimeout(String),
     #[error("device binding failed: claim={claim}, reason={reason}, message={message:?}")]
-    BindingFailed {
-        claim: String,
-        reason: String,
-        message: String,
-    },
+    BindingFailed { claim: String, reason: String, message: String },
 }
 
 fn failed(action: &'static str, object: &ObjectKey) -> impl FnOnce(Status) -> PreBindError {
     let object = object.clone();
-    move |status| PreBindError::Write {
-        action,
-        object,
-        status: Box::new(status),
-    }
+    move |status| PreBindError::Write { action, object, status: Box::new(status) }
 }
 
 /// A new allocation for a claim that had no devices when the pod was scheduled.
@@ -85,28 +73,17 @@ impl Binding {
             written.push(allocation.write(client, &self.pod.pod).await?);
         }
         if let Some((mappings, claim)) = self.mappings.as_ref().zip(written.last()) {
-            let status =
-                json!({"resourceClaimName": claim.metadata.name, "requestMappings": mappings});
+            let status = json!({"resourceClaimName": claim.metadata.name, "requestMappings": mappings});
             let patch = json!({"metadata": {"uid": self.pod.uid}, "status": {"extendedResourceClaimStatus": status}});
             let key = &self.pod.key;
-            let patched = client
-                .patch::<Pod>(key.namespace(), &key.name, "status", &Patch::Merge(patch))
-                .await;
+            let patched = client.patch::<Pod>(key.namespace(), &key.name, "status", &Patch::Merge(patch)).await;
             patched.map_err(failed("update ExtendedResourceClaimStatus of pod", key))?;
         }
         if are_attached(&handle, &written)? {
             return Ok(());
         }
-        let message = format!(
-            "waiting for binding conditions for device on node {}",
-            self.node
-        );
-        handle.recorder.record(
-            &self.pod.pod,
-            EventType::Normal,
-            "BindingConditionsPending",
-            message,
-        );
+        let message = format!("waiting for binding conditions for device on node {}", self.node);
+        handle.recorder.record(&self.pod.pod, EventType::Normal, "BindingConditionsPending", message);
         while !are_attached(&handle, &written)? {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -120,26 +97,16 @@ fn is_unchanged(before: &ResourceClaim, now: &ResourceClaim) -> Result<(), PreBi
     if now.metadata.uid != before.metadata.uid || now.metadata.deletion_timestamp.is_some() {
         return changed("deleted");
     }
-    if allocation(now) == allocation(before) {
-        Ok(())
-    } else {
-        changed("deallocated elsewhere")
-    }
+    if allocation(now) == allocation(before) { Ok(()) } else { changed("deallocated elsewhere") }
 }
 
 /// Adds the pod to the `status.reservedFor` of an allocated ResourceClaim. It reads the claim from the API first, even if the informer
 /// already shows that reservation, because the claim may have been deallocated since.
-async fn reserve(
-    client: &Client,
-    pod: &Pod,
-    decided: &ResourceClaim,
-) -> Result<ResourceClaim, PreBindError> {
+async fn reserve(client: &Client, pod: &Pod, decided: &ResourceClaim) -> Result<ResourceClaim, PreBindError> {
     let key = ObjectKey::of(decided);
     let mut conflicts = 0;
     loop {
-        let claim = client
-            .get::<ResourceClaim>(key.namespace(), &key.name)
-            .await;
+        let claim = client.get::<ResourceClaim>(key.namespace(), &key.name).await;
         let mut claim = claim.map_err(failed("get claim", &key))?;
         is_unchanged(decided, &claim)?;
         if is_reserved_for(&claim, pod) {
@@ -169,10 +136,8 @@ impl Allocation {
         }
         let mut unsettled = Unsettled(Some((client.clone(), without_finalizer(&claim))));
         self.sent.on_top_of(&claim);
-        claim.status.get_or_insert_default().allocation = Some(AllocationResult {
-            allocation_timestamp: Some(Time(Timestamp::now())),
-            ..self.result.clone()
-        });
+        claim.status.get_or_insert_default().allocation =
+            Some(AllocationResult { allocation_timestamp: Some(Time(Timestamp::now())), ..self.result.clone() });
         reserve_for(&mut claim, pod);
         let written = client.update_status(&claim, &claim.status).await;
         match &written {
@@ -216,9 +181,7 @@ fn are_attached(handle: &Handle, written: &[ResourceClaim]) -> Result<bool, PreB
     let mut are_all = true;
     for claim in written {
         let key = ObjectKey::of(claim);
-        let newer = informer
-            .get(&key)
-            .filter(|now| version(now) > version(claim));
+        let newer = informer.get(&key).filter(|now| version(now) > version(claim));
         let now = newer.as_deref().unwrap_or(claim);
         is_unchanged(claim, now)?;
         match BindingState::of(now, timeout, Timestamp::now()) {
@@ -226,11 +189,7 @@ fn are_attached(handle: &Handle, written: &[ResourceClaim]) -> Result<bool, PreB
             BindingState::Pending => are_all = false,
             BindingState::TimedOut => return Err(PreBindError::BindingTimeout(key.name)),
             BindingState::Failed { reason, message } => {
-                return Err(PreBindError::BindingFailed {
-                    claim: key.name,
-                    reason,
-                    message,
-                });
+                return Err(PreBindError::BindingFailed { claim: key.name, reason, message });
             }
         }
     }

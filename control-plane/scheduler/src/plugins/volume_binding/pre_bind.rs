@@ -130,8 +130,7 @@ impl Binding {
             "annotations": {SELECTED_NODE: self.node},
         }}));
         let name = metadata.name.as_deref().unwrap_or_default();
-        let asked =
-            client.patch::<PersistentVolumeClaim>(metadata.namespace.as_deref(), name, "", &patch);
+        let asked = client.patch::<PersistentVolumeClaim>(metadata.namespace.as_deref(), name, "", &patch);
         Ok(version(&asked.await?.metadata))
     }
 
@@ -146,9 +145,7 @@ impl Binding {
         let pod = listers.pods.get(&self.pod.key);
         if pod.is_none_or(|pod| pod.metadata.uid.as_deref() != Some(&self.pod.uid)) {
             let name = &self.pod.key.name;
-            return Err(format!(
-                "pod does not exist any more: pod {name:?} not found"
-            ));
+            return Err(format!("pod does not exist any more: pod {name:?} not found"));
         }
         for ((claim, volume), written) in self.found.iter().zip(written) {
             let key = ObjectKey::of(claim);
@@ -156,12 +153,8 @@ impl Binding {
             let given = volume.as_ref().and_then(|v| v.metadata.name.as_deref());
             let name = given.or_else(|| volume_name(claim.as_deref()?));
             let volume = name.and_then(|name| listers.volumes.get(&ObjectKey::new("", name)));
-            let progress = Progress {
-                claim: claim.as_deref(),
-                volume: volume.as_deref(),
-                node: &node,
-                written: *written,
-            };
+            let progress =
+                Progress { claim: claim.as_deref(), volume: volume.as_deref(), node: &node, written: *written };
             let is_done = match given {
                 Some(volume) => progress.is_given(&key, volume)?,
                 None => progress.is_made(&key)?,

@@ -20,14 +20,9 @@ impl Progress<'_> {
     /// Returns whether the binding of `claim` to the pre-existing PersistentVolume `volume`, which the scheduler chose for it, has
     /// completed.
     pub fn is_given(&self, claim: &ObjectKey, volume: &str) -> Result<bool, String> {
-        let missing =
-            |kind: &str, name: &str| format!("failed to check binding: {kind} {name:?} not found");
-        let now = self
-            .volume
-            .ok_or_else(|| missing("persistentvolumes", volume))?;
-        let claim = self
-            .claim
-            .ok_or_else(|| missing("persistentvolumeclaims", &claim.to_string()))?;
+        let missing = |kind: &str, name: &str| format!("failed to check binding: {kind} {name:?} not found");
+        let now = self.volume.ok_or_else(|| missing("persistentvolumes", volume))?;
+        let claim = self.claim.ok_or_else(|| missing("persistentvolumeclaims", &claim.to_string()))?;
         if version(&now.metadata) < self.written {
             return Ok(false);
         }
@@ -50,10 +45,7 @@ impl Progress<'_> {
             return Ok(false);
         }
         if now.metadata.annotations.is_none() {
-            return Err(format!(
-                "selectedNode annotation reset for PVC {:?}",
-                claim.name
-            ));
+            return Err(format!("selectedNode annotation reset for PVC {:?}", claim.name));
         }
         // A provisioner that cannot make the volume there takes the annotation away.
         if annotation(&now.metadata, SELECTED_NODE) != self.node.metadata.name.as_deref() {
@@ -114,12 +106,7 @@ mod tests {
         claim: Option<&'a PersistentVolumeClaim>,
         volume: Option<&'a PersistentVolume>,
     ) -> Progress<'a> {
-        Progress {
-            claim,
-            volume,
-            node,
-            written: WRITTEN,
-        }
+        Progress { claim, volume, node, written: WRITTEN }
     }
 
     fn on(host: &str) -> Value {
@@ -132,25 +119,19 @@ mod tests {
         let bound = claim("11", json!({"pv.kubernetes.io/bind-completed": "yes"}), "v");
         let open = claim("9", json!(null), "");
         let of_claim = |host: &str| json!({"claimRef": {"uid": "u"}, "nodeAffinity": on(host)});
-        let check = |claim: Option<&PersistentVolumeClaim>,
-                     volume: Option<PersistentVolume>,
-                     expect: Result<bool, &str>| {
-            let (node, key) = (node(), ObjectKey::new("ns", "c"));
-            let outcome = progress(&node, claim, volume.as_ref()).is_given(&key, "v");
-            assert_eq!(outcome, expect.map_err(str::to_owned));
-        };
+        let check =
+            |claim: Option<&PersistentVolumeClaim>, volume: Option<PersistentVolume>, expect: Result<bool, &str>| {
+                let (node, key) = (node(), ObjectKey::new("ns", "c"));
+                let outcome = progress(&node, claim, volume.as_ref()).is_given(&key, "v");
+                assert_eq!(outcome, expect.map_err(str::to_owned));
+            };
         check(Some(&bound), Some(volume("10", of_claim("n"))), Ok(true));
         check(Some(&open), Some(volume("10", of_claim("n"))), Ok(false));
         check(Some(&open), Some(volume("9", json!({}))), Ok(false));
         let reset = Err("ClaimRef got reset for pv \"v\"");
         check(Some(&open), Some(volume("11", json!({}))), reset);
-        let elsewhere =
-            "pv \"v\" node affinity doesn't match node \"n\": no matching NodeSelectorTerms";
-        check(
-            Some(&open),
-            Some(volume("11", of_claim("m"))),
-            Err(elsewhere),
-        );
+        let elsewhere = "pv \"v\" node affinity doesn't match node \"n\": no matching NodeSelectorTerms";
+        check(Some(&open), Some(volume("11", of_claim("m"))), Err(elsewhere));
         let no_volume = "failed to check binding: persistentvolumes \"v\" not found";
         check(Some(&open), None, Err(no_volume));
         let no_claim = "failed to check binding: persistentvolumeclaims \"ns/c\" not found";
@@ -162,13 +143,12 @@ mod tests {
         let selected = |node: &str| json!({SELECTED_NODE: node});
         let bound = json!({SELECTED_NODE: "n", "pv.kubernetes.io/bind-completed": "yes"});
         let here = || Some(volume("12", json!({"nodeAffinity": on("n")})));
-        let check = |claim: Option<PersistentVolumeClaim>,
-                     volume: Option<PersistentVolume>,
-                     expect: Result<bool, &str>| {
-            let (node, key) = (node(), ObjectKey::new("ns", "c"));
-            let outcome = progress(&node, claim.as_ref(), volume.as_ref()).is_made(&key);
-            assert_eq!(outcome, expect.map_err(str::to_owned));
-        };
+        let check =
+            |claim: Option<PersistentVolumeClaim>, volume: Option<PersistentVolume>, expect: Result<bool, &str>| {
+                let (node, key) = (node(), ObjectKey::new("ns", "c"));
+                let outcome = progress(&node, claim.as_ref(), volume.as_ref()).is_made(&key);
+                assert_eq!(outcome, expect.map_err(str::to_owned));
+            };
         check(Some(claim("9", json!(null), "")), None, Ok(false));
         check(Some(claim("10", selected("n"), "")), None, Ok(false));
         check(Some(claim("12", selected("n"), "v")), None, Ok(false));

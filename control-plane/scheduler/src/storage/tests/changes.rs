@@ -13,11 +13,7 @@ fn volume_reserved_by_the_scheduler_goes_to_no_other_claim_until_it_is_released(
     let none = nodes_say("2 node(s) didn't find available persistent volumes to bind");
     let outcome = scheduler.schedule(&second);
     assert!(outcome.starts_with(&none), "{outcome}");
-    assert_eq!(
-        scheduler.schedule(&pod("sharing", &["c"])),
-        "a",
-        "the same volume"
-    );
+    assert_eq!(scheduler.schedule(&pod("sharing", &["c"])), "a", "the same volume");
     scheduler.0.forget(&first, "a");
     let outcome = scheduler.schedule(&second);
     assert!(outcome.starts_with(&none), "still assumed: {outcome}");
@@ -37,10 +33,7 @@ fn pods_sharing_a_claim_go_to_the_node_that_it_is_provisioned_for() {
 }
 
 fn changed<K: DeserializeOwned>(old: &Value, new: &Value) -> Change<K> {
-    Change::Applied {
-        old: Some(object(old.clone())),
-        new: object(new.clone()),
-    }
+    Change::Applied { old: Some(object(old.clone())), new: object(new.clone()) }
 }
 
 #[test]
@@ -50,44 +43,21 @@ fn storage_change_requeues_the_pods_that_it_may_make_schedulable() {
     let open = claim("c", "static", json!({}));
     assert_eq!(storage.claim_changed(&applied(open.clone())), users());
     let labelled = claim("c", "static", json!({"metadata": {"labels": {"a": "b"}}}));
-    assert_eq!(
-        storage.claim_changed(&changed(&open, &labelled)),
-        Requeue::Nobody
-    );
+    assert_eq!(storage.claim_changed(&changed(&open, &labelled)), Requeue::Nobody);
     for new in [bound("c", "v"), claim("c", "dynamic", json!({}))] {
         assert_eq!(storage.claim_changed(&changed(&open, &new)), users());
     }
-    assert_eq!(
-        storage.claim_changed(&Change::Deleted(object(open))),
-        Requeue::Nobody
-    );
+    assert_eq!(storage.claim_changed(&Change::Deleted(object(open))), Requeue::Nobody);
 
     let free = volume("v", "a", json!({}));
-    let taken = volume(
-        "v",
-        "a",
-        json!({"spec": {"claimRef": {"namespace": "ns", "name": "c"}}}),
-    );
-    assert_eq!(
-        storage.volume_changed(&applied(free.clone())),
-        Requeue::Everyone
-    );
+    let taken = volume("v", "a", json!({"spec": {"claimRef": {"namespace": "ns", "name": "c"}}}));
+    assert_eq!(storage.volume_changed(&applied(free.clone())), Requeue::Everyone);
     assert_eq!(storage.volume_changed(&changed(&free, &taken)), users());
-    assert_eq!(
-        storage.volume_changed(&Change::Deleted(object(taken))),
-        Requeue::Nobody
-    );
+    assert_eq!(storage.volume_changed(&Change::Deleted(object(taken))), Requeue::Nobody);
 
-    let pool =
-        |size: &str| json!({"metadata": {"name": "p"}, "storageClassName": "x", "capacity": size});
-    assert_eq!(
-        storage.capacity_changed(&changed(&pool("1Gi"), &pool("2Gi"))),
-        ClusterEvents::STORAGE
-    );
-    assert_eq!(
-        storage.capacity_changed(&changed(&pool("2Gi"), &pool("1Gi"))),
-        ClusterEvents::NONE
-    );
+    let pool = |size: &str| json!({"metadata": {"name": "p"}, "storageClassName": "x", "capacity": size});
+    assert_eq!(storage.capacity_changed(&changed(&pool("1Gi"), &pool("2Gi"))), ClusterEvents::STORAGE);
+    assert_eq!(storage.capacity_changed(&changed(&pool("2Gi"), &pool("1Gi"))), ClusterEvents::NONE);
 }
 
 #[test]
@@ -97,10 +67,7 @@ fn scheduler_indexes_pods_by_their_volume_claims_only_until_they_are_scheduled()
         let pod = pod("p", &["c"]).pod.as_ref().clone();
         let mut new = pod.clone();
         new.spec.get_or_insert_default().node_name = Some(node.to_owned());
-        Change::Applied {
-            old: (!node.is_empty()).then(|| pod.into()),
-            new: new.into(),
-        }
+        Change::Applied { old: (!node.is_empty()).then(|| pod.into()), new: new.into() }
     };
     let claim = ObjectKey::new("ns", "c");
     assert!(Waiters::concerns(&change("")));
@@ -109,9 +76,6 @@ fn scheduler_indexes_pods_by_their_volume_claims_only_until_they_are_scheduled()
     assert!(Waiters::concerns(&change("a")));
     waiters.pod_changed(&change("a"));
     assert_eq!(waiters.of(&claim).count(), 0);
-    let without = Change::Applied {
-        old: None,
-        new: pod("p", &[]).pod.clone(),
-    };
+    let without = Change::Applied { old: None, new: pod("p", &[]).pod.clone() };
     assert!(!Waiters::concerns(&without));
 }

@@ -12,10 +12,7 @@ fn read_write_once_pod_claim_is_used_by_only_one_pod() {
     let second = scheduler.schedule(&pod("second", &["c"]));
     let reason = "2 node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
     assert!(second.starts_with(&nodes_say(reason)), "{second}");
-    scheduler
-        .0
-        .cluster
-        .remove_pod(&ObjectKey::new("ns", "first"));
+    scheduler.0.cluster.remove_pod(&ObjectKey::new("ns", "first"));
     assert_eq!(scheduler.schedule(&pod("second", &["c"])), "a");
 }
 
@@ -43,8 +40,7 @@ fn legacy_disk_is_shared_on_a_node_only_if_all_pods_mount_it_read_only() {
     let iscsi = |iqn: &str| json!({"iscsi": {"targetPortal": "t", "iqn": iqn, "lun": 0}});
     check(iscsi("x"), iscsi("x"), false);
     check(iscsi("x"), iscsi("y"), true);
-    let rbd =
-        |monitors: [&str; 2]| json!({"rbd": {"monitors": monitors, "image": "i", "pool": "p"}});
+    let rbd = |monitors: [&str; 2]| json!({"rbd": {"monitors": monitors, "image": "i", "pool": "p"}});
     check(rbd(["1", "2"]), rbd(["2", "3"]), false);
     check(rbd(["1", "2"]), rbd(["3", "4"]), true);
 }
@@ -65,11 +61,7 @@ fn node_gets_no_more_volumes_than_the_limit_of_the_csi_driver() {
         scheduler.add(bound(name, name));
     }
     assert_eq!(scheduler.schedule(&pod("one", &["u"])), "a");
-    assert_eq!(
-        scheduler.schedule(&pod("same", &["u"])),
-        "a",
-        "counted once"
-    );
+    assert_eq!(scheduler.schedule(&pod("same", &["u"])), "a", "counted once");
     assert_eq!(scheduler.schedule(&pod("two", &["v"])), "a");
     let full = nodes_say("2 node(s) exceed max volume count");
     let third = scheduler.schedule(&pod("three", &["w"]));
@@ -86,10 +78,7 @@ fn node_gets_no_more_volumes_than_the_limit_of_the_csi_driver() {
     let third = scheduler.schedule(&pod("three", &["w"]));
     assert!(third.starts_with(&full), "{third}");
     assert_eq!(scheduler.schedule(&pod("again", &["v"])), "a");
-    scheduler
-        .0
-        .cluster
-        .remove_pod(&ObjectKey::new("ns", "again"));
+    scheduler.0.cluster.remove_pod(&ObjectKey::new("ns", "again"));
     let gone = Change::Deleted(object(attachment));
     let events = scheduler.0.cluster.storage.attachment_changed(&gone);
     assert_eq!(events, ClusterEvents::DETACHED);
@@ -101,10 +90,7 @@ fn a_csi_driver_can_keep_pods_away_from_nodes_on_which_it_is_not_registered() {
     features::set(features::Features::of(features::KubernetesVersion::V1_37));
     let driver = json!({"kind": "CSIDriver", "metadata": {"name": "csi.example"}, "spec": {"preventPodSchedulingIfMissing": true}});
     let objects = [claim("c", "dynamic", json!({})), driver];
-    rejects(
-        objects.clone(),
-        "2 csi.example CSI driver is not installed on the node",
-    );
+    rejects(objects.clone(), "2 csi.example CSI driver is not installed on the node");
     let on_b = json!({"kind": "CSINode", "metadata": {"name": "b"}, "spec": {"drivers": [{"name": "csi.example", "nodeID": "b"}]}});
     assert_eq!(outcome(objects.into_iter().chain([on_b])), "b");
 }
@@ -117,22 +103,11 @@ fn the_node_with_the_most_free_storage_is_preferred() {
         json!({"kind": "CSIStorageCapacity", "metadata": {"name": node, "namespace": "ns"},
             "storageClassName": "dynamic", "nodeTopology": {"matchLabels": {"host": node}}, "capacity": size})
     };
-    let existing = |node: &str, size: &str| {
-        volume(node, node, json!({"spec": {"capacity": {"storage": size}}}))
-    };
+    let existing = |node: &str, size: &str| volume(node, node, json!({"spec": {"capacity": {"storage": size}}}));
     for (large, small) in [("a", "b"), ("b", "a")] {
-        let objects = [
-            claim("c", "dynamic", json!({})),
-            driver.clone(),
-            pool(large, "50Gi"),
-            pool(small, "10Gi"),
-        ];
+        let objects = [claim("c", "dynamic", json!({})), driver.clone(), pool(large, "50Gi"), pool(small, "10Gi")];
         assert_eq!(outcome(objects), large);
-        let objects = [
-            claim("c", "static", json!({})),
-            existing(large, "50Gi"),
-            existing(small, "10Gi"),
-        ];
+        let objects = [claim("c", "static", json!({})), existing(large, "50Gi"), existing(small, "10Gi")];
         assert_eq!(outcome(objects), large);
     }
 }

@@ -67,8 +67,7 @@ impl World {
         match what {
             0 => {
                 self.count += 1;
-                let volume: Arc<PersistentVolume> =
-                    object(volume(&format!("v{}", self.count), node, json!({})));
+                let volume: Arc<PersistentVolume> = object(volume(&format!("v{}", self.count), node, json!({})));
                 self.write_volume(volume.as_ref().clone());
             }
             1 | 2 => {
@@ -108,9 +107,7 @@ impl World {
             let made = format!("made-for-{}", assumed.name);
             let name = existing.unwrap_or_else(|| {
                 let volume: Arc<PersistentVolume> = object(volume(&made, node, json!({})));
-                self.volumes
-                    .entry(made.clone())
-                    .or_insert(volume.as_ref().clone());
+                self.volumes.entry(made.clone()).or_insert(volume.as_ref().clone());
                 made
             });
             let volume = self.volumes[&name].clone();
@@ -133,10 +130,7 @@ impl World {
         if let Some(new) = self.unseen_claims.pop_front() {
             let storage = &mut self.scheduler.0.cluster.storage;
             let old = storage.claims.get(&ObjectKey::of(&new)).cloned();
-            storage.claim_changed(&Change::Applied {
-                old,
-                new: new.into(),
-            });
+            storage.claim_changed(&Change::Applied { old, new: new.into() });
         }
         self.finish();
     }
@@ -144,10 +138,7 @@ impl World {
     fn see_volume(&mut self) {
         if let Some(new) = self.unseen_volumes.pop_front() {
             let storage = &mut self.scheduler.0.cluster.storage;
-            storage.volume_changed(&Change::Applied {
-                old: None,
-                new: new.into(),
-            });
+            storage.volume_changed(&Change::Applied { old: None, new: new.into() });
         }
         self.finish();
     }
@@ -164,12 +155,7 @@ impl World {
             for claim in claims_of(&pod.pod) {
                 let volume = self.claims[&claim.name].spec.as_ref().unwrap();
                 let volume = &self.volumes[volume.volume_name.as_ref().unwrap()];
-                assert!(
-                    is_reachable(volume, &labels),
-                    "{} of {} on {node}",
-                    claim,
-                    pod.key
-                );
+                assert!(is_reachable(volume, &labels), "{} of {} on {node}", claim, pod.key);
             }
             cluster.add_pod(pod.clone(), &node);
             self.running.push(pod);

@@ -24,10 +24,7 @@ fn disks(node: &str) -> Vec<Value> {
 
 fn volumes_by_node(node: &str) -> Vec<Value> {
     let number = node.trim_start_matches('n');
-    vec![
-        volume(&format!("v{number}"), node, json!({})),
-        bound(&format!("c{number}"), &format!("v{number}")),
-    ]
+    vec![volume(&format!("v{number}"), node, json!({})), bound(&format!("c{number}"), &format!("v{number}"))]
 }
 
 fn measure(title: &str, class: &str, per_node: PerNode) {

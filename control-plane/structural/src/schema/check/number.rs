@@ -18,8 +18,7 @@ pub(super) fn is_whole(number: f64) -> bool {
         return false;
     }
     let whole = number.trunc();
-    number == whole
-        || whole != 0.0 && (number - whole).abs() / (number.abs() + whole.abs()) < TOLERANCE
+    number == whole || whole != 0.0 && (number - whole).abs() / (number.abs() + whole.abs()) < TOLERANCE
 }
 
 /// Returns whether a value equals `choice`, one entry of a schema's `enum`. Numbers are converted to the choice's type first.
@@ -52,9 +51,7 @@ impl Checker<'_, '_, '_> {
             whole.then_some(float as i64)
         });
         let fits = match (types, format) {
-            (Types::INTEGER, Some(Format::Int32)) => {
-                integer.is_some_and(|n| i32::try_from(n).is_ok())
-            }
+            (Types::INTEGER, Some(Format::Int32)) => integer.is_some_and(|n| i32::try_from(n).is_ok()),
             (Types::INTEGER, _) => integer.is_some(),
             (_, Some(Format::Float)) => (float as f32).is_finite(),
             _ => true,
@@ -64,9 +61,7 @@ impl Checker<'_, '_, '_> {
             self.whole(|path| match format {
                 Some(format) => {
                     let format = format.name();
-                    format!(
-                        "{what} value must be of type {type_name} with format {format} in {path}"
-                    )
+                    format!("{what} value must be of type {type_name} with format {format} in {path}")
                 }
                 None => {
                     format!("{what} value must be of type {type_name} (default format) in {path}")
@@ -115,24 +110,12 @@ impl Checker<'_, '_, '_> {
         let (fits, positive, text) = match number.as_i64().filter(|_| native) {
             Some(number) => {
                 let factor = factor as i64;
-                (
-                    factor > 0 && number % factor == 0,
-                    factor > 0,
-                    factor.to_string(),
-                )
+                (factor > 0 && number % factor == 0, factor > 0, factor.to_string())
             }
             None => {
                 let number = number.as_f64().unwrap_or_default();
-                let times = if factor < 1.0 {
-                    1.0 / factor * number
-                } else {
-                    number / factor
-                };
-                (
-                    factor > 0.0 && is_whole(times),
-                    factor > 0.0,
-                    float_text(factor),
-                )
+                let times = if factor < 1.0 { 1.0 / factor * number } else { number / factor };
+                (factor > 0.0 && is_whole(times), factor > 0.0, float_text(factor))
             }
         };
         if !positive {

@@ -12,21 +12,12 @@ const LIST_TYPE: &str = "x-kubernetes-list-type";
 const MAP_TYPE: &str = "x-kubernetes-map-type";
 const KEYS: &str = "x-kubernetes-list-map-keys";
 
-pub(super) fn validate(
-    schema: Props<'_>,
-    path: &FieldPath<'_>,
-    options: &Options,
-    errors: &mut FieldErrors,
-) {
+pub(super) fn validate(schema: Props<'_>, path: &FieldPath<'_>, options: &Options, errors: &mut FieldErrors) {
     if let Some(map_type) = schema.get(MAP_TYPE).and_then(Value::as_str) {
         must_be(schema, "object", MAP_TYPE, path, errors);
         if !matches!(map_type, "atomic" | "granular") {
             let known = ["atomic", "granular"];
-            errors.push(FieldError::not_supported(
-                &path.child(MAP_TYPE),
-                map_type,
-                &known,
-            ));
+            errors.push(FieldError::not_supported(&path.child(MAP_TYPE), map_type, &known));
         }
     }
     if let Some(list_type) = schema.list_type() {
@@ -37,11 +28,7 @@ pub(super) fn validate(
         }
         if !matches!(list_type, "atomic" | "set" | "map") {
             let known = ["atomic", "set", "map"];
-            errors.push(FieldError::not_supported(
-                &path.child(LIST_TYPE),
-                list_type,
-                &known,
-            ));
+            errors.push(FieldError::not_supported(&path.child(LIST_TYPE), list_type, &known));
         }
     }
     validate_keys(schema, path, errors);
@@ -50,13 +37,7 @@ pub(super) fn validate(
     }
 }
 
-fn must_be(
-    schema: Props<'_>,
-    expected: &str,
-    because: &str,
-    path: &FieldPath<'_>,
-    errors: &mut FieldErrors,
-) {
+fn must_be(schema: Props<'_>, expected: &str, because: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let detail = format!("must be {expected} if {because} is specified");
     let location = path.child("type");
     match schema.type_name() {
@@ -68,21 +49,12 @@ fn must_be(
 
 /// Checks that the items of a set are atomic, because they are compared as a whole.
 pub(crate) fn check_set_items(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let Some(items) = schema
-        .schema("items")
-        .filter(|_| schema.list_type() == Some("set"))
-    else {
+    let Some(items) = schema.schema("items").filter(|_| schema.list_type() == Some("set")) else {
         return;
     };
     let map_type = items.get(MAP_TYPE).and_then(Value::as_str);
     let field = match items.type_name() {
-        "array"
-            if items
-                .list_type()
-                .is_some_and(|list_type| list_type != "atomic") =>
-        {
-            LIST_TYPE
-        }
+        "array" if items.list_type().is_some_and(|list_type| list_type != "atomic") => LIST_TYPE,
         "object" if map_type != Some("atomic") => MAP_TYPE,
         _ => return,
     };
@@ -95,10 +67,7 @@ pub(crate) fn check_set_items(schema: Props<'_>, path: &FieldPath<'_>, errors: &
 fn validate_keys(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let keys: Vec<&str> = schema.texts(KEYS).collect();
     if !keys.is_empty() && schema.list_type() != Some("map") {
-        let (location, detail) = (
-            path.child(LIST_TYPE),
-            "must be map if x-kubernetes-list-map-keys is non-empty",
-        );
+        let (location, detail) = (path.child(LIST_TYPE), "must be map if x-kubernetes-list-map-keys is non-empty");
         errors.push(match schema.list_type() {
             None => FieldError::required(&location, detail),
             Some(other) => FieldError::invalid(&location, other, detail),
@@ -119,11 +88,7 @@ fn validate_keys(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErro
     };
     if items.type_name() != "object" {
         let detail = "must be object if parent array's x-kubernetes-list-type is map";
-        errors.push(FieldError::invalid(
-            &items_path.child("type"),
-            items.type_name(),
-            detail,
-        ));
+        errors.push(FieldError::invalid(&items_path.child("type"), items.type_name(), detail));
         return;
     }
     let shown = schema.get(KEYS).cloned().unwrap_or_default();
@@ -139,15 +104,10 @@ fn validate_keys(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErro
                 errors.push(FieldError::invalid(&keys_path, &shown, detail));
             }
             Some("array" | "object") => {
-                let detail =
-                    "must be a scalar type if parent array's x-kubernetes-list-type is map";
+                let detail = "must be a scalar type if parent array's x-kubernetes-list-type is map";
                 let properties = items_path.child("properties");
                 let location = properties.key(key);
-                errors.push(FieldError::invalid(
-                    &location.child("type"),
-                    items.type_name(),
-                    detail,
-                ));
+                errors.push(FieldError::invalid(&location.child("type"), items.type_name(), detail));
             }
             Some(_) => {}
         }
@@ -160,9 +120,7 @@ fn validate_keys(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErro
 
 /// Checks that the key fields of a list of type `map` are present in every item and are not nullable.
 pub(crate) fn check_key_fields(schema: Props<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (Some(list_type @ ("set" | "map")), Some(items)) =
-        (schema.list_type(), schema.schema("items"))
-    else {
+    let (Some(list_type @ ("set" | "map")), Some(items)) = (schema.list_type(), schema.schema("items")) else {
         return;
     };
     let items_path = path.child("items");

@@ -36,9 +36,7 @@ pub(super) fn stay_ended(pod: &Value, old: &Value, path: &FieldPath<'_>, errors:
                 continue;
             };
             let name = before.text(&["name"]);
-            let runs = now
-                .get(name)
-                .is_some_and(|now| now.field(&["state", "terminated"]).is_none());
+            let runs = now.get(name).is_some_and(|now| now.field(&["state", "terminated"]).is_none());
             let code = ended.number(&["exitCode"]).unwrap_or_default();
             let spec = specs.get(name).filter(|_| !is_ephemeral);
             if runs && !spec.is_some_and(|container| may_restart(container, old, code)) {
@@ -53,9 +51,7 @@ pub(super) fn stay_ended(pod: &Value, old: &Value, path: &FieldPath<'_>, errors:
 /// Indexes a list by `name`, keeping the first element of each name.
 fn by_name(list: &[Value]) -> HashMap<&str, &Value> {
     let named = list.iter().rev();
-    named
-        .map(|element| (element.text(&["name"]), element))
-        .collect()
+    named.map(|element| (element.text(&["name"]), element)).collect()
 }
 
 /// Returns whether a container that exited with `code` is restarted. The container's restart rules decide first, then the container's
@@ -97,10 +93,7 @@ pub(super) fn users(pod: &Value, status: &Value, path: &FieldPath<'_>, errors: &
             let path = list.index(i);
             let path = path.child("user.linux");
             if is_windows {
-                errors.push(FieldError::forbidden(
-                    &path,
-                    "cannot be set for a windows pod",
-                ));
+                errors.push(FieldError::forbidden(&path, "cannot be set for a windows pod"));
                 continue;
             }
             reported_uid(user.number(&["uid"]), &path.child("uid"), errors);
@@ -139,24 +132,9 @@ mod tests {
             (json!({}), "OnFailure", 0, true),
             (json!({}), "OnFailure", 1, false),
             (json!({"restartPolicy": "Never"}), "Always", 1, true),
-            (
-                json!({"restartPolicy": "Never", "restartPolicyRules": rule("Restart")}),
-                "Never",
-                3,
-                false,
-            ),
-            (
-                json!({"restartPolicy": "Never", "restartPolicyRules": rule("Restart")}),
-                "Never",
-                4,
-                true,
-            ),
-            (
-                json!({"restartPolicy": "Never", "restartPolicyRules": rule("RestartAllContainers")}),
-                "Never",
-                4,
-                false,
-            ),
+            (json!({"restartPolicy": "Never", "restartPolicyRules": rule("Restart")}), "Never", 3, false),
+            (json!({"restartPolicy": "Never", "restartPolicyRules": rule("Restart")}), "Never", 4, true),
+            (json!({"restartPolicy": "Never", "restartPolicyRules": rule("RestartAllContainers")}), "Never", 4, false),
             (json!({"name": "other"}), "Always", 0, true),
         ] {
             let mut container = container;
@@ -169,12 +147,7 @@ mod tests {
             };
             let old = pod(json!({"terminated": {"exitCode": code}}));
             let mut errors = Errors::new();
-            stay_ended(
-                &pod(json!({"running": {}})),
-                &old,
-                &FieldPath::root("status"),
-                &mut errors,
-            );
+            stay_ended(&pod(json!({"running": {}})), &old, &FieldPath::root("status"), &mut errors);
             assert_eq!(!errors.is_empty(), is_rejected, "{old}");
         }
     }

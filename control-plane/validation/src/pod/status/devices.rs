@@ -89,10 +89,7 @@ fn extended_resources(pod: &Value, claim: &Value, path: &FieldPath<'_>, errors: 
 /// Validates the reported health of the resources allocated to containers. Ephemeral containers have none.
 pub(super) fn health(pod: &Value, status: &Value, path: &FieldPath<'_>, errors: &mut Errors) {
     const FIELD: &str = "allocatedResourcesStatus";
-    for (list, containers) in [
-        ("containerStatuses", "containers"),
-        ("initContainerStatuses", "initContainers"),
-    ] {
+    for (list, containers) in [("containerStatuses", "containers"), ("initContainerStatuses", "initContainers")] {
         let list_path = path.child(list);
         for (i, container) in status.list(&[list]).iter().enumerate() {
             let path = list_path.index(i);
@@ -114,11 +111,7 @@ pub(super) fn health(pod: &Value, status: &Value, path: &FieldPath<'_>, errors: 
         }
     }
     let list = path.child("ephemeralContainerStatuses");
-    for (i, container) in status
-        .list(&["ephemeralContainerStatuses"])
-        .iter()
-        .enumerate()
-    {
+    for (i, container) in status.list(&["ephemeralContainerStatuses"]).iter().enumerate() {
         if !container.list(&[FIELD]).is_empty() {
             let path = list.index(i);
             let detail = "must not be specified in container status";
@@ -138,12 +131,7 @@ fn not_asked_for(container: &Value, name: &str) -> Option<&'static str> {
         let (name, request) = (known.text(&["name"]), known.text(&["request"]));
         match request {
             "" => claim == name,
-            request => {
-                claim
-                    .strip_prefix(name)
-                    .and_then(|rest| rest.strip_prefix('/'))
-                    == Some(request)
-            }
+            request => claim.strip_prefix(name).and_then(|rest| rest.strip_prefix('/')) == Some(request),
         }
     });
     (!is_there).then_some(
@@ -191,20 +179,11 @@ mod tests {
                 {"name": name, "resources": [{"resourceID": "1", "health": "Healthy"}]}]}]})
         };
         for (status, field) in [
-            (
-                json!({"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "p-gpu"}]}),
-                "",
-            ),
-            (
-                json!({"resourceClaimStatuses": [{"name": "nic"}]}),
-                "resourceClaimStatuses[0].name",
-            ),
+            (json!({"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "p-gpu"}]}), ""),
+            (json!({"resourceClaimStatuses": [{"name": "nic"}]}), "resourceClaimStatuses[0].name"),
             (health("a.b/c"), ""),
             (health("claim:gpu/one"), ""),
-            (
-                health("claim:gpu"),
-                "containerStatuses[0].allocatedResourcesStatus[0].name",
-            ),
+            (health("claim:gpu"), "containerStatuses[0].allocatedResourcesStatus[0].name"),
             (
                 json!({"extendedResourceClaimStatus": {"resourceClaimName": "x", "requestMappings": [
                 {"containerName": "c", "resourceName": "a.b/d", "requestName": "r"}]}}),

@@ -42,11 +42,7 @@ impl Simulation {
             match condition {
                 Condition::Frozen => continue,
                 Condition::NotEligible => node.set_candidates(&none, |_| true, now),
-                _ => node.set_candidates(
-                    &self.addresses.iter().map(|a| (*a, fitness)).collect(),
-                    |_| true,
-                    now,
-                ),
+                _ => node.set_candidates(&self.addresses.iter().map(|a| (*a, fitness)).collect(), |_| true, now),
             }
             let claims = node.step(now).claims;
             sent.extend((*condition != Condition::CutOff).then_some((node.node, claims)));
@@ -109,11 +105,7 @@ fn load_balancer_ip_moves_only_if_its_node_stays_less_healthy_than_another_node(
     use Condition::*;
     // Seconds with the conditions of the holder and of the other node, and who holds the address after each.
     let table: [&[(u32, [Condition; 2], u64)]; 6] = [
-        &[
-            (19, [WithoutMasters, Well], 0),
-            (2, [WithoutMasters, Well], 1),
-            (60, [Well, Well], 1),
-        ],
+        &[(19, [WithoutMasters, Well], 0), (2, [WithoutMasters, Well], 1), (60, [Well, Well], 1)],
         &[
             (15, [WithoutMasters, Well], 0),
             (60, [WithoutMasters; 2], 0),
@@ -128,11 +120,7 @@ fn load_balancer_ip_moves_only_if_its_node_stays_less_healthy_than_another_node(
     for phases in table {
         let now = Instant::now();
         let addresses = (1..9).map(|last| IpAddr::from([192, 0, 2, last])).collect();
-        let mut link = Simulation {
-            now,
-            nodes: vec![Election::new(0, now), Election::new(1, now)],
-            addresses,
-        };
+        let mut link = Simulation { now, nodes: vec![Election::new(0, now), Election::new(1, now)], addresses };
         (0..100).for_each(|_| link.tick(&[Well, NotEligible]));
         // A holder that was starved goes on at once.
         (0..200).for_each(|_| link.tick(&[Frozen, NotEligible]));
@@ -183,10 +171,7 @@ fn node_never_claims_a_load_balancer_ip_whose_owner_answers_probes_slowly_on_a_l
     for millis in [0, 250, 1900] {
         let delay = Duration::from_millis(millis);
         assert!(!is_taken(false, delay, |_| false, conflict), "{millis} ms");
-        assert!(
-            !is_taken(false, delay, |probe| probe % 3 != 0, conflict),
-            "{millis} ms"
-        );
+        assert!(!is_taken(false, delay, |probe| probe % 3 != 0, conflict), "{millis} ms");
     }
     assert!(is_taken(false, Duration::ZERO, |_| true, conflict));
 }
@@ -196,10 +181,5 @@ fn node_does_not_take_a_load_balancer_ip_whose_holder_stops_advertising_but_answ
     assert!(!is_taken(true, TICK, |_| false, Election::holder_responded));
     let is_lost = |probe| probe % 3 == 0;
     assert!(!is_taken(true, TICK, is_lost, Election::holder_responded));
-    assert!(is_taken(
-        true,
-        TICK,
-        |probe| probe > 9,
-        Election::holder_responded
-    ));
+    assert!(is_taken(true, TICK, |probe| probe > 9, Election::holder_responded));
 }

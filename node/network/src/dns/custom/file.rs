@@ -49,10 +49,7 @@ pub(super) struct ZoneFile {
 
 impl ZoneFile {
     /// Parses a `file` directive into one `ZoneFile` for each of its zones.
-    pub(super) fn read(
-        directive: &Directive,
-        context: &mut Context<'_>,
-    ) -> Result<Vec<ZoneFile>, ConfigError> {
+    pub(super) fn read(directive: &Directive, context: &mut Context<'_>) -> Result<Vec<ZoneFile>, ConfigError> {
         let arguments = directive.arguments();
         let [path, zones @ ..] = arguments.as_slice() else {
             return Err(ConfigError::Usage("file FILE [ZONE…]"));
@@ -115,10 +112,7 @@ impl ZoneFile {
         let below = self.origin.iter().len() + 1..=name.iter().len();
         let mut servers = below.map(|n| self.of_type(&name.trim_to(n), RecordType::NS));
         if let Some(authorities) = servers.find(|servers| !servers.is_empty()) {
-            let referral = Answer {
-                authorities,
-                ..Answer::default()
-            };
+            let referral = Answer { authorities, ..Answer::default() };
             return Some(Outcome::Answer(referral));
         }
         let negative = |code| Outcome::negative(code, Some(self.soa.clone()));
@@ -133,10 +127,6 @@ impl ZoneFile {
         }
         let mut answers = self.of_type(&owner, kind);
         answers.iter_mut().for_each(|r| r.name = name.clone());
-        Some(if answers.is_empty() {
-            negative(ResponseCode::NoError)
-        } else {
-            Outcome::records(answers)
-        })
+        Some(if answers.is_empty() { negative(ResponseCode::NoError) } else { Outcome::records(answers) })
     }
 }

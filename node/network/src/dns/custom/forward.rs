@@ -32,11 +32,7 @@ fn addresses(word: &str, context: &mut Context<'_>) -> Result<Vec<SocketAddr>, C
         Ok(address) => vec![address],
         Err(_) => nameservers(context.file(word).unwrap_or_default()).collect(),
     };
-    if found.is_empty() {
-        Err(ConfigError::Resolver(word.to_owned()))
-    } else {
-        Ok(found)
-    }
+    if found.is_empty() { Err(ConfigError::Resolver(word.to_owned())) } else { Ok(found) }
 }
 
 fn target(to: &[&str], options: Options, context: &mut Context<'_>) -> Result<Target, ConfigError> {
@@ -49,24 +45,16 @@ fn target(to: &[&str], options: Options, context: &mut Context<'_>) -> Result<Ta
     }
     // In CoreDNS's pod, 127.0.0.1 is CoreDNS.
     let is_own = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST || context.own.contains(&ip);
-    match resolvers
-        .iter()
-        .find(|to| to.port() == 53 && is_own(to.ip()))
-    {
+    match resolvers.iter().find(|to| to.port() == 53 && is_own(to.ip())) {
         Some(own) if context.is_main || to.len() > 1 => Err(ConfigError::Loop(own.ip())),
         Some(_) => Ok(Target::Main),
         None if resolvers.is_empty() && options == Options::default() => Ok(Target::Host),
-        None => Ok(Target::Resolvers(Arc::new(Forwarder::new(
-            &resolvers, host, options,
-        )))),
+        None => Ok(Target::Resolvers(Arc::new(Forwarder::new(&resolvers, host, options)))),
     }
 }
 
 impl Forward {
-    pub(super) fn read(
-        directive: &Directive,
-        context: &mut Context<'_>,
-    ) -> Result<Forward, ConfigError> {
+    pub(super) fn read(directive: &Directive, context: &mut Context<'_>) -> Result<Forward, ConfigError> {
         let arguments = directive.arguments();
         let Some((from, to)) = arguments.split_first().filter(|(_, to)| !to.is_empty()) else {
             return Err(ConfigError::Usage("forward ZONE RESOLVER…"));
@@ -81,11 +69,7 @@ impl Forward {
                 _ => context.unsupported(option),
             }
         }
-        Ok(Forward {
-            from: zones(&[from])?,
-            except,
-            target: target(to, options, context)?,
-        })
+        Ok(Forward { from: zones(&[from])?, except, target: target(to, options, context)? })
     }
 
     pub(super) fn takes(&self, name: &Name) -> bool {

@@ -23,10 +23,7 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
-    pub(super) fn read(
-        directive: &Directive,
-        context: &mut Context<'_>,
-    ) -> Result<Hosts, ConfigError> {
+    pub(super) fn read(directive: &Directive, context: &mut Context<'_>) -> Result<Hosts, ConfigError> {
         let arguments = directive.arguments();
         let mut hosts = Hosts {
             zones: context.zones_or_own(arguments.get(1..).unwrap_or_default())?,

@@ -12,16 +12,9 @@ pub(super) struct Kubernetes {
 }
 
 impl Kubernetes {
-    pub(super) fn read(
-        directive: &Directive,
-        context: &mut Context<'_>,
-    ) -> Result<Kubernetes, ConfigError> {
+    pub(super) fn read(directive: &Directive, context: &mut Context<'_>) -> Result<Kubernetes, ConfigError> {
         let mut domains = context.zones_or_own(&directive.arguments())?;
-        domains.retain(|zone| {
-            zone.iter()
-                .next_back()
-                .is_some_and(|label| label != b"arpa")
-        });
+        domains.retain(|zone| zone.iter().next_back().is_some_and(|label| label != b"arpa"));
         let is_reverse = |zone: &&str| zone.trim_end_matches('.').ends_with(".arpa");
         for option in &directive.block {
             match (option.name.as_str(), option.arguments().as_slice()) {
@@ -36,12 +29,7 @@ impl Kubernetes {
 
     /// Resolves `name` from the cluster's DNS records. The name may be under the cluster's own `domain`, or under one of the additional
     /// domains that the `kubernetes` directive lists. In both cases, the targets of SRV records in the answer are names under `domain`.
-    pub(super) fn answer(
-        &self,
-        name: &Name,
-        domain: &Name,
-        cluster: ClusterLookup<'_>,
-    ) -> Option<Outcome> {
+    pub(super) fn answer(&self, name: &Name, domain: &Name, cluster: ClusterLookup<'_>) -> Option<Outcome> {
         let further = self.domains.iter().find(|zone| zone.zone_of(name));
         let Some(zone) = further.filter(|_| !domain.zone_of(name)) else {
             return cluster(name);
@@ -50,10 +38,7 @@ impl Kubernetes {
         let own = Name::from_labels(labels).ok()?.append_domain(domain).ok()?;
         let mut outcome = cluster(&own)?;
         if let Outcome::Answer(answer) = &mut outcome {
-            answer
-                .answers
-                .iter_mut()
-                .for_each(|record| record.name = name.clone());
+            answer.answers.iter_mut().for_each(|record| record.name = name.clone());
             let authorities = answer.authorities.iter_mut();
             let starts = authorities.filter(|record| record.record_type() == RecordType::SOA);
             starts.for_each(|record| record.name = zone.clone());

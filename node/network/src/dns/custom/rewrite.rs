@@ -6,8 +6,7 @@ use regex::Regex;
 
 use super::{ConfigError, Context, Directive, name, text};
 
-const USAGE: &str =
-    "rewrite [continue|stop] name [exact|prefix|suffix|substring|regex] FROM TO [answer auto]";
+const USAGE: &str = "rewrite [continue|stop] name [exact|prefix|suffix|substring|regex] FROM TO [answer auto]";
 
 #[derive(Debug)]
 enum Pattern {
@@ -31,10 +30,7 @@ fn dotted(word: &str) -> String {
 }
 
 impl Rewrite {
-    pub(super) fn read(
-        directive: &Directive,
-        context: &mut Context<'_>,
-    ) -> Result<Rewrite, ConfigError> {
+    pub(super) fn read(directive: &Directive, context: &mut Context<'_>) -> Result<Rewrite, ConfigError> {
         let mut words = directive.arguments();
         words.extend(directive.block.iter().flat_map(Directive::words));
         let (is_last, words) = match words.as_slice() {
@@ -43,18 +39,10 @@ impl Rewrite {
         };
         let lower = |word: &str| word.to_ascii_lowercase();
         let (from, to, mut rest) = match words {
-            ["name", "prefix", from, to, rest @ ..] => {
-                (Pattern::Prefix(lower(from)), lower(to), rest)
-            }
-            ["name", "suffix", from, to, rest @ ..] => {
-                (Pattern::Suffix(dotted(from)), dotted(to), rest)
-            }
-            ["name", "substring", from, to, rest @ ..] => {
-                (Pattern::Substring(lower(from)), lower(to), rest)
-            }
-            ["name", "regex", from, to, rest @ ..] => {
-                (Pattern::Regex(Regex::new(from)?), dotted(to), rest)
-            }
+            ["name", "prefix", from, to, rest @ ..] => (Pattern::Prefix(lower(from)), lower(to), rest),
+            ["name", "suffix", from, to, rest @ ..] => (Pattern::Suffix(dotted(from)), dotted(to), rest),
+            ["name", "substring", from, to, rest @ ..] => (Pattern::Substring(lower(from)), lower(to), rest),
+            ["name", "regex", from, to, rest @ ..] => (Pattern::Regex(Regex::new(from)?), dotted(to), rest),
             ["name", "exact", from, to, rest @ ..] | ["name", from, to, rest @ ..] => {
                 (Pattern::Exact(text(&name(from)?)), text(&name(to)?), rest)
             }
@@ -83,12 +71,9 @@ impl Rewrite {
             Pattern::Substring(from) => asked.contains(from).then(|| asked.replace(from, to))?,
             Pattern::Regex(from) => {
                 let groups = from.captures(&asked)?;
-                let filled = groups
-                    .iter()
-                    .enumerate()
-                    .fold(to.clone(), |to, (n, group)| {
-                        to.replace(&format!("{{{n}}}"), group.map_or("", |g| g.as_str()))
-                    });
+                let filled = groups.iter().enumerate().fold(to.clone(), |to, (n, group)| {
+                    to.replace(&format!("{{{n}}}"), group.map_or("", |g| g.as_str()))
+                });
                 dotted(&filled)
             }
         };

@@ -101,11 +101,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Directive>, Failure> {
         match token {
             Token::Word(word) => match current.last_mut().filter(|_| in_line) {
                 Some(directive) => directive.arguments.push(word),
-                None => current.push(Directive {
-                    line,
-                    name: word,
-                    ..Directive::default()
-                }),
+                None => current.push(Directive { line, name: word, ..Directive::default() }),
             },
             Token::Open if current.is_empty() => return Err((line, SyntaxError::StrayOpen)),
             Token::Open if outer.len() == MAX_DEPTH => return Err((line, SyntaxError::TooDeep)),

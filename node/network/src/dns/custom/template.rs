@@ -43,24 +43,13 @@ fn parts(record: &str) -> Result<Vec<Part>, ConfigError> {
             [field] => field.strip_prefix(".Group.").map(|g| Part::Group(g.into())),
             _ => None,
         };
-        parts.extend([
-            Part::Text(before.into()),
-            part.ok_or_else(|| unknown(expression))?,
-        ]);
+        parts.extend([Part::Text(before.into()), part.ok_or_else(|| unknown(expression))?]);
         rest = after;
     }
     parts.push(Part::Text(rest.into()));
     // A record that does not depend on a match can be tried now.
-    if parts
-        .iter()
-        .all(|p| matches!(p, Part::Text(_) | Part::Name))
-    {
-        let example = Fields {
-            name: "example.org.",
-            zone: &Name::root(),
-            kind: RecordType::A,
-            groups: None,
-        };
+    if parts.iter().all(|p| matches!(p, Part::Text(_) | Part::Name)) {
+        let example = Fields { name: "example.org.", zone: &Name::root(), kind: RecordType::A, groups: None };
         let tried = example.fill(&parts);
         tried.map_err(|error| ConfigError::Record(record.to_owned(), error))?;
     }
@@ -100,10 +89,7 @@ pub(super) struct Template {
 }
 
 impl Template {
-    pub(super) fn read(
-        directive: &Directive,
-        context: &mut Context<'_>,
-    ) -> Result<Template, ConfigError> {
+    pub(super) fn read(directive: &Directive, context: &mut Context<'_>) -> Result<Template, ConfigError> {
         let arguments = directive.arguments();
         let ["IN" | "ANY", kind, zones @ ..] = arguments.as_slice() else {
             return Err(ConfigError::Usage(USAGE));
@@ -136,9 +122,7 @@ impl Template {
                 ("rcode", ["SERVFAIL"], _) => template.code = ResponseCode::ServFail,
                 ("rcode", ["REFUSED"], _) => template.code = ResponseCode::Refused,
                 ("rcode", ..) => {
-                    return Err(ConfigError::Usage(
-                        "rcode NOERROR|NXDOMAIN|SERVFAIL|REFUSED",
-                    ));
+                    return Err(ConfigError::Usage("rcode NOERROR|NXDOMAIN|SERVFAIL|REFUSED"));
                 }
                 ("fallthrough", zones, _) => template.fallthrough = fallthrough(zones)?,
                 ("upstream", [], _) => {}
@@ -159,12 +143,7 @@ impl Template {
         if groups.is_none() && !self.patterns.is_empty() {
             return (!within(&self.fallthrough, name)).then(failure);
         }
-        let fields = Fields {
-            name: &asked,
-            zone,
-            kind,
-            groups,
-        };
+        let fields = Fields { name: &asked, zone, kind, groups };
         let filled = self.sections.each_ref().map(|s| fields.fill_all(s));
         let [Some(answers), Some(authorities), Some(additionals)] = filled else {
             return Some(failure());
@@ -175,11 +154,6 @@ impl Template {
             let (target, ttl) = (target.0.clone(), only.ttl);
             return Some(Outcome::Alias { target, ttl });
         }
-        Some(Outcome::Answer(Answer {
-            code: self.code,
-            answers,
-            authorities,
-            additionals,
-        }))
+        Some(Outcome::Answer(Answer { code: self.code, answers, authorities, additionals }))
     }
 }

@@ -39,18 +39,11 @@ fn find(custom: &Custom, asked: &str, kind: RecordType) -> String {
         Outcome::Alias { target, .. } => format!("alias {target}"),
         Outcome::Answer(answer) => {
             let data = answer.answers.iter().map(|r| format!(" {}", r.data));
-            let more = answer
-                .authorities
-                .iter()
-                .map(|r| format!(" {}", r.record_type()));
+            let more = answer.authorities.iter().map(|r| format!(" {}", r.record_type()));
             format!("{:?}{}", answer.code, data.chain(more).collect::<String>())
         }
     };
-    if rewritten == asked {
-        outcome
-    } else {
-        format!("{rewritten} {outcome}")
-    }
+    if rewritten == asked { outcome } else { format!("{rewritten} {outcome}") }
 }
 
 /// Checks lookups against a ConfigMap with these `keys`. Each row has a name, a record type and the expected result.
@@ -220,12 +213,7 @@ fn directives() -> impl Strategy<Value = Vec<Directive>> {
     let one = |block: BoxedStrategy<Vec<Directive>>| {
         let word = "[a-z{}# \"ä]{0,4}";
         let parts = (word, prop::collection::vec(word, 0..3), block);
-        let directive = parts.prop_map(|(name, arguments, block)| Directive {
-            line: 0,
-            name,
-            arguments,
-            block,
-        });
+        let directive = parts.prop_map(|(name, arguments, block)| Directive { line: 0, name, arguments, block });
         prop::collection::vec(directive, 0..3).boxed()
     };
     one(one(one(Just(Vec::new()).boxed())))
@@ -233,9 +221,7 @@ fn directives() -> impl Strategy<Value = Vec<Directive>> {
 
 fn print(directives: &[Directive]) -> String {
     let one = |directive: &Directive| {
-        let words = directive
-            .words()
-            .map(|w| ["\"", &w.replace('"', "\\\""), "\" "].concat());
+        let words = directive.words().map(|w| ["\"", &w.replace('"', "\\\""), "\" "].concat());
         let words: String = words.collect();
         if directive.block.is_empty() {
             words + "# nothing {\n"

@@ -7,12 +7,7 @@ use super::super::names::classify;
 use super::*;
 use crate::services::SliceInfo;
 
-fn add(
-    state: &mut ServiceState,
-    name: &str,
-    spec: serde_json::Value,
-    endpoints: serde_json::Value,
-) {
+fn add(state: &mut ServiceState, name: &str, spec: serde_json::Value, endpoints: serde_json::Value) {
     let service = json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec});
     let service = serde_json::from_value(service).expect("a Service");
     state.apply_service(ServiceInfo::from_api(&service).expect("complete"));
@@ -20,20 +15,13 @@ fn add(
         "metadata": {"namespace": "ns", "name": format!("{name}-1"), "labels": {"kubernetes.io/service-name": name}},
         "addressType": "IPv4", "ports": [{"name": "http", "port": 8080}], "endpoints": endpoints,
     });
-    state.apply_slice(
-        SliceInfo::from_api(&serde_json::from_value(slice).expect("a slice")).expect("complete"),
-    );
+    state.apply_slice(SliceInfo::from_api(&serde_json::from_value(slice).expect("a slice")).expect("complete"));
 }
 
 fn state() -> ServiceState {
     let mut state = ServiceState::default();
     let ports = json!([{"name": "http", "port": 80}]);
-    add(
-        &mut state,
-        "web",
-        json!({"clusterIP": "10.43.0.5", "ports": ports}),
-        json!([{"addresses": ["10.42.0.6"]}]),
-    );
+    add(&mut state, "web", json!({"clusterIP": "10.43.0.5", "ports": ports}), json!([{"addresses": ["10.42.0.6"]}]));
     add(
         &mut state,
         "db",
@@ -45,37 +33,20 @@ fn state() -> ServiceState {
         ]),
     );
     add(&mut state, "none", json!({"clusterIP": "None"}), json!([]));
-    add(
-        &mut state,
-        "out",
-        json!({"type": "ExternalName", "externalName": "example.org"}),
-        json!([]),
-    );
+    add(&mut state, "out", json!({"type": "ExternalName", "externalName": "example.org"}), json!([]));
     state
 }
 
 fn check(name: &str, kind: RecordType, expect: Expect) {
     let zone_name = Name::from_ascii("cluster.local.").expect("name");
     let state = state();
-    let zone = Zone {
-        name: &zone_name,
-        server: "10.43.0.10".parse().expect("address"),
-        state: &state,
-    };
+    let zone = Zone { name: &zone_name, server: "10.43.0.10".parse().expect("address"), state: &state };
     let name = Name::from_ascii(name).expect("name");
     let text = match zone.find(&name, &classify(&name, &zone_name), kind) {
-        Lookup::Records {
-            answers,
-            additionals,
-        } => {
-            let line = |record: &Record| {
-                format!("{} {} {}\n", record.name, record.record_type(), record.data)
-            };
+        Lookup::Records { answers, additionals } => {
+            let line = |record: &Record| format!("{} {} {}\n", record.name, record.record_type(), record.data);
             let answers: String = answers.iter().map(line).collect();
-            let additionals: String = additionals
-                .iter()
-                .map(|record| format!("+ {}", line(record)))
-                .collect();
+            let additionals: String = additionals.iter().map(|record| format!("+ {}", line(record))).collect();
             answers + &additionals
         }
         other => format!("{other:?}"),
@@ -101,21 +72,9 @@ fn service_names_resolve_to_their_a_srv_ptr_and_alias_records() {
             + web.ns.svc.cluster.local. A 10.43.0.5
         "#]],
     );
-    check(
-        "_none._tcp.web.ns.svc.cluster.local.",
-        RecordType::SRV,
-        expect!["NoName"],
-    );
-    check(
-        "nothing.ns.svc.cluster.local.",
-        RecordType::A,
-        expect!["NoName"],
-    );
-    check(
-        "out.ns.svc.cluster.local.",
-        RecordType::A,
-        expect![[r#"Alias(Name("example.org."))"#]],
-    );
+    check("_none._tcp.web.ns.svc.cluster.local.", RecordType::SRV, expect!["NoName"]);
+    check("nothing.ns.svc.cluster.local.", RecordType::A, expect!["NoName"]);
+    check("out.ns.svc.cluster.local.", RecordType::A, expect![[r#"Alias(Name("example.org."))"#]]);
     check(
         "5.0.43.10.in-addr.arpa.",
         RecordType::PTR,
@@ -142,11 +101,7 @@ fn headless_service_names_resolve_to_their_endpoints() {
             db-0.db.ns.svc.cluster.local. A 10.42.0.7
         "#]],
     );
-    check(
-        "db-2.db.ns.svc.cluster.local.",
-        RecordType::A,
-        expect!["NoName"],
-    );
+    check("db-2.db.ns.svc.cluster.local.", RecordType::A, expect!["NoName"]);
     check(
         "10-42-0-8.db.ns.svc.cluster.local.",
         RecordType::A,
@@ -164,11 +119,7 @@ fn headless_service_names_resolve_to_their_endpoints() {
             + db-0.db.ns.svc.cluster.local. A 10.42.0.7
         "#]],
     );
-    check(
-        "none.ns.svc.cluster.local.",
-        RecordType::A,
-        expect!["NoName"],
-    );
+    check("none.ns.svc.cluster.local.", RecordType::A, expect!["NoName"]);
     check(
         "7.0.42.10.in-addr.arpa.",
         RecordType::PTR,
@@ -176,11 +127,7 @@ fn headless_service_names_resolve_to_their_endpoints() {
         7.0.42.10.in-addr.arpa. PTR db-0.db.ns.svc.cluster.local.
     "#]],
     );
-    check(
-        "9.0.42.10.in-addr.arpa.",
-        RecordType::PTR,
-        expect!["Elsewhere"],
-    );
+    check("9.0.42.10.in-addr.arpa.", RecordType::PTR, expect!["Elsewhere"]);
 }
 
 #[test]
@@ -200,11 +147,7 @@ fn each_endpoint_of_a_service_has_its_own_dns_records() {
             + db-0.db.ns.svc.cluster.local. A 10.42.0.7
         "#]],
     );
-    check(
-        "10-42-0-7.ns.pod.cluster.local.",
-        RecordType::SRV,
-        expect![[""]],
-    );
+    check("10-42-0-7.ns.pod.cluster.local.", RecordType::SRV, expect![[""]]);
 }
 
 #[test]

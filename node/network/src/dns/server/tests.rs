@@ -48,12 +48,7 @@ impl Upstream {
         tokio::spawn(async move {
             let mut buffer = [0; 512];
             while let Ok((length, client)) = udp.recv_from(&mut buffer).await {
-                send(
-                    &udp,
-                    first.respond(&buffer[..length], Transport::Udp),
-                    client,
-                )
-                .await;
+                send(&udp, first.respond(&buffer[..length], Transport::Udp), client).await;
             }
         });
         tokio::spawn(async move {
@@ -75,10 +70,7 @@ struct Client {
 /// Starts a DNS server on `address` that knows `services` in the namespace `ns`, and returns a client for it. `directives` are Corefile
 /// directives for the main server block, as an `.override` entry of `coredns-custom` gives them.
 fn start(address: IpAddr, services: &[(&str, serde_json::Value)], directives: &str) -> Client {
-    let settings = Settings {
-        addresses: vec![address],
-        resolv_conf: "/dev/null".into(),
-    };
+    let settings = Settings { addresses: vec![address], resolv_conf: "/dev/null".into() };
     let server = Arc::new(Server::new("cluster.local", address, settings).expect("a server"));
     for (name, spec) in services {
         let service = json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec});
@@ -86,20 +78,13 @@ fn start(address: IpAddr, services: &[(&str, serde_json::Value)], directives: &s
         let service = ServiceInfo::from_api(&service).expect("complete");
         server.services.write().0.apply_service(service);
     }
-    server.update(Update::Custom(
-        [("a.override".into(), directives.into())].into(),
-    ));
-    server.update(Update::Nodes(
-        [("node-1".into(), vec![[192, 0, 2, 11].into()])].into(),
-    ));
+    server.update(Update::Custom([("a.override".into(), directives.into())].into()));
+    server.update(Update::Nodes([("node-1".into(), vec![[192, 0, 2, 11].into()])].into()));
     server.update(Update::Serve { known: true });
     let sockets = Sockets::bind(SocketAddr::new(address, 0)).expect("sockets");
     let (udp, tcp) = sockets.ports().expect("ports");
     tokio::spawn(async move { server.serve(sockets, &CancellationToken::new()).await });
-    Client {
-        udp: SocketAddr::new(address, udp),
-        tcp: SocketAddr::new(address, tcp),
-    }
+    Client { udp: SocketAddr::new(address, udp), tcp: SocketAddr::new(address, tcp) }
 }
 
 impl Client {
@@ -124,10 +109,7 @@ impl Client {
 
     async fn answers(&self, name: &str, kind: RecordType) -> Vec<String> {
         let answers = self.ask(name, kind, Transport::Udp).await.answers;
-        answers
-            .iter()
-            .map(|r| format!("{} {}", r.name, r.data))
-            .collect()
+        answers.iter().map(|r| format!("{} {}", r.name, r.data)).collect()
     }
 }
 
@@ -149,13 +131,10 @@ async fn unresponsive_upstream_dns_resolver_is_skipped_until_it_recovers() {
                 sleep(Duration::from_millis(100)).await;
             }
         };
-        timeout(TIMEOUT, until_it_is_noticed)
-            .await
-            .expect("noticed");
+        timeout(TIMEOUT, until_it_is_noticed).await.expect("noticed");
     }
     let page = crate::dns::cluster_dns_metrics();
-    let failures =
-        format!(r#"coredns_proxy_healthcheck_failures_total{{proxy_name="forward",to="{a}"}}"#);
+    let failures = format!(r#"coredns_proxy_healthcheck_failures_total{{proxy_name="forward",to="{a}"}}"#);
     assert!(page.contains(&failures), "{page}");
 }
 
@@ -163,38 +142,21 @@ async fn unresponsive_upstream_dns_resolver_is_skipped_until_it_recovers() {
 async fn cname_chains_and_large_dns_responses_are_resolved_through_upstream_resolvers() {
     let (_upstream, address) = Upstream::start().await;
     let alias = |to: &str| json!({"type": "ExternalName", "externalName": to});
-    let services = [
-        ("a", alias("b.ns.svc.cluster.local")),
-        ("b", alias("old.example")),
-        ("c", alias("big.example")),
-    ];
-    let directives = format!(
-        "rewrite name old.example new.example\nforward tcp {address} {{ force_tcp }}\nforward . {address}"
-    );
+    let services = [("a", alias("b.ns.svc.cluster.local")), ("b", alias("old.example")), ("c", alias("big.example"))];
+    let directives =
+        format!("rewrite name old.example new.example\nforward tcp {address} {{ force_tcp }}\nforward . {address}");
     let client = start(Ipv4Addr::LOCALHOST.into(), &services, &directives);
     let chain = [
         "a.ns.svc.cluster.local. b.ns.svc.cluster.local.",
         "b.ns.svc.cluster.local. old.example.",
         "old.example. 192.0.2.0",
     ];
-    assert_eq!(
-        client
-            .answers("a.ns.svc.cluster.local.", RecordType::A)
-            .await,
-        chain
-    );
-    for (name, records) in [
-        ("big.example.", 200),
-        ("big.tcp.", 200),
-        ("c.ns.svc.cluster.local.", 201),
-    ] {
+    assert_eq!(client.answers("a.ns.svc.cluster.local.", RecordType::A).await, chain);
+    for (name, records) in [("big.example.", 200), ("big.tcp.", 200), ("c.ns.svc.cluster.local.", 201)] {
         let cut = client.ask(name, RecordType::A, Transport::Udp).await;
         assert!(cut.metadata.truncation && cut.answers.len() > 20, "{cut}");
         let whole = client.ask(name, RecordType::A, Transport::Tcp).await;
-        assert!(
-            !whole.metadata.truncation && whole.answers.len() == records,
-            "{whole}"
-        );
+        assert!(!whole.metadata.truncation && whole.answers.len() == records, "{whole}");
     }
 }
 
@@ -206,63 +168,35 @@ async fn dns_is_served_over_ipv6_and_has_ipv6_records() {
     let web = json!({"clusterIP": "fd43::5", "clusterIPs": ["fd43::5", "10.43.0.5"]});
     let client = start(Ipv6Addr::LOCALHOST.into(), &[("web", web)], "");
     let name = "web.ns.svc.cluster.local.";
-    assert_eq!(
-        client.answers(name, RecordType::AAAA).await,
-        [format!("{name} fd43::5")]
-    );
-    assert_eq!(
-        client.answers(name, RecordType::A).await,
-        [format!("{name} 10.43.0.5")]
-    );
+    assert_eq!(client.answers(name, RecordType::AAAA).await, [format!("{name} fd43::5")]);
+    assert_eq!(client.answers(name, RecordType::A).await, [format!("{name} 10.43.0.5")]);
     let reverse = Name::from("fd43::5".parse::<IpAddr>().expect("an address")).to_ascii();
-    assert_eq!(
-        client.answers(&reverse, RecordType::PTR).await,
-        [format!("{reverse} {name}")]
-    );
+    assert_eq!(client.answers(&reverse, RecordType::PTR).await, [format!("{reverse} {name}")]);
 }
 
 #[tokio::test]
 async fn node_names_resolve_forward_and_in_reverse() {
-    let client = start(
-        Ipv4Addr::LOCALHOST.into(),
-        &[],
-        "rewrite name shop.example node-1",
-    );
+    let client = start(Ipv4Addr::LOCALHOST.into(), &[], "rewrite name shop.example node-1");
     for (name, kind, expected) in [
         ("Node-1.", RecordType::A, "192.0.2.11"),
         ("shop.example.", RecordType::A, "192.0.2.11"),
         ("11.2.0.192.in-addr.arpa.", RecordType::PTR, "node-1."),
     ] {
-        assert_eq!(
-            client.answers(name, kind).await,
-            [format!("{name} {expected}")]
-        );
+        assert_eq!(client.answers(name, kind).await, [format!("{name} {expected}")]);
     }
-    let other_family = client
-        .ask("node-1.", RecordType::AAAA, Transport::Udp)
-        .await;
+    let other_family = client.ask("node-1.", RecordType::AAAA, Transport::Udp).await;
     assert_eq!(other_family.metadata.response_code, ResponseCode::NoError);
 }
 
 #[tokio::test]
 async fn dns_server_varies_the_order_of_a_records_in_forwarded_responses() {
     let (_upstream, address) = Upstream::start().await;
-    let services = [(
-        "alias",
-        json!({"type": "ExternalName", "externalName": "big.example"}),
-    )];
-    let client = start(
-        Ipv4Addr::LOCALHOST.into(),
-        &services,
-        &format!("forward . {address}"),
-    );
+    let services = [("alias", json!({"type": "ExternalName", "externalName": "big.example"}))];
+    let client = start(Ipv4Addr::LOCALHOST.into(), &services, &format!("forward . {address}"));
     for (name, aliases) in [("big.example.", 0), ("alias.ns.svc.cluster.local.", 1)] {
         let mut first = std::collections::BTreeSet::new();
         for _ in 0..20 {
-            let answers = client
-                .ask(name, RecordType::A, Transport::Tcp)
-                .await
-                .answers;
+            let answers = client.ask(name, RecordType::A, Transport::Tcp).await.answers;
             assert_eq!(answers[aliases].record_type(), RecordType::A);
             first.insert(answers[aliases].data.to_string());
         }
@@ -277,20 +211,16 @@ async fn dns_server_copies_the_dnssec_ok_bit_and_answers_a_truncated_query_with_
     let exchange = async |query: &[u8]| {
         let mut buffer = [0; 512];
         socket.send_to(query, client.udp).await.expect("sent");
-        let length = timeout(TIMEOUT, socket.recv(&mut buffer))
-            .await
-            .expect("in time");
+        let length = timeout(TIMEOUT, socket.recv(&mut buffer)).await.expect("in time");
         Message::from_vec(&buffer[..length.expect("a response")]).expect("a message")
     };
     // It has the DO bit, and a client subnet of the family 0.
-    let query = b"\0\x07\x01\0\0\x01\0\0\0\0\0\x01\x06node-1\0\0\x01\0\x01\0\0\x29\x10\0\0\0\x80\0\0\x08\0\x08\0\x04\0\0\0\0";
+    let query =
+        b"\0\x07\x01\0\0\x01\0\0\0\0\0\x01\x06node-1\0\0\x01\0\x01\0\0\x29\x10\0\0\0\x80\0\0\x08\0\x08\0\x04\0\0\0\0";
     let response = exchange(query).await;
     assert_eq!(response.answers.len(), 1);
     assert!(response.edns.expect("EDNS").flags().dnssec_ok);
-    assert_eq!(
-        exchange(&query[..21]).await.metadata.response_code,
-        ResponseCode::FormErr
-    );
+    assert_eq!(exchange(&query[..21]).await.metadata.response_code, ResponseCode::FormErr);
 }
 
 #[tokio::test]
@@ -301,17 +231,10 @@ async fn query_over_tcp_is_answered_even_if_the_upstream_resolver_supports_only_
         let mut buffer = [0; 512];
         while let Ok((length, client)) = udp.recv_from(&mut buffer).await {
             // It has no limit on the size of a response.
-            send(
-                &udp,
-                Upstream::default().respond(&buffer[..length], Transport::Tcp),
-                client,
-            )
-            .await;
+            send(&udp, Upstream::default().respond(&buffer[..length], Transport::Tcp), client).await;
         }
     });
     let client = start(Ipv4Addr::LOCALHOST.into(), &[], &directives);
-    let response = client
-        .ask("big.example.", RecordType::A, Transport::Tcp)
-        .await;
+    let response = client.ask("big.example.", RecordType::A, Transport::Tcp).await;
     assert_eq!(response.answers.len(), 200);
 }

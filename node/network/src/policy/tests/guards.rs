@@ -8,15 +8,8 @@ use super::*;
 /// Sends UDP datagrams from the address `source` in the pod `from` to the address `to`. Returns whether one arrives in the pod `receiver`
 /// within `limit`.
 fn arrives(from: &Host, source: &str, receiver: &Host, to: &str, limit: Duration) -> bool {
-    let any = if to.contains(':') {
-        "[::]:0"
-    } else {
-        "0.0.0.0:0"
-    };
-    let listener = receiver
-        .net
-        .run(move || UdpSocket::bind(any))
-        .expect("a port");
+    let any = if to.contains(':') { "[::]:0" } else { "0.0.0.0:0" };
+    let listener = receiver.net.run(move || UdpSocket::bind(any)).expect("a port");
     let port = listener.local_addr().expect("bound").port();
     let (source, to) = (source.to_owned(), to.parse().expect("an address"));
     let (socket, to) = from.net.run(move || {
@@ -48,9 +41,7 @@ fn own(host: &Host, what: &str) -> String {
 
 fn link_local(host: &Host) -> String {
     let query = "-6 addr show dev eth0 scope link";
-    eventually("a link-local address", || {
-        host.net.sh(&format!("ip {query}")).contains("fe80")
-    });
+    eventually("a link-local address", || host.net.sh(&format!("ip {query}")).contains("fe80"));
     let address = own(host, query);
     address.parse::<Ipv6Addr>().expect("an address").to_string()
 }
@@ -63,10 +54,7 @@ fn network_policies_also_apply_to_frames_that_the_bridge_forwards_directly_betwe
     for bridge_netfilter in [false, true] {
         let (node, [a, b, c], [client, server, other]) = three_pods(bridge_netfilter);
         let agent = node.start_agent();
-        let (mac, gateway) = (
-            own(&server, "link show eth0"),
-            own(&node.host, "link show xebec0"),
-        );
+        let (mac, gateway) = (own(&server, "link show eth0"), own(&node.host, "link show xebec0"));
         // The client's addresses, and neighbors that need no question.
         other.net.sh(&format!(
             "set -e; ip addr add 10.42.0.2/32 dev lo; ip addr add fd42::2/128 dev lo
@@ -86,29 +74,17 @@ fn network_policies_also_apply_to_frames_that_the_bridge_forwards_directly_betwe
             ("::", &link_local),
             ("fd42::4", "fe80::99"),
         ];
-        let no_egress =
-            json!({"podSelector": {"matchLabels": {"app": "other"}}, "policyTypes": ["Egress"]});
-        let policies = [
-            None,
-            Some(only_client_to_server()),
-            Some(policy("a", "other", &no_egress)),
-        ];
+        let no_egress = json!({"podSelector": {"matchLabels": {"app": "other"}}, "policyTypes": ["Egress"]});
+        let policies = [None, Some(only_client_to_server()), Some(policy("a", "other", &no_egress))];
         for policy in policies {
             agent.snapshot(&[&a, &b, &c].into_iter().chain(&policy).collect::<Vec<_>>());
             let limit = if policy.is_none() { TIMEOUT } else { SILENCE };
             for (source, to) in ways {
                 let has_arrived = arrives(&other, source, &server, to, limit);
-                assert_eq!(
-                    has_arrived,
-                    policy.is_none(),
-                    "{source} to {to} with {policy:?}"
-                );
+                assert_eq!(has_arrived, policy.is_none(), "{source} to {to} with {policy:?}");
             }
         }
-        assert!(
-            arrives(&client, "10.42.0.2", &server, "10.42.0.255", TIMEOUT),
-            "neither is isolated"
-        );
+        assert!(arrives(&client, "10.42.0.2", &server, "10.42.0.255", TIMEOUT), "neither is isolated");
     }
 }
 
@@ -123,15 +99,9 @@ fn under_a_network_policy_a_pod_cannot_claim_an_ip_or_mac_address_that_is_not_it
     for policy in [None, Some(only_client_to_server())] {
         agent.snapshot(&[&a, &b, &c].into_iter().chain(&policy).collect::<Vec<_>>());
         let limit = if policy.is_none() { TIMEOUT } else { SILENCE };
-        node.host
-            .net
-            .sh("ip neigh flush all; ip -6 neigh flush all");
+        node.host.net.sh("ip neigh flush all; ip -6 neigh flush all");
         for (source, to) in [("0.0.0.0", "10.42.0.99"), ("::", "fd42::99")] {
-            assert_eq!(
-                arrives(&node.host, source, &other, to, limit),
-                policy.is_none(),
-                "{to}"
-            );
+            assert_eq!(arrives(&node.host, source, &other, to, limit), policy.is_none(), "{to}");
         }
     }
     // With the client's MAC address, the bridge would send it the client's frames.
@@ -140,12 +110,6 @@ fn under_a_network_policy_a_pod_cannot_claim_an_ip_or_mac_address_that_is_not_it
         own(&client, "link show eth0"),
         own(&node.host, "link show xebec0"),
     ));
-    assert!(!arrives(
-        &other,
-        "10.42.0.4",
-        &node.host,
-        "10.42.0.1",
-        SILENCE
-    ));
+    assert!(!arrives(&other, "10.42.0.4", &node.host, "10.42.0.1", SILENCE));
     server.reaches(addresses(0, 2), true);
 }

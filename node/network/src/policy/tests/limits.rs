@@ -20,37 +20,15 @@ fn all_but(n: usize) -> Value {
 fn products() -> [(&'static str, Vec<Value>, bool); 5] {
     let selector = |n| json!({"podSelector": all_but(n)});
     let block = |n: usize| json!(format!("10.{}.{}.1/32", n / 250, n % 250));
-    let rule = |from: Vec<Value>, ports: Vec<Value>| {
-        vec![json!({"ingress": [{"from": from, "ports": ports}]})]
-    };
+    let rule = |from: Vec<Value>, ports: Vec<Value>| vec![json!({"ingress": [{"from": from, "ports": ports}]})];
     let names = || many(1500, |n| json!({"port": format!("p{n}")}));
     let holes = json!({"ipBlock": {"cidr": "10.0.0.0/8", "except": many(10_000, block)}});
     [
-        (
-            "selectors by named ports",
-            rule(many(1500, selector), names()),
-            false,
-        ),
-        (
-            "selectors by protocols",
-            rule(many(1500, selector), many(1500, |_| json!({}))),
-            false,
-        ),
-        (
-            "exceptions by named ports",
-            rule(vec![holes], names()),
-            false,
-        ),
-        (
-            "policies by local pods",
-            many(200, |n| json!({"podSelector": all_but(n)})),
-            true,
-        ),
-        (
-            "rules by selected pods",
-            vec![json!({"ingress": many(400, |n| json!({"from": [selector(n)]}))})],
-            true,
-        ),
+        ("selectors by named ports", rule(many(1500, selector), names()), false),
+        ("selectors by protocols", rule(many(1500, selector), many(1500, |_| json!({}))), false),
+        ("exceptions by named ports", rule(vec![holes], names()), false),
+        ("policies by local pods", many(200, |n| json!({"podSelector": all_but(n)})), true),
+        ("rules by selected pods", vec![json!({"ingress": many(400, |n| json!({"from": [selector(n)]}))})], true),
     ]
 }
 
@@ -69,41 +47,18 @@ fn large_network_policies_keep_the_ruleset_bounded_and_block_pods_only_in_their_
             updates.into_iter().for_each(|one| cluster.apply(one));
             let local = local_pods(&cluster, &[], &[]);
             plan.update(&mut cluster, local, &[], &config);
-            assert!(
-                plan.closed_pods().all(|pod| pod.key.namespace == "b"),
-                "{what}"
-            );
+            assert!(plan.closed_pods().all(|pod| pod.key.namespace == "b"), "{what}");
             let text = plan.replacement(&config);
-            assert!(
-                text.len() < 1 << 20 && text.contains("ingress-a/server"),
-                "{what}: {}",
-                text.len()
-            );
+            assert!(text.len() < 1 << 20 && text.contains("ingress-a/server"), "{what}: {}", text.len());
             plan.closed_pods().count() > 0
         };
-        let nth = |n: usize| {
-            update(&pod(
-                "b",
-                &format!("p{n}"),
-                &json!({"n": n.to_string()}),
-                n / 100,
-                n % 100 + 3,
-            ))
-        };
+        let nth = |n: usize| update(&pod("b", &format!("p{n}"), &json!({"n": n.to_string()}), n / 100, n % 100 + 3));
         let server = pod("a", "server", &json!({"app": "server"}), 0, 2);
-        follow(vec![
-            update(&server),
-            update(&only_client_to_server()),
-            nth(0),
-        ]);
-        let policies = specs
-            .iter()
-            .enumerate()
-            .map(|(n, spec)| update(&policy("b", &n.to_string(), spec)));
+        follow(vec![update(&server), update(&only_client_to_server()), nth(0)]);
+        let policies = specs.iter().enumerate().map(|(n, spec)| update(&policy("b", &n.to_string(), spec)));
         assert!(!follow(policies.collect()), "{what}");
         assert_eq!(follow((1..500).map(nth).collect()), is_closed, "{what}");
-        let deleted =
-            (1..500).map(|n| Update::PodDeleted(network_policy::Key::new("b", format!("p{n}"))));
+        let deleted = (1..500).map(|n| Update::PodDeleted(network_policy::Key::new("b", format!("p{n}"))));
         assert!(!follow(deleted.collect()), "{what}");
     }
 }

@@ -40,12 +40,7 @@ impl Random {
     }
 
     pub(super) fn labels(&mut self) -> Value {
-        self.pick(&[
-            json!({}),
-            json!({"x": "1"}),
-            json!({"x": "2"}),
-            json!({"x": "1", "y": "1"}),
-        ])
+        self.pick(&[json!({}), json!({"x": "1"}), json!({"x": "2"}), json!({"x": "1", "y": "1"})])
     }
 
     fn selector(&mut self) -> Value {
@@ -54,9 +49,7 @@ impl Random {
         match self.below(5) {
             0 => json!({}),
             1 | 2 => json!({"matchLabels": self.labels()}),
-            3 => {
-                one(json!({"key": key, "operator": self.pick(&["In", "NotIn"]), "values": [value]}))
-            }
+            3 => one(json!({"key": key, "operator": self.pick(&["In", "NotIn"]), "values": [value]})),
             _ => one(json!({"key": key, "operator": self.pick(&["Exists", "DoesNotExist"])})),
         }
     }
@@ -85,18 +78,10 @@ impl Random {
     }
 
     pub(super) fn policy(&mut self, name: &str) -> Value {
-        let mut rules = |peers: &str| {
-            self.list(
-                2,
-                |r| json!({peers: r.list(3, Random::peer), "ports": r.list(3, Random::port)}),
-            )
-        };
+        let mut rules =
+            |peers: &str| self.list(2, |r| json!({peers: r.list(3, Random::peer), "ports": r.list(3, Random::port)}));
         let (ingress, egress) = (rules("from"), rules("to"));
-        let types = self.pick(&[
-            json!(["Ingress"]),
-            json!(["Egress"]),
-            json!(["Ingress", "Egress"]),
-        ]);
+        let types = self.pick(&[json!(["Ingress"]), json!(["Egress"]), json!(["Ingress", "Egress"])]);
         let spec = json!({"podSelector": self.selector(), "policyTypes": types, "ingress": ingress, "egress": egress});
         policy(self.pick(&NAMESPACES), name, &spec)
     }
@@ -104,7 +89,8 @@ impl Random {
     pub(super) fn pod(&mut self, index: usize) -> Value {
         let (namespace, name) = (NAMESPACES[index % 3 % 2], format!("pod-{index}"));
         let mut pod = pod(namespace, &name, &self.labels(), index / 3, index % 3 + 2);
-        let named = |name| json!({"name": name, "containerPort": self.pick(&PORTS), "protocol": self.pick(&["TCP", "UDP"])});
+        let named =
+            |name| json!({"name": name, "containerPort": self.pick(&PORTS), "protocol": self.pick(&["TCP", "UDP"])});
         pod["spec"]["containers"][0]["ports"] = json!(["web", "dns"].map(named));
         pod
     }
@@ -142,14 +128,11 @@ fn selects(selector: &Value, object: &Value) -> bool {
 fn port_matches(entry: &Value, (udp, port): (bool, u16), destination: Option<&Value>) -> bool {
     let protocol = if udp { "UDP" } else { "TCP" };
     let own = destination.map_or(&[][..], |pod| items(&pod["spec"]["containers"][0]["ports"]));
-    let is_named = |own: &Value| {
-        own["name"] == entry["port"] && own["protocol"] == protocol && own["containerPort"] == port
-    };
+    let is_named =
+        |own: &Value| own["name"] == entry["port"] && own["protocol"] == protocol && own["containerPort"] == port;
     entry["protocol"].as_str().unwrap_or("TCP") == protocol
         && match entry["port"].as_u64() {
-            Some(first) => {
-                (first..=entry["endPort"].as_u64().unwrap_or(first)).contains(&port.into())
-            }
+            Some(first) => (first..=entry["endPort"].as_u64().unwrap_or(first)).contains(&port.into()),
             None => entry["port"].is_null() || own.iter().any(is_named),
         }
 }
@@ -157,12 +140,7 @@ fn port_matches(entry: &Value, (udp, port): (bool, u16), destination: Option<&Va
 impl World {
     fn peer_matches(&self, peer: &Value, policy: &Value, (ip, pod): End<'_>) -> bool {
         if let Some(block) = peer.get("ipBlock") {
-            let has = |cidr: &Value| {
-                cidr.as_str()
-                    .and_then(|c| c.parse::<IpNet>().ok())
-                    .expect("a CIDR")
-                    .contains(&ip)
-            };
+            let has = |cidr: &Value| cidr.as_str().and_then(|c| c.parse::<IpNet>().ok()).expect("a CIDR").contains(&ip);
             return has(&block["cidr"]) && !items(&block["except"]).iter().any(has);
         }
         let Some(pod) = pod else { return false };
@@ -170,9 +148,7 @@ impl World {
         let mut namespaces = self.namespaces.iter();
         selects(&peer["podSelector"], pod)
             && match peer.get("namespaceSelector") {
-                Some(selector) => {
-                    namespaces.any(|one| one["metadata"]["name"] == *name && selects(selector, one))
-                }
+                Some(selector) => namespaces.any(|one| one["metadata"]["name"] == *name && selects(selector, one)),
                 None => *name == policy["metadata"]["namespace"],
             }
     }
@@ -189,17 +165,11 @@ impl World {
                 });
                 isolating.clone().count() == 0
                     || isolating.into_iter().any(|policy| {
-                        items(&policy["spec"][kind.to_lowercase()])
-                            .iter()
-                            .any(|rule| {
-                                let (peers, ports) = (items(&rule[peers]), items(&rule["ports"]));
-                                (peers.is_empty()
-                                    || peers
-                                        .iter()
-                                        .any(|peer| self.peer_matches(peer, policy, other)))
-                                    && (ports.is_empty()
-                                        || ports.iter().any(|one| port_matches(one, port, to.1)))
-                            })
+                        items(&policy["spec"][kind.to_lowercase()]).iter().any(|rule| {
+                            let (peers, ports) = (items(&rule[peers]), items(&rule["ports"]));
+                            (peers.is_empty() || peers.iter().any(|peer| self.peer_matches(peer, policy, other)))
+                                && (ports.is_empty() || ports.iter().any(|one| port_matches(one, port, to.1)))
+                        })
                     })
             })
     }
@@ -210,14 +180,10 @@ impl World {
         self.policies.retain(|policy| {
             let text = |field: &str| policy["metadata"][field].as_str().expect("a name");
             let stays = random.below(2) == 0;
-            updates.extend(
-                (!stays).then(|| Update::PolicyDeleted(Key::new(text("namespace"), text("name")))),
-            );
+            updates.extend((!stays).then(|| Update::PolicyDeleted(Key::new(text("namespace"), text("name")))));
             stays
         });
-        self.namespaces = NAMESPACES
-            .map(|name| namespace(name, &random.labels()))
-            .into();
+        self.namespaces = NAMESPACES.map(|name| namespace(name, &random.labels())).into();
         self.pods = (0..PODS).map(|index| random.pod(index)).collect();
         for _ in 0..random.below(5) {
             let name = format!("policy-{}", random.0);
@@ -237,11 +203,7 @@ impl World {
             let outsider: End<'_> = (outsider.parse().expect("an address"), None);
             let end = |i: usize| (addresses(i / 3, i % 3 + 2)[family], Some(&self.pods[i]));
             let called = |i: usize| {
-                if by_service {
-                    service(i)[family]
-                } else {
-                    end(i).0
-                }
+                if by_service { service(i)[family] } else { end(i).0 }
             };
             let mut targets: Vec<_> = (0..PODS).map(|i| (called(i), end(i))).collect();
             if let Some(source) = source {
@@ -249,9 +211,7 @@ impl World {
                 targets.extend([(outsider.0, outsider), (node, (node, None))]);
             }
             for (called, to) in targets {
-                let ports = PORTS
-                    .into_iter()
-                    .flat_map(|port| [(false, port), (true, port)]);
+                let ports = PORTS.into_iter().flat_map(|port| [(false, port), (true, port)]);
                 probes.extend(ports.map(|(udp, port)| Probe {
                     to: SocketAddr::new(called, port),
                     udp,
@@ -272,11 +232,9 @@ fn service(pod: usize) -> [IpAddr; 2] {
 fn connect(nodes: &[Node; 2], outsider: &Host) {
     nodes[0].host.net.plug("peer", &nodes[1].host.net);
     nodes[0].host.net.plug("outside", &outsider.net);
-    nodes[0].host.net.sh(
-        "set -e; ip addr add 192.0.2.1/24 dev outside; ip addr add 2001:db8::1/64 dev outside nodad
+    nodes[0].host.net.sh("set -e; ip addr add 192.0.2.1/24 dev outside; ip addr add 2001:db8::1/64 dev outside nodad
         ip addr add 198.51.100.1/24 dev peer; ip addr add 2001:db8:1::1/64 dev peer nodad
-        ip route add 10.42.1.0/24 via 198.51.100.2; ip route add fd42:0:0:1::/64 via 2001:db8:1::2",
-    );
+        ip route add 10.42.1.0/24 via 198.51.100.2; ip route add fd42:0:0:1::/64 via 2001:db8:1::2");
     let uplink = |host: &Host, v4: &str, v6: &str, own: u8| {
         host.net.sh(&format!(
             "set -e; ip addr add {v4}{own}/24 dev eth0; ip addr add {v6}{own}/64 dev eth0 nodad
@@ -290,10 +248,7 @@ fn connect(nodes: &[Node; 2], outsider: &Host) {
         add chain inet services post { type nat hook postrouting priority 95; }\n"
         .to_owned();
     for (index, (family, ip)) in (0..PODS).flat_map(|i| [(i, (0, "ip")), (i, (1, "ip6"))]) {
-        let (called, pod) = (
-            service(index)[family],
-            addresses(index / 3, index % 3 + 2)[family],
-        );
+        let (called, pod) = (service(index)[family], addresses(index / 3, index % 3 + 2)[family]);
         rules += &format!(
             "add rule inet services pre {ip} daddr {called} dnat {ip} to {pod}
             add rule inet services post {ip} saddr {pod} {ip} daddr {pod} masquerade\n"
@@ -347,8 +302,5 @@ fn random_network_policies_allow_and_deny_connections_as_the_api_documentation_s
             nodes[index / 3].host.reaches(ips, true);
         }
     }
-    assert!(
-        counts.iter().all(|count| *count > 2000),
-        "denied and allowed: {counts:?}"
-    );
+    assert!(counts.iter().all(|count| *count > 2000), "denied and allowed: {counts:?}");
 }

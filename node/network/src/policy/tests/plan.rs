@@ -42,11 +42,7 @@ fn apply(table: &mut Ruleset, edit: &Edit) {
     for (name, set) in &edit.before.sets {
         let elements = &mut table.sets.get_mut(name).expect("a known set").elements;
         for (key, value) in &set.elements {
-            assert_eq!(
-                elements.remove(key).as_ref(),
-                Some(value),
-                "{key} in {name}"
-            );
+            assert_eq!(elements.remove(key).as_ref(), Some(value), "{key} in {name}");
         }
         if !edit.after.sets.contains_key(name) {
             table.sets.remove(name);
@@ -98,10 +94,7 @@ fn incremental_network_policy_updates_give_the_same_nftables_tables_as_a_full_re
             apply(&mut tables.0, &difference.filter);
             apply(&mut tables.1, &difference.bridge);
             let mut new = Plan::default();
-            follow(
-                &mut new,
-                &mut Cluster::new(cluster.state.clone(), &config.node_name),
-            );
+            follow(&mut new, &mut Cluster::new(cluster.state.clone(), &config.node_name));
             let (expect, at) = (new.tables(&config), format!("seed {seed}, step {step}"));
             assert_eq!(plan.tables(&config), expect, "{at}");
             assert_eq!((&tables.0, &tables.1), (&expect.0, expect.1), "{at}");

@@ -13,13 +13,7 @@ const POLICIES: usize = 1000;
 fn nth_pod(index: usize, app: usize) -> Value {
     let (node, namespace) = (index / NAMESPACES, index % NAMESPACES);
     let labels = json!({"app": format!("app-{app}"), "node": node.to_string()});
-    pod(
-        &format!("ns-{namespace}"),
-        &format!("pod-{index}"),
-        &labels,
-        node,
-        namespace + 2,
-    )
+    pod(&format!("ns-{namespace}"), &format!("pod-{index}"), &labels, node, namespace + 2)
 }
 
 /// Returns the benchmark's policy number `index`. Each policy selects a pod of node 0 in both directions, and has selectors of its own.
@@ -27,16 +21,10 @@ fn nth_policy(index: usize, port: usize) -> Value {
     let (namespace, app) = (index % NAMESPACES, index / NAMESPACES);
     let neighbor = json!({"matchLabels": {"name": format!("ns-{}", namespace ^ 1)}});
     let pods = json!({"matchExpressions": [{"key": "app", "operator": "In", "values": [format!("app-{}", app % 5), format!("own-{app}")]}]});
-    let (peers, ports) = (
-        json!([{"namespaceSelector": neighbor, "podSelector": pods}]),
-        json!([{"protocol": "UDP", "port": port}]),
-    );
+    let (peers, ports) =
+        (json!([{"namespaceSelector": neighbor, "podSelector": pods}]), json!([{"protocol": "UDP", "port": port}]));
     let spec = json!({"ingress": [{"from": peers, "ports": ports}], "egress": [{"to": peers, "ports": ports}]});
-    policy(
-        &format!("ns-{namespace}"),
-        &format!("policy-{index}"),
-        &spec,
-    )
+    policy(&format!("ns-{namespace}"), &format!("policy-{index}"), &spec)
 }
 
 /// Returns the time to send one byte between two pods in one thread, which is the minimum cost of a packet. The result is the best of many
@@ -57,10 +45,7 @@ fn packet_time(sockets: &[UdpSocket; 2]) -> Duration {
 fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("procfs");
     let ticks = stat.rsplit(')').next().expect("fields").split_whitespace();
-    let ticks = ticks
-        .skip(11)
-        .take(4)
-        .map(|n| n.parse::<u64>().expect("a number"));
+    let ticks = ticks.skip(11).take(4).map(|n| n.parse::<u64>().expect("a number"));
     Duration::from_millis(ticks.sum::<u64>() * 10)
 }
 
@@ -85,24 +70,16 @@ fn measure_packet_cost_and_change_latency_with_a_thousand_policies() {
     let mut objects: Vec<Value> = (0..PODS).map(|i| nth_pod(i, i / NAMESPACES % 5)).collect();
     let hosts = [0, 1].map(|i| node.sandbox(i + 2, &objects[i]));
     for (index, pod) in objects.iter().enumerate().take(NAMESPACES).skip(2) {
-        node.host.net.ip(&format!(
-            "link add veth{} type veth peer name pod{index}",
-            index + 2
-        ));
+        node.host.net.ip(&format!("link add veth{} type veth peer name pod{index}", index + 2));
         node.record(index + 2, &format!("02:00:00:00:00:{index:02x}"), pod);
     }
     let names = (0..NAMESPACES).map(|i| format!("ns-{i}"));
     objects.extend(names.map(|name| namespace(&name, &json!({"name": name}))));
     objects.extend((0..POLICIES).map(|i| nth_policy(i, 5000)));
     let sockets = [0, 1].map(|i| {
-        let socket = hosts[i]
-            .net
-            .run(|| UdpSocket::bind("0.0.0.0:5000"))
-            .expect("a port");
+        let socket = hosts[i].net.run(|| UdpSocket::bind("0.0.0.0:5000")).expect("a port");
         socket.set_read_timeout(Some(TIMEOUT)).expect("an option");
-        socket
-            .connect((addresses(0, 3 - i)[0], 5000))
-            .expect("a route");
+        socket.connect((addresses(0, 3 - i)[0], 5000)).expect("a route");
         socket
     });
     let agent = node.start_agent();
@@ -111,9 +88,7 @@ fn measure_packet_cost_and_change_latency_with_a_thousand_policies() {
         let (without, begun) = (packet_time(&sockets), Instant::now());
         agent.snapshot(&objects.iter().collect::<Vec<_>>());
         let (all, with) = (begun.elapsed(), packet_time(&sockets));
-        println!(
-            "all rules: {all:.0?}; a packet: {without:?} without policies, {with:?} with them"
-        );
+        println!("all rules: {all:.0?}; a packet: {without:?} without policies, {with:?} with them");
     }
     time_changes(&agent, "nothing", |_| nth_pod(4000, 0));
     time_changes(&agent, "a label", |round| nth_pod(4000, round % 5));

@@ -21,26 +21,17 @@ impl Names {
     pub(super) fn new(service: &ServiceInfo, port: &ServicePort) -> Names {
         let colon = if port.name.is_empty() { "" } else { ":" };
         let (namespace, name) = (&service.namespace, &service.name);
-        Names {
-            readable: format!("{namespace}/{name}{colon}{}", port.name),
-            protocol: port.protocol.lowercase(),
-        }
+        Names { readable: format!("{namespace}/{name}{colon}{}", port.name), protocol: port.protocol.lowercase() }
     }
 
     /// Returns the name of the service port's chain of a `kind`: `SVC` for all endpoints, `SVL` for local ones, `EXT` for external traffic,
     /// `FW` for load balancer traffic.
     pub(super) fn chain(&self, kind: &str) -> String {
-        format!(
-            "KUBE-{kind}-{}",
-            hash(&format!("{}{}", self.readable, self.protocol))
-        )
+        format!("KUBE-{kind}-{}", hash(&format!("{}{}", self.readable, self.protocol)))
     }
 
     pub(super) fn endpoint(&self, address: SocketAddr) -> String {
-        format!(
-            "KUBE-SEP-{}",
-            hash(&format!("{}{}{address}", self.readable, self.protocol))
-        )
+        format!("KUBE-SEP-{}", hash(&format!("{}{}{address}", self.readable, self.protocol)))
     }
 }
 

@@ -8,35 +8,22 @@ use crate::proxy::ProxyMode;
 use crate::services::{Protocol, ServiceInfo, ServiceState, SliceInfo};
 
 fn config() -> ProxyConfig {
-    ProxyConfig {
-        node_ip: None,
-        ..ProxyConfig::example(ProxyMode::Iptables, IpFamily::V4)
-    }
+    ProxyConfig { node_ip: None, ..ProxyConfig::example(ProxyMode::Iptables, IpFamily::V4) }
 }
 
 /// Asserts that the iptables rules that a Service adds to those of an empty cluster match `expect`. The tests use the endpoints 10.42.0.2
 /// on this node and 10.42.1.2 on another.
-fn check(
-    spec: serde_json::Value,
-    endpoints: &[(&str, &str)],
-    host_ports: &[HostPort],
-    expect: Expect,
-) {
+fn check(spec: serde_json::Value, endpoints: &[(&str, &str)], host_ports: &[HostPort], expect: Expect) {
     let mut state = ServiceState::default();
     let rules = |state: &ServiceState, host_ports: &[HostPort]| {
-        rules_of(
-            &Plan::new(state, None, &config(), &Default::default(), host_ports),
-            &config(),
-        )
+        rules_of(&Plan::new(state, None, &config(), &Default::default(), host_ports), &config())
     };
     let empty = rules(&state, &[]);
     let service = json!({"metadata": {"namespace": "ns1", "name": "svc1"}, "spec": spec,
         "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.80"}]}}});
     let service = serde_json::from_value(service).expect("a Service");
     state.apply_service(ServiceInfo::from_api(&service).expect("complete"));
-    let endpoints = endpoints
-        .iter()
-        .map(|(ip, node)| json!({"addresses": [ip], "nodeName": node}));
+    let endpoints = endpoints.iter().map(|(ip, node)| json!({"addresses": [ip], "nodeName": node}));
     let slice = json!({
         "metadata": {"namespace": "ns1", "name": "svc1-1", "labels": {"kubernetes.io/service-name": "svc1"}},
         "addressType": "IPv4", "ports": [{"name": "p80", "port": 8080}], "endpoints": endpoints.collect::<Vec<_>>(),

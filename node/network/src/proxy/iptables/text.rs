@@ -25,14 +25,7 @@ const BASE_CHAINS: [(&str, &str); 6] = [
     ("filter", "KUBE-REJECT"),
 ];
 /// The name prefixes of the chains that are created and removed with Services.
-const SERVICE_CHAIN_PREFIXES: [&str; 6] = [
-    "KUBE-SVC-",
-    "KUBE-SVL-",
-    "KUBE-EXT-",
-    "KUBE-FW-",
-    "KUBE-SEP-",
-    "KUBE-HP-",
-];
+const SERVICE_CHAIN_PREFIXES: [&str; 6] = ["KUBE-SVC-", "KUBE-SVL-", "KUBE-EXT-", "KUBE-FW-", "KUBE-SEP-", "KUBE-HP-"];
 
 impl Tables {
     /// Finds the service proxy's chains from a previous run in the output of `iptables-save`. Their rules are marked as unknown, so that
@@ -51,9 +44,7 @@ impl Tables {
                         _ => continue,
                     };
                     if BASE_CHAINS.contains(&(table, name))
-                        || SERVICE_CHAIN_PREFIXES
-                            .iter()
-                            .any(|prefix| name.starts_with(prefix))
+                        || SERVICE_CHAIN_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
                     {
                         chains.insert(name.to_owned(), vec!["unknown".to_owned()]);
                     }
@@ -72,10 +63,7 @@ impl Tables {
 }
 
 fn table(name: &str, old: &Chains, new: &Chains) -> String {
-    let changed = || {
-        new.iter()
-            .filter(|(name, rules)| old.get(*name) != Some(*rules))
-    };
+    let changed = || new.iter().filter(|(name, rules)| old.get(*name) != Some(*rules));
     let gone = || old.keys().filter(|name| !new.contains_key(*name));
     if changed().next().is_none() && gone().next().is_none() {
         return String::new();
@@ -100,13 +88,8 @@ mod tests {
 
     fn tables(chains: &[(&str, &[&str])]) -> Tables {
         let owned = |rules: &[&str]| rules.iter().map(ToString::to_string).collect();
-        let nat = chains
-            .iter()
-            .map(|(name, rules)| (name.to_string(), owned(rules)));
-        Tables {
-            nat: nat.collect(),
-            filter: Chains::default(),
-        }
+        let nat = chains.iter().map(|(name, rules)| (name.to_string(), owned(rules)));
+        Tables { nat: nat.collect(), filter: Chains::default() }
     }
 
     #[test]

@@ -46,10 +46,7 @@ struct DualStack {
 }
 
 fn each_mode(test: impl Fn(&mut DualStack)) {
-    for (mode, program) in [
-        (ProxyMode::Nftables, "nft"),
-        (ProxyMode::Iptables, "ip6tables"),
-    ] {
+    for (mode, program) in [(ProxyMode::Nftables, "nft"), (ProxyMode::Iptables, "ip6tables")] {
         match missing(&["nft", "ip", program]) {
             Some(reason) => testbed_core::skip::because(format!("{mode:?}: {reason}")),
             None => test(&mut DualStack::new(mode)),
@@ -60,64 +57,35 @@ fn each_mode(test: impl Fn(&mut DualStack)) {
 impl DualStack {
     fn new(mode: ProxyMode) -> DualStack {
         let bed = Testbed::new(mode, false);
-        let network =
-            crate::testbed::network(&bed.network.agent_dir, &["10.42.0.0/24", "fd42::/64"]);
-        let configured = bed
-            .node
-            .block_on(|| async move { pod_network::configure(&network).await });
+        let network = crate::testbed::network(&bed.network.agent_dir, &["10.42.0.0/24", "fd42::/64"]);
+        let configured = bed.node.block_on(|| async move { pod_network::configure(&network).await });
         configured.expect("network");
         bed.node.sh("ip addr add 2001:db8::2/64 dev uplink nodad; ip route add default via 2001:db8::1
             ip addr add 192.0.2.80/32 dev uplink; ip addr add 2001:db8::80/128 dev uplink nodad preferred_lft 0
             ip route add default via 192.0.2.1");
-        bed.outside.sh(
-            "ip addr add 2001:db8::1/64 dev eth0 nodad; ip route add fd43::/112 via 2001:db8::2",
-        );
+        bed.outside.sh("ip addr add 2001:db8::1/64 dev eth0 nodad; ip route add fd43::/112 via 2001:db8::2");
         for (pod, ip) in bed.pods.iter().zip(BOTH[1].pods) {
-            pod.sh(&format!(
-                "ip addr add {ip}/64 dev eth0 nodad; ip route add default via fd42::1"
-            ));
+            pod.sh(&format!("ip addr add {ip}/64 dev eth0 nodad; ip route add default via fd42::1"));
         }
         // Neighbour discovery for forwarded packets needs the link-local addresses.
         bed.node.sh("for _ in $(seq 100); do ip addr show tentative | grep -q inet6 || break; sleep 0.1; done");
         let kernels = [IpFamily::V4, IpFamily::V6].map(|family| {
-            let config = bed
-                .node
-                .block_on(move || as_in_production(ProxyConfig::example(mode, family)));
+            let config = bed.node.block_on(move || as_in_production(ProxyConfig::example(mode, family)));
             (config.clone(), Kernel::new(config))
         });
-        DualStack {
-            bed,
-            kernels: kernels.into(),
-            state: ServiceState::default(),
-            host_ports: Vec::new(),
-        }
+        DualStack { bed, kernels: kernels.into(), state: ServiceState::default(), host_ports: Vec::new() }
     }
 
     /// Creates or updates the Service `web` with the cluster IPs of [`BOTH`], the given `spec` and `status`, and the test pods with the
     /// indexes `pods` as its endpoints.
     fn serve(&mut self, spec: Value, status: Value, pods: &[usize]) {
-        self.serve_as(
-            "web",
-            BOTH.map(|family| family.cluster_ip),
-            spec,
-            status,
-            pods,
-        );
+        self.serve_as("web", BOTH.map(|family| family.cluster_ip), spec, status, pods);
     }
 
-    fn serve_as(
-        &mut self,
-        name: &str,
-        cluster_ips: [&str; 2],
-        mut spec: Value,
-        status: Value,
-        pods: &[usize],
-    ) {
+    fn serve_as(&mut self, name: &str, cluster_ips: [&str; 2], mut spec: Value, status: Value, pods: &[usize]) {
         spec["clusterIPs"] = json!(cluster_ips);
         for (kind, family) in ["IPv4", "IPv6"].into_iter().zip(BOTH) {
-            let endpoints = pods
-                .iter()
-                .map(|i| json!({"addresses": [family.pods[*i]], "nodeName": "a"}));
+            let endpoints = pods.iter().map(|i| json!({"addresses": [family.pods[*i]], "nodeName": "a"}));
             let slice = json!({
                 "metadata": {"namespace": "ns", "name": format!("{name}-{kind}"), "labels": {"kubernetes.io/service-name": name}},
                 "addressType": kind, "endpoints": endpoints.collect::<Vec<_>>(),
@@ -126,8 +94,7 @@ impl DualStack {
             let slice = SliceInfo::from_api(&serde_json::from_value(slice).expect("a slice"));
             self.state.apply_slice(slice.expect("complete"));
         }
-        let service =
-            json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec, "status": status});
+        let service = json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec, "status": status});
         let service = ServiceInfo::from_api(&serde_json::from_value(service).expect("a Service"));
         self.state.apply_service(service.expect("complete"));
         self.sync(name);
@@ -137,13 +104,7 @@ impl DualStack {
     fn sync(&mut self, name: &str) {
         let scope: BTreeSet<Key> = [("ns".to_owned(), name.to_owned())].into();
         for (config, mut kernel) in std::mem::take(&mut self.kernels) {
-            let plan = Plan::new(
-                &self.state,
-                Some(&scope),
-                &config,
-                &Default::default(),
-                &self.host_ports,
-            );
+            let plan = Plan::new(&self.state, Some(&scope), &config, &Default::default(), &self.host_ports);
             let kernel = self.bed.node.block_on(|| async move {
                 kernel.sync_rules(plan).await.expect("rules are accepted");
                 kernel
@@ -155,10 +116,7 @@ impl DualStack {
     /// Returns whether a TCP connection to `to` from a client outside the cluster times out without any response.
     fn is_dropped(&self, to: String) -> bool {
         let to: SocketAddr = to.parse().expect("address");
-        let tried = self
-            .bed
-            .outside
-            .run(move || TcpStream::connect_timeout(&to, Duration::from_millis(300)));
+        let tried = self.bed.outside.run(move || TcpStream::connect_timeout(&to, Duration::from_millis(300)));
         tried.is_err_and(|error| error.kind() == ErrorKind::TimedOut)
     }
 
@@ -182,12 +140,9 @@ fn cluster_ips_node_ports_and_host_ports_work_in_both_ip_families() {
     each_mode(|node| {
         let plain = json!({"ports": [{"port": 80}]});
         node.host_ports = host_ports(Protocol::Tcp, 2);
-        for (spec, pods) in [
-            (plain.clone(), &[0, 1, 2][..]),
-            (plain.clone(), &[0, 2]),
-            (plain, &[1, 2]),
-            (web(), &[0, 1]),
-        ] {
+        for (spec, pods) in
+            [(plain.clone(), &[0, 1, 2][..]), (plain.clone(), &[0, 2]), (plain, &[1, 2]), (web(), &[0, 1])]
+        {
             node.serve(spec, Value::Null, pods);
             for from in [&node.bed.pods[0], &node.bed.node, &node.bed.outside] {
                 for family in BOTH {
@@ -196,33 +151,20 @@ fn cluster_ips_node_ports_and_host_ports_work_in_both_ip_families() {
             }
         }
         for family in BOTH {
-            assert_eq!(
-                answering(&node.bed.outside, &at(family.node, 30080)),
-                [0, 1]
-            );
+            assert_eq!(answering(&node.bed.outside, &at(family.node, 30080)), [0, 1]);
             assert_eq!(answering(&node.bed.node, &at(family.node, 30080)), [0, 1]);
             assert_eq!(answering(&node.bed.pods[2], &at(family.node, 8888)), [2]);
         }
-        node.serve(
-            json!({"sessionAffinity": "ClientIP", "ports": [{"port": 80}]}),
-            Value::Null,
-            &[0, 1, 2],
-        );
+        node.serve(json!({"sessionAffinity": "ClientIP", "ports": [{"port": 80}]}), Value::Null, &[0, 1, 2]);
         for family in BOTH {
-            assert_eq!(
-                answering(&node.bed.outside, &at(family.cluster_ip, 80)).len(),
-                1
-            );
+            assert_eq!(answering(&node.bed.outside, &at(family.cluster_ip, 80)).len(), 1);
         }
         node.serve(web(), Value::Null, &[]);
         for family in BOTH {
             node.assert_refused(&at(family.cluster_ip, 80));
             node.assert_refused(&at(family.node, 30080));
         }
-        let timeout = node
-            .bed
-            .node
-            .sh("cat /proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait");
+        let timeout = node.bed.node.sh("cat /proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait");
         assert_eq!(timeout.trim(), "3600");
     });
 }
@@ -231,10 +173,8 @@ fn cluster_ips_node_ports_and_host_ports_work_in_both_ip_families() {
 fn existing_udp_flows_move_to_the_new_endpoint_in_both_ip_families() {
     each_mode(|node| {
         let udp = json!({"ports": [{"port": 80, "protocol": "UDP"}]});
-        let clients = BOTH.map(|family| {
-            [at(family.cluster_ip, 80), at(family.node, 8888)]
-                .map(|to| talker(&node.bed.outside, &to))
-        });
+        let clients = BOTH
+            .map(|family| [at(family.cluster_ip, 80), at(family.node, 8888)].map(|to| talker(&node.bed.outside, &to)));
         for pod in [1, 2] {
             node.host_ports = host_ports(Protocol::Udp, pod);
             node.serve(udp.clone(), Value::Null, &[pod]);
@@ -248,12 +188,8 @@ fn existing_udp_flows_move_to_the_new_endpoint_in_both_ip_families() {
 #[test]
 fn load_balancer_addresses_work_in_both_ip_families() {
     each_mode(|node| {
-        let _daemon = node
-            .bed
-            .node
-            .run(|| TcpListener::bind("[::]:22").expect("listen"));
-        let connects =
-            |node: &DualStack, to: String| node.bed.outside.run(move || connect(&to).is_ok());
+        let _daemon = node.bed.node.run(|| TcpListener::bind("[::]:22").expect("listen"));
+        let connects = |node: &DualStack, to: String| node.bed.outside.run(move || connect(&to).is_ok());
         let spec = |ranges: &[&str]| {
             json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "loadBalancerSourceRanges": ranges,
                    "ports": [{"port": 80, "nodePort": 30080}]})
@@ -262,16 +198,9 @@ fn load_balancer_addresses_work_in_both_ip_families() {
             json!({"loadBalancer": {"ingress": ips.map(|ip| json!({"ip": ip, "ipMode": mode}))},
                    "conditions": [{"type": "xebec.io/LoadBalancer", "status": "True", "reason": reason}]})
         };
-        let (own, pool) = (
-            BOTH.map(|family| family.node),
-            BOTH.map(|family| family.pool),
-        );
+        let (own, pool) = (BOTH.map(|family| family.node), BOTH.map(|family| family.pool));
         for (ips, reason) in [(own, "NodeAddresses"), (pool, "PoolAddress")] {
-            node.serve(
-                spec(&["192.0.2.0/24", "2001:db8::/64"]),
-                status(ips, "VIP", reason),
-                &[1],
-            );
+            node.serve(spec(&["192.0.2.0/24", "2001:db8::/64"]), status(ips, "VIP", reason), &[1]);
             for (ip, family) in ips.into_iter().zip(BOTH) {
                 let (pod, client) = ask(&node.bed.outside, &at(ip, 80)).expect(ip);
                 assert_eq!((pod, client.to_string().as_str()), (1, family.outside));
@@ -280,11 +209,7 @@ fn load_balancer_addresses_work_in_both_ip_families() {
                     assert_eq!(connects(node, at(ip, port)), ips == own, "{ip} {port}");
                 }
             }
-            node.serve(
-                spec(&["198.51.100.0/24", "2001:db8:1::/64"]),
-                status(ips, "VIP", reason),
-                &[1],
-            );
+            node.serve(spec(&["198.51.100.0/24", "2001:db8:1::/64"]), status(ips, "VIP", reason), &[1]);
             assert!(ips.iter().all(|ip| node.is_dropped(at(ip, 80))), "{reason}");
         }
         let without_endpoints = spec(&["198.51.100.0/24", "2001:db8::/64"]);
@@ -306,9 +231,7 @@ fn external_ip_shared_by_two_services_moves_to_the_second_when_the_first_is_dele
         let spec = json!({"externalIPs": BOTH.map(|family| family.pool), "ports": [{"port": 80}]});
         node.serve(spec.clone(), Value::Null, &[1]);
         node.serve_as("api", ["10.43.0.6", "fd43::6"], spec, Value::Null, &[2]);
-        let answers = |node: &DualStack| {
-            BOTH.map(|family| answering(&node.bed.outside, &at(family.pool, 80)))
-        };
+        let answers = |node: &DualStack| BOTH.map(|family| answering(&node.bed.outside, &at(family.pool, 80)));
         assert_eq!(answers(node), [[2], [2]]);
         node.state.delete_service(&("ns".into(), "api".into()));
         node.sync("api");
@@ -322,8 +245,7 @@ fn disabled_service_proxy_serves_only_host_ports() {
         node.host_ports = host_ports(Protocol::Tcp, 2);
         node.serve(web(), Value::Null, &[1]);
         for (config, kernel) in &mut node.kernels {
-            (config.mode, config.services, config.service_cidrs) =
-                (ProxyMode::Nftables, false, Vec::new());
+            (config.mode, config.services, config.service_cidrs) = (ProxyMode::Nftables, false, Vec::new());
             *kernel = Kernel::new(config.clone());
         }
         node.sync("web");
@@ -331,11 +253,9 @@ fn disabled_service_proxy_serves_only_host_ports() {
             node.assert_refused(&at(family.node, 30080));
             assert_eq!(answering(&node.bed.outside, &at(family.node, 8888)), [2]);
         }
-        let rules = node.bed.node.sh("nft list table ip xebec; nft list table ip6 xebec; iptables-save; ip6tables-save; true");
-        assert!(
-            !rules.contains("KUBE-") && !rules.contains("10.43.0.0/16"),
-            "{rules}"
-        );
+        let rules =
+            node.bed.node.sh("nft list table ip xebec; nft list table ip6 xebec; iptables-save; ip6tables-save; true");
+        assert!(!rules.contains("KUBE-") && !rules.contains("10.43.0.0/16"), "{rules}");
     });
 }
 
@@ -354,39 +274,25 @@ fn incremental_service_updates_give_the_same_nftables_table_as_a_full_rewrite() 
         json!({"externalIPs": BOTH.map(|family| family.pool)}),
         json!({"sessionAffinity": "ClientIP"}),
     ];
-    let handles = |node: &DualStack| {
-        node.bed
-            .node
-            .sh("nft -a list ruleset | grep '^table ip6* xebec '")
-    };
+    let handles = |node: &DualStack| node.bed.node.sh("nft -a list ruleset | grep '^table ip6* xebec '");
     node.sync("none");
     let first = handles(&node);
     for step in 0..30_usize {
         let (i, mut spec) = (step % 3, specs[step * step / 7 % 4].clone());
         spec["ports"] = json!([{"port": 80}]);
         let (name, pods) = (format!("s{i}"), &[0, 1, 2][step % 2..1 + step / 2 % 3]);
-        node.serve_as(
-            &name,
-            [&format!("10.43.1.{i}"), &format!("fd43::1{i}")],
-            spec,
-            Value::Null,
-            pods,
-        );
+        node.serve_as(&name, [&format!("10.43.1.{i}"), &format!("fd43::1{i}")], spec, Value::Null, pods);
         if step % 7 == 3 {
             node.state.delete_service(&("ns".into(), name.clone()));
             node.sync(&name);
         }
     }
     assert_eq!(handles(&node), first);
-    let show =
-        "{ nft list table ip xebec; nft list table ip6 xebec; } | tr -s ',{}\\t ' '\\n' | sort";
+    let show = "{ nft list table ip xebec; nft list table ip6 xebec; } | tr -s ',{}\\t ' '\\n' | sort";
     let changed = node.bed.node.sh(show);
     for (config, _) in std::mem::take(&mut node.kernels) {
         let plan = Plan::new(&node.state, None, &config, &Default::default(), &[]);
-        let whole = node
-            .bed
-            .node
-            .block_on(|| async move { Kernel::new(config).sync_rules(plan).await });
+        let whole = node.bed.node.block_on(|| async move { Kernel::new(config).sync_rules(plan).await });
         whole.expect("rules are accepted");
     }
     assert_eq!(changed, node.bed.node.sh(show));

@@ -19,17 +19,11 @@ fn pods_of_clients(testbed: &Testbed) -> Vec<usize> {
 fn restart(testbed: &Testbed, pods: &[usize]) {
     let sticky = json!({"sessionAffinity": "ClientIP", "ports": [{"port": 80}]});
     let mut state = services(&sticky, pods);
-    let plain = services(
-        &json!({"clusterIP": "10.43.0.6", "ports": [{"port": 80}]}),
-        pods,
-    );
+    let plain = services(&json!({"clusterIP": "10.43.0.6", "ports": [{"port": 80}]}), pods);
     let key = ("ns".to_owned(), "web".to_owned());
     for service in plain.services() {
         let namespace = "other".to_owned();
-        state.apply_service(ServiceInfo {
-            namespace,
-            ..ServiceInfo::clone(service)
-        });
+        state.apply_service(ServiceInfo { namespace, ..ServiceInfo::clone(service) });
     }
     for slice in plain.slices(&key) {
         let mut slice = SliceInfo::clone(slice);
@@ -49,9 +43,7 @@ fn restart(testbed: &Testbed, pods: &[usize]) {
 fn session_affinity_survives_a_proxy_restart() {
     each_mode(false, |testbed| {
         for client in CLIENTS {
-            testbed
-                .outside
-                .ip(&format!("addr add 192.0.2.{client}/24 dev eth0"));
+            testbed.outside.ip(&format!("addr add 192.0.2.{client}/24 dev eth0"));
         }
         restart(testbed, &[0, 1, 2]);
         let before = pods_of_clients(testbed);
@@ -62,10 +54,7 @@ fn session_affinity_survives_a_proxy_restart() {
         // An endpoint went while the agent was down.
         restart(testbed, &[0, 1]);
         for (before, now) in before.into_iter().zip(pods_of_clients(testbed)) {
-            assert!(
-                now != 2 && (now == before || before == 2),
-                "{before} -> {now}"
-            );
+            assert!(now != 2 && (now == before || before == 2), "{before} -> {now}");
         }
         assert_eq!(answering(&testbed.outside, "10.43.0.6:80"), [0, 1]);
         let rules = testbed.node.sh("nft list ruleset");
@@ -77,13 +66,9 @@ fn session_affinity_survives_a_proxy_restart() {
 fn service_proxy_keeps_a_conntrack_timeout_that_the_administrator_has_set() {
     each_mode(false, |testbed| {
         let path = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout";
-        testbed
-            .node
-            .sh(&format!("echo 604800 > {path}_established"));
+        testbed.node.sh(&format!("echo 604800 > {path}_established"));
         restart(testbed, &[0]);
-        let timeouts = testbed
-            .node
-            .sh(&format!("cat {path}_established {path}_close_wait"));
+        let timeouts = testbed.node.sh(&format!("cat {path}_established {path}_close_wait"));
         assert_eq!(timeouts, "604800\n3600\n");
     });
 }

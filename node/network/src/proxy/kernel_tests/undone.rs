@@ -54,11 +54,8 @@ const NFTABLES: [&str; 7] = [
     "iptables -D XEBEC-FORWARD 2",
 ];
 
-const IPTABLES: [&str; 3] = [
-    "iptables -F; iptables -t nat -F",
-    "iptables -t nat -D KUBE-SERVICES 2",
-    "iptables -t nat -F OUTPUT",
-];
+const IPTABLES: [&str; 3] =
+    ["iptables -F; iptables -t nat -F", "iptables -t nat -D KUBE-SERVICES 2", "iptables -t nat -F OUTPUT"];
 
 /// The agent's tasks, running in the test node's network namespace. Dropping this stops them.
 struct Agent {
@@ -79,10 +76,7 @@ fn start(testbed: &Testbed) -> Agent {
     let (cache, health) = (Arc::new(ServiceCache::empty()), Health::default());
     let mut inputs = ProxyInputs::alone(cache.clone(), Arc::new(crate::testbed::NoAgent));
     inputs.check = health.check("proxy", "");
-    inputs.saved = Some(Saved {
-        services: services(&web(), &[1]).snapshot(),
-        host_ports: Vec::new(),
-    });
+    inputs.saved = Some(Saved { services: services(&web(), &[1]).snapshot(), host_ports: Vec::new() });
     let checks = ["pod-network", "routes", "peer-routes"].map(|name| health.check(name, ""));
     let stop = CancellationToken::new();
     let (stopped, mut progress) = (stop.clone(), cache.progress());
@@ -94,11 +88,8 @@ fn start(testbed: &Testbed) -> Agent {
                 cluster_cidrs: config.cluster_cidrs.clone(),
                 ..RoutesConfig::default()
             };
-            let outputs = Outputs {
-                check: checks[1].clone(),
-                peers: checks[2].clone(),
-                published: watch::Sender::new(None),
-            };
+            let outputs =
+                Outputs { check: checks[1].clone(), peers: checks[2].clone(), published: watch::Sender::new(None) };
             let (list, listed) = watch::channel(None);
             let list = async {
                 let _ = progress.wait_for(|progress| progress.synced()).await;
@@ -106,30 +97,18 @@ fn start(testbed: &Testbed) -> Agent {
                 Ok(())
             };
             tokio::try_join!(
-                pod_network::run(
-                    &config,
-                    &|observed| Some(observed.uplink()?.mtu),
-                    &checks[0]
-                ),
+                pod_network::run(&config, &|observed| Some(observed.uplink()?.mtu), &checks[0]),
                 crate::routes::run(&routes, listed, &checkpoint, &outputs),
                 crate::proxy::run(vec![super::config(mode)], inputs),
                 list,
             )
         };
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        let ended = runtime
-            .expect("a runtime")
-            .block_on(stopped.run_until_cancelled(all));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let ended = runtime.expect("a runtime").block_on(stopped.run_until_cancelled(all));
         assert!(ended.is_none(), "{ended:?}");
     };
     testbed.node.run(move || drop(std::thread::spawn(run)));
-    Agent {
-        services: cache,
-        health,
-        _stop: stop.drop_guard(),
-    }
+    Agent { services: cache, health, _stop: stop.drop_guard() }
 }
 
 fn nodes() -> Nodes {
@@ -165,9 +144,7 @@ fn shows(testbed: &Testbed, parts: &[&str]) {
 }
 
 fn is_healthy(agent: &Agent) {
-    eventually("health", || {
-        agent.health.problems().first().map(ToString::to_string)
-    });
+    eventually("health", || agent.health.problems().first().map(ToString::to_string));
 }
 
 fn testbed(mode: ProxyMode) -> Option<(Testbed, Agent)> {
@@ -188,9 +165,7 @@ fn comes_back(mode: ProxyMode, commands: &[&str]) {
     let Some((testbed, agent)) = testbed(mode) else {
         return;
     };
-    agent
-        .services
-        .change(|state| *state = services(&web(), &[0]));
+    agent.services.change(|state| *state = services(&web(), &[0]));
     eventually("the Service is listed", || {
         let pod = ask(&testbed.pods[1], "10.43.0.5:80");
         (!matches!(pod, Ok((0, _)))).then(|| format!("{pod:?}"))
@@ -201,18 +176,10 @@ fn comes_back(mode: ProxyMode, commands: &[&str]) {
         eventually(command, || {
             let now = sh(&testbed, SHOW);
             let only = |a: &str, b: &str| -> Vec<String> {
-                let lines = a
-                    .lines()
-                    .filter(|line| !b.lines().any(|other| other == *line));
+                let lines = a.lines().filter(|line| !b.lines().any(|other| other == *line));
                 lines.map(str::to_owned).collect()
             };
-            (now != before).then(|| {
-                format!(
-                    "lacks {:?}, has {:?}",
-                    only(&before, &now),
-                    only(&now, &before)
-                )
-            })
+            (now != before).then(|| format!("lacks {:?}, has {:?}", only(&before, &now), only(&now, &before)))
         });
         assert_eq!(ask(&testbed.pods[1], "10.43.0.5:80").expect(command).0, 0);
     }
@@ -240,38 +207,19 @@ fn without_a_master_service_rules_keep_working_and_are_restored_from_disk_if_del
         return;
     };
     assert_eq!(ask(&testbed.pods[0], "10.43.0.5:80").expect("reached").0, 2);
-    sh(
-        &testbed,
-        "nft flush ruleset; ip route flush proto 88; ip link set uplink mtu 1400",
-    );
+    sh(&testbed, "nft flush ruleset; ip route flush proto 88; ip link set uplink mtu 1400");
     let mtus = ["\"mtu\": 1400", "mtu 1400", "mtu 1350"];
-    shows(
-        &testbed,
-        &[
-            "10.42.9.0/24 via",
-            "10.42.1.0/24 via",
-            "10.43.0.5 ",
-            "table bridge",
-        ],
-    );
+    shows(&testbed, &["10.42.9.0/24 via", "10.42.1.0/24 via", "10.43.0.5 ", "table bridge"]);
     shows(&testbed, &mtus);
     assert_eq!(ask(&testbed.pods[0], "10.43.0.5:80").expect("reached").0, 1);
 
     sh(&testbed, "ip link set uplink down");
     let expected = "routes: the device uplink is down. Fix: run `ip link set uplink up`";
     eventually("the link shows", || {
-        let shown: Vec<_> = agent
-            .health
-            .problems()
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let shown: Vec<_> = agent.health.problems().iter().map(ToString::to_string).collect();
         (shown != [expected]).then(|| format!("{shown:?}"))
     });
-    sh(
-        &testbed,
-        "ip link set uplink up; ip route add default via 192.0.2.1",
-    );
+    sh(&testbed, "ip link set uplink up; ip route add default via 192.0.2.1");
     is_healthy(&agent);
 }
 
@@ -284,21 +232,10 @@ fn rules_are_not_rebuilt_after_the_proxys_own_changes_or_changes_to_unrelated_ta
     };
     let mut handles = Vec::new();
     for pod in [0, 1, 2, 0] {
-        agent
-            .services
-            .change(|state| *state = services(&web(), &[pod]));
+        agent.services.change(|state| *state = services(&web(), &[pod]));
         shows(&testbed, &[&format!("{} . 8080", pod_ip(pod))]);
-        sh(
-            &testbed,
-            "nft add table ip theirs; nft delete table ip theirs",
-        );
-        handles.push(sh(
-            &testbed,
-            "nft -a list ruleset | grep 'table.*xebec' | sort",
-        ));
+        sh(&testbed, "nft add table ip theirs; nft delete table ip theirs");
+        handles.push(sh(&testbed, "nft -a list ruleset | grep 'table.*xebec' | sort"));
     }
-    assert!(
-        handles[1..].iter().all(|now| *now == handles[1]),
-        "{handles:?}"
-    );
+    assert!(handles[1..].iter().all(|now| *now == handles[1]), "{handles:?}");
 }

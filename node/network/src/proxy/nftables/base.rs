@@ -21,21 +21,9 @@ pub(super) fn base_rules(config: &ProxyConfig) -> Ruleset {
 
 /// Returns a ruleset that declares the nftables sets and maps that all Services share, without any elements.
 pub(super) fn sets(family: IpFamily) -> Ruleset {
-    let (mut set, ip, port) = (
-        Ruleset::default(),
-        family.nft_type(),
-        "inet_proto . inet_service",
-    );
-    set.set(
-        "map",
-        "service-ips",
-        &format!("type {ip} . {port} : verdict;"),
-    );
-    set.set(
-        "map",
-        "service-node-ports",
-        &format!("type {port} : verdict;"),
-    );
+    let (mut set, ip, port) = (Ruleset::default(), family.nft_type(), "inet_proto . inet_service");
+    set.set("map", "service-ips", &format!("type {ip} . {port} : verdict;"));
+    set.set("map", "service-node-ports", &format!("type {port} : verdict;"));
     set.set("map", "host-ports", &format!("type {port} : verdict;"));
     set.set("set", "no-endpoint-ips", &format!("type {ip} . {port};"));
     set.set("set", "no-endpoint-node-ports", &format!("type {port};"));
@@ -51,30 +39,19 @@ fn translation(set: &mut Ruleset, config: &ProxyConfig) {
     let masquerade = |cidr| format!("{ip} saddr != {pods} {ip} daddr {cidr} jump mark-masquerade");
     let masqueraded = config.service_cidrs.iter().map(masquerade);
     let services = [
-        Some(format!(
-            "{ip} daddr . meta l4proto . th dport vmap @service-ips"
-        )),
+        Some(format!("{ip} daddr . meta l4proto . th dport vmap @service-ips")),
         // The cluster DNS has an address of this node, and ports of its own.
-        config
-            .cluster_dns
-            .map(|dns| format!("{ip} daddr {dns} return")),
+        config.cluster_dns.map(|dns| format!("{ip} daddr {dns} return")),
         Some(format!("{ip} daddr @pool-addresses return")),
         // The kernel does not route from ::1 to a pod.
         (config.family() == IpFamily::V6).then(|| "ip6 daddr ::1 return".to_owned()),
         Some("fib daddr type local meta l4proto . th dport vmap @service-node-ports".to_owned()),
         Some("fib daddr type local meta l4proto . th dport vmap @host-ports".to_owned()),
     ];
-    set.fixed_chain(
-        "services",
-        masqueraded.chain(services.into_iter().flatten()).collect(),
-    );
+    set.fixed_chain("services", masqueraded.chain(services.into_iter().flatten()).collect());
     for (hook, priority) in [("prerouting", "dstnat"), ("output", "-100")] {
         let specification = format!("type nat hook {hook} priority {priority}; policy accept;");
-        set.hook(
-            &format!("nat-{hook}"),
-            &specification,
-            rules(["jump services".to_owned()]),
-        );
+        set.hook(&format!("nat-{hook}"), &specification, rules(["jump services".to_owned()]));
     }
 }
 
@@ -82,27 +59,19 @@ fn translation(set: &mut Ruleset, config: &ProxyConfig) {
 /// IPv4 loopback client by DNAT, are masqueraded too.
 fn masquerading(set: &mut Ruleset, config: &ProxyConfig) {
     let (ip, mark) = (config.family().nft(), format!("{MASQUERADE_MARK:#x}"));
-    set.fixed_chain(
-        "mark-masquerade",
-        rules([format!("meta mark set meta mark or {mark}")]),
-    );
+    set.fixed_chain("mark-masquerade", rules([format!("meta mark set meta mark or {mark}")]));
     let masqueraded = [
         // Without Services the mark is that of another proxy.
-        config
-            .services
-            .then(|| format!("meta mark & {mark} == {mark} meta mark set meta mark xor {mark}")),
+        config.services.then(|| format!("meta mark & {mark} == {mark} meta mark set meta mark xor {mark}")),
         Some(format!("ct status dnat {ip} saddr . {ip} daddr @hairpins")),
         // A client on the host's loopback network: its address means nothing elsewhere.
-        (config.family() == IpFamily::V4)
-            .then(|| "ct status dnat oifname != \"lo\" ip saddr 127.0.0.0/8".to_owned()),
+        (config.family() == IpFamily::V4).then(|| "ct status dnat oifname != \"lo\" ip saddr 127.0.0.0/8".to_owned()),
     ];
     let masqueraded = masqueraded.into_iter().flatten();
     set.hook(
         "nat-postrouting",
         "type nat hook postrouting priority srcnat - 5; policy accept;",
-        masqueraded
-            .map(|packets| format!("{packets} masquerade fully-random"))
-            .collect(),
+        masqueraded.map(|packets| format!("{packets} masquerade fully-random")).collect(),
     );
 }
 
@@ -113,28 +82,13 @@ fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
     let refuse = ["meta l4proto tcp reject with tcp reset", "reject"];
     set.fixed_chain("refuse", rules(refuse.map(str::to_owned)));
     let refused = [
-        Some(format!(
-            "{ip} daddr . meta l4proto . th dport @no-endpoint-ips goto refuse"
-        )),
-        Some(
-            "fib daddr type local meta l4proto . th dport @no-endpoint-node-ports goto refuse"
-                .to_owned(),
-        ),
-        Some(format!(
-            "{ip} daddr @pool-addresses meta l4proto {{ tcp, udp, sctp }} goto refuse"
-        )),
-        config
-            .cluster_dns
-            .map(|dns| format!("{ip} daddr {dns} return")),
+        Some(format!("{ip} daddr . meta l4proto . th dport @no-endpoint-ips goto refuse")),
+        Some("fib daddr type local meta l4proto . th dport @no-endpoint-node-ports goto refuse".to_owned()),
+        Some(format!("{ip} daddr @pool-addresses meta l4proto {{ tcp, udp, sctp }} goto refuse")),
+        config.cluster_dns.map(|dns| format!("{ip} daddr {dns} return")),
     ];
-    let unallocated = config
-        .service_cidrs
-        .iter()
-        .map(|cidr| format!("{ip} daddr {cidr} goto refuse"));
-    set.fixed_chain(
-        "no-endpoints",
-        refused.into_iter().flatten().chain(unallocated).collect(),
-    );
+    let unallocated = config.service_cidrs.iter().map(|cidr| format!("{ip} daddr {cidr} goto refuse"));
+    set.fixed_chain("no-endpoints", refused.into_iter().flatten().chain(unallocated).collect());
     for hook in ["input", "forward", "output"] {
         let specification = format!("type filter hook {hook} priority filter; policy accept;");
         let jump = rules(["ct state new jump no-endpoints".to_owned()]);
@@ -154,9 +108,5 @@ fn untracked_dns(set: &mut Ruleset, dns: std::net::IpAddr) {
         format!("{ip} daddr {dns} {ip} daddr . {ip} daddr != @hairpins notrack"),
         format!("{ip} daddr {dns} {ip} saddr {loopback} notrack"),
     ];
-    set.hook(
-        "raw-output",
-        "type filter hook output priority raw; policy accept;",
-        rules(untracked),
-    );
+    set.hook("raw-output", "type filter hook output priority raw; policy accept;", rules(untracked));
 }

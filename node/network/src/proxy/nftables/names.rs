@@ -19,14 +19,8 @@ pub(super) struct Names {
 
 impl Names {
     pub(super) fn new(service: &ServiceInfo, port: &ServicePort) -> Names {
-        let ServiceInfo {
-            namespace, name, ..
-        } = service;
-        let readable = format!(
-            "{namespace}/{name}/{}/{}",
-            port.protocol.lowercase(),
-            port.port
-        );
+        let ServiceInfo { namespace, name, .. } = service;
+        let readable = format!("{namespace}/{name}/{}/{}", port.protocol.lowercase(), port.port);
         let mut hash = hex::encode(Sha256::digest(&readable));
         hash.truncate(HASH_DIGITS);
         Names { hash, readable }
@@ -37,10 +31,7 @@ impl Names {
     }
 
     pub(super) fn endpoint(&self, prefix: &str, endpoint_id: &str) -> String {
-        cut(format!(
-            "{prefix}-{}-{endpoint_id}-{}",
-            self.hash, self.readable
-        ))
+        cut(format!("{prefix}-{}-{endpoint_id}-{}", self.hash, self.readable))
     }
 }
 

@@ -50,12 +50,7 @@ impl Table {
 
     /// Returns the nftables transactions that update the table to match `plan`. `before` holds the previous plan of the Services that
     /// changed and the previous host ports, as returned by [`Plan::merge`].
-    pub(in crate::proxy) fn change(
-        &mut self,
-        before: &Plan,
-        plan: &Plan,
-        config: &ProxyConfig,
-    ) -> Vec<String> {
+    pub(in crate::proxy) fn change(&mut self, before: &Plan, plan: &Plan, config: &ProxyConfig) -> Vec<String> {
         let mut changes = Vec::new();
         for (key, old) in &before.services {
             let rules = [old, plan.ports_of(key)].map(|ports| service_rules(ports, config));
@@ -88,17 +83,11 @@ impl Table {
     /// Returns what the proxy's nftables table currently holds for the chains, sets and elements that `touched` names.
     fn part(&self, touched: &Ruleset) -> Ruleset {
         let mut part = touched.clone();
-        part.chains
-            .retain(|name, _| self.chain_users.contains_key(name));
-        part.sets
-            .retain(|name, _| self.set_users.contains_key(name));
+        part.chains.retain(|name, _| self.chain_users.contains_key(name));
+        part.sets.retain(|name, _| self.set_users.contains_key(name));
         for (name, set) in &mut part.sets {
             let winner = |key: &String| {
-                let (first, value) = self
-                    .claims
-                    .get(name)?
-                    .range((key.clone(), Owner::Base)..)
-                    .next()?;
+                let (first, value) = self.claims.get(name)?.range((key.clone(), Owner::Base)..).next()?;
                 (first.0 == *key).then(|| (key.clone(), value.clone()))
             };
             set.elements = set.elements.keys().filter_map(winner).collect();

@@ -19,34 +19,20 @@ fn state(spec: serde_json::Value, endpoints: &[(&str, &str)]) -> ServiceState {
         "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.80"}]}}});
     let service = serde_json::from_value(service).expect("a Service");
     state.apply_service(ServiceInfo::from_api(&service).expect("complete"));
-    let endpoints: Vec<_> = endpoints
-        .iter()
-        .map(|(ip, node)| json!({"addresses": [ip], "nodeName": node}))
-        .collect();
+    let endpoints: Vec<_> = endpoints.iter().map(|(ip, node)| json!({"addresses": [ip], "nodeName": node})).collect();
     let slice = json!({
         "metadata": {"namespace": "ns", "name": "web-1", "labels": {"kubernetes.io/service-name": "web"}},
         "addressType": "IPv4", "ports": [{"name": "", "port": 8080}], "endpoints": endpoints,
     });
-    state.apply_slice(
-        SliceInfo::from_api(&serde_json::from_value(slice).expect("a slice")).expect("complete"),
-    );
+    state.apply_slice(SliceInfo::from_api(&serde_json::from_value(slice).expect("a slice")).expect("complete"));
     state
 }
 
 /// Checks that the nftables rules for a Service with this `spec`, `endpoints` and `host_ports` differ from those of an empty cluster by
 /// exactly `expect`.
-fn check(
-    spec: serde_json::Value,
-    endpoints: &[(&str, &str)],
-    host_ports: &[HostPort],
-    expect: Expect,
-) {
+fn check(spec: serde_json::Value, endpoints: &[(&str, &str)], host_ports: &[HostPort], expect: Expect) {
     let rules = |state: &ServiceState, host_ports: &[HostPort]| {
-        Table::new(
-            &Plan::new(state, None, &config(), &Default::default(), host_ports),
-            &config(),
-        )
-        .1
+        Table::new(&Plan::new(state, None, &config(), &Default::default(), host_ports), &config()).1
     };
     let empty = rules(&ServiceState::default(), &[]);
     let desired = rules(&state(spec, endpoints), host_ports);
@@ -83,18 +69,8 @@ fn service_without_endpoints_gets_reject_rules() {
 
 #[test]
 fn cluster_dns_and_headless_services_get_no_rule() {
-    check(
-        json!({"clusterIP": "10.43.0.10", "ports": [{"port": 53}]}),
-        &[("10.42.0.2", "a")],
-        &[],
-        expect![[""]],
-    );
-    check(
-        json!({"clusterIP": "None", "ports": [{"port": 80}]}),
-        &[("10.42.0.2", "a")],
-        &[],
-        expect![[""]],
-    );
+    check(json!({"clusterIP": "10.43.0.10", "ports": [{"port": 53}]}), &[("10.42.0.2", "a")], &[], expect![[""]]);
+    check(json!({"clusterIP": "None", "ports": [{"port": 80}]}), &[("10.42.0.2", "a")], &[], expect![[""]]);
 }
 
 #[test]
@@ -180,38 +156,20 @@ fn long_service_names_get_distinct_chain_names() {
     let service = |name: &str| ServiceInfo {
         namespace: long.clone(),
         name: format!("{}{name}", "s".repeat(62)),
-        ..state(json!({}), &[])
-            .service("ns", "web")
-            .expect("there")
-            .as_ref()
-            .clone()
+        ..state(json!({}), &[]).service("ns", "web").expect("there").as_ref().clone()
     };
-    let port = ServicePort {
-        name: String::new(),
-        protocol: crate::services::Protocol::Tcp,
-        port: 80,
-        node_port: 0,
-    };
-    let (one, two) = (
-        Names::new(&service("a"), &port).chain("svc"),
-        Names::new(&service("b"), &port).chain("svc"),
-    );
-    assert!(
-        one.len() <= names::MAX_NAME_BYTES && one != two,
-        "{one} {two}"
-    );
+    let port = ServicePort { name: String::new(), protocol: crate::services::Protocol::Tcp, port: 80, node_port: 0 };
+    let (one, two) = (Names::new(&service("a"), &port).chain("svc"), Names::new(&service("b"), &port).chain("svc"));
+    assert!(one.len() <= names::MAX_NAME_BYTES && one != two, "{one} {two}");
 }
 
 #[test]
 fn cluster_dns_is_proxied_like_any_service_if_it_has_a_selector_or_built_in_dns_is_off() {
     let has_rules = |selector: serde_json::Value, cluster_dns: bool| {
-        let spec =
-            json!({"clusterIP": "10.43.0.10", "selector": selector, "ports": [{"port": 53}]});
+        let spec = json!({"clusterIP": "10.43.0.10", "selector": selector, "ports": [{"port": 53}]});
         let mut config = config();
         config.cluster_dns.take_if(|_| !cluster_dns);
-        !Plan::new(&state(spec, &[]), None, &config, &Default::default(), &[])
-            .services
-            .is_empty()
+        !Plan::new(&state(spec, &[]), None, &config, &Default::default(), &[]).services.is_empty()
     };
     assert!(!has_rules(json!({}), true));
     assert!(has_rules(json!({"k8s-app": "kube-dns"}), true));

@@ -75,40 +75,22 @@ impl Cluster {
             testbed_core::skip::because(reason);
             return None;
         }
-        Some(Cluster {
-            backend,
-            pod_cidrs,
-            objects: Arc::default(),
-            listed: watch::Sender::new(None),
-        })
+        Some(Cluster { backend, pod_cidrs, objects: Arc::default(), listed: watch::Sender::new(None) })
     }
 
     /// Creates a test node without starting it. With N as the number `n`, the node is named `nN`, and its `eth0` has `addresses` and is
     /// connected to the device `to-N` in `network`.
-    pub(super) fn node(
-        &self,
-        n: u8,
-        network: &Namespace,
-        addresses: &[&str],
-        external: Option<&str>,
-    ) -> Node {
+    pub(super) fn node(&self, n: u8, network: &Namespace, addresses: &[&str], external: Option<&str>) -> Node {
         let (host, pod, name) = (router(), router(), format!("n{n}"));
         network.plug(&format!("to-{n}"), &host);
         host.plug("xebec0", &pod);
         host.sh("echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter");
-        let mut listed: Vec<_> = external
-            .iter()
-            .map(|ip| json!({"type": "ExternalIP", "address": ip}))
-            .collect();
+        let mut listed: Vec<_> = external.iter().map(|ip| json!({"type": "ExternalIP", "address": ip})).collect();
         for address in addresses {
             host.ip(&format!("addr add {address} dev eth0"));
             listed.push(json!({"type": "InternalIP", "address": address.split('/').next()}));
         }
-        let cidrs: Vec<_> = self
-            .pod_cidrs
-            .iter()
-            .map(|cidr| cidr.replace('N', &n.to_string()))
-            .collect();
+        let cidrs: Vec<_> = self.pod_cidrs.iter().map(|cidr| cidr.replace('N', &n.to_string())).collect();
         let mut pod_ips = Vec::new();
         for cidr in &cidrs {
             let (network, length) = cidr.split_once('/').expect("a CIDR");
@@ -127,9 +109,7 @@ impl Cluster {
         let config = RoutesConfig {
             node_name: name,
             agent_dir: dir.path().to_owned(),
-            cluster_cidrs: ["10.42.0.0/16", "fd42::/56"]
-                .map(|cidr| cidr.parse().expect("a CIDR"))
-                .into(),
+            cluster_cidrs: ["10.42.0.0/16", "fd42::/56"].map(|cidr| cidr.parse().expect("a CIDR")).into(),
             service_cidrs: Vec::new(),
             backend: self.backend,
             interface: None,
@@ -149,11 +129,7 @@ impl Cluster {
     /// Starts or restarts a node's routing task.
     pub(super) fn start(&self, node: &mut Node) {
         node.stop();
-        let (config, objects, listed) = (
-            node.config.clone(),
-            self.objects.clone(),
-            self.listed.clone(),
-        );
+        let (config, objects, listed) = (node.config.clone(), self.objects.clone(), self.listed.clone());
         let outputs = Outputs {
             check: node.health.check("routes", ""),
             peers: node.health.check("peer-routes", ""),
@@ -164,12 +140,7 @@ impl Cluster {
             let mut published = outputs.published.subscribe();
             let annotate = async {
                 while published.changed().await.is_ok() {
-                    let patch = published
-                        .borrow()
-                        .clone()
-                        .unwrap_or_default()
-                        .annotations
-                        .patch();
+                    let patch = published.borrow().clone().unwrap_or_default().annotations.patch();
                     let mut objects = objects.lock();
                     let own = objects.get_mut(&config.node_name).expect("its object");
                     own["metadata"]["annotations"] = patch["metadata"]["annotations"].clone();
@@ -178,15 +149,10 @@ impl Cluster {
                 Ok(())
             };
             let checkpoint = Checkpoint::new(&config.agent_dir, "nodes.json");
-            tokio::try_join!(
-                run(&config, listed.subscribe(), &checkpoint, &outputs),
-                annotate
-            )
+            tokio::try_join!(run(&config, listed.subscribe(), &checkpoint, &outputs), annotate)
         });
         let task = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build();
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let ended = runtime.expect("a runtime").block_on(all);
             assert!(ended.is_none(), "{ended:?}");
         };
@@ -221,14 +187,7 @@ impl Node {
     /// Waits until this node has finished probing the network paths to the other nodes, and has saved the results.
     pub(super) fn settles(&self) {
         let saved = self.config.agent_dir.join("network/paths.json");
-        let is_settled = || {
-            saved.exists()
-                && self
-                    .published
-                    .borrow()
-                    .as_ref()
-                    .is_some_and(|p| p.is_settled)
-        };
+        let is_settled = || saved.exists() && self.published.borrow().as_ref().is_some_and(|p| p.is_settled);
         eventually("probes are answered", is_settled, || self.shown());
     }
 
@@ -236,16 +195,8 @@ impl Node {
     /// pod IP as the source address.
     pub(super) fn reaches(&self, other: &Node) {
         for (from, to) in self.pod_ips.iter().zip(&other.pod_ips) {
-            let state = || {
-                [self, other]
-                    .map(|n| format!("{}{:?}", n.shown(), n.health.problems()))
-                    .join("\n")
-            };
-            eventually(
-                &format!("{from} reaches {to}"),
-                || self.exchange(other, *to).ok() == Some(*from),
-                state,
-            );
+            let state = || [self, other].map(|n| format!("{}{:?}", n.shown(), n.health.problems())).join("\n");
+            eventually(&format!("{from} reaches {to}"), || self.exchange(other, *to).ok() == Some(*from), state);
         }
     }
 
@@ -253,9 +204,7 @@ impl Node {
         let timeout = Duration::from_secs(3);
         let listener = other.pod.run(move || TcpListener::bind((to, 0)))?;
         let to = listener.local_addr()?;
-        let client = self
-            .pod
-            .run(move || TcpStream::connect_timeout(&to, timeout))?;
+        let client = self.pod.run(move || TcpStream::connect_timeout(&to, timeout))?;
         // A byte makes sure that the handshake ends.
         (&client).write_all(&[7])?;
         nix::sys::socket::setsockopt(

@@ -12,16 +12,8 @@ fn on_a_switch(cluster: &Cluster, addresses: &[&str]) -> (Namespace, [Node; 2]) 
     let switch = Namespace::new();
     switch.sh("ip link add switch type bridge; ip link set switch up");
     let nodes = [1, 2].map(|n| {
-        let own: Vec<_> = addresses
-            .iter()
-            .map(|a| a.replace('N', &n.to_string()))
-            .collect();
-        let node = cluster.node(
-            n,
-            &switch,
-            &own.iter().map(String::as_str).collect::<Vec<_>>(),
-            None,
-        );
+        let own: Vec<_> = addresses.iter().map(|a| a.replace('N', &n.to_string())).collect();
+        let node = cluster.node(n, &switch, &own.iter().map(String::as_str).collect::<Vec<_>>(), None);
         switch.ip(&format!("link set to-{n} master switch"));
         node
     });
@@ -29,7 +21,9 @@ fn on_a_switch(cluster: &Cluster, addresses: &[&str]) -> (Namespace, [Node; 2]) 
 }
 
 fn filter(switch: &Namespace, rules: &str) {
-    switch.sh(&format!("nft 'flush ruleset; table bridge t {{ chain c {{ type filter hook forward priority 0; {rules}; }}; }}'"));
+    switch.sh(&format!(
+        "nft 'flush ruleset; table bridge t {{ chain c {{ type filter hook forward priority 0; {rules}; }}; }}'"
+    ));
 }
 
 fn start(cluster: &Cluster, nodes: &mut [Node; 2]) {
@@ -45,18 +39,9 @@ fn behind_nat(cluster: &Cluster, known: u8) -> (Vec<Namespace>, [Node; 2]) {
         let (nat, public) = (router(), format!("203.0.113.{n}"));
         routers[0].plug(&format!("nat-{n}"), &nat);
         routers[0].ip(&format!("link set nat-{n} master switch"));
-        let node = cluster.node(
-            n,
-            &nat,
-            &["192.168.0.2/24"],
-            (n <= known).then_some(&public),
-        );
+        let node = cluster.node(n, &nat, &["192.168.0.2/24"], (n <= known).then_some(&public));
         node.host.ip("route add default via 192.168.0.1");
-        let inbound = if n <= known {
-            "iifname eth0 dnat to 192.168.0.2;"
-        } else {
-            ""
-        };
+        let inbound = if n <= known { "iifname eth0 dnat to 192.168.0.2;" } else { "" };
         nat.sh(&format!(
             "ip addr add {public}/24 dev eth0; ip addr add 192.168.0.1/24 dev to-{n}
             nft 'table ip t {{ chain i {{ type nat hook prerouting priority -100; {inbound} }}
@@ -114,9 +99,7 @@ fn route_mtu_is_lowered_when_the_path_silently_drops_large_packets() {
     let (switch, mut nodes) = on_a_switch(&cluster, &["192.0.2.N/24", "2001:db8::N/64"]);
     switch.ip("link set to-2 mtu 1400");
     start(&cluster, &mut nodes);
-    nodes
-        .iter()
-        .for_each(|node| node.shows("dev eth0 mtu 1400"));
+    nodes.iter().for_each(|node| node.shows("dev eth0 mtu 1400"));
     nodes[0].reaches(&nodes[1]);
 }
 
@@ -129,8 +112,7 @@ fn ipv4_and_ipv6_pod_traffic_crosses_an_ipv6_router_with_a_small_mtu() {
     let mut nodes = [1, 2].map(|n| {
         let node = cluster.node(n, &between, &[&format!("2001:db8:{n}::2/64")], None);
         between.ip(&format!("addr add 2001:db8:{n}::1/64 dev to-{n}"));
-        node.host
-            .ip(&format!("route add default via 2001:db8:{n}::1"));
+        node.host.ip(&format!("route add default via 2001:db8:{n}::1"));
         node
     });
     between.sh("nft 'table ip6 t { chain c { type filter hook forward priority 0; meta length > 1420 drop; }; }'");
@@ -192,14 +174,11 @@ fn pod_traffic_uses_the_configured_network_interface() {
     };
     let (switch, mut nodes) = on_a_switch(&cluster, &["192.0.2.N/24"]);
     for (n, node) in (1..).zip(&mut nodes) {
-        node.host
-            .sh("ip link set eth0 down; ip link set eth0 name public; ip link set public up");
+        node.host.sh("ip link set eth0 down; ip link set eth0 name public; ip link set public up");
         switch.plug(&format!("private-{n}"), &node.host);
         switch.ip(&format!("link set private-{n} master switch"));
-        node.host
-            .ip(&format!("addr add 198.51.100.{n}/24 dev eth0"));
-        node.host
-            .sh("echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore");
+        node.host.ip(&format!("addr add 198.51.100.{n}/24 dev eth0"));
+        node.host.sh("echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore");
         node.config.interface = Some("eth0".into());
     }
     start(&cluster, &mut nodes);
@@ -215,24 +194,12 @@ fn broken_network_path_between_nodes_is_reported_until_it_works_again() {
     let (switch, mut nodes) = on_a_switch(&cluster, &["192.0.2.N/24"]);
     filter(&switch, "ip saddr 10.42.0.0/16 drop; udp dport 8472 drop");
     start(&cluster, &mut nodes);
-    eventually(
-        "the condition",
-        || nodes[0].broken().is_some(),
-        || nodes[0].shown(),
-    );
+    eventually("the condition", || nodes[0].broken().is_some(), || nodes[0].shown());
     let message = nodes[0].broken().expect("it is broken");
-    assert!(
-        message
-            .starts_with("node n2 does not answer by a plain route or VXLAN (UDP 192.0.2.2:8472)"),
-        "{message}"
-    );
+    assert!(message.starts_with("node n2 does not answer by a plain route or VXLAN (UDP 192.0.2.2:8472)"), "{message}");
     assert!(nodes[0].health.problems().is_empty());
     filter(&switch, "ip saddr 10.42.0.0/16 drop");
-    eventually(
-        "its end",
-        || nodes[0].broken().is_none(),
-        || nodes[0].shown(),
-    );
+    eventually("its end", || nodes[0].broken().is_none(), || nodes[0].shown());
     nodes[0].reaches(&nodes[1]);
 }
 
@@ -256,47 +223,26 @@ fn pods_cannot_inject_packets_into_the_vxlan_tunnel() {
     };
     let arrives = |from: &Node, at: &Node, n: u8, to: &str| {
         let listener = at.pod.run(|| UdpSocket::bind("0.0.0.0:9")).expect("a port");
-        listener
-            .set_read_timeout(Some(Duration::from_secs(2)))
-            .expect("a timeout");
-        let socket = from
-            .pod
-            .run(|| UdpSocket::bind("0.0.0.0:0"))
-            .expect("a port");
-        socket
-            .send_to(&packet(n), (to, vxlan::PORT))
-            .expect("it is sent");
+        listener.set_read_timeout(Some(Duration::from_secs(2))).expect("a timeout");
+        let socket = from.pod.run(|| UdpSocket::bind("0.0.0.0:0")).expect("a port");
+        socket.send_to(&packet(n), (to, vxlan::PORT)).expect("it is sent");
         listener.recv(&mut [0]).is_ok()
     };
     let tried = |a: &Node, b: &Node| {
-        [
-            arrives(a, a, 1, "192.0.2.1"),
-            arrives(a, b, 2, "192.0.2.2"),
-            arrives(a, b, 2, "10.42.2.1"),
-        ]
+        [arrives(a, a, 1, "192.0.2.1"), arrives(a, b, 2, "192.0.2.2"), arrives(a, b, 2, "10.42.2.1")]
     };
     a.host.sh("nft delete table inet xebec-tunnel");
-    eventually(
-        "the rules come back",
-        || a.host.sh("nft list tables").contains(rules::TABLE),
-        String::new,
-    );
+    eventually("the rules come back", || a.host.sh("nft list tables").contains(rules::TABLE), String::new);
     assert_eq!(tried(a, b), [false; 3]);
     for node in [&mut *a, &mut *b] {
         node.stop();
         node.host.sh("nft delete table inet xebec-tunnel");
     }
-    eventually(
-        "without the rules they arrive",
-        || tried(a, b) == [true; 3],
-        || format!("{:?}", tried(a, b)),
-    );
+    eventually("without the rules they arrive", || tried(a, b) == [true; 3], || format!("{:?}", tried(a, b)));
 }
 
 fn has_wireguard() -> bool {
-    Namespace::new()
-        .sh("ip link add name trial type wireguard 2>&1 || true")
-        .is_empty()
+    Namespace::new().sh("ip link add name trial type wireguard 2>&1 || true").is_empty()
 }
 
 #[test]
@@ -307,15 +253,8 @@ fn wireguard_without_its_kernel_module_fails_the_health_check_and_adds_no_plain_
     let (_switch, [mut node, _]) = on_a_switch(&cluster, &["192.0.2.N/24"]);
     cluster.start(&mut node);
     let problems = || format!("{:?}", node.health.problems());
-    eventually(
-        "the peer is named",
-        || problems().contains("n2 has no WireGuard key"),
-        problems,
-    );
-    assert_eq!(
-        problems().contains("the kernel has no module wireguard"),
-        !has_wireguard()
-    );
+    eventually("the peer is named", || problems().contains("n2 has no WireGuard key"), problems);
+    assert_eq!(problems().contains("the kernel has no module wireguard"), !has_wireguard());
     assert!(!node.shown().contains("eth0"));
 }
 
@@ -329,10 +268,7 @@ fn wireguard_reaches_a_node_behind_nat() {
         return;
     }
     let (routers, mut nodes) = behind_nat(&cluster, 1);
-    filter(
-        &routers[0],
-        "ether type ip udp dport != 51820 udp sport != 51820 drop; ip protocol tcp drop",
-    );
+    filter(&routers[0], "ether type ip udp dport != 51820 udp sport != 51820 drop; ip protocol tcp drop");
     start(&cluster, &mut nodes);
     nodes[0].reaches(&nodes[1]);
     nodes.iter().for_each(Node::settles);
@@ -346,10 +282,6 @@ fn wireguard_reaches_a_node_behind_nat() {
 
     std::fs::remove_file(nodes[1].config.agent_dir.join("network/wireguard.key")).expect("a key");
     cluster.start(&mut nodes[1]);
-    eventually(
-        "the old key goes",
-        || !peers(&nodes[0]).contains(&before),
-        || peers(&nodes[0]),
-    );
+    eventually("the old key goes", || !peers(&nodes[0]).contains(&before), || peers(&nodes[0]));
     nodes[1].reaches(&nodes[0]);
 }

@@ -60,11 +60,7 @@ fn offline_node_computes_endpoints_from_its_own_pods_until_the_masters_return() 
     ];
     let of_masters = cache.masters_snapshot();
     for (words, are_preferred, expected) in table {
-        let local = LocalEndpoints {
-            node_name: "here",
-            pods: &[pod(words)],
-            are_preferred,
-        };
+        let local = LocalEndpoints { node_name: "here", pods: &[pod(words)], are_preferred };
         cache.set_local_endpoints(&local, directory.path());
         assert_eq!(ready(&cache), expected, "{words}");
         assert_eq!(cache.masters_snapshot(), of_masters);

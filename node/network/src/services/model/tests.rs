@@ -23,18 +23,10 @@ fn service_object_is_converted_to_the_fields_that_the_node_needs() {
             "conditions": [{"type": "Odd", "status": "True"}]},
     }));
     assert_eq!(info.ports[0].protocol, Protocol::Udp);
-    assert_eq!(
-        info.affinity,
-        Some(Affinity {
-            timeout_seconds: 10_800
-        })
-    );
+    assert_eq!(info.affinity, Some(Affinity { timeout_seconds: 10_800 }));
     assert_eq!(info.health_check_node_port, 32000);
     assert!(info.external_local && !info.internal_local && !info.headless && info.proxied);
-    assert_eq!(
-        info.load_balancer_ips,
-        ["192.0.2.9".parse::<IpAddr>().expect("address")]
-    );
+    assert_eq!(info.load_balancer_ips, ["192.0.2.9".parse::<IpAddr>().expect("address")]);
 }
 
 #[test]
@@ -51,8 +43,7 @@ fn headless_and_external_name_services_have_no_cluster_ip() {
 
 #[test]
 fn terminating_endpoint_counts_as_serving_unless_its_serving_condition_is_false() {
-    let given =
-        json!({"addresses": ["10.42.0.1"], "conditions": {"ready": false, "terminating": true}});
+    let given = json!({"addresses": ["10.42.0.1"], "conditions": {"ready": false, "terminating": true}});
     let found = endpoint(&serde_json::from_value(given).expect("an endpoint")).expect("complete");
     assert!(found.serving && !found.ready);
 }

@@ -22,22 +22,14 @@ fn slice(name: &str, address: &str) -> SliceInfo {
 fn service_state_indexes_are_updated_when_services_and_slices_change() {
     let address: IpAddr = "10.42.0.5".parse().expect("address");
     let mut state = ServiceState::default();
-    let web =
-        json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": {"clusterIP": "10.43.1.1"}});
+    let web = json!({"metadata": {"namespace": "ns", "name": "web"}, "spec": {"clusterIP": "10.43.1.1"}});
     assert!(state.apply_service(service(web.clone())));
-    assert!(
-        !state.apply_service(service(web)),
-        "the same again changes nothing"
-    );
+    assert!(!state.apply_service(service(web)), "the same again changes nothing");
     assert!(state.apply_slice(slice("a", "10.42.0.5")));
     assert!(state.apply_slice(slice("b", "10.42.0.5")));
     assert_eq!(state.slices(&("ns".into(), "web".into())).count(), 2);
     assert!(state.delete_slice(&("ns".into(), "a".into())));
-    assert_eq!(
-        state.services_of_endpoint(address).count(),
-        1,
-        "slice b still has the address"
-    );
+    assert_eq!(state.services_of_endpoint(address).count(), 1, "slice b still has the address");
     assert!(state.delete_slice(&("ns".into(), "b".into())));
     assert_eq!(state.services_of_endpoint(address).count(), 0);
     assert!(state.by_endpoint.is_empty() && state.by_service.is_empty());

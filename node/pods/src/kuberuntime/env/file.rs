@@ -24,11 +24,7 @@ pub enum EnvFileError {
     #[error("couldn't parse env file {0:?}: {1}")]
     Read(String, #[source] io::Error),
     #[error("couldn't parse env file {path:?}: line {line}: {why}")]
-    Syntax {
-        path: String,
-        line: usize,
-        why: &'static str,
-    },
+    Syntax { path: String, line: usize, why: &'static str },
     #[error("environment variable key {key:?} not found in file {path:?}")]
     Missing { key: String, path: String },
 }
@@ -70,11 +66,7 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
     let mut bytes = Vec::new();
     let file = File::open(format!("/proc/self/fd/{number}"))?;
     file.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_BYTES {
-        Err(io::Error::other("larger than 1 MiB"))
-    } else {
-        Ok(super::text_of(&bytes))
-    }
+    if bytes.len() as u64 > MAX_BYTES { Err(io::Error::other("larger than 1 MiB")) } else { Ok(super::text_of(&bytes)) }
 }
 
 /// Returns the first value of `key` in an environment file, or an empty string if the file does not have the key. If an invalid line is
@@ -104,10 +96,7 @@ fn find(text: &str, key: &str) -> Result<String, (usize, &'static str)> {
 }
 
 /// Parses a value in single quotes that begins in `first` and may continue in the `further` lines.
-fn quoted<'a>(
-    first: &'a str,
-    further: impl Iterator<Item = &'a str>,
-) -> Result<String, &'static str> {
+fn quoted<'a>(first: &'a str, further: impl Iterator<Item = &'a str>) -> Result<String, &'static str> {
     let first = first.strip_prefix('\'');
     let first = first.ok_or("value must be enclosed in single quotes")?;
     let mut value = String::new();
@@ -134,10 +123,7 @@ mod tests {
     fn env_file_syntax_matches_the_kubelet() {
         for (text, expected) in [
             ("# note\n\n  A='1' # one\nA='2'", Ok("1")),
-            (
-                "B='x\nA=y'\r\nA='$B \\n\n\"two\"'\r\n",
-                Ok("$B \\n\n\"two\""),
-            ),
+            ("B='x\nA=y'\r\nA='$B \\n\n\"two\"'\r\n", Ok("$B \\n\n\"two\"")),
             ("B='1'", Ok("")),
             ("A= '1'", Ok("")),
             ("A='1'\nbroken", Ok("1")),
@@ -174,12 +160,7 @@ mod tests {
             value(&selector, &volumes).ok()
         };
         assert_eq!(ask("env", "A", false), Some(Some("1".into())));
-        for (path, key) in [
-            ("env", "B"),
-            ("none", "A"),
-            ("absolute", "A"),
-            ("relative", "A"),
-        ] {
+        for (path, key) in [("env", "B"), ("none", "A"), ("absolute", "A"), ("relative", "A")] {
             assert_eq!(ask(path, key, false), None, "{path}");
             assert_eq!(ask(path, key, true), Some(None), "{path}");
         }

@@ -11,9 +11,7 @@ use node_core::{labels, spec};
 use node_resources::allocation::{POD_LEVEL, inherited_key, pod_level, with_resources};
 
 use super::super::worker::Worker;
-use super::{
-    IN_PROGRESS, MemoryLimit, PENDING, ResizeError, check_memory, event, is_pod_outdated, outdated,
-};
+use super::{IN_PROGRESS, MemoryLimit, PENDING, ResizeError, check_memory, event, is_pod_outdated, outdated};
 
 /// The delay before a failed resize is retried.
 const RETRY: SignedDuration = SignedDuration::from_secs(10);
@@ -26,15 +24,10 @@ impl Worker {
         let generation = pod.metadata.generation.unwrap_or(0);
         if let Some(why) = &pending {
             let reported = self.condition(PENDING);
-            let same = |c: &PodCondition| {
-                c.reason.as_ref() == Some(&why.reason) && c.observed_generation == Some(generation)
-            };
+            let same =
+                |c: &PodCondition| c.reason.as_ref() == Some(&why.reason) && c.observed_generation == Some(generation);
             if !reported.is_some_and(same) {
-                let reason = if why.reason == "Infeasible" {
-                    "ResizeInfeasible"
-                } else {
-                    "ResizeDeferred"
-                };
+                let reason = if why.reason == "Infeasible" { "ResizeInfeasible" } else { "ResizeDeferred" };
                 let what = format!("Pod resize {}", why.reason);
                 let message = event(&what, pod, generation, Some(&why.message));
                 self.deps.recorder.warning(pod, None, reason, message);
@@ -74,10 +67,7 @@ impl Worker {
         if !outdated(pod, &self.observed).is_empty() || is_pod_outdated(pod, &self.observed) {
             return;
         }
-        self.deps
-            .resources
-            .limit_cgroup(pod, pod_resources(pod))
-            .await;
+        self.deps.resources.limit_cgroup(pod, pod_resources(pod)).await;
         let uid = spec::uid(pod);
         let actuated = &mut self.observed.resize.actuated;
         self.deps.allocations.update(uid, |a| {
@@ -117,10 +107,7 @@ impl Worker {
 
     /// Sends the runtime all changed resources that need no restart. Always returns true, since the status must be updated either way.
     pub(in crate::pod) async fn resize(&mut self, pod: &Arc<Pod>) -> bool {
-        let result = self
-            .try_resize(pod)
-            .await
-            .map_err(|error| error.to_string());
+        let result = self.try_resize(pod).await.map_err(|error| error.to_string());
         if let Err(why) = &result {
             self.resize_at = Some(self.deps.clock.now() + RETRY);
             if self.observed.resize.error.as_ref() != Some(why) {
@@ -143,10 +130,7 @@ impl Worker {
         let uid = spec::uid(pod);
         let selector = [(labels::POD_UID, uid)];
         let stats = self.deps.runtime.list_container_stats(&selector).await;
-        let stats = stats.map_err(|source| ResizeError::Stats {
-            pod: spec::format_pod(pod),
-            source,
-        })?;
+        let stats = stats.map_err(|source| ResizeError::Stats { pod: spec::format_pod(pod), source })?;
         let used: HashMap<&str, i64> = stats
             .iter()
             .filter_map(|s| {
@@ -165,21 +149,12 @@ impl Worker {
             before: o.has.limits.memory,
             used: used.get(o.id).copied(),
         };
-        let of_containers: Vec<_> = changes
-            .iter()
-            .map(|o| (o.container.name.as_str(), limit(o)))
-            .collect();
+        let of_containers: Vec<_> = changes.iter().map(|o| (o.container.name.as_str(), limit(o))).collect();
         check_memory(&of_pod, &of_containers)?;
         // Narrowed when all containers have followed.
-        self.deps
-            .resources
-            .limit_cgroup(pod, before.widest(after))
-            .await;
+        self.deps.resources.limit_cgroup(pod, before.widest(after)).await;
         for change in changes {
-            let resources = self
-                .deps
-                .launcher
-                .container_resources(pod, change.container);
+            let resources = self.deps.launcher.container_resources(pod, change.container);
             // If the response is lost and the user takes the resize back, the earlier resources must be sent again.
             self.deps.allocations.update(uid, |a| {
                 a.unconfirmed.insert(change.container.name.clone());

@@ -31,10 +31,7 @@ fn observed(actuated: Value) -> Observed {
         log_path: String::new(),
         user: None,
     };
-    let mut observed = Observed {
-        containers: vec![container],
-        ..Default::default()
-    };
+    let mut observed = Observed { containers: vec![container], ..Default::default() };
     let actuated = serde_json::from_value(actuated).expect("resources");
     observed.resize.actuated.insert("a".into(), actuated);
     observed
@@ -48,13 +45,7 @@ fn resize_policy_decides_between_in_place_update_and_restart() {
         let pod = pod(resources, policy);
         let observed = observed(json!({"limits": {"cpu": "500m", "memory": "64Mi"}}));
         let mut actions = Vec::new();
-        decide(
-            &pod,
-            &spec::containers(&pod)[0],
-            &observed.containers[0],
-            &observed,
-            &mut actions,
-        );
+        decide(&pod, &spec::containers(&pod)[0], &observed.containers[0], &observed, &mut actions);
         let text = match actions.as_slice() {
             [] => "",
             [Action::Resize] => "resize",
@@ -65,19 +56,12 @@ fn resize_policy_decides_between_in_place_update_and_restart() {
     };
     check(json!({"limits": {"cpu": "0.5", "memory": "65536Ki"}}), "");
     check(json!({"limits": {"cpu": "1", "memory": "64Mi"}}), "resize");
-    check(
-        json!({"limits": {"cpu": "1", "memory": "65Mi"}}),
-        "Container a resize requires restart",
-    );
+    check(json!({"limits": {"cpu": "1", "memory": "65Mi"}}), "Container a resize requires restart");
 }
 
 #[test]
 fn memory_limit_is_not_lowered_below_current_usage() {
-    let change = |limit, before, used| MemoryLimit {
-        limit,
-        before,
-        used: Some(used),
-    };
+    let change = |limit, before, used| MemoryLimit { limit, before, used: Some(used) };
     let check = |pod, container, expect: Result<(), &str>| {
         let got = check_memory(&pod, &[("a", container)]).map_err(|e| e.to_string());
         assert_eq!(got, expect.map_err(str::to_string));
@@ -94,20 +78,15 @@ fn memory_limit_is_not_lowered_below_current_usage() {
     check(
         change(10, 20, 16),
         change(10, 20, 15),
-        Err(
-            "cannot decrease memory limits: [attempting to set pod memory limit (10) below current usage (16), \
-            attempting to set container \"a\" memory limit (10) below current usage (15)]",
-        ),
+        Err("cannot decrease memory limits: [attempting to set pod memory limit (10) below current usage (16), \
+            attempting to set container \"a\" memory limit (10) below current usage (15)]"),
     );
 }
 
 #[test]
 fn resize_state_is_reported_in_pod_conditions() {
     let resize = Resize {
-        pending: Some(Waiting {
-            reason: "Deferred".into(),
-            message: "later".into(),
-        }),
+        pending: Some(Waiting { reason: "Deferred".into(), message: "later".into() }),
         in_progress: Some(2),
         error: Some("no".into()),
         ..Default::default()
@@ -117,21 +96,10 @@ fn resize_state_is_reported_in_pod_conditions() {
         .map(|c| {
             let generation = c.observed_generation.unwrap_or(0);
             let text = |t: &Option<String>| t.clone().unwrap_or_default();
-            format!(
-                "{} {generation} {} {}",
-                c.type_,
-                text(&c.reason),
-                text(&c.message)
-            )
+            format!("{} {generation} {} {}", c.type_, text(&c.reason), text(&c.message))
         })
         .collect();
-    assert_eq!(
-        text,
-        [
-            "PodResizePending 3 Deferred later",
-            "PodResizeInProgress 2 Error no"
-        ]
-    );
+    assert_eq!(text, ["PodResizePending 3 Deferred later", "PodResizeInProgress 2 Error no"]);
     let pod = pod(json!({"limits": {"cpu": "1"}}), json!([]));
     assert_eq!(
         event("Pod resize started", &pod, 2, None),

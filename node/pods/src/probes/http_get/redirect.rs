@@ -7,10 +7,7 @@ use super::{RequestError, Target};
 impl Target {
     /// Returns the target of the request that follows a redirect to `location`.
     pub(super) fn redirected(&self, location: &str) -> Result<Target, RequestError> {
-        let invalid = |source| RequestError::Location {
-            location: location.into(),
-            source,
-        };
+        let invalid = |source| RequestError::Location { location: location.into(), source };
         let base = Url::parse(&self.url()).map_err(invalid)?;
         let url = base.join(location).map_err(invalid)?;
         let (https, default_port) = match url.scheme() {
@@ -53,11 +50,7 @@ mod tests {
         };
         let check = |location: &str, expect: &str, headers: usize| {
             let next = from.redirected(location).expect("an address");
-            assert_eq!(
-                (next.url().as_str(), next.headers.len()),
-                (expect, headers),
-                "{location}"
-            );
+            assert_eq!((next.url().as_str(), next.headers.len()), (expect, headers), "{location}");
         };
         check("/broken/", "http://10.0.0.1:8080/broken/", 2);
         check("c?y=2#part", "http://10.0.0.1:8080/a/c?y=2", 2);

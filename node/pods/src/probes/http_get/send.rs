@@ -56,7 +56,8 @@ mod tests {
     use super::*;
 
     fn request(version: Version) -> Request {
-        let action = serde_json::json!({"port": 80, "path": "/ready", "httpHeaders": [{"name": "Host", "value": "app"}]});
+        let action =
+            serde_json::json!({"port": 80, "path": "/ready", "httpHeaders": [{"name": "Host", "value": "app"}]});
         let action = serde_json::from_value(action).expect("an action");
         let target = Target::new(&Container::default(), &action, "10.42.0.2").expect("a target");
         target.request("probe", version).expect("a request")
@@ -70,10 +71,7 @@ mod tests {
             let respond = async {
                 assert!(server.read(&mut [0; 1024]).await.expect("a request") > 0);
                 let response = format!("HTTP/1.1 200 OK\r\n{headers}Content-Length: 0\r\n\r\n");
-                server
-                    .write_all(response.as_bytes())
-                    .await
-                    .expect("a response");
+                server.write_all(response.as_bytes()).await.expect("a response");
             };
             let (sent, ()) = tokio::join!(http1(client, request(Version::HTTP_11)), respond);
             assert_eq!(sent.expect(headers).0.status(), 200);
@@ -84,15 +82,11 @@ mod tests {
     async fn http2_probe_sends_the_host_in_the_authority_pseudo_header() {
         let (client, server) = tokio::io::duplex(1 << 16);
         let echo = hyper::service::service_fn(|request: http::Request<Incoming>| async move {
-            Response::builder()
-                .header("uri", request.uri().to_string())
-                .body(Empty::<Bytes>::new())
+            Response::builder().header("uri", request.uri().to_string()).body(Empty::<Bytes>::new())
         });
         let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         tokio::spawn(builder.serve_connection(TokioIo::new(server), echo));
-        let (response, _) = http2(client, request(Version::HTTP_2))
-            .await
-            .expect("a response");
+        let (response, _) = http2(client, request(Version::HTTP_2)).await.expect("a response");
         assert_eq!(response.headers()["uri"], "https://app/ready");
     }
 }

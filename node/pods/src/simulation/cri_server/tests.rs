@@ -66,10 +66,7 @@ async fn network_not_ready_error_is_cleared_once_the_runtime_stops_reporting_it(
             reason: "NetworkPluginNotReady".into(),
             message: "no configuration".into(),
         }];
-        let response = cri::StatusResponse {
-            status: Some(cri::RuntimeStatus { conditions }),
-            ..Default::default()
-        };
+        let response = cri::StatusResponse { status: Some(cri::RuntimeStatus { conditions }), ..Default::default() };
         ready(Outcome::message(response.encode_to_vec()))
     });
     assert_eq!(client.network_error().await, None, "no status is known yet");

@@ -77,9 +77,7 @@ impl Claim {
     }
 
     fn forget_preparation(&mut self) {
-        self.drivers
-            .values_mut()
-            .for_each(|devices| *devices = None);
+        self.drivers.values_mut().for_each(|devices| *devices = None);
     }
 }
 
@@ -142,10 +140,7 @@ impl Claims {
     pub(super) fn add(&mut self, pod: &str, claim: Claim) {
         let pods = BTreeSet::new();
         let entry = self.0.entry(claim.uid.clone());
-        entry
-            .or_insert(Entry { claim, pods })
-            .pods
-            .insert(pod.into());
+        entry.or_insert(Entry { claim, pods }).pods.insert(pod.into());
     }
 
     pub(super) fn unprepared_drivers(&self, claim: &str) -> Vec<String> {
@@ -165,9 +160,7 @@ impl Claims {
     pub(super) fn begin_unprepare(&mut self, claim: &str, pod: &str) -> bool {
         let is_last = |entry: &&mut Entry| entry.pods.iter().all(|other| other == pod);
         let entry = self.0.get_mut(claim).filter(is_last);
-        entry
-            .map(|entry| entry.claim.forget_preparation())
-            .is_some()
+        entry.map(|entry| entry.claim.forget_preparation()).is_some()
     }
 
     pub(super) fn remove(&mut self, claim: &str, pod: &str) {

@@ -16,9 +16,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
-use xebec_proto::dra::health::{
-    DeviceHealth, HealthStatus, NodeWatchResourcesRequest, NodeWatchResourcesResponse,
-};
+use xebec_proto::dra::health::{DeviceHealth, HealthStatus, NodeWatchResourcesRequest, NodeWatchResourcesResponse};
 use xebec_proto::dra::{v1, v1beta1};
 
 use super::ClaimError;
@@ -98,17 +96,11 @@ impl Driver {
         };
         let path = format!("/k8s.io.kubelet.pkg.apis.dra.{version}.DRAPlugin/{method}");
         metrics::devices::dra_called(&self.name, path, code, begun.elapsed());
-        response.map_err(|status| ClaimError::Rpc {
-            method,
-            status: Box::new(status),
-        })
+        response.map_err(|status| ClaimError::Rpc { method, status: Box::new(status) })
     }
 
     /// Asks the DRA driver to prepare a batch of ResourceClaims in one call, and returns the result for each claim in the same order.
-    pub(super) async fn prepare(
-        &self,
-        batch: &[&Claim],
-    ) -> Result<Vec<Result<Vec<Device>, ClaimError>>, ClaimError> {
+    pub(super) async fn prepare(&self, batch: &[&Claim]) -> Result<Vec<Result<Vec<Device>, ClaimError>>, ClaimError> {
         let claims = batch.iter().copied().map(message).collect();
         let request = v1::NodePrepareResourcesRequest { claims };
         let send = |channel| async move {
@@ -141,10 +133,7 @@ impl Driver {
     }
 
     /// Unprepares claims in one call, and returns the result of each in the same order.
-    pub(super) async fn unprepare(
-        &self,
-        batch: &[&Claim],
-    ) -> Result<Vec<Result<(), ClaimError>>, ClaimError> {
+    pub(super) async fn unprepare(&self, batch: &[&Claim]) -> Result<Vec<Result<(), ClaimError>>, ClaimError> {
         let claims = batch.iter().copied().map(message).collect();
         let request = v1::NodeUnprepareResourcesRequest { claims };
         let send = |channel| async move {
@@ -160,8 +149,7 @@ impl Driver {
             }
         };
         let results = self.call(UNPREPARE, send).await?.claims;
-        let result =
-            |claim: &Claim| check(UNPREPARE, claim, results.get(&claim.uid).map(|r| &r.error));
+        let result = |claim: &Claim| check(UNPREPARE, claim, results.get(&claim.uid).map(|r| &r.error));
         Ok(batch.iter().copied().map(result).collect())
     }
 
@@ -222,10 +210,7 @@ impl Driver {
         let mut reports = self.reports.lock();
         let before = reports.clone();
         change(&mut reports);
-        let same_health = before
-            .values()
-            .map(|r| &r.0)
-            .eq(reports.values().map(|r| &r.0));
+        let same_health = before.values().map(|r| &r.0).eq(reports.values().map(|r| &r.0));
         if !same_health || !before.keys().eq(reports.keys()) {
             self.changes.send_replace(());
         }
@@ -243,11 +228,7 @@ fn health_method(services: &[String]) -> &'static str {
 }
 
 fn message(claim: &Claim) -> v1::Claim {
-    v1::Claim {
-        namespace: claim.namespace.clone(),
-        uid: claim.uid.clone(),
-        name: claim.name.clone(),
-    }
+    v1::Claim { namespace: claim.namespace.clone(), uid: claim.uid.clone(), name: claim.name.clone() }
 }
 
 /// Converts a driver's result for one claim to a `Result`. `error` is the error text of that result, or `None` if the response has no
@@ -257,11 +238,7 @@ fn check(method: &'static str, claim: &Claim, error: Option<&String>) -> Result<
     match error {
         None => Err(ClaimError::Skipped { method, claim }),
         Some(error) if error.is_empty() => Ok(()),
-        Some(error) => Err(ClaimError::Driver {
-            method,
-            claim,
-            message: error.clone(),
-        }),
+        Some(error) => Err(ClaimError::Driver { method, claim, message: error.clone() }),
     }
 }
 

@@ -17,10 +17,7 @@ use super::driver::{Driver, Version};
 use super::{ClaimError, Dra};
 
 /// The supported DRA service versions, by the names with which drivers register, the preferred version first.
-const VERSIONS: [(&str, Version); 2] = [
-    ("v1.DRAPlugin", Version::V1),
-    ("v1beta1.DRAPlugin", Version::V1Beta1),
-];
+const VERSIONS: [(&str, Version); 2] = [("v1.DRAPlugin", Version::V1), ("v1beta1.DRAPlugin", Version::V1Beta1)];
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -36,10 +33,7 @@ pub(super) struct Drivers {
 
 impl Drivers {
     pub(super) fn new(changes: watch::Sender<()>) -> Drivers {
-        Drivers {
-            instances: Mutex::default(),
-            changes,
-        }
+        Drivers { instances: Mutex::default(), changes }
     }
 
     /// Returns the newest reachable instance of the DRA driver `name`, or its newest instance if none is reachable.
@@ -81,10 +75,7 @@ struct Instance {
 impl Dra {
     /// Returns the handler through which the plugin manager registers DRA drivers.
     pub(in crate::devices) fn plugin_handler(&self, directory: &KubeletDir) -> Arc<dyn Handler> {
-        Arc::new(Registry {
-            drivers: self.drivers.clone(),
-            directory: directory.clone(),
-        })
+        Arc::new(Registry { drivers: self.drivers.clone(), directory: directory.clone() })
     }
 }
 
@@ -94,10 +85,7 @@ impl Handler for Registry {
         "DRAPlugin"
     }
 
-    async fn register(
-        self: Arc<Self>,
-        plugin: PluginInfo,
-    ) -> Result<Box<dyn Registered>, HandlerError> {
+    async fn register(self: Arc<Self>, plugin: PluginInfo) -> Result<Box<dyn Registered>, HandlerError> {
         let is_offered = |name: &str| plugin.versions.iter().any(|offered| offered == name);
         let Some((_, version)) = VERSIONS.into_iter().find(|(name, _)| is_offered(name)) else {
             let error = UnsupportedServices(plugin.versions);
@@ -106,13 +94,7 @@ impl Handler for Registry {
         tracing::info!(driver = plugin.name, "registered DRA driver");
         let (socket, _) = self.directory.resolve(&plugin.endpoint);
         let (drivers, changes) = (self.drivers.clone(), self.drivers.changes.clone());
-        let driver = Arc::new(Driver::new(
-            plugin.name,
-            socket,
-            version,
-            &plugin.versions,
-            changes,
-        ));
+        let driver = Arc::new(Driver::new(plugin.name, socket, version, &plugin.versions, changes));
         drivers.instances.lock().push(driver.clone());
         drivers.changes.send_replace(());
         Ok(Box::new(Instance { drivers, driver }))

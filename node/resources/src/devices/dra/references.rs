@@ -2,9 +2,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/dynamic-resource-allocation/resourceclaim`.
 
-use k8s_openapi::api::core::v1::{
-    Container, Pod, PodExtendedResourceClaimStatus, PodResourceClaim,
-};
+use k8s_openapi::api::core::v1::{Container, Pod, PodExtendedResourceClaimStatus, PodResourceClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use node_core::spec;
 
@@ -44,10 +42,7 @@ fn pod_claims(pod: &Pod) -> &[PodResourceClaim] {
 }
 
 /// Resolves an entry of the pod's `resourceClaims` to its ResourceClaim. Returns `None` if the pod's status says that no claim is needed.
-fn resolve<'a>(
-    pod: &'a Pod,
-    claim: &'a PodResourceClaim,
-) -> Result<Option<Reference<'a>>, ClaimError> {
+fn resolve<'a>(pod: &'a Pod, claim: &'a PodResourceClaim) -> Result<Option<Reference<'a>>, ClaimError> {
     let reference = |is_generated| move |name| Reference { name, is_generated };
     if claim.resource_claim_name.is_some() {
         return Ok(claim.resource_claim_name.as_deref().map(reference(false)));
@@ -69,10 +64,7 @@ pub(super) fn of_pod(pod: &Pod) -> Result<Vec<Reference<'_>>, ClaimError> {
     for claim in pod_claims(pod) {
         all.extend(resolve(pod, claim)?);
     }
-    all.extend(extended(pod).map(|status| Reference {
-        name: &status.resource_claim_name,
-        is_generated: false,
-    }));
+    all.extend(extended(pod).map(|status| Reference { name: &status.resource_claim_name, is_generated: false }));
     Ok(all)
 }
 

@@ -49,10 +49,7 @@ impl Dra {
             let selected = ListParams::default().fields(&format!("{of_node},spec.driver={driver}"));
             let params = DeleteParams::default();
             match slices.delete_collection(&params, &selected).await {
-                Ok(_) => tracing::info!(
-                    driver,
-                    "deleted the ResourceSlices of a DRA driver that is gone"
-                ),
+                Ok(_) => tracing::info!(driver, "deleted the ResourceSlices of a DRA driver that is gone"),
                 Err(error) => {
                     let error = api::message(&error);
                     tracing::warn!(error, driver, "failed to delete ResourceSlices");

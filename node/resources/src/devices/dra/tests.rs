@@ -30,16 +30,9 @@ impl Fake {
 
     /// Records a call to the fake DRA driver, and returns the same `result` for each of its claims, except the one that the test has set as
     /// skipped.
-    fn respond<T: Clone>(
-        &self,
-        verb: &str,
-        claims: Vec<pb::Claim>,
-        result: &T,
-    ) -> Vec<(String, T)> {
+    fn respond<T: Clone>(&self, verb: &str, claims: Vec<pb::Claim>, result: &T) -> Vec<(String, T)> {
         let names: Vec<_> = claims.iter().map(|claim| claim.name.as_str()).collect();
-        self.calls
-            .lock()
-            .push(format!("{verb} {}", names.join(" ")));
+        self.calls.lock().push(format!("{verb} {}", names.join(" ")));
         let skipped = self.skipped.lock().clone();
         let claims = claims.into_iter().filter(|claim| claim.name != skipped);
         claims.map(|claim| (claim.uid, result.clone())).collect()
@@ -82,7 +75,8 @@ impl DraPlugin for Fake {
 /// and `2`.
 async fn api(request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
     let name = request.uri().path().rsplit('/').next().unwrap();
-    let result = json!({"request": "small", "driver": DRIVER, "pool": "p", "device": "d", "adminAccess": name == "admin"});
+    let result =
+        json!({"request": "small", "driver": DRIVER, "pool": "p", "device": "d", "adminAccess": name == "admin"});
     let consumers = ["1", "2"].map(|uid| json!({"resource": "pods", "name": uid, "uid": uid}));
     let claim = json!({
         "metadata": {"name": name, "namespace": "ns", "uid": name},
@@ -115,19 +109,14 @@ async fn plug(dra: &Dra, directory: &Path) -> Fake {
 
 fn pod_with(uid: &str, claim: Value, status: Value) -> Pod {
     let all = json!({"name": "all", "resources": {"claims": [{"name": "gpu"}]}});
-    let large =
-        json!({"name": "large", "resources": {"claims": [{"name": "gpu", "request": "large"}]}});
+    let large = json!({"name": "large", "resources": {"claims": [{"name": "gpu", "request": "large"}]}});
     let spec = json!({"resourceClaims": [claim], "containers": [all, large, {"name": "none"}]});
     let metadata = json!({"uid": uid, "name": uid, "namespace": "ns"});
     serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": status})).unwrap()
 }
 
 fn pod(uid: &str, claim: &str) -> Pod {
-    pod_with(
-        uid,
-        json!({"name": "gpu", "resourceClaimName": claim}),
-        json!({}),
-    )
+    pod_with(uid, json!({"name": "gpu", "resourceClaimName": claim}), json!({}))
 }
 
 async fn error(dra: &Dra, pod: &Pod) -> String {
@@ -147,16 +136,11 @@ async fn shared_dra_claim_is_prepared_once_per_node_boot_and_unprepared_when_no_
     let dra = agent(directory.path(), "boot");
     dra.prepare(&first).await.unwrap();
     let containers = spec::containers(&first).iter();
-    let ids: Vec<_> = containers
-        .map(|c| dra.cdi_devices(&first, c).join(" "))
-        .collect();
+    let ids: Vec<_> = containers.map(|c| dra.cdi_devices(&first, c).join(" ")).collect();
     assert_eq!(ids, ["cdi-small cdi-large/any", "cdi-large/any", ""]);
 
     let dra = agent(directory.path(), "next boot");
-    assert_eq!(
-        error(&dra, &first).await,
-        "DRA driver gpu.example.com is not registered"
-    );
+    assert_eq!(error(&dra, &first).await, "DRA driver gpu.example.com is not registered");
     let driver = plug(&dra, directory.path()).await;
     dra.prepare(&first).await.unwrap();
     dra.unprepare("1").await.unwrap();
@@ -172,16 +156,11 @@ async fn a_device_is_not_prepared_for_a_second_claim_until_the_first_is_unprepar
     let dra = agent(directory.path(), "boot");
     let driver = plug(&dra, directory.path()).await;
     *driver.error.lock() = "on fire".into();
-    assert_eq!(
-        error(&dra, &pod("1", "old")).await,
-        "NodePrepareResources failed for ResourceClaim old: on fire"
-    );
+    assert_eq!(error(&dra, &pod("1", "old")).await, "NodePrepareResources failed for ResourceClaim old: on fire");
     assert!(dra.unprepare("1").await.is_err());
     driver.error.lock().clear();
     let in_use = error(&dra, &pod("2", "new")).await;
-    assert!(
-        in_use.starts_with("device gpu.example.com/p/d is still prepared for ResourceClaim ns/old")
-    );
+    assert!(in_use.starts_with("device gpu.example.com/p/d is still prepared for ResourceClaim ns/old"));
     dra.prepare(&pod("2", "admin")).await.unwrap();
     driver.calls();
     dra.unprepare("1").await.unwrap();
@@ -196,22 +175,10 @@ async fn pod_that_may_not_use_its_resource_claim_holds_no_devices() {
     let template = json!({"name": "gpu", "resourceClaimTemplateName": "t"});
     let generated = json!({"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "c"}]});
     for (pod, expect) in [
-        (
-            pod("1", "c"),
-            "DRA driver gpu.example.com is not registered",
-        ),
-        (
-            pod("3", "c"),
-            "pod 3 (3) is not allowed to use ResourceClaim c (c)",
-        ),
-        (
-            pod_with("1", template.clone(), json!({})),
-            "pod \"ns/1\": ResourceClaim not created yet",
-        ),
-        (
-            pod_with("1", template, generated),
-            "ResourceClaim ns/c was not created for Pod ns/1 (Pod is not owner)",
-        ),
+        (pod("1", "c"), "DRA driver gpu.example.com is not registered"),
+        (pod("3", "c"), "pod 3 (3) is not allowed to use ResourceClaim c (c)"),
+        (pod_with("1", template.clone(), json!({})), "pod \"ns/1\": ResourceClaim not created yet"),
+        (pod_with("1", template, generated), "ResourceClaim ns/c was not created for Pod ns/1 (Pod is not owner)"),
     ] {
         assert_eq!(error(&dra, &pod).await, expect);
     }
@@ -229,10 +196,7 @@ async fn dra_claims_of_a_pod_are_prepared_in_one_call_and_only_failed_ones_are_r
     claims.push(serde_json::from_value(second).unwrap());
 
     *driver.skipped.lock() = "admin".into();
-    assert_eq!(
-        error(&dra, &pod).await,
-        "NodePrepareResources skipped ResourceClaim admin"
-    );
+    assert_eq!(error(&dra, &pod).await, "NodePrepareResources skipped ResourceClaim admin");
     driver.skipped.lock().clear();
     dra.prepare(&pod).await.unwrap();
     assert_eq!(driver.calls(), ["prepare admin own", "prepare admin"]);

@@ -48,9 +48,7 @@ pub(super) struct Candidates {
 }
 
 #[derive(Debug, PartialEq, thiserror::Error)]
-#[error(
-    "requested number of devices unavailable for {resource}. Requested: {requested}, Available: {available}"
-)]
+#[error("requested number of devices unavailable for {resource}. Requested: {requested}, Available: {available}")]
 pub struct Unavailable {
     resource: String,
     requested: usize,
@@ -106,11 +104,7 @@ impl Assignments {
         }
     }
 
-    pub(super) fn candidates(
-        &self,
-        request: Request<'_>,
-        healthy: &Ids,
-    ) -> Result<Candidates, Unavailable> {
+    pub(super) fn candidates(&self, request: Request<'_>, healthy: &Ids) -> Result<Candidates, Unavailable> {
         let (mut own, mut of_pod, mut taken) = (Ids::new(), Ids::new(), Ids::new());
         for (uid, container, ids) in self.of_resource(request.resource) {
             let class = if uid != spec::uid(request.pod) {
@@ -153,10 +147,7 @@ impl Assignments {
                 reused.insert(id.clone());
             }
         }
-        *self.of_request(request) = Assignment {
-            ids: reused.clone(),
-            options: None,
-        };
+        *self.of_request(request) = Assignment { ids: reused.clone(), options: None };
         Ok(reused)
     }
 }
@@ -180,16 +171,11 @@ mod tests {
     /// The names of the test pod's containers, in the order of their start.
     const CONTAINERS: [&str; 5] = ["init", "sidecar", "late-init", "app", "other-app"];
     /// The groups of the test pod's containers that run at the same time, one group for each stage of the pod's life.
-    const STAGES: [&[&str]; 3] = [
-        &["init"],
-        &["sidecar", "late-init"],
-        &["sidecar", "app", "other-app"],
-    ];
+    const STAGES: [&[&str]; 3] = [&["init"], &["sidecar", "late-init"], &["sidecar", "app", "other-app"]];
 
     fn pod(uid: usize) -> Pod {
         let init = json!([{"name": "init"}, {"name": "sidecar", "restartPolicy": "Always"}, {"name": "late-init"}]);
-        let spec =
-            json!({"initContainers": init, "containers": [{"name": "app"}, {"name": "other-app"}]});
+        let spec = json!({"initContainers": init, "containers": [{"name": "app"}, {"name": "other-app"}]});
         serde_json::from_value(json!({"metadata": {"uid": uid.to_string()}, "spec": spec})).unwrap()
     }
 
@@ -198,12 +184,7 @@ mod tests {
     }
 
     fn request<'a>(pod: &'a Pod, container: &'a str, count: usize) -> Request<'a> {
-        Request {
-            pod,
-            container,
-            resource: GPU,
-            count,
-        }
+        Request { pod, container, resource: GPU, count }
     }
 
     #[test]

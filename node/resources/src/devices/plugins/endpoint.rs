@@ -37,10 +37,7 @@ pub(super) struct Endpoint {
 }
 
 fn failed(method: &'static str) -> impl FnOnce(Status) -> AllocateError {
-    move |status| AllocateError::Rpc {
-        method,
-        status: Box::new(status),
-    }
+    move |status| AllocateError::Rpc { method, status: Box::new(status) }
 }
 
 impl Endpoint {
@@ -65,19 +62,13 @@ impl Endpoint {
         })
     }
 
-    pub(super) async fn list_and_watch(
-        &self,
-    ) -> Result<Streaming<pb::ListAndWatchResponse>, Status> {
+    pub(super) async fn list_and_watch(&self) -> Result<Streaming<pb::ListAndWatchResponse>, Status> {
         let response = self.client.clone().list_and_watch(pb::Empty {}).await?;
         Ok(response.into_inner())
     }
 
     /// Asks the plugin which devices it prefers. The result is empty if the plugin has no preference, or there is nothing to choose.
-    pub(super) async fn preferred(
-        &self,
-        candidates: Candidates,
-        count: usize,
-    ) -> Result<Vec<String>, AllocateError> {
+    pub(super) async fn preferred(&self, candidates: Candidates, count: usize) -> Result<Vec<String>, AllocateError> {
         let Candidates { reused, free } = candidates;
         if !self.options.get_preferred_allocation_available || reused.len() == count {
             return Ok(Vec::new());
@@ -98,9 +89,7 @@ impl Endpoint {
 
     pub(super) async fn allocate(&self, ids: Ids) -> Result<RunOptions, AllocateError> {
         let devices_ids = ids.into_iter().collect();
-        let request = pb::AllocateRequest {
-            container_requests: vec![pb::ContainerAllocateRequest { devices_ids }],
-        };
+        let request = pb::AllocateRequest { container_requests: vec![pb::ContainerAllocateRequest { devices_ids }] };
         let (mut client, begun) = (self.client.clone(), Instant::now());
         let response = call(ALLOCATE_TIMEOUT, client.allocate(request)).await;
         metrics::devices::allocated(&self.resource, begun.elapsed());

@@ -28,9 +28,7 @@ const VERSION: &str = "v1beta1";
 /// The reason why a plugin's registration is rejected, in the kubelet's words.
 #[derive(Debug, thiserror::Error)]
 enum RegisterError {
-    #[error(
-        "requested API version {0:?} is not supported by kubelet. Supported version is [\"v1beta1\"]"
-    )]
+    #[error("requested API version {0:?} is not supported by kubelet. Supported version is [\"v1beta1\"]")]
     Version(String),
     #[error("the ResourceName {0:?} is invalid")]
     ResourceName(String),
@@ -59,11 +57,7 @@ impl Registry {
         directory: &KubeletDir,
         stop: &CancellationToken,
     ) -> Registry {
-        Registry {
-            plugins: plugins.clone(),
-            directory: directory.clone(),
-            stop: stop.clone(),
-        }
+        Registry { plugins: plugins.clone(), directory: directory.clone(), stop: stop.clone() }
     }
 
     /// Serves the registration socket for device plugins. Returns only if the socket fails or is removed.
@@ -85,10 +79,7 @@ impl Registry {
         let endpoint = Arc::new(endpoint.map_err(|status| RegisterError::Dial(status.into()))?);
         self.plugins.connected(&endpoint);
         tracing::info!(resource, "registered device plugin");
-        Ok(Plugin {
-            plugins: self.plugins.clone(),
-            endpoint,
-        })
+        Ok(Plugin { plugins: self.plugins.clone(), endpoint })
     }
 
     async fn accept(&self, request: pb::RegisterRequest) -> Result<(), RegisterError> {
@@ -110,10 +101,7 @@ impl Registry {
 
 #[tonic::async_trait]
 impl Registration for Registry {
-    async fn register(
-        &self,
-        request: Request<pb::RegisterRequest>,
-    ) -> Result<Response<pb::Empty>, Status> {
+    async fn register(&self, request: Request<pb::RegisterRequest>) -> Result<Response<pb::Empty>, Status> {
         match self.accept(request.into_inner()).await {
             Ok(()) => Ok(Response::new(pb::Empty {})),
             Err(error) => {
@@ -130,10 +118,7 @@ impl Handler for Registry {
         "DevicePlugin"
     }
 
-    async fn register(
-        self: Arc<Self>,
-        plugin: PluginInfo,
-    ) -> Result<Box<dyn Registered>, HandlerError> {
+    async fn register(self: Arc<Self>, plugin: PluginInfo) -> Result<Box<dyn Registered>, HandlerError> {
         let valid = validate(&plugin.name, &plugin.versions);
         valid.map_err(|error| HandlerError::Validation(error.into()))?;
         let (socket, _) = self.directory.resolve(&plugin.endpoint);

@@ -29,19 +29,12 @@ struct Fake {
 impl DevicePlugin for Fake {
     type ListAndWatchStream = BoxStream<'static, Result<pb::ListAndWatchResponse, Status>>;
 
-    async fn get_device_plugin_options(
-        &self,
-        _: Request<pb::Empty>,
-    ) -> Reply<pb::DevicePluginOptions> {
+    async fn get_device_plugin_options(&self, _: Request<pb::Empty>) -> Reply<pb::DevicePluginOptions> {
         Ok(Response::new(pb::DevicePluginOptions::default()))
     }
 
     async fn list_and_watch(&self, _: Request<pb::Empty>) -> Reply<Self::ListAndWatchStream> {
-        let device = |id: &&str| pb::Device {
-            id: id.to_string(),
-            health: HEALTHY.into(),
-            topology: None,
-        };
+        let device = |id: &&str| pb::Device { id: id.to_string(), health: HEALTHY.into(), topology: None };
         let devices = self.ids.iter().map(device).collect();
         let first = stream::iter([Ok(pb::ListAndWatchResponse { devices })]);
         Ok(Response::new(first.chain(stream::pending()).boxed()))
@@ -57,9 +50,7 @@ impl DevicePlugin for Fake {
     async fn allocate(&self, _: Request<pb::AllocateRequest>) -> Reply<pb::AllocateResponse> {
         self.allocations.fetch_add(1, Ordering::Relaxed);
         let container_responses = vec![pb::ContainerAllocateResponse::default()];
-        Ok(Response::new(pb::AllocateResponse {
-            container_responses,
-        }))
+        Ok(Response::new(pb::AllocateResponse { container_responses }))
     }
 
     async fn pre_start_container(
@@ -83,11 +74,7 @@ impl Agent {
         let kubelet_dir = KubeletDir::at(&directory.join("long".repeat(30)));
         let plugins = Arc::new(plugins);
         let registry = Registry::new(&plugins, &kubelet_dir, &CancellationToken::new());
-        Agent {
-            plugins,
-            sockets: kubelet_dir.device_plugins(),
-            server: tokio::spawn(registry.serve()),
-        }
+        Agent { plugins, sockets: kubelet_dir.device_plugins(), server: tokio::spawn(registry.serve()) }
     }
 
     async fn register(&self, version: &str, resource: &str, endpoint: &str) -> Reply<pb::Empty> {
@@ -124,10 +111,7 @@ impl Agent {
 
     async fn allocate(&self, uid: &str) -> String {
         match self.plugins.allocate(&pod(uid)).await {
-            Ok(()) => self.plugins.device_ids(uid, "app")[GPU]
-                .iter()
-                .cloned()
-                .collect(),
+            Ok(()) => self.plugins.device_ids(uid, "app")[GPU].iter().cloned().collect(),
             Err(error) => error.to_string(),
         }
     }
@@ -145,10 +129,7 @@ fn pod(uid: &str) -> Pod {
 }
 
 fn fake(ids: &'static [&'static str]) -> Fake {
-    Fake {
-        ids,
-        ..Fake::default()
-    }
+    Fake { ids, ..Fake::default() }
 }
 
 #[tokio::test]
@@ -158,12 +139,7 @@ async fn device_allocation_survives_an_agent_restart_but_needs_the_plugin_again_
     agent.plug("first.sock", &plugin).await;
     assert_eq!(agent.allocate("1").await, "a");
     assert_eq!(agent.allocate("2").await, "b");
-    assert!(
-        agent
-            .allocate("3")
-            .await
-            .contains("Requested: 1, Available: 0")
-    );
+    assert!(agent.allocate("3").await.contains("Requested: 1, Available: 0"));
     agent.plugins.release("1");
     agent.stop().await;
 
@@ -190,12 +166,7 @@ async fn no_device_is_handed_out_before_it_is_checkpointed() {
     let agent = Agent::start(directory.path(), "boot");
     agent.plug("plugin.sock", &fake(&["a"])).await;
     for _ in 0..2 {
-        assert!(
-            agent
-                .allocate("1")
-                .await
-                .starts_with("failed to write checkpoint")
-        );
+        assert!(agent.allocate("1").await.starts_with("failed to write checkpoint"));
     }
     std::fs::remove_dir_all(blocked).unwrap();
     assert_eq!(agent.allocate("1").await, "a");
@@ -233,30 +204,15 @@ async fn newest_device_plugin_is_used_and_its_resource_expires_after_all_plugins
 async fn invalid_device_plugin_registration_is_rejected_with_the_reason() {
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::start(directory.path(), "boot");
-    let names = [
-        "gpu",
-        "kubernetes.io/gpu",
-        "requests.a/b",
-        "a/b/c",
-        "A/b",
-        "a/",
-    ];
+    let names = ["gpu", "kubernetes.io/gpu", "requests.a/b", "a/b/c", "A/b", "a/"];
     let names = names.map(|name| ("v1beta1", name, "a.sock", "the ResourceName"));
     let others = [
-        (
-            "v1alpha",
-            GPU,
-            "a.sock",
-            "requested API version \"v1alpha\"",
-        ),
+        ("v1alpha", GPU, "a.sock", "requested API version \"v1alpha\""),
         ("v1beta1", GPU, "../a.sock", "the endpoint \"../a.sock\""),
         ("v1beta1", GPU, "", "the endpoint \"\""),
     ];
     for (version, resource, endpoint, expect) in names.into_iter().chain(others) {
-        let status = agent
-            .register(version, resource, endpoint)
-            .await
-            .unwrap_err();
+        let status = agent.register(version, resource, endpoint).await.unwrap_err();
         assert!(status.message().starts_with(expect), "{status}");
     }
     assert!(agent.plugins.capacities.borrow().is_empty());

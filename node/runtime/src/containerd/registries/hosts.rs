@@ -17,11 +17,7 @@ pub(super) const HOST_TABLE: &str = "\n[host]\n";
 const API_PATH: &str = "/v2";
 
 /// Returns the text of each registry's `hosts.toml`, keyed by the name of its folder. Invalid entries are added to `problems`.
-pub(super) fn files(
-    file: &File,
-    rewriter: &Rewriter,
-    problems: &mut Vec<RegistryError>,
-) -> BTreeMap<String, String> {
+pub(super) fn files(file: &File, rewriter: &Rewriter, problems: &mut Vec<RegistryError>) -> BTreeMap<String, String> {
     let mut mirrors = BTreeMap::new();
     for (host, config) in file.configs() {
         if host != WILDCARD && !is_host(host) {
@@ -54,12 +50,7 @@ pub(super) fn is_host(text: &str) -> bool {
 }
 
 /// Renders a `hosts.toml` table for each endpoint of a mirror.
-fn tables(
-    file: &File,
-    host: &str,
-    mirror: &Mirror,
-    rewriter: &Rewriter,
-) -> Result<String, RegistryError> {
+fn tables(file: &File, host: &str, mirror: &Mirror, rewriter: &Rewriter) -> Result<String, RegistryError> {
     if host != WILDCARD && !is_host(host) {
         return Err(RegistryError::Host("mirrors"));
     }
@@ -69,9 +60,9 @@ fn tables(
         let (scheme, authority, path) = parts?;
         let url = format!("{scheme}://{authority}{path}");
         let url = match (prefix(mirror), &mirror.rewrite) {
-            (None, Some(rules)) => rewriter
-                .url_for(&url, rules)
-                .map_err(|error| RegistryError::Rewrite(host.into(), error))?,
+            (None, Some(rules)) => {
+                rewriter.url_for(&url, rules).map_err(|error| RegistryError::Rewrite(host.into(), error))?
+            }
             (prefix, _) => url + &prefix.unwrap_or_default(),
         };
         if !seen.contains(&url) {
@@ -139,10 +130,7 @@ fn check(host: &str, tls: &Tls) -> Result<(), RegistryError> {
     let is_wrong = |path: &&str| !path.starts_with('/') || !Path::new(path).is_file();
     match files.into_iter().flatten().find(is_wrong) {
         None => Ok(()),
-        Some(path) => Err(RegistryError::TlsFile {
-            host: host.into(),
-            path: path.into(),
-        }),
+        Some(path) => Err(RegistryError::TlsFile { host: host.into(), path: path.into() }),
     }
 }
 

@@ -23,10 +23,7 @@ fn entries(folder: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> {
 /// Returns the registry host that a folder of containerd's registry configuration is named after. containerd also accepts the folder name
 /// `HOST_PORT_` for `HOST:PORT`.
 fn host_of(folder: String) -> String {
-    match folder
-        .strip_suffix('_')
-        .and_then(|rest| rest.rsplit_once('_'))
-    {
+    match folder.strip_suffix('_').and_then(|rest| rest.rsplit_once('_')) {
         Some((host, port)) => format!("{host}:{port}"),
         None => folder,
     }
@@ -35,14 +32,9 @@ fn host_of(folder: String) -> String {
 /// Writes containerd's per-registry configuration folders into `output`, and removes all other folders there. `own` maps folder names to
 /// the `hosts.toml` texts from `registries.yaml`. Each registry that `own` applies to gets one folder, merged with that registry's files in
 /// the directory `external`.
-pub(super) fn write(
-    own: &BTreeMap<String, String>,
-    external: &Path,
-    output: &Path,
-) -> io::Result<()> {
+pub(super) fn write(own: &BTreeMap<String, String>, external: &Path, output: &Path) -> io::Result<()> {
     let external = entries(external).map(|(name, path)| (host_of(name), path));
-    let external =
-        external.filter(|(host, path)| (host == DEFAULT_FOLDER || is_host(host)) && path.is_dir());
+    let external = external.filter(|(host, path)| (host == DEFAULT_FOLDER || is_host(host)) && path.is_dir());
     let external: BTreeMap<String, PathBuf> = external.collect();
     let hosts = own.keys().chain(external.keys());
     let hosts = hosts.filter_map(|host| Some((host, own.get(host).or(own.get(DEFAULT_FOLDER))?)));
@@ -50,11 +42,7 @@ pub(super) fn write(
     let mut outcome = Ok(());
     for (host, text) in &hosts {
         let external = external.get(*host).or(external.get(DEFAULT_FOLDER));
-        outcome = outcome.and(write_host(
-            text,
-            external.map(PathBuf::as_path),
-            &output.join(host),
-        ));
+        outcome = outcome.and(write_host(text, external.map(PathBuf::as_path), &output.join(host)));
     }
     let mut unused = entries(output).filter(|(host, _)| !hosts.contains_key(host));
     outcome.and(unused.try_for_each(|(_, path)| std::fs::remove_dir_all(path)))
@@ -66,25 +54,16 @@ fn write_host(own: &str, external: Option<&Path>, output: &Path) -> io::Result<(
     let mut others: BTreeMap<_, _> = external.into_iter().flat_map(entries).collect();
     let (external, file) = (others.remove(FILE), output.join(FILE));
     for (name, link) in entries(output) {
-        if link
-            .read_link()
-            .is_ok_and(|to| others.get(&name) != Some(&to))
-        {
+        if link.read_link().is_ok_and(|to| others.get(&name) != Some(&to)) {
             std::fs::remove_file(link)?;
         }
     }
-    for (name, path) in others
-        .iter()
-        .filter(|(name, _)| !output.join(name).is_symlink())
-    {
+    for (name, path) in others.iter().filter(|(name, _)| !output.join(name).is_symlink()) {
         std::os::unix::fs::symlink(path, output.join(name))?;
     }
     let Some(external) = external else {
         // containerd reads certificates in Docker's layout only from a folder without the file.
-        return if others
-            .keys()
-            .any(|name| name.ends_with(".crt") || name.ends_with(".cert"))
-        {
+        return if others.keys().any(|name| name.ends_with(".crt") || name.ends_with(".cert")) {
             Ok(atomic_file::remove(&file)?)
         } else {
             write_if_changed(&file, own)
@@ -92,12 +71,7 @@ fn write_host(own: &str, external: Option<&Path>, output: &Path) -> io::Result<(
     };
     let merged = join(&std::fs::read_to_string(&external)?, own);
     write_if_changed(&file, merged.as_deref().unwrap_or(own))?;
-    let invalid = || {
-        io::Error::other(format!(
-            "{} is no valid hosts file, and is left out",
-            external.display()
-        ))
-    };
+    let invalid = || io::Error::other(format!("{} is no valid hosts file, and is left out", external.display()));
     merged.map(drop).ok_or_else(invalid)
 }
 
@@ -108,14 +82,10 @@ fn join(external: &str, own: &str) -> Option<String> {
     let mut text = Some(format!("{external}\n")).filter(is_valid)?;
     // TOML rejects a key or a table that is defined twice.
     for setting in settings.lines() {
-        text = Some(format!("{setting}\n{text}"))
-            .filter(is_valid)
-            .unwrap_or(text);
+        text = Some(format!("{setting}\n{text}")).filter(is_valid).unwrap_or(text);
     }
     for mirror in mirrors.split("\n\n") {
-        text = Some(format!("{text}{mirror}\n"))
-            .filter(is_valid)
-            .unwrap_or(text);
+        text = Some(format!("{text}{mirror}\n")).filter(is_valid).unwrap_or(text);
     }
     if !text.parse::<Table>().ok()?.contains_key("host") {
         text += HOST_TABLE;
@@ -138,27 +108,13 @@ mod tests {
         ] {
             write_if_changed(&external.join(file), text).unwrap();
         }
-        let own = [
-            (
-                "a",
-                "skip_verify = true\n\n[host]\n\n[host.z]\n\n[host.y]\n",
-            ),
-            ("_default", "\n[host]\n\n[host.any]\n"),
-        ];
-        let own = own
-            .map(|(host, text)| (host.to_owned(), text.to_owned()))
-            .into();
-        let read = |file: &str| {
-            std::fs::read_to_string(output.join(file))
-                .unwrap()
-                .replace('\n', "")
-        };
+        let own =
+            [("a", "skip_verify = true\n\n[host]\n\n[host.z]\n\n[host.y]\n"), ("_default", "\n[host]\n\n[host.any]\n")];
+        let own = own.map(|(host, text)| (host.to_owned(), text.to_owned())).into();
+        let read = |file: &str| std::fs::read_to_string(output.join(file)).unwrap().replace('\n', "");
         for _ in 0..2 {
             write(&own, &external, &output).unwrap();
-            assert_eq!(
-                read("a/hosts.toml"),
-                "skip_verify = true[host.spegel][host.z][host.y]"
-            );
+            assert_eq!(read("a/hosts.toml"), "skip_verify = true[host.spegel][host.z][host.y]");
             assert_eq!(read("_default/hosts.toml"), "[host.spegel][host.any]");
             assert_eq!(read("b:5000/hosts.toml"), "ca = 'ca.pem'[host.any]");
             assert_eq!(read("b:5000/ca.pem"), "certificate");

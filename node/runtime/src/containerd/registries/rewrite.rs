@@ -45,17 +45,11 @@ pub(in crate::containerd) struct Rewriter {
 
 impl Rewriter {
     /// Returns the loopback URL that containerd uses in place of `endpoint`, at which these rewrite rules are applied.
-    pub(super) fn url_for(
-        &self,
-        endpoint: &str,
-        rules: &BTreeMap<String, String>,
-    ) -> Result<String, RewriteError> {
+    pub(super) fn url_for(&self, endpoint: &str, rules: &BTreeMap<String, String>) -> Result<String, RewriteError> {
         let key = hex::encode(&Sha256::digest(format!("{endpoint}{rules:?}"))[..8]);
         if !self.routes.lock().contains_key(&key) {
-            let route = Route {
-                endpoint: endpoint.into(),
-                rules: rules.iter().map(compile).collect::<Result<_, _>>()?,
-            };
+            let route =
+                Route { endpoint: endpoint.into(), rules: rules.iter().map(compile).collect::<Result<_, _>>()? };
             self.routes.lock().insert(key.clone(), route);
         }
         Ok(format!("http://{}/{key}", self.address()?))
@@ -98,16 +92,9 @@ fn location(routes: &Routes, uri: &Uri) -> Option<String> {
     let (rest, reference) = rest.rsplit_once('/')?;
     let (repository, kind) = rest.rsplit_once('/')?;
     let Route { endpoint, rules } = routes.get(key)?;
-    let mut results = rules
-        .iter()
-        .map(|(regex, replacement)| regex.replace_all(repository, replacement));
-    let repository = results
-        .find(|result| result != repository)
-        .unwrap_or(repository.into());
-    let query = uri
-        .query()
-        .map(|query| format!("?{query}"))
-        .unwrap_or_default();
+    let mut results = rules.iter().map(|(regex, replacement)| regex.replace_all(repository, replacement));
+    let repository = results.find(|result| result != repository).unwrap_or(repository.into());
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     Some(format!("{endpoint}/{repository}/{kind}/{reference}{query}"))
 }
 
@@ -118,28 +105,17 @@ mod tests {
     #[tokio::test]
     async fn registry_mirror_rewrite_rules_change_only_matching_repositories() {
         let rules = [("^vendor/(.*)", "copies/v/$1"), ("^library/", "")];
-        let rules = rules
-            .map(|(from, to)| (from.to_owned(), to.to_owned()))
-            .into();
+        let rules = rules.map(|(from, to)| (from.to_owned(), to.to_owned())).into();
         let rewriter = Rewriter::default();
         let url = rewriter.url_for("https://m/v2", &rules).unwrap();
         assert_eq!(rewriter.url_for("https://m/v2", &rules).unwrap(), url);
         for (request, expected) in [
-            (
-                "vendor/a/b/manifests/1?ns=r",
-                Some("copies/v/a/b/manifests/1?ns=r"),
-            ),
+            ("vendor/a/b/manifests/1?ns=r", Some("copies/v/a/b/manifests/1?ns=r")),
             ("library/a/blobs/sha256:0", Some("a/blobs/sha256:0")),
-            (
-                "other/vendor/a/manifests/1",
-                Some("other/vendor/a/manifests/1"),
-            ),
+            ("other/vendor/a/manifests/1", Some("other/vendor/a/manifests/1")),
             ("manifests", None),
         ] {
-            let found = location(
-                &rewriter.routes.lock(),
-                &format!("{url}/{request}").parse().unwrap(),
-            );
+            let found = location(&rewriter.routes.lock(), &format!("{url}/{request}").parse().unwrap());
             assert_eq!(found, expected.map(|path| format!("https://m/v2/{path}")));
         }
     }

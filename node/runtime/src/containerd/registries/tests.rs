@@ -80,10 +80,7 @@ fn errors_in_registries_yaml_are_reported_without_passwords() {
     for (text, expected) in [
         ("configs: {a: {auth: secret}}", "line 1"),
         ("configs:\n  a: {auth: {password: \"secret}}", "line 2"),
-        (
-            "configs: {a: {auth: {password:secret}}}",
-            "configs.a.auth.…",
-        ),
+        ("configs: {a: {auth: {password:secret}}}", "configs.a.auth.…"),
         ("auths: {a: {password: secret}}", "configs.HOST.auth"),
         ("configs: {a: {auth: {pasword: secret}}}", "pasword"),
         ("mirrors: {a: {endpoints: []}}", "endpoints"),
@@ -91,10 +88,7 @@ fn errors_in_registries_yaml_are_reported_without_passwords() {
         ("configs: {'https://a': {}}", "a key of configs"),
         ("mirrors: {a: {endpoint: [me:secret@b]}}", "a.endpoint[0]"),
         ("mirrors: {a: {endpoint: [b, 'ftp://c']}}", "a.endpoint[1]"),
-        (
-            "mirrors: {a: {endpoint: [b], rewrite: {'^x/(': y}}}",
-            "a.rewrite",
-        ),
+        ("mirrors: {a: {endpoint: [b], rewrite: {'^x/(': y}}}", "a.rewrite"),
         ("configs: {'*': {auth: {auth: secret}}}", "name each host"),
         ("configs: {a: {tls: {key_file: /k}}}", "needs cert_file"),
         ("configs: {a: {tls: {ca_file: ca.crt}}}", "ca.crt is not"),
@@ -117,23 +111,11 @@ fn unknown_keys_in_registries_yaml_do_not_disable_the_other_settings() {
         (format!("{known}auths: {{}}"), 0),
         (format!("{known}auths:"), 0),
         (format!("{known}future: [{{a: 1}}]"), 1),
-        (
-            known
-                .replace("]}", "], insecure: true}")
-                .replace("007}", "007, email: a}, note: 1"),
-            3,
-        ),
+        (known.replace("]}", "], insecure: true}").replace("007}", "007, email: a}, note: 1"), 3),
     ] {
         let found = parse(&text);
-        assert_eq!(
-            (&found.hosts, &found.credentials),
-            (&expected.hosts, &expected.credentials)
-        );
-        assert_eq!(
-            (found.problems.len(), found.warnings.len()),
-            (0, warnings),
-            "{text}"
-        );
+        assert_eq!((&found.hosts, &found.credentials), (&expected.hosts, &expected.credentials));
+        assert_eq!((found.problems.len(), found.warnings.len()), (0, warnings), "{text}");
     }
 }
 

@@ -72,14 +72,7 @@ pub(in crate::images) fn load(path: &Path, bin_dir: &Path) -> Result<Vec<Provide
     for path in files(path) {
         add(&path, bin_dir, &mut providers).map_err(|cause| ConfigError { path, cause })?;
     }
-    if providers.is_empty() {
-        Err(ConfigError {
-            path: path.into(),
-            cause: Cause::Empty,
-        })
-    } else {
-        Ok(providers)
-    }
+    if providers.is_empty() { Err(ConfigError { path: path.into(), cause: Cause::Empty }) } else { Ok(providers) }
 }
 
 fn files(path: &Path) -> Vec<PathBuf> {
@@ -87,20 +80,14 @@ fn files(path: &Path) -> Vec<PathBuf> {
         return vec![path.into()];
     };
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    files.retain(|file| {
-        EXTENSIONS
-            .iter()
-            .any(|e| file.extension() == Some(e.as_ref()))
-    });
+    files.retain(|file| EXTENSIONS.iter().any(|e| file.extension() == Some(e.as_ref())));
     files.sort();
     files
 }
 
 fn add(path: &Path, bin_dir: &Path, providers: &mut Vec<Provider>) -> Result<(), Cause> {
     let file: File = private_yaml::parse(&text_file::read(path)?)?;
-    if file.kind != "CredentialProviderConfig"
-        || !is_of(&file.api_version, "kubelet.config.k8s.io/")
-    {
+    if file.kind != "CredentialProviderConfig" || !is_of(&file.api_version, "kubelet.config.k8s.io/") {
         return Err(Cause::Kind);
     }
     for (index, spec) in file.providers.into_iter().enumerate() {
@@ -137,10 +124,7 @@ fn broken_rule(spec: &Spec, earlier: &[Provider]) -> Option<&'static str> {
             !spec.name.contains(['/', ' ']) && !matches!(&*spec.name, "" | "." | ".."),
             "name must be a file's name, without slashes and spaces",
         ),
-        (
-            earlier.iter().all(|other| other.name() != spec.name),
-            "name is that of another provider",
-        ),
+        (earlier.iter().all(|other| other.name() != spec.name), "name is that of another provider"),
         (
             is_of(&spec.api_version, "credentialprovider.kubelet.k8s.io/"),
             "apiVersion must be credentialprovider.kubelet.k8s.io/v1, v1beta1 or v1alpha1",

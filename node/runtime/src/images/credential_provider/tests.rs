@@ -26,17 +26,15 @@ impl ServiceAccounts for Accounts {
 async fn provide(provider: &Provider, image: &str, pod: &str) -> Result<Entries, ProviderError> {
     let (name, account) = pod.split_once('/').expect("a slash");
     let pod = json!({"metadata": {"name": name}, "spec": {"containers": [], "serviceAccountName": account}});
-    let requester = Requester {
-        pod: &serde_json::from_value(pod).expect("a pod"),
-        accounts: &Accounts,
-    };
+    let requester = Requester { pod: &serde_json::from_value(pod).expect("a pod"), accounts: &Accounts };
     provider.provide(image, requester).await
 }
 
 /// Returns a fragment of a credential provider's configuration with valid `tokenAttributes`, in which the fields in `changes` are
 /// overridden.
 fn with_tokens(changes: Value) -> Value {
-    let mut attributes = json!({"serviceAccountTokenAudience": "aud", "cacheType": "ServiceAccount", "requireServiceAccount": true});
+    let mut attributes =
+        json!({"serviceAccountTokenAudience": "aud", "cacheType": "ServiceAccount", "requireServiceAccount": true});
     for (key, value) in changes.as_object().into_iter().flatten() {
         attributes[key] = value.clone();
     }
@@ -44,24 +42,20 @@ fn with_tokens(changes: Value) -> Value {
 }
 
 /// A shell script that acts as a credential provider: it records each request, and prints its argument.
-const PLUGIN: &str =
-    "cat >>\"$REQUESTS\"; [ -n \"$1\" ] || { echo denied >&2; exit 3; }; echo \"$1\"";
+const PLUGIN: &str = "cat >>\"$REQUESTS\"; [ -n \"$1\" ] || { echo denied >&2; exit 3; }; echo \"$1\"";
 
 /// Loads a test credential provider that gives `response`, with `changes` to its configuration. Its program is a link to the shell and not
 /// a script file, because a script that was just written may still be open in a process that another thread has forked, and could then not
 /// be executed.
-fn load_with(
-    folder: &std::path::Path,
-    response: &str,
-    changes: Value,
-) -> Result<Vec<Provider>, config::ConfigError> {
+fn load_with(folder: &std::path::Path, response: &str, changes: Value) -> Result<Vec<Provider>, config::ConfigError> {
     let _ = std::os::unix::fs::symlink("/bin/sh", folder.join("sh"));
     let mut spec = json!({"name": "sh", "apiVersion": "credentialprovider.kubelet.k8s.io/v1", "matchImages": ["*.example"],
         "defaultCacheDuration": "1h", "args": ["-c", PLUGIN, "sh", response], "env": [{"name": "REQUESTS", "value": folder.join("requests")}]});
     for (key, value) in changes.as_object().into_iter().flatten() {
         spec[key] = value.clone();
     }
-    let file = json!({"apiVersion": "kubelet.config.k8s.io/v1", "kind": "CredentialProviderConfig", "providers": [spec]});
+    let file =
+        json!({"apiVersion": "kubelet.config.k8s.io/v1", "kind": "CredentialProviderConfig", "providers": [spec]});
     std::fs::write(folder.join("a.json"), file.to_string()).expect("written");
     load(folder, folder)
 }
@@ -78,11 +72,7 @@ async fn credential_provider_responses_are_cached_by_their_cache_key_type_and_du
         ("Image", None, "a.example/x a.example/y b.example/x"),
         ("Registry", Some("5m"), "a.example/x b.example/x"),
         ("Global", None, "a.example/x"),
-        (
-            "Global",
-            Some("0s"),
-            "a.example/x a.example/x a.example/y b.example/x",
-        ),
+        ("Global", Some("0s"), "a.example/x a.example/x a.example/y b.example/x"),
     ] {
         let folder = tempfile::tempdir().expect("a directory");
         let providers = load_with(folder.path(), &response(key_type, duration), Value::Null);
@@ -91,17 +81,10 @@ async fn credential_provider_responses_are_cached_by_their_cache_key_type_and_du
             let entries = provide(&provider, image, "p/a").await.expect("a response");
             assert_eq!(keyring::matching(image, entries)[0].auth.password, "secret");
         }
-        assert_eq!(
-            provide(&provider, "quay.io/x", "p/a")
-                .await
-                .expect("no call"),
-            []
-        );
+        assert_eq!(provide(&provider, "quay.io/x", "p/a").await.expect("no call"), []);
         let requests = std::fs::read_to_string(folder.path().join("requests")).expect("requests");
         let requests = requests.lines().flat_map(serde_json::from_str::<Value>);
-        let images: Vec<_> = requests
-            .filter_map(|r| Some(r["image"].as_str()?.to_owned()))
-            .collect();
+        let images: Vec<_> = requests.filter_map(|r| Some(r["image"].as_str()?.to_owned())).collect();
         assert_eq!(images.join(" "), expected);
     }
 }
@@ -112,21 +95,13 @@ async fn credential_provider_failures_are_reported_without_passwords() {
         (String::new(), "exit status: 3: denied"),
         (response("secret", None), "valid cacheKeyType"),
         (response("Image", Some("secret")), "cacheDuration"),
-        (
-            response("Image", None).replace("/v1", "/v1beta1"),
-            "k8s.io/v1 ",
-        ),
+        (response("Image", None).replace("/v1", "/v1beta1"), "k8s.io/v1 "),
     ] {
         let folder = tempfile::tempdir().expect("a directory");
         let providers = load_with(folder.path(), &response, Value::Null).expect("it is valid");
-        let error = provide(&providers[0], "a.example/x", "p/a")
-            .await
-            .expect_err("it fails");
+        let error = provide(&providers[0], "a.example/x", "p/a").await.expect_err("it fails");
         let error = error.to_string();
-        assert!(
-            error.contains(expected) && !error.contains("secret"),
-            "{error}"
-        );
+        assert!(error.contains(expected) && !error.contains("secret"), "{error}");
     }
 }
 
@@ -137,29 +112,15 @@ fn error_for_an_invalid_credential_provider_config_names_the_field() {
         (json!({"name": "ecr"}), "ecr is not an executable"),
         (json!({"apiVersion": "v1"}), "providers[0].apiVersion"),
         (json!({"matchImages": []}), "providers[0].matchImages"),
-        (
-            json!({"defaultCacheDuration": "-1s"}),
-            "defaultCacheDuration",
-        ),
-        (
-            json!({"tokenAttributes": {}}),
-            "serviceAccountTokenAudience",
-        ),
+        (json!({"defaultCacheDuration": "-1s"}), "defaultCacheDuration"),
+        (json!({"tokenAttributes": {}}), "serviceAccountTokenAudience"),
         (with_tokens(json!({"cacheType": "Pod"})), "cacheType must"),
-        (
-            with_tokens(json!({"requireServiceAccount": false, REQUIRED: ["a"]})),
-            "needs requireServiceAccount",
-        ),
-        (
-            with_tokens(json!({REQUIRED: ["a"], OPTIONAL: ["a"]})),
-            "key once",
-        ),
+        (with_tokens(json!({"requireServiceAccount": false, REQUIRED: ["a"]})), "needs requireServiceAccount"),
+        (with_tokens(json!({REQUIRED: ["a"], OPTIONAL: ["a"]})), "key once"),
         (json!({"matchImage": []}), "unknown field `matchImage`"),
     ] {
         let folder = tempfile::tempdir().expect("a directory");
-        let error = load_with(folder.path(), "", changes)
-            .err()
-            .expect("it is wrong");
+        let error = load_with(folder.path(), "", changes).err().expect("it is wrong");
         assert!(error.to_string().contains(expected), "{error}");
     }
 }
@@ -172,16 +133,8 @@ async fn credential_providers_get_service_account_tokens_and_are_cached_per_acco
     // The holders of the credentials that the pods get, and the tokens and annotations with which the provider runs.
     for (attributes, holders, runs) in [
         (json!({}), "a a b plain -", "p@aud r@aud s@aud"),
-        (
-            json!({"cacheType": "Token"}),
-            "a a b plain -",
-            "p@aud q@aud r@aud s@aud",
-        ),
-        (
-            json!({REQUIRED: ["role"]}),
-            "a a b - -",
-            "p@aud+role r@aud+role",
-        ),
+        (json!({"cacheType": "Token"}), "a a b plain -", "p@aud q@aud r@aud s@aud"),
+        (json!({REQUIRED: ["role"]}), "a a b - -", "p@aud+role r@aud+role"),
         (
             json!({OPTIONAL: ["role"], "requireServiceAccount": false}),
             "a a b plain ",
@@ -189,11 +142,7 @@ async fn credential_providers_get_service_account_tokens_and_are_cached_per_acco
         ),
     ] {
         let folder = tempfile::tempdir().expect("a directory");
-        let providers = load_with(
-            folder.path(),
-            &response("Global", None),
-            with_tokens(attributes),
-        );
+        let providers = load_with(folder.path(), &response("Global", None), with_tokens(attributes));
         let provider = providers.expect("it is valid").remove(0);
         let mut found = Vec::new();
         for pod in ["p/a", "q/a", "r/b", "s/plain", "static/"] {

@@ -77,10 +77,7 @@ impl TokenAttributes {
                 matches!(&*self.cache_type, "Token" | "ServiceAccount"),
                 "tokenAttributes.cacheType must be Token or ServiceAccount",
             ),
-            (
-                self.require_service_account.is_some(),
-                "tokenAttributes.requireServiceAccount must be true or false",
-            ),
+            (self.require_service_account.is_some(), "tokenAttributes.requireServiceAccount must be true or false"),
             (
                 self.require_service_account == Some(true) || self.required_keys().is_empty(),
                 "tokenAttributes.requiredServiceAccountAnnotationKeys needs requireServiceAccount: true",

@@ -22,19 +22,14 @@ pub struct PullLimits {
 
 impl PullLimits {
     pub fn new(config: &KubeletConfig) -> PullLimits {
-        let slots = match (
-            config.max_parallel_image_pulls,
-            config.serialize_image_pulls,
-        ) {
+        let slots = match (config.max_parallel_image_pulls, config.serialize_image_pulls) {
             (0, false) => Semaphore::MAX_PERMITS,
             (0, true) => 1,
             (limit, _) => usize::from(limit),
         };
         PullLimits {
             slots: Semaphore::new(slots),
-            interval: Duration::from_secs(1)
-                .checked_div(config.registry_pull_qps)
-                .unwrap_or_default(),
+            interval: Duration::from_secs(1).checked_div(config.registry_pull_qps).unwrap_or_default(),
             burst: config.registry_burst.max(1),
             paid_until: Mutex::new(Instant::now()),
         }

@@ -129,11 +129,7 @@ impl PullRecords {
         let names = files(&pulling).into_iter();
         let names = names.filter_map(|text| String::from_utf8(text).ok());
         state.pulling = names.map(|name| (name, 1)).collect();
-        PullRecords {
-            pulled,
-            pulling,
-            state: Mutex::new(state),
-        }
+        PullRecords { pulled, pulling, state: Mutex::new(state) }
     }
 
     /// Records the outcome of a pull of `image` that was interrupted. `found` is the image if the runtime has it. In that case, no pod may
@@ -159,10 +155,7 @@ impl PullRecords {
             write(&self.pulling, image, image.as_bytes())?;
         }
         *state.pulling.entry(image.into()).or_default() += 1;
-        Ok(Intent {
-            records: self,
-            image,
-        })
+        Ok(Intent { records: self, image })
     }
 
     /// Removes the pull record of an image that was deleted.
@@ -213,13 +206,7 @@ impl PullRecords {
         true
     }
 
-    fn allow(
-        &self,
-        state: &mut State,
-        image: &str,
-        id: &str,
-        credential: Option<&Credential>,
-    ) -> std::io::Result<()> {
+    fn allow(&self, state: &mut State, image: &str, id: &str, credential: Option<&Credential>) -> std::io::Result<()> {
         let mut record = state.records.get(id).cloned().unwrap_or_default();
         record.id = id.into();
         let access = record.access.entry(repository(image).into());
@@ -227,10 +214,7 @@ impl PullRecords {
         match credential {
             None => *access = Access::All,
             Some(credential) => {
-                let pull_secret = PullSecret {
-                    secret: credential.secret.clone(),
-                    hash: credential.hash.clone(),
-                };
+                let pull_secret = PullSecret { secret: credential.secret.clone(), hash: credential.hash.clone() };
                 if let Access::Holders(holders) = access
                     && !holders.contains(&pull_secret)
                     && holders.len() < MAX_PULL_SECRETS
@@ -260,10 +244,7 @@ fn file_name(name: &str) -> String {
 fn files(directory: &Path) -> Vec<Vec<u8>> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     // Drafts that a crash left have an extension.
-    entries
-        .filter(|e| e.path().extension().is_none())
-        .filter_map(|e| std::fs::read(e.path()).ok())
-        .collect()
+    entries.filter(|e| e.path().extension().is_none()).filter_map(|e| std::fs::read(e.path()).ok()).collect()
 }
 
 fn write(directory: &Path, name: &str, content: &[u8]) -> std::io::Result<()> {
@@ -277,19 +258,11 @@ mod tests {
     use super::*;
 
     fn credential(secret: &str, hash: &str) -> Credential {
-        Credential {
-            auth: Default::default(),
-            hash: hash.into(),
-            secret: secret.into(),
-        }
+        Credential { auth: Default::default(), hash: hash.into(), secret: secret.into() }
     }
 
     fn image(id: &str) -> Image {
-        Image {
-            id: id.into(),
-            repo_digests: vec![format!("r/x@{id}")],
-            ..Default::default()
-        }
+        Image { id: id.into(), repo_digests: vec![format!("r/x@{id}")], ..Default::default() }
     }
 
     #[test]
@@ -298,30 +271,17 @@ mod tests {
         let records = PullRecords::read(directory.path(), None);
         let (private, public) = (image("private"), image("public"));
         let (alice, bob) = (credential("a", "1"), credential("b", "2"));
-        let may = |records: &PullRecords, name: &str, of: &Image, who: &[Credential]| {
-            records.allows(name, of, who)
-        };
-        assert!(
-            may(&records, "loaded:1", &image("loaded"), &[]),
-            "the owner's"
-        );
+        let may = |records: &PullRecords, name: &str, of: &Image, who: &[Credential]| records.allows(name, of, who);
+        assert!(may(&records, "loaded:1", &image("loaded"), &[]), "the owner's");
         let intent = records.begin("r/x:1").expect("noted");
         assert!(!may(&records, "r/x:1", &private, &[]), "not known yet");
         intent.pulled(&private, Some(&alice));
         records.begin("r/y:1").expect("noted").pulled(&public, None);
         let check = |records: &PullRecords| {
-            assert!(may(
-                records,
-                "r/x:2",
-                &private,
-                &[bob.clone(), alice.clone()]
-            ));
+            assert!(may(records, "r/x:2", &private, &[bob.clone(), alice.clone()]));
             assert!(!may(records, "r/x:1", &private, std::slice::from_ref(&bob)));
             assert!(!may(records, "r/x:1", &private, &[]));
-            assert!(
-                !may(records, "r/z:1", &private, std::slice::from_ref(&alice)),
-                "another name"
-            );
+            assert!(!may(records, "r/z:1", &private, std::slice::from_ref(&alice)), "another name");
             assert!(may(records, "r/y:1", &public, &[]));
         };
         check(&records);
@@ -343,10 +303,7 @@ mod tests {
         drop(records.begin("r/x:1").expect("noted"));
         let restarted = PullRecords::read(directory.path(), None);
         assert!(!restarted.allows("r/x:1", &image("i"), &[]));
-        let named = Image {
-            repo_tags: vec!["r/x:1".into()],
-            ..image("i")
-        };
+        let named = Image { repo_tags: vec!["r/x:1".into()], ..image("i") };
         assert!(!restarted.allows("i", &named, &[]));
         drop(restarted.begin("r/x:1").expect("noted"));
         assert!(!restarted.allows("r/x:1", &image("i"), &[]), "by trying");
@@ -361,10 +318,7 @@ mod tests {
 
     #[test]
     fn failed_or_interrupted_pull_does_not_block_use_of_an_image_imported_from_an_archive() {
-        let imported = Image {
-            repo_digests: Vec::new(),
-            ..image("i")
-        };
+        let imported = Image { repo_digests: Vec::new(), ..image("i") };
         let cancelled = |records: &PullRecords| drop(records.begin("r/x:1"));
         let killed = |records: &PullRecords| {
             std::mem::forget(records.begin("r/x:1"));

@@ -76,8 +76,7 @@ fn memory(info: &CgroupInfo, value: fn(&Memory) -> u64) -> Values {
 
 fn disks(info: &CgroupInfo, value: fn(&Disk) -> u64) -> Values {
     let all = info.disks.iter();
-    all.map(|(device, disk)| (vec![("device", device.clone())], count(value(disk))))
-        .collect()
+    all.map(|(device, disk)| (vec![("device", device.clone())], count(value(disk)))).collect()
 }
 
 fn received(info: &CgroupInfo, value: fn(&Traffic) -> u64) -> Values {
@@ -88,26 +87,14 @@ fn sent(info: &CgroupInfo, value: fn(&Traffic) -> u64) -> Values {
     traffic(info, |i| i.sent, value)
 }
 
-fn traffic(
-    info: &CgroupInfo,
-    direction: fn(&Interface) -> Traffic,
-    value: fn(&Traffic) -> u64,
-) -> Values {
+fn traffic(info: &CgroupInfo, direction: fn(&Interface) -> Traffic, value: fn(&Traffic) -> u64) -> Values {
     let all = info.interfaces.iter();
-    all.map(|i| {
-        (
-            vec![("interface", i.name.clone())],
-            count(value(&direction(i))),
-        )
-    })
-    .collect()
+    all.map(|i| (vec![("interface", i.name.clone())], count(value(&direction(i))))).collect()
 }
 
 fn filesystem(info: &CgroupInfo, value: fn(&Filesystem) -> u64) -> Values {
     let found = info.filesystem.iter();
-    found
-        .map(|(device, disk)| (vec![("device", device.clone())], count(value(disk))))
-        .collect()
+    found.map(|(device, disk)| (vec![("device", device.clone())], count(value(disk)))).collect()
 }
 
 /// Returns a pressure metric: the time in which some or all processes were stalled, converted from microseconds to seconds.
@@ -120,16 +107,12 @@ fn faults(info: &CgroupInfo) -> Values {
     let Some(memory) = &info.memory else {
         return Vec::new();
     };
-    let both = [
-        ("pgfault", memory.page_faults),
-        ("pgmajfault", memory.major_page_faults),
-    ];
+    let both = [("pgfault", memory.page_faults), ("pgmajfault", memory.major_page_faults)];
     let labels = |kind: &str| {
         let scope = ("scope", "hierarchy".to_owned());
         vec![("failure_type", kind.to_owned()), scope]
     };
-    both.map(|(kind, value)| (labels(kind), count(value)))
-        .into()
+    both.map(|(kind, value)| (labels(kind), count(value))).into()
 }
 
 type Row = (&'static str, Kind, &'static str, fn(&CgroupInfo) -> Values);
@@ -208,16 +191,8 @@ pub(super) fn page(usage: &Usage, machine: &Machine, data_dir: &Path) -> String 
     let started = |s: &CgroupInfo| count(s.started.unsigned_abs() / 1_000_000_000);
     type Value<'a> = &'a dyn Fn(&CgroupInfo) -> f64;
     let times: [(&str, &str, Value<'_>); 2] = [
-        (
-            "container_last_seen",
-            "Last time a container was seen by the exporter",
-            &seen,
-        ),
-        (
-            "container_start_time_seconds",
-            "Start time of the container since unix epoch in seconds.",
-            &started,
-        ),
+        ("container_last_seen", "Last time a container was seen by the exporter", &seen),
+        ("container_start_time_seconds", "Start time of the container since unix epoch in seconds.", &started),
     ];
     for (name, help, value) in times {
         text.family(name, Gauge, help);
@@ -245,36 +220,11 @@ fn machine_metrics(text: &mut Page, machine: &Machine) {
     let swap = HostMemory::read().swap_total;
     type Series<'a> = (&'a str, &'a str, &'a [(&'a str, &'a str)], u64);
     let all: [Series<'_>; 5] = [
-        (
-            "machine_cpu_cores",
-            "Number of logical CPU cores.",
-            &labels,
-            machine.cpus,
-        ),
-        (
-            "machine_memory_bytes",
-            "Amount of memory installed on the machine.",
-            &labels,
-            machine.memory_bytes,
-        ),
-        (
-            "machine_swap_bytes",
-            "Amount of swap memory available on the machine.",
-            &labels,
-            swap,
-        ),
-        (
-            "cadvisor_version_info",
-            "Kernel and system; always 1",
-            &version,
-            1,
-        ),
-        (
-            "container_scrape_error",
-            "1 if there was an error while getting container metrics, 0 otherwise",
-            &[],
-            0,
-        ),
+        ("machine_cpu_cores", "Number of logical CPU cores.", &labels, machine.cpus),
+        ("machine_memory_bytes", "Amount of memory installed on the machine.", &labels, machine.memory_bytes),
+        ("machine_swap_bytes", "Amount of swap memory available on the machine.", &labels, swap),
+        ("cadvisor_version_info", "Kernel and system; always 1", &version, 1),
+        ("container_scrape_error", "1 if there was an error while getting container metrics, 0 otherwise", &[], 0),
     ];
     for (name, help, labels, value) in all {
         text.family(name, Gauge, help);

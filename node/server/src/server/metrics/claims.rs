@@ -18,33 +18,15 @@ use crate::server::Context;
 type Sampler = fn(&Usage) -> Option<f64>;
 
 const VOLUME_METRICS: [(&str, &str, Sampler); 7] = [
-    ("capacity_bytes", "Size of the volume", |u| {
-        amount(u.bytes, |a| a.total)
+    ("capacity_bytes", "Size of the volume", |u| amount(u.bytes, |a| a.total)),
+    ("available_bytes", "Free bytes of the volume", |u| amount(u.bytes, |a| a.available)),
+    ("used_bytes", "Used bytes of the volume", |u| amount(u.bytes, |a| a.used)),
+    ("inodes", "Most inodes of the volume", |u| amount(u.inodes, |a| a.total)),
+    ("inodes_free", "Free inodes of the volume", |u| amount(u.inodes, |a| a.available)),
+    ("inodes_used", "Used inodes of the volume", |u| amount(u.inodes, |a| a.used)),
+    ("health_status_abnormal", "Whether the volume's driver says that something is wrong", |u| {
+        u.condition_message.as_ref().map(|t| f64::from(u8::from(!t.is_empty())))
     }),
-    ("available_bytes", "Free bytes of the volume", |u| {
-        amount(u.bytes, |a| a.available)
-    }),
-    ("used_bytes", "Used bytes of the volume", |u| {
-        amount(u.bytes, |a| a.used)
-    }),
-    ("inodes", "Most inodes of the volume", |u| {
-        amount(u.inodes, |a| a.total)
-    }),
-    ("inodes_free", "Free inodes of the volume", |u| {
-        amount(u.inodes, |a| a.available)
-    }),
-    ("inodes_used", "Used inodes of the volume", |u| {
-        amount(u.inodes, |a| a.used)
-    }),
-    (
-        "health_status_abnormal",
-        "Whether the volume's driver says that something is wrong",
-        |u| {
-            u.condition_message
-                .as_ref()
-                .map(|t| f64::from(u8::from(!t.is_empty())))
-        },
-    ),
 ];
 
 fn amount(amount: Option<Amount>, part: fn(Amount) -> i64) -> Option<f64> {
@@ -67,20 +49,14 @@ pub(super) async fn write(text: &mut Page, context: &Context, pods: &[Arc<v1::Po
         }
     }
     for (name, help, sampler) in VOLUME_METRICS {
-        let samples: Vec<_> = found
-            .iter()
-            .filter_map(|(key, usage)| Some((key, sampler(usage)?)))
-            .collect();
+        let samples: Vec<_> = found.iter().filter_map(|(key, usage)| Some((key, sampler(usage)?))).collect();
         if samples.is_empty() {
             continue;
         }
         let name = format!("kubelet_volume_stats_{name}");
         text.family(&name, Kind::Gauge, help);
         for ((namespace, claim), value) in samples {
-            let labels = [
-                ("namespace", &**namespace),
-                ("persistentvolumeclaim", claim),
-            ];
+            let labels = [("namespace", &**namespace), ("persistentvolumeclaim", claim)];
             text.series(&name, &labels, value, None);
         }
     }

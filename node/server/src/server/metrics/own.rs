@@ -17,8 +17,7 @@ use Kind::{Counter, Gauge};
 /// Renders the whole `/metrics` page of the agent.
 pub(super) async fn page(context: &Context) -> Result<String, tonic::Status> {
     let cri = &context.deps.cri;
-    let (containers, sandboxes) =
-        tokio::try_join!(cri.list_containers(&[]), cri.list_sandboxes(&[]))?;
+    let (containers, sandboxes) = tokio::try_join!(cri.list_containers(&[]), cri.list_sandboxes(&[]))?;
     let pods = context.pods.list();
     metrics::register();
     let mut text = super::with_process(Component::Kubelet);
@@ -28,46 +27,17 @@ pub(super) async fn page(context: &Context) -> Result<String, tonic::Status> {
     };
     let config = &context.deps.config;
     let running = sandboxes.iter().filter(|s| s.state == 0).count();
-    one(
-        "kubelet_desired_pods",
-        "Pods that the node is asked to run",
-        &[],
-        count(pods.len() as u64),
-    );
-    one(
-        "kubelet_running_pods",
-        "Pods that have a running sandbox",
-        &[],
-        count(running as u64),
-    );
-    one(
-        "kubelet_node_name",
-        "The node's name; always 1",
-        &[("node", config.node_name.as_str())],
-        1.0,
-    );
+    one("kubelet_desired_pods", "Pods that the node is asked to run", &[], count(pods.len() as u64));
+    one("kubelet_running_pods", "Pods that have a running sandbox", &[], count(running as u64));
+    one("kubelet_node_name", "The node's name; always 1", &[("node", config.node_name.as_str())], 1.0);
     let version = features::current().version();
     let (git_version, minor) = (version.git_version(), version.minor().to_string());
-    let build = [
-        ("git_version", git_version.as_str()),
-        ("major", "1"),
-        ("minor", minor.as_str()),
-    ];
-    one(
-        "kubernetes_build_info",
-        "The version that is running; always 1",
-        &build,
-        1.0,
-    );
+    let build = [("git_version", git_version.as_str()), ("major", "1"), ("minor", minor.as_str())];
+    one("kubernetes_build_info", "The version that is running; always 1", &build, 1.0);
     let name = "kubelet_running_containers";
     text.family(name, Gauge, "Containers by state");
-    for (state, word) in ["created", "running", "exited", "unknown"]
-        .into_iter()
-        .enumerate()
-    {
-        let found = containers
-            .iter()
-            .filter(|c| usize::try_from(c.state) == Ok(state));
+    for (state, word) in ["created", "running", "exited", "unknown"].into_iter().enumerate() {
+        let found = containers.iter().filter(|c| usize::try_from(c.state) == Ok(state));
         let value = count(found.count() as u64);
         text.series(name, &[("container_state", word)], value, None);
     }
@@ -115,12 +85,8 @@ fn managed_volumes(text: &mut Page, context: &Context, pods: &[std::sync::Arc<v1
             let Some(plugin) = node_volumes::plugin_name(volume) else {
                 continue;
             };
-            let path = directory
-                .join(format!("kubernetes.io~{plugin}"))
-                .join(&volume.name);
-            *counts
-                .entry((plugin, "desired_state_of_world"))
-                .or_default() += 1;
+            let path = directory.join(format!("kubernetes.io~{plugin}")).join(&volume.name);
+            *counts.entry((plugin, "desired_state_of_world")).or_default() += 1;
             let is_there = match plugin {
                 "host-path" => true,
                 "csi" => context.deps.volumes.has(spec::uid(pod), &volume.name),
@@ -135,11 +101,6 @@ fn managed_volumes(text: &mut Page, context: &Context, pods: &[std::sync::Arc<v1
     text.family(name, Gauge, "Volumes by plugin and state");
     for ((plugin, state), value) in counts {
         let plugin = format!("kubernetes.io/{plugin}");
-        text.series(
-            name,
-            &[("plugin_name", &plugin), ("state", state)],
-            count(value),
-            None,
-        );
+        text.series(name, &[("plugin_name", &plugin), ("state", state)], count(value), None);
     }
 }

@@ -18,11 +18,7 @@ fn text_of(counts: &[ProbeCounts]) -> String {
     let help = "[BETA] Cumulative number of a liveness, readiness or startup probe for a container by result.";
     text.family(name, Kind::Counter, help);
     for probe in counts {
-        let results = [
-            ("failed", probe.failed),
-            ("successful", probe.successful),
-            ("unknown", probe.unknown),
-        ];
+        let results = [("failed", probe.failed), ("successful", probe.successful), ("unknown", probe.unknown)];
         for (result, value) in results.into_iter().filter(|(_, value)| *value > 0) {
             let labels = [
                 ("container", probe.container.as_str()),
@@ -50,18 +46,9 @@ fn durations(text: &mut Page, counts: &[ProbeCounts]) {
     let name = "prober_probe_duration_seconds";
     let help = "[ALPHA] Duration in seconds for a probe response.";
     text.family(name, Kind::Histogram, help);
-    let (bucket, sum, total) = (
-        format!("{name}_bucket"),
-        format!("{name}_sum"),
-        format!("{name}_count"),
-    );
+    let (bucket, sum, total) = (format!("{name}_bucket"), format!("{name}_sum"), format!("{name}_count"));
     for ([container, namespace, pod, probe], times) in all {
-        let labels = [
-            ("container", container),
-            ("namespace", namespace),
-            ("pod", pod),
-            ("probe_type", probe),
-        ];
+        let labels = [("container", container), ("namespace", namespace), ("pod", pod), ("probe_type", probe)];
         text.series(&sum, &labels, times.sum.as_secs_f64(), None);
         text.series(&total, &labels, count(times.count), None);
         let bounds = BUCKETS.iter().map(ToString::to_string);

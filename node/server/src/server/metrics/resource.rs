@@ -47,12 +47,9 @@ const CONTAINERS: [(&str, Kind, &str, Sampler); 5] = [
         "[ALPHA] Current amount of the container swap usage in bytes. Reported only on non-windows systems",
         |m| m.memory.as_ref().map(|m| count(m.swap)),
     ),
-    (
-        "container_swap_limit_bytes",
-        Kind::Gauge,
-        "[ALPHA] The most swap that the container may use, in bytes",
-        |m| m.memory.as_ref()?.swap_limit.map(count),
-    ),
+    ("container_swap_limit_bytes", Kind::Gauge, "[ALPHA] The most swap that the container may use, in bytes", |m| {
+        m.memory.as_ref()?.swap_limit.map(count)
+    }),
 ];
 
 /// Renders the whole `/metrics/resource` page.
@@ -105,11 +102,8 @@ fn containers(text: &mut Page, usage: &Usage, at: Option<i64>) {
     for (name, kind, help, value) in CONTAINERS {
         text.family(name, kind, help);
         for one in &all {
-            let labels = [
-                ("container", one.container.name.as_str()),
-                ("namespace", &one.pod.namespace),
-                ("pod", &one.pod.name),
-            ];
+            let labels =
+                [("container", one.container.name.as_str()), ("namespace", &one.pod.namespace), ("pod", &one.pod.name)];
             if let Some(value) = value(one) {
                 // The start does not change with the moment.
                 let at = at.filter(|_| name != CONTAINERS[0].0);
@@ -131,18 +125,8 @@ fn pods(text: &mut Page, usage: &Usage, at: Option<i64>) {
             "[STABLE] Cumulative cpu time consumed by the pod in core-seconds",
             &time,
         ),
-        (
-            "pod_memory_working_set_bytes",
-            Kind::Gauge,
-            "[STABLE] Current working set of the pod in bytes",
-            &memory,
-        ),
-        (
-            "pod_swap_usage_bytes",
-            Kind::Gauge,
-            "[ALPHA] The swap that the pod uses, in bytes",
-            &swap,
-        ),
+        ("pod_memory_working_set_bytes", Kind::Gauge, "[STABLE] Current working set of the pod in bytes", &memory),
+        ("pod_swap_usage_bytes", Kind::Gauge, "[ALPHA] The swap that the pod uses, in bytes", &swap),
     ];
     for (name, kind, help, value) in families {
         text.family(name, kind, help);

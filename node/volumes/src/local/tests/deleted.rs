@@ -13,11 +13,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// Deletes the volume `handle` but keeps its data, and returns the time until which the data is kept. `handle` is also used as the name and
 /// UID of the volume's claim.
 pub(super) async fn keep(volumes: &LocalVolumes, handle: &str) -> Result<Option<Timestamp>> {
-    let request = KeepRequest {
-        claim: format!("shop/{handle}"),
-        claim_uid: handle.into(),
-        duration: HOUR,
-    };
+    let request = KeepRequest { claim: format!("shop/{handle}"), claim_uid: handle.into(), duration: HOUR };
     volumes.keep(handle, request).await
 }
 
@@ -27,10 +23,7 @@ fn kept(volumes: &LocalVolumes) -> Vec<String> {
 }
 
 fn raw(handle: &str, mib: u64) -> VolumeRequest {
-    VolumeRequest {
-        block: true,
-        ..request(handle, mib)
-    }
+    VolumeRequest { block: true, ..request(handle, mib) }
 }
 
 /// Creates a file system of 64 MiB for a test, and returns its path.
@@ -66,10 +59,7 @@ async fn new_volume_for_a_recreated_claim_does_not_remove_the_kept_data_of_the_d
         return;
     };
     let volumes = open(&small_disk(&fixture));
-    let successor = |mib| VolumeRequest {
-        claim: "shop/db".into(),
-        ..raw("successor", mib)
-    };
+    let successor = |mib| VolumeRequest { claim: "shop/db".into(), ..raw("successor", mib) };
     let content = keep_written(&volumes, "db", 40, 10).await;
     assert_eq!(volumes.current.kept.all()[0].bytes, 10 * MIB);
     let waits = volumes.create(successor(55)).await.unwrap_err();

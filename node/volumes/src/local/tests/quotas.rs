@@ -21,10 +21,7 @@ impl DiskWithQuotas {
             let ended = crate::exec::run(program, arguments);
             ended.map_err(|status| status.message().to_string())
         };
-        run(
-            "mkfs.ext4",
-            &[&["-q", "-F"][..], &quotas, &paths[..1]].concat(),
-        )?;
+        run("mkfs.ext4", &[&["-q", "-F"][..], &quotas, &paths[..1]].concat())?;
         run("mount", &["-o", "loop,prjquota", paths[0], paths[1]])?;
         let disk = DiskWithQuotas { point, directory };
         let found = Quotas::of(&disk.point).map(drop);
@@ -66,23 +63,13 @@ async fn project_quota_limits_a_directory_volume_to_its_size() {
         std::fs::set_permissions(path, open).expect("open to all");
     }
     let volume = volume("v", mounted());
-    fixture
-        .volumes
-        .create(request("v", 16))
-        .await
-        .expect("made");
+    fixture.volumes.create(request("v", 16)).await.expect("made");
     let promised = fixture.volumes.current.disk().expect("read").free;
     let target = fixture.give(&volume, "a").await;
     assert!(write_as_user(&target.path.join("one"), 8));
-    assert!(
-        !write_as_user(&target.path.join("two"), 32),
-        "16 MiB are all"
-    );
+    assert!(!write_as_user(&target.path.join("two"), 32), "16 MiB are all");
     let left = fixture.volumes.current.disk().expect("read").free;
-    assert!(
-        promised.abs_diff(left) < 2 * MIB,
-        "the space was promised before"
-    );
+    assert!(promised.abs_diff(left) < 2 * MIB, "the space was promised before");
     let grown = fixture.volumes.expand("v", 64 * MIB).await.expect("grown");
     assert!(grown.ready && write_as_user(&target.path.join("two"), 32));
     fixture.volumes.delete("v").await.expect_err("still in use");

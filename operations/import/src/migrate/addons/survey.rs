@@ -38,9 +38,8 @@ pub struct Retirement {
 }
 
 pub async fn plan(api: &Api, addon: Addon) -> Result<Retirement> {
-    let settings: ClusterSettings = serde_json::from_value(
-        api.get(&format!("{CONFIG_MAPS}/xebec-config")).await?["data"].take(),
-    )?;
+    let settings: ClusterSettings =
+        serde_json::from_value(api.get(&format!("{CONFIG_MAPS}/xebec-config")).await?["data"].take())?;
     let mut plan = Retirement::default();
     match addon {
         Addon::MetricsServer => plan.metrics_server(api).await?,
@@ -51,22 +50,10 @@ pub async fn plan(api: &Api, addon: Addon) -> Result<Retirement> {
         // Xebec's counterpart is turned off.
         Addon::Servicelb | Addon::Coredns => {}
     }
-    for (annotation, owner) in [
-        ("meta.helm.sh/release-name", "Helm release"),
-        ("xebec.io/addon", "manifest"),
-    ] {
-        if let Some(name) = plan
-            .objects
-            .iter()
-            .find_map(|object| object.annotation(annotation))
-        {
-            let notes = vec![format!(
-                "it stays, because it belongs to the {owner} {name}"
-            )];
-            return Ok(Retirement {
-                notes,
-                ..Retirement::default()
-            });
+    for (annotation, owner) in [("meta.helm.sh/release-name", "Helm release"), ("xebec.io/addon", "manifest")] {
+        if let Some(name) = plan.objects.iter().find_map(|object| object.annotation(annotation)) {
+            let notes = vec![format!("it stays, because it belongs to the {owner} {name}")];
+            return Ok(Retirement { notes, ..Retirement::default() });
         }
     }
     Ok(plan)
@@ -94,96 +81,58 @@ impl Retirement {
         if service["name"] == "metrics-server" && service["namespace"] == "kube-system" {
             self.delete(api, path).await?;
         }
-        self.delete(
-            api,
-            "/api/v1/namespaces/kube-system/services/metrics-server",
-        )
-        .await?;
-        self.delete(api, &deployment("kube-system", "metrics-server"))
-            .await
+        self.delete(api, "/api/v1/namespaces/kube-system/services/metrics-server").await?;
+        self.delete(api, &deployment("kube-system", "metrics-server")).await
     }
 
     async fn service_lb(&mut self, api: &Api) -> Result<()> {
-        for set in api
-            .list("/apis/apps/v1/daemonsets?labelSelector=svccontroller.k3s.cattle.io%2Fsvcname")
-            .await?
-        {
-            self.delete(
-                api,
-                &format!(
-                    "/apis/apps/v1/namespaces/{}/daemonsets/{}",
-                    set.namespace(),
-                    set.name()
-                ),
-            )
-            .await?;
+        for set in api.list("/apis/apps/v1/daemonsets?labelSelector=svccontroller.k3s.cattle.io%2Fsvcname").await? {
+            self.delete(api, &format!("/apis/apps/v1/namespaces/{}/daemonsets/{}", set.namespace(), set.name()))
+                .await?;
         }
         Ok(())
     }
 
     async fn local_path(&mut self, api: &Api) -> Result<()> {
-        let provisioners = api
-            .list("/apis/apps/v1/deployments?fieldSelector=metadata.name%3Dlocal-path-provisioner")
-            .await?;
-        let provisioner = provisioners
-            .iter()
-            .find(|one| ["kube-system", "local-path-storage"].contains(&one.namespace()));
-        let (old, mut new) = (
-            api.get(LOCAL_PATH).await?,
-            api.get(&format!("{CLASSES}/local")).await?,
-        );
-        let Some(provisioner) = provisioner.filter(|_| new["provisioner"] == "local.xebec.io")
-        else {
+        let provisioners =
+            api.list("/apis/apps/v1/deployments?fieldSelector=metadata.name%3Dlocal-path-provisioner").await?;
+        let provisioner =
+            provisioners.iter().find(|one| ["kube-system", "local-path-storage"].contains(&one.namespace()));
+        let (old, mut new) = (api.get(LOCAL_PATH).await?, api.get(&format!("{CLASSES}/local")).await?);
+        let Some(provisioner) = provisioner.filter(|_| new["provisioner"] == "local.xebec.io") else {
             return Ok(());
         };
         if old.is_null() || old["provisioner"] == RANCHER {
             let default = "storageclass.kubernetes.io/is-default-class";
-            new["metadata"] = json!({"name": "local-path", "annotations": {default: old.annotation(default).unwrap_or("false")}});
-            for field in ["reclaimPolicy", "allowedTopologies"]
-                .into_iter()
-                .filter(|field| !old[field].is_null())
-            {
+            new["metadata"] =
+                json!({"name": "local-path", "annotations": {default: old.annotation(default).unwrap_or("false")}});
+            for field in ["reclaimPolicy", "allowedTopologies"].into_iter().filter(|field| !old[field].is_null()) {
                 new[field] = old[field].clone();
             }
-            self.unsupported.extend(
-                old.map(&["parameters"])
-                    .map(|_| "the parameters of the StorageClass local-path".into()),
-            );
+            self.unsupported
+                .extend(old.map(&["parameters"]).map(|_| "the parameters of the StorageClass local-path".into()));
             self.delete(api, LOCAL_PATH).await?;
-            let what = "create local-path again with Xebec's local volumes, which reserve and enforce the sizes of new claims";
-            self.actions.push(Action::Apply {
-                what,
-                path: LOCAL_PATH,
-                object: new,
-            });
+            let what =
+                "create local-path again with Xebec's local volumes, which reserve and enforce the sizes of new claims";
+            self.actions.push(Action::Apply { what, path: LOCAL_PATH, object: new });
         }
         // A provisioner may have been given another name.
         let is_its = |name: &str| name.contains("local-path");
         let volumes = api.list("/api/v1/persistentvolumes").await?;
         let volumes = volumes
             .iter()
-            .filter(|volume| {
-                volume
-                    .annotation("pv.kubernetes.io/provisioned-by")
-                    .is_some_and(is_its)
-            })
+            .filter(|volume| volume.annotation("pv.kubernetes.io/provisioned-by").is_some_and(is_its))
             .count();
         let classes = api.list(CLASSES).await?;
-        let is_replaced =
-            |class: &Value| class.name() == "local-path" && class["provisioner"] == RANCHER;
-        let classes = classes
-            .iter()
-            .filter(|class| is_its(class.text(&["provisioner"])) && !is_replaced(class))
-            .count();
+        let is_replaced = |class: &Value| class.name() == "local-path" && class["provisioner"] == RANCHER;
+        let classes =
+            classes.iter().filter(|class| is_its(class.text(&["provisioner"])) && !is_replaced(class)).count();
         if volumes + classes > 0 {
-            self.notes.push(format!("the provisioner stays for its volumes ({volumes}) and its other classes ({classes})"));
+            self.notes
+                .push(format!("the provisioner stays for its volumes ({volumes}) and its other classes ({classes})"));
             return Ok(());
         }
-        self.delete(
-            api,
-            &deployment(provisioner.namespace(), provisioner.name()),
-        )
-        .await
+        self.delete(api, &deployment(provisioner.namespace(), provisioner.name())).await
     }
 
     async fn coredns(&mut self, api: &Api, settings: &ClusterSettings) -> Result<()> {
@@ -193,25 +142,18 @@ impl Retirement {
         }
         let config = api.get(&format!("{CONFIG_MAPS}/coredns")).await?;
         let unusual = unusual_lines(config.text(&["data", "Corefile"]));
-        self.unsupported.extend(unusual.map(|line| {
-            format!("`{line}` in the Corefile; put it into the ConfigMap coredns-custom")
-        }));
-        let policies = api
-            .list("/apis/networking.k8s.io/v1/networkpolicies")
-            .await?;
+        self.unsupported
+            .extend(unusual.map(|line| format!("`{line}` in the Corefile; put it into the ConfigMap coredns-custom")));
+        let policies = api.list("/apis/networking.k8s.io/v1/networkpolicies").await?;
         if !settings.network_policy
-            && policies.iter().any(|policy| {
-                policy
-                    .list(&["spec", "policyTypes"])
-                    .contains(&json!("Egress"))
-            })
+            && policies.iter().any(|policy| policy.list(&["spec", "policyTypes"]).contains(&json!("Egress")))
         {
-            self.unsupported.push("egress policies that allow DNS by the labels of CoreDNS's pods; allow the address of kube-dns in them".into());
+            self.unsupported.push(
+                "egress policies that allow DNS by the labels of CoreDNS's pods; allow the address of kube-dns in them"
+                    .into(),
+            );
         }
-        if let Some(hosts) = config["data"]["NodeHosts"]
-            .as_str()
-            .filter(|hosts| !hosts.trim().is_empty())
-        {
+        if let Some(hosts) = config["data"]["NodeHosts"].as_str().filter(|hosts| !hosts.trim().is_empty()) {
             let data = json!({"node-hosts.override": format!("hosts {{\n{}\nfallthrough\n}}\n", hosts.trim())});
             self.actions.push(Action::Apply {
                 what: "copy the names of today's nodes into the ConfigMap coredns-custom",
@@ -219,26 +161,13 @@ impl Retirement {
                 object: json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "coredns-custom"}, "data": data}),
             });
         }
-        self.objects
-            .extend(Some(api.get(DNS_SERVICE).await?).filter(Value::is_object));
-        let what =
-            "remove the selector of the Service kube-dns, so that each node serves its address";
-        self.actions.push(Action::Patch {
-            what,
-            path: DNS_SERVICE,
-            patch: json!({"spec": {"selector": null}}),
-        });
+        self.objects.extend(Some(api.get(DNS_SERVICE).await?).filter(Value::is_object));
+        let what = "remove the selector of the Service kube-dns, so that each node serves its address";
+        self.actions.push(Action::Patch { what, path: DNS_SERVICE, patch: json!({"spec": {"selector": null}}) });
         // No controller updates the endpoints of a Service without a selector.
-        self.actions
-            .push(Action::Delete(DNS_SERVICE.replace("services", "endpoints")));
-        for slice in api
-            .list(&format!(
-                "{DNS_SLICES}?labelSelector=kubernetes.io%2Fservice-name%3Dkube-dns"
-            ))
-            .await?
-        {
-            self.actions
-                .push(Action::Delete(format!("{DNS_SLICES}/{}", slice.name())));
+        self.actions.push(Action::Delete(DNS_SERVICE.replace("services", "endpoints")));
+        for slice in api.list(&format!("{DNS_SLICES}?labelSelector=kubernetes.io%2Fservice-name%3Dkube-dns")).await? {
+            self.actions.push(Action::Delete(format!("{DNS_SLICES}/{}", slice.name())));
         }
         self.delete(api, &workload).await
     }
@@ -250,28 +179,16 @@ impl Retirement {
         let config = api.get(&format!("{CONFIG_MAPS}/kube-proxy")).await?;
         let config = scalars_as_text(config.text(&["data", "config.conf"]))?;
         let used = [
-            (
-                "nodePortAddresses",
-                !config.list(&["nodePortAddresses"]).is_empty(),
-            ),
-            (
-                "masqueradeAll",
-                ["iptables", "nftables"]
-                    .iter()
-                    .any(|mode| config[mode]["masqueradeAll"] == "true"),
-            ),
-            (
-                "ipvs.scheduler",
-                !["", "rr"].contains(&config.text(&["ipvs", "scheduler"])),
-            ),
+            ("nodePortAddresses", !config.list(&["nodePortAddresses"]).is_empty()),
+            ("masqueradeAll", ["iptables", "nftables"].iter().any(|mode| config[mode]["masqueradeAll"] == "true")),
+            ("ipvs.scheduler", !["", "rr"].contains(&config.text(&["ipvs", "scheduler"]))),
         ];
         self.unsupported.extend(
             used.iter()
                 .filter(|(_, is_used)| *is_used)
                 .map(|(field, _)| format!("{field} in the ConfigMap kube-proxy")),
         );
-        self.actions
-            .extend([Action::StartOwnProxy, Action::CleanUpKubeProxy]);
+        self.actions.extend([Action::StartOwnProxy, Action::CleanUpKubeProxy]);
         self.delete(api, KUBE_PROXY).await
     }
 }
@@ -279,15 +196,9 @@ impl Retirement {
 /// Returns the lines of a Corefile that are not part of the default one of kubeadm or k3s.
 fn unusual_lines(corefile: &str) -> impl Iterator<Item = String> {
     corefile.lines().filter_map(|line| {
-        let words = Vec::from_iter(
-            line.split('#')
-                .next()?
-                .split_whitespace()
-                .filter(|word| *word != "{"),
-        );
+        let words = Vec::from_iter(line.split('#').next()?.split_whitespace().filter(|word| *word != "{"));
         let (first, line) = (*words.first()?, words.join(" "));
-        (!USUAL_WORDS.split(' ').any(|word| word == first) && !USUAL_LINES.contains(&line.as_str()))
-            .then_some(line)
+        (!USUAL_WORDS.split(' ').any(|word| word == first) && !USUAL_LINES.contains(&line.as_str())).then_some(line)
     })
 }
 
@@ -299,11 +210,7 @@ mod tests {
                     rewrite  name a b # why\n}\ncorp.example:53 {\n  forward . 192.0.2.53\n}\n";
         assert_eq!(
             Vec::from_iter(super::unusual_lines(corefile)),
-            [
-                "rewrite name a b",
-                "corp.example:53",
-                "forward . 192.0.2.53"
-            ]
+            ["rewrite name a b", "corp.example:53", "forward . 192.0.2.53"]
         );
     }
 }

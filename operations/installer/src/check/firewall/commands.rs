@@ -25,14 +25,8 @@ pub(super) struct Source {
 
 impl Firewall<'_> {
     pub(super) fn open(self, ports: &[(u16, &str)], source: Source) -> Vec<String> {
-        let range = source
-            .range
-            .map_or(source.placeholder.into(), |range| range.trunc().to_string());
-        let (ip, version) = if source.is_ipv6 {
-            ("ip6", "ipv6")
-        } else {
-            ("ip", "ipv4")
-        };
+        let range = source.range.map_or(source.placeholder.into(), |range| range.trunc().to_string());
+        let (ip, version) = if source.is_ipv6 { ("ip6", "ipv6") } else { ("ip", "ipv4") };
         let mut commands = Vec::new();
         for same in ports.chunk_by(|a, b| a.1 == b.1) {
             let numbers: Vec<String> = same.iter().map(|(port, _)| port.to_string()).collect();
@@ -68,11 +62,7 @@ mod tests {
     fn firewall_commands_match_those_in_the_manual() {
         let manual = include_str!("../../../../../docs/requirements.md");
         let ports = [(6443, "tcp"), (2380, "tcp"), (10250, "tcp"), (8472, "udp")];
-        let source = Source {
-            is_ipv6: false,
-            range: "192.0.2.7/24".parse().ok(),
-            placeholder: "",
-        };
+        let source = Source { is_ipv6: false, range: "192.0.2.7/24".parse().ok(), placeholder: "" };
         for firewall in [Firewall::Ufw, Firewall::Firewalld] {
             let block = format!("```sh\n{}\n```", firewall.open(&ports, source).join("\n"));
             assert!(manual.contains(&block), "{block}");

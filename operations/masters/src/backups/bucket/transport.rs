@@ -10,8 +10,8 @@ use md5::{Digest, Md5};
 use object_store::ClientOptions;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
-    HttpResponse, HttpService, ReqwestConnector,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
+    ReqwestConnector,
 };
 
 /// Amazon's code for an upload that has stalled. It comes with the status 400, and is to be retried.
@@ -25,10 +25,7 @@ pub(super) struct Connector {
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Transport {
-            client: ReqwestConnector::default().connect(options)?,
-            account: self.clone(),
-        }))
+        Ok(HttpClient::new(Transport { client: ReqwestConnector::default().connect(options)?, account: self.clone() }))
     }
 }
 
@@ -71,10 +68,7 @@ impl HttpService for Transport {
         if head.status == StatusCode::BAD_REQUEST && text.contains(REQUEST_TIMEOUT) {
             head.status = StatusCode::REQUEST_TIMEOUT;
         }
-        Ok(HttpResponse::from_parts(
-            head,
-            without_folders(&text).into(),
-        ))
+        Ok(HttpResponse::from_parts(head, without_folders(&text).into()))
     }
 }
 
@@ -85,10 +79,7 @@ async fn content_md5(mut body: HttpRequestBody) -> Result<HeaderValue, HttpError
             hash.update(data);
         }
     }
-    Ok(BASE64_STANDARD
-        .encode(hash.finalize())
-        .parse()
-        .expect("base64 is a header value"))
+    Ok(BASE64_STANDARD.encode(hash.finalize()).parse().expect("base64 is a header value"))
 }
 
 /// Removes the subfolders (`CommonPrefixes`) from a bucket's XML listing. They are not needed, and the object storage library rejects the
@@ -96,9 +87,6 @@ async fn content_md5(mut body: HttpRequestBody) -> Result<HeaderValue, HttpError
 fn without_folders(listing: &str) -> String {
     let mut parts = listing.split("<CommonPrefixes>");
     let first = parts.next().unwrap_or_default();
-    let rest = parts.map(|part| {
-        part.split_once("</CommonPrefixes>")
-            .map_or(part, |(_, after)| after)
-    });
+    let rest = parts.map(|part| part.split_once("</CommonPrefixes>").map_or(part, |(_, after)| after));
     [first].into_iter().chain(rest).collect()
 }

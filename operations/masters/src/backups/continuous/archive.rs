@@ -48,26 +48,15 @@ impl Archive {
     /// Returns the archive's snapshots in the order of the store's history.
     pub(super) async fn snapshots(&self) -> Result<Vec<SnapshotName>, Error> {
         let names = self.list(SNAPSHOTS, "0").await?;
-        let mut all: Vec<_> = names
-            .iter()
-            .filter_map(|name| SnapshotName::parse(name))
-            .collect();
+        let mut all: Vec<_> = names.iter().filter_map(|name| SnapshotName::parse(name)).collect();
         all.sort();
         Ok(all)
     }
 
     /// Returns the names of the backup segments of `timeline` that end at `revision` or later, sorted by their last revision.
-    pub(super) async fn segments(
-        &self,
-        timeline: Timeline,
-        revision: i64,
-    ) -> Result<Vec<SegmentName>, Error> {
-        let names = self
-            .list(&timeline.to_string(), &sortable(revision))
-            .await?;
-        let all = names
-            .iter()
-            .filter_map(|name| SegmentName::parse(timeline, name));
+    pub(super) async fn segments(&self, timeline: Timeline, revision: i64) -> Result<Vec<SegmentName>, Error> {
+        let names = self.list(&timeline.to_string(), &sortable(revision)).await?;
+        let all = names.iter().filter_map(|name| SegmentName::parse(timeline, name));
         let mut all: Vec<_> = all.filter(|name| name.upto >= revision).collect();
         all.sort();
         Ok(all)
@@ -77,10 +66,7 @@ impl Archive {
     /// out, but need not be.
     async fn list(&self, folder: &str, offset: &str) -> Result<Vec<String>, Error> {
         match self {
-            Self::Bucket(bucket) => {
-                self.in_time(bucket.names_after(&below(folder), offset))
-                    .await
-            }
+            Self::Bucket(bucket) => self.in_time(bucket.names_after(&below(folder), offset)).await,
             Self::Folder(root) => on_disk(root, folder, names_in).await.map_err(storage),
         }
     }
@@ -98,8 +84,7 @@ impl Archive {
             Self::Bucket(bucket) => {
                 let path = below(path);
                 let attempt = || bucket.write(&path, &content[..]);
-                let usual = FIRST_ATTEMPT
-                    + Duration::from_secs(content.len() as u64 / SLOW_BYTES_PER_SECOND);
+                let usual = FIRST_ATTEMPT + Duration::from_secs(content.len() as u64 / SLOW_BYTES_PER_SECOND);
                 match tokio::time::timeout(usual, attempt()).await {
                     Ok(written) => written.map_err(storage),
                     Err(_) => self.in_time(attempt()).await,
@@ -128,11 +113,7 @@ impl Archive {
         }
     }
 
-    pub(super) async fn write_snapshot(
-        &self,
-        name: &SnapshotName,
-        snapshot: SnapshotStream,
-    ) -> Result<(), Error> {
+    pub(super) async fn write_snapshot(&self, name: &SnapshotName, snapshot: SnapshotStream) -> Result<(), Error> {
         let (path, size) = (name.path(), snapshot.size);
         let written = match self {
             Self::Bucket(bucket) => {
@@ -145,38 +126,25 @@ impl Archive {
                     prepare(file, size)
                 };
                 on_disk(root, &path, prepare).await.map_err(storage)?;
-                save(&root.join(below(&path)), snapshot.err_into())
-                    .await
-                    .map(drop)
+                save(&root.join(below(&path)), snapshot.err_into()).await.map(drop)
             }
         };
         written.map_err(storage)
     }
 
     /// Returns the path of a snapshot file whose checksums were verified. If the archive is a bucket, the snapshot is saved as `download`.
-    pub(super) async fn fetch_snapshot(
-        &self,
-        name: &SnapshotName,
-        download: &Path,
-    ) -> Result<PathBuf, Error> {
+    pub(super) async fn fetch_snapshot(&self, name: &SnapshotName, download: &Path) -> Result<PathBuf, Error> {
         let path = name.path();
         let fetched = match self {
-            Self::Bucket(bucket) => bucket
-                .download(&below(&path), download)
-                .await
-                .map(|()| download.to_owned()),
-            Self::Folder(root) => {
-                on_disk(root, &path, |file| status(file).map(|_| file.to_owned())).await
-            }
+            Self::Bucket(bucket) => bucket.download(&below(&path), download).await.map(|()| download.to_owned()),
+            Self::Folder(root) => on_disk(root, &path, |file| status(file).map(|_| file.to_owned())).await,
         };
         fetched.map_err(storage)
     }
 
     async fn in_time<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> Result<T, Error> {
         let outcome = tokio::time::timeout(TIMEOUT, work).await;
-        outcome
-            .map_err(|_| Error::Timeout(self.to_string()))?
-            .map_err(storage)
+        outcome.map_err(|_| Error::Timeout(self.to_string()))?.map_err(storage)
     }
 }
 
@@ -199,11 +167,7 @@ async fn on_disk<T: Send + 'static>(
     let (folder, root) = (path.with_file_name(""), root.to_owned());
     let done = spawn_blocking(move || {
         // Creating it would hide that a share is not mounted.
-        ensure!(
-            root.is_dir(),
-            "{} is no directory: create or mount it",
-            root.display()
-        );
+        ensure!(root.is_dir(), "{} is no directory: create or mount it", root.display());
         work(&path)
     })
     .await?;
@@ -213,9 +177,7 @@ async fn on_disk<T: Send + 'static>(
 fn names_in(folder: &Path) -> anyhow::Result<Vec<String>> {
     match std::fs::read_dir(folder) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        entries => entries?
-            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-            .collect(),
+        entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
     }
 }
 
@@ -224,26 +186,14 @@ fn prepare(file: &Path, bytes: u64) -> anyhow::Result<()> {
     let (folder, needed) = (file.with_file_name(""), bytes + SPARE_BYTES);
     atomic_file::private_folder(&folder)?;
     let free = DiskSpace::of(&folder)?.bytes.available;
-    ensure!(
-        free >= needed,
-        "its disk needs {} MiB of free space",
-        needed >> 20
-    );
+    ensure!(free >= needed, "its disk needs {} MiB of free space", needed >> 20);
     Ok(())
 }
 
 fn remove_abandoned_drafts(folder: &Path) -> anyhow::Result<()> {
-    for name in names_in(folder)?
-        .iter()
-        .filter(|name| name.ends_with(atomic_file::DRAFT))
-    {
+    for name in names_in(folder)?.iter().filter(|name| name.ends_with(atomic_file::DRAFT)) {
         let draft = folder.join(name);
-        if draft
-            .metadata()?
-            .modified()?
-            .elapsed()
-            .is_ok_and(|age| age > ABANDONED_AFTER)
-        {
+        if draft.metadata()?.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
             atomic_file::remove(&draft)?;
         }
     }

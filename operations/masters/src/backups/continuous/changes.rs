@@ -43,19 +43,11 @@ pub struct Position {
 
 impl Position {
     pub fn at_snapshot(name: &SnapshotName) -> Self {
-        Self {
-            uploaded: name.revision,
-            time: name.time,
-            seen: name.revision,
-        }
+        Self { uploaded: name.revision, time: name.time, seen: name.revision }
     }
 
     pub fn at_segment(name: &SegmentName) -> Self {
-        Self {
-            uploaded: name.upto,
-            time: name.time,
-            seen: name.upto,
-        }
+        Self { uploaded: name.upto, time: name.time, seen: name.upto }
     }
 }
 
@@ -69,11 +61,7 @@ enum Upload {
 fn when_to_upload(event: &Event) -> Upload {
     let is_below = |prefix: &str| event.kv.key.starts_with(prefix.as_bytes());
     let is_renewal = is_below(LEASES) && event.kind == EventKind::Put && !event.is_create();
-    if is_renewal
-        || is_below(heartbeat::PREFIX)
-        || is_below(witness::REPORTS)
-        || event.kv.key == IDLE_KEY
-    {
+    if is_renewal || is_below(heartbeat::PREFIX) || is_below(witness::REPORTS) || event.kv.key == IDLE_KEY {
         Upload::Never
     } else if is_below(LEASES) || is_below(versions::PREFIX) {
         Upload::WithOthers
@@ -146,19 +134,9 @@ impl Backup {
 
     /// Uploads a segment of changes to the backup archive, retrying until it is written. Returns the position at the end of that segment,
     /// from which the next segment continues.
-    async fn upload(
-        &self,
-        timeline: Timeline,
-        after: &Position,
-        segment: Segment,
-    ) -> Result<Position, Error> {
+    async fn upload(&self, timeline: Timeline, after: &Position, segment: Segment) -> Result<Position, Error> {
         let last = segment.changes.last().expect("a change has made it due");
-        let name = SegmentName {
-            timeline,
-            upto: last.revision,
-            after: after.uploaded,
-            time: last.time(),
-        };
+        let name = SegmentName { timeline, upto: last.revision, after: after.uploaded, time: last.time() };
         let packed = spawn_blocking(move || segment.pack(&name)).await?;
         while let Err(error) = self.archive.write(&name.path(), packed.clone()).await {
             self.check.fail(health::describe(&error));
@@ -194,12 +172,7 @@ impl Backup {
                 }
                 let time = self.times.of(event.kv.mod_revision);
                 if upload == Upload::Soon && due.is_none() {
-                    let age = self
-                        .times
-                        .now()
-                        .duration_since(time)
-                        .try_into()
-                        .unwrap_or_default();
+                    let age = self.times.now().duration_since(time).try_into().unwrap_or_default();
                     let since = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
                     self.progress.set_waiting_since(Some(since.into_std()));
                     due = Some(since + INTERVAL);
@@ -225,9 +198,7 @@ impl Backup {
         }
         let put = PutRequest {
             key: IDLE_KEY,
-            value: serde_json::to_vec(position)
-                .expect("a position is JSON")
-                .into(),
+            value: serde_json::to_vec(position).expect("a position is JSON").into(),
             ..PutRequest::default()
         };
         // Without it, the next leader may have to begin a new timeline.

@@ -36,11 +36,7 @@ pub enum Error {
     #[error("{gap}; the last moment before it that can be restored is {}{}",
         .last.map_or("none".to_owned(), |last| format!("{last:.3}")),
         .next.map(|next| format!(", and the first after it is {next:.3}")).unwrap_or_default())]
-    Gap {
-        gap: Gap,
-        last: Option<Timestamp>,
-        next: Option<Timestamp>,
-    },
+    Gap { gap: Gap, last: Option<Timestamp>, next: Option<Timestamp> },
 }
 
 #[derive(Debug, thiserror::Error)]

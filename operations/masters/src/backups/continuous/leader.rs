@@ -34,33 +34,20 @@ impl Backup {
     }
 
     async fn write_timeline(&self) -> Result<Infallible, Error> {
-        let (_, namespace) = json_key::get::<Value>(&self.store, KUBE_SYSTEM)
-            .await?
-            .ok_or(Error::NoIdentity)?;
-        let owner = namespace["metadata"]["uid"]
-            .as_str()
-            .ok_or(Error::NoIdentity)?;
+        let (_, namespace) = json_key::get::<Value>(&self.store, KUBE_SYSTEM).await?.ok_or(Error::NoIdentity)?;
+        let owner = namespace["metadata"]["uid"].as_str().ok_or(Error::NoIdentity)?;
         let all = self.own_snapshots(owner).await?;
         let cluster_id = self.store.status().cluster_id;
-        let newest = all
-            .last()
-            .filter(|name| name.timeline.cluster_id == cluster_id);
+        let newest = all.last().filter(|name| name.timeline.cluster_id == cluster_id);
         let (newest, position, first) = if let Some(newest) = newest
             && let Some(position) = self.resume(newest, &all).await?
         {
             (newest.clone(), position, None)
         } else {
-            let number = all
-                .last()
-                .map_or(1, |name| name.timeline.number.saturating_add(1));
-            let (name, stream) = self
-                .take_snapshot(Timeline { number, cluster_id }, owner)
-                .await?;
+            let number = all.last().map_or(1, |name| name.timeline.number.saturating_add(1));
+            let (name, stream) = self.take_snapshot(Timeline { number, cluster_id }, owner).await?;
             if newest.is_some() {
-                tracing::warn!(
-                    number,
-                    "the continuous backup has a gap, and begins a new timeline"
-                );
+                tracing::warn!(number, "the continuous backup has a gap, and begins a new timeline");
             }
             (name.clone(), Position::at_snapshot(&name), Some(stream))
         };
@@ -91,37 +78,22 @@ impl Backup {
 
     /// Returns the position from which the backup can resume: the end of the archived history that the snapshot `newest` belongs to.
     /// Returns `None` if the store's history is not a continuation of it.
-    async fn resume(
-        &self,
-        newest: &SnapshotName,
-        all: &[SnapshotName],
-    ) -> Result<Option<Position>, Error> {
+    async fn resume(&self, newest: &SnapshotName, all: &[SnapshotName]) -> Result<Option<Position>, Error> {
         let timeline = newest.timeline;
-        let last = match self
-            .archive
-            .segments(timeline, newest.revision)
-            .await?
-            .pop()
-        {
+        let last = match self.archive.segments(timeline, newest.revision).await?.pop() {
             None => self.archive.segments(timeline, 0).await?.pop(),
             last => last,
         };
         let end = match &last {
             Some(last) => Position::at_segment(last),
-            None => Position::at_snapshot(
-                all.iter()
-                    .find(|name| name.timeline == timeline)
-                    .unwrap_or(newest),
-            ),
+            None => Position::at_snapshot(all.iter().find(|name| name.timeline == timeline).unwrap_or(newest)),
         };
         if end.uploaded.max(newest.revision) > self.store.read_index().await? {
             return Ok(None);
         }
         let compacted = self.store.compacted_revision();
         if end.uploaded < compacted {
-            let idle = json_key::get::<Position>(&self.store, IDLE_KEY)
-                .await?
-                .map(|(_, idle)| idle);
+            let idle = json_key::get::<Position>(&self.store, IDLE_KEY).await?.map(|(_, idle)| idle);
             return Ok(idle.filter(|idle| idle.uploaded == end.uploaded && idle.seen >= compacted));
         }
         match last {
@@ -138,16 +110,10 @@ impl Backup {
             return Ok(false);
         };
         let events = self.watch_from(last.revision)?.next().await?.events;
-        Ok(events
-            .iter()
-            .any(|event| Change::new(event, last.time()) == last))
+        Ok(events.iter().any(|event| Change::new(event, last.time()) == last))
     }
 
     pub(super) fn watch_from(&self, start_revision: i64) -> Result<Watcher, Error> {
-        Ok(self.store.watch(WatchRequest {
-            range: KeyRange::all(),
-            start_revision,
-            ..WatchRequest::default()
-        })?)
+        Ok(self.store.watch(WatchRequest { range: KeyRange::all(), start_revision, ..WatchRequest::default() })?)
     }
 }

@@ -58,18 +58,13 @@ impl Moment {
     /// bucket, it is downloaded to the file `download`, which the caller must remove.
     pub async fn fetch(archive: &Archive, target: Target, download: &Path) -> Result<Self, Error> {
         let all = archive.snapshots().await?;
-        let first = all
-            .first()
-            .ok_or_else(|| Error::Empty(archive.to_string()))?;
+        let first = all.first().ok_or_else(|| Error::Empty(archive.to_string()))?;
         if all.iter().any(|name| name.owner != first.owner) {
             return Err(Error::OtherCluster(archive.to_string()));
         }
         let starts = starts(&all, target);
         let best = *starts.first().ok_or(Error::TooEarly(first.time))?;
-        let next = all
-            .iter()
-            .find(|name| *name > best && !target.includes(name.time))
-            .map(|name| name.time);
+        let next = all.iter().find(|name| *name > best && !target.includes(name.time)).map(|name| name.time);
         let mut warnings = Vec::new();
         for start in starts {
             let snapshot = match archive.fetch_snapshot(start, download).await {
@@ -99,16 +94,9 @@ impl Moment {
                 (Stop::EndOfTimeline, _) => Gap::Missing(moment.revision),
                 (Stop::Gap(gap), _) => gap,
             };
-            return Err(Error::Gap {
-                gap,
-                last: Some(moment.time),
-                next,
-            });
+            return Err(Error::Gap { gap, last: Some(moment.time), next });
         }
-        let earlier = windows(archive)
-            .await?
-            .into_iter()
-            .rfind(|window| window.timeline < best.timeline.number);
+        let earlier = windows(archive).await?.into_iter().rfind(|window| window.timeline < best.timeline.number);
         Err(Error::Gap {
             gap: Gap::Snapshot(Box::new(warnings.swap_remove(0))),
             last: earlier.map(|window| window.to),
@@ -116,14 +104,9 @@ impl Moment {
         })
     }
 
-    async fn replay(
-        &mut self,
-        archive: &Archive,
-        segments: &[SegmentName],
-        target: Target,
-    ) -> Result<Stop, Error> {
-        let downloads = stream::iter(0..segments.len())
-            .map(|at| async move { (at, archive.read(&segments[at].path()).await) });
+    async fn replay(&mut self, archive: &Archive, segments: &[SegmentName], target: Target) -> Result<Stop, Error> {
+        let downloads =
+            stream::iter(0..segments.len()).map(|at| async move { (at, archive.read(&segments[at].path()).await) });
         let mut downloads = downloads.buffered(PARALLEL_DOWNLOADS);
         let mut gap = None;
         while let Some((at, packed)) = downloads.next().await {
@@ -144,11 +127,7 @@ impl Moment {
             };
             gap = None;
             self.leases.extend(segment.leases);
-            for change in segment
-                .changes
-                .into_iter()
-                .filter(|change| change.revision > reached)
-            {
+            for change in segment.changes.into_iter().filter(|change| change.revision > reached) {
                 if change.revision > self.revision && !target.includes(change.time()) {
                     return Ok(Stop::LaterChange);
                 }
@@ -178,11 +157,7 @@ impl Moment {
 /// Returns the snapshots from which a restore to `target` can start, the best first. They all belong to the latest backup timeline that had
 /// begun by the target time.
 fn starts(all: &[SnapshotName], target: Target) -> Vec<&SnapshotName> {
-    let mut starts: Vec<_> = all
-        .iter()
-        .rev()
-        .filter(|name| target.includes(name.time))
-        .collect();
+    let mut starts: Vec<_> = all.iter().rev().filter(|name| target.includes(name.time)).collect();
     let timeline = starts.first().map(|name| name.timeline);
     starts.retain(|name| Some(name.timeline) == timeline);
     if let Target::Time(_) = target {

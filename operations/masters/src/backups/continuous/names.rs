@@ -42,10 +42,7 @@ impl SnapshotName {
     pub fn parse(name: &str) -> Option<Self> {
         let [number, cluster_id, revision, time, members, owner] = fields(name, ".snapshot")?;
         Some(Self {
-            timeline: Timeline {
-                number: number.parse().ok()?,
-                cluster_id: u64::from_str_radix(cluster_id, 16).ok()?,
-            },
+            timeline: Timeline { number: number.parse().ok()?, cluster_id: u64::from_str_radix(cluster_id, 16).ok()? },
             revision: revision.parse().ok()?,
             time: parse_time(time)?,
             members: u32::from_str_radix(members, 16).ok()?,
@@ -55,10 +52,7 @@ impl SnapshotName {
 
     pub fn path(&self) -> String {
         let (revision, time) = (sortable(self.revision), self.time.strftime(TIME));
-        format!(
-            "{SNAPSHOTS}/{}_{revision}_{time}_{:x}_{}.snapshot",
-            self.timeline, self.members, self.owner
-        )
+        format!("{SNAPSHOTS}/{}_{revision}_{time}_{:x}_{}.snapshot", self.timeline, self.members, self.owner)
     }
 }
 
@@ -75,12 +69,7 @@ pub struct SegmentName {
 impl SegmentName {
     pub fn parse(timeline: Timeline, name: &str) -> Option<Self> {
         let [upto, after, time] = fields(name, ".segment")?;
-        Some(Self {
-            timeline,
-            upto: upto.parse().ok()?,
-            after: after.parse().ok()?,
-            time: parse_time(time)?,
-        })
+        Some(Self { timeline, upto: upto.parse().ok()?, after: after.parse().ok()?, time: parse_time(time)? })
     }
 
     pub fn path(&self) -> String {
@@ -106,47 +95,29 @@ pub fn sortable(revision: i64) -> String {
 }
 
 fn fields<'a, const N: usize>(name: &'a str, ending: &str) -> Option<[&'a str; N]> {
-    Vec::from_iter(name.strip_suffix(ending)?.split('_'))
-        .try_into()
-        .ok()
+    Vec::from_iter(name.strip_suffix(ending)?.split('_')).try_into().ok()
 }
 
 fn parse_time(text: &str) -> Option<Timestamp> {
-    TimeZone::UTC
-        .to_timestamp(DateTime::strptime(TIME, text).ok()?)
-        .ok()
+    TimeZone::UTC.to_timestamp(DateTime::strptime(TIME, text).ok()?).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const TIMELINE: Timeline = Timeline {
-        number: 2,
-        cluster_id: 0xabc,
-    };
+    const TIMELINE: Timeline = Timeline { number: 2, cluster_id: 0xabc };
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
     }
 
     fn snapshot(revision: i64) -> SnapshotName {
-        SnapshotName {
-            timeline: TIMELINE,
-            revision,
-            time: at(revision),
-            members: 0xf1,
-            owner: "uid-1".into(),
-        }
+        SnapshotName { timeline: TIMELINE, revision, time: at(revision), members: 0xf1, owner: "uid-1".into() }
     }
 
     fn segment(&(after, upto): &(i64, i64)) -> SegmentName {
-        SegmentName {
-            timeline: TIMELINE,
-            upto,
-            after,
-            time: at(upto),
-        }
+        SegmentName { timeline: TIMELINE, upto, after, time: at(upto) }
     }
 
     #[test]
@@ -154,11 +125,7 @@ mod tests {
         let name = "000002_abc_0000000000000000010_1970-01-01T000010.000Z_f1_uid-1.snapshot";
         assert_eq!(snapshot(10).path(), format!("snapshots/{name}"));
         assert_eq!(SnapshotName::parse(name), Some(snapshot(10)));
-        for other in [
-            format!("{name}.part"),
-            format!("copy_{name}"),
-            name.replace("abc", "xyz"),
-        ] {
+        for other in [format!("{name}.part"), format!("copy_{name}"), name.replace("abc", "xyz")] {
             assert_eq!(SnapshotName::parse(&other), None, "{other}");
         }
         let name = "0000000000000000020_10_1970-01-01T000020.000Z.segment";
@@ -178,11 +145,7 @@ mod tests {
         ];
         for (ranges, end) in cases {
             let segments = Vec::from_iter(ranges.iter().map(segment));
-            assert_eq!(
-                reach(&snapshot(10), &segments),
-                (end, at(end)),
-                "{ranges:?}"
-            );
+            assert_eq!(reach(&snapshot(10), &segments), (end, at(end)), "{ranges:?}");
         }
     }
 }

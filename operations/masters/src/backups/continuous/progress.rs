@@ -34,17 +34,11 @@ struct State {
 
 impl Progress {
     pub fn new(location: String) -> Self {
-        Self {
-            location,
-            state: Mutex::default(),
-        }
+        Self { location, state: Mutex::default() }
     }
 
     pub fn set_active(&self, is_active: bool) {
-        *self.state.lock() = State {
-            is_active,
-            ..State::default()
-        };
+        *self.state.lock() = State { is_active, ..State::default() };
     }
 
     pub fn set_waiting_since(&self, since: Option<Instant>) {
@@ -61,10 +55,7 @@ impl Progress {
         let state = self.state.lock();
         let since = state.without_snapshot_since.or(state.waiting_since);
         let lag = since.map_or(0.0, |since| since.elapsed().as_secs_f64());
-        Status {
-            location: self.location.clone(),
-            lag_seconds: state.is_active.then_some(lag),
-        }
+        Status { location: self.location.clone(), lag_seconds: state.is_active.then_some(lag) }
     }
 
     /// Exports the backup's metrics as long as the returned collector lives.

@@ -77,14 +77,7 @@ impl Change {
             value: self.value.clone(),
             lease: self.lease,
         };
-        (
-            if self.is_deletion {
-                EventKind::Delete
-            } else {
-                EventKind::Put
-            },
-            kv,
-        )
+        (if self.is_deletion { EventKind::Delete } else { EventKind::Put }, kv)
     }
 }
 

@@ -73,11 +73,7 @@ impl Backup {
             let mut has_gap = false;
             if !is_pruned || checked.elapsed() >= HOUSEKEEPING {
                 (checked, is_pruned) = (Instant::now(), true);
-                if let Ok(segments) = self
-                    .archive
-                    .segments(newest.timeline, newest.revision)
-                    .await
-                {
+                if let Ok(segments) = self.archive.segments(newest.timeline, newest.revision).await {
                     has_gap = reach(&newest, &segments).0 < end.uploaded;
                 }
                 outcome = match self.check_and_prune(&newest, now).await {
@@ -94,14 +90,8 @@ impl Backup {
                     Err(error) => outcome = Err(error),
                 }
             }
-            self.snapshot_check
-                .record(&outcome.as_ref().map_err(|error| health::describe(error)));
-            sleep(if outcome.is_ok() {
-                INTERVAL
-            } else {
-                HOUSEKEEPING
-            })
-            .await;
+            self.snapshot_check.record(&outcome.as_ref().map_err(|error| health::describe(error)));
+            sleep(if outcome.is_ok() { INTERVAL } else { HOUSEKEEPING }).await;
         }
     }
 
@@ -110,9 +100,7 @@ impl Backup {
         match all.last().filter(|_| all.contains(newest)) {
             None => Err(Error::Empty(self.archive.to_string())),
             // If each began another timeline, the two would take turns for ever.
-            Some(last) if last.timeline != newest.timeline => {
-                Err(Error::Superseded(last.timeline.number))
-            }
+            Some(last) if last.timeline != newest.timeline => Err(Error::Superseded(last.timeline.number)),
             Some(_) => self.prune(&all, now).await,
         }
     }
@@ -136,12 +124,8 @@ impl Backup {
                 segments.pop();
                 segments.retain(|name| name.upto <= kept[0].revision);
             }
-            let deletions = stream::iter(segments)
-                .map(|name| async move { self.archive.delete(&name.path()).await });
-            deletions
-                .buffered(PARALLEL_DELETIONS)
-                .try_collect::<()>()
-                .await?;
+            let deletions = stream::iter(segments).map(|name| async move { self.archive.delete(&name.path()).await });
+            deletions.buffered(PARALLEL_DELETIONS).try_collect::<()>().await?;
         }
         for name in old {
             self.archive.delete(&name.path()).await?;
@@ -156,18 +140,9 @@ impl Backup {
 /// The retention period counts back from the second-newest snapshot, so that a single jump of the clock deletes nothing.
 fn expired(times: &[Timestamp], now: Timestamp, retention: Duration) -> usize {
     let [.., previous, _] = times else { return 0 };
-    let horizon = now
-        .min(*previous)
-        .checked_sub(retention)
-        .unwrap_or(Timestamp::MIN);
-    let credible = times[..times.len() - 1]
-        .iter()
-        .enumerate()
-        .filter(|(_, time)| **time <= now);
-    credible
-        .take_while(|(_, time)| **time <= horizon)
-        .last()
-        .map_or(0, |(at, _)| at)
+    let horizon = now.min(*previous).checked_sub(retention).unwrap_or(Timestamp::MIN);
+    let credible = times[..times.len() - 1].iter().enumerate().filter(|(_, time)| **time <= now);
+    credible.take_while(|(_, time)| **time <= horizon).last().map_or(0, |(at, _)| at)
 }
 
 #[cfg(test)]
@@ -188,11 +163,7 @@ mod tests {
             (&[100, 106, 1, 107, 113], 113, 0),
         ] {
             let all: Vec<_> = times.iter().map(at).collect();
-            assert_eq!(
-                expired(&all, at(&now), Duration::from_secs(24)),
-                expect,
-                "{times:?}"
-            );
+            assert_eq!(expired(&all, at(&now), Duration::from_secs(24)), expect, "{times:?}");
         }
     }
 }

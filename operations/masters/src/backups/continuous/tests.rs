@@ -27,21 +27,12 @@ async fn point_in_time_restore_to_a_random_moment_equals_the_stores_state_at_tha
     for seed in 0..std::env::var("BACKUP_SEEDS").map_or(2, |count| count.parse().unwrap()) {
         println!("seed {seed}");
         let (mut random, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::start(3).await);
-        let (mut states, mut deposed, first_term) =
-            (Vec::new(), None, cluster.store().leader().term);
+        let (mut states, mut deposed, first_term) = (Vec::new(), None, cluster.store().leader().term);
         for step in 0..120 {
             let namespace = format!("{OBJECTS}{}/", random.random_range(0..3));
             let key = format!("{namespace}{}", random.random_range(0..6));
-            let delete = |range| {
-                RequestOp::DeleteRange(DeleteRangeRequest {
-                    range,
-                    prev_kv: false,
-                })
-            };
-            let (value, member) = (
-                step.to_string(),
-                cluster.backups.choose(&mut random).unwrap().clone(),
-            );
+            let delete = |range| RequestOp::DeleteRange(DeleteRangeRequest { range, prev_kv: false });
+            let (value, member) = (step.to_string(), cluster.backups.choose(&mut random).unwrap().clone());
             let operations = match random.random_range(0..10) {
                 0 => vec![delete(KeyRange::prefix(namespace))],
                 1 => vec![delete(KeyRange::single(key))],
@@ -52,23 +43,15 @@ async fn point_in_time_restore_to_a_random_moment_equals_the_stores_state_at_tha
             states.push(cluster.write(operations).await);
             match random.random_range(0..30) {
                 0..4 => {
-                    for leader in cluster
-                        .backups
-                        .iter()
-                        .filter(|one| one.store.leader().is_leader)
-                    {
-                        let _ = leader
-                            .store
-                            .move_leader(member.store.status().member_id)
-                            .await;
+                    for leader in cluster.backups.iter().filter(|one| one.store.leader().is_leader) {
+                        let _ = leader.store.move_leader(member.store.status().member_id).await;
                     }
                 }
                 4 => cluster.restart_backup(),
                 // A member that goes on uploading beside the leader.
                 5 => {
-                    deposed = Some(tokio_util::task::AbortOnDropHandle::new(tokio::spawn(
-                        async move { member.lead().await },
-                    )))
+                    deposed =
+                        Some(tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move { member.lead().await })))
                 }
                 6 => deposed = None,
                 _ if step % 40 == 20 => cluster.set_clock_forward(7 * HOUR),
@@ -90,20 +73,11 @@ async fn point_in_time_restore_to_a_random_moment_equals_the_stores_state_at_tha
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_from_a_damaged_continuous_backup_reports_the_last_moment_that_can_be_restored() {
     let mut cluster = Cluster::start(1).await;
-    let [good, _, last] = [
-        cluster.upload("a").await,
-        cluster.upload("b").await,
-        cluster.upload("c").await,
-    ];
+    let [good, _, last] = [cluster.upload("a").await, cluster.upload("b").await, cluster.upload("c").await];
     cluster.tasks.clear();
     let day = Duration::from_secs(86_400);
-    assert!(matches!(
-        cluster.restore(Target::Time(good.0 - day)).await,
-        Err(Error::TooEarly(_))
-    ));
-    assert!(
-        matches!(cluster.restore(Target::Time(last.0 + day)).await, Err(Error::TooLate(end)) if end == last.0)
-    );
+    assert!(matches!(cluster.restore(Target::Time(good.0 - day)).await, Err(Error::TooEarly(_))));
+    assert!(matches!(cluster.restore(Target::Time(last.0 + day)).await, Err(Error::TooLate(end)) if end == last.0));
     let names = segments(&cluster).await;
     let [other, whole] = [0, 1].map(|at| std::fs::read(cluster.file(&names[at].path())).unwrap());
     let content = |packed: &[u8]| {
@@ -120,23 +94,11 @@ async fn restore_from_a_damaged_continuous_backup_reports_the_last_moment_that_c
         assert!(content(&whole[..at]).is_none());
     }
     let file = cluster.file(&names[1].path());
-    for (content, expect) in [
-        (Some(&[][..]), "is damaged"),
-        (Some(&other[..]), "its name"),
-        (None, "has a gap"),
-    ] {
-        content
-            .map_or_else(
-                || std::fs::remove_file(&file),
-                |content| std::fs::write(&file, content),
-            )
-            .unwrap();
+    for (content, expect) in [(Some(&[][..]), "is damaged"), (Some(&other[..]), "its name"), (None, "has a gap")] {
+        content.map_or_else(|| std::fs::remove_file(&file), |content| std::fs::write(&file, content)).unwrap();
         for target in [Target::Latest, Target::Time(last.0)] {
             let error = cluster.restore(target).await.unwrap_err().to_string();
-            assert!(
-                error.contains(expect) && error.ends_with(&good.0.to_string()),
-                "{error}"
-            );
+            assert!(error.contains(expect) && error.ends_with(&good.0.to_string()), "{error}");
         }
         cluster.assert_restores(&good).await;
     }
@@ -152,10 +114,7 @@ async fn restore_from_a_damaged_continuous_backup_reports_the_last_moment_that_c
     std::fs::write(cluster.file(&snapshots[1].path()), "damaged").unwrap();
     cluster.assert_restores(&last).await;
     std::fs::write(cluster.file(&snapshots[0].path()), "damaged").unwrap();
-    assert!(matches!(
-        cluster.restore(Target::Latest).await,
-        Err(Error::Gap { last: None, .. })
-    ));
+    assert!(matches!(cluster.restore(Target::Latest).await, Err(Error::Gap { last: None, .. })));
     cluster.stop().await;
 }
 
@@ -165,16 +124,9 @@ async fn compaction_causes_a_backup_gap_only_if_keys_other_than_leases_changed()
     let (store, first) = (cluster.store().clone(), cluster.upload("a").await);
     let floor = store.revision() + 3;
     until("the leader records that it is idle", async || {
-        let keys = [
-            "/registry/leases/a/b",
-            "/xebec/masters/a",
-            "/xebec/versions/a",
-        ];
+        let keys = ["/registry/leases/a/b", "/xebec/masters/a", "/xebec/versions/a"];
         cluster.write(keys.map(|key| put(key, "", 0)).into()).await;
-        json_key::get::<Position>(&store, IDLE_KEY)
-            .await
-            .unwrap()
-            .is_some_and(|(_, idle)| idle.seen >= floor)
+        json_key::get::<Position>(&store, IDLE_KEY).await.unwrap().is_some_and(|(_, idle)| idle.seen >= floor)
     })
     .await;
     assert_eq!(segments(&cluster).await.len(), 1);
@@ -182,9 +134,7 @@ async fn compaction_causes_a_backup_gap_only_if_keys_other_than_leases_changed()
     cluster.restart_backup();
     let before = cluster.upload("b").await;
     assert_eq!(cluster.archive.snapshots().await.unwrap().len(), 1);
-    cluster
-        .assert_restores(&(first.0 + Duration::from_secs(2), first.1))
-        .await;
+    cluster.assert_restores(&(first.0 + Duration::from_secs(2), first.1)).await;
 
     cluster.tasks.clear();
     let (lost, _) = cluster.write(vec![put(OBJECTS, "1", 0)]).await;
@@ -218,27 +168,12 @@ async fn clock_jump_deletes_no_continuous_backups_and_old_ones_are_still_pruned_
     for step in 0..6 {
         cluster.set_clock_forward(7 * HOUR);
         states.push(cluster.upload(&step.to_string()).await);
-        let taken = async || {
-            cluster
-                .archive
-                .snapshots()
-                .await
-                .unwrap()
-                .pop()
-                .unwrap()
-                .time
-                > states[step].0
-        };
+        let taken = async || cluster.archive.snapshots().await.unwrap().pop().unwrap().time > states[step].0;
         until("a snapshot is due", taken).await;
     }
-    let pruned = async || {
-        cluster.archive.snapshots().await.unwrap().len() == 6 && segments(&cluster).await.len() == 5
-    };
+    let pruned = async || cluster.archive.snapshots().await.unwrap().len() == 6 && segments(&cluster).await.len() == 5;
     until("the old files are deleted", pruned).await;
-    assert!(matches!(
-        cluster.restore(Target::Time(before.0)).await,
-        Err(Error::TooEarly(_))
-    ));
+    assert!(matches!(cluster.restore(Target::Time(before.0)).await, Err(Error::TooEarly(_))));
     cluster.assert_restores(&states[1]).await;
     cluster.stop().await;
 }
@@ -247,35 +182,21 @@ async fn clock_jump_deletes_no_continuous_backups_and_old_ones_are_still_pruned_
 async fn continuous_backup_recovers_after_its_archive_is_unwritable_diverges_or_is_emptied() {
     let mut cluster = Cluster::start(1).await;
     let backup = cluster.backups[0].clone();
-    let folder = cluster.file(
-        &cluster.archive.snapshots().await.unwrap()[0]
-            .timeline
-            .to_string(),
-    );
+    let folder = cluster.file(&cluster.archive.snapshots().await.unwrap()[0].timeline.to_string());
     std::fs::write(&folder, "a file is in the way").unwrap();
     let waiting = cluster.write(vec![put(OBJECTS, "", 0)]).await;
-    until("it shows", async || {
-        !backup.check.passes() && backup.progress.status().lag_seconds > Some(0.2)
-    })
-    .await;
+    until("it shows", async || !backup.check.passes() && backup.progress.status().lag_seconds > Some(0.2)).await;
     std::fs::remove_file(&folder).unwrap();
     cluster.upload("a").await;
     cluster.assert_restores(&waiting).await;
-    until("it has caught up", async || {
-        backup.check.passes() && backup.progress.status().lag_seconds == Some(0.0)
-    })
-    .await;
+    until("it has caught up", async || backup.check.passes() && backup.progress.status().lag_seconds == Some(0.0))
+        .await;
 
     // What a machine finds that was reverted to an image.
     let name = segments(&cluster).await.pop().unwrap();
-    let mut segment =
-        Segment::unpack(&name, &cluster.archive.read(&name.path()).await.unwrap()).unwrap();
+    let mut segment = Segment::unpack(&name, &cluster.archive.read(&name.path()).await.unwrap()).unwrap();
     segment.changes.last_mut().unwrap().key = format!("{OBJECTS}other").into();
-    cluster
-        .archive
-        .write(&name.path(), segment.pack(&name))
-        .await
-        .unwrap();
+    cluster.archive.write(&name.path(), segment.pack(&name)).await.unwrap();
     cluster.restart_backup();
     cluster.await_snapshots(2).await;
     cluster.assert_restores(&cluster.upload("b").await).await;
@@ -294,14 +215,9 @@ async fn continuous_backup_recovers_after_its_archive_is_unwritable_diverges_or_
 
     cluster.tasks.clear();
     cluster.set_owner("b-2").await;
-    cluster
-        .write(vec![put(OBJECTS, "of another cluster", 0)])
-        .await;
+    cluster.write(vec![put(OBJECTS, "of another cluster", 0)]).await;
     cluster.restart_backup();
-    until("another cluster is rejected", async || {
-        !backup.check.passes()
-    })
-    .await;
+    until("another cluster is rejected", async || !backup.check.passes()).await;
     assert_eq!(cluster.restore(Target::Latest).await.unwrap(), last.1);
     cluster.stop().await;
 }
@@ -309,26 +225,15 @@ async fn continuous_backup_recovers_after_its_archive_is_unwritable_diverges_or_
 #[tokio::test(flavor = "multi_thread")]
 async fn key_restored_from_a_continuous_backup_keeps_the_ttl_of_its_lease() {
     let cluster = Cluster::start(1).await;
-    cluster
-        .store()
-        .lease_grant(LeaseGrantRequest { id: 7, ttl: HOUR })
-        .await
-        .unwrap();
+    cluster.store().lease_grant(LeaseGrantRequest { id: 7, ttl: HOUR }).await.unwrap();
     cluster.write(vec![put(OBJECTS, "", 7)]).await;
     cluster.upload("a").await;
     let path = cluster.directory.path().join("restored");
-    let moment = Moment::fetch(&cluster.archive, Target::Latest, &path)
-        .await
-        .unwrap();
+    let moment = Moment::fetch(&cluster.archive, Target::Latest, &path).await.unwrap();
     moment.restore(&crate::reset::only_member(&path)).unwrap();
-    let restored = raft_store::Store::open(raft_store::Config::new(path))
-        .await
-        .unwrap();
+    let restored = raft_store::Store::open(raft_store::Config::new(path)).await.unwrap();
     let lease = restored.lease_time_to_live(7, true).await.unwrap();
-    assert_eq!(
-        (lease.granted_ttl, lease.keys),
-        (HOUR, vec![OBJECTS.into()])
-    );
+    assert_eq!((lease.granted_ttl, lease.keys), (HOUR, vec![OBJECTS.into()]));
     assert_eq!(restored.compacted_revision(), restored.revision());
     restored.shutdown().await;
     cluster.stop().await;

@@ -22,11 +22,7 @@ pub struct Times {
 
 impl Times {
     pub fn new(store: Store) -> Self {
-        Self {
-            store,
-            samples: Mutex::default(),
-            clock: Box::new(Timestamp::now),
-        }
+        Self { store, samples: Mutex::default(), clock: Box::new(Timestamp::now) }
     }
 
     /// Returns the current time, rounded up to whole milliseconds, the precision that the backup archive stores.
@@ -42,9 +38,7 @@ impl Times {
             return *time;
         }
         let compacted = self.store.compacted_revision();
-        while samples.len() >= MAX_SAMPLES
-            || samples.front().is_some_and(|(first, _)| *first < compacted)
-        {
+        while samples.len() >= MAX_SAMPLES || samples.front().is_some_and(|(first, _)| *first < compacted) {
             samples.pop_front();
         }
         let sample = (self.store.revision().max(revision), self.now());
@@ -63,9 +57,6 @@ impl Times {
 
     #[cfg(test)]
     pub fn knows(&self, revision: i64) -> bool {
-        self.samples
-            .lock()
-            .back()
-            .is_some_and(|(last, _)| *last >= revision)
+        self.samples.lock().back().is_some_and(|(last, _)| *last >= revision)
     }
 }

@@ -15,10 +15,7 @@ fn names(letters: &str) -> Vec<String> {
 }
 
 fn view(members: &str, living: &str) -> View {
-    View {
-        members: names(members),
-        living: names(living),
-    }
+    View { members: names(members), living: names(living) }
 }
 
 fn implied() -> Record {
@@ -56,11 +53,7 @@ fn kubernetes_version_change_restarts_the_masters_one_at_a_time_and_the_leader_l
         let mut record = changed(implied(), NEW, restarted);
         record.rollout.restarting = turn.map(String::from);
         let awaited = record.awaited_by("a", leads, &view(members, living));
-        assert_eq!(
-            awaited.as_deref(),
-            expected,
-            "{living} {restarted} {turn:?}"
-        );
+        assert_eq!(awaited.as_deref(), expected, "{living} {restarted} {turn:?}");
     }
 }
 
@@ -96,11 +89,7 @@ fn older_masters_fail_to_parse_the_version_record_when_they_would_misinterpret_i
         #[serde(rename = "settings")]
         _settings: Values,
     }
-    for (record, is_readable) in [
-        (implied(), true),
-        (changed(implied(), NEW, ""), false),
-        (lowered("abc"), false),
-    ] {
+    for (record, is_readable) in [(implied(), true), (changed(implied(), NEW, ""), false), (lowered("abc"), false)] {
         let json = serde_json::to_vec(&record).unwrap();
         assert_eq!(serde_json::from_slice::<Record>(&json).unwrap(), record);
         match serde_json::from_slice::<Older>(&json) {
@@ -131,10 +120,7 @@ fn admission_manifests_on_a_master_block_a_kubernetes_downgrade() {
     }
     rollout.set_manifests("b", false);
     let found = rollout.obstacles(&members, old);
-    assert!(
-        found.len() == 1 && found[0].starts_with("master a: "),
-        "{found:?}"
-    );
+    assert!(found.len() == 1 && found[0].starts_with("master a: "), "{found:?}");
     assert!(rollout.obstacles(&members, new).is_empty());
     let switched = new.with(Gate::ManifestBasedAdmissionControlConfig, false);
     assert_eq!(rollout.obstacles(&members, switched).len(), 1);

@@ -16,8 +16,7 @@ const MOVED: &str = "movedSettings";
 
 impl Serialize for Record {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut json =
-            Record::serialize(self, serde_json::value::Serializer).map_err(ser::Error::custom)?;
+        let mut json = Record::serialize(self, serde_json::value::Serializer).map_err(ser::Error::custom)?;
         if !self.suits_older_masters() {
             let sentence = format!(
                 "nothing is damaged: this cluster has Kubernetes {}, or is leaving a later version, and needs Xebec 0.5 or later",

@@ -7,12 +7,8 @@ const VXLAN: &str = "network-backend=vxlan";
 const ROUTES: &str = "network-backend=routes";
 
 fn values(text: &str) -> Values {
-    let pairs = text
-        .split_whitespace()
-        .filter_map(|flag| flag.split_once('='));
-    pairs
-        .map(|(name, value)| (name.into(), value.into()))
-        .collect()
+    let pairs = text.split_whitespace().filter_map(|flag| flag.split_once('='));
+    pairs.map(|(name, value)| (name.into(), value.into())).collect()
 }
 
 fn cluster(flags: &str) -> Record {
@@ -20,19 +16,11 @@ fn cluster(flags: &str) -> Record {
 }
 
 fn ran(flags: &str) -> LastStart {
-    LastStart::Ran {
-        flags: values(flags),
-        disable_local_storage: flags.contains(LOCAL_STORAGE),
-    }
+    LastStart::Ran { flags: values(flags), disable_local_storage: flags.contains(LOCAL_STORAGE) }
 }
 
 fn start(record: &mut Record, last: &LastStart, flags: &str) {
-    let start = Start {
-        name: "a",
-        flags: &values(flags),
-        disable_local_storage: flags.contains(LOCAL_STORAGE),
-        last,
-    };
+    let start = Start { name: "a", flags: &values(flags), disable_local_storage: flags.contains(LOCAL_STORAGE), last };
     record.start(&start, NOW).unwrap();
 }
 
@@ -92,10 +80,7 @@ fn restored_cluster_copy_does_not_use_the_originals_api_vip_or_load_balancer_poo
         assert_eq!(record.settings, cluster(VXLAN).settings);
     }
     record.promote("admin", NOW).unwrap();
-    assert_eq!(
-        (record.settings, record.original),
-        (cluster(flags).settings, None)
-    );
+    assert_eq!((record.settings, record.original), (cluster(flags).settings, None));
 }
 
 #[test]
@@ -108,10 +93,7 @@ fn invalid_request_to_change_the_cluster_settings_changes_nothing() {
         ("api-vip=10.42.0.1", "", "inside --cluster-cidr"),
     ] {
         let mut record = cluster(VXLAN);
-        let change = Change {
-            set: values(set),
-            unset: unset.split_whitespace().map(Into::into).collect(),
-        };
+        let change = Change { set: values(set), unset: unset.split_whitespace().map(Into::into).collect() };
         let error = record.change(&change, "admin", NOW).unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
         assert_eq!(record, cluster(VXLAN));

@@ -48,10 +48,7 @@ pub async fn settle(attachment: Arc<VolumeAttachment>, sidecars: Arc<Sidecars>) 
 }
 
 /// Returns the volume handle and the PersistentVolume that a VolumeAttachment refers to.
-async fn volume(
-    attachment: &VolumeAttachment,
-    sidecars: &Sidecars,
-) -> Result<(String, PersistentVolume)> {
+async fn volume(attachment: &VolumeAttachment, sidecars: &Sidecars) -> Result<(String, PersistentVolume)> {
     let volumes: Api<PersistentVolume> = Api::all(sidecars.client.clone());
     let name = attachment.spec.source.persistent_volume_name.as_deref();
     let volume = volumes.get(name.context("no volume")?).await?;
@@ -77,16 +74,10 @@ async fn attach(
     let request = ControllerPublishVolumeRequest {
         volume_id,
         node_id,
-        volume_capability: Some(capability(
-            spec.volume_mode.as_deref(),
-            spec.access_modes.as_deref(),
-        )),
+        volume_capability: Some(capability(spec.volume_mode.as_deref(), spec.access_modes.as_deref())),
         ..Default::default()
     };
-    let response = sidecars
-        .controller()
-        .controller_publish_volume(request)
-        .await?;
+    let response = sidecars.controller().controller_publish_volume(request).await?;
     let metadata = response.into_inner().publish_context;
     Ok(json!({"attached": true, "attachmentMetadata": metadata, "attachError": null}))
 }

@@ -9,9 +9,7 @@ use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, PostParams};
 use serde_json::json;
 use xebec_proto::csi::volume_content_source::{SnapshotSource, Type, VolumeSource};
-use xebec_proto::csi::{
-    CapacityRange, CreateVolumeRequest, DeleteVolumeRequest, VolumeContentSource,
-};
+use xebec_proto::csi::{CapacityRange, CreateVolumeRequest, DeleteVolumeRequest, VolumeContentSource};
 
 use super::{Sidecars, bytes, capability, quantity, set_finalizer};
 
@@ -41,10 +39,7 @@ pub async fn make(claim: Arc<PersistentVolumeClaim>, sidecars: Arc<Sidecars>) ->
             required_bytes: bytes(requests.and_then(|r| r.get("storage")))?,
             limit_bytes: 0,
         }),
-        volume_capabilities: vec![capability(
-            spec.volume_mode.as_deref(),
-            spec.access_modes.as_deref(),
-        )],
+        volume_capabilities: vec![capability(spec.volume_mode.as_deref(), spec.access_modes.as_deref())],
         parameters: class.parameters.clone().unwrap_or_default(),
         volume_content_source: source(&claim, &sidecars).await?,
         ..Default::default()
@@ -72,10 +67,7 @@ pub async fn make(claim: Arc<PersistentVolumeClaim>, sidecars: Arc<Sidecars>) ->
 }
 
 /// Returns the snapshot or claim from which a claim's new volume is populated.
-async fn source(
-    claim: &PersistentVolumeClaim,
-    sidecars: &Sidecars,
-) -> Result<Option<VolumeContentSource>> {
+async fn source(claim: &PersistentVolumeClaim, sidecars: &Sidecars) -> Result<Option<VolumeContentSource>> {
     let source = claim.spec.as_ref().and_then(|s| s.data_source.as_ref());
     let Some(source) = source else {
         return Ok(None);
@@ -89,15 +81,11 @@ async fn source(
         let contents = sidecars.snapshots("VolumeSnapshotContent", None);
         let content = contents.get(content.context("no content")?).await?;
         let handle: Option<&str> = content.data["status"]["snapshotHandle"].as_str();
-        Type::Snapshot(SnapshotSource {
-            snapshot_id: handle.context("no handle")?.into(),
-        })
+        Type::Snapshot(SnapshotSource { snapshot_id: handle.context("no handle")?.into() })
     } else {
         let volume = sidecars.volume_of(&namespace, &source.name).await?;
         let source = volume.spec.and_then(|spec| spec.csi);
-        Type::Volume(VolumeSource {
-            volume_id: source.context("no CSI volume")?.volume_handle,
-        })
+        Type::Volume(VolumeSource { volume_id: source.context("no CSI volume")?.volume_handle })
     };
     Ok(Some(VolumeContentSource { r#type: Some(from) }))
 }
@@ -106,24 +94,17 @@ pub async fn remove(volume: Arc<PersistentVolume>, sidecars: Arc<Sidecars>) -> R
     let spec = volume.spec.clone().unwrap_or_default();
     let phase = volume.status.as_ref().and_then(|s| s.phase.as_deref());
     let is_ours = volume.annotations().get(PROVISIONED_BY) == Some(&sidecars.driver);
-    let is_done = phase == Some("Released")
-        && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
+    let is_done = phase == Some("Released") && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
     let volumes: Api<PersistentVolume> = Api::all(sidecars.client.clone());
     if is_ours && is_done {
         let name = volume.name_any();
         let attachments: Api<VolumeAttachment> = Api::all(sidecars.client.clone());
         for attachment in attachments.list(&Default::default()).await? {
             let attached = attachment.spec.source.persistent_volume_name;
-            ensure!(
-                attached.as_ref() != Some(&name),
-                "the volume is still attached"
-            );
+            ensure!(attached.as_ref() != Some(&name), "the volume is still attached");
         }
         let volume_id = spec.csi.context("no CSI volume")?.volume_handle;
-        let request = DeleteVolumeRequest {
-            volume_id,
-            ..Default::default()
-        };
+        let request = DeleteVolumeRequest { volume_id, ..Default::default() };
         sidecars.controller().delete_volume(request).await?;
         if volume.metadata.deletion_timestamp.is_none() {
             volumes.delete(&name, &DeleteParams::default()).await?;

@@ -34,43 +34,22 @@ pub async fn grow(claim: Arc<PersistentVolumeClaim>, sidecars: Arc<Sidecars>) ->
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(sidecars.client.clone(), &namespace);
     let name = claim.name_any();
     let now = |state: &str, condition: &str| {
-        let time = k8s_openapi::jiff::Timestamp::now()
-            .strftime("%Y-%m-%dT%H:%M:%SZ")
-            .to_string();
+        let time = k8s_openapi::jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         json!({"allocatedResources": {"storage": wanted}, "allocatedResourceStatuses": {"storage": state},
             "conditions": [{"type": condition, "status": "True", "lastTransitionTime": time}]})
     };
-    merge_status(
-        &claims,
-        &name,
-        now("ControllerResizeInProgress", "Resizing"),
-    )
-    .await?;
+    merge_status(&claims, &name, now("ControllerResizeInProgress", "Resizing")).await?;
     let request = ControllerExpandVolumeRequest {
         volume_id: source.volume_handle,
-        capacity_range: Some(CapacityRange {
-            required_bytes,
-            limit_bytes: 0,
-        }),
-        volume_capability: Some(capability(
-            spec.volume_mode.as_deref(),
-            spec.access_modes.as_deref(),
-        )),
+        capacity_range: Some(CapacityRange { required_bytes, limit_bytes: 0 }),
+        volume_capability: Some(capability(spec.volume_mode.as_deref(), spec.access_modes.as_deref())),
         ..Default::default()
     };
-    let response = sidecars
-        .controller()
-        .controller_expand_volume(request)
-        .await?;
+    let response = sidecars.controller().controller_expand_volume(request).await?;
     let size = quantity(response.into_inner().capacity_bytes);
     let volumes: Api<PersistentVolume> = Api::all(sidecars.client.clone());
     let volume = volume.metadata.name.context("a volume")?;
     let grown = json!({"spec": {"capacity": {"storage": size}}});
     merge(&volumes, &volume, grown).await?;
-    merge_status(
-        &claims,
-        &name,
-        now("NodeResizePending", "FileSystemResizePending"),
-    )
-    .await
+    merge_status(&claims, &name, now("NodeResizePending", "FileSystemResizePending")).await
 }

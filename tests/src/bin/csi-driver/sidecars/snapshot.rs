@@ -22,10 +22,7 @@ pub async fn settle(snapshot: Arc<DynamicObject>, sidecars: Arc<Sidecars>) -> Re
         if !snapshot.finalizers().iter().any(|one| one == FINALIZER) {
             return Ok(());
         }
-        let request = DeleteSnapshotRequest {
-            snapshot_id: handle,
-            ..Default::default()
-        };
+        let request = DeleteSnapshotRequest { snapshot_id: handle, ..Default::default() };
         sidecars.controller().delete_snapshot(request).await?;
         match contents.delete(&content, &DeleteParams::default()).await {
             Err(kube::Error::Api(status)) if status.is_not_found() => {}
@@ -38,18 +35,10 @@ pub async fn settle(snapshot: Arc<DynamicObject>, sidecars: Arc<Sidecars>) -> Re
     }
     set_finalizer(&api, &snapshot, FINALIZER, true).await?;
     let claim = snapshot.data["spec"]["source"]["persistentVolumeClaimName"].as_str();
-    let volume = sidecars
-        .volume_of(&namespace, claim.context("no claim")?)
-        .await?;
-    let source = volume
-        .spec
-        .and_then(|spec| spec.csi)
-        .context("no CSI volume")?;
-    let request = CreateSnapshotRequest {
-        source_volume_id: source.volume_handle.clone(),
-        name: handle,
-        ..Default::default()
-    };
+    let volume = sidecars.volume_of(&namespace, claim.context("no claim")?).await?;
+    let source = volume.spec.and_then(|spec| spec.csi).context("no CSI volume")?;
+    let request =
+        CreateSnapshotRequest { source_volume_id: source.volume_handle.clone(), name: handle, ..Default::default() };
     let taken = sidecars.controller().create_snapshot(request).await?;
     let taken = taken.into_inner().snapshot.context("no snapshot")?;
     let class: &Value = &snapshot.data["spec"]["volumeSnapshotClassName"];
@@ -68,7 +57,6 @@ pub async fn settle(snapshot: Arc<DynamicObject>, sidecars: Arc<Sidecars>) -> Re
     let status = json!({"snapshotHandle": taken.snapshot_id, "readyToUse": true, "restoreSize": taken.size_bytes});
     merge_status(&contents, &content, status).await?;
     let size = quantity(taken.size_bytes);
-    let status =
-        json!({"boundVolumeSnapshotContentName": content, "readyToUse": true, "restoreSize": size});
+    let status = json!({"boundVolumeSnapshotContentName": content, "readyToUse": true, "restoreSize": size});
     merge_status(&api, &snapshot.name_any(), status).await
 }

@@ -31,10 +31,7 @@ impl Reply {
 
     /// Returns whether the response shows that the authorizer denied `verb` on the resource or subresource `part`.
     pub fn denies(&self, verb: &str, part: &Part) -> bool {
-        let words = format!(
-            "cannot {verb} resource \\\"{}\\\" in API group",
-            part.path()
-        );
+        let words = format!("cannot {verb} resource \\\"{}\\\" in API group", part.path());
         self.code == 403 && self.text.contains(&words)
     }
 
@@ -44,12 +41,7 @@ impl Reply {
     ///
     /// Fails if the response's status is not 2xx.
     pub fn ok(self) -> Result<Value> {
-        ensure!(
-            (200..300).contains(&self.code),
-            "{}: {}",
-            self.code,
-            self.text
-        );
+        ensure!((200..300).contains(&self.code), "{}: {}", self.code, self.text);
         Ok(self.json())
     }
 }
@@ -64,27 +56,16 @@ pub struct Account {
 
 impl Account {
     pub fn named(user: &str, groups: &[&str]) -> Self {
-        Self {
-            user: user.to_owned(),
-            groups: groups.iter().map(ToString::to_string).collect(),
-            token: None,
-        }
+        Self { user: user.to_owned(), groups: groups.iter().map(ToString::to_string).collect(), token: None }
     }
 
     /// Creates an account with these permissions and no others.
     pub fn with(permissions: impl IntoIterator<Item = String>) -> Self {
-        Self {
-            user: "somebody".to_owned(),
-            groups: permissions.into_iter().collect(),
-            token: None,
-        }
+        Self { user: "somebody".to_owned(), groups: permissions.into_iter().collect(), token: None }
     }
 
     pub fn bearer(token: String) -> Self {
-        Self {
-            token: Some(token),
-            ..Self::default()
-        }
+        Self { token: Some(token), ..Self::default() }
     }
 }
 
@@ -92,9 +73,7 @@ impl Account {
 fn accepted(form: &str) -> &'static str {
     match form {
         "protobuf" => "application/vnd.kubernetes.protobuf,application/json",
-        "metadata" => {
-            "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
-        }
+        "metadata" => "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1",
         "table" => "application/json;as=Table;g=meta.k8s.io;v=v1",
         _ => "application/json",
     }
@@ -114,13 +93,7 @@ impl Api {
 
     /// Sends a request as `account`. `method` is the HTTP method, optionally followed by a space and the patch type (`PATCH apply`) or, for
     /// a read, the response format (`GET protobuf`).
-    pub async fn ask(
-        &self,
-        account: &Account,
-        method: &str,
-        path: &str,
-        body: Value,
-    ) -> Result<Reply> {
+    pub async fn ask(&self, account: &Account, method: &str, path: &str, body: Value) -> Result<Reply> {
         let (method, form) = method.split_once(' ').unwrap_or((method, "merge"));
         let content = match (method, form) {
             ("PATCH", "apply") => "application/apply-patch+yaml".to_owned(),
@@ -184,9 +157,7 @@ impl Api {
                 })
             };
             let path = format!("{RBAC}/clusterrolebindings");
-            self.admin("POST", &path, binding(&permission))
-                .await?
-                .ok()?;
+            self.admin("POST", &path, binding(&permission)).await?.ok()?;
             let namespace = NAMESPACES[0];
             let path = format!("{RBAC}/namespaces/{namespace}/rolebindings");
             let group = format!("{permission}@{namespace}");

@@ -18,26 +18,14 @@ const ACCOUNTS: [(&str, &str, &[&str]); 5] = [
     (
         "service account",
         "system:serviceaccount:a:default",
-        &[
-            "system:serviceaccounts",
-            "system:serviceaccounts:a",
-            "system:authenticated",
-        ],
+        &["system:serviceaccounts", "system:serviceaccounts:a", "system:authenticated"],
     ),
     (
         "bootstrap token",
         "system:bootstrap:abcdef",
-        &[
-            "system:bootstrappers",
-            "system:bootstrappers:kubeadm:default-node-token",
-            "system:authenticated",
-        ],
+        &["system:bootstrappers", "system:bootstrappers:kubeadm:default-node-token", "system:authenticated"],
     ),
-    (
-        "node",
-        "system:node:n1",
-        &["system:nodes", "system:authenticated"],
-    ),
+    ("node", "system:node:n1", &["system:nodes", "system:authenticated"]),
 ];
 
 pub async fn accounts_of_every_cluster(api: &Api, resources: &[Resource]) -> Result<()> {
@@ -70,31 +58,17 @@ pub async fn accounts_of_every_cluster(api: &Api, resources: &[Resource]) -> Res
             only.map(move |line| format!("{sign}{line}"))
         })
         .collect();
-    ensure!(
-        differences.is_empty(),
-        "builtin.txt:\n{}",
-        differences.join("\n")
-    );
+    ensure!(differences.is_empty(), "builtin.txt:\n{}", differences.join("\n"));
     Ok(())
 }
 
 /// Returns every pair of resource (or subresource) and verb for which `account` is authorized. It probes with the name of an unrelated
 /// object, so permissions that are limited to the account's own objects do not count.
-async fn allowed_to(
-    api: &Api,
-    account: &Account,
-    resources: &[Resource],
-) -> Result<Vec<(String, &'static str)>> {
+async fn allowed_to(api: &Api, account: &Account, resources: &[Resource]) -> Result<Vec<(String, &'static str)>> {
     let namespace = |resource: &Resource| {
-        if resource.namespaced {
-            NAMESPACES[0]
-        } else {
-            ""
-        }
+        if resource.namespaced { NAMESPACES[0] } else { "" }
     };
-    let forms = resources
-        .iter()
-        .flat_map(|resource| forms(resource, namespace(resource), "another"));
+    let forms = resources.iter().flat_map(|resource| forms(resource, namespace(resource), "another"));
     let asked = stream::iter(forms).map(|form| async move {
         let body = match form.method {
             "GET" | "GET websocket" | "DELETE" => serde_json::Value::Null,

@@ -13,10 +13,7 @@ const GROUP: &str = "authorization.example.com";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The kind, plural and scope of each custom resource in the test.
-const KINDS: [(&str, &str, &str); 2] = [
-    ("Gadget", "gadgets", "Namespaced"),
-    ("Gizmo", "gizmos", "Cluster"),
-];
+const KINDS: [(&str, &str, &str); 2] = [("Gadget", "gadgets", "Namespaced"), ("Gizmo", "gizmos", "Cluster")];
 
 /// Creates a CRD of each scope, in two versions and with all subresources.
 pub async fn define(api: &Api) -> Result<()> {

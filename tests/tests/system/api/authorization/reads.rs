@@ -8,11 +8,7 @@ use super::CONCURRENCY;
 use super::account::{Account, Api};
 use super::routes::{Fixture, NAMESPACES, Resource};
 
-pub async fn a_namespace_shows_its_own(
-    api: &Api,
-    resources: &[Resource],
-    fixture: &Fixture,
-) -> Result<()> {
+pub async fn a_namespace_shows_its_own(api: &Api, resources: &[Resource], fixture: &Fixture) -> Result<()> {
     let [here, ..] = NAMESPACES;
     let mut reads = Vec::new();
     for resource in resources.iter().filter(|r| r.is_stored() && r.namespaced) {
@@ -26,10 +22,7 @@ pub async fn a_namespace_shows_its_own(
             ("GET", format!("{all}?resourceVersion=0&limit=5000")),
             ("GET", format!("{all}?watch=1&timeoutSeconds=1")),
             ("GET", format!("{all}?watch=1&timeoutSeconds=1&{named}")),
-            (
-                "GET",
-                format!("{all}?watch=1&timeoutSeconds=1&resourceVersion=0"),
-            ),
+            ("GET", format!("{all}?watch=1&timeoutSeconds=1&resourceVersion=0")),
             ("GET", format!("{all}?watch=1&timeoutSeconds=1&{first}")),
             ("GET", format!("{watched}?timeoutSeconds=1")),
             ("GET websocket", format!("{all}?watch=1&timeoutSeconds=1")),
@@ -47,8 +40,7 @@ pub async fn a_namespace_shows_its_own(
             let permission = |verb| format!("{}@{here}", resource.part("").permission(verb));
             let account = Account::with(permissions.map(permission));
             let response = api.ask(&account, method, &path, Value::Null).await?;
-            let shows =
-                |namespace: &str| response.text.contains(&format!("namespace {namespace}."));
+            let shows = |namespace: &str| response.text.contains(&format!("namespace {namespace}."));
             ensure!(
                 response.code == 200 && shows(here),
                 "{method} {path} hides its own: {} {}",
@@ -56,11 +48,7 @@ pub async fn a_namespace_shows_its_own(
                 response.text
             );
             for other in &NAMESPACES[1..] {
-                ensure!(
-                    !shows(other),
-                    "{method} {path} shows {other}: {}",
-                    response.text
-                );
+                ensure!(!shows(other), "{method} {path} shows {other}: {}", response.text);
             }
             Ok(())
         })

@@ -13,16 +13,7 @@ use super::account::Api;
 /// The test's namespaces. Some names are prefixes of others, as happens in practice.
 pub const NAMESPACES: [&str; 3] = ["a", "a-b", "ab"];
 /// Verbs that RBAC knows for resources.
-pub const VERBS: [&str; 8] = [
-    "get",
-    "list",
-    "watch",
-    "create",
-    "update",
-    "patch",
-    "delete",
-    "deletecollection",
-];
+pub const VERBS: [&str; 8] = ["get", "list", "watch", "create", "update", "patch", "delete", "deletecollection"];
 /// The name of the example objects that the test creates in advance, for kinds that allow any name.
 const HELD: &str = "held";
 
@@ -65,20 +56,13 @@ pub struct Resource {
 
 impl Resource {
     pub fn part(&self, subresource: &str) -> Part {
-        Part {
-            group: self.group.clone(),
-            plural: self.plural.clone(),
-            subresource: subresource.to_owned(),
-        }
+        Part { group: self.group.clone(), plural: self.plural.clone(), subresource: subresource.to_owned() }
     }
 
     /// Returns the resource itself, followed by its subresources.
     pub fn parts(&self) -> Vec<Part> {
         let subresources = self.subresources.iter().map(|(name, _)| name.as_str());
-        std::iter::once("")
-            .chain(subresources)
-            .map(|name| self.part(name))
-            .collect()
+        std::iter::once("").chain(subresources).map(|name| self.part(name)).collect()
     }
 
     /// Returns whether this resource's objects are persisted, unlike those of a TokenReview. That is taken to be the case if it supports
@@ -185,9 +169,7 @@ impl Fixture {
                 parts.push(part);
             }
         }
-        stream::iter(parts.iter().map(Ok))
-            .try_for_each_concurrent(CONCURRENCY, |part| api.grant(part, &VERBS))
-            .await?;
+        stream::iter(parts.iter().map(Ok)).try_for_each_concurrent(CONCURRENCY, |part| api.grant(part, &VERBS)).await?;
         let names = stream::iter(resources.iter().filter(|r| r.is_stored()))
             .map(|resource| create(api, resource))
             .buffer_unordered(CONCURRENCY)
@@ -204,29 +186,17 @@ impl Fixture {
 }
 
 async fn create(api: &Api, resource: &Resource) -> Result<((String, String), String)> {
-    let namespaces = if resource.namespaced {
-        &NAMESPACES[..]
-    } else {
-        &[""]
-    };
+    let namespaces = if resource.namespaced { &NAMESPACES[..] } else { &[""] };
     let mut name = String::new();
     for namespace in namespaces {
         let object = resource.example(namespace);
-        name = object["metadata"]["name"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned();
+        name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         let path = resource.collection(namespace);
         let response = api.admin("POST", &path, object).await?;
         // Another version of the kind, or the cluster itself, has made it.
         if response.code != 409 {
-            response.ok().with_context(|| {
-                format!("{} needs a valid example in examples.json", resource.kind)
-            })?;
+            response.ok().with_context(|| format!("{} needs a valid example in examples.json", resource.kind))?;
         }
     }
-    Ok((
-        (resource.api_version.clone(), resource.plural.clone()),
-        name,
-    ))
+    Ok(((resource.api_version.clone(), resource.plural.clone()), name))
 }

@@ -41,11 +41,7 @@ fn planted() -> Vec<(&'static str, Value)> {
 }
 
 fn namespace(resource: &Resource) -> &'static str {
-    if resource.namespaced {
-        NAMESPACES[0]
-    } else {
-        ""
-    }
+    if resource.namespaced { NAMESPACES[0] } else { "" }
 }
 
 fn account(part: &Part, verbs: &[&str]) -> Account {
@@ -75,12 +71,7 @@ pub async fn nothing_is_made_without_create(api: &Api, resources: &[Resource]) -
                     ensure!(response.code >= 400, "{method} {path}: {}", response.text);
                     if (method, part.subresource.as_str()) == ("PATCH apply", "") {
                         let refused = response.denies("create", &part);
-                        ensure!(
-                            refused,
-                            "{method} {path}: {} {}",
-                            response.code,
-                            response.text
-                        );
+                        ensure!(refused, "{method} {path}: {} {}", response.code, response.text);
                     }
                 }
             }
@@ -93,35 +84,23 @@ pub async fn nothing_is_made_without_create(api: &Api, resources: &[Resource]) -
 
 /// Checks that a write to a subresource changes only that subresource's part of the object. The test changes each value that the
 /// subresource returns, one at a time, and reads the object back.
-pub async fn subresources_change_their_part(
-    api: &Api,
-    resources: &[Resource],
-    fixture: &Fixture,
-) -> Result<()> {
+pub async fn subresources_change_their_part(api: &Api, resources: &[Resource], fixture: &Fixture) -> Result<()> {
     let mut attempts = Vec::new();
     for resource in resources.iter().filter(|resource| resource.is_stored()) {
-        let has_status = resource
-            .subresources
-            .iter()
-            .any(|(name, _)| name == "status");
+        let has_status = resource.subresources.iter().any(|(name, _)| name == "status");
         let writable = |name: &str, verbs: &[String]| {
             !STREAMS.contains(&name) && verbs.iter().any(|verb| verb == "update" || verb == "patch")
         };
         if has_status {
             attempts.push((resource, resource.part("")));
         }
-        let subresources = resource
-            .subresources
-            .iter()
-            .filter(|(name, verbs)| writable(name, verbs));
+        let subresources = resource.subresources.iter().filter(|(name, verbs)| writable(name, verbs));
         attempts.extend(subresources.map(|(name, _)| (resource, resource.part(name))));
     }
     ensure!(!attempts.is_empty(), "no subresource can be written");
     // Versions of one kind share their objects: one after the other.
     attempts.sort_by(|(a, _), (b, _)| a.kind.cmp(&b.kind));
-    let kinds: Vec<_> = attempts
-        .chunk_by(|(a, _), (b, _)| a.kind == b.kind)
-        .collect();
+    let kinds: Vec<_> = attempts.chunk_by(|(a, _), (b, _)| a.kind == b.kind).collect();
     stream::iter(kinds.into_iter().map(Ok))
         .try_for_each_concurrent(CONCURRENCY, |attempts| async move {
             for (resource, part) in attempts {
@@ -150,42 +129,24 @@ async fn change_everything(api: &Api, resource: &Resource, part: &Part, name: &s
     leaves("", &shown, &mut changes);
     let own = |pointer: &str| {
         // Who the object is, and what the server writes by itself.
-        let fixed = [
-            "name",
-            "namespace",
-            "uid",
-            "resourceVersion",
-            "generation",
-            "managedFields",
-            "creationTimestamp",
-        ];
+        let fixed = ["name", "namespace", "uid", "resourceVersion", "generation", "managedFields", "creationTimestamp"];
         let field = pointer.strip_prefix("/metadata/").unwrap_or_default();
         pointer == "/kind" || pointer == "/apiVersion" || fixed.iter().any(|f| field.starts_with(f))
     };
     changes.retain(|(pointer, _)| !own(pointer));
-    changes.extend(
-        planted()
-            .into_iter()
-            .map(|(at, value)| (at.to_owned(), value)),
-    );
+    changes.extend(planted().into_iter().map(|(at, value)| (at.to_owned(), value)));
     for (pointer, value) in changes {
         if may_change(part, &pointer) {
             continue;
         }
         for method in ["PUT", "PATCH merge"] {
             let mut object = api.admin("GET", source, Value::Null).await?.ok()?;
-            if object.pointer(&pointer) == Some(&value)
-                || !set(&mut object, &pointer, value.clone())
-            {
+            if object.pointer(&pointer) == Some(&value) || !set(&mut object, &pointer, value.clone()) {
                 continue;
             }
             let response = api.ask(&account, method, &path, object).await?;
             let now = api.admin("GET", &one, Value::Null).await?.ok()?;
-            ensure!(
-                now.pointer(&pointer) != Some(&value),
-                "{method} {path} changed {pointer}: {}",
-                response.text
-            );
+            ensure!(now.pointer(&pointer) != Some(&value), "{method} {path} changed {pointer}: {}", response.text);
         }
     }
     Ok(())
@@ -195,9 +156,7 @@ fn may_change(part: &Part, pointer: &str) -> bool {
     if part.subresource.is_empty() {
         return !pointer.starts_with("/status");
     }
-    let row = MAY_CHANGE
-        .iter()
-        .find(|(name, _)| *name == part.subresource);
+    let row = MAY_CHANGE.iter().find(|(name, _)| *name == part.subresource);
     row.is_some_and(|(_, beginnings)| beginnings.iter().any(|b| pointer.starts_with(b)))
 }
 
@@ -231,12 +190,10 @@ fn set(object: &mut Value, pointer: &str, value: Value) -> bool {
     for name in pointer.split('/').skip(1) {
         let name = name.replace("~1", "/").replace("~0", "~");
         place = match place {
-            Value::Array(items) => {
-                match name.parse::<usize>().ok().and_then(|i| items.get_mut(i)) {
-                    Some(item) => item,
-                    None => return false,
-                }
-            }
+            Value::Array(items) => match name.parse::<usize>().ok().and_then(|i| items.get_mut(i)) {
+                Some(item) => item,
+                None => return false,
+            },
             Value::Null | Value::Object(_) if name.parse::<usize>().is_err() => &mut place[name],
             _ => return false,
         };

@@ -13,9 +13,9 @@ fn forbidding(name: &str) -> String {
     let object = |kind: &str, spec| json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "names.static.k8s.io"}, "spec": spec});
     let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE"],
         "resources": ["configmaps", "validatingadmissionpolicybindings"]});
-    let validation = json!({"expression": format!("object.metadata.name != '{name}'"), "message": "the name is forbidden"});
-    let policy =
-        json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
+    let validation =
+        json!({"expression": format!("object.metadata.name != '{name}'"), "message": "the name is forbidden"});
+    let policy = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
     let binding = json!({"policyName": "names.static.k8s.io", "validationActions": ["Deny"]});
     format!(
         "{}\n---\n{}\n",
@@ -25,8 +25,7 @@ fn forbidding(name: &str) -> String {
 }
 
 #[test]
-fn static_admission_policy_also_guards_policy_bindings_and_survives_an_invalid_file_edit()
--> Result<()> {
+fn static_admission_policy_also_guards_policy_bindings_and_survives_an_invalid_file_edit() -> Result<()> {
     let (files, directory) = (IdentityProvider::start()?, tempfile::tempdir()?);
     let manifest = directory.path().join("names.yaml");
     std::fs::write(&manifest, forbidding("first"))?;
@@ -41,10 +40,7 @@ fn static_admission_policy_also_guards_policy_bindings_and_survives_an_invalid_f
         contains(&kubectl.fail(&create, "")?, "the name is forbidden")
     };
     forbids("first")?;
-    for (name, why) in [
-        ("first", "the name is forbidden"),
-        ("mine.static.k8s.io", "are reserved for static"),
-    ] {
+    for (name, why) in [("first", "the name is forbidden"), ("mine.static.k8s.io", "are reserved for static")] {
         let binding = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicyBinding",
             "metadata": {"name": name}, "spec": {"policyName": "p", "validationActions": ["Deny"]}});
         let create = "create --validate=false -f -";
@@ -54,10 +50,7 @@ fn static_admission_policy_also_guards_policy_bindings_and_survives_an_invalid_f
     std::fs::write(&manifest, "kind: Pod")?;
     shows(&cluster, "[!]validating-policy-manifests")?;
     forbids("first")?;
-    contains(
-        &kubectl.run("get --raw /metrics")?,
-        "plugin=\"ValidatingAdmissionPolicy\",status=\"failure\"",
-    )?;
+    contains(&kubectl.run("get --raw /metrics")?, "plugin=\"ValidatingAdmissionPolicy\",status=\"failure\"")?;
     std::fs::write(&manifest, forbidding("second"))?;
     eventually("the file is reloaded", WAIT_TIMEOUT, || forbids("second"))?;
     kubectl.run("create configmap first")?;

@@ -19,29 +19,16 @@ fn status_reports_masters_whose_login_settings_differ() -> Result<()> {
     let _second = start(&[
         format!("--store-peer-port={}", free_port()?),
         format!("--join=https://127.0.0.1:{}", first.port()),
-        format!(
-            "--token={}",
-            token(&first.kubeconfig(), &["create", "--role=server"])?.trim()
-        ),
+        format!("--token={}", token(&first.kubeconfig(), &["create", "--role=server"])?.trim()),
         "--node-name=node-2".into(),
         files[1].flag("token-auth-file", "two,jane,1")?,
     ])?;
     let differ_in = |flags: &[&str]| {
         eventually("the status shows the differences", WAIT_TIMEOUT, || {
-            let status = run(
-                Command::new(binary()?)
-                    .args(["status", "--kubeconfig"])
-                    .arg(first.kubeconfig()),
-                "",
-            )?
-            .stdout;
-            ensure!(
-                status.matches("they differ in").count() == flags.len(),
-                "{status}"
-            );
-            flags
-                .iter()
-                .try_for_each(|flag| contains(&status, &format!("they differ in {flag} (")))
+            let status =
+                run(Command::new(binary()?).args(["status", "--kubeconfig"]).arg(first.kubeconfig()), "")?.stdout;
+            ensure!(status.matches("they differ in").count() == flags.len(), "{status}");
+            flags.iter().try_for_each(|flag| contains(&status, &format!("they differ in {flag} (")))
         })
     };
     differ_in(&["--anonymous-auth", "--token-auth-file"])?;

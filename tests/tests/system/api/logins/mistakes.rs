@@ -44,26 +44,13 @@ const CASES: [(&str, &str, &str); 26] = [
 #[test]
 fn invalid_login_settings_fail_the_start_with_a_clear_error() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let ca = rcgen::generate_simple_self_signed(["ca".to_owned()])?
-        .cert
-        .pem();
-    let issuer = format!(
-        "issuer: {{url: 'https://127.0.0.1:1', audiences: [a], certificateAuthority: {ca:?}}}"
-    );
+    let ca = rcgen::generate_simple_self_signed(["ca".to_owned()])?.cert.pem();
+    let issuer = format!("issuer: {{url: 'https://127.0.0.1:1', audiences: [a], certificateAuthority: {ca:?}}}");
     for (flags, file, expect) in CASES {
-        let kinds = [
-            (AUTHENTICATION, "Authentication"),
-            (AUTHORIZATION, "Authorization"),
-            (ADMISSION, "Admission"),
-        ];
+        let kinds = [(AUTHENTICATION, "Authentication"), (AUTHORIZATION, "Authorization"), (ADMISSION, "Admission")];
         let kind = kinds.into_iter().find(|(flag, _)| flags.contains(flag));
-        let head = kind.map(|(_, kind)| {
-            format!("apiVersion: apiserver.config.k8s.io/v1\nkind: {kind}Configuration\n")
-        });
-        std::fs::write(
-            folder.path().join("file"),
-            head.unwrap_or_default() + &file.replace("ISSUER", &issuer),
-        )?;
+        let head = kind.map(|(_, kind)| format!("apiVersion: apiserver.config.k8s.io/v1\nkind: {kind}Configuration\n"));
+        std::fs::write(folder.path().join("file"), head.unwrap_or_default() + &file.replace("ISSUER", &issuer))?;
         let mut server = Command::new("timeout");
         server.arg("60").arg(binary()?).args([
             "server",
@@ -73,11 +60,7 @@ fn invalid_login_settings_fail_the_start_with_a_clear_error() -> Result<()> {
         ]);
         let output = run(server.args(flags.split(' ')).current_dir(&folder), "")?;
         contains(&output.stderr, expect).context(flags)?;
-        ensure!(
-            !output.success && !output.stderr.contains("s3cret"),
-            "{flags}: {}",
-            output.stderr
-        );
+        ensure!(!output.success && !output.stderr.contains("s3cret"), "{flags}: {}", output.stderr);
     }
     Ok(())
 }

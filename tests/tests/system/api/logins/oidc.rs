@@ -18,10 +18,7 @@ fn kubectl_logs_in_with_the_tokens_of_an_oidc_issuer() -> Result<()> {
         "--oidc-groups-prefix=oidc:",
         "--oidc-required-claim=sub=jane",
     ])?;
-    let token = issuer.token(
-        "RS256",
-        json!({"groups": ["staff"], "aud": ["other", "xebec"]}),
-    )?;
+    let token = issuer.token("RS256", json!({"groups": ["staff"], "aud": ["other", "xebec"]}))?;
     rejected(&cluster, &token, "keys have not been fetched")?;
     shows(&cluster, "[!]oidc")?;
     issuer.set_down(false);
@@ -31,12 +28,8 @@ fn kubectl_logs_in_with_the_tokens_of_an_oidc_issuer() -> Result<()> {
 
     let list = || with_token(&cluster, &token, "get namespaces", "");
     contains(&format!("{:?}", list()), "Forbidden")?;
-    cluster
-        .kubectl()?
-        .run("create clusterrolebinding staff --clusterrole=view --group=oidc:staff")?;
-    eventually("the group may read", WAIT_TIMEOUT, || {
-        contains(&list()?, "kube-system")
-    })?;
+    cluster.kubectl()?.run("create clusterrolebinding staff --clusterrole=view --group=oidc:staff")?;
+    eventually("the group may read", WAIT_TIMEOUT, || contains(&list()?, "kube-system"))?;
     wrong_tokens(&cluster, &issuer)?;
     contains(
         &token_review(&cluster, json!({"token": token, "audiences": ["vault"]}))?,
@@ -44,10 +37,7 @@ fn kubectl_logs_in_with_the_tokens_of_an_oidc_issuer() -> Result<()> {
     )?;
 
     let elsewhere = json!({"_claim_names": {"groups": "a"}, "_claim_sources": {"a": {"endpoint": format!("{}/groups", issuer.url)}}});
-    equal(
-        &whoami(&cluster, &issuer.token("RS256", elsewhere)?)?["groups"][0],
-        json!("oidc:distributed"),
-    )?;
+    equal(&whoami(&cluster, &issuer.token("RS256", elsewhere)?)?["groups"][0], json!("oidc:distributed"))?;
 
     issuer.rotate_rsa_key()?;
     let rotated = issuer.token("RS256", json!({}))?;
@@ -59,11 +49,7 @@ fn kubectl_logs_in_with_the_tokens_of_an_oidc_issuer() -> Result<()> {
 
 fn wrong_tokens(cluster: &Cluster, issuer: &IdentityProvider) -> Result<()> {
     for (algorithm, claims, reason) in [
-        (
-            "RS256",
-            json!({"iss": format!("{}/", issuer.url)}),
-            "invalid bearer token]",
-        ),
+        ("RS256", json!({"iss": format!("{}/", issuer.url)}), "invalid bearer token]"),
         ("RS256", json!({"aud": "other"}), "expected audience"),
         ("RS256", json!({"aud": null}), "expected audience"),
         ("ES256", json!({}), "unsupported algorithm"),
@@ -93,10 +79,7 @@ fn authentication_configuration_maps_claims_by_cel_and_is_reloaded() -> Result<(
         },
         "userValidationRules": [{"expression": "user.groups.all(g, !g.startsWith('system:'))", "message": "reserved prefix"}],
     }))?])?;
-    let token = issuer.token(
-        "PS512",
-        json!({"roles": "a,b", "team": "blue", "email": "jane@example.org"}),
-    )?;
+    let token = issuer.token("PS512", json!({"roles": "a,b", "team": "blue", "email": "jane@example.org"}))?;
     let jane = json!({"username": "jane:external", "uid": "jane", "groups": ["a", "b", "system:authenticated"], "extra": {"example.org/team": ["blue"]}});
     equal(&whoami(&cluster, &token)?, jane.clone())?;
     for (claims, reason) in [
@@ -112,20 +95,12 @@ fn authentication_configuration_maps_claims_by_cel_and_is_reloaded() -> Result<(
     equal(&whoami(&cluster, &token)?, jane)?;
     // A reload does not need the issuer.
     issuer.set_down(true);
-    issuer.authentication_config(
-        json!({"claimMappings": {"username": {"claim": "email", "prefix": ""}}}),
-    )?;
+    issuer.authentication_config(json!({"claimMappings": {"username": {"claim": "email", "prefix": ""}}}))?;
     shows(&cluster, "[+]authentication-config")?;
-    equal(
-        &whoami(&cluster, &token)?["username"],
-        json!("jane@example.org"),
-    )?;
+    equal(&whoami(&cluster, &token)?["username"], json!("jane@example.org"))?;
     rejected(
         &cluster,
-        &issuer.token(
-            "ES256",
-            json!({"email": "a@example.org", "email_verified": false}),
-        )?,
+        &issuer.token("ES256", json!({"email": "a@example.org", "email_verified": false}))?,
         "email not verified",
     )
 }

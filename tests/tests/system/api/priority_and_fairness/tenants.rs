@@ -22,10 +22,7 @@ type User = &'static [(&'static str, &'static str)];
 
 const NOISY: User = &[("impersonate-user", "system:serviceaccount:default:noisy")];
 const QUIET: User = &[("impersonate-user", "system:serviceaccount:default:quiet")];
-const NODE: User = &[
-    ("impersonate-user", "system:node:n"),
-    ("impersonate-group", "system:nodes"),
-];
+const NODE: User = &[("impersonate-user", "system:node:n"), ("impersonate-group", "system:nodes")];
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
@@ -41,9 +38,8 @@ async fn stalled_requests_hold_no_priority_and_fairness_seat() -> Result<()> {
     for _ in 0..CROWD {
         let mut connection = server.client.connect("http/1.1").await?;
         let user = NOISY[0].1;
-        let head = format!(
-            "POST {MAPS} HTTP/1.1\r\nhost: a\r\nimpersonate-user: {user}\r\ncontent-length: 99\r\n\r\n{{"
-        );
+        let head =
+            format!("POST {MAPS} HTTP/1.1\r\nhost: a\r\nimpersonate-user: {user}\r\ncontent-length: 99\r\n\r\n{{");
         connection.write_all(head.as_bytes()).await?;
         connection.flush().await?;
         uploads.push(connection);
@@ -52,12 +48,7 @@ async fn stalled_requests_hold_no_priority_and_fairness_seat() -> Result<()> {
     let silent = TcpListener::bind("127.0.0.1:0").await?;
     let config = json!({"url": format!("https://{}/", silent.local_addr()?)});
     let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": config});
-    server
-        .define(
-            json!({"type": "object"}),
-            json!({"strategy": "Webhook", "webhook": webhook}),
-        )
-        .await?;
+    server.define(json!({"type": "object"}), json!({"strategy": "Webhook", "webhook": webhook})).await?;
     let webhooks = json!({"metadata": {"name": "w"}, "webhooks": [{
         "name": "w.example.com", "clientConfig": config, "timeoutSeconds": 30, "sideEffects": "None", "admissionReviewVersions": ["v1"],
         "rules": [{"operations": ["CREATE"], "apiGroups": ["example.com"], "apiVersions": ["v1"], "resources": ["widgets"]}],
@@ -66,16 +57,8 @@ async fn stalled_requests_hold_no_priority_and_fairness_seat() -> Result<()> {
     let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
     server.create(&[], path, &webhooks).await?;
     for (version, hangs) in [("v1", "admission"), ("v2", "conversion")] {
-        let crowd = server
-            .crowd(20, &widgets(version), &widget(version, json!({})))
-            .await?;
-        server
-            .shows(&[
-                ("current_executing_requests", 20),
-                ("current_executing_seats", 0),
-            ])
-            .await
-            .context(hangs)?;
+        let crowd = server.crowd(20, &widgets(version), &widget(version, json!({}))).await?;
+        server.shows(&[("current_executing_requests", 20), ("current_executing_seats", 0)]).await.context(hangs)?;
         server.others_go_on(hangs, &crowd.1).await?;
         drop(crowd);
         server.shows(&[("current_executing_requests", 0)]).await?;
@@ -92,11 +75,7 @@ async fn other_clients_are_served_ahead_of_a_flood_of_cheap_or_expensive_writes(
     });
     server.define(numbers, json!({"strategy": "None"})).await?;
     for (name, path, object) in [
-        (
-            "cheap",
-            MAPS.to_owned(),
-            json!({"metadata": {"generateName": "m"}}),
-        ),
+        ("cheap", MAPS.to_owned(), json!({"metadata": {"generateName": "m"}})),
         ("costly", widgets("v1"), widget("v1", vec![1; 300].into())),
     ] {
         server.create(NOISY, &path, &object).await?;
@@ -130,16 +109,10 @@ struct Server {
 
 impl Server {
     async fn start() -> Result<Self> {
-        let cluster = Cluster::control_plane_and(&[
-            "--max-requests-inflight=5",
-            "--max-mutating-requests-inflight=5",
-        ])?;
+        let cluster = Cluster::control_plane_and(&["--max-requests-inflight=5", "--max-mutating-requests-inflight=5"])?;
         let grant = "create rolebinding tenants --clusterrole=cluster-admin --group=system:serviceaccounts:default";
         cluster.kubectl()?.run(grant)?;
-        let server = Self {
-            client: Client::of(&cluster).await?,
-            _cluster: cluster,
-        };
+        let server = Self { client: Client::of(&cluster).await?, _cluster: cluster };
         let object = json!({"metadata": {"name": "n"}});
         for (user, path) in [(NODE, LEASES), (QUIET, MAPS)] {
             eventually_async(path, WAIT_TIMEOUT, || server.create(user, path, &object)).await?;
@@ -148,10 +121,7 @@ impl Server {
     }
 
     async fn create(&self, user: User, path: &str, object: &Value) -> Result<()> {
-        let reply = self
-            .client
-            .call(Method::POST, path, user, object.to_string())
-            .await?;
+        let reply = self.client.call(Method::POST, path, user, object.to_string()).await?;
         ensure!(reply.status == 201, "{path}: {reply:?}");
         Ok(())
     }
@@ -164,19 +134,13 @@ impl Server {
 
     async fn define(&self, spec: Value, conversion: Value) -> Result<()> {
         let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
-        let versions = ["v1", "v2"].map(
-            |name| json!({"name": name, "served": true, "storage": name == "v1", "schema": schema}),
-        );
+        let versions =
+            ["v1", "v2"].map(|name| json!({"name": name, "served": true, "storage": name == "v1", "schema": schema}));
         let crd = json!({"metadata": {"name": "widgets.example.com"}, "spec": {
             "group": "example.com", "scope": "Namespaced", "names": {"kind": "Widget", "plural": "widgets"},
             "versions": versions, "conversion": conversion,
         }});
-        self.create(
-            &[],
-            "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
-            &crd,
-        )
-        .await?;
+        self.create(&[], "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &crd).await?;
         let path = widgets("v1");
         eventually_async("widgets are served", WAIT_TIMEOUT, || self.get(&path)).await?;
         Ok(())
@@ -188,24 +152,16 @@ impl Server {
             let metrics = self.get("/metrics").await?;
             let lines = metrics.split_inclusive('\n');
             let own: String = lines.filter(|line| line.contains(FLOW)).collect();
-            gauges
-                .iter()
-                .try_for_each(|(name, value)| contains(&own, &format!("{name}{FLOW} {value}\n")))
+            gauges.iter().try_for_each(|(name, value)| contains(&own, &format!("{name}{FLOW} {value}\n")))
         })
         .await
     }
 
     /// Floods the API server as one tenant: it creates objects without pause on `size` connections, until the returned tasks are dropped.
     /// Also returns a counter of the created objects.
-    async fn crowd(
-        &self,
-        size: usize,
-        path: &str,
-        object: &Value,
-    ) -> Result<(JoinSet<Result<()>>, Arc<AtomicUsize>)> {
+    async fn crowd(&self, size: usize, path: &str, object: &Value) -> Result<(JoinSet<Result<()>>, Arc<AtomicUsize>)> {
         let request = Client::request(Method::POST, path, NOISY, object.to_string())?;
-        let (mut tasks, served, mut senders) =
-            (JoinSet::new(), Arc::<AtomicUsize>::default(), Vec::new());
+        let (mut tasks, served, mut senders) = (JoinSet::new(), Arc::<AtomicUsize>::default(), Vec::new());
         for _ in 0..size {
             senders.push(self.client.http1().await?);
         }
@@ -232,10 +188,7 @@ impl Server {
         }}});
         self.create(QUIET, DEPLOYMENTS, &deployment).await?;
         eventually_async("the Deployment has its pods", WAIT_TIMEOUT, || async {
-            contains(
-                &self.get(&format!("{DEPLOYMENTS}/{name}")).await?,
-                "\"updatedReplicas\":3",
-            )
+            contains(&self.get(&format!("{DEPLOYMENTS}/{name}")).await?, "\"updatedReplicas\":3")
         })
         .await?;
         let (mut sender, mut worst) = (self.client.http1().await?, 0);
@@ -244,8 +197,7 @@ impl Server {
             let mut least = usize::MAX;
             for number in 0..10 {
                 let patch = json!({"metadata": {"labels": {name: number.to_string()}}}).to_string();
-                let request =
-                    Client::request(Method::PATCH, &format!("{path}/n"), &headers, patch)?;
+                let request = Client::request(Method::PATCH, &format!("{path}/n"), &headers, patch)?;
                 sender.ready().await?;
                 let before = served.load(Ordering::Relaxed);
                 let reply = read(sender.send_request(request).await?).await?;

@@ -6,10 +6,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    FreshMachine, Network, bare, binary, block, contains, eventually, kubectls,
-    no_procedure_left_out, run,
-};
+use tests::{FreshMachine, Network, bare, binary, block, contains, eventually, kubectls, no_procedure_left_out, run};
 
 use super::WAIT_TIMEOUT;
 
@@ -25,13 +22,7 @@ struct Operator {
 }
 
 impl Operator {
-    fn follow(
-        &mut self,
-        on: &FreshMachine,
-        page: &str,
-        heading: &str,
-        number: usize,
-    ) -> Result<String> {
+    fn follow(&mut self, on: &FreshMachine, page: &str, heading: &str, number: usize) -> Result<String> {
         let lines = block(page, heading, number)?;
         self.run.extend(lines.iter().map(|line| bare(line)));
         let script = lines
@@ -40,9 +31,7 @@ impl Operator {
             .replace("192.0.2.11", &self.master)
             .replace("FILE", "/root/snapshot")
             .replace("K10…", &self.token);
-        let printed = on.run(&format!(
-            "export KUBECONFIG=/var/lib/xebec/server/admin.kubeconfig\n{script}"
-        ))?;
+        let printed = on.run(&format!("export KUBECONFIG=/var/lib/xebec/server/admin.kubeconfig\n{script}"))?;
         println!("$ {script}\n{printed}");
         if let Some(token) = printed.lines().find(|line| line.starts_with("K10")) {
             token.clone_into(&mut self.token);
@@ -55,11 +44,7 @@ impl Operator {
 fn documented_recovery_procedures_work_on_installed_masters() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let (program, kubectl) = (scratch.path().join("xebec"), scratch.path().join("kubectl"));
-    run(
-        Command::new("strip").arg(binary()?).arg("-o").arg(&program),
-        "",
-    )?
-    .ok()?;
+    run(Command::new("strip").arg(binary()?).arg("-o").arg(&program), "")?.ok()?;
     std::os::unix::fs::symlink(kubectls().pop().context("no kubectl")?, &kubectl)?;
     let network = Network::new()?;
     let boot = |number: u8| {
@@ -74,10 +59,7 @@ fn documented_recovery_procedures_work_on_installed_masters() -> Result<()> {
     first.run(INSTALL)?;
     let mut operator = Operator {
         master: first.host.address.to_string(),
-        token: first
-            .run("xebec token create --role server")?
-            .trim()
-            .to_owned(),
+        token: first.run("xebec token create --role server")?.trim().to_owned(),
         run: BTreeSet::new(),
     };
     for new in [second, third] {
@@ -124,10 +106,7 @@ fn restore(operator: &mut Operator, [first, second, third]: &[FreshMachine; 3]) 
     }
     voters(first, 3)?;
     let found = third.kubectl("get configmaps")?;
-    ensure!(
-        found.contains("kept") && !found.contains("later"),
-        "{found}"
-    );
+    ensure!(found.contains("kept") && !found.contains("later"), "{found}");
     Ok(())
 }
 
@@ -139,33 +118,21 @@ fn change_cas(operator: &mut Operator, first: &FreshMachine, second: &FreshMachi
     voters(first, 2)?;
     let after = second.run(sums)?;
     let stayed = before.lines().zip(after.lines()).any(|(a, b)| a == b);
-    ensure!(
-        !stayed && after == first.run(sums)?,
-        "before:\n{before}after:\n{after}"
-    );
+    ensure!(!stayed && after == first.run(sums)?, "before:\n{before}after:\n{after}");
     Ok(())
 }
 
 /// Takes a snapshot on the first master, and restores the cluster from it on the machine `new`, which has none of the cluster's data.
 /// Checks that the objects survive, and that the remaining old master stops.
-fn restore_elsewhere(
-    operator: &mut Operator,
-    [first, second, new]: &[FreshMachine; 3],
-) -> Result<()> {
+fn restore_elsewhere(operator: &mut Operator, [first, second, new]: &[FreshMachine; 3]) -> Result<()> {
     first.kubectl("create secret generic kept --from-literal=k=v")?;
     first.run("rm snapshot; xebec snapshot save snapshot")?;
     operator.follow(first, BACKUPS, "Take a snapshot now", 1)?;
     new.give(&first.home().join("snapshot"))?;
     first.run("systemctl stop xebec-server")?;
-    contains(
-        &new.fail("xebec cluster restore snapshot")?,
-        "give it with --token",
-    )?;
+    contains(&new.fail("xebec cluster restore snapshot")?, "give it with --token")?;
     operator.follow(new, BACKUPS, "On another machine", 0)?;
-    contains(
-        &new.run("kubectl get secret kept -o 'jsonpath={.data.k}'")?,
-        "dg==",
-    )?;
+    contains(&new.run("kubectl get secret kept -o 'jsonpath={.data.k}'")?, "dg==")?;
     eventually("the master that is left over stops", WAIT_TIMEOUT, || {
         second.run("test -f /var/lib/xebec/server/left-out.json")
     })?;
@@ -174,9 +141,7 @@ fn restore_elsewhere(
 
 /// Simulates the loss of a master: stops and uninstalls Xebec on `machine` and deletes its data, without removing it from its cluster.
 fn lose(machine: &FreshMachine) -> Result<()> {
-    machine
-        .run("systemctl stop xebec-server; xebec uninstall --purge")
-        .map(drop)
+    machine.run("systemctl stop xebec-server; xebec uninstall --purge").map(drop)
 }
 
 fn voters(machine: &FreshMachine, wanted: usize) -> Result<()> {

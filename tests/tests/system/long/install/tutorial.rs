@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use tests::{
-    FreshMachine, Network, bare, block, contains, eventually, from_conda, nothing_left_out,
-};
+use tests::{FreshMachine, Network, bare, block, contains, eventually, from_conda, nothing_left_out};
 
 use crate::packages::Packages;
 
@@ -36,11 +34,7 @@ fn leader(status: &str) -> Result<usize> {
     let leads = |index: &usize| {
         let row = [format!("master-{}", index + 1), "leader".to_owned()];
         let mut lines = status.lines();
-        lines.any(|line| {
-            line.split_whitespace()
-                .take(2)
-                .eq(row.iter().map(String::as_str))
-        })
+        lines.any(|line| line.split_whitespace().take(2).eq(row.iter().map(String::as_str)))
     };
     let found = (0..3).find(leads);
     found.with_context(|| format!("no leader in:\n{status}"))
@@ -79,9 +73,7 @@ fn following_the_tutorial_gives_a_cluster_whose_volume_survives_killing_the_lead
     let survivor = &masters[(killed + 1) % 3];
     let page = reader.step(survivor, "7. Keep working")?;
     ensure!(page.matches("started at").count() == 2, "{page}");
-    eventually("the killed master is back", RECOVERY_TIMEOUT, || {
-        masters[killed].run("xebec status --check api")
-    })?;
+    eventually("the killed master is back", RECOVERY_TIMEOUT, || masters[killed].run("xebec status --check api"))?;
     ensure!(leader(&survivor.run("xebec status")?)? != killed);
     nothing_left_out(&[PAGE], &reader.run)
 }

@@ -6,19 +6,11 @@ use tests::{FreshMachine, contains, released};
 use super::{Reader, UPGRADES};
 use crate::packages::Packages;
 
-pub const CONTAINERS: &str =
-    "get pods -o 'jsonpath={.items[*].status.containerStatuses[*].containerID}'";
+pub const CONTAINERS: &str = "get pods -o 'jsonpath={.items[*].status.containerStatuses[*].containerID}'";
 
-pub fn there_and_back(
-    reader: &mut Reader,
-    packages: &Packages,
-    machines: [&FreshMachine; 3],
-) -> Result<()> {
+pub fn there_and_back(reader: &mut Reader, packages: &Packages, machines: [&FreshMachine; 3]) -> Result<()> {
     let [first, ..] = machines;
-    contains(
-        &first.fail("xebec upgrade xebec_*.deb")?,
-        "--ssh sets the command that connects to machines",
-    )?;
+    contains(&first.fail("xebec upgrade xebec_*.deb")?, "--ssh sets the command that connects to machines")?;
     first.allow_ssh_to(&machines)?;
     for machine in machines {
         // The last release may need it to find its address.
@@ -46,26 +38,15 @@ pub fn there_and_back(
     let printed = reader.follow(first, UPGRADES, "Upgrade a cluster")?;
     ensure!(printed.matches(": healthy").count() == 3, "{printed}");
     contains(&printed, "3. node-1")?;
-    let snapshots =
-        "find /var/lib/xebec -name 'before-upgrade-*' -exec xebec snapshot status {} ';'";
-    ensure!(
-        (first.run(snapshots)? + &machines[1].run(snapshots)?)
-            .lines()
-            .count()
-            == 3
-    );
+    let snapshots = "find /var/lib/xebec -name 'before-upgrade-*' -exec xebec snapshot status {} ';'";
+    ensure!((first.run(snapshots)? + &machines[1].run(snapshots)?).lines().count() == 3);
     contains(&reader.follow(first, UPGRADES, "Go back")?, "Done")?;
     first.run("cmp xebec /usr/bin/xebec; dpkg --install xebec_*.deb")?;
     contains(&first.run("xebec upgrade --rollback")?, "already")?;
     first.give(&packages.file("*.tar.gz")?)?;
     first.run("xebec upgrade --settle 0s /bin/true xebec-*.tar.gz")?;
-    ensure!(
-        containers == first.kubectl(CONTAINERS)?,
-        "containers have restarted"
-    );
-    machines
-        .iter()
-        .try_for_each(|machine| machine.run("ip route delete default").map(drop))
+    ensure!(containers == first.kubectl(CONTAINERS)?, "containers have restarted");
+    machines.iter().try_for_each(|machine| machine.run("ip route delete default").map(drop))
 }
 
 /// Checks that two upgrades fail: one to a version that is too many releases ahead to reach in one step, and one to a binary that does not
@@ -77,18 +58,9 @@ fn doubts([first, second, node]: [&FreshMachine; 3]) -> Result<()> {
             xebec upgrade --timeout 40s --settle 0s next"#
         ))
     };
-    let invocations = || {
-        anyhow::Ok([
-            first.invocation()?,
-            second.invocation()?,
-            node.invocation()?,
-        ])
-    };
+    let invocations = || anyhow::Ok([first.invocation()?, second.invocation()?, node.invocation()?]);
     let before = invocations()?;
-    contains(
-        &upgrade_to("0.99.0")?,
-        "cannot change to 0.99.0 in one step",
-    )?;
+    contains(&upgrade_to("0.99.0")?, "cannot change to 0.99.0 in one step")?;
     let beside = "flock /run/xebec-upgrade.lock xebec upgrade next";
     contains(&first.fail(beside)?, "another upgrade")?;
     ensure!(before == invocations()?);
@@ -96,13 +68,6 @@ fn doubts([first, second, node]: [&FreshMachine; 3]) -> Result<()> {
     for part in ["it is broken", "stopped after 0 of 3", "was rolled back to"] {
         contains(&printed, part)?;
     }
-    ensure!(
-        before
-            .iter()
-            .zip(invocations()?)
-            .filter(|(was, is)| *was != is)
-            .count()
-            == 1
-    );
+    ensure!(before.iter().zip(invocations()?).filter(|(was, is)| *was != is).count() == 1);
     Ok(())
 }

@@ -63,8 +63,7 @@ fn busy_deployment_is_scaled_up_and_kubectl_top_shows_its_usage() -> Result<()> 
         Ok(())
     })?;
     let described = kubectl.run("describe hpa busy")?;
-    let reason =
-        "New size: 2; reason: cpu resource utilization (percentage of request) above target";
+    let reason = "New size: 2; reason: cpu resource utilization (percentage of request) above target";
     for part in ["SuccessfulRescale", reason, "ValidMetricFound"] {
         contains(&described, part)?;
     }
@@ -87,76 +86,42 @@ fn top(kubectl: &Kubectl) -> Result<()> {
         Ok(pods)
     })?;
     let busiest = pods.lines().next().context("a line")?;
-    ensure!(
-        busiest.starts_with("busy-") && busiest.contains(" work "),
-        "{pods}"
-    );
+    ensure!(busiest.starts_with("busy-") && busiest.contains(" work "), "{pods}");
     let used = millicores(busiest, 2)?;
-    ensure!(
-        (50..=150).contains(&used),
-        "a limit of 100m allows about that: {pods}"
-    );
+    ensure!((50..=150).contains(&used), "a limit of 100m allows about that: {pods}");
     let chosen = kubectl.run("top pod -A -l app=restarted --no-headers")?;
-    ensure!(
-        chosen.lines().count() == 1 && chosen.contains("restarted"),
-        "{chosen}"
-    );
+    ensure!(chosen.lines().count() == 1 && chosen.contains("restarted"), "{chosen}");
     let node = kubectl.run("top node --no-headers")?;
-    ensure!(
-        node.starts_with("node-1") && millicores(&node, 1)? >= used,
-        "{node}"
-    );
+    ensure!(node.starts_with("node-1") && millicores(&node, 1)? >= used, "{node}");
     contains(&kubectl.run("get podmetrics")?, "WINDOW")
 }
 
 /// Checks the node's metrics pages that Prometheus scrapes: each series appears once, and the series that dashboards use are present.
 fn pages(kubectl: &Kubectl) -> Result<()> {
     let page = |path: &str| kubectl.run(&format!("get --raw /api/v1/nodes/node-1/proxy/{path}"));
-    for path in [
-        "metrics",
-        "metrics/resource",
-        "metrics/cadvisor",
-        "metrics/probes",
-    ] {
+    for path in ["metrics", "metrics/resource", "metrics/cadvisor", "metrics/probes"] {
         let text = page(path)?;
         let series = text.lines().filter(|line| !line.starts_with('#'));
         let mut seen = BTreeSet::new();
         for line in series {
-            let name = line
-                .rsplit_once("} ")
-                .map_or_else(|| line.split(' ').next(), |(name, _)| Some(name));
+            let name = line.rsplit_once("} ").map_or_else(|| line.split(' ').next(), |(name, _)| Some(name));
             ensure!(seen.insert(name), "/{path} has it twice: {line}");
         }
         ensure!(!seen.is_empty(), "/{path} is empty");
     }
     let resource = page("metrics/resource")?;
-    let of_pod =
-        |line: &&str| line.starts_with("container_cpu") && line.contains("pod=\"restarted\"");
+    let of_pod = |line: &&str| line.starts_with("container_cpu") && line.contains("pod=\"restarted\"");
     ensure!(resource.lines().filter(of_pod).count() == 1, "{resource}");
     let cadvisor = page("metrics/cadvisor")?;
     for (name, labels) in [
-        (
-            "container_cpu_usage_seconds_total{",
-            "container=\"work\",cpu=\"total\"",
-        ),
-        (
-            "container_cpu_cfs_throttled_periods_total{",
-            "container=\"work\"",
-        ),
-        (
-            "container_memory_working_set_bytes{",
-            "image=\"xebec-example:1\"",
-        ),
-        (
-            "container_network_receive_bytes_total{",
-            "interface=\"eth0\"",
-        ),
+        ("container_cpu_usage_seconds_total{", "container=\"work\",cpu=\"total\""),
+        ("container_cpu_cfs_throttled_periods_total{", "container=\"work\""),
+        ("container_memory_working_set_bytes{", "image=\"xebec-example:1\""),
+        ("container_network_receive_bytes_total{", "interface=\"eth0\""),
         ("container_fs_usage_bytes{", "device="),
         ("machine_cpu_cores{", "boot_id="),
     ] {
-        let found = cadvisor
-            .lines()
-            .any(|l| l.starts_with(name) && l.contains(labels));
+        let found = cadvisor.lines().any(|l| l.starts_with(name) && l.contains(labels));
         ensure!(found, "{name}{labels} in\n{cadvisor}");
     }
     let own = page("metrics")?;
@@ -174,8 +139,5 @@ fn pages(kubectl: &Kubectl) -> Result<()> {
     }
     contains(&page("stats/summary")?, "\"volume\":[{\"")?;
     contains(&page("configz")?, "\"cgroupDriver\":\"")?;
-    contains(
-        &page("metrics/probes")?,
-        "probe_type=\"Readiness\",result=\"successful\"",
-    )
+    contains(&page("metrics/probes")?, "probe_type=\"Readiness\",result=\"successful\"")
 }

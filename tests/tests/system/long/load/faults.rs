@@ -12,10 +12,7 @@ const VICTIM: usize = 1;
 
 /// Requests `/livez` of the master `VICTIM` with curl on the other master, and returns the response with its headers.
 fn call(testbed: &Testbed) -> Result<String> {
-    let url = format!(
-        "https://{}:6443/livez",
-        testbed.machines[VICTIM].host.address
-    );
+    let url = format!("https://{}:6443/livez", testbed.machines[VICTIM].host.address);
     let mut curl = testbed.machines[0].host.command("curl");
     output(curl.args(["-sSik", "--noproxy", "*", "--max-time", "5", &url]))
 }
@@ -32,9 +29,7 @@ fn write(testbed: &mut Testbed) -> Result<jiff::Timestamp> {
 fn shows(testbed: &mut Testbed, fault: Fault) -> Result<bool> {
     let start = Instant::now();
     Ok(match fault {
-        Fault::Partition | Fault::Loss { .. } | Fault::Pause | Fault::Kill => {
-            call(testbed).is_err()
-        }
+        Fault::Partition | Fault::Loss { .. } | Fault::Pause | Fault::Kill => call(testbed).is_err(),
         Fault::Delay(_) => call(testbed).map(|_| start.elapsed() >= LATE)?,
         Fault::SlowDisk(_) => write(testbed).map(|_| start.elapsed() >= LATE)?,
         Fault::FullDisk => {
@@ -65,9 +60,7 @@ fn each_fault_that_the_testbed_injects_takes_effect_and_ends_when_it_is_removed(
         Fault::Kill,
     ] {
         testbed.inject(VICTIM, fault)?;
-        let has_shown = eventually("the fault is checked", TIMEOUT, || {
-            shows(&mut testbed, fault)
-        });
+        let has_shown = eventually("the fault is checked", TIMEOUT, || shows(&mut testbed, fault));
         ensure!(has_shown?, "{fault:?} has no effect");
         testbed.heal()?;
         eventually("the fault ends", TIMEOUT, || {

@@ -21,24 +21,14 @@ fn kube_prometheus_alerts_fire_only_for_real_failures() -> Result<()> {
         folder.join("kubePrometheus-prometheusRule.yaml"),
     ];
     for entry in std::fs::read_dir(&folder)? {
-        files.extend(
-            Some(entry?.path())
-                .filter(|file| file.to_string_lossy().contains("/kubernetesControlPlane-")),
-        );
+        files.extend(Some(entry?.path()).filter(|file| file.to_string_lossy().contains("/kubernetesControlPlane-")));
     }
     let (objects, mut cluster) = (documents(&files)?, Monitored::start()?);
     let prometheus = Prometheus::start(&program, &objects, &cluster.access)?;
-    let groups = objects
-        .iter()
-        .flat_map(|object| items(&object["spec"]["groups"]));
-    let records = groups
-        .flat_map(|group| items(&group["rules"]))
-        .filter_map(|rule| rule["record"].as_str());
-    prometheus.finds(records.filter(|name| {
-        ["apiserver", "scheduler", "kubelet"]
-            .iter()
-            .any(|part| name.contains(part))
-    }))?;
+    let groups = objects.iter().flat_map(|object| items(&object["spec"]["groups"]));
+    let records = groups.flat_map(|group| items(&group["rules"])).filter_map(|rule| rule["record"].as_str());
+    prometheus
+        .finds(records.filter(|name| ["apiserver", "scheduler", "kubelet"].iter().any(|part| name.contains(part))))?;
     prometheus.finds(lines("kube-prometheus.txt")?.iter().map(String::as_str))?;
     let mut expected = vec!["Watchdog"];
     prometheus.alerts_become(&expected, OF_LOAD)?;

@@ -42,10 +42,7 @@ async fn no_request_takes_the_server_down_or_holds_up_others() -> Result<()> {
         writeln!(table, "{:50} {verdict}", kind.name)?;
         eprintln!("{:50} {verdict}", kind.name);
     }
-    ensure!(
-        failed == 0,
-        "{failed} failed; others may wait {allowed:?}\n{table}"
-    );
+    ensure!(failed == 0, "{failed} failed; others may wait {allowed:?}\n{table}");
     Ok(())
 }
 
@@ -84,11 +81,7 @@ impl Server {
         let cluster = Cluster::control_plane()?;
         let client = Client::of(&cluster).await?;
         kinds::prepare(&client).await?;
-        Ok(Self {
-            client,
-            pid: cluster.pid().context("it runs")?,
-            _cluster: cluster,
-        })
+        Ok(Self { client, pid: cluster.pid().context("it runs")?, _cluster: cluster })
     }
 }
 

@@ -15,20 +15,11 @@ fn members_with_slow_disks_reject_no_request_and_lose_no_write() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let mut command = Command::new(chaos);
     command
-        .args([
-            "slow-disk",
-            "--members=3",
-            "--clients=10",
-            "--seconds",
-            STEP,
-        ])
+        .args(["slow-disk", "--members=3", "--clients=10", "--seconds", STEP])
         .arg(format!("--start=xebec={}", xebec.display()))
         .arg(format!("--shim={}", shim.display()))
         .arg(format!("--data-dir={}", directory.path().display()));
     let printed = run(&mut command, "")?.ok()?;
-    ensure!(
-        printed.contains("after the disk has recovered"),
-        "{printed}"
-    );
+    ensure!(printed.contains("after the disk has recovered"), "{printed}");
     Ok(())
 }

@@ -24,18 +24,13 @@ async fn idle_connections_leave_the_store_enough_file_descriptors() -> Result<()
     let mut command = Command::new("sh");
     command
         .arg("-c")
-        .arg(format!(
-            "ulimit -S -n {SOFT}; ulimit -H -n {HARD}; exec \"$0\" \"$@\""
-        ))
+        .arg(format!("ulimit -S -n {SOFT}; ulimit -H -n {HARD}; exec \"$0\" \"$@\""))
         .arg(binary()?)
         .args(["store", "--data-dir"])
         .arg(folder.path().join("data"))
         .arg(format!("--listen-client-urls={url}"))
         .arg(format!("--advertise-client-urls={url}"))
-        .arg(format!(
-            "--listen-peer-urls=http://127.0.0.1:{}",
-            free_port()?
-        ));
+        .arg(format!("--listen-peer-urls=http://127.0.0.1:{}", free_port()?));
     let mut process = Process::start(&mut command, &folder.path().join("log"))?;
     let mut client = eventually_async("it answers", WAIT_TIMEOUT, || async {
         let mut client = Client::connect([&url], None).await?;
@@ -44,20 +39,15 @@ async fn idle_connections_leave_the_store_enough_file_descriptors() -> Result<()
     })
     .await?;
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", process.pid()))?;
-    let files = limits
-        .lines()
-        .find(|line| line.starts_with("Max open files"));
+    let files = limits.lines().find(|line| line.starts_with("Max open files"));
     let soft = files.and_then(|line| line.split_whitespace().nth(3));
     ensure!(soft == Some(&HARD.to_string()), "{files:?}");
 
-    let idle: Vec<TcpStream> = (0..IDLE)
-        .map(|_| TcpStream::connect(("127.0.0.1", port)))
-        .collect::<std::io::Result<_>>()?;
+    let idle: Vec<TcpStream> =
+        (0..IDLE).map(|_| TcpStream::connect(("127.0.0.1", port))).collect::<std::io::Result<_>>()?;
     // Several files of the log, and some of the state's.
     for number in 0..24 {
-        client
-            .put(format!("k{number}"), vec![b'v'; 1 << 20], None)
-            .await?;
+        client.put(format!("k{number}"), vec![b'v'; 1 << 20], None).await?;
     }
     ensure!(process.ended()?.is_none(), "{}", process.tail());
     let open = std::fs::read_dir(format!("/proc/{}/fd", process.pid()))?.count() as u64;

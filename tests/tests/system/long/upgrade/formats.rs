@@ -10,8 +10,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tests::{
-    Kubectl, Machine, Network, RELEASES, binary, contains, convert_data, eventually, released_at,
-    run, token, xebec,
+    Kubectl, Machine, Network, RELEASES, binary, contains, convert_data, eventually, released_at, run, token, xebec,
 };
 
 use crate::masters::continuous_backup::{await_backup, prepare, start};
@@ -33,10 +32,8 @@ struct Moment {
 /// to it from the key's current row.
 fn apply(kubectl: &Kubectl, namespace: &str, kind: &str, name: &str, step: usize) -> Result<()> {
     let data = json!({"a": format!("{step:04}").repeat(12_000)});
-    let object =
-        json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "data": data});
-    let line =
-        format!("apply --server-side --validate=false --request-timeout=5s -n {namespace} -f -");
+    let object = json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "data": data});
+    let line = format!("apply --server-side --validate=false --request-timeout=5s -n {namespace} -f -");
     kubectl.run_with(&line, &object.to_string()).map(drop)
 }
 
@@ -44,16 +41,7 @@ fn apply(kubectl: &Kubectl, namespace: &str, kind: &str, name: &str, step: usize
 /// that were acknowledged.
 fn load(kubectls: &[Kubectl], running: &Arc<()>) -> Vec<usize> {
     let attempts = (0..).take_while(|_| Arc::strong_count(running) > 1);
-    let write = |at: &usize| {
-        apply(
-            &kubectls[at % 3],
-            "default",
-            "ConfigMap",
-            &format!("load-{at}"),
-            *at,
-        )
-        .is_ok()
-    };
+    let write = |at: &usize| apply(&kubectls[at % 3], "default", "ConfigMap", &format!("load-{at}"), *at).is_ok();
     attempts.filter(write).collect()
 }
 
@@ -69,14 +57,8 @@ fn look(kubectl: &Kubectl) -> Result<Value> {
         let objects = kubectl.run("get configmap/large secret/large -n kept -o json")?;
         let history = ["history", "-n=kept", "--diff", "--limit=0", "-o=json"];
         Ok(json!([
-            fields(
-                objects,
-                &["/metadata/uid", "/metadata/resourceVersion", "/data"]
-            )?,
-            fields(
-                xebec(kubectl.kubeconfig(), &history)?,
-                &["/id", "/action", "/name", "/diff"]
-            )?,
+            fields(objects, &["/metadata/uid", "/metadata/resourceVersion", "/data"])?,
+            fields(xebec(kubectl.kubeconfig(), &history)?, &["/id", "/action", "/name", "/diff"])?,
         ]))
     })
 }
@@ -104,10 +86,7 @@ impl Masters {
             machines.push(master);
         }
         await_backup(&machines[0])?;
-        Ok(Self {
-            machines,
-            moments: Vec::new(),
-        })
+        Ok(Self { machines, moments: Vec::new() })
     }
 
     /// Updates the test objects, waits until all masters return the same state, and then records that state with the current time.
@@ -115,9 +94,7 @@ impl Masters {
         let step = self.moments.len();
         let kubectl = self.machines[step % 3].kubectl()?;
         for kind in ["ConfigMap", "Secret"] {
-            eventually("the object is written", WAIT_TIMEOUT, || {
-                apply(&kubectl, "kept", kind, "large", step)
-            })?;
+            eventually("the object is written", WAIT_TIMEOUT, || apply(&kubectl, "kept", kind, "large", step))?;
         }
         let seen = look(&kubectl)?;
         self.all_show(&seen)?;
@@ -128,25 +105,16 @@ impl Masters {
 
     fn all_show(&mut self, expected: &Value) -> Result<()> {
         for (at, master) in self.machines.iter_mut().enumerate() {
-            ensure!(
-                look(&master.kubectl()?)? == *expected,
-                "master-{at} differs"
-            );
+            ensure!(look(&master.kubectl()?)? == *expected, "master-{at} differs");
         }
         Ok(())
     }
 
     /// Cuts the power of the masters with the indexes in `which` at the same time, calls `change` for each, and starts them again. It then
     /// makes one more write, and returns the time and state after that write.
-    fn restart(
-        &mut self,
-        which: &[usize],
-        change: impl Fn(usize, &mut Machine) -> Result<()>,
-    ) -> Result<Moment> {
+    fn restart(&mut self, which: &[usize], change: impl Fn(usize, &mut Machine) -> Result<()>) -> Result<Moment> {
         which.iter().try_for_each(|at| self.machines[*at].kill())?;
-        which
-            .iter()
-            .try_for_each(|at| self.machines[*at].cut_power())?;
+        which.iter().try_for_each(|at| self.machines[*at].cut_power())?;
         for at in which {
             change(*at, &mut self.machines[*at])?;
             self.machines[*at].spawn()?;
@@ -174,15 +142,11 @@ fn roll_back(at: usize, master: &mut Machine, old: &Path) -> Result<()> {
     master.program = old.to_owned();
     master.spawn()?;
     let mut refused = master.process.take().context("not running")?;
-    eventually("0.4 ends", WAIT_TIMEOUT, || {
-        refused.ended()?.context("it runs")
-    })?;
+    eventually("0.4 ends", WAIT_TIMEOUT, || refused.ended()?.context("it runs"))?;
     contains(&refused.tail(), "has format 3")?;
     let mut command = Command::new("timeout");
     command.args(["--signal=KILL", &format!("{}e-3", KILLED_AFTER_MILLIS[at])]);
-    command
-        .arg(binary()?)
-        .args(["convert-data", "--to=0.4", "--data-dir"]);
+    command.arg(binary()?).args(["convert-data", "--to=0.4", "--data-dir"]);
     run(command.arg(master.data_dir()), "")?;
     master.cut_power()?;
     convert_data(master.data_dir(), "0.4")?;
@@ -237,12 +201,7 @@ fn objects_history_and_backups_survive_a_storage_format_upgrade_and_its_rollback
     let kubectl = masters.machines[0].kubectl()?;
     let found = kubectl.run("get configmaps -n default -o name")?;
     for number in acknowledged {
-        ensure!(
-            found
-                .lines()
-                .any(|line| line == format!("configmap/load-{number}")),
-            "load-{number} is lost"
-        );
+        ensure!(found.lines().any(|line| line == format!("configmap/load-{number}")), "load-{number} is lost");
     }
     kubectl.run("create configmap last")?;
     await_backup(&masters.machines[0])?;
@@ -253,20 +212,10 @@ fn objects_history_and_backups_survive_a_storage_format_upgrade_and_its_rollback
     for (number, (moment, program)) in (20..).zip(moments.into_iter().zip(programs)) {
         let mut copy = prepare(&network, number, "copy", &[&backup, &token])?;
         let mut restore = Command::new(&program);
-        restore.args([
-            "snapshot",
-            "restore",
-            &format!("--to-time={}", moment.time),
-            &backup,
-            "--data-dir",
-        ]);
+        restore.args(["snapshot", "restore", &format!("--to-time={}", moment.time), &backup, "--data-dir"]);
         run(restore.arg(copy.data_dir().join("server/store")), "")?.ok()?;
         copy.program = program;
-        ensure!(
-            look(&start(&mut copy)?)? == moment.seen,
-            "the restore to {} differs",
-            moment.time
-        );
+        ensure!(look(&start(&mut copy)?)? == moment.seen, "the restore to {} differs", moment.time);
     }
     Ok(())
 }

@@ -33,9 +33,7 @@ pub fn hold(masters: &[Master; 3]) -> Result<()> {
         let used = master.kubectl()?.run(used)?;
         ensure!(used == QUOTA.to_string(), "{used} on {}", master.name);
     }
-    kubectl
-        .run("delete namespace limited --wait=false")
-        .map(drop)
+    kubectl.run("delete namespace limited --wait=false").map(drop)
 }
 
 async fn create(masters: &[Master; 3]) -> Result<()> {
@@ -47,10 +45,7 @@ async fn create(masters: &[Master; 3]) -> Result<()> {
         let secrets = &secrets[number % masters.len()];
         async move {
             let secret = Secret {
-                metadata: ObjectMeta {
-                    name: Some(format!("s{number}")),
-                    ..Default::default()
-                },
+                metadata: ObjectMeta { name: Some(format!("s{number}")), ..Default::default() },
                 ..Default::default()
             };
             secrets.create(&PostParams::default(), &secret).await
@@ -65,14 +60,8 @@ async fn create(masters: &[Master; 3]) -> Result<()> {
             Err(error) => return Err(error).context("neither made nor over the quota"),
         }
     }
-    eprintln!(
-        "{WRITERS} creations were answered after {:?}",
-        started.elapsed()
-    );
+    eprintln!("{WRITERS} creations were answered after {:?}", started.elapsed());
     let found = secrets[0].list(&ListParams::default()).await?.items.len();
-    ensure!(
-        made == QUOTA && found == QUOTA,
-        "{made} made, {found} found"
-    );
+    ensure!(made == QUOTA && found == QUOTA, "{made} made, {found} found");
     Ok(())
 }

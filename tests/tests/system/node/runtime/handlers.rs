@@ -18,12 +18,10 @@ runtime_type = "io.containerd.runc.v2"
 const BROKEN: &str = r#"[plugins."io.containerd.grpc.v1.cri"]
 max_container_log_line_size = "long"
 "#;
-const OWN_CLASS: &str =
-    "{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: nvidia}, handler: second}";
+const OWN_CLASS: &str = "{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: nvidia}, handler: second}";
 
 #[test]
-fn pods_can_use_oci_runtimes_found_in_path_or_configured_in_containerd_drop_in_files() -> Result<()>
-{
+fn pods_can_use_oci_runtimes_found_in_path_or_configured_in_containerd_drop_in_files() -> Result<()> {
     let programs = tempfile::tempdir()?;
     let (crun, real) = (programs.path().join("crun"), unpacked("crun")?);
     // crun refuses a host with both versions of cgroups, so it is shown only the first.
@@ -45,11 +43,7 @@ exec unshare --mount --propagation slave sh -c 'umount -n /sys/fs/cgroup/unified
     contains(&selector, "runtime.xebec.io/crun")?;
     // Without an address ctr looks where crictl does, and the agent leaves that path to a machine's Docker.
     let mut ctr = Command::new("sh");
-    ctr.args([
-        "-c",
-        "command -v dockerd || ctr --namespace k8s.io containers list | grep $0",
-        &id,
-    ]);
+    ctr.args(["-c", "command -v dockerd || ctr --namespace k8s.io containers list | grep $0", &id]);
     run(&mut ctr, "")?.ok()?;
 
     kubectl.run_with("create -f -", OWN_CLASS)?;
@@ -62,9 +56,7 @@ exec unshare --mount --propagation slave sh -c 'umount -n /sys/fs/cgroup/unified
 }
 
 fn drop_ins(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
-    let folder = cluster
-        .data_dir()
-        .join("agent/etc/containerd/config.toml.d");
+    let folder = cluster.data_dir().join("agent/etc/containerd/config.toml.d");
     std::fs::create_dir_all(&folder)?;
     std::fs::write(folder.join("1-syntax.toml"), "[plugins")?;
     std::fs::write(folder.join("2-broken.toml"), BROKEN)?;
@@ -79,36 +71,21 @@ fn drop_ins(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
             && !checks.contains("3-good")
     };
     until("the files are named", || health(kubectl), is_named)?;
-    create_pod(
-        kubectl,
-        "second",
-        IMAGE,
-        json!({"runtimeClassName": "nvidia"}),
-    )?;
+    create_pod(kubectl, "second", IMAGE, json!({"runtimeClassName": "nvidia"}))?;
     running(kubectl, "second")?;
     std::fs::remove_file(folder.join("1-syntax.toml"))?;
-    std::fs::write(
-        folder.join("2-broken.toml"),
-        BROKEN.replace("\"long\"", "16384"),
-    )?;
-    until(
-        "all checks pass",
-        || health(kubectl),
-        |checks| checks.trim() == "ok",
-    )
+    std::fs::write(folder.join("2-broken.toml"), BROKEN.replace("\"long\"", "16384"))?;
+    until("all checks pass", || health(kubectl), |checks| checks.trim() == "ok")
 }
 
 /// Checks a pod with `hostUsers: false`. With containerd 2 it must run in a user namespace. With containerd 1 it must get an Event that
 /// says that user namespaces are not supported.
 fn user_namespaces(kubectl: &Kubectl) -> Result<()> {
     create_pod(kubectl, "users", IMAGE, json!({"hostUsers": false}))?;
-    let node =
-        kubectl.run("get node node-1 -o jsonpath={.status.nodeInfo.containerRuntimeVersion}")?;
+    let node = kubectl.run("get node node-1 -o jsonpath={.status.nodeInfo.containerRuntimeVersion}")?;
     if node.starts_with("containerd://1.") {
         let events = || kubectl.run("events --for pod/users");
-        return until("the pod says why", events, |events| {
-            events.contains("does not support user namespaces")
-        });
+        return until("the pod says why", events, |events| events.contains("does not support user namespaces"));
     }
     running(kubectl, "users")?;
     let map = kubectl.run("exec users -- cat /proc/self/uid_map")?;

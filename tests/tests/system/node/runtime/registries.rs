@@ -55,10 +55,7 @@ fn images_are_pulled_through_a_registry_mirror_that_requires_a_password() -> Res
     }
     let requests = std::fs::read_to_string(at.join("registry.log"))?;
     contains(&requests, "GET /v2/proxy/app/blobs/sha256:")?;
-    contains(
-        &ctr(&cluster, "snapshots --snapshotter native list")?,
-        "Active",
-    )?;
+    contains(&ctr(&cluster, "snapshots --snapshotter native list")?, "Active")?;
 
     // Under this name registries.yaml has no password for it.
     for name in ["file", "provider", "closed"] {
@@ -80,8 +77,7 @@ fn images_are_pulled_through_a_registry_mirror_that_requires_a_password() -> Res
     let search = "find . -type f -perm -o=r ! -path '*/snapshots/*' ! -path '*/rootfs/*' -exec grep -l $0 {} +; \
         grep -l $0 server.log agent/containerd/containerd.log";
     let mut grep = Command::new("sh");
-    grep.args(["-c", search, PASSWORD])
-        .current_dir(cluster.data_dir());
+    grep.args(["-c", search, PASSWORD]).current_dir(cluster.data_dir());
     let found = run(&mut grep, "")?.stdout;
     ensure!(found.is_empty(), "the password is in {found}");
     Ok(())
@@ -96,21 +92,14 @@ fn only_the_service_account_uses_its_image(kubectl: &Kubectl, at: &Path, port: u
     let request = std::fs::read_to_string(at.join("request.json"))?;
     let request: serde_json::Value = serde_json::from_str(&request)?;
     let annotations = &request["serviceAccountAnnotations"];
-    ensure!(
-        *annotations == json!({"example.com/role": "reader"}),
-        "{annotations}"
-    );
+    ensure!(*annotations == json!({"example.com/role": "reader"}), "{annotations}");
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
         "spec": {"token": request["serviceAccountToken"], "audiences": ["registry.example"]}});
-    let user = kubectl.run_with(
-        "create -f - -o jsonpath={.status.user.username}",
-        &review.to_string(),
-    )?;
+    let user = kubectl.run_with("create -f - -o jsonpath={.status.user.username}", &review.to_string())?;
     contains(&user, "system:serviceaccount:default:puller")?;
-    for (name, spec, event) in [
-        ("second", puller, "already present on machine"),
-        ("stranger", json!({}), "Failed to pull image"),
-    ] {
+    for (name, spec, event) in
+        [("second", puller, "already present on machine"), ("stranger", json!({}), "Failed to pull image")]
+    {
         create_pod(kubectl, name, &image, spec)?;
         let events = || kubectl.run(&format!("events --for pod/{name}"));
         until(event, events, |events| events.contains(event))?;
@@ -180,23 +169,14 @@ configs:
 /// Pushes the example image to the test registry, removes it from the node, and writes the node's `config.json` for that registry.
 fn move_example_to_registry(cluster: &Cluster, at: &Path, port: u16) -> Result<()> {
     let agent = cluster.data_dir().join("agent");
-    let record = || {
-        Ok(std::fs::read_to_string(
-            agent.join("containerd/root/xebec-imported.json"),
-        )?)
-    };
-    until("the example is imported", record, |record| {
-        record.contains(EXAMPLE)
-    })?;
+    let record = || Ok(std::fs::read_to_string(agent.join("containerd/root/xebec-imported.json"))?);
+    until("the example is imported", record, |record| record.contains(EXAMPLE))?;
     std::fs::remove_file(agent.join("images/example.tar"))?;
     // Without this file ctr speaks plain HTTP to loopback.
     let hosts = at.join(format!("hosts/127.0.0.1:{port}"));
     std::fs::create_dir_all(&hosts)?;
     let (url, ca) = (format!("https://127.0.0.1:{port}"), at.join("ca.crt"));
-    let text = format!(
-        "server = \"{url}\"\n[host.\"{url}\"]\nca = \"{}\"",
-        ca.display()
-    );
+    let text = format!("server = \"{url}\"\n[host.\"{url}\"]\nca = \"{}\"", ca.display());
     std::fs::write(hosts.join("hosts.toml"), text)?;
     let mut flags = format!("--user me:{PASSWORD} --hosts-dir {}/hosts", at.display());
     // Otherwise ctr 2 leaves the push to containerd.
@@ -209,38 +189,20 @@ fn move_example_to_registry(cluster: &Cluster, at: &Path, port: u16) -> Result<(
     }
     let remove = || {
         let images = ctr(cluster, "images list")?;
-        let rows = images
-            .lines()
-            .skip(1)
-            .map(|row| Vec::from_iter(row.split_whitespace()));
+        let rows = images.lines().skip(1).map(|row| Vec::from_iter(row.split_whitespace()));
         let rows: Vec<_> = rows.filter(|row| row.len() > 2).collect();
-        let pause = rows
-            .iter()
-            .find(|row| row[0].contains("pause"))
-            .map(|row| row[2]);
-        let names: Vec<_> = rows
-            .iter()
-            .filter(|row| Some(row[2]) != pause)
-            .map(|row| row[0])
-            .collect();
+        let pause = rows.iter().find(|row| row[0].contains("pause")).map(|row| row[2]);
+        let names: Vec<_> = rows.iter().filter(|row| Some(row[2]) != pause).map(|row| row[0]).collect();
         if names.is_empty() {
             Ok("none".into())
         } else {
-            ctr(
-                cluster,
-                &format!("images remove --sync {}", names.join(" ")),
-            )
+            ctr(cluster, &format!("images remove --sync {}", names.join(" ")))
         }
     };
-    until("only the pause image is left", remove, |left| {
-        left == "none"
-    })?;
+    until("only the pause image is left", remove, |left| left == "none")?;
     let config = json!({"auths": {format!("localhost:{port}/file"): {"username": "me", "password": PASSWORD}}});
     let path = agent.join("kubelet/config.json");
     std::fs::create_dir_all(agent.join("kubelet"))?;
     std::fs::write(&path, config.to_string())?;
-    Ok(std::fs::set_permissions(
-        path,
-        std::os::unix::fs::PermissionsExt::from_mode(0o600),
-    )?)
+    Ok(std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?)
 }

@@ -22,10 +22,7 @@ pub fn writer(address: Ipv4Addr) -> Request {
         ));
         let rows = run(&mut psql, "")?.ok()?;
         committed.insert(next);
-        let rows = rows
-            .lines()
-            .map(str::parse::<u64>)
-            .collect::<Result<_, _>>()?;
+        let rows = rows.lines().map(str::parse::<u64>).collect::<Result<_, _>>()?;
         Ok(compare(&mut committed, rows))
     })
 }

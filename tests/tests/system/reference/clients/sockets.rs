@@ -64,9 +64,7 @@ pub fn flow(address: Ipv4Addr) -> Result<Request> {
             }
         }
     };
-    Ok(Box::new(move || {
-        (1..DATAGRAMS).fold(exchange(), |result, _| result.or_else(|_| exchange()))
-    }))
+    Ok(Box::new(move || (1..DATAGRAMS).fold(exchange(), |result, _| result.or_else(|_| exchange()))))
 }
 
 /// Returns a test client's request function, which makes the pod at `address` look up the Service `kubernetes` in DNS.

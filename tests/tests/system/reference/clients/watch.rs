@@ -40,9 +40,7 @@ pub fn watcher(kubectl: &Kubectl) -> Result<Request> {
     };
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build()?;
-    Ok(Box::new(move || {
-        runtime.block_on(async { tokio::time::timeout(RESPONSE_TIMEOUT, watcher.count()).await? })
-    }))
+    Ok(Box::new(move || runtime.block_on(async { tokio::time::timeout(RESPONSE_TIMEOUT, watcher.count()).await? })))
 }
 
 impl Watcher {
@@ -96,9 +94,6 @@ fn see(expected: &mut VecDeque<u64>, count: u64) -> Option<u64> {
 #[test]
 fn watch_may_deliver_an_unacknowledged_write_but_must_not_skip_an_acknowledged_one() {
     let mut expected = VecDeque::from([2, 3, 4]);
-    assert_eq!(
-        [1, 2, 4].map(|count| see(&mut expected, count)),
-        [None, None, Some(3)]
-    );
+    assert_eq!([1, 2, 4].map(|count| see(&mut expected, count)), [None, None, Some(3)]);
     assert!(expected.is_empty());
 }

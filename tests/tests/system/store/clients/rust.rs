@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use etcd_client::{
-    AlarmAction, AlarmType, Client, Compare, CompareOp, ConnectOptions, DeleteOptions, EventType,
-    GetOptions, LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, ProclaimOptions,
-    PutOptions, ResignOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, WatchOptions,
-    WatchResponse, WatchStream,
+    AlarmAction, AlarmType, Client, Compare, CompareOp, ConnectOptions, DeleteOptions, EventType, GetOptions,
+    LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, ProclaimOptions, PutOptions, ResignOptions, SortOrder,
+    SortTarget, Txn, TxnOp, TxnOpResponse, WatchOptions, WatchResponse, WatchStream,
 };
 use tests::{StoreCluster, eventually_async};
 
@@ -45,9 +44,7 @@ async fn keys(client: &mut Client) -> Result<()> {
     let put = client.put("k/a", "2", Some(previous)).await?;
     let before = put.prev_key().context("the previous value")?;
     ensure!(before.value() == b"1" && before.version() == 1);
-    let backwards = GetOptions::new()
-        .with_prefix()
-        .with_sort(SortTarget::Key, SortOrder::Descend);
+    let backwards = GetOptions::new().with_prefix().with_sort(SortTarget::Key, SortOrder::Descend);
     let found = client.get("k/", Some(backwards)).await?;
     let keys: Vec<&[u8]> = found.kvs().iter().map(|kv| kv.key()).collect();
     ensure!(keys == [b"k/b", b"k/a"], "{found:?}");
@@ -56,10 +53,7 @@ async fn keys(client: &mut Client) -> Result<()> {
     ensure!(found.kvs()[0].value() == b"1", "{found:?}");
     let all = DeleteOptions::new().with_prefix().with_prev_key();
     let deleted = client.delete("k/", Some(all)).await?;
-    ensure!(
-        deleted.deleted() == 2 && deleted.prev_kvs().len() == 2,
-        "{deleted:?}"
-    );
+    ensure!(deleted.deleted() == 2 && deleted.prev_kvs().len() == 2, "{deleted:?}");
     Ok(())
 }
 
@@ -71,34 +65,19 @@ async fn transactions(client: &mut Client) -> Result<()> {
             Compare::value("t/a", CompareOp::Equal, "1"),
             Compare::create_revision("t/none", CompareOp::Equal, 0),
         ])
-        .and_then(vec![
-            TxnOp::put("t/a", "2", None),
-            TxnOp::get("t/a", None),
-            TxnOp::txn(nested),
-        ])
+        .and_then(vec![TxnOp::put("t/a", "2", None), TxnOp::get("t/a", None), TxnOp::txn(nested)])
         .or_else(vec![TxnOp::delete("t/a", None)]);
     let reply = client.txn(txn.clone()).await?;
     ensure!(reply.succeeded(), "{reply:?}");
     let answers = reply.op_responses();
-    let [
-        TxnOpResponse::Put(_),
-        TxnOpResponse::Get(get),
-        TxnOpResponse::Txn(nested),
-    ] = &answers[..]
-    else {
+    let [TxnOpResponse::Put(_), TxnOpResponse::Get(get), TxnOpResponse::Txn(nested)] = &answers[..] else {
         anyhow::bail!("{answers:?}");
     };
-    ensure!(
-        get.kvs()[0].value() == b"2" && nested.succeeded(),
-        "{answers:?}"
-    );
+    ensure!(get.kvs()[0].value() == b"2" && nested.succeeded(), "{answers:?}");
     let again = client.txn(txn).await?;
     let answers = again.op_responses();
     ensure!(!again.succeeded(), "{again:?}");
-    ensure!(
-        matches!(&answers[..], [TxnOpResponse::Delete(delete)] if delete.deleted() == 1),
-        "{answers:?}"
-    );
+    ensure!(matches!(&answers[..], [TxnOpResponse::Delete(delete)] if delete.deleted() == 1), "{answers:?}");
     Ok(())
 }
 
@@ -108,10 +87,7 @@ async fn next(stream: &mut WatchStream) -> Result<WatchResponse> {
 }
 
 async fn watches(client: &mut Client) -> Result<()> {
-    let options = WatchOptions::new()
-        .with_prefix()
-        .with_prev_key()
-        .with_watch_id(7);
+    let options = WatchOptions::new().with_prefix().with_prev_key().with_watch_id(7);
     let mut stream = client.watch("w/", Some(options)).await?;
     let created = next(&mut stream).await?;
     ensure!(created.created() && created.watch_id() == 7, "{created:?}");
@@ -135,17 +111,12 @@ async fn watches(client: &mut Client) -> Result<()> {
         (EventType::Delete, Some(none), Some(two)),
     ];
     ensure!(seen == expect, "{seen:?}");
-    let history = WatchOptions::new()
-        .with_start_revision(start + 1)
-        .with_watch_id(8);
+    let history = WatchOptions::new().with_start_revision(start + 1).with_watch_id(8);
     stream.watch("w/a", Some(history)).await?;
     let created = next(&mut stream).await?;
     ensure!(created.created() && created.watch_id() == 8, "{created:?}");
     let told = next(&mut stream).await?;
-    ensure!(
-        told.watch_id() == 8 && !told.events().is_empty(),
-        "{told:?}"
-    );
+    ensure!(told.watch_id() == 8 && !told.events().is_empty(), "{told:?}");
     stream.cancel(8).await?;
     loop {
         let response = next(&mut stream).await?;
@@ -157,10 +128,7 @@ async fn watches(client: &mut Client) -> Result<()> {
     stream.request_progress().await?;
     let progress = next(&mut stream).await?;
     let revision = progress.header().context("a header")?.revision();
-    ensure!(
-        progress.events().is_empty() && revision >= start + 3,
-        "{progress:?}"
-    );
+    ensure!(progress.events().is_empty() && revision >= start + 3, "{progress:?}");
     Ok(())
 }
 
@@ -172,10 +140,7 @@ async fn leases(client: &mut Client) -> Result<()> {
     client.put("l/a", "1", Some(bound)).await?;
     let with_keys = LeaseTimeToLiveOptions::new().with_keys();
     let left = client.lease_time_to_live(4242, Some(with_keys)).await?;
-    ensure!(
-        left.granted_ttl() == 600 && left.keys() == [b"l/a"],
-        "{left:?}"
-    );
+    ensure!(left.granted_ttl() == 600 && left.keys() == [b"l/a"], "{left:?}");
     let (mut keeper, mut answers) = client.lease_keep_alive(4242).await?;
     for _ in 0..2 {
         keeper.keep_alive().await?;
@@ -183,10 +148,7 @@ async fn leases(client: &mut Client) -> Result<()> {
         ensure!(kept.id() == 4242 && kept.ttl() == 600, "{kept:?}");
     }
     let all = client.leases().await?;
-    ensure!(
-        all.leases().iter().any(|lease| lease.id() == 4242),
-        "{all:?}"
-    );
+    ensure!(all.leases().iter().any(|lease| lease.id() == 4242), "{all:?}");
     client.lease_revoke(4242).await?;
     let gone = client.get("l/a", None).await?;
     ensure!(gone.kvs().is_empty(), "{gone:?}");
@@ -231,17 +193,11 @@ async fn elections(client: &mut Client) -> Result<()> {
     let leader = elected.leader().context("a leader's key")?.clone();
     let mut observed = client.observe("chair").await?;
     let first = observed.message().await?.context("the leader")?;
-    ensure!(
-        first.kv().is_some_and(|kv| kv.value() == b"one"),
-        "{first:?}"
-    );
+    ensure!(first.kv().is_some_and(|kv| kv.value() == b"one"), "{first:?}");
     let as_leader = ProclaimOptions::new().with_leader(leader.clone());
     client.proclaim("two", Some(as_leader)).await?;
     let second = observed.message().await?.context("the leader")?;
-    ensure!(
-        second.kv().is_some_and(|kv| kv.value() == b"two"),
-        "{second:?}"
-    );
+    ensure!(second.kv().is_some_and(|kv| kv.value() == b"two"), "{second:?}");
     let now = client.leader("chair").await?;
     ensure!(now.kv().is_some_and(|kv| kv.value() == b"two"), "{now:?}");
     let as_leader = ResignOptions::new().with_leader(leader);
@@ -252,13 +208,8 @@ async fn elections(client: &mut Client) -> Result<()> {
 
 async fn maintenance(client: &mut Client) -> Result<()> {
     let status = client.status().await?;
-    ensure!(
-        status.version().starts_with("3.") && status.leader() != 0,
-        "{status:?}"
-    );
-    let alarms = client
-        .alarm(AlarmAction::Get, AlarmType::None, None)
-        .await?;
+    ensure!(status.version().starts_with("3.") && status.leader() != 0, "{status:?}");
+    let alarms = client.alarm(AlarmAction::Get, AlarmType::None, None).await?;
     ensure!(alarms.alarms().is_empty(), "{alarms:?}");
     client.defragment().await?;
     client.hash().await?;
@@ -291,16 +242,11 @@ async fn members(cluster: &StoreCluster) -> Result<()> {
     ensure!(cluster.leader(&[0, 1, 2])? == next);
     let mut client = connect(cluster, &[next]).await?;
     let as_learner = etcd_client::MemberAddOptions::new().with_is_learner();
-    let added = client
-        .member_add(["http://127.0.0.1:1"], Some(as_learner))
-        .await?;
+    let added = client.member_add(["http://127.0.0.1:1"], Some(as_learner)).await?;
     let added = added.member().context("a member")?.id();
     let elsewhere = vec!["http://127.0.0.1:2".to_owned()];
     client.member_update(added, elsewhere).await?;
-    ensure!(
-        client.member_promote(added).await.is_err(),
-        "it never started"
-    );
+    ensure!(client.member_promote(added).await.is_err(), "it never started");
     let left = client.member_remove(added).await?;
     ensure!(left.members().len() == 3, "{left:?}");
     cluster.check_hashes(&[0, 1, 2])

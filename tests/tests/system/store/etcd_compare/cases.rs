@@ -55,35 +55,20 @@ pub fn all() -> impl Iterator<Item = &'static Case> {
 }
 
 pub fn get(key: &'static str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.into(),
-        ..Default::default()
-    }
+    pb::RangeRequest { key: key.into(), ..Default::default() }
 }
 
 /// Returns a range request for the keys from `key` up to `end`.
 pub fn span(key: &'static str, end: &'static str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.into(),
-        range_end: end.into(),
-        ..Default::default()
-    }
+    pb::RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() }
 }
 
 pub fn put(key: &'static str, value: &'static str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..Default::default()
-    }
+    pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
 }
 
 pub fn delete(key: &'static str, end: &'static str) -> pb::DeleteRangeRequest {
-    pb::DeleteRangeRequest {
-        key: key.into(),
-        range_end: end.into(),
-        ..Default::default()
-    }
+    pb::DeleteRangeRequest { key: key.into(), range_end: end.into(), ..Default::default() }
 }
 
 /// Constructors for the operations in an etcd transaction.
@@ -92,9 +77,7 @@ pub mod op {
     use xebec_proto::etcdserverpb::request_op::Request;
 
     fn op(request: Request) -> pb::RequestOp {
-        pb::RequestOp {
-            request: Some(request),
-        }
+        pb::RequestOp { request: Some(request) }
     }
 
     pub fn range(request: pb::RangeRequest) -> pb::RequestOp {
@@ -120,17 +103,10 @@ pub mod op {
 
 /// Returns a transaction without conditions that runs the operations in `success`.
 pub fn then(success: Vec<pb::RequestOp>) -> pb::TxnRequest {
-    pb::TxnRequest {
-        success,
-        ..Default::default()
-    }
+    pb::TxnRequest { success, ..Default::default() }
 }
 
 /// Returns a request to watch `key`, or the range up to `end` if that is not empty.
 pub fn watch_of(key: &'static str, end: &'static str) -> pb::WatchCreateRequest {
-    pb::WatchCreateRequest {
-        key: key.into(),
-        range_end: end.into(),
-        ..Default::default()
-    }
+    pb::WatchCreateRequest { key: key.into(), range_end: end.into(), ..Default::default() }
 }

@@ -52,8 +52,6 @@ impl Differences {
         self.listed
             .into_iter()
             .filter(asked)
-            .map(|(case, version)| {
-                format!("a difference of an unknown case or version is listed: {case} {version}")
-            })
+            .map(|(case, version)| format!("a difference of an unknown case or version is listed: {case} {version}"))
     }
 }

@@ -26,13 +26,7 @@ pub async fn send(port: u16, method: &str, path: &str, body: &str) -> Result<Rep
 }
 
 /// Sends a request like [`send`], with additional header lines.
-pub async fn send_with(
-    port: u16,
-    method: &str,
-    path: &str,
-    headers: &str,
-    body: &str,
-) -> Result<Reply> {
+pub async fn send_with(port: u16, method: &str, path: &str, headers: &str, body: &str) -> Result<Reply> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
     let request = format!(
         "{method} {path} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n{headers}Connection: close\r\nContent-Length: {}\r\n\r\n{body}",
@@ -56,12 +50,7 @@ pub async fn send_with(
             _ => {}
         }
     }
-    Ok(Reply {
-        status: status.trim().to_owned(),
-        content_type,
-        length,
-        reader,
-    })
+    Ok(Reply { status: status.trim().to_owned(), content_type, length, reader })
 }
 
 impl Reply {
@@ -90,28 +79,19 @@ impl Reply {
             chunk.truncate(size);
             anyhow::Ok((size > 0).then(|| String::from_utf8(chunk)).transpose()?)
         };
-        tokio::time::timeout(WAIT_TIMEOUT, read)
-            .await
-            .context("no chunk")?
+        tokio::time::timeout(WAIT_TIMEOUT, read).await.context("no chunk")?
     }
 }
 
 /// Sends an HTTP request, and records the response's status, content type and body in the session. Returns the body as JSON, or as a string
 /// if it is not JSON.
-pub async fn exchange(
-    session: &mut Session,
-    method: &str,
-    path: &str,
-    body: &str,
-) -> Result<Value> {
+pub async fn exchange(session: &mut Session, method: &str, path: &str, body: &str) -> Result<Value> {
     let response = send(session.port, method, path, body).await?;
     let (status, content_type) = (response.status.clone(), response.content_type.clone());
     let text = response.body().await?;
     let mut value = serde_json::from_str(&text).unwrap_or(Value::String(text));
     let raw = value.clone();
     comparable(&mut value, session.base());
-    session.note(format!(
-        "{method} {path}: {status} {content_type:?} {value}"
-    ));
+    session.note(format!("{method} {path}: {status} {content_type:?} {value}"));
     Ok(raw)
 }

@@ -31,11 +31,7 @@ impl ExpectedResponses {
                 left.insert(entry?.file_name().to_string_lossy().into_owned());
             }
         }
-        Ok(Self {
-            folder,
-            left,
-            update: std::env::var_os("UPDATE_EXPECT").is_some(),
-        })
+        Ok(Self { folder, left, update: std::env::var_os("UPDATE_EXPECT").is_some() })
     }
 
     /// Compares `trace`, the responses of `xebec store` in the test case `case`, with the file of expected responses for that case. It is

@@ -15,9 +15,7 @@ fn every_rule_in_the_etcd_semantics_page_names_only_existing_comparison_cases() 
         .collect();
     let is_case = |word: &&str| {
         let file = word.split_once("::").map(|(file, _)| file);
-        known
-            .iter()
-            .any(|name| name.split_once("::").map(|(file, _)| file) == file)
+        known.iter().any(|name| name.split_once("::").map(|(file, _)| file) == file)
     };
     let named = text.split('`').skip(1).step_by(2);
     let named: Vec<&str> = named.filter(|word| !word.ends_with("::")).collect();

@@ -60,21 +60,13 @@ pub struct Session {
 impl Session {
     /// Opens a session with the member that listens on `port`.
     pub async fn at(port: u16) -> Result<Self> {
-        Ok(Self {
-            channel: connect(port).await?,
-            port,
-            base: 0,
-            lines: Vec::new(),
-        })
+        Ok(Self { channel: connect(port).await?, port, base: 0, lines: Vec::new() })
     }
 
     /// Connects to the member at `port` to run the test case `case`, and records the store's current revision as the case's base revision.
     pub async fn open(port: u16, case: &str) -> Result<Self> {
         let mut session = Self::at(port).await?;
-        let request = pb::RangeRequest {
-            key: case.as_bytes().to_vec().into(),
-            ..Default::default()
-        };
+        let request = pb::RangeRequest { key: case.as_bytes().to_vec().into(), ..Default::default() };
         let response = session.kv().range(request).await?.into_inner();
         session.base = response.header.context("a header")?.revision;
         Ok(session)
@@ -83,8 +75,7 @@ impl Session {
     /// Reconnects this session to the member at `port`, so that later requests go there. It retries, because that member may still be
     /// starting.
     pub async fn turn_to(&mut self, port: u16) -> Result<()> {
-        let connected =
-            eventually_async("it takes connections", RESPONSE_TIMEOUT, || connect(port));
+        let connected = eventually_async("it takes connections", RESPONSE_TIMEOUT, || connect(port));
         self.channel = connected.await?;
         self.port = port;
         Ok(())
@@ -151,11 +142,7 @@ impl Session {
     }
 
     /// Records a gRPC response or its error, for the comparison between etcd and `xebec store`. An error does not fail the test case.
-    pub fn record<T: Serialize>(
-        &mut self,
-        what: &str,
-        response: Result<Response<T>, Status>,
-    ) -> Result<Option<T>> {
+    pub fn record<T: Serialize>(&mut self, what: &str, response: Result<Response<T>, Status>) -> Result<Option<T>> {
         match response {
             Ok(response) => self.message(what, response.into_inner()).map(Some),
             Err(status) => {
@@ -166,11 +153,7 @@ impl Session {
     }
 
     pub fn error(&mut self, what: &str, status: &Status) {
-        self.note(format!(
-            "{what}: {:?} {:?}",
-            status.code(),
-            status.message()
-        ));
+        self.note(format!("{what}: {:?} {:?}", status.code(), status.message()));
     }
 
     pub async fn range(&mut self, request: pb::RangeRequest) -> Result<Option<pb::RangeResponse>> {
@@ -183,10 +166,7 @@ impl Session {
         self.record("put", response)
     }
 
-    pub async fn delete(
-        &mut self,
-        request: pb::DeleteRangeRequest,
-    ) -> Result<Option<pb::DeleteRangeResponse>> {
+    pub async fn delete(&mut self, request: pb::DeleteRangeRequest) -> Result<Option<pb::DeleteRangeResponse>> {
         let response = self.kv().delete_range(request).await;
         self.record("delete", response)
     }
@@ -198,19 +178,13 @@ impl Session {
 
     /// Waits until a membership change has finished, because etcd does not answer a change that overlaps an earlier one.
     pub async fn settle(&self) -> Result<()> {
-        let request = pb::PutRequest {
-            key: "settled".into(),
-            ..Default::default()
-        };
+        let request = pb::PutRequest { key: "settled".into(), ..Default::default() };
         Ok(self.kv().put(request).await.map(drop)?)
     }
 
     /// Compacts the store at the revision that is `relative` above the one at which the test case began, and records the response.
     pub async fn compact(&mut self, relative: i64, physical: bool) -> Result<()> {
-        let request = pb::CompactionRequest {
-            revision: self.base + relative,
-            physical,
-        };
+        let request = pb::CompactionRequest { revision: self.base + relative, physical };
         let response = self.kv().compact(request).await;
         self.record("compact", response).map(drop)
     }
@@ -232,8 +206,9 @@ pub fn comparable(value: &mut Value, base: i64) {
                     "cluster_id" | "member_id" | "raft_term" | "raftTerm" | "memberID" => {
                         *value = Value::from("some");
                     }
-                    "revision" | "create_revision" | "mod_revision" | "compact_revision"
-                    | "hash_revision" | "rev" => relative(value, base),
+                    "revision" | "create_revision" | "mod_revision" | "compact_revision" | "hash_revision" | "rev" => {
+                        relative(value, base)
+                    }
                     "member" | "members" => {
                         unnamed(value);
                         comparable(value, base);

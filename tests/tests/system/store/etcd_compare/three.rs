@@ -17,21 +17,14 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const LEADER: usize = 0;
 /// The comparison cases that leave the queried member unusable: either the case removes the member from its cluster, or it makes etcd
 /// panic.
-const FATAL: &[&str] = &[
-    "cluster::remove_the_only_member",
-    "range::unknown_sort",
-    "txn::bad_operations",
-];
+const FATAL: &[&str] = &["cluster::remove_the_only_member", "range::unknown_sort", "txn::bad_operations"];
 /// The maximum number of times that a test case is run if leader elections keep interrupting it.
 const TRIES: usize = 3;
 
 /// A test case for the comparison between etcd and `xebec store` that may stop, start and remove members of the cluster.
 pub struct MembersCase {
     pub name: &'static str,
-    pub run: for<'a> fn(
-        &'a mut Session,
-        &'a mut StoreCluster,
-    ) -> futures::future::BoxFuture<'a, Result<()>>,
+    pub run: for<'a> fn(&'a mut Session, &'a mut StoreCluster) -> futures::future::BoxFuture<'a, Result<()>>,
 }
 
 async fn status(cluster: &StoreCluster, at: usize) -> Result<pb::StatusResponse> {
@@ -66,10 +59,7 @@ pub async fn healthy(session: &Session) -> Result<()> {
     let members = session.cluster().member_list(list).await?.into_inner();
     let known = members.members.first().context("a member")?;
     eventually_async("members may be changed", WAIT_TIMEOUT, async || {
-        let request = pb::MemberAddRequest {
-            peer_ur_ls: known.peer_ur_ls.clone(),
-            is_learner: false,
-        };
+        let request = pb::MemberAddRequest { peer_ur_ls: known.peer_ur_ls.clone(), is_learner: false };
         let refused = session.cluster().member_add(request).await;
         let refused = refused.err().context("a known URL was taken")?;
         ensure!(refused.message().contains("already exists"), "{refused}");
@@ -80,11 +70,7 @@ pub async fn healthy(session: &Session) -> Result<()> {
 
 /// Runs one test case against the follower with the index `at` in each cluster, and returns the recorded responses of each. It repeats the
 /// case if a leader election interrupts it.
-async fn at_followers(
-    case: &Case,
-    clusters: &[StoreCluster],
-    at: usize,
-) -> Result<Vec<Vec<String>>> {
+async fn at_followers(case: &Case, clusters: &[StoreCluster], at: usize) -> Result<Vec<Vec<String>>> {
     for _ in 0..TRIES {
         let terms = futures::future::try_join_all(clusters.iter().map(lead)).await?;
         let traces = clusters.iter().map(|cluster| trace(case, cluster.port(at)));
@@ -108,8 +94,7 @@ async fn changes(program: Program) -> Result<Vec<Vec<String>>> {
         }
         let mut session = Session::open(cluster.port(1), case.name).await?;
         healthy(&session).await?;
-        let ended =
-            tokio::time::timeout(CASE_TIMEOUT, (case.run)(&mut session, &mut cluster)).await;
+        let ended = tokio::time::timeout(CASE_TIMEOUT, (case.run)(&mut session, &mut cluster)).await;
         let ended = ended.unwrap_or_else(|_| Err(anyhow::anyhow!("after {CASE_TIMEOUT:?}")));
         let mut lines = session.into_lines();
         let failed = ended.is_err();
@@ -141,13 +126,10 @@ fn compare_case(
         findings.extend(responses.check(case, ours)?);
     }
     match (ours == theirs, with_three) {
-        (false, false) if !with_one => findings.push(format!(
-            "{case} differs from etcd {etcd}:\n{}",
-            session::first_difference(ours, theirs)
-        )),
-        (true, true) => findings.push(format!(
-            "{case} no longer differs from etcd {etcd}: remove it from the list"
-        )),
+        (false, false) if !with_one => {
+            findings.push(format!("{case} differs from etcd {etcd}:\n{}", session::first_difference(ours, theirs)))
+        }
+        (true, true) => findings.push(format!("{case} no longer differs from etcd {etcd}: remove it from the list")),
         _ => {}
     }
     Ok(findings)
@@ -159,10 +141,8 @@ async fn followers_respond_like_the_followers_of_etcd() -> Result<()> {
     let mut differences = Differences::read()?;
     let mut responses = ExpectedResponses::of("followers")?;
     let mut findings = Vec::new();
-    let clusters = [
-        StoreCluster::bootstrap_with(Program::Xebec, FLAGS)?,
-        StoreCluster::bootstrap_with(Program::Etcd35, FLAGS)?,
-    ];
+    let clusters =
+        [StoreCluster::bootstrap_with(Program::Xebec, FLAGS)?, StoreCluster::bootstrap_with(Program::Etcd35, FLAGS)?];
     let asked = cases::all().filter(|case| case.name.contains(&only));
     for (number, case) in asked.enumerate() {
         if FATAL.contains(&case.name) {

@@ -47,10 +47,7 @@ impl WatchStream {
         let mut stream = Request::new(ReceiverStream::new(receiver));
         metadata(stream.metadata_mut());
         let responses = session.watch_client().watch(stream).await?.into_inner();
-        Ok(Self {
-            requests,
-            responses,
-        })
+        Ok(Self { requests, responses })
     }
 
     pub async fn create(&self, request: pb::WatchCreateRequest) -> Result<()> {
@@ -59,24 +56,19 @@ impl WatchStream {
 
     pub async fn cancel(&self, watch_id: i64) -> Result<()> {
         let request = pb::WatchCancelRequest { watch_id };
-        let request = pb::WatchRequest {
-            request_union: Some(RequestUnion::CancelRequest(request)),
-        };
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CancelRequest(request)) };
         Ok(self.requests.send(request).await?)
     }
 
     pub async fn ask_progress(&self) -> Result<()> {
-        let request = pb::WatchRequest {
-            request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})),
-        };
+        let request =
+            pb::WatchRequest { request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})) };
         Ok(self.requests.send(request).await?)
     }
 
     /// Sends an empty watch request.
     pub async fn ask_nothing(&self) -> Result<()> {
-        let request = pb::WatchRequest {
-            request_union: None,
-        };
+        let request = pb::WatchRequest { request_union: None };
         Ok(self.requests.send(request).await?)
     }
 
@@ -114,14 +106,9 @@ impl WatchStream {
             let response = self.response().await?;
             ensure!(!response.created && !response.canceled, "{response:?}");
             ensure!(!response.events.is_empty(), "no events in {response:?}");
-            let revision = |event: &xebec_proto::mvccpb::Event| {
-                event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-            };
+            let revision = |event: &xebec_proto::mvccpb::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             let first = revision(&response.events[0]);
-            ensure!(
-                first > last || response.fragment,
-                "revision {first} was split"
-            );
+            ensure!(first > last || response.fragment, "revision {first} was split");
             last = response.events.last().map_or(0, revision);
             let header = response.header.as_ref().context("a header")?;
             ensure!(header.revision >= last, "{} < {last}", header.revision);
@@ -151,7 +138,5 @@ impl WatchStream {
 }
 
 fn create(request: pb::WatchCreateRequest) -> pb::WatchRequest {
-    pb::WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(request)),
-    }
+    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }
 }

@@ -27,15 +27,10 @@ fn store_data_and_snapshots_written_by_version_0_1_open_with_all_their_keys() ->
 }
 
 #[test]
-fn store_data_written_by_versions_0_3_and_0_4_opens_with_all_its_keys_and_etcd_users() -> Result<()>
-{
+fn store_data_written_by_versions_0_3_and_0_4_opens_with_all_its_keys_and_etcd_users() -> Result<()> {
     for release in ["118910e", "6a710e88"] {
         let directory = data_of(release)?;
-        has_all_keys(
-            &directory.path().join("store"),
-            release,
-            " --user=root:example",
-        )?;
+        has_all_keys(&directory.path().join("store"), release, " --user=root:example")?;
     }
     Ok(())
 }
@@ -71,9 +66,7 @@ fn large_values_in_rocksdb_blob_files_survive_a_downgrade_and_the_next_upgrade()
 fn data_of(release: &str) -> Result<tempfile::TempDir> {
     let directory = tempfile::tempdir()?;
     let mut unpack = Command::new("tar");
-    unpack
-        .arg("xJf")
-        .arg(file(&format!("{release}/store-data.tar.xz")));
+    unpack.arg("xJf").arg(file(&format!("{release}/store-data.tar.xz")));
     run(unpack.arg("-C").arg(directory.path()), "")?.ok()?;
     Ok(directory)
 }
@@ -94,22 +87,11 @@ fn start(program: &Path, data: &Path) -> Result<(Process, Etcdctl)> {
 fn has_all_keys(data: &Path, release: &str, login: &str) -> Result<()> {
     let (_store, etcdctl) = start(&binary()?, data)?;
     let found = eventually("the store serves", WAIT_TIMEOUT, || {
-        run(
-            etcdctl
-                .command(&format!("get --prefix -w json{login}"))
-                .arg(""),
-            "",
-        )?
-        .ok()
+        run(etcdctl.command(&format!("get --prefix -w json{login}")).arg(""), "")?.ok()
     })?;
     let found: Value = serde_json::from_str(&found)?;
-    let before: Value =
-        serde_json::from_slice(&unpacked(&format!("{release}/store-keys.json.xz"))?)?;
-    ensure!(
-        before["kvs"].is_array() && found["kvs"] == before["kvs"],
-        "{}: {found}",
-        data.display()
-    );
+    let before: Value = serde_json::from_slice(&unpacked(&format!("{release}/store-keys.json.xz"))?)?;
+    ensure!(before["kvs"].is_array() && found["kvs"] == before["kvs"], "{}: {found}", data.display());
     if !login.is_empty() {
         etcdctl.ok("put /app/after 1 --user=app:example")?;
         ensure!(etcdctl.ok("put after 1 --user=app:example").is_err());

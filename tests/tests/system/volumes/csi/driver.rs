@@ -38,11 +38,7 @@ fn socket(agent: &Path) -> PathBuf {
 impl Driver {
     /// Starts the driver for `nodes`, each given by name and data directory, and waits until it has registered with them.
     pub fn start(kubectl: &Kubectl, nodes: &[(&str, &Path)]) -> Result<Self> {
-        let definitions = concat!(
-            include_str!("snapshots.yaml"),
-            "---",
-            include_str!("classes.yaml")
-        );
+        let definitions = concat!(include_str!("snapshots.yaml"), "---", include_str!("classes.yaml"));
         // The classes of snapshots need their CRD first.
         eventually("the driver's objects are taken", WAIT_TIMEOUT, || {
             kubectl.run_with("apply -f -", definitions).map(drop)
@@ -58,20 +54,13 @@ impl Driver {
             data,
         };
         for (node, agent) in nodes {
-            driver.plugins.push(Plugin {
-                node: (*node).into(),
-                agent: (*agent).into(),
-                process: None,
-            });
+            driver.plugins.push(Plugin { node: (*node).into(), agent: (*agent).into(), process: None });
         }
         driver.tend()?;
         for (node, _) in nodes {
             eventually("the node knows the driver", WAIT_TIMEOUT, || {
                 let drivers = "jsonpath={.spec.drivers[*].name}";
-                contains(
-                    &kubectl.run(&format!("get csinode {node} -o {drivers}"))?,
-                    NAME,
-                )
+                contains(&kubectl.run(&format!("get csinode {node} -o {drivers}"))?, NAME)
             })?;
         }
         Ok(driver)
@@ -108,11 +97,7 @@ impl Driver {
     }
 
     /// Waits until `condition` succeeds. Meanwhile it restarts any plugin process of the test CSI driver that has crashed or hangs.
-    pub fn eventually(
-        &mut self,
-        what: &str,
-        mut condition: impl FnMut() -> Result<()>,
-    ) -> Result<()> {
+    pub fn eventually(&mut self, what: &str, mut condition: impl FnMut() -> Result<()>) -> Result<()> {
         let waited = eventually(what, WAIT_TIMEOUT, || {
             self.tend()?;
             condition()
@@ -122,18 +107,13 @@ impl Driver {
 
     /// Injects a fault into the next CSI call named `call`. `word` selects the fault, such as `fail`, `hang` or `crash-late`.
     pub fn fault(&self, call: &str, word: &str) -> Result<()> {
-        Ok(std::fs::write(
-            self.data.path().join("faults").join(call),
-            word,
-        )?)
+        Ok(std::fs::write(self.data.path().join("faults").join(call), word)?)
     }
 
     /// Returns the injected faults that no call has triggered yet.
     pub fn faults_left(&self) -> Result<Vec<String>> {
         let entries = std::fs::read_dir(self.data.path().join("faults"))?;
-        let name = |entry: std::io::Result<std::fs::DirEntry>| {
-            Ok(entry?.file_name().to_string_lossy().into_owned())
-        };
+        let name = |entry: std::io::Result<std::fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
         entries.map(name).collect()
     }
 
@@ -146,11 +126,7 @@ impl Driver {
     pub fn mounts(&self) -> Result<Vec<String>> {
         let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
         let devices = self.devices()?;
-        let ours = |line: &&str| {
-            devices
-                .iter()
-                .any(|device| line.contains(&format!(" {device} ")))
-        };
+        let ours = |line: &&str| devices.iter().any(|device| line.contains(&format!(" {device} ")));
         Ok(mounts.lines().filter(ours).map(str::to_owned).collect())
     }
 
@@ -159,10 +135,7 @@ impl Driver {
         let listed = run(list.args(["--noheadings", "--output=NAME,BACK-FILE"]), "")?.ok()?;
         let data = self.data.path().display().to_string();
         let ours = listed.lines().filter(|line| line.contains(&data));
-        Ok(ours
-            .filter_map(|line| line.split_whitespace().next())
-            .map(str::to_owned)
-            .collect())
+        Ok(ours.filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect())
     }
 
     /// Checks that nothing is left of any volume, on this machine or in the cluster, and that no call came out of order.

@@ -7,14 +7,7 @@ use tests::{Cluster, Kubectl, eventually};
 use super::driver::{Driver, WAIT_TIMEOUT};
 use super::{claim, grow, pod, run_pods, say};
 
-const WORDS: [&str; 6] = [
-    "fail",
-    "fail-late",
-    "crash",
-    "crash-late",
-    "hang",
-    "hang-late",
-];
+const WORDS: [&str; 6] = ["fail", "fail-late", "crash", "crash-late", "hang", "hang-late"];
 
 /// The CSI calls in the life of a volume that is used, used again, and deleted.
 const CALLS: [&str; 8] = [
@@ -94,14 +87,9 @@ fn csi_volumes_stay_mounted_and_usable_after_the_agent_is_killed_and_restarted()
     let restarts = "jsonpath={.status.containerStatuses[0].restartCount}";
     ensure!(kubectl.run(&format!("get pod user -o {restarts}"))? == "0");
     let after = driver.mounts()?;
-    ensure!(
-        after.len() == mounts.len() + 1,
-        "{mounts:?}\nand then {after:?}"
-    );
+    ensure!(after.len() == mounts.len() + 1, "{mounts:?}\nand then {after:?}");
 
     kubectl.run("delete pods --all --timeout=60s")?;
     kubectl.run("delete pvc data --timeout=60s")?;
-    eventually("nothing is left", WAIT_TIMEOUT, || {
-        driver.is_clean(&kubectl)
-    })
+    eventually("nothing is left", WAIT_TIMEOUT, || driver.is_clean(&kubectl))
 }

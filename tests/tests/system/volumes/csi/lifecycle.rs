@@ -53,11 +53,7 @@ fn csi_volume_works_through_its_lifecycle_from_claim_to_deletion() -> Result<()>
     let large = claim("large", "disks", "").replace("32Mi", "320Mi") + &pod("large", "large", "");
     let objects = claim("data", "disks", "") + &block + &large + &pod("user", "data", "") + OTHERS;
     kubectl.run_with("apply -f -", &objects)?;
-    run_pods(
-        &kubectl,
-        &mut driver,
-        &["user", "large", "device", "inline", "own"],
-    )?;
+    run_pods(&kubectl, &mut driver, &["user", "large", "device", "inline", "own"])?;
 
     say(&kubectl, "user", "echo first > /data/file")?;
     let group = say(&kubectl, "user", "stat -c %g /data /data/file")?;
@@ -71,9 +67,7 @@ fn csi_volume_works_through_its_lifecycle_from_claim_to_deletion() -> Result<()>
 
     kubectl.run("delete pods --all --timeout=60s")?;
     kubectl.run("delete volumesnapshots,pvc --all --timeout=60s")?;
-    eventually("nothing is left", WAIT_TIMEOUT, || {
-        driver.is_clean(&kubectl)
-    })
+    eventually("nothing is left", WAIT_TIMEOUT, || driver.is_clean(&kubectl))
 }
 
 /// Checks that the driver receives the pod information that its CSIDriver object asks for.
@@ -118,9 +112,6 @@ fn copies(kubectl: &Kubectl, driver: &mut Driver) -> Result<()> {
     run_pods(kubectl, driver, &["restored", "cloned"])?;
     let restored = say(kubectl, "restored", "cat /data/file")?;
     let cloned = say(kubectl, "cloned", "cat /data/file")?;
-    ensure!(
-        (&*restored, &*cloned) == ("first", "second"),
-        "{restored} {cloned}"
-    );
+    ensure!((&*restored, &*cloned) == ("first", "second"), "{restored} {cloned}");
     Ok(())
 }

@@ -16,10 +16,7 @@ fn a_volume_follows_its_pod_from_node_to_node() -> Result<()> {
     let kubectl = master.kubectl()?;
     ready_nodes(&kubectl, 1)?;
     let secret = token(&master.kubeconfig(), &["create", "--role=agent"])?;
-    let join = [
-        format!("--server={server}"),
-        format!("--token={}", secret.trim()),
-    ];
+    let join = [format!("--server={server}"), format!("--token={}", secret.trim())];
     let mut worker = Machine::start(network.host(11)?, "agent", "two", &join)?;
     ready_nodes(&kubectl, 2)?;
     let nodes = [("one", master.data_dir()), ("two", worker.data_dir())];
@@ -54,7 +51,5 @@ fn a_volume_follows_its_pod_from_node_to_node() -> Result<()> {
     ready_nodes(&kubectl, 2)?;
     kubectl.run("delete pod third --timeout=60s")?;
     kubectl.run("delete pvc data --timeout=60s")?;
-    eventually("nothing is left", WAIT_TIMEOUT, || {
-        driver.is_clean(&kubectl)
-    })
+    eventually("nothing is left", WAIT_TIMEOUT, || driver.is_clean(&kubectl))
 }

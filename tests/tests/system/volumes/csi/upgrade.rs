@@ -22,13 +22,7 @@ struct Node {
 /// Mounts a tmpfs at `path` to simulate a disk of the host, and creates an empty file named `kept` on it.
 fn mount_disk(path: &Path) -> Result<()> {
     std::fs::create_dir_all(path)?;
-    run(
-        Command::new("mount")
-            .args(["-t", "tmpfs", "disk"])
-            .arg(path),
-        "",
-    )?
-    .ok()?;
+    run(Command::new("mount").args(["-t", "tmpfs", "disk"]).arg(path), "")?.ok()?;
     Ok(std::fs::write(path.join("kept"), "")?)
 }
 
@@ -42,9 +36,7 @@ fn is_mounted(disk: &Path) -> Result<()> {
 fn devices_are_linked() -> Result<()> {
     let script = "for pod in /var/lib/kubelet/pods/*; do set -- $pod/volumeDevices/*/*; test $# = 1; test -b $1; \
         readlink $1 | grep ^/var/lib/kubelet/plugins/; done";
-    run(Command::new("sh").args(["-exc", script]), "")?
-        .ok()
-        .map(drop)
+    run(Command::new("sh").args(["-exc", script]), "")?.ok().map(drop)
 }
 
 impl Node {
@@ -76,10 +68,7 @@ impl Node {
             include_str!("every-type.yaml").into(),
         ];
         let objects = format!("---\n{}", objects.concat()).replace("$NAME", name);
-        self.kubectl.run_with(
-            "create -f -",
-            &objects.replace("$HOST", &host.to_string_lossy()),
-        )?;
+        self.kubectl.run_with("create -f -", &objects.replace("$HOST", &host.to_string_lossy()))?;
         run_pods(&self.kubectl, &mut self.driver, &[name])?;
         let write = "set -e; for v in /rw/*; do printf x >$v/mark; done; printf x >/dev/block";
         say(&self.kubectl, name, write).map(drop)
@@ -93,30 +82,21 @@ impl Node {
         let read = "set -e; cat /ro/config/key /ro/secret /ro/downward/name /rw/*/mark; head -c 1 /dev/block; \
             test -d /ro/image/bin; test -s /var/run/secrets/kubernetes.io/serviceaccount/token";
         eventually(step, WAIT_TIMEOUT, || {
-            let count = self
-                .kubectl
-                .run(&format!("get pod {name} -o jsonpath={{..restartCount}}"))?;
+            let count = self.kubectl.run(&format!("get pod {name} -o jsonpath={{..restartCount}}"))?;
             ensure!(count == restarts.to_string(), "{count} restarts");
-            contains(
-                &say(&self.kubectl, name, read)?,
-                &format!("{step}secret{name}xxxxxxxxx"),
-            )
+            contains(&say(&self.kubectl, name, read)?, &format!("{step}secret{name}xxxxxxxxx"))
         })
     }
 
     fn restart_container(&self, name: &str) -> Result<()> {
         // The container may end before the command does.
-        self.kubectl
-            .try_run(&format!("exec {name} -- touch /rw/empty/exit"), "")?;
+        self.kubectl.try_run(&format!("exec {name} -- touch /rw/empty/exit"), "")?;
         self.verify(name, "restarted", 1)
     }
 
     fn delete_pod(&self, name: &str) -> Result<()> {
-        let uid = self
-            .kubectl
-            .run(&format!("get pod {name} -o jsonpath={{.metadata.uid}}"))?;
-        self.kubectl
-            .run(&format!("delete pod {name} --timeout=90s"))?;
+        let uid = self.kubectl.run(&format!("get pod {name} -o jsonpath={{.metadata.uid}}"))?;
+        self.kubectl.run(&format!("delete pod {name} --timeout=90s"))?;
         let directory = self.machine.data_dir().join("agent/kubelet/pods").join(uid);
         eventually("the pod's directory is removed", WAIT_TIMEOUT, || {
             ensure!(!directory.exists());
@@ -159,15 +139,11 @@ fn volumes_of_every_type_outlive_an_upgrade_and_a_rollback() -> Result<()> {
 }
 
 #[test]
-fn volumes_use_the_kubelets_paths_and_xebec_halt_leaves_the_hosts_own_disks_mounted() -> Result<()>
-{
+fn volumes_use_the_kubelets_paths_and_xebec_halt_leaves_the_hosts_own_disks_mounted() -> Result<()> {
     let mut node = Node::start(&binary()?)?;
     node.create_pod("app")?;
     node.restart_container("app")?;
-    contains(
-        &say(&node.kubectl, "app", "grep /rw/local /proc/mounts")?,
-        "noexec",
-    )?;
+    contains(&say(&node.kubectl, "app", "grep /rw/local /proc/mounts")?, "noexec")?;
     // As a backup tool finds them.
     devices_are_linked()?;
     let find = "cd /var/lib/kubelet/pods/*/volumes; ls -d */app-local */app-local/mark";
@@ -175,20 +151,13 @@ fn volumes_use_the_kubelets_paths_and_xebec_halt_leaves_the_hosts_own_disks_moun
     let expected = "kubernetes.io~local-volume/app-local";
     ensure!(found == format!("{expected}\n{expected}/mark\n"), "{found}");
 
-    run(
-        Command::new("sh").args(["-ec", "rm -r /var/log/pods/default_app_*"]),
-        "",
-    )?
-    .ok()?;
+    run(Command::new("sh").args(["-ec", "rm -r /var/log/pods/default_app_*"]), "")?.ok()?;
     eventually("the deleted log is created again", WAIT_TIMEOUT, || {
         say(&node.kubectl, "app", "echo back >/proc/1/fd/1")?;
         contains(&node.kubectl.run("logs app")?, "back")
     })?;
 
-    let (host, data) = (
-        node.host.path().join("app"),
-        node.machine.data_dir().to_owned(),
-    );
+    let (host, data) = (node.host.path().join("app"), node.machine.data_dir().to_owned());
     let disks = [
         host.join("media/later"),
         host.join("local"),

@@ -38,15 +38,13 @@ fn admission_review_request_has_the_same_fields_as_upstream() {
         subresource: "status".into(),
         kind: kind("v2"),
     };
-    let converted = Converted {
-        object: Some(json!({"new": 1})),
-        old: None,
-    };
+    let converted = Converted { object: Some(json!({"new": 1})), old: None };
     let versioned = VersionedAttributes::new(mapping, Some(converted));
     let text = review_request(ReviewVersion::V1, "u", &write, &versioned);
     let found: Value = serde_json::from_slice(&text).expect("JSON");
     let kind = |version: &str| json!({"group": "autoscaling", "version": version, "kind": "HorizontalPodAutoscaler"});
-    let resource = |version: &str| json!({"group": "autoscaling", "version": version, "resource": "horizontalpodautoscalers"});
+    let resource =
+        |version: &str| json!({"group": "autoscaling", "version": version, "resource": "horizontalpodautoscalers"});
     let expect = json!({
         "kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1",
         "request": {
@@ -75,39 +73,14 @@ fn invalid_admission_review_responses_are_rejected() {
     check(V1, false, json!({"uid": "u", "allowed": true}), Ok(true));
     check(V1, false, json!({"uid": "u"}), Ok(false));
     check(V1, false, Value::Null, Err("webhook response was absent"));
-    check(
-        V1,
-        false,
-        json!({"uid": "x", "allowed": true}),
-        Err("expected response.uid=\"u\", got \"x\""),
-    );
+    check(V1, false, json!({"uid": "x", "allowed": true}), Err("expected response.uid=\"u\", got \"x\""));
     check(V1Beta1, false, json!({"allowed": true}), Ok(true));
     for (mutating, given, expect) in [
-        (
-            false,
-            json!({"patch": patch}),
-            "validating webhook may not return response.patch",
-        ),
-        (
-            false,
-            json!({"patchType": "JSONPatch"}),
-            "validating webhook may not return response.patchType",
-        ),
-        (
-            true,
-            json!({"patch": patch}),
-            "webhook returned response.patch but not response.patchType",
-        ),
-        (
-            true,
-            json!({"patchType": "JSONPatch"}),
-            "webhook returned response.patchType but not response.patch",
-        ),
-        (
-            true,
-            json!({"patch": patch, "patchType": "Merge"}),
-            "unsupported patch type \"Merge\"",
-        ),
+        (false, json!({"patch": patch}), "validating webhook may not return response.patch"),
+        (false, json!({"patchType": "JSONPatch"}), "validating webhook may not return response.patchType"),
+        (true, json!({"patch": patch}), "webhook returned response.patch but not response.patchType"),
+        (true, json!({"patchType": "JSONPatch"}), "webhook returned response.patchType but not response.patch"),
+        (true, json!({"patch": patch, "patchType": "Merge"}), "unsupported patch type \"Merge\""),
     ] {
         let mut response = given.clone();
         response["uid"] = "u".into();
@@ -133,10 +106,7 @@ fn admission_webhook_response_without_kind_and_api_version_is_rejected() {
     let body = br#"{"response": {"uid": "u", "allowed": true}}"#;
     assert_eq!(
         verdict(ReviewVersion::V1, "u", false, body),
-        Err(
-            "expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got /, Kind="
-                .into()
-        )
+        Err("expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got /, Kind=".into())
     );
     assert!(verdict(ReviewVersion::V1, "u", false, b"<html>").is_err());
 }
@@ -148,16 +118,8 @@ fn webhook_denial_produces_the_same_status_code_and_message_as_upstream() {
         (Value::Null, 400, format!("{head} without explanation")),
         (json!({}), 400, format!("{head} without explanation")),
         (json!({"message": "no"}), 400, format!("{head}: no")),
-        (
-            json!({"reason": "Forbidden", "code": 403}),
-            403,
-            format!("{head}: Forbidden"),
-        ),
-        (
-            json!({"reason": "Forbidden", "message": "no", "code": 200}),
-            400,
-            format!("{head}: no"),
-        ),
+        (json!({"reason": "Forbidden", "code": 403}), 403, format!("{head}: Forbidden")),
+        (json!({"reason": "Forbidden", "message": "no", "code": 200}), 400, format!("{head}: no")),
     ] {
         let denial = serde_json::from_value(result.clone()).expect("a status");
         let status = denied("w", denial);

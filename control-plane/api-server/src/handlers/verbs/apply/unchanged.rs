@@ -93,24 +93,13 @@ mod tests {
             manager.remove_field(&["time"]);
         }
         managers.sort_by_key(|entry| format!("{} {}", entry["manager"], entry["operation"]));
-        Ok((
-            json!([
-                object["data"],
-                object["spec"],
-                object["metadata"]["generation"]
-            ]),
-            managers,
-        ))
+        Ok((json!([object["data"], object["spec"], object["metadata"]["generation"]]), managers))
     }
 
     #[tokio::test]
     async fn cached_no_op_applies_of_a_config_map_give_the_same_result_as_merging() {
         let map = |data| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "m"}, "data": data});
-        let data = [
-            json!({"a": "1"}),
-            json!({"a": "2"}),
-            json!({"a": "1", "b": "1"}),
-        ];
+        let data = [json!({"a": "1"}), json!({"a": "2"}), json!({"a": "1", "b": "1"})];
         compare_random_writes("/api/v1/namespaces/default/configmaps/m", &data.map(map)).await;
     }
 
@@ -128,11 +117,7 @@ mod tests {
             json!({"name": "a", "image": "a:2", "imagePullPolicy": "", "ports": [{"containerPort": 80}]}),
             json!({"name": "b", "image": "b:1", "resources": {"limits": {"cpu": "0.5"}}}),
         ];
-        compare_random_writes(
-            "/apis/apps/v1/namespaces/default/deployments/d",
-            &containers.map(deployment),
-        )
-        .await;
+        compare_random_writes("/apis/apps/v1/namespaces/default/deployments/d", &containers.map(deployment)).await;
     }
 
     async fn compare_random_writes(object_path: &str, choices: &[Value]) {
@@ -171,11 +156,7 @@ mod tests {
         };
         let cluster = Cluster::start().await;
         cluster.post(CRDS, &crd("integer")).await;
-        while cluster
-            .ask(Verb::Get, THINGS, JSON, &Value::Null)
-            .await
-            .is_err()
-        {
+        while cluster.ask(Verb::Get, THINGS, JSON, &Value::Null).await.is_err() {
             tokio::task::yield_now().await;
         }
         let thing = json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": "a"}, "size": 1});
@@ -194,24 +175,18 @@ mod tests {
 
     #[tokio::test]
     async fn admission_can_still_reject_a_cached_no_op_apply() {
-        const ROLE: &str =
-            "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles/r?fieldManager=m";
+        const ROLE: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles/r?fieldManager=m";
         let cluster = Cluster::start().await;
         let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "r", "labels": {"a": "b"}}});
         for _ in 0..3 {
-            cluster
-                .ask(Verb::Patch, ROLE, APPLY, &role)
-                .await
-                .expect("applied");
+            cluster.ask(Verb::Patch, ROLE, APPLY, &role).await.expect("applied");
         }
         let rule = json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["UPDATE"], "resources": ["roles"]});
         let policy = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}]});
         let binding = json!({"policyName": "deny", "validationActions": ["Deny"]});
         for (plural, spec) in [("policies", policy), ("policybindings", binding)] {
             let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{plural}");
-            cluster
-                .post(&path, &json!({"metadata": {"name": "deny"}, "spec": spec}))
-                .await;
+            cluster.post(&path, &json!({"metadata": {"name": "deny"}, "spec": spec})).await;
         }
         let outcome = cluster.ask(Verb::Patch, ROLE, APPLY, &role).await;
         assert_eq!(outcome.expect_err("denied").0, 422);

@@ -82,21 +82,13 @@ const SOURCES: [(&str, &[Row], &[Row]); 5] = [
 /// field `container`.
 const OF_RESOURCE: &[Row] = &[
     ("name", &["name"], Empty),
-    (
-        "targetAverageUtilization",
-        &["target", "averageUtilization"],
-        Left,
-    ),
+    ("targetAverageUtilization", &["target", "averageUtilization"], Left),
     ("targetAverageValue", &["target", "averageValue"], Left),
     ("container", &["container"], Left),
 ];
 const RESOURCE_NOW: &[Row] = &[
     ("name", &["name"], Empty),
-    (
-        "currentAverageUtilization",
-        &["current", "averageUtilization"],
-        Left,
-    ),
+    ("currentAverageUtilization", &["current", "averageUtilization"], Left),
     ("currentAverageValue", &["current", "averageValue"], Zero),
     ("container", &["container"], Left),
 ];
@@ -104,9 +96,7 @@ const RESOURCE_NOW: &[Row] = &[
 /// Returns the name of the field that holds the source of an autoscaler's metric, such as `resource`, and how that source's fields map
 /// between `v1` and `v2`. `of` says whether the metric is from the spec or the status.
 fn source(metric: &Value, of: Section) -> Option<(&'static str, &'static [Row])> {
-    let source = SOURCES
-        .into_iter()
-        .find(|(field, ..)| metric.field(&[*field]).is_some());
+    let source = SOURCES.into_iter().find(|(field, ..)| metric.field(&[*field]).is_some());
     source.map(|(field, spec, status)| (field, if of == Section::Spec { spec } else { status }))
 }
 

@@ -22,19 +22,9 @@ const NAMESPACES: [&str; 8] = ["a", "a-b", "a.b", "a0", "aa", "ab", "b", "defaul
 fn put(cache: &KindCache, namespace: &str, name: &str, revision: Revision) {
     let key = Bytes::from(format!("/registry/secrets/{namespace}/{name}"));
     let value = format!(r#"{{"metadata":{{"namespace":"{namespace}","name":"{name}"}}}}"#);
-    let entry = Entry {
-        key: key.clone(),
-        value: value.into(),
-        create_revision: revision,
-        mod_revision: revision,
-        lease: 0,
-    };
-    cache.apply(&[StoreEvent {
-        key,
-        revision,
-        current: Some(entry),
-        previous: None,
-    }]);
+    let entry =
+        Entry { key: key.clone(), value: value.into(), create_revision: revision, mod_revision: revision, lease: 0 };
+    cache.apply(&[StoreEvent { key, revision, current: Some(entry), previous: None }]);
 }
 
 fn keys<'a>(objects: impl IntoIterator<Item = &'a Arc<CachedObject>>) -> BTreeSet<String> {
@@ -72,12 +62,7 @@ fn bookmark_is_never_older_than_the_start_of_the_watch_or_its_last_event() {
 
 #[test]
 fn reads_of_a_namespace_exclude_namespaces_with_similar_names() {
-    let cache = KindCache::new(
-        "/registry/secrets/".into(),
-        Layout::Whole,
-        Arc::default(),
-        0,
-    );
+    let cache = KindCache::new("/registry/secrets/".into(), Layout::Whole, Arc::default(), 0);
     cache.reset(BTreeMap::new(), 1);
     let mut revision = 1;
     let mut write = |name: &str| {
@@ -91,9 +76,7 @@ fn reads_of_a_namespace_exclude_namespaces_with_similar_names() {
     write("y");
     for namespace in NAMESPACES {
         let scope = Arc::new(Scope::in_namespace(namespace));
-        let own = |names: &[&str]| -> BTreeSet<String> {
-            names.iter().map(|n| format!("{namespace}/{n}")).collect()
-        };
+        let own = |names: &[&str]| -> BTreeSet<String> { names.iter().map(|n| format!("{namespace}/{n}")).collect() };
         let (x, y, both, none) = (own(&["x"]), own(&["y"]), own(&["x", "y"]), own(&[]));
         let page = Page::default();
         assert_eq!(keys(&cache.all(&scope)), both, "list");
@@ -105,10 +88,7 @@ fn reads_of_a_namespace_exclude_namespaces_with_similar_names() {
         assert_eq!(sent(silent), (none.clone(), none.clone()));
         let resumed = cache.watch_after(old, scope.clone()).expect("held");
         assert_eq!(sent(resumed), (none, y.clone()), "watch after a revision");
-        let behind = Page {
-            from: "x\0".into(),
-            limit: 5,
-        };
+        let behind = Page { from: "x\0".into(), limit: 5 };
         let rest = cache.select(&scope, &behind);
         assert_eq!(keys(&rest.objects), y, "next page");
         assert_eq!((rest.more, rest.remaining), (false, Some(0)));
@@ -117,43 +97,19 @@ fn reads_of_a_namespace_exclude_namespaces_with_similar_names() {
 
 #[test]
 fn watch_cache_returns_the_objects_changed_since_a_revision_or_falls_back_to_a_full_list() {
-    let cache = KindCache::new(
-        "/registry/secrets/".into(),
-        Layout::Whole,
-        Arc::default(),
-        0,
-    );
+    let cache = KindCache::new("/registry/secrets/".into(), Layout::Whole, Arc::default(), 0);
     for (name, revision) in [("a", 1), ("b", 2), ("c", 3), ("b", 4)] {
         put(&cache, "n", name, revision);
     }
-    cache.apply(&[StoreEvent {
-        key: "/registry/secrets/n/c".into(),
-        revision: 5,
-        current: None,
-        previous: None,
-    }]);
+    cache.apply(&[StoreEvent { key: "/registry/secrets/n/c".into(), revision: 5, current: None, previous: None }]);
     let since = |revision| {
         let changed = cache.changed_since(revision);
         assert_eq!(changed.revision, 5);
-        let show = |o: &ChangedObject| {
-            format!(
-                "{}/{}@{} {}",
-                o.namespace,
-                o.name,
-                o.revision,
-                o.json.is_some()
-            )
-        };
-        (
-            changed.is_full_list,
-            Vec::from_iter(changed.objects.iter().map(show)).join(", "),
-        )
+        let show = |o: &ChangedObject| format!("{}/{}@{} {}", o.namespace, o.name, o.revision, o.json.is_some());
+        (changed.is_full_list, Vec::from_iter(changed.objects.iter().map(show)).join(", "))
     };
     let all = (true, "n/a@1 true, n/b@4 true".to_owned());
-    assert_eq!(
-        since(Some(1)),
-        (false, "n/b@4 true, n/c@5 false".to_owned())
-    );
+    assert_eq!(since(Some(1)), (false, "n/b@4 true, n/c@5 false".to_owned()));
     assert_eq!(since(Some(5)), (false, String::new()));
     assert_eq!(since(None), all);
     cache.state.write().history = History::new(4);
@@ -175,12 +131,7 @@ fn woken(scope: Scope, states: &[Value]) -> String {
             mod_revision: revision,
             lease: 0,
         });
-        cache.apply(&[StoreEvent {
-            key: key.clone(),
-            revision,
-            current,
-            previous: None,
-        }]);
+        cache.apply(&[StoreEvent { key: key.clone(), revision, current, previous: None }]);
         let polled = watch.poll_more(&mut Context::from_waker(Waker::noop()));
         seen.push(match watch.next_change() {
             Some(Change::Event(_, event_type)) => event_type.as_str(),
@@ -211,10 +162,7 @@ fn watcher_is_woken_for_a_change_that_its_selectors_exclude_only_if_the_object_i
     let kind = kinds.kind("", "Secret").expect("a known kind");
     let selection = Selection::new(kind, "app=a", "type=t").expect("valid selectors");
     let scope = Scope::new("n", Keys::in_namespace("n"), selection, ReadRevision::Any);
-    assert_eq!(
-        woken(scope, &states),
-        "- ADDED MODIFIED DELETED - nothing ADDED DELETED"
-    );
+    assert_eq!(woken(scope, &states), "- ADDED MODIFIED DELETED - nothing ADDED DELETED");
 }
 
 #[test]

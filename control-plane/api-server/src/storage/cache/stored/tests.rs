@@ -29,50 +29,25 @@ async fn write(store: &MemoryStore, random: &mut StdRng) -> Revision {
         let key = format!("{prefix}{namespace}/{name}").into();
         match action {
             0 => Op::Delete { key },
-            _ => Op::Put {
-                key,
-                value: value.to_string().into(),
-                lease: 0,
-            },
+            _ => Op::Put { key, value: value.to_string().into(), lease: 0 },
         }
     };
-    let txn = Txn {
-        then: PREFIXES.map(op).into(),
-        ..Txn::default()
-    };
+    let txn = Txn { then: PREFIXES.map(op).into(), ..Txn::default() };
     store.txn(txn).await.expect("written").revision
 }
 
 fn scopes(table: &KindTable) -> Vec<Arc<Scope>> {
-    let pods = table
-        .iter()
-        .find(|kind| kind.kind == "Pod")
-        .expect("built in");
+    let pods = table.iter().find(|kind| kind.kind == "Pod").expect("built in");
     let scope = |namespace, fields| {
         let selection = Selection::new(pods, "", fields).expect("valid");
-        Arc::new(Scope::new(
-            namespace,
-            Keys::in_namespace(namespace),
-            selection,
-            ReadRevision::Any,
-        ))
+        Arc::new(Scope::new(namespace, Keys::in_namespace(namespace), selection, ReadRevision::Any))
     };
     let selectors = ["", "spec.nodeName=n", "spec.nodeName=", "spec.nodeName!=n"];
-    selectors
-        .iter()
-        .flat_map(|fields| [scope("", fields), scope("0", fields)])
-        .collect()
+    selectors.iter().flat_map(|fields| [scope("", fields), scope("0", fields)]).collect()
 }
 
 fn shown(selected: &Selected) -> (Vec<Bytes>, bool) {
-    (
-        selected
-            .objects
-            .iter()
-            .map(|object| object.json().into_owned())
-            .collect(),
-        selected.more,
-    )
+    (selected.objects.iter().map(|object| object.json().into_owned()).collect(), selected.more)
 }
 
 fn sent(mut watch: Watch) -> Vec<Bytes> {
@@ -82,9 +57,7 @@ fn sent(mut watch: Watch) -> Vec<Bytes> {
         Change::Complete(revision) => revision.to_string().into(),
         Change::Event(event, event_type) => event.line(event_type),
     };
-    std::iter::from_fn(|| watch.next_change())
-        .map(line)
-        .collect()
+    std::iter::from_fn(|| watch.next_change()).map(line).collect()
 }
 
 #[tokio::test]
@@ -102,12 +75,7 @@ async fn watch_cache_gives_the_same_results_with_whole_objects_a_node_index_or_o
         let before = caches.catch_up().await.expect("current");
         let mut watches = Vec::new();
         for cache in &all {
-            watches.push(
-                caches
-                    .watch_from_now(cache, scope.clone(), true)
-                    .await
-                    .expect("read"),
-            );
+            watches.push(caches.watch_from_now(cache, scope.clone(), true).await.expect("read"));
         }
         for _ in 0..6 {
             write(&store, &mut random).await;
@@ -117,30 +85,17 @@ async fn watch_cache_gives_the_same_results_with_whole_objects_a_node_index_or_o
         assert_eq!([&lines[1], &lines[2]], [&lines[0]; 2]);
         assert_eq!((events.len(), events.all(scope).len()), (plain.len(), 0));
         for limit in 0..8 {
-            let page = Page {
-                from: "1".repeat(random.random_range(0..2)),
-                limit,
-            };
-            assert_eq!(
-                shown(&indexed.select(scope, &page)),
-                shown(&plain.select(scope, &page))
-            );
+            let page = Page { from: "1".repeat(random.random_range(0..2)), limit };
+            assert_eq!(shown(&indexed.select(scope, &page)), shown(&plain.select(scope, &page)));
             for revision in [100, before, now] {
                 let expected = plain.select_at(revision, scope, &page).expect("held");
                 let by_index = indexed.select_at(revision, scope, &page).expect("held");
                 assert_eq!(shown(&by_index), shown(&expected));
                 for cache in &all {
-                    let stored = caches
-                        .select_stored(cache, scope, &page, revision)
-                        .await
-                        .expect("read");
+                    let stored = caches.select_stored(cache, scope, &page, revision).await.expect("read");
                     assert_eq!(shown(&stored), shown(&expected));
                     let again = caches.select_stored(cache, scope, &page, revision).await;
-                    let mut pairs = again
-                        .expect("read")
-                        .objects
-                        .into_iter()
-                        .zip(&stored.objects);
+                    let mut pairs = again.expect("read").objects.into_iter().zip(&stored.objects);
                     assert!(pairs.all(|(a, b)| Arc::ptr_eq(&a, b)), "readers share");
                     assert!(revision < now || stored.remaining == expected.remaining);
                 }

@@ -7,12 +7,7 @@ use super::*;
 const NOW: &str = "2026-01-01T12:00:00Z";
 
 fn volume() -> Attachable {
-    Attachable {
-        volume: "pv".into(),
-        driver: "d".into(),
-        handle: "h".into(),
-        is_exclusive: true,
-    }
+    Attachable { volume: "pv".into(), driver: "d".into(), handle: "h".into(), is_exclusive: true }
 }
 
 fn pod(namespace: &str, name: &str) -> Arc<Pod> {
@@ -43,11 +38,7 @@ fn attached() -> Value {
 fn view(node: Value, needed: bool, attachment: Option<Value>) -> NodeState {
     let node: Option<Arc<Node>> = serde_json::from_value(node).ok().map(Arc::new);
     let needed = needed.then(|| {
-        let needed = DesiredVolume {
-            volume: volume(),
-            pods: vec![pod("ns", "p")],
-            elsewhere: Vec::new(),
-        };
+        let needed = DesiredVolume { volume: volume(), pods: vec![pod("ns", "p")], elsewhere: Vec::new() };
         (volume().attachment("n"), needed)
     });
     let attachment = attachment.map(|a| serde_json::from_value(a).expect("an attachment"));
@@ -86,15 +77,9 @@ fn volume_that_a_pod_needs_is_attached_and_then_listed_in_the_node_status() {
         view(node("True", false, false), true, Some(attached())),
         "report; AttachVolume.Attach succeeded for volume \"pv\" ",
     );
-    check(
-        view(node("True", true, false), true, Some(attached())),
-        "report",
-    );
+    check(view(node("True", true, false), true, Some(attached())), "report");
     let fresh = attachment("2026-01-01T11:59:00Z", json!({"attached": false}));
-    check(
-        view(node("True", false, false), true, Some(fresh)),
-        "at 12:01",
-    );
+    check(view(node("True", false, false), true, Some(fresh)), "at 12:01");
 }
 
 #[test]
@@ -113,11 +98,7 @@ fn pods_get_events_that_explain_why_their_volume_is_not_attached() {
     let failed = |time: &str| {
         let error = json!({"message": "no such disk", "time": time});
         let status = json!({"attached": false, "attachError": error});
-        view(
-            node("True", false, false),
-            true,
-            Some(attachment(NOW, status)),
-        )
+        view(node("True", false, false), true, Some(attachment(NOW, status)))
     };
     let mut memory = ReconcilerState::default();
     let expect = "AttachVolume.Attach failed for volume \"pv\" : no such disk";
@@ -144,27 +125,11 @@ fn an_exclusive_volume_is_attached_only_after_it_is_detached_from_the_other_node
         assert_eq!(recorded(&view, &mut memory), "", "once");
     };
     check(false, vec![], "");
-    check(
-        true,
-        vec![],
-        "Volume is already exclusively attached to one node and can't be attached to another",
-    );
+    check(true, vec![], "Volume is already exclusively attached to one node and can't be attached to another");
     let (near, far) = (pod("ns", "near"), pod("other", "far"));
-    check(
-        true,
-        vec![near.clone()],
-        "Volume is already used by pod(s) near",
-    );
-    check(
-        true,
-        vec![far.clone()],
-        "Volume is already used by 1 pod(s) in different namespaces",
-    );
-    check(
-        true,
-        vec![near, far],
-        "Volume is already used by pod(s) near and 1 pod(s) in different namespaces",
-    );
+    check(true, vec![near.clone()], "Volume is already used by pod(s) near");
+    check(true, vec![far.clone()], "Volume is already used by 1 pod(s) in different namespaces");
+    check(true, vec![near, far], "Volume is already used by pod(s) near and 1 pod(s) in different namespaces");
 }
 
 #[test]
@@ -178,11 +143,7 @@ fn a_volume_is_detached_when_it_is_unmounted_or_its_node_is_lost() {
         view.now = now - SignedDuration::from_mins(minutes);
         plan(&view, &mut memory);
         view.now = now;
-        assert_eq!(
-            recorded(&view, &mut memory),
-            expect,
-            "{node} after {minutes}"
-        );
+        assert_eq!(recorded(&view, &mut memory), expect, "{node} after {minutes}");
     };
     check(node("True", true, false), true, 0, "detach");
     check(node("True", true, true), true, 0, "report");
@@ -213,8 +174,7 @@ fn attach_detach_controller_does_nothing_for_a_volume_attachment_that_is_being_d
 #[test]
 fn non_csi_volumes_stay_in_the_node_status() {
     let mut node = node("True", false, false);
-    node["status"]["volumesAttached"] =
-        json!([{"name": "kubernetes.io/iscsi/a:b:0", "devicePath": "/dev/x"}]);
+    node["status"]["volumesAttached"] = json!([{"name": "kubernetes.io/iscsi/a:b:0", "devicePath": "/dev/x"}]);
     let plan = plan(&view(node, false, None), &mut ReconcilerState::default());
     assert_eq!(plan.attached[0].device_path, "/dev/x");
 }
@@ -239,11 +199,9 @@ fn volume_is_not_detached_while_its_pod_exists_even_if_the_claim_was_force_delet
 #[test]
 fn timeout_for_a_forced_detach_restarts_if_a_pod_needs_the_volume_again_meanwhile() {
     let mut memory = ReconcilerState::default();
-    for (minutes, needed, expect) in [
-        (0, false, "report; at 12:06"),
-        (5, true, "report"),
-        (7, false, "report; at 12:13"),
-    ] {
+    for (minutes, needed, expect) in
+        [(0, false, "report; at 12:06"), (5, true, "report"), (7, false, "report; at 12:13")]
+    {
         let mut state = view(node("Unknown", true, true), needed, Some(attached()));
         state.now += SignedDuration::from_mins(minutes);
         assert_eq!(recorded(&state, &mut memory), expect, "{minutes}");

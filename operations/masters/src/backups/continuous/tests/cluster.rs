@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use raft_store::{
-    Bootstrap, Config, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, StoppedMember,
-    Store, TxnRequest,
+    Bootstrap, Config, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, StoppedMember, Store, TxnRequest,
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -34,9 +33,7 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), wait)
-        .await
-        .expect(what);
+    tokio::time::timeout(Duration::from_secs(60), wait).await.expect(what);
 }
 
 pub fn put(key: &str, value: &str, lease: i64) -> RequestOp {
@@ -58,10 +55,7 @@ impl Cluster {
                 name: name.clone(),
                 peer_urls: vec![url.clone()],
                 listen_peer_urls: vec![url.clone()],
-                bootstrap: Bootstrap::Static {
-                    members: members.clone(),
-                    token: "test".into(),
-                },
+                bootstrap: Bootstrap::Static { members: members.clone(), token: "test".into() },
                 disk_reserve_bytes: 0,
                 log_segment_bytes: 1 << 20,
                 ..Config::new(directory.path().join(name))
@@ -77,16 +71,10 @@ impl Cluster {
         };
         for store in stores {
             store.ready().await.unwrap();
-            let options = Options {
-                archive: cluster.archive.clone(),
-                retention: Duration::from_secs(24 * 3600),
-            };
-            let (mut backup, seconds) = (
-                Backup::new(options, store, &health::Health::default()),
-                cluster.seconds.clone(),
-            );
-            backup.times.clock =
-                Box::new(move || Timestamp::from_second(seconds.load(SeqCst)).unwrap());
+            let options = Options { archive: cluster.archive.clone(), retention: Duration::from_secs(24 * 3600) };
+            let (mut backup, seconds) =
+                (Backup::new(options, store, &health::Health::default()), cluster.seconds.clone());
+            backup.times.clock = Box::new(move || Timestamp::from_second(seconds.load(SeqCst)).unwrap());
             cluster.backups.push(Arc::new(backup));
         }
         cluster.set_owner("a-1").await;
@@ -117,39 +105,24 @@ impl Cluster {
 
     pub async fn set_owner(&self, uid: &str) {
         let namespace = serde_json::json!({"metadata": {"uid": uid}}).to_string();
-        self.write(vec![put("/registry/namespaces/kube-system", &namespace, 0)])
-            .await;
+        self.write(vec![put("/registry/namespaces/kube-system", &namespace, 0)]).await;
     }
 
     /// Advances the test clock by a second, so that the write has its own timestamp, and runs a transaction.
     pub async fn write(&self, success: Vec<RequestOp>) -> State {
         self.set_clock_forward(1);
-        let request = TxnRequest {
-            success,
-            ..TxnRequest::default()
-        };
-        until("the write succeeds", async || {
-            self.store().txn(request.clone()).await.is_ok()
-        })
-        .await;
-        let all = RangeRequest {
-            range: KeyRange::prefix(OBJECTS),
-            ..RangeRequest::default()
-        };
+        let request = TxnRequest { success, ..TxnRequest::default() };
+        until("the write succeeds", async || self.store().txn(request.clone()).await.is_ok()).await;
+        let all = RangeRequest { range: KeyRange::prefix(OBJECTS), ..RangeRequest::default() };
         let found = self.store().range_serializable(&all).unwrap();
         let running = &self.backups[..self.tasks.len()];
-        until("all have applied it", async || {
-            running.iter().all(|one| one.times.knows(found.revision))
-        })
-        .await;
+        until("all have applied it", async || running.iter().all(|one| one.times.knows(found.revision))).await;
         (self.backups[0].times.now(), found.kvs)
     }
 
     /// Writes an object to the store, and waits until the continuous backup has uploaded that change to its archive.
     pub async fn upload(&self, name: &str) -> State {
-        let state = self
-            .write(vec![put(&format!("{OBJECTS}{name}"), name, 0)])
-            .await;
+        let state = self.write(vec![put(&format!("{OBJECTS}{name}"), name, 0)]).await;
         until("it is uploaded", async || {
             let last = windows(&self.archive).await.unwrap().pop();
             last.is_some_and(|window| window.to == state.0)
@@ -159,10 +132,7 @@ impl Cluster {
     }
 
     pub async fn await_snapshots(&self, count: usize) {
-        until("a snapshot is written", async || {
-            self.archive.snapshots().await.unwrap().len() >= count
-        })
-        .await;
+        until("a snapshot is written", async || self.archive.snapshots().await.unwrap().len() >= count).await;
     }
 
     pub async fn restore(&self, target: Target) -> Result<Vec<KeyValue>, Error> {
@@ -170,18 +140,11 @@ impl Cluster {
         let store = scratch.path().join("store");
         let moment = Moment::fetch(&self.archive, target, scratch.path()).await?;
         moment.restore(&crate::reset::only_member(&store)).unwrap();
-        Ok(StoppedMember::open(&store)
-            .unwrap()
-            .range(KeyRange::prefix(OBJECTS))
-            .unwrap())
+        Ok(StoppedMember::open(&store).unwrap().range(KeyRange::prefix(OBJECTS)).unwrap())
     }
 
     pub async fn assert_restores(&self, (time, objects): &State) {
-        assert_eq!(
-            self.restore(Target::Time(*time)).await.unwrap(),
-            *objects,
-            "at {time}"
-        );
+        assert_eq!(self.restore(Target::Time(*time)).await.unwrap(), *objects, "at {time}");
     }
 
     pub async fn stop(mut self) {

@@ -27,11 +27,7 @@ pub struct Kind {
 }
 
 const fn kind(name: &'static str, megabytes: u64, ask: fn(&Client) -> Request<'_>) -> Kind {
-    Kind {
-        name,
-        megabytes,
-        ask,
-    }
+    Kind { name, megabytes, ask }
 }
 
 /// The peak memory in megabytes that the API server may use for a single expensive request.
@@ -39,65 +35,27 @@ const ONE: u64 = 64;
 const MANY: u64 = 192;
 
 pub const KINDS: &[Kind] = &[
-    kind("review with duplicates under a long key", ONE, |c| {
-        Box::pin(long_key(c))
-    }),
-    kind("two reviews with 140,000 duplicates", 2 * ONE, |c| {
-        Box::pin(duplicates(c))
-    }),
+    kind("review with duplicates under a long key", ONE, |c| Box::pin(long_key(c))),
+    kind("two reviews with 140,000 duplicates", 2 * ONE, |c| Box::pin(duplicates(c))),
     kind("JSON patch that copies", ONE, |c| Box::pin(copies(c))),
-    kind("1,500 controllers of one object", ONE, |c| {
-        Box::pin(owners(c))
-    }),
-    kind("8,000 defaults for 1,000 containers", ONE, |c| {
-        Box::pin(defaults(c))
-    }),
+    kind("1,500 controllers of one object", ONE, |c| Box::pin(owners(c))),
+    kind("8,000 defaults for 1,000 containers", ONE, |c| Box::pin(defaults(c))),
     kind("60,000 invalid labels", ONE, |c| Box::pin(labels(c))),
-    kind(
-        "strategic patch that deletes 30,000 entries",
-        2 * ONE,
-        |c| Box::pin(deletions(c)),
-    ),
-    kind("quantity beyond all numbers", ONE, |c| {
-        Box::pin(quantity(c))
-    }),
-    kind("30 lists with 8,000 selector terms", ONE, |c| {
-        Box::pin(selectors(c, 8000, 400))
-    }),
-    kind("30 lists with 1,000 selector terms", MANY, |c| {
-        Box::pin(selectors(c, 1000, 200))
-    }),
-    kind("30 unread lists of 100 MB", MANY, |c| {
-        Box::pin(unread(c, "application/json", ""))
-    }),
-    kind("30 unread lists of 100 MB, compressed", MANY, |c| {
-        Box::pin(unread(c, "application/json", "gzip"))
-    }),
-    kind("30 unread lists of 100 MB as YAML", MANY, |c| {
-        Box::pin(unread(c, "application/yaml", ""))
-    }),
-    kind("30 unread lists of 100 MB as Tables", MANY, |c| {
-        Box::pin(unread(c, TABLE, ""))
-    }),
-    kind("30 unread lists of 100 MB as protobuf", MANY, |c| {
-        Box::pin(unread(c, PROTOBUF, ""))
-    }),
-    kind("1,000 unread HTTP/2 streams", MANY, |c| {
-        Box::pin(streams(c))
-    }),
-    kind("10,000 unread requests in a row", MANY, |c| {
-        Box::pin(pipeline(c))
-    }),
+    kind("strategic patch that deletes 30,000 entries", 2 * ONE, |c| Box::pin(deletions(c))),
+    kind("quantity beyond all numbers", ONE, |c| Box::pin(quantity(c))),
+    kind("30 lists with 8,000 selector terms", ONE, |c| Box::pin(selectors(c, 8000, 400))),
+    kind("30 lists with 1,000 selector terms", MANY, |c| Box::pin(selectors(c, 1000, 200))),
+    kind("30 unread lists of 100 MB", MANY, |c| Box::pin(unread(c, "application/json", ""))),
+    kind("30 unread lists of 100 MB, compressed", MANY, |c| Box::pin(unread(c, "application/json", "gzip"))),
+    kind("30 unread lists of 100 MB as YAML", MANY, |c| Box::pin(unread(c, "application/yaml", ""))),
+    kind("30 unread lists of 100 MB as Tables", MANY, |c| Box::pin(unread(c, TABLE, ""))),
+    kind("30 unread lists of 100 MB as protobuf", MANY, |c| Box::pin(unread(c, PROTOBUF, ""))),
+    kind("1,000 unread HTTP/2 streams", MANY, |c| Box::pin(streams(c))),
+    kind("10,000 unread requests in a row", MANY, |c| Box::pin(pipeline(c))),
     kind("1,000 idle connections", MANY, |c| Box::pin(idle(c))),
-    kind("body of 20 MB, announced", ONE, |c| {
-        Box::pin(too_large(c, true))
-    }),
-    kind("body of 20 MB, in chunks", ONE, |c| {
-        Box::pin(too_large(c, false))
-    }),
-    kind("body of 20 MB over HTTP/2", ONE, |c| {
-        Box::pin(too_large2(c))
-    }),
+    kind("body of 20 MB, announced", ONE, |c| Box::pin(too_large(c, true))),
+    kind("body of 20 MB, in chunks", ONE, |c| Box::pin(too_large(c, false))),
+    kind("body of 20 MB over HTTP/2", ONE, |c| Box::pin(too_large2(c))),
 ];
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
@@ -199,26 +157,19 @@ async fn defaults(client: &Client) -> Result<()> {
         expect(&response, response.status == 200)
     })
     .await?;
-    let resources: serde_json::Map<_, _> = (0..8000)
-        .map(|n| (format!("example.com/r{n}"), json!("1")))
-        .collect();
+    let resources: serde_json::Map<_, _> = (0..8000).map(|n| (format!("example.com/r{n}"), json!("1"))).collect();
     let range = json!({"metadata": {"name": "r"}, "spec": {"limits": [{"type": "Container", "default": resources}]}});
     let path = "/api/v1/namespaces/defaults/limitranges";
     made(client, path, range.to_string()).await?;
-    let containers: Vec<_> = (0..1000)
-        .map(|n| json!({"name": format!("c{n}"), "image": "i"}))
-        .collect();
+    let containers: Vec<_> = (0..1000).map(|n| json!({"name": format!("c{n}"), "image": "i"})).collect();
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": containers}});
     let path = "/api/v1/namespaces/defaults/pods";
-    let response = client
-        .call(Method::POST, path, &[], pod.to_string())
-        .await?;
+    let response = client.call(Method::POST, path, &[], pod.to_string()).await?;
     expect(&response, response.status.is_client_error())
 }
 
 async fn labels(client: &Client) -> Result<()> {
-    let labels: serde_json::Map<_, _> =
-        (0..60_000).map(|n| (format!("-{n}"), json!("!"))).collect();
+    let labels: serde_json::Map<_, _> = (0..60_000).map(|n| (format!("-{n}"), json!("!"))).collect();
     let map = json!({"metadata": {"name": "labelled", "labels": labels}});
     refused(client, MAPS, map.to_string(), 422).await
 }
@@ -229,9 +180,7 @@ async fn deletions(client: &Client) -> Result<()> {
     let secrets: Vec<_> = names().map(|name| json!({"name": name})).collect();
     let account = json!({"metadata": {"name": "long"}, "secrets": secrets});
     made(client, accounts, account.to_string()).await?;
-    let gone: Vec<_> = names()
-        .map(|name| json!({"name": name, "$patch": "delete"}))
-        .collect();
+    let gone: Vec<_> = names().map(|name| json!({"name": name, "$patch": "delete"})).collect();
     let patch = json!({"secrets": gone}).to_string();
     let headers = [("content-type", "application/strategic-merge-patch+json")];
     let path = format!("{accounts}/long");
@@ -244,9 +193,7 @@ async fn quantity(client: &Client) -> Result<()> {
     let pod = json!({"metadata": {"name": "huge"}, "spec": {
         "containers": [{"name": "c", "image": "i", "resources": resources}]}});
     let path = "/api/v1/namespaces/default/pods";
-    let response = client
-        .call(Method::POST, path, &[], pod.to_string())
-        .await?;
+    let response = client.call(Method::POST, path, &[], pod.to_string()).await?;
     expect(&response, !response.status.is_server_error())
 }
 
@@ -256,10 +203,7 @@ async fn selectors(client: &Client, terms: usize, right: u16) -> Result<()> {
     let lists = (0..30).map(|_| client.call(Method::GET, &path, &[], ""));
     for response in try_join_all(lists).await? {
         // A client that asks for so much may be throttled.
-        expect(
-            &response,
-            response.status == right || response.status == 429,
-        )?;
+        expect(&response, response.status == right || response.status == 429)?;
     }
     Ok(())
 }
@@ -316,15 +260,10 @@ async fn idle(client: &Client) -> Result<()> {
 async fn too_large(client: &Client, announced: bool) -> Result<()> {
     const PIECE: usize = 1 << 20;
     let (piece, pieces) = ("x".repeat(PIECE), 20);
-    let length = if announced {
-        format!("content-length: {}", PIECE * pieces)
-    } else {
-        "transfer-encoding: chunked".into()
-    };
+    let length =
+        if announced { format!("content-length: {}", PIECE * pieces) } else { "transfer-encoding: chunked".into() };
     let mut stream = client.connect("http/1.1").await?;
-    let head = format!(
-        "POST {MAPS} HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\n{length}\r\n\r\n"
-    );
+    let head = format!("POST {MAPS} HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\n{length}\r\n\r\n");
     stream.write_all(head.as_bytes()).await?;
     for _ in 0..pieces {
         if announced {

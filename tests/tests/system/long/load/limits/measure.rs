@@ -40,9 +40,7 @@ impl Neighbour {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let thread = std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(ask(&client, &stopped))
         });
         Self { stop, thread }
@@ -57,10 +55,7 @@ impl Neighbour {
         // One who waits long asks only once in that time; others would have come after them.
         let mut moments: Vec<Duration> = waits.into_iter().flat_map(and_who_came_later).collect();
         moments.sort();
-        moments
-            .get(moments.len() * 9 / 10)
-            .copied()
-            .context("the neighbour was never answered")
+        moments.get(moments.len() * 9 / 10).copied().context("the neighbour was never answered")
     }
 }
 
@@ -77,7 +72,8 @@ async fn ask(client: &Client, stop: &AtomicBool) -> Result<Vec<Duration>> {
     let path = "/api/v1/namespaces/default/configmaps/neighbour";
     while !stop.load(Ordering::Relaxed) || begun.elapsed() < WATCHED {
         let data = waits.len().to_string();
-        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "neighbour"}, "data": {"n": data}});
+        let map =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "neighbour"}, "data": {"n": data}});
         let apply = [("content-type", "application/apply-patch+yaml")];
         let query = format!("{path}?fieldManager=neighbour");
         for request in [
@@ -88,10 +84,7 @@ async fn ask(client: &Client, stop: &AtomicBool) -> Result<Vec<Duration>> {
             sender.ready().await?;
             let response = read(sender.send_request(request).await?).await?;
             waits.push(begin.elapsed());
-            ensure!(
-                response.status.is_success(),
-                "the neighbour got {response:?}"
-            );
+            ensure!(response.status.is_success(), "the neighbour got {response:?}");
         }
         tokio::time::sleep(PAUSE).await;
     }

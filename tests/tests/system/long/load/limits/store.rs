@@ -14,15 +14,12 @@ const READS: usize = 110;
 const MEGABYTES: u64 = 256;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transaction_whose_reads_would_return_gigabytes_fails_without_using_much_memory()
--> Result<()> {
+async fn transaction_whose_reads_would_return_gigabytes_fails_without_using_much_memory() -> Result<()> {
     let mut store = StoreProcess::start(Program::Xebec, &[])?;
     let endpoint = format!("127.0.0.1:{}", store.port());
     let mut client = Client::connect([&endpoint], None).await?;
     for n in 0..VALUES {
-        client
-            .put(format!("v{n:02}"), vec![b'x'; 1_000_000], None)
-            .await?;
+        client.put(format!("v{n:02}"), vec![b'x'; 1_000_000], None).await?;
     }
     let memory = Memory::watch(store.pid().context("it runs")?)?;
     let all = || TxnOp::get("v", Some(GetOptions::new().with_prefix()));

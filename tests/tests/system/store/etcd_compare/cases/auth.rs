@@ -14,10 +14,7 @@ async fn status(s: &mut Session) -> Result<()> {
 }
 
 async fn authenticate(s: &mut Session) -> Result<()> {
-    let request = pb::AuthenticateRequest {
-        name: "root".to_owned(),
-        password: "x".to_owned(),
-    };
+    let request = pb::AuthenticateRequest { name: "root".to_owned(), password: "x".to_owned() };
     let response = s.auth().authenticate(request).await;
     s.record("authenticate", response).map(drop)
 }
@@ -35,12 +32,7 @@ async fn enable(s: &mut Session) -> Result<()> {
 async fn users(s: &mut Session) -> Result<()> {
     let response = s.auth().user_list(pb::AuthUserListRequest {}).await;
     s.record("list", response)?;
-    let response = s
-        .auth()
-        .user_get(pb::AuthUserGetRequest {
-            name: "none".to_owned(),
-        })
-        .await;
+    let response = s.auth().user_get(pb::AuthUserGetRequest { name: "none".to_owned() }).await;
     s.record("get", response)?;
     let response = s.auth().user_add(pb::AuthUserAddRequest::default()).await;
     s.record("add", response).map(drop)
@@ -49,18 +41,8 @@ async fn users(s: &mut Session) -> Result<()> {
 async fn roles(s: &mut Session) -> Result<()> {
     let response = s.auth().role_list(pb::AuthRoleListRequest {}).await;
     s.record("list", response)?;
-    let response = s
-        .auth()
-        .role_get(pb::AuthRoleGetRequest {
-            role: "none".to_owned(),
-        })
-        .await;
+    let response = s.auth().role_get(pb::AuthRoleGetRequest { role: "none".to_owned() }).await;
     s.record("get", response)?;
-    let response = s
-        .auth()
-        .role_delete(pb::AuthRoleDeleteRequest {
-            role: "none".to_owned(),
-        })
-        .await;
+    let response = s.auth().role_delete(pb::AuthRoleDeleteRequest { role: "none".to_owned() }).await;
     s.record("delete", response).map(drop)
 }

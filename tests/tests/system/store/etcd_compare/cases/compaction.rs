@@ -27,17 +27,8 @@ async fn reads_around_the_floor(s: &mut Session) -> Result<()> {
     s.compact(3, false).await?;
     for after in 0..=5 {
         let revision = s.base() + after;
-        s.range(pb::RangeRequest {
-            revision,
-            ..get("co")
-        })
-        .await?;
-        s.range(pb::RangeRequest {
-            revision,
-            count_only: true,
-            ..get("co")
-        })
-        .await?;
+        s.range(pb::RangeRequest { revision, ..get("co") }).await?;
+        s.range(pb::RangeRequest { revision, count_only: true, ..get("co") }).await?;
     }
     Ok(())
 }
@@ -48,13 +39,7 @@ async fn bounds(s: &mut Session) -> Result<()> {
     s.compact(2, false).await?;
     s.compact(2, false).await?;
     s.compact(1, false).await?;
-    let response = s
-        .kv()
-        .compact(pb::CompactionRequest {
-            revision: -1,
-            physical: false,
-        })
-        .await;
+    let response = s.kv().compact(pb::CompactionRequest { revision: -1, physical: false }).await;
     s.record("compact", response)?;
     let response = s.kv().compact(pb::CompactionRequest::default()).await;
     s.record("compact", response).map(drop)
@@ -83,14 +68,7 @@ async fn watch_below_the_floor(s: &mut Session) -> Result<()> {
     history(s).await?;
     s.compact(3, true).await?;
     let start_revision = s.base() + 1;
-    let mut watch = WatchStream::open(
-        s,
-        pb::WatchCreateRequest {
-            start_revision,
-            ..watch_of("co", "")
-        },
-    )
-    .await?;
+    let mut watch = WatchStream::open(s, pb::WatchCreateRequest { start_revision, ..watch_of("co", "") }).await?;
     watch.next(s).await?;
     watch.next(s).await?;
     // The stream goes on, and so does the count of its watchers.
@@ -105,14 +83,7 @@ async fn watch_at_the_floor(s: &mut Session) -> Result<()> {
     s.compact(2, true).await?;
     for after in [2, 3] {
         let start_revision = s.base() + after;
-        let mut watch = WatchStream::open(
-            s,
-            pb::WatchCreateRequest {
-                start_revision,
-                ..watch_of("co", "")
-            },
-        )
-        .await?;
+        let mut watch = WatchStream::open(s, pb::WatchCreateRequest { start_revision, ..watch_of("co", "") }).await?;
         watch.next(s).await?;
         watch.events(s, 6 - after as usize).await?;
     }
@@ -123,14 +94,7 @@ async fn tombstone_at_the_floor(s: &mut Session) -> Result<()> {
     history(s).await?;
     s.compact(4, true).await?;
     let start_revision = s.base() + 4;
-    let mut watch = WatchStream::open(
-        s,
-        pb::WatchCreateRequest {
-            start_revision,
-            ..watch_of("co", "")
-        },
-    )
-    .await?;
+    let mut watch = WatchStream::open(s, pb::WatchCreateRequest { start_revision, ..watch_of("co", "") }).await?;
     watch.next(s).await?;
     s.put(put("co", "last")).await?;
     watch.events_until(s, "last").await
@@ -140,13 +104,9 @@ async fn transactions_below_the_floor(s: &mut Session) -> Result<()> {
     history(s).await?;
     s.compact(3, false).await?;
     let revision = s.base() + 2;
-    let past = super::op::range(pb::RangeRequest {
-        revision,
-        ..get("co")
-    });
+    let past = super::op::range(pb::RangeRequest { revision, ..get("co") });
     s.txn(super::then(vec![past.clone()])).await?;
-    s.txn(super::then(vec![super::op::put("cp", "1"), past]))
-        .await?;
+    s.txn(super::then(vec![super::op::put("cp", "1"), past])).await?;
     s.range(get("cp")).await?;
     Ok(())
 }
@@ -156,10 +116,7 @@ async fn hash_below_the_floor(s: &mut Session) -> Result<()> {
     s.compact(3, true).await?;
     for after in [2, 3, 4] {
         let revision = s.base() + after;
-        let response = s
-            .maintenance()
-            .hash_kv(pb::HashKvRequest { revision })
-            .await;
+        let response = s.maintenance().hash_kv(pb::HashKvRequest { revision }).await;
         let response = response.map(|response| {
             let mut response = response.into_inner();
             (response.hash, response.hash_revision) = (0, 0);
@@ -174,11 +131,7 @@ async fn previous_is_compacted(s: &mut Session) -> Result<()> {
     history(s).await?;
     s.compact(2, true).await?;
     let start_revision = s.base() + 2;
-    let request = pb::WatchCreateRequest {
-        start_revision,
-        prev_kv: true,
-        ..watch_of("co", "")
-    };
+    let request = pb::WatchCreateRequest { start_revision, prev_kv: true, ..watch_of("co", "") };
     let mut watch = WatchStream::open(s, request).await?;
     watch.next(s).await?;
     watch.events(s, 4).await

@@ -16,9 +16,7 @@ async fn promote(s: &mut Session) -> Result<()> {
     s.settle().await?;
     post(s, "/v3/cluster/member/promote", json!({"ID": "123"})).await?;
     s.settle().await?;
-    post(s, "/v3/cluster/member/promote", json!({}))
-        .await
-        .map(drop)
+    post(s, "/v3/cluster/member/promote", json!({})).await.map(drop)
 }
 
 async fn hash_kv(s: &mut Session) -> Result<()> {
@@ -63,9 +61,7 @@ async fn alarms(s: &mut Session) -> Result<()> {
     post(s, path, alarm("DEACTIVATE")).await?;
     post(s, path, alarm("DEACTIVATE")).await?;
     post(s, "/v3/kv/put", put).await?;
-    post(s, path, json!({"action": "ACTIVATE", "memberID": member}))
-        .await
-        .map(drop)
+    post(s, path, json!({"action": "ACTIVATE", "memberID": member})).await.map(drop)
 }
 
 async fn campaign(s: &mut Session, name: &str, lease: &str, value: &str) -> Result<Value> {
@@ -86,9 +82,7 @@ async fn election(s: &mut Session) -> Result<()> {
     post(s, proclaim, json!({"leader": leader, "value": "Yw=="})).await?;
     post(s, "/v3/election/resign", json!({"leader": leader})).await?;
     post(s, "/v3/election/resign", json!({})).await?;
-    post(s, "/v3/lease/revoke", json!({"ID": "78401"}))
-        .await
-        .map(drop)
+    post(s, "/v3/lease/revoke", json!({"ID": "78401"})).await.map(drop)
 }
 
 /// Checks that an observer of an election is notified of the leader and its proclamations.
@@ -99,9 +93,7 @@ async fn observe(s: &mut Session) -> Result<()> {
     let writes = [("/v3/election/proclaim", proclaim)];
     let body = json!({"name": "Z29i"}).to_string();
     stream(s, "/v3/election/observe", &body, 2, &writes).await?;
-    post(s, "/v3/lease/revoke", json!({"ID": "78501"}))
-        .await
-        .map(drop)
+    post(s, "/v3/lease/revoke", json!({"ID": "78501"})).await.map(drop)
 }
 
 /// Checks that a request for a held lock is answered once the lock is released.
@@ -137,13 +129,8 @@ async fn lock_waits(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-const MALFORMED: [&str; 5] = [
-    "{",
-    "[]",
-    "nonsense",
-    r#"{"create_request": 5, "ID": {}}"#,
-    r#"{"create_request": {"key": "%%%"}, "ID": "x"}"#,
-];
+const MALFORMED: [&str; 5] =
+    ["{", "[]", "nonsense", r#"{"create_request": 5, "ID": {}}"#, r#"{"create_request": {"key": "%%%"}, "ID": "x"}"#];
 
 async fn malformed_streams(s: &mut Session) -> Result<()> {
     for path in ["/v3/watch", "/v3/lease/keepalive"] {
@@ -169,15 +156,6 @@ async fn malformed_later(s: &mut Session) -> Result<()> {
     let body = r#"{"create_request": {"key": "Z21sLw=="}} {"#;
     stream(s, "/v3/watch", body, 2, &[("/v3/kv/put", put)]).await?;
     post(s, "/v3/lease/grant", json!({"TTL": "500", "ID": "78701"})).await?;
-    stream(
-        s,
-        "/v3/lease/keepalive",
-        r#"{"ID": "78701"} nonsense"#,
-        1,
-        &[],
-    )
-    .await?;
-    post(s, "/v3/lease/revoke", json!({"ID": "78701"}))
-        .await
-        .map(drop)
+    stream(s, "/v3/lease/keepalive", r#"{"ID": "78701"} nonsense"#, 1, &[]).await?;
+    post(s, "/v3/lease/revoke", json!({"ID": "78701"})).await.map(drop)
 }

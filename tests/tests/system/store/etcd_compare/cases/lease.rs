@@ -14,10 +14,7 @@ crate::cases!("lease":
 );
 
 async fn grant(s: &mut Session, id: i64, ttl: i64) -> Result<()> {
-    let response = s
-        .lease()
-        .lease_grant(pb::LeaseGrantRequest { id, ttl })
-        .await;
+    let response = s.lease().lease_grant(pb::LeaseGrantRequest { id, ttl }).await;
     s.record("grant", response).map(drop)
 }
 
@@ -27,10 +24,7 @@ async fn revoke(s: &mut Session, id: i64) -> Result<()> {
 }
 
 async fn left(s: &mut Session, id: i64, keys: bool) -> Result<()> {
-    let response = s
-        .lease()
-        .lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys })
-        .await;
+    let response = s.lease().lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys }).await;
     let response = response.map(|response| {
         let mut response = response.into_inner();
         // A second may have passed.
@@ -55,17 +49,8 @@ async fn renew(s: &mut Session, ids: Vec<i64>) -> Result<()> {
 }
 
 async fn chosen_id(s: &mut Session) -> Result<()> {
-    let granted = s
-        .lease()
-        .lease_grant(pb::LeaseGrantRequest { id: 0, ttl: 100 })
-        .await?
-        .into_inner();
-    s.note(format!(
-        "positive: {}, ttl {}, error {:?}",
-        granted.id > 0,
-        granted.ttl,
-        granted.error
-    ));
+    let granted = s.lease().lease_grant(pb::LeaseGrantRequest { id: 0, ttl: 100 }).await?.into_inner();
+    s.note(format!("positive: {}, ttl {}, error {:?}", granted.id > 0, granted.ttl, granted.error));
     revoke_quietly(s, granted.id).await?;
     grant(s, 8001, 100).await?;
     revoke(s, 8001).await
@@ -110,11 +95,7 @@ async fn negative_values(s: &mut Session) -> Result<()> {
 async fn revoke_deletes_keys(s: &mut Session) -> Result<()> {
     grant(s, 8050, 100).await?;
     for key in ["lr/2", "lr/1"] {
-        s.put(pb::PutRequest {
-            lease: 8050,
-            ..put(key, "x")
-        })
-        .await?;
+        s.put(pb::PutRequest { lease: 8050, ..put(key, "x") }).await?;
     }
     revoke(s, 8050).await?;
     s.range(get("lr/1")).await?;
@@ -132,21 +113,11 @@ async fn time_to_live(s: &mut Session) -> Result<()> {
     left(s, 8060, false).await?;
     left(s, 8060, true).await?;
     for key in ["tl/b", "tl/a"] {
-        s.put(pb::PutRequest {
-            lease: 8060,
-            ..put(key, "x")
-        })
-        .await?;
+        s.put(pb::PutRequest { lease: 8060, ..put(key, "x") }).await?;
     }
     left(s, 8060, false).await?;
     // etcd lists the keys in no order.
-    let response = s
-        .lease()
-        .lease_time_to_live(pb::LeaseTimeToLiveRequest {
-            id: 8060,
-            keys: true,
-        })
-        .await?;
+    let response = s.lease().lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 8060, keys: true }).await?;
     let mut keys = response.into_inner().keys;
     keys.sort();
     s.note(format!("{keys:?}"));
@@ -182,11 +153,7 @@ async fn list(s: &mut Session) -> Result<()> {
     for id in [8092, 8090, 8091] {
         grant(s, id, 100).await?;
     }
-    let response = s
-        .lease()
-        .lease_leases(pb::LeaseLeasesRequest {})
-        .await?
-        .into_inner();
+    let response = s.lease().lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner();
     let mut ids: Vec<i64> = response.leases.into_iter().map(|lease| lease.id).collect();
     ids.sort_unstable();
     s.note(format!("{ids:?}"));
@@ -209,11 +176,7 @@ async fn grant_changes_no_revision(s: &mut Session) -> Result<()> {
 async fn expiry(s: &mut Session) -> Result<()> {
     grant(s, 8110, 2).await?;
     for key in ["ex/2", "ex/1"] {
-        s.put(pb::PutRequest {
-            lease: 8110,
-            ..put(key, "x")
-        })
-        .await?;
+        s.put(pb::PutRequest { lease: 8110, ..put(key, "x") }).await?;
     }
     let mut watch = WatchStream::open(s, watch_of("ex/", "ex0")).await?;
     watch.next(s).await?;

@@ -10,11 +10,7 @@ use crate::store::etcd_compare::session::Session;
 crate::cases!("limits": request_too_large, request_at_the_limit, far_too_large, transaction_too_large, many_large_answers, leader_required, unknown_service);
 
 fn large(key: &'static str, bytes: usize) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.into(),
-        value: vec![b'x'; bytes].into(),
-        ..Default::default()
-    }
+    pb::PutRequest { key: key.into(), value: vec![b'x'; bytes].into(), ..Default::default() }
 }
 
 async fn request_too_large(s: &mut Session) -> Result<()> {
@@ -42,11 +38,7 @@ async fn far_too_large(s: &mut Session) -> Result<()> {
 }
 
 async fn transaction_too_large(s: &mut Session) -> Result<()> {
-    s.txn(then(vec![
-        op::put_with(large("tt/1", 800_000)),
-        op::put_with(large("tt/2", 800_000)),
-    ]))
-    .await?;
+    s.txn(then(vec![op::put_with(large("tt/1", 800_000)), op::put_with(large("tt/2", 800_000))])).await?;
     s.range(get("tt/1")).await?;
     Ok(())
 }
@@ -56,11 +48,7 @@ async fn many_large_answers(s: &mut Session) -> Result<()> {
         s.put(large(key, 1_000_000)).await?;
     }
     let response = s.kv().range(super::span("ml/", "ml0")).await?.into_inner();
-    s.note(format!(
-        "{} keys, {} counted",
-        response.kvs.len(),
-        response.count
-    ));
+    s.note(format!("{} keys, {} counted", response.kvs.len(), response.count));
     s.delete(super::delete("ml/", "ml0")).await?;
     Ok(())
 }

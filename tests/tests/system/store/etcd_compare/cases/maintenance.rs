@@ -15,11 +15,7 @@ crate::cases!("maintenance":
 );
 
 async fn status(s: &mut Session) -> Result<()> {
-    let status = s
-        .maintenance()
-        .status(pb::StatusRequest {})
-        .await?
-        .into_inner();
+    let status = s.maintenance().status(pb::StatusRequest {}).await?.into_inner();
     let header = status.header.context("a header")?;
     s.note(format!(
         "revision {:+}, leads {}, term {}, index {}, applied {}, size {}, in use {}, errors {:?}, learner {}",
@@ -36,27 +32,14 @@ async fn status(s: &mut Session) -> Result<()> {
     Ok(())
 }
 
-async fn alarm(
-    s: &mut Session,
-    action: AlarmAction,
-    alarm: pb::AlarmType,
-    member_id: u64,
-) -> Result<()> {
-    let request = pb::AlarmRequest {
-        action: action as i32,
-        alarm: alarm as i32,
-        member_id,
-    };
+async fn alarm(s: &mut Session, action: AlarmAction, alarm: pb::AlarmType, member_id: u64) -> Result<()> {
+    let request = pb::AlarmRequest { action: action as i32, alarm: alarm as i32, member_id };
     let response = s.maintenance().alarm(request).await;
     s.record("alarm", response).map(drop)
 }
 
 async fn alarms(s: &mut Session) -> Result<()> {
-    let member = s
-        .maintenance()
-        .status(pb::StatusRequest {})
-        .await?
-        .into_inner();
+    let member = s.maintenance().status(pb::StatusRequest {}).await?.into_inner();
     let member = member.header.context("a header")?.member_id;
     alarm(s, AlarmAction::Get, pb::AlarmType::None, 0).await?;
     alarm(s, AlarmAction::Deactivate, pb::AlarmType::Nospace, member).await?;
@@ -70,29 +53,17 @@ async fn alarms(s: &mut Session) -> Result<()> {
 }
 
 async fn alarm_stops_writes(s: &mut Session) -> Result<()> {
-    let member = s
-        .maintenance()
-        .status(pb::StatusRequest {})
-        .await?
-        .into_inner();
+    let member = s.maintenance().status(pb::StatusRequest {}).await?.into_inner();
     let member = member.header.context("a header")?.member_id;
     alarm(s, AlarmAction::Activate, pb::AlarmType::Nospace, member).await?;
     s.put(put("al", "1")).await?;
-    let response = s
-        .lease()
-        .lease_grant(pb::LeaseGrantRequest { id: 7100, ttl: 100 })
-        .await;
+    let response = s.lease().lease_grant(pb::LeaseGrantRequest { id: 7100, ttl: 100 }).await;
     s.record("grant", response)?;
     s.delete(delete("al", "")).await?;
     s.range(super::get("al")).await?;
     s.txn(super::then(vec![super::op::put("al", "1")])).await?;
-    s.txn(super::then(vec![super::op::range(super::get("al"))]))
-        .await?;
-    let response = s
-        .maintenance()
-        .status(pb::StatusRequest {})
-        .await?
-        .into_inner();
+    s.txn(super::then(vec![super::op::range(super::get("al"))])).await?;
+    let response = s.maintenance().status(pb::StatusRequest {}).await?.into_inner();
     s.note(format!("{} errors", response.errors.len()));
     alarm(s, AlarmAction::Deactivate, pb::AlarmType::Nospace, member).await?;
     s.put(put("al", "1")).await?;
@@ -105,10 +76,7 @@ async fn defragment(s: &mut Session) -> Result<()> {
 }
 
 async fn hash(s: &mut Session, revision: i64) -> Result<Option<u32>> {
-    let response = s
-        .maintenance()
-        .hash_kv(pb::HashKvRequest { revision })
-        .await;
+    let response = s.maintenance().hash_kv(pb::HashKvRequest { revision }).await;
     match response {
         Ok(response) => {
             let mut response = response.into_inner();
@@ -139,11 +107,7 @@ async fn hash_kv_changes(s: &mut Session) -> Result<()> {
     s.put(put("hc", "2")).await?;
     let second = hash(s, 0).await?;
     let again = hash(s, s.base() + 1).await?;
-    s.note(format!(
-        "changes {}, same in the past {}",
-        first != second,
-        first == again
-    ));
+    s.note(format!("changes {}, same in the past {}", first != second, first == again));
     Ok(())
 }
 
@@ -163,25 +127,14 @@ async fn snapshot(s: &mut Session) -> Result<()> {
         remaining.push(part.remaining_bytes);
     }
     let falls = remaining.windows(2).all(|pair| pair[1] <= pair[0]);
-    s.note(format!(
-        "last part {last} bytes, remaining falls {falls} to {:?}",
-        remaining.last()
-    ));
+    s.note(format!("last part {last} bytes, remaining falls {falls} to {:?}", remaining.last()));
     Ok(())
 }
 
 async fn move_leader(s: &mut Session) -> Result<()> {
-    let own = s
-        .maintenance()
-        .status(pb::StatusRequest {})
-        .await?
-        .into_inner()
-        .leader;
+    let own = s.maintenance().status(pb::StatusRequest {}).await?.into_inner().leader;
     for target_id in [12_345, 0, own] {
-        let response = s
-            .maintenance()
-            .move_leader(pb::MoveLeaderRequest { target_id })
-            .await;
+        let response = s.maintenance().move_leader(pb::MoveLeaderRequest { target_id }).await;
         s.record("move leader", response)?;
     }
     Ok(())
@@ -189,10 +142,7 @@ async fn move_leader(s: &mut Session) -> Result<()> {
 
 async fn downgrade(s: &mut Session) -> Result<()> {
     let ask = async |s: &mut Session, action: i32, version: &str| {
-        let request = pb::DowngradeRequest {
-            action,
-            version: version.to_owned(),
-        };
+        let request = pb::DowngradeRequest { action, version: version.to_owned() };
         let response = s.maintenance().downgrade(request).await;
         s.record("downgrade", response).map(drop)
     };
@@ -207,21 +157,13 @@ async fn downgrade(s: &mut Session) -> Result<()> {
 
 async fn health_checks(s: &mut Session) -> Result<()> {
     for service in ["", "etcdserverpb.KV", "nonsense"] {
-        let response = s
-            .health()
-            .check(health::HealthCheckRequest {
-                service: service.to_owned(),
-            })
-            .await;
+        let response = s.health().check(health::HealthCheckRequest { service: service.to_owned() }).await;
         match response {
             Ok(response) => s.note(format!("{service:?}: {:?}", response.into_inner().status())),
             Err(status) => s.error(service, &status),
         }
     }
-    let response = s
-        .health()
-        .watch(health::HealthCheckRequest::default())
-        .await;
+    let response = s.health().watch(health::HealthCheckRequest::default()).await;
     match response {
         Ok(response) => {
             let first = response.into_inner().next().await.context("a status")?;
@@ -236,13 +178,7 @@ async fn health_checks(s: &mut Session) -> Result<()> {
 async fn hash_of_all(s: &mut Session) -> Result<()> {
     let response = s.maintenance().hash(pb::HashRequest {}).await?.into_inner();
     let first = response.hash;
-    s.message(
-        "hash",
-        pb::HashResponse {
-            hash: 0,
-            ..response
-        },
-    )?;
+    s.message("hash", pb::HashResponse { hash: 0, ..response })?;
     s.put(put("ha", "1")).await?;
     let second = s.maintenance().hash(pb::HashRequest {}).await?;
     s.note(format!("changes {}", first != second.into_inner().hash));

@@ -68,8 +68,7 @@ async fn id_of(s: &Session, name: &str) -> Result<u64> {
 async fn move_leader(s: &mut Session, what: &str, target_id: u64) -> Result<()> {
     let request = pb::MoveLeaderRequest { target_id };
     let response = s.maintenance().move_leader(request).await;
-    s.record(&format!("move the leader to {what}"), response)
-        .map(drop)
+    s.record(&format!("move the leader to {what}"), response).map(drop)
 }
 
 async fn leaders(s: &mut Session, cluster: &mut StoreCluster) -> Result<()> {
@@ -81,10 +80,7 @@ async fn leaders(s: &mut Session, cluster: &mut StoreCluster) -> Result<()> {
     move_leader(s, "itself", first).await?;
     move_leader(s, "another", third).await?;
     let status = s.maintenance().status(pb::StatusRequest {}).await?;
-    s.note(format!(
-        "the third leads: {}",
-        status.into_inner().leader == third
-    ));
+    s.note(format!("the third leads: {}", status.into_inner().leader == third));
     move_leader(s, "itself, asked at who led before", first).await
 }
 
@@ -100,41 +96,27 @@ async fn add(s: &mut Session, url: &str, is_learner: bool) -> Result<u64> {
 }
 
 async fn add_at(s: &mut Session, urls: &[&str], is_learner: bool) -> Result<u64> {
-    let request = pb::MemberAddRequest {
-        peer_ur_ls: urls.iter().map(|url| (*url).to_owned()).collect(),
-        is_learner,
-    };
+    let request = pb::MemberAddRequest { peer_ur_ls: urls.iter().map(|url| (*url).to_owned()).collect(), is_learner };
     let response = s.cluster().member_add(request).await;
-    let added = s
-        .record("add", response)?
-        .and_then(|response| response.member);
+    let added = s.record("add", response)?.and_then(|response| response.member);
     settle(s).await?;
     Ok(added.map_or(0, |member| member.id))
 }
 
 async fn promote(s: &mut Session, id: u64) -> Result<()> {
-    let response = s
-        .cluster()
-        .member_promote(pb::MemberPromoteRequest { id })
-        .await;
+    let response = s.cluster().member_promote(pb::MemberPromoteRequest { id }).await;
     s.record("promote", response)?;
     settle(s).await
 }
 
 async fn remove(s: &mut Session, id: u64) -> Result<()> {
-    let response = s
-        .cluster()
-        .member_remove(pb::MemberRemoveRequest { id })
-        .await;
+    let response = s.cluster().member_remove(pb::MemberRemoveRequest { id }).await;
     s.record("remove", response)?;
     settle(s).await
 }
 
 async fn update(s: &mut Session, id: u64, urls: &[&str]) -> Result<()> {
-    let request = pb::MemberUpdateRequest {
-        id,
-        peer_ur_ls: urls.iter().map(|url| (*url).to_owned()).collect(),
-    };
+    let request = pb::MemberUpdateRequest { id, peer_ur_ls: urls.iter().map(|url| (*url).to_owned()).collect() };
     let response = s.cluster().member_update(request).await;
     s.record("update", response)?;
     settle(s).await
@@ -194,9 +176,7 @@ async fn hashes_are_equal(s: &mut Session, cluster: &mut StoreCluster) -> Result
         s.turn_to(cluster.port(at)).await?;
         // It has caught up once it answers.
         s.range(get("he")).await?;
-        let request = pb::HashKvRequest {
-            revision: s.base() + 3,
-        };
+        let request = pb::HashKvRequest { revision: s.base() + 3 };
         let hash = s.maintenance().hash_kv(request).await?.into_inner();
         s.note(format!("compacted {}", hash.compact_revision - s.base()));
         hashes.insert(hash.hash);
@@ -214,9 +194,7 @@ fn start(cluster: &mut StoreCluster, at: usize, with: &[usize]) -> Result<()> {
     });
     let initial = named.collect::<Vec<_>>().join(",");
     let member = &mut cluster.members[at];
-    member
-        .flags
-        .push("--initial-cluster-state=existing".to_owned());
+    member.flags.push("--initial-cluster-state=existing".to_owned());
     member.flags.push(format!("--initial-cluster={initial}"));
     cluster.start(at)
 }
@@ -229,10 +207,7 @@ async fn a_learner_that_learns(s: &mut Session, cluster: &mut StoreCluster) -> R
     let own = cluster.port(at);
     eventually_async("it has caught up", WAIT_TIMEOUT, async || {
         let there = Session::at(own).await?;
-        let request = pb::RangeRequest {
-            serializable: true,
-            ..get("al")
-        };
+        let request = pb::RangeRequest { serializable: true, ..get("al") };
         let found = there.kv().range(request).await?.into_inner();
         ensure!(found.count == 1, "{found:?}");
         Ok(())
@@ -262,11 +237,7 @@ async fn a_learner_that_learns(s: &mut Session, cluster: &mut StoreCluster) -> R
 
 /// Records a learner's responses to calls that learners do not serve.
 async fn rejections(s: &mut Session) -> Result<()> {
-    s.range(pb::RangeRequest {
-        serializable: true,
-        ..get("al")
-    })
-    .await?;
+    s.range(pb::RangeRequest { serializable: true, ..get("al") }).await?;
     let mut codes = Vec::new();
     let mut refused = |what: &str, status: tonic::Status| {
         codes.push(format!("{what}: {:?}", status.message()));
@@ -286,25 +257,15 @@ async fn rejections(s: &mut Session) -> Result<()> {
         refused("list", status);
     }
     s.note(codes.join(", "));
-    let status = s
-        .maintenance()
-        .status(pb::StatusRequest {})
-        .await?
-        .into_inner();
-    s.note(format!(
-        "learner: {}, led: {}",
-        status.is_learner,
-        status.leader != 0
-    ));
+    let status = s.maintenance().status(pb::StatusRequest {}).await?.into_inner();
+    s.note(format!("learner: {}, led: {}", status.is_learner, status.leader != 0));
     Ok(())
 }
 
 /// Checks that a removed member's process exits by itself.
 fn ends(s: &mut Session, cluster: &mut StoreCluster, at: usize) -> Result<()> {
     let mut process = cluster.members[at].process.take().context("it ran")?;
-    eventually("the removed member ends", WAIT_TIMEOUT, || {
-        process.ended()?.context("it still runs")
-    })?;
+    eventually("the removed member ends", WAIT_TIMEOUT, || process.ended()?.context("it still runs"))?;
     s.note("the removed member has ended");
     Ok(())
 }
@@ -312,24 +273,17 @@ fn ends(s: &mut Session, cluster: &mut StoreCluster, at: usize) -> Result<()> {
 async fn the_member_that_is_asked_goes(s: &mut Session, cluster: &mut StoreCluster) -> Result<()> {
     s.turn_to(cluster.port(2)).await?;
     let id = id_of(s, "m2").await?;
-    let response = s
-        .cluster()
-        .member_remove(pb::MemberRemoveRequest { id })
-        .await;
+    let response = s.cluster().member_remove(pb::MemberRemoveRequest { id }).await;
     // Whether etcd answers before it stops is chance; this store always does.
     match response {
         Ok(response) => {
             let response = response.into_inner();
             let mut left: Vec<_> = response.members.iter().map(|it| it.name.as_str()).collect();
             left.sort_unstable();
-            ensure!(
-                response.header.is_some() && left == ["m0", "m1"],
-                "{response:?}"
-            );
+            ensure!(response.header.is_some() && left == ["m0", "m1"], "{response:?}");
         }
         Err(status) => ensure!(
-            !matches!(cluster.program, Program::Xebec)
-                && status.message() == "etcdserver: server stopped",
+            !matches!(cluster.program, Program::Xebec) && status.message() == "etcdserver: server stopped",
             "{status:?}"
         ),
     }
@@ -355,9 +309,7 @@ async fn members_named(s: &Session, count: usize) -> Result<()> {
     eventually_async("all have started", WAIT_TIMEOUT, async || {
         let request = pb::MemberListRequest { linearizable: true };
         let members = s.cluster().member_list(request).await?.into_inner().members;
-        let named = members
-            .iter()
-            .filter(|member| !member.client_ur_ls.is_empty());
+        let named = members.iter().filter(|member| !member.client_ur_ls.is_empty());
         ensure!(named.count() == count, "{members:?}");
         Ok(())
     })
@@ -425,10 +377,7 @@ async fn a_leader_is_lost(s: &mut Session, cluster: &mut StoreCluster) -> Result
     s.error("a keepalive that wants a leader", &end);
     let response = s.kv().put(wanting_leader(put("ll", "2"))).await;
     s.record("put", response)?;
-    let serializable = pb::RangeRequest {
-        serializable: true,
-        ..get("ll")
-    };
+    let serializable = pb::RangeRequest { serializable: true, ..get("ll") };
     let response = s.kv().range(wanting_leader(serializable.clone())).await;
     s.record("range", response)?;
     let again = match WatchStream::open_led(s, watch_of("ll", "")).await {

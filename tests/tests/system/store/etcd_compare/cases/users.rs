@@ -22,14 +22,7 @@ macro_rules! scripts {
     };
 }
 
-scripts!(
-    "management",
-    "keys",
-    "leases_and_locks",
-    "tokens",
-    "since_3_5",
-    "since_3_6"
-);
+scripts!("management", "keys", "leases_and_locks", "tokens", "since_3_5", "since_3_6");
 
 async fn run(s: &mut Session, name: &str) -> Result<()> {
     let folder = tests::repository().join("tests/tests/system/store/etcd_compare/cases/users");
@@ -39,31 +32,21 @@ async fn run(s: &mut Session, name: &str) -> Result<()> {
         for line in script.lines().filter(|line| !line.starts_with('#')) {
             let mut words = line.splitn(3, ' ');
             let [callers, method, request] = [(); 3].map(|()| words.next().unwrap_or("{}"));
-            let mut request: Value =
-                serde_json::from_str(request).with_context(|| line.to_owned())?;
+            let mut request: Value = serde_json::from_str(request).with_context(|| line.to_owned())?;
             let what = format!("{method} {request}");
-            encode_bytes(
-                &mut request,
-                ["Lock", "Campaign", "Leader"].contains(&method),
-            );
+            encode_bytes(&mut request, ["Lock", "Campaign", "Leader"].contains(&method));
             for caller in callers.split(',') {
-                let token =
-                    (caller != "-").then(|| tokens.get(caller).map_or(caller, String::as_str));
+                let token = (caller != "-").then(|| tokens.get(caller).map_or(caller, String::as_str));
                 match call(s, token, method, request.clone()).await {
                     Ok(mut response) => {
                         if let Some(Value::String(token)) = response.get_mut("token") {
-                            tokens.insert(
-                                from_value(request["name"].clone())?,
-                                std::mem::take(token),
-                            );
+                            tokens.insert(from_value(request["name"].clone())?, std::mem::take(token));
                         }
                         if part == name {
                             s.message(&format!("{caller} {what}"), response)?;
                         }
                     }
-                    Err(error) => {
-                        s.error(&format!("{caller} {what}"), &error.downcast::<Status>()?)
-                    }
+                    Err(error) => s.error(&format!("{caller} {what}"), &error.downcast::<Status>()?),
                 }
             }
         }
@@ -76,8 +59,7 @@ fn encode_bytes(value: &mut Value, with_name: bool) {
         encode_bytes(item, false);
     }
     for (field, value) in value.as_object_mut().into_iter().flatten() {
-        let is_bytes =
-            ["key", "range_end", "value"].contains(&field.as_str()) || with_name && field == "name";
+        let is_bytes = ["key", "range_end", "value"].contains(&field.as_str()) || with_name && field == "name";
         match value {
             Value::String(text) if is_bytes => *text = BASE64_STANDARD.encode(&text),
             _ => encode_bytes(value, false),
@@ -134,14 +116,7 @@ async fn call(s: &Session, token: Option<&str>, method: &str, request: Value) ->
         bail!("no such method: {method}");
     }
     let header = token.map(|token| format!("Authorization: {token}\r\n"));
-    let reply = send_with(
-        s.port,
-        "POST",
-        method,
-        &header.unwrap_or_default(),
-        &request.to_string(),
-    )
-    .await?;
+    let reply = send_with(s.port, "POST", method, &header.unwrap_or_default(), &request.to_string()).await?;
     let status = json!(reply.status);
     let mut response: Value = serde_json::from_str(&reply.body().await?)?;
     response["status"] = status;

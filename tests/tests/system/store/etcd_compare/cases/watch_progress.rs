@@ -45,10 +45,7 @@ async fn for_all_watchers(s: &mut Session) -> Result<()> {
 /// Checks that a progress request gets no response while a watcher of the stream has a start revision that is still in the future.
 async fn none_in_the_future(s: &mut Session) -> Result<()> {
     let start_revision = s.base() + 2;
-    let request = pb::WatchCreateRequest {
-        start_revision,
-        ..watch_of("nf", "")
-    };
+    let request = pb::WatchCreateRequest { start_revision, ..watch_of("nf", "") };
     let mut watch = WatchStream::open(s, request).await?;
     watch.next(s).await?;
     watch.ask_progress().await?;
@@ -85,11 +82,7 @@ async fn without_watchers(s: &mut Session) -> Result<()> {
 
 /// Checks that only a watcher that requested progress notifications gets them while nothing happens.
 async fn told_when_idle(s: &mut Session) -> Result<()> {
-    let request = pb::WatchCreateRequest {
-        progress_notify: true,
-        watch_id: 3,
-        ..watch_of("ti", "")
-    };
+    let request = pb::WatchCreateRequest { progress_notify: true, watch_id: 3, ..watch_of("ti", "") };
     let mut watch = WatchStream::open(s, request).await?;
     watch.next(s).await?;
     watch.create(watch_of("tj", "")).await?;
