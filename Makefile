@@ -1,5 +1,5 @@
 # The commands of the README. Everything they do is in scripts/, one file each.
-.PHONY: up down ha ha-down clean-data build testbed test test-long test-cargo-install coverage check-costs lint setup kubectl images package root
+.PHONY: up down ha ha-down clean-data build testbed check test test-long test-cargo-install coverage check-costs lint setup kubectl images package root
 SHELL = /bin/bash
 
 # sudo forgets the caller's PATH, and with it a Rust toolchain in the caller's home.
@@ -60,6 +60,10 @@ package: setup
 
 images:
 	@scripts/build-example-image.sh "$(CARGO_TARGET_DIR)/xebec-example.tar"
+
+# One crate's tests and lints, built incrementally: `make check CRATE=validation`. TESTS chooses tests by a part of their names.
+check: setup
+	@scripts/check.sh "$(CRATE)" $(TESTS)
 
 test: root setup kubectl images
 	@scripts/test.sh

@@ -10,6 +10,7 @@ echo "==> rustfmt"
 cargo fmt --all --check
 echo "==> clippy"
 cargo clippy --profile quick --workspace --all-targets -- -D warnings
+cargo clippy --profile quick "${SIMULATION_TARGETS[@]}" -- -D warnings
 echo "==> unused dependencies"
 cargo_tool machete
 cargo machete

@@ -60,3 +60,16 @@ if ! command -v cargo >/dev/null; then
     echo "  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --profile minimal" >&2
     exit 1
 fi
+
+# The gate's compiler. A rust-toolchain.toml would stop every cargo command on a machine that cannot download that version.
+cd "$(dirname "$0")/.."
+pinned=$(<.config/rust-version)
+present=$(rustc --version | cut -d ' ' -f 2)
+if [ "$present" != "$pinned" ]; then
+    echo "==> Selecting Rust $pinned for this clone"
+    if rustup toolchain install "$pinned" --profile minimal --no-self-update >/dev/null 2>&1; then
+        rustup override set "$pinned" >/dev/null 2>&1
+    else
+        echo "warning: rustup cannot install Rust $pinned, so $present is used. Its lints may differ from the gate's." >&2
+    fi
+fi

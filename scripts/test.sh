@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds and runs the tests of one of nextest's profiles (.config/nextest.toml), and lists those that lacked something.
+# Builds and runs the tests of one of nextest's profiles (.config/nextest.toml), and summarizes their times and outcomes.
 # Arguments go to nextest. Whole-system tests need root.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -15,23 +15,31 @@ trap 'wait; rm "$XEBEC_SKIPPED" "$XEBEC_DEBUG_TEXT"' EXIT
 echo "==> Building the binary and all tests"
 cargo build --profile quick "${TEST_TARGETS[@]}"
 scripts/build-planted-bugs.sh
+cargo build --profile quick "${SIMULATION_TARGETS[@]}"
 wait $setup
 PATH=$PATH:$TOOLS/older-kubectl/bin
-# sudo allows 1,024 open files, and some tests hold several stores and their clients in one process.
-ulimit -Sn 65536 2>/dev/null || ulimit -Sn hard
+raise_open_files_limit
 # Three slots for each core: whole-system tests mostly wait. .config/nextest.toml says how many slots a test takes.
 export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) < 8 ? $(nproc) * 3 : 24))}
 status=0
 host_before=$(scripts/host-state.sh)
+reports=${CARGO_TARGET_DIR:-target}/test-reports/$(date --utc +%Y%m%dT%H%M%SZ)
+mkdir -p "$reports"
+run_tests() { # run_tests REPORT ARGUMENT...
+    rm -f target/nextest/*/junit.xml
+    cargo nextest run --cargo-profile quick --no-fail-fast --no-tests=pass "${@:2}" || status=$?
+    mv target/nextest/*/junit.xml "$reports/$1.xml"
+}
 # The same targets as above: nothing is compiled again.
-cargo nextest run --cargo-profile quick "${TEST_TARGETS[@]}" --no-fail-fast "$@" || status=$?
-
-if [ -s "$XEBEC_SKIPPED" ]; then
-    echo "==> These tests were skipped, or a part of each (docs/development/README.md#skipped-tests):"
-    sort -u "$XEBEC_SKIPPED" | sed 's/^/    /'
-else
-    echo "==> No test was skipped"
+run_tests tests "${TEST_TARGETS[@]}" "$@"
+run_tests simulation "${SIMULATION_TARGETS[@]}" "$@"
+if [ $# = 0 ]; then
+    echo "==> Running the examples in doc comments"
+    cargo test --profile quick --workspace --doc --quiet >"$reports/doc.txt" 2>&1 || { status=$?; cat "$reports/doc.txt"; }
 fi
+
+scripts/test-summary.py "$XEBEC_SKIPPED" "$reports"/*.xml || status=$?
+echo "==> The duration of every test is in $reports"
 if [ -s "$XEBEC_DEBUG_TEXT" ]; then
     echo "==> xebec has shown Rust's debug text, which should be put into words:"
     sed -n 's/^/    /; 1,40p' "$XEBEC_DEBUG_TEXT"

@@ -1,8 +1,9 @@
 # Tools that no distribution packages: kept in Xebec's cache, and put on the PATH from there. Sourced, not run.
 TOOLS=${XDG_CACHE_HOME:-$HOME/.cache}/xebec
-# The binary and all tests in one go, from the same dependencies. With the planted bugs, which only a variable turns on, so that
-# build-planted-bugs.sh need not compile the store again.
-TEST_TARGETS=(--workspace --lib --bins --tests --features etcd-api/planted-bugs)
+# The binary and all tests in one go, with the features of `make up`.
+TEST_TARGETS=(--workspace --lib --bins --tests)
+# The store's simulation needs the planted bugs. It is built apart, because cargo would otherwise put them into the binary too.
+SIMULATION_TARGETS=(--workspace --test sim --features etcd-api/planted-bugs)
 
 # from_conda PACKAGE: into $TOOLS/PACKAGE/bin. Fails without micromamba.
 from_conda() {
@@ -25,6 +26,9 @@ install_packages() {
     apt-get update -q >/dev/null
     DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >/dev/null
 }
+
+# sudo allows 1,024 open files, and some tests hold several stores and their clients in one process.
+raise_open_files_limit() { ulimit -Sn 65536 2>/dev/null || ulimit -Sn hard; }
 
 # The value of GATEWAY_API for the packages of tests, which download nothing but from package registries.
 gateway_api_for_tests() {

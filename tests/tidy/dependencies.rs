@@ -1,8 +1,9 @@
 //! Which crate may depend on which, and the layers of the API server and the node agent.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 
-use crate::{File, files, identifiers, report};
+use crate::{File, files, identifiers, report, root};
 
 const STORE: &[&str] = &["raft-store", "etcd-api", "openraft", "rocksdb"];
 const KUBERNETES: &[&str] = &["k8s-openapi", "kube", "api-machinery"];
@@ -115,6 +116,24 @@ fn no_crate_has_a_forbidden_dependency() {
         }
     }
     report(findings);
+}
+
+/// Returns the packages that cargo resolves for a selection such as `--workspace`, each with its features.
+fn resolved_features(selection: &str) -> BTreeSet<String> {
+    let mut tree = Command::new(std::env::var_os("CARGO").expect("cargo or nextest runs this"));
+    tree.args(["tree", "--frozen", "--prefix=none", "--format={p} [{f}]", selection]);
+    let output = tree.current_dir(root()).output().expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let lines = String::from_utf8_lossy(&output.stdout);
+    lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+/// Otherwise `make check` would compile dependencies that `make up` has compiled.
+#[test]
+fn workspace_hack_enables_the_features_of_the_whole_workspace() {
+    let wanted = resolved_features("--workspace");
+    let found = resolved_features("--package=workspace-hack");
+    report(found.difference(&wanted).map(|package| format!("tests/workspace-hack: {package} lacks a feature")));
 }
 
 /// Checks that the API server's modules import only lower layers. The layers are the rows of the table in the header of `lib.rs`, lowest

@@ -129,13 +129,15 @@ fn printed<'a>(said: &'a str, label: &str) -> Option<&'a str> {
 }
 
 /// Runs the simulation with `seed`, as [`child`] does, and returns whether it passed and what it printed. A run that combines several
-/// faults is also compared with a run of plain Raft, without the store's defences against faults. That comparison needs a build with the
-/// `planted-bugs` feature.
+/// faults is also compared with a run of plain Raft, without the store's defences against faults.
 fn verify(seed: u64, seconds: u64, scenario: &str, bug: Option<&str>) -> (bool, String) {
     let outcome = |said: &str| serde_json::from_str::<combined::Outcome>(printed(said, OUTCOME)?).ok();
     let (good, said) = child(seed, seconds, scenario, bug);
-    let Some(own) = outcome(&said).filter(|_| good && cfg!(feature = "planted-bugs")) else {
-        return (good, said);
+    if !good {
+        return (false, said);
+    }
+    let Some(own) = outcome(&said) else {
+        return (true, said);
     };
     // A baseline that fails has lost writes in silence.
     match outcome(&child(seed, seconds, scenario, Some("no-defences")).1) {
@@ -237,7 +239,6 @@ fn simulated_cluster_passes_every_scenario_with_simultaneous_faults() {
 }
 
 /// Checks that each planted bug makes a scenario fail that passes without it.
-#[cfg(feature = "planted-bugs")]
 #[test]
 fn simulation_detects_each_deliberately_planted_bug() {
     for (bug, scenario) in [
