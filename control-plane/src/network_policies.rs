@@ -211,7 +211,7 @@ async fn catch_up(reader: &dyn ObjectReader) -> Result<(), Status> {
 /// Logs whether the stored NetworkPolicies are enforced. Versions up to 0.2 only stored them, so a user who upgrades must be able to find
 /// out why traffic has stopped.
 pub(crate) fn log_stored(reader: &dyn ObjectReader, are_enforced: bool) {
-    let count = reader.list(POLICIES.0, POLICIES.1, None).len();
+    let count = reader.count(POLICIES.0, POLICIES.1, None);
     match (count, are_enforced) {
         (0, _) => {}
         (_, true) => tracing::info!(

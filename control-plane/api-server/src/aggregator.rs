@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use api_client::{Backend, ObjectReader};
+use api_client::{AdminKind, Backend, ObjectReader};
 use api_machinery::ObjectExt;
 use arc_swap::ArcSwap;
 use auth::RequestInfo;
@@ -174,7 +174,7 @@ impl Aggregator {
         let before = self.now.load();
         let mut snapshot = Snapshot::default();
         let mut fresh = Vec::new();
-        for service in self.reader.list(GROUP, PLURAL, None) {
+        for service in self.reader.list(AdminKind::API_SERVICES, None) {
             let text = |field: &str| service.text(&["spec", field]).to_owned();
             let number = |field: &str| service.number(&["spec", field]).unwrap_or_default();
             let (group, version) = (text("group"), text("version"));

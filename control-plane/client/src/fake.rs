@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use api_machinery::Status;
+use api_machinery::{LabelSelector, ObjectExt, Status};
 use bytes::Bytes;
 use dyn_async::dyn_async;
 use futures::StreamExt;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 
-use crate::{Backend, Call, ChangedObject, ChangedObjects, ObjectReader, WatchStream};
+use crate::{AdminKind, Backend, Call, ChangedObject, ChangedObjects, ObjectReader, WatchStream};
 
 type Key = (String, String, String, String);
 
@@ -22,6 +22,8 @@ pub struct Objects {
     /// The revision at which each object in this fake reader last changed, including objects that were deleted.
     revisions: Mutex<BTreeMap<Key, u64>>,
     changes: Arc<AtomicU64>,
+    /// The number of objects that [`ObjectReader::visit`] has passed on, each of which the API server would have parsed.
+    pub visited: AtomicUsize,
 }
 
 fn key(group: &str, plural: &str, namespace: &str, name: &str) -> Key {
@@ -42,6 +44,14 @@ impl Objects {
         self.record_change(key);
     }
 
+    fn all(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
+        let objects = self.by_key.read();
+        let wanted = objects
+            .iter()
+            .filter(|((g, p, n, _), _)| g == group && p == plural && namespace.is_none_or(|wanted| wanted == n));
+        wanted.map(|(_, object)| object.clone()).collect()
+    }
+
     fn record_change(&self, key: Key) {
         let mut revisions = self.revisions.lock();
         revisions.insert(key, self.changes.fetch_add(1, Ordering::Release) + 1);
@@ -54,12 +64,25 @@ impl ObjectReader for Objects {
         self.by_key.read().get(&key(group, plural, namespace, name)).cloned()
     }
 
-    fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
-        let objects = self.by_key.read();
-        let wanted = objects
-            .iter()
-            .filter(|((g, p, n, _), _)| g == group && p == plural && namespace.is_none_or(|wanted| wanted == n));
-        wanted.map(|(_, object)| object.clone()).collect()
+    fn list(&self, kind: AdminKind, namespace: Option<&str>) -> Vec<Arc<Value>> {
+        self.all(kind.group(), kind.plural(), namespace)
+    }
+
+    fn count(&self, group: &str, plural: &str, namespace: Option<&str>) -> usize {
+        self.all(group, plural, namespace).len()
+    }
+
+    fn names(&self, group: &str, plural: &str, namespace: &str, selector: &LabelSelector) -> Vec<String> {
+        let objects = self.all(group, plural, Some(namespace));
+        let selected = objects.iter().filter(|object| selector.matches(&object.map(&["metadata", "labels"])));
+        selected.map(|object| object.name().to_owned()).collect()
+    }
+
+    fn visit(&self, group: &str, plural: &str, namespace: Option<&str>, visitor: &mut dyn FnMut(&Value)) {
+        for object in self.all(group, plural, namespace) {
+            self.visited.fetch_add(1, Ordering::Relaxed);
+            visitor(&object);
+        }
     }
 
     fn changes(&self, _: &str, _: &str) -> Arc<AtomicU64> {

@@ -8,6 +8,7 @@
 //!
 //! Upstream: `staging/src/k8s.io/client-go`.
 
+mod admin_kind;
 mod backend;
 mod client;
 mod deleted_claim;
@@ -24,6 +25,7 @@ mod read;
 mod reader;
 pub mod storage;
 
+pub use admin_kind::AdminKind;
 pub use backend::{Backend, Call, RawEvent, User, Verb, WITHOUT_SPEC, WatchStream};
 pub use client::{
     Client, DeleteOptions, Kind, Patch, Propagation, escape, is_already_exists, is_conflict, is_invalid, is_not_found,

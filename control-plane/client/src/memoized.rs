@@ -65,7 +65,7 @@ mod tests {
             for _ in 0..2 {
                 let found = prepared.get(|| {
                     computed += 1;
-                    objects.list("", "things", None).len()
+                    objects.count("", "things", None)
                 });
                 assert_eq!((found, computed), (count, count + 1));
             }

@@ -5,10 +5,12 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use api_machinery::Status;
+use api_machinery::{LabelSelector, Status};
 use bytes::Bytes;
 use dyn_async::dyn_async;
 use serde_json::Value;
+
+use crate::AdminKind;
 
 /// The objects of one kind that changed after a revision.
 #[derive(Debug, Default)]
@@ -39,19 +41,30 @@ pub trait ObjectReader: Send + Sync + 'static {
     /// Returns an object from the cache. `namespace` is empty for cluster-scoped kinds.
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Value>>;
 
-    /// Lists objects from the cache. A `namespace` of `None` means all namespaces.
-    fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>>;
+    /// Lists objects from the cache. Here and below, a `namespace` of `None` means all namespaces.
+    fn list(&self, kind: AdminKind, namespace: Option<&str>) -> Vec<Arc<Value>>;
 
     /// Lists objects like `list`, but may omit those whose JSON does not contain the string `name`, which saves parsing them.
-    fn list_naming(&self, group: &str, plural: &str, namespace: Option<&str>, _name: &str) -> Vec<Arc<Value>> {
-        self.list(group, plural, namespace)
+    fn list_naming(&self, kind: AdminKind, _name: &str) -> Vec<Arc<Value>> {
+        self.list(kind, None)
     }
+
+    /// Counts objects without parsing any.
+    fn count(&self, group: &str, plural: &str, namespace: Option<&str>) -> usize;
+
+    /// Returns the names of the objects whose labels match `selector`, in order and without parsing any. `namespace` is empty for
+    /// cluster-scoped kinds.
+    fn names(&self, group: &str, plural: &str, namespace: &str, selector: &LabelSelector) -> Vec<String>;
+
+    /// Passes each object to `visitor`, in the order of namespaces and names. Only one is parsed at a time, and none is kept.
+    fn visit(&self, group: &str, plural: &str, namespace: Option<&str>, visitor: &mut dyn FnMut(&Value));
 
     /// Returns whether any pod in `namespace` that is bound to `node` passes `test`. `hint` is a string that a matching pod probably
     /// contains, which an implementation may use to speed up the search.
     fn any_pod_on(&self, node: &str, namespace: &str, _hint: &str, test: &dyn Fn(&Value) -> bool) -> bool {
-        let pods = self.list("", "pods", Some(namespace));
-        pods.iter().any(|pod| pod["spec"]["nodeName"] == node && test(pod))
+        let mut is_found = false;
+        self.visit("", "pods", Some(namespace), &mut |pod| is_found |= pod["spec"]["nodeName"] == node && test(pod));
+        is_found
     }
 
     /// Returns a counter that changes whenever any object of a built-in kind changes. Values computed from those objects stay valid while

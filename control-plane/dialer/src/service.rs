@@ -7,12 +7,14 @@
 
 use std::sync::Arc;
 
-use api_machinery::{ObjectExt, Status, go_quote};
-use serde_json::Value;
+use api_machinery::{LabelSelector, ObjectExt, Status, go_quote};
+use serde_json::{Value, json};
 
 use super::{Dialer, Target};
 use crate::AllowedAddress;
 
+const DISCOVERY: &str = "discovery.k8s.io";
+const SLICES: &str = "endpointslices";
 /// The label on an EndpointSlice that names the Service to which it belongs.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
@@ -55,9 +57,11 @@ impl Dialer {
 
     /// The EndpointSlices of a Service.
     pub fn slices(&self, namespace: &str, name: &str) -> Vec<Arc<Value>> {
-        let mut slices = self.reader.list_naming("discovery.k8s.io", "endpointslices", Some(namespace), name);
-        slices.retain(|slice| slice.label(SERVICE_NAME) == Some(name));
-        slices
+        // No EndpointSlice has a name as its label that is not a valid value of a label.
+        let selector = LabelSelector::from_map(json!({SERVICE_NAME: name}).as_object());
+        let selector = selector.unwrap_or_else(|_| LabelSelector::nothing());
+        let names = self.reader.names(DISCOVERY, SLICES, namespace, &selector);
+        names.iter().filter_map(|name| self.reader.get(DISCOVERY, SLICES, namespace, name)).collect()
     }
 
     fn ready_endpoint(&self, slice: &Value, port: &str) -> Option<Target> {

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use api_client::ObjectReader;
+use api_client::{AdminKind, ObjectReader};
 use api_machinery::{ObjectExt, Status, default_class};
 use dyn_async::dyn_async;
 
@@ -38,7 +38,7 @@ impl Admission for DefaultIngressClass {
         {
             return Ok(());
         }
-        let classes = self.reader.list(GROUP, "ingressclasses", None);
+        let classes = self.reader.list(AdminKind::INGRESS_CLASSES, None);
         let classes = classes.iter().map(|class| &**class);
         if let Some(class) =
             default_class(classes, |c| c.text(&["metadata", "annotations", DEFAULT_ANNOTATION]) == "true")

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use api_client::ObjectReader;
+use api_client::{AdminKind, ObjectReader};
 use api_machinery::{ObjectExt, Status, default_class, is_default_storage_class};
 use dyn_async::dyn_async;
 
@@ -36,7 +36,7 @@ impl Admission for DefaultStorageClass {
         {
             return Ok(());
         }
-        let classes = self.reader.list("storage.k8s.io", "storageclasses", None);
+        let classes = self.reader.list(AdminKind::STORAGE_CLASSES, None);
         let classes = classes.iter().map(|class| &**class);
         if let Some(class) = default_class(classes, is_default_storage_class) {
             claim["spec"]["storageClassName"] = class.into();

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use api_client::ObjectReader;
+use api_client::{AdminKind, ObjectReader};
 use api_machinery::versions::since;
 use api_machinery::{ObjectExt, Quantity, Status};
 use component_helpers::resource::{Field, Options, ResourceList, pod_total, quantities};
@@ -46,7 +46,7 @@ impl Admission for LimitRanger {
 
     async fn admit(&self, attributes: &mut Attributes) -> Result<(), Status> {
         if attributes.resource == "pods" {
-            let ranges = self.reader.list("", "limitranges", Some(&attributes.namespace));
+            let ranges = self.reader.list(AdminKind::LIMIT_RANGES, Some(&attributes.namespace));
             let mut budget = MAX_ADDED_BYTES;
             let set = attributes.object.as_mut().map_or(Ok(()), |pod| {
                 let mut ranges = ranges.iter();
@@ -67,7 +67,7 @@ impl Admission for LimitRanger {
         // An update is not rejected for values that it leaves alone.
         let old = attributes.old.as_deref();
         let old = old.filter(|_| since(KubernetesVersion::V1_37));
-        for range in self.reader.list("", "limitranges", Some(&attributes.namespace)) {
+        for range in self.reader.list(AdminKind::LIMIT_RANGES, Some(&attributes.namespace)) {
             let mut errors = Vec::new();
             for limit in range.list(&["spec", "limits"]) {
                 match attributes.resource.as_str() {

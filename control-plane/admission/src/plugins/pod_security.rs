@@ -100,15 +100,18 @@ impl PodSecurity {
                 go_quote(namespace.name())
             )];
         }
-        let mut pods = self.reader.list("", "pods", Some(namespace.name()));
-        pods.retain(|pod| exemptions.reason("", "", pod).is_none());
         let mut by_reason: BTreeMap<String, (String, usize)> = BTreeMap::new();
-        for pod in pods.iter().take(EXISTING_PODS_LIMIT) {
+        let mut checked = 0;
+        self.reader.visit("", "pods", Some(namespace.name()), &mut |pod| {
+            if checked == EXISTING_PODS_LIMIT || exemptions.reason("", "", pod).is_some() {
+                return;
+            }
+            checked += 1;
             let reasons: Vec<String> = violations(new, pod).into_iter().map(|v| v.reason).collect();
             if !reasons.is_empty() {
                 by_reason.entry(reasons.join(", ")).or_insert_with(|| (pod.name().into(), 0)).1 += 1;
             }
-        }
+        });
         if by_reason.is_empty() {
             return Vec::new();
         }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use api_client::ObjectReader;
+use api_client::{AdminKind, ObjectReader};
 use api_machinery::{ObjectExt, Status};
 use dyn_async::dyn_async;
 use serde_json::Value;
@@ -22,7 +22,7 @@ pub(super) struct Priority {
 impl Priority {
     /// Returns the global default PriorityClass. If several are marked by mistake, the one with the lowest value wins.
     fn default_class(&self) -> Option<Arc<Value>> {
-        let classes = self.reader.list(GROUP, PLURAL, None);
+        let classes = self.reader.list(AdminKind::PRIORITY_CLASSES, None);
         classes.into_iter().filter(|c| c.flag(&["globalDefault"])).min_by_key(|c| c.number(&["value"]))
     }
 

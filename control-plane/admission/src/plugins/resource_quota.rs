@@ -17,12 +17,13 @@ mod usage;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
-use api_client::ObjectReader;
+use api_client::{AdminKind, ObjectReader};
 use api_machinery::{ObjectExt, Quantity, Status};
 use component_helpers::resource::{ResourceList, add, quantities};
 use dyn_async::dyn_async;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
+use validation::is_review;
 
 use super::forbid;
 use crate::interfaces::{Admission, Attributes, CommitPlan, CompanionWrite, Operation};
@@ -58,7 +59,7 @@ impl ResourceQuota {
         &self,
         attributes: &Attributes,
         object: &Value,
-        quota: &Value,
+        quota: &Arc<Value>,
     ) -> Result<Option<ResourceList>, Status> {
         let (group, resource) = (attributes.group.as_str(), attributes.resource.as_str());
         let hard = quantities(quota.field(&["spec", "hard"]));
@@ -98,7 +99,7 @@ impl ResourceQuota {
         }
         // Not counted yet, or counted before something went away: recount before refusing.
         self.catch_up().await?;
-        let used = count::usage(&*self.reader, quota);
+        let used = count::usage(self.reader.clone(), quota.clone()).await?;
         add_within_quota(quota, &hard, used, &delta).map(Some).map_err(|reason| forbid(attributes, reason))
     }
 }
@@ -161,10 +162,7 @@ impl Admission for ResourceQuota {
 
     fn handles(&self, attributes: &Attributes) -> bool {
         let resource = (attributes.group.as_str(), attributes.resource.as_str());
-        if attributes.namespace.is_empty()
-            || IGNORED.contains(&resource)
-            || attributes.group.ends_with("authorization.k8s.io")
-        {
+        if attributes.namespace.is_empty() || IGNORED.contains(&resource) || is_review(resource.0, resource.1) {
             return false;
         }
         match (attributes.operation, attributes.subresource.as_str()) {
@@ -189,7 +187,7 @@ impl Admission for ResourceQuota {
 
     async fn plan_commit(&self, attributes: &Attributes) -> Result<CommitPlan, Status> {
         let namespace = Some(attributes.namespace.as_str());
-        let quotas = || self.reader.list("", "resourcequotas", namespace);
+        let quotas = || self.reader.list(AdminKind::RESOURCE_QUOTAS, namespace);
         let Some(object) = attributes.object.as_ref().filter(|_| !quotas().is_empty()) else {
             return Ok(CommitPlan::default());
         };

@@ -14,7 +14,7 @@ mod validating;
 
 use std::sync::Arc;
 
-use api_client::ObjectReader;
+use api_client::{AdminKind, ObjectReader};
 use api_machinery::Status;
 use auth::Authorization;
 use dyn_async::dyn_async;
@@ -36,7 +36,7 @@ struct Shared {
 }
 
 impl Shared {
-    fn new(context: &AdmissionContext, plugin: &Plugin, step: &'static str, plural: &'static str) -> Self {
+    fn new(context: &AdmissionContext, plugin: &Plugin, step: &'static str, kind: AdminKind) -> Self {
         let reader = context.reader.clone();
         let servers = context.webhook_servers.clone();
         Self {
@@ -44,7 +44,7 @@ impl Shared {
             interfaces: context.interfaces.clone(),
             authorization: context.authorization.clone(),
             dispatcher: Dispatcher::new(step),
-            configurations: Configurations::new(reader, servers, plural, context.options.manifests_of(plugin)),
+            configurations: Configurations::new(reader, servers, kind, context.options.manifests_of(plugin)),
         }
     }
 
@@ -66,7 +66,7 @@ impl MutatingWebhooks {
     pub(super) const NAME: &str = MUTATING_WEBHOOKS.name;
 
     pub(super) fn new(context: &AdmissionContext) -> Self {
-        Self(Shared::new(context, &MUTATING_WEBHOOKS, "admit", "mutatingwebhookconfigurations"))
+        Self(Shared::new(context, &MUTATING_WEBHOOKS, "admit", AdminKind::MUTATING_WEBHOOKS))
     }
 }
 
@@ -94,8 +94,7 @@ pub(super) struct ValidatingWebhooks(Shared);
 
 impl ValidatingWebhooks {
     pub(super) fn new(context: &AdmissionContext) -> Self {
-        let plural = "validatingwebhookconfigurations";
-        Self(Shared::new(context, &VALIDATING_WEBHOOKS, "validating", plural))
+        Self(Shared::new(context, &VALIDATING_WEBHOOKS, "validating", AdminKind::VALIDATING_WEBHOOKS))
     }
 }
 

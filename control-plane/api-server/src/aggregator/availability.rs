@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Backend, Client, Verb};
+use api_client::{AdminKind, Backend, Client, Verb};
 use api_machinery::{ObjectExt, Status, Timestamp, format_time, go_quote};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -103,7 +103,7 @@ impl Availability {
     /// Registers the APIServices for CRDs, and returns whether all writes succeeded.
     async fn register(&self, client: &Client) -> bool {
         let desired = registration::desired(&self.0.registry.snapshot().crds);
-        let existing = self.0.reader.list(GROUP, PLURAL, None);
+        let existing = self.0.reader.list(AdminKind::API_SERVICES, None);
         let registered = registration::register(client, &desired, &existing).await;
         if let Err(status) = &registered {
             tracing::warn!(%status, "failed to register APIServices for CRDs");
@@ -114,7 +114,7 @@ impl Availability {
     /// Checks the availability of each APIService whose spec, Service or EndpointSlices have changed since they were recorded in `checked`.
     /// Returns true if no check needs an early retry.
     async fn check_all(&self, client: &Client, checked: &mut CheckedInputs) -> bool {
-        let services = self.0.reader.list(GROUP, PLURAL, None);
+        let services = self.0.reader.list(AdminKind::API_SERVICES, None);
         checked.retain(|name, _| services.iter().any(|service| service.name() == name));
         let mut checks = Vec::new();
         for service in &services {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Backend, Client, ObjectReader, User, Verb};
+use api_client::{AdminKind, Backend, Client, ObjectReader, User, Verb};
 use api_machinery::{ObjectExt, Status, format_time};
 use flow_control::BORROWING_PERIOD;
 use flow_control::bootstrap::{self, Change};
@@ -19,8 +19,8 @@ use crate::handlers::Core;
 use crate::registry::conditions;
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
-const LEVELS: &str = "prioritylevelconfigurations";
-const SCHEMAS: &str = "flowschemas";
+const LEVELS: AdminKind = AdminKind::PRIORITY_LEVELS;
+const SCHEMAS: AdminKind = AdminKind::FLOW_SCHEMAS;
 /// The field manager of the default flow control objects.
 const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
 const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
@@ -92,13 +92,13 @@ impl Controller {
     }
 
     fn changes(&self) -> Result<impl Stream<Item = ()> + Send + Unpin, Status> {
-        let watch = |plural| self.client.backend().watch(GROUP, plural);
+        let watch = |kind: AdminKind| self.client.backend().watch(GROUP, kind.plural());
         let both = futures::stream::select(watch(LEVELS)?, watch(SCHEMAS)?);
         Ok(both.ready_chunks(BATCH_LIMIT).map(drop).boxed())
     }
 
-    fn stored(&self, plural: &str) -> Vec<Arc<Value>> {
-        self.reader.list(GROUP, plural, None)
+    fn stored(&self, kind: AdminKind) -> Vec<Arc<Value>> {
+        self.reader.list(kind, None)
     }
 
     fn configure(&self) {
@@ -108,9 +108,10 @@ impl Controller {
 
     async fn restore_defaults(&self) {
         let mut writes = Vec::new();
-        for (plural, defaults) in [(LEVELS, bootstrap::levels()), (SCHEMAS, bootstrap::schemas())] {
+        for (kind, defaults) in [(LEVELS, bootstrap::levels()), (SCHEMAS, bootstrap::schemas())] {
+            let plural = kind.plural();
             let path = |object: &Value| format!("{plural}/{}", object.name());
-            for change in bootstrap::changes(defaults, &borrowed(&self.stored(plural))) {
+            for change in bootstrap::changes(defaults, &borrowed(&self.stored(kind))) {
                 let (verb, path, body) = match change {
                     Change::Create(object) => (Verb::Post, plural.to_owned(), object),
                     Change::Update(object) => (Verb::Put, path(&object), object),
@@ -129,11 +130,11 @@ impl Controller {
         let (now, mut writes) = (format_time(jiff::Timestamp::now()), Vec::new());
         for stored in self.stored(SCHEMAS) {
             let level = stored.text(&["spec", "priorityLevelConfiguration", "name"]);
-            let exists = self.reader.get(GROUP, LEVELS, "", level).is_some();
+            let exists = self.reader.get(GROUP, LEVELS.plural(), "", level).is_some();
             let mut schema = Value::clone(&stored);
             conditions::set(&mut schema, dangling(level, exists), &now);
             if schema != *stored {
-                let path = format!("{SCHEMAS}/{}/status", schema.name());
+                let path = format!("{}/{}/status", SCHEMAS.plural(), schema.name());
                 writes.push(self.write(Verb::Put, path, CONSUMER, schema));
             }
         }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use api_client::{ChangedObjects, ObjectReader};
-use api_machinery::Status;
+use api_client::{AdminKind, ChangedObjects, ObjectReader};
+use api_machinery::{LabelSelector, Status};
 use dyn_async::dyn_async;
 use serde_json::Value;
 
@@ -26,29 +26,24 @@ impl CacheReader {
     }
 
     fn parsed(&self, group: &str, plural: &str, object: &Arc<CachedObject>) -> Arc<Value> {
-        // Other kinds are few, and some are written back as they were read.
-        let parse = match (group, plural) {
-            ("", "pods" | "nodes") => CachedObject::parse_without_managed_fields,
-            _ => CachedObject::parse,
-        };
-        self.caches.parsed.get(object, parse)
+        self.caches.parsed.get(object, parser(group, plural))
     }
 
-    fn list_containing(&self, group: &str, plural: &str, namespace: Option<&str>, json: &str) -> Vec<Arc<Value>> {
-        let Some(cache) = self.cache(group, plural) else {
-            return Vec::new();
-        };
-        let json = memchr::memmem::Finder::new(json);
-        cache
-            .all(&Scope::in_namespace(namespace.unwrap_or_default()))
-            .iter()
-            .filter(|object| json.find(&object.json()).is_some())
-            .map(|object| self.parsed(group, plural, object))
-            .collect()
+    fn objects(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<CachedObject>> {
+        let scope = Scope::in_namespace(namespace.unwrap_or_default());
+        self.cache(group, plural).map(|cache| cache.all(&scope)).unwrap_or_default()
     }
 
     fn cache(&self, group: &str, plural: &str) -> Option<Arc<KindCache>> {
         self.registry.preferred(group, plural)?.source().cloned()
+    }
+}
+
+fn parser(group: &str, plural: &str) -> fn(&CachedObject) -> Value {
+    // Other kinds are few, and some are written back as they were read.
+    match (group, plural) {
+        ("", "pods" | "nodes") => CachedObject::parse_without_managed_fields,
+        _ => CachedObject::parse,
     }
 }
 
@@ -62,12 +57,35 @@ impl ObjectReader for CacheReader {
         self.cache(group, plural)?.get(&key(namespace, name)).map(|object| self.parsed(group, plural, &object))
     }
 
-    fn list(&self, group: &str, plural: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
-        self.list_containing(group, plural, namespace, "")
+    fn list(&self, kind: AdminKind, namespace: Option<&str>) -> Vec<Arc<Value>> {
+        let objects = self.objects(kind.group(), kind.plural(), namespace);
+        objects.iter().map(|object| self.parsed(kind.group(), kind.plural(), object)).collect()
     }
 
-    fn list_naming(&self, group: &str, plural: &str, namespace: Option<&str>, name: &str) -> Vec<Arc<Value>> {
-        self.list_containing(group, plural, namespace, &Value::from(name).to_string())
+    fn list_naming(&self, kind: AdminKind, name: &str) -> Vec<Arc<Value>> {
+        let quoted = Value::from(name).to_string();
+        let finder = memchr::memmem::Finder::new(&quoted);
+        let objects = self.objects(kind.group(), kind.plural(), None);
+        let naming = objects.iter().filter(|object| finder.find(&object.json()).is_some());
+        naming.map(|object| self.parsed(kind.group(), kind.plural(), object)).collect()
+    }
+
+    fn count(&self, group: &str, plural: &str, namespace: Option<&str>) -> usize {
+        let keys = Keys::in_namespace(namespace.unwrap_or_default());
+        self.cache(group, plural).map_or(0, |cache| cache.count(&keys))
+    }
+
+    fn names(&self, group: &str, plural: &str, namespace: &str, selector: &LabelSelector) -> Vec<String> {
+        let objects = self.objects(group, plural, Some(namespace));
+        let selected = objects.iter().filter(|object| selector.matches(object.labels()));
+        selected.map(|object| object.name().to_owned()).collect()
+    }
+
+    fn visit(&self, group: &str, plural: &str, namespace: Option<&str>, visitor: &mut dyn FnMut(&Value)) {
+        let parse = parser(group, plural);
+        for object in self.objects(group, plural, namespace) {
+            visitor(&parse(&object));
+        }
     }
 
     fn any_pod_on(&self, node: &str, namespace: &str, hint: &str, test: &dyn Fn(&Value) -> bool) -> bool {

@@ -135,3 +135,21 @@ async fn updates_of_services_and_pvcs_count_against_the_resource_quota() {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}});
     assert_eq!(made(vec![server.post(&format!("{NAMESPACE}/secrets"), &secret).await]), 0);
 }
+
+/// A quota that the API accepts must take effect, whatever the kind's group is called.
+#[tokio::test]
+async fn count_quota_limits_roles_and_role_bindings() {
+    let hard =
+        json!({"count/roles.rbac.authorization.k8s.io": "2", "count/rolebindings.rbac.authorization.k8s.io": "2"});
+    let server = &servers(1, hard).await[0];
+    let reference = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "r0"});
+    for (plural, mut object) in [("roles", json!({})), ("rolebindings", json!({"roleRef": reference}))] {
+        let path = format!("/apis/rbac.authorization.k8s.io/v1/namespaces/default/{plural}");
+        let mut responses = Vec::new();
+        for number in 0..3 {
+            object["metadata"] = json!({"name": format!("r{number}")});
+            responses.push(server.post(&path, &object).await);
+        }
+        assert_eq!(made(responses), 2, "{plural}");
+    }
+}

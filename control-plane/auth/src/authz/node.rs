@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use api_client::ObjectReader;
+use api_client::{AdminKind, ObjectReader};
 use api_machinery::{FieldSelector, Referent};
 use api_machinery::{is_mirror, pod_names, volume_names_secret};
 use features::Gate;
@@ -243,7 +243,7 @@ impl NodeAuthorizer {
 
     /// Returns whether a PersistentVolume that one of the pods on `node` uses refers to the Secret `namespace/name`.
     fn some_volume(&self, node: &str, namespace: &str, name: &str) -> bool {
-        let volumes = self.reader.list_naming("", "persistentvolumes", None, name);
+        let volumes = self.reader.list_naming(AdminKind::PERSISTENT_VOLUMES, name);
         volumes.iter().any(|v| volume_names_secret(v, namespace, name) && self.mounts(node, v))
     }
 }

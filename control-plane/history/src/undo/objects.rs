@@ -77,8 +77,9 @@ impl<'a> Objects<'a> {
     /// Returns the IP addresses and node ports that Services hold. They are read at the first call, and cached for the rest of the request.
     pub fn taken_addresses(&self) -> &HashSet<String> {
         self.addresses.get_or_init(|| {
-            let services = self.host.reader().list("", "services", None);
-            services.iter().flat_map(|service| service_addresses(service)).collect()
+            let mut taken = HashSet::new();
+            self.host.reader().visit("", "services", None, &mut |service| taken.extend(service_addresses(service)));
+            taken
         })
     }
 }

@@ -199,10 +199,6 @@ impl<'a> ScaleDown<'a> {
     pub fn condemned_claims(&self, host: &dyn Host) -> Vec<Target> {
         let update = self.update;
         let namespace = Some(update.change.namespace.as_str());
-        let mut claims = host.reader().list(CLAIMS.0, CLAIMS.1, namespace);
-        claims.retain(|claim| {
-            self.removes(claim.name()) && !claim.is_being_deleted() && owners_without_pods(claim).is_some()
-        });
         let target = |claim: &Value| {
             let change = Change {
                 group: String::new(),
@@ -215,7 +211,13 @@ impl<'a> ScaleDown<'a> {
             let entry = Entry { change, api_version: "v1".to_owned(), ..update.clone() };
             Target::new(Goal::Keep, entry, Cause::of(update))
         };
-        claims.iter().map(|claim| target(claim)).collect()
+        let mut targets = Vec::new();
+        host.reader().visit(CLAIMS.0, CLAIMS.1, namespace, &mut |claim| {
+            if self.removes(claim.name()) && !claim.is_being_deleted() && owners_without_pods(claim).is_some() {
+                targets.push(target(claim));
+            }
+        });
+        targets
     }
 }
 
@@ -226,13 +228,13 @@ pub(super) fn claim_owners(host: &dyn Host) -> HashSet<String> {
         let references = object.owner_references().iter();
         Vec::from_iter(references.map(|owner| owner.text(&["uid"]).to_owned()))
     };
-    let claims = host.reader().list(CLAIMS.0, CLAIMS.1, None);
-    let mut owners: HashSet<_> = claims.iter().flat_map(|claim| owners_of(claim)).collect();
-    for set in host.reader().list(STATEFUL_SETS.0, STATEFUL_SETS.1, None) {
+    let mut owners = HashSet::new();
+    host.reader().visit(CLAIMS.0, CLAIMS.1, None, &mut |claim| owners.extend(owners_of(claim)));
+    host.reader().visit(STATEFUL_SETS.0, STATEFUL_SETS.1, None, &mut |set| {
         if owners.contains(set.uid()) {
-            owners.extend(owners_of(&set));
+            owners.extend(owners_of(set));
         }
-    }
+    });
     owners
 }
 

@@ -94,10 +94,12 @@ impl Undo<'_> {
             !pod.is_being_deleted()
                 && volumes.any(|one| one.text(&["persistentVolumeClaim", "claimName"]) == object.name())
         };
-        let pods = || self.caller.host.reader().list(PODS.0, PODS.1, Some(&change.namespace));
-        change.group_resource() == CLAIMS
-            && Timestamp::now().duration_since(change.time) > POD_DELETION_LAG
-            && pods().iter().any(|pod| is_user(pod))
+        if change.group_resource() != CLAIMS || Timestamp::now().duration_since(change.time) <= POD_DELETION_LAG {
+            return false;
+        }
+        let mut is_held = false;
+        self.caller.host.reader().visit(PODS.0, PODS.1, Some(&change.namespace), &mut |pod| is_held |= is_user(pod));
+        is_held
     }
 
     /// Whether an earlier stage of this undo deletes the object.

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api_client::{Memoized, ObjectReader};
+use api_client::{AdminKind, Memoized, ObjectReader};
 use api_machinery::ObjectExt;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -48,8 +48,8 @@ type Compiled = HashMap<String, (String, Arc<Policy>)>;
 /// The compiled form of the current mutating or validating admission policies and their bindings.
 pub(super) struct Hooks {
     reader: Arc<dyn ObjectReader>,
-    policies: &'static str,
-    bindings: &'static str,
+    policies: AdminKind,
+    bindings: AdminKind,
     current: Memoized<AllHooks, 2>,
     compiled: Mutex<Compiled>,
     from_files: StaticHooks<Hook>,
@@ -58,12 +58,12 @@ pub(super) struct Hooks {
 impl Hooks {
     pub fn new(reader: Arc<dyn ObjectReader>, is_mutating: bool, manifests: Option<Manifests>) -> Self {
         let (policies, bindings) = if is_mutating {
-            ("mutatingadmissionpolicies", "mutatingadmissionpolicybindings")
+            (AdminKind::MUTATING_POLICIES, AdminKind::MUTATING_POLICY_BINDINGS)
         } else {
-            ("validatingadmissionpolicies", "validatingadmissionpolicybindings")
+            (AdminKind::VALIDATING_POLICIES, AdminKind::VALIDATING_POLICY_BINDINGS)
         };
         Self {
-            current: Memoized::new(&*reader, GROUP, [policies, bindings]),
+            current: Memoized::new(&*reader, GROUP, [policies.plural(), bindings.plural()]),
             reader,
             policies,
             bindings,
@@ -76,8 +76,8 @@ impl Hooks {
     /// policy name.
     pub fn for_write(&self, write: &Attributes) -> AllHooks {
         let stored = self.current.get(|| {
-            let policies = self.reader.list(GROUP, self.policies, None);
-            let bindings = self.reader.list(GROUP, self.bindings, None);
+            let policies = self.reader.list(self.policies, None);
+            let bindings = self.reader.list(self.bindings, None);
             prepare(policies, bindings, &mut self.compiled.lock())
         });
         self.from_files.for_write(write, stored, |objects| {

@@ -70,11 +70,8 @@ impl ParamResource {
             Some(selector) => {
                 let selector = LabelSelector::from_object(Some(selector));
                 let selector = selector.map_err(|error| error.to_string())?;
-                let within = Some(namespace).filter(|_| self.is_namespaced);
-                let mut objects = shared.reader.list(group, plural, within);
-                objects.retain(|object| selector.matches(&object.map(&["metadata", "labels"])));
-                objects.sort_by(|a, b| a.name().cmp(b.name()));
-                objects
+                let names = shared.reader.names(group, plural, namespace, &selector);
+                names.iter().filter_map(|name| shared.reader.get(group, plural, namespace, name)).collect()
             }
             None => return Err("one of name or selector must be provided".into()),
         };

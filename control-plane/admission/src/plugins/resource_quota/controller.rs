@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Client, ObjectReader, RawEvent, User, Verb};
+use api_client::{AdminKind, Client, ObjectReader, RawEvent, User, Verb};
 use api_machinery::{ObjectExt, Status, parse_stored, scan};
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -18,7 +18,7 @@ use serde_json::Value;
 use tokio::time::MissedTickBehavior;
 use tokio_stream::StreamMap;
 
-use super::count::{MEASURED, counted, quota_status};
+use super::count::{MEASURED, changed_status, counted, usage};
 
 const QUOTAS: &str = "resourcequotas";
 /// The interval at which the usage of all quotas is recounted. It is the same as upstream's.
@@ -71,9 +71,9 @@ pub async fn run_quota_controller(client: Client, reader: Arc<dyn ObjectReader>)
             unserved = !watch_counted(&client, &*reader, &mut watches);
         }
         let quotas = if namespaces.contains("") {
-            reader.list("", QUOTAS, None)
+            reader.list(AdminKind::RESOURCE_QUOTAS, None)
         } else {
-            namespaces.iter().flat_map(|n| reader.list("", QUOTAS, Some(n))).collect()
+            namespaces.iter().flat_map(|n| reader.list(AdminKind::RESOURCE_QUOTAS, Some(n))).collect()
         };
         let started = tokio::time::Instant::now();
         for quota in quotas {
@@ -106,7 +106,7 @@ fn watch(client: &Client, group: &str, plural: &str) -> Result<BoxStream<'static
 /// Starts and stops watches, so that `watches` covers exactly the resources that quotas currently count. Returns false if one of those
 /// resources is not served yet. Its CRD may be created later.
 fn watch_counted(client: &Client, reader: &dyn ObjectReader, watches: &mut Watches) -> bool {
-    let quotas = reader.list("", QUOTAS, None);
+    let quotas = reader.list(AdminKind::RESOURCE_QUOTAS, None);
     let mut wanted: BTreeSet<_> = quotas.iter().flat_map(|quota| counted(quota)).collect();
     wanted.extend(MEASURED.map(|plural| (String::new(), plural.to_owned())));
     let needless: Vec<_> = watches.keys().filter(|r| !wanted.contains(*r)).cloned().collect();
@@ -175,10 +175,8 @@ fn has_any(json: &[u8], texts: &[&str]) -> bool {
 async fn correct(client: &Client, reader: &Arc<dyn ObjectReader>, quota: &Arc<Value>) -> Result<(), Status> {
     // What is counted must be at least as new as the quota: what was made with it must be among it.
     reader.get_latest("", "resourcequotas", "", "").await?;
-    // It parses every object of the namespace, for which the other controllers shall not wait.
-    let (reader, counted) = (reader.clone(), quota.clone());
-    let counting = tokio::task::spawn_blocking(move || quota_status(&*reader, &counted));
-    let Some(status) = counting.await.map_err(Status::internal_error)? else {
+    let used = usage(reader.clone(), quota.clone()).await?;
+    let Some(status) = changed_status(quota, &used) else {
         return Ok(());
     };
     let mut quota = Value::clone(quota);

@@ -1,13 +1,14 @@
 //! Counts the usage of a whole namespace from the watch caches, to compute a quota's correct status.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use api_client::ObjectReader;
-use api_machinery::{ObjectExt, Quantity};
+use api_machinery::{ObjectExt, Quantity, Status};
 use component_helpers::resource::{ResourceList, add, quantities};
 use serde_json::{Value, json};
 
-use super::{devices, scope, to_value, usage};
+use super::{IGNORED, devices, scope, to_value, usage};
 
 /// The core resources that a ResourceQuota can limit under names other than the generic `count/RESOURCE`.
 pub(super) const MEASURED: [&str; 7] =
@@ -25,32 +26,45 @@ pub(super) fn counted(quota: &Value) -> BTreeSet<(String, String)> {
 }
 
 /// Returns the usage, in the quota's namespace, of each resource that the quota limits.
-pub(super) fn usage(reader: &dyn ObjectReader, quota: &Value) -> ResourceList {
+pub(super) async fn usage(reader: Arc<dyn ObjectReader>, quota: Arc<Value>) -> Result<ResourceList, Status> {
+    // It may parse every pod of the namespace, for which other requests and controllers shall not wait.
+    let counting = tokio::task::spawn_blocking(move || count(&*reader, &quota));
+    counting.await.map_err(Status::internal_error)
+}
+
+fn count(reader: &dyn ObjectReader, quota: &Value) -> ResourceList {
     let hard = quantities(quota.field(&["spec", "hard"]));
+    let namespace = Some(quota.namespace());
     let mut used: ResourceList = hard.keys().map(|name| (name.clone(), Quantity::ZERO)).collect();
+    let mut charge = |mut amounts: ResourceList| {
+        amounts.retain(|name, _| hard.contains_key(name));
+        add(&mut used, &amounts);
+    };
     let mut kinds = counted(quota);
     kinds.extend(MEASURED.map(|plural| (String::new(), plural.to_owned())));
-    for (group, resource) in kinds {
-        if !hard.keys().any(|name| usage::counts(&group, &resource, name)) {
+    for (group, resource) in &kinds {
+        let is_limited = hard.keys().any(|name| usage::counts(group, resource, name));
+        if !is_limited || IGNORED.contains(&(group.as_str(), resource.as_str())) {
             continue;
         }
-        for object in reader.list(&group, &resource, Some(quota.namespace())) {
-            if scope::matches(quota, &group, &resource, &object) {
-                let mut one = usage::of(reader, &group, &resource, &object);
-                one.retain(|name, _| hard.contains_key(name));
-                add(&mut used, &one);
-            }
+        if usage::depends_on_content(group, resource) {
+            reader.visit(group, resource, namespace, &mut |object| {
+                if scope::matches(quota, group, resource, object) {
+                    charge(usage::of(reader, group, resource, object));
+                }
+            });
+        } else if scope::matches(quota, group, resource, &Value::Null) {
+            charge(usage::of_number(group, resource, reader.count(group, resource, namespace)));
         }
     }
     used
 }
 
-/// Computes the quota's status from the caches, and returns `None` if the quota already has that status.
-pub(super) fn quota_status(reader: &dyn ObjectReader, quota: &Value) -> Option<Value> {
-    let used = usage(reader, quota);
+/// Returns the status of a quota whose usage is `used`, or `None` if the quota already has that status.
+pub(super) fn changed_status(quota: &Value, used: &ResourceList) -> Option<Value> {
     let held = quantities(quota.field(&["status", "used"]));
-    if held == used && quota["status"]["hard"] == quota["spec"]["hard"] {
+    if held == *used && quota["status"]["hard"] == quota["spec"]["hard"] {
         return None;
     }
-    Some(json!({"hard": quota["spec"]["hard"], "used": to_value(&used)}))
+    Some(json!({"hard": quota["spec"]["hard"], "used": to_value(used)}))
 }

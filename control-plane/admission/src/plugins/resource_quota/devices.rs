@@ -3,8 +3,6 @@
 //!
 //! Upstream: `pkg/quota/v1/evaluator/core/resource_claims.go`.
 
-use std::sync::Arc;
-
 use api_client::ObjectReader;
 use api_machinery::{ObjectExt, Quantity, QuantityFormat};
 use component_helpers::resource::{ResourceList, add};
@@ -92,14 +90,18 @@ fn pod_usage(reader: &dyn ObjectReader, claim: &Value) -> Option<ResourceList> {
     };
     // A claim that is not stored yet comes after all that are, also within one second.
     let stored = reader.get(GROUP, CLAIMS, claim.namespace(), claim.name());
-    let comes_first = |other: &Arc<Value>| {
+    let comes_first = |other: &Value| {
         is_for_extended_resources(other)
             && owner(other).is_some_and(|other| other["uid"] == reference["uid"])
             && (stored.is_none() || age(other) < age(claim))
     };
-    let all = || reader.list(GROUP, CLAIMS, Some(claim.namespace()));
+    let has_earlier_claim = || {
+        let mut is_found = false;
+        reader.visit(GROUP, CLAIMS, Some(claim.namespace()), &mut |other| is_found |= comes_first(other));
+        is_found
+    };
     let is_it = match pod.text(&["status", "extendedResourceClaimStatus", "resourceClaimName"]) {
-        "" => !all().iter().any(comes_first),
+        "" => !has_earlier_claim(),
         name => name == claim.name(),
     };
     is_it.then(|| usage::of(reader, "", "pods", &pod))

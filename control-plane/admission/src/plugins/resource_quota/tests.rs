@@ -1,5 +1,7 @@
 //! Table tests of the ResourceQuota plugin: for given objects, a write yields a rejection message or the new usage.
 
+use std::sync::atomic::Ordering;
+
 use api_client::fake::Objects;
 use auth::UserInfo;
 
@@ -143,4 +145,39 @@ fn quota_scopes_select_pods_and_claims() {
         selects(operator, "low", low);
         selects(operator, "", none);
     }
+}
+
+#[tokio::test]
+async fn objects_whose_content_does_not_count_are_never_parsed_for_a_quota() {
+    let objects = Arc::new(Objects::default());
+    let named = |name: &str| json!({"metadata": {"namespace": "a", "name": name}});
+    for name in ["one", "two"] {
+        objects.put("example.com", "reports", named(name));
+        objects.put("", "configmaps", named(name));
+        objects.put("", "events", named(name));
+    }
+    let hard = json!({"configmaps": "5", "count/events": "5", "count/reports.example.com": "5"});
+    objects.put("", "resourcequotas", quota(hard, json!({})));
+    let used = json!({"configmaps": "2", "count/events": "0", "count/reports.example.com": "3"});
+    assert_eq!(plan_commit(&objects, "reports.example.com", named("three")).await, Ok(used));
+    assert_eq!(objects.visited.load(Ordering::Relaxed), 0);
+}
+
+/// The exceptions are upstream's: Events, and the kinds that are never stored.
+#[test]
+fn quotas_apply_to_every_namespaced_kind_that_is_stored() {
+    let plugin = ResourceQuota::new(Arc::new(Objects::default()));
+    let kinds = api_machinery::KindTable::all();
+    let is_exempt = |kind: &&Arc<api_machinery::Kind>| {
+        let write = Attributes {
+            group: kind.group.to_string(),
+            resource: kind.plural.to_string(),
+            namespace: "a".into(),
+            ..Attributes::default()
+        };
+        kind.namespaced && !plugin.handles(&write)
+    };
+    let mut exempt: Vec<_> = kinds.iter().filter(is_exempt).map(|kind| kind.plural.to_string()).collect();
+    exempt.sort();
+    assert_eq!(exempt, ["bindings", "events", "events", "localsubjectaccessreviews"]);
 }

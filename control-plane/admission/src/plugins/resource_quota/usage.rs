@@ -74,23 +74,34 @@ fn is_huge_pages(name: &str) -> bool {
     name.strip_prefix("requests.").unwrap_or(name).starts_with("hugepages-")
 }
 
+/// Returns whether an object's content decides about its usage or its scopes. Objects of other kinds are only counted.
+pub(super) fn depends_on_content(group: &str, resource: &str) -> bool {
+    matches!(
+        (group, resource),
+        ("", "pods" | "services" | "persistentvolumeclaims") | (devices::GROUP, devices::CLAIMS)
+    )
+}
+
+/// Returns the usage that `number` objects of a kind have, whatever their content.
+pub(super) fn of_number(group: &str, resource: &str, number: usize) -> ResourceList {
+    let number = Quantity::from_integer(number as i64, QuantityFormat::DecimalSi);
+    let mut usage = ResourceList::from([(count_name(group, resource), number)]);
+    // A pod counts under its plain name only until it has terminated.
+    if group.is_empty() && PLAIN_NAMES.contains(&resource) && resource != "pods" {
+        usage.insert(resource.into(), number);
+    }
+    usage
+}
+
 /// Returns one object's usage of each quota resource.
 pub(super) fn of(reader: &dyn ObjectReader, group: &str, resource: &str, object: &Value) -> ResourceList {
-    let mut usage = ResourceList::from([(count_name(group, resource), one())]);
-    if (group, resource) == (devices::GROUP, devices::CLAIMS) {
-        usage.extend(devices::of_claim(reader, object));
-    }
-    if !group.is_empty() {
-        return usage;
-    }
-    match resource {
-        "pods" => usage.extend(if is_over(object) { ResourceList::new() } else { of_pod(object) }),
-        "services" => usage.extend(of_service(object)),
-        "persistentvolumeclaims" => usage.extend(of_claim(object)),
+    let mut usage = of_number(group, resource, 1);
+    match (group, resource) {
+        ("", "pods") if !is_over(object) => usage.extend(of_pod(object)),
+        ("", "services") => usage.extend(of_service(object)),
+        ("", "persistentvolumeclaims") => usage.extend(of_claim(object)),
+        (devices::GROUP, devices::CLAIMS) => usage.extend(devices::of_claim(reader, object)),
         _ => {}
-    }
-    if PLAIN_NAMES.contains(&resource) && resource != "pods" {
-        usage.insert(resource.into(), one());
     }
     usage
 }

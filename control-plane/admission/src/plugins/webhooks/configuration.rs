@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Memoized, ObjectReader};
+use api_client::{AdminKind, Memoized, ObjectReader};
 use api_machinery::ObjectExt;
 use serde_json::Value;
 use validation::ExpressionCompiler;
@@ -19,7 +19,6 @@ use crate::plugins::manifests::{Compiled, Manifests, StaticHooks};
 use crate::plugins::matching::MatchResources;
 use crate::webhook::{WebhookServer, WebhookServers};
 
-const GROUP: &str = "admissionregistration.k8s.io";
 /// The default of a webhook's `timeoutSeconds`.
 const DEFAULT_TIMEOUT_SECONDS: i64 = 10;
 
@@ -51,7 +50,7 @@ pub(super) type Webhooks = Compiled<Webhook>;
 pub(super) struct Configurations {
     reader: Arc<dyn ObjectReader>,
     servers: Arc<WebhookServers>,
-    plural: &'static str,
+    kind: AdminKind,
     prepared: Memoized<Webhooks, 1>,
     from_files: StaticHooks<Webhook>,
 }
@@ -60,22 +59,22 @@ impl Configurations {
     pub fn new(
         reader: Arc<dyn ObjectReader>,
         servers: Arc<WebhookServers>,
-        plural: &'static str,
+        kind: AdminKind,
         manifests: Option<Manifests>,
     ) -> Self {
         Self {
-            prepared: Memoized::new(&*reader, GROUP, [plural]),
+            prepared: Memoized::new(&*reader, kind.group(), [kind.plural()]),
             from_files: StaticHooks::new(manifests),
             reader,
             servers,
-            plural,
+            kind,
         }
     }
 
     /// Returns the webhooks that apply to this write, from manifest files and from the watch cache.
     pub fn for_write(&self, write: &Attributes) -> Webhooks {
         let stored = self.prepared.get(|| {
-            let mut configurations = self.reader.list(GROUP, self.plural, None);
+            let mut configurations = self.reader.list(self.kind, None);
             configurations.sort_by(|a, b| a.name().cmp(b.name()));
             self.prepare(&configurations, "")
         });

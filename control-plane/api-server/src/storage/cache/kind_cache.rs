@@ -114,7 +114,7 @@ impl KindCache {
         None
     }
 
-    pub(super) fn count(&self, keys: &Keys) -> usize {
+    pub fn count(&self, keys: &Keys) -> usize {
         self.state.read().objects.keys(keys).count()
     }
 

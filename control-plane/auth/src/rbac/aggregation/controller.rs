@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_client::{Client, ObjectReader, RawEvent, User, Verb, escape};
+use api_client::{AdminKind, Client, ObjectReader, RawEvent, User, Verb, escape};
 use api_machinery::{ObjectExt, Status};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -56,7 +56,7 @@ pub async fn aggregate_cluster_roles(client: Client, reader: Arc<dyn ObjectReade
 /// have lost permissions.
 async fn aggregate(client: &Client, reader: &dyn ObjectReader) -> bool {
     let mut is_done = true;
-    let all = reader.list(GROUP, PLURAL, None);
+    let all = reader.list(AdminKind::CLUSTER_ROLES, None);
     for role in &all {
         let Some(rules) = aggregated_rules(role, &all) else {
             continue;
