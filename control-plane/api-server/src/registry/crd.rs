@@ -13,7 +13,7 @@ mod view;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub(crate) use defaulting::{Defaulting, apply_defaults};
+pub(crate) use defaulting::{apply_defaults, with_defaults};
 pub(crate) use info::CrdInfo;
 pub(crate) use state::CrdState;
 pub(crate) use view::View;

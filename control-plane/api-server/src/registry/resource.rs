@@ -11,9 +11,9 @@ use serde_json::Value;
 use validation::{RestStrategy, StrategyOptions, strategy_for, strategy_options_for};
 
 use crate::registry::conversion::{Conversion, CustomVersions, conversion_for};
-use crate::registry::crd::{CrdState, Defaulting, View};
+use crate::registry::crd::{CrdState, View, with_defaults};
 use crate::registry::types::Types;
-use crate::storage::cache::{CachedObject, Caches, KindCache};
+use crate::storage::cache::{CachedObject, Caches, GrowthBudget, KindCache};
 use crate::storage::codec;
 use crate::storage::errors::{from_feed, from_store};
 use crate::storage::scope::ReadRevision;
@@ -157,8 +157,8 @@ impl Resource {
             Some(Conversion::Custom { stored, .. }) => stored,
             _ => version,
         };
-        let defaulting = Defaulting::new(stored);
-        let present = objects.into_iter().map(|o| defaulting.of(&o).unwrap_or(o));
+        let mut budget = GrowthBudget::default();
+        let present = objects.into_iter().map(|o| with_defaults(stored, &o, &mut budget).unwrap_or(o));
         Ok(present.collect())
     }
 

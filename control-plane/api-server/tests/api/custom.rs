@@ -73,7 +73,7 @@ pub(super) fn gadget(name: &str, spec: Value) -> Value {
 }
 
 /// Gets `path` repeatedly until the response satisfies `is`.
-async fn until(server: &Server, path: &str, is: impl Fn(&Result<Value, Status>) -> bool) -> Value {
+pub(super) async fn until(server: &Server, path: &str, is: impl Fn(&Result<Value, Status>) -> bool) -> Value {
     let started = Instant::now();
     loop {
         let response = server.get(path).await;

@@ -1,80 +1,82 @@
 //! Applies the current schema's defaults and pruning to the objects in a cache.
 //!
 //! Upstream does this on every read. Here a cache holds objects as clients get them, so that lists and watches need not parse them. The
-//! objects are processed once, when their CRD changes.
+//! objects are processed when their CRD changes, and when they are read from the store.
 
-use std::cell::Cell;
 use std::sync::Arc;
 
-use api_machinery::{ObjectExt, ObjectMutExt};
+use api_machinery::ObjectMutExt;
 use structural::{Conversion, Version};
 
 use super::CrdInfo;
 use crate::registry::conversion::convert_to;
-use crate::storage::cache::CachedObject;
+use crate::storage::cache::{CachedObject, GrowthBudget, Presentation};
+use crate::storage::store::Revision;
 
-/// The maximum total number of bytes that the defaults of a changed CRD may add to its cached custom resources. Once the limit is reached,
-/// the remaining objects are served without those defaults.
-const ADDED_BYTES_LIMIT: usize = 256 << 20;
-
-/// Applies the defaults of the CRD's schema to the cached custom resources that were written before the CRD's latest change. Does nothing
-/// for a CRD that was never changed.
+/// Applies the CRD's schema to the custom resources that were written before the CRD's latest change, now and whenever they are read from
+/// the store. A CRD that was never changed has no such objects.
 pub(crate) fn apply_defaults(crd: &CrdInfo) {
-    let Some(version) = crd.spec.storage_version() else {
-        return;
-    };
-    if crd.cache.len() == 0 || crd.object.parse().generation() <= 1 {
-        return;
+    let was_changed = crd.object.field("metadata.generation").is_some_and(|generation| generation != "1");
+    match crd.spec.storage_version() {
+        Some(version) if was_changed => crd.cache.present(Some(Arc::new(CurrentSchema {
+            version: version.clone(),
+            since: crd.object.revision,
+            has_webhook: !matches!(crd.spec.conversion, Conversion::None),
+        }))),
+        _ => crd.cache.present(None),
     }
-    let since = crd.object.revision;
-    // What a webhook has to convert stays as it is until somebody asks for it.
-    let converts = matches!(crd.spec.conversion, Conversion::None);
-    let is_meant = |object: &CachedObject| {
-        object.revision < since && (converts || object.field("apiVersion").as_deref() == Some(&version.api_version))
-    };
-    let defaulting = Defaulting::new(version);
-    crd.cache.renew(|object| if is_meant(object) { defaulting.of(object) } else { None });
 }
 
-/// One defaulting pass over the objects of a resource.
-pub(crate) struct Defaulting<'v> {
-    version: &'v Version,
-    /// The number of bytes by which defaulting may still enlarge the objects.
-    budget: Cell<usize>,
+#[derive(Debug)]
+struct CurrentSchema {
+    /// The CRD's storage version.
+    version: Arc<Version>,
+    /// The revision of the CRD. Later objects were written under this schema.
+    since: Revision,
+    has_webhook: bool,
 }
 
-impl<'v> Defaulting<'v> {
-    pub fn new(version: &'v Version) -> Self {
-        let budget = Cell::new(ADDED_BYTES_LIMIT);
-        Self { version, budget }
-    }
-
-    /// Returns a copy of the custom resource `object` with the defaults and the pruning of its CRD's current schema applied, or `None` if
-    /// that changes nothing.
-    pub fn of(&self, object: &CachedObject) -> Option<Arc<CachedObject>> {
-        let (old, budget) = (object.parse(), self.budget.get());
-        let mut new = old.clone();
-        if budget > 0 {
-            convert_to(self.version, &mut new);
-        } else {
-            new.set(&["apiVersion"], &*self.version.api_version);
-            self.version.schema.fit(&mut new);
-        }
-        if new == old {
+impl Presentation for CurrentSchema {
+    fn of(&self, object: &CachedObject, budget: &mut GrowthBudget) -> Option<Arc<CachedObject>> {
+        if object.revision >= self.since {
             return None;
         }
-        let new = CachedObject::new(object.key.clone(), &object.rewritten(new))?;
-        let added_bytes = new.json_len().saturating_sub(object.json_len());
-        self.budget.set(budget.saturating_sub(added_bytes));
-        if (1..=added_bytes).contains(&budget) {
-            tracing::warn!(
-                kind = &*self.version.kind,
-                limit_bytes = ADDED_BYTES_LIMIT,
-                "the CRD's new defaults are too large for all stored objects: further objects are read without them; make the defaults smaller"
-            );
+        // What a webhook has to convert stays as it is until somebody asks for it.
+        if self.has_webhook && object.field("apiVersion").as_deref() != Some(&self.version.api_version) {
+            return None;
         }
-        Some(Arc::new(new))
+        with_defaults(&self.version, object, budget)
     }
+}
+
+/// Returns a copy of the custom resource `object` with the defaults and the pruning of `version`, or `None` if they change nothing.
+pub(crate) fn with_defaults(
+    version: &Version,
+    object: &CachedObject,
+    budget: &mut GrowthBudget,
+) -> Option<Arc<CachedObject>> {
+    let old = object.parse();
+    let mut new = old.clone();
+    if budget.0 > 0 {
+        convert_to(version, &mut new);
+    } else {
+        new.set(&["apiVersion"], &*version.api_version);
+        version.schema.fit(&mut new);
+    }
+    if new == old {
+        return None;
+    }
+    let new = CachedObject::new(object.key.clone(), &object.rewritten(new))?;
+    let added_bytes = new.json_len().saturating_sub(object.json_len());
+    if (1..=added_bytes).contains(&budget.0) {
+        tracing::warn!(
+            kind = &*version.kind,
+            limit_bytes = GrowthBudget::LIMIT_BYTES,
+            "the CRD's new defaults are too large for all stored objects: further objects are read without them; make the defaults smaller"
+        );
+    }
+    budget.0 = budget.0.saturating_sub(added_bytes);
+    Some(Arc::new(new))
 }
 
 #[cfg(test)]
@@ -91,8 +93,7 @@ mod tests {
         let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"text": text}}});
         let versions = json!([{"name": "v2", "storage": true, "schema": schema}]);
         let spec = Crd::new(&json!({"spec": {"group": "a.b", "versions": versions}}));
-        let defaulting = Defaulting::new(&spec.versions[0]);
-        defaulting.budget.set(200);
+        let mut budget = GrowthBudget(200);
         let entry = Entry {
             key: "/a".into(),
             value: r#"{"apiVersion":"a.b/v1","metadata":{"generation":1}}"#.into(),
@@ -102,7 +103,7 @@ mod tests {
         };
         let object = CachedObject::new("a".into(), &entry).expect("an object");
         for has_default in [true, true, false] {
-            let renewed = defaulting.of(&object).expect("changed").parse();
+            let renewed = with_defaults(&spec.versions[0], &object, &mut budget).expect("changed").parse();
             assert_eq!(renewed["apiVersion"], "a.b/v2");
             assert_eq!(renewed["text"].is_string(), has_default);
         }

@@ -296,10 +296,11 @@ impl Caches {
             return Ok(objects);
         }
         let at_once = if cache.prefix == SECRETS_PREFIX { SECRETS_PER_RANGE } else { RANGE_KEYS };
+        let mut budget = super::GrowthBudget::default();
         for keys in keys.chunks(at_once) {
             let range = KeyRange { start: keys[0].clone(), end: [&keys[keys.len() - 1][..], b"\0"].concat().into() };
             let entries = self.store.range(range, 0, revision).await?.entries;
-            for object in entries.iter().filter_map(|entry| cache.object(entry)) {
+            for object in entries.iter().filter_map(|entry| cache.object(entry, &mut budget)) {
                 objects.insert(&object);
             }
         }

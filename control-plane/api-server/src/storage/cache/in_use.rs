@@ -33,6 +33,11 @@ impl InUse {
         })
     }
 
+    /// Makes later readers share none of the objects that are in use now.
+    pub fn forget(&self) {
+        self.0.lock().clear();
+    }
+
     /// Removes the weak references to objects that no reader holds any more, to free memory.
     pub fn shrink(&self) {
         let mut all = self.0.lock();

@@ -16,6 +16,7 @@ use super::history::History;
 use super::in_use::InUse;
 use super::objects::{Layout, Objects};
 use super::packed::SECRETS_PREFIX;
+use super::presentation::{GrowthBudget, Presentation};
 use super::watch::Watch;
 use super::watcher::{Interest, Watchers};
 use crate::storage::scope::{Keys, Scope};
@@ -28,6 +29,7 @@ pub(crate) struct KindCache {
     pub prefix: String,
     pub(super) layout: Layout,
     pub(super) in_use: InUse,
+    presentation: RwLock<Option<Arc<dyn Presentation>>>,
     state: RwLock<State>,
     watchers: Mutex<Watchers>,
     /// A lock-free copy of [`KindCache::changed`], for callers that check it on every request.
@@ -77,6 +79,7 @@ impl KindCache {
             prefix,
             layout,
             in_use: InUse::default(),
+            presentation: RwLock::default(),
             state: RwLock::new(state),
             watchers: Mutex::default(),
             changes: Arc::new(AtomicU64::new(since)),
@@ -90,10 +93,12 @@ impl KindCache {
         self.layout != Layout::KeysOnly
     }
 
-    /// Converts an entry of the store to a cached object of this kind.
-    pub(super) fn object(&self, entry: &Entry) -> Option<Arc<CachedObject>> {
+    /// Converts an entry that was read from the store to the object that clients get. Loads, replays and pages all use this.
+    pub(super) fn object(&self, entry: &Entry, budget: &mut GrowthBudget) -> Option<Arc<CachedObject>> {
         let key = std::str::from_utf8(&entry.key).ok()?.strip_prefix(&self.prefix)?;
-        self.object_at(key.into(), entry)
+        let stored = self.object_at(key.into(), entry)?;
+        let presentation = self.presentation.read().clone();
+        Some(presentation.and_then(|presentation| presentation.of(&stored, budget)).unwrap_or(stored))
     }
 
     fn object_at(&self, key: Arc<str>, entry: &Entry) -> Option<Arc<CachedObject>> {
@@ -268,11 +273,22 @@ impl KindCache {
         self.watchers.lock().close();
     }
 
-    /// Replaces each cached object with the result of `form`, unless that is `None`. No watcher is notified, because this does not count as
-    /// a change. Afterwards, reads and watches can no longer start at earlier revisions.
-    pub fn renew(&self, form: impl Fn(&CachedObject) -> Option<Arc<CachedObject>>) {
+    /// Sets how the kind's stored objects are presented from now on, and applies that to the cached ones.
+    pub fn present(&self, presentation: Option<Arc<dyn Presentation>>) {
+        self.presentation.write().clone_from(&presentation);
+        self.in_use.forget();
+        if let Some(presentation) = presentation {
+            self.renew(&*presentation);
+        }
+    }
+
+    /// Replaces each cached object that `presentation` changes. No watcher is notified, because this does not count as a change.
+    /// Afterwards, reads and watches can no longer start at earlier revisions.
+    fn renew(&self, presentation: &dyn Presentation) {
         let objects = self.all(&Scope::everything());
-        let renewed: Vec<_> = objects.iter().filter_map(|old| Some((old, form(old)?))).collect();
+        let mut budget = GrowthBudget::default();
+        let renewed: Vec<_> =
+            objects.iter().filter_map(|old| Some((old, presentation.of(old, &mut budget)?))).collect();
         if renewed.is_empty() {
             return;
         }
@@ -369,7 +385,7 @@ impl KindCache {
         state.changed = change.revision;
         let existed = state.objects.len() < before + usize::from(current.is_some());
         if existed && !self.holds_objects() {
-            previous = change.previous.as_ref().and_then(|entry| self.object(entry));
+            previous = change.previous.as_ref().and_then(|entry| self.object_at(key.clone(), entry));
             if previous.is_none() {
                 // A compaction took it. Watchers cannot be told what changed, so they start again.
                 state.history = History::new(change.revision);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::stream::{self, BoxStream, StreamExt};
 
-use super::{CacheEvent, Caches, Interest, KindCache, Watch};
+use super::{CacheEvent, Caches, GrowthBudget, Interest, KindCache, Watch};
 use crate::storage::scope::Scope;
 use crate::storage::store::{Entry, Revision, StoreError, StoreEvent};
 
@@ -40,7 +40,7 @@ struct Replay {
 
 impl Caches {
     /// Starts a watch of the changes after `revision`, like [`KindCache::watch_after`]. If the cache no longer has those changes, it reads
-    /// them from the store's history. It is valid only for a cache whose objects are exactly as stored, without conversion.
+    /// them from the store's history. It is not valid for a cache whose objects a webhook converts.
     pub async fn watch_after(
         self: &Arc<Self>,
         cache: &Arc<KindCache>,
@@ -80,22 +80,25 @@ impl Replay {
             other => ResumeError::Store(other),
         })?;
         let mut events = VecDeque::new();
+        let mut budget = GrowthBudget::default();
         for change in batch.events.iter().filter(|change| change.revision <= self.end) {
-            events.extend(self.event(change)?);
+            events.extend(self.event(change, &mut budget)?);
         }
         self.position = batch.revision;
         Ok(events)
     }
 
     /// Converts a change in the store to a cache event. Returns `None` if the value is not an object.
-    fn event(&self, change: &StoreEvent) -> Result<Option<Arc<CacheEvent>>, ResumeError> {
+    fn event(&self, change: &StoreEvent, budget: &mut GrowthBudget) -> Result<Option<Arc<CacheEvent>>, ResumeError> {
         let is_creation = change.current.as_ref().is_some_and(|entry| entry.create_revision == entry.mod_revision);
         if !is_creation && change.previous.is_none() {
             // A compaction has taken the state before this change, without which selectors cannot be applied.
             return Err(ResumeError::TooOld(change.revision));
         }
-        let object = |entry: &Option<Entry>| Some(self.cache.in_use.share(self.cache.object(entry.as_ref()?)?));
-        let (current, previous) = (object(&change.current), object(&change.previous));
+        let mut object =
+            |entry: &Option<Entry>| Some(self.cache.in_use.share(self.cache.object(entry.as_ref()?, budget)?));
+        let current = object(&change.current);
+        let previous = object(&change.previous);
         let is_object = current.is_some() || previous.is_some();
         Ok(is_object.then(|| Arc::new(CacheEvent::new(change.revision, current, previous))))
     }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{CachedObject, Caches, KindCache, Page, Selected, Watch};
+use super::{CachedObject, Caches, GrowthBudget, KindCache, Page, Selected, Watch};
 use crate::storage::scope::Scope;
 use crate::storage::store::{Revision, StoreError};
 
@@ -21,7 +21,7 @@ impl Caches {
     /// Reads the latest state of one object from the store.
     pub async fn get_stored(&self, cache: &KindCache, key: &str) -> Result<Option<Arc<CachedObject>>, StoreError> {
         let (entry, _) = self.store.get([&cache.prefix, key].concat().as_bytes()).await?;
-        Ok(entry.and_then(|entry| cache.object(&entry)))
+        Ok(entry.and_then(|entry| cache.object(&entry, &mut GrowthBudget::default())))
     }
 
     /// Reads one page of the objects in `scope` at `revision` from the store instead of the cache. The result's count of `remaining`
@@ -36,6 +36,7 @@ impl Caches {
     ) -> Result<Selected, StoreError> {
         let mut objects = Vec::new();
         let mut unread = 0;
+        let mut budget = GrowthBudget::default();
         let mut rest = Some(scope.keys().starting_at(&page.from));
         // One more than the limit shows that there are more.
         while let Some(keys) = rest.take_if(|_| objects.len() <= page.at_most() && unread == 0) {
@@ -48,7 +49,7 @@ impl Caches {
             let _permit = self.range_reads.acquire().await;
             let read = self.store.range(range, limit, revision).await?;
             unread = usize::try_from(read.count).unwrap_or(0).saturating_sub(read.entries.len());
-            let found = read.entries.iter().filter_map(|entry| cache.object(entry));
+            let found = read.entries.iter().filter_map(|entry| cache.object(entry, &mut budget));
             let selected = found.filter(|object| scope.selects(object));
             objects.extend(selected.map(|object| cache.in_use.share(object)));
         }
