@@ -7,6 +7,7 @@ use serde_json::json;
 use tokio::io::AsyncReadExt;
 
 use super::server::start;
+use super::watch_resume::events;
 use super::{MAPS, map, pod};
 
 #[tokio::test]
@@ -98,4 +99,25 @@ async fn status_update_of_a_deployment_or_replica_set_keeps_its_pod_template() {
             assert_eq!(object["spec"].to_string(), created["spec"].to_string());
         }
     }
+}
+
+#[tokio::test]
+async fn watchers_learn_that_a_running_pod_was_deleted_by_force() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    let server = start().await;
+    let mut running = pod("running");
+    running["spec"]["nodeName"] = "n".into();
+    server.post(PODS, &running).await.expect("created");
+    let last = server.post(PODS, &pod("unbound")).await.expect("created");
+    for name in ["running", "unbound"] {
+        server.delete(&format!("{PODS}/{name}"), &json!({"gracePeriodSeconds": 0})).await.expect("deleted");
+    }
+    let query = format!("resourceVersion={}", last["metadata"]["resourceVersion"].as_str().expect("a version"));
+    let seen = events(&server, PODS, &query, async {}).await;
+    let seen = seen.iter().map(|event| {
+        let metadata = &event["object"]["metadata"];
+        json!([event["type"], metadata["name"], metadata["deletionGracePeriodSeconds"]])
+    });
+    let expected = json!([["MODIFIED", "running", 0], ["DELETED", "running", 0], ["DELETED", "unbound", null]]);
+    assert_eq!(json!(Vec::from_iter(seen)), expected);
 }

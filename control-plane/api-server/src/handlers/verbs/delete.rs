@@ -161,7 +161,7 @@ async fn attempt(
         core.admit_and_validate(&mut attributes).await?;
     }
     let step = decide(resource, &object, options, Timestamp::now());
-    let removes = matches!(step, Step::Remove);
+    let removes = matches!(step, Step::Remove | Step::Force(_));
     let outcome = carry_out(core, cx, resource, current, &object, &unparsed, step, options.dry_run).await?;
     Ok((outcome, removes, uid))
 }

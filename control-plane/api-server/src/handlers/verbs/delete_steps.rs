@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use admission::DeleteOptions;
-use api_machinery::{ObjectExt, ObjectMutExt, Status, Timestamp, format_time, same};
+use api_machinery::{ObjectExt, ObjectMutExt, Status, Timestamp, format_time, same, scan};
+use bytes::Bytes;
 use serde_json::{Value, json};
 use validation::GarbageCollectionPolicy;
 
@@ -15,6 +16,7 @@ use crate::handlers::write::Outcome;
 use crate::handlers::{Core, allocation, write};
 use crate::registry::Resource;
 use crate::storage::cache::CachedObject;
+use crate::storage::store::Entry;
 
 pub(super) const ORPHAN: &str = "orphan";
 pub(super) const FOREGROUND: &str = "foregroundDeletion";
@@ -24,6 +26,9 @@ pub(super) const FOREGROUND: &str = "foregroundDeletion";
 pub(super) enum Step {
     /// Remove the object from the store now.
     Remove,
+    /// Store this pod, which has a grace period of zero, and then remove it. A kubelet never looks at the object in a `DELETED` event, so
+    /// only the first write tells it that the deletion is forced.
+    Force(Value),
     /// Store this object, which is marked for deletion, instead of removing it. The deletion is completed later, by the controllers of its
     /// finalizers or by the component that its grace period waits for.
     Mark(Value),
@@ -51,6 +56,9 @@ pub(super) fn decide(resource: &Resource, object: &Value, options: &DeleteOption
         return namespace_step(marked, now);
     }
     if !waits && !graceful {
+        if may_be_running(resource, object) && !same(&marked, object) {
+            return Step::Force(marked);
+        }
         return Step::Remove;
     }
     if waits && !graceful {
@@ -88,7 +96,7 @@ fn grace(resource: &Resource, object: &mut Value, options: &DeleteOptions, now: 
         };
     }
     let mut period = asked.or_else(|| object.number(&["spec", "terminationGracePeriodSeconds"])).unwrap_or(0);
-    if object.text(&["spec", "nodeName"]).is_empty() || component_helpers::is_pod_terminal(object) {
+    if !may_be_running(resource, object) {
         period = 0;
     }
     let period = if period < 0 { 1 } else { period };
@@ -168,6 +176,10 @@ fn is_pod(resource: &Resource) -> bool {
     resource.is("", "pods")
 }
 
+fn may_be_running(resource: &Resource, object: &Value) -> bool {
+    is_pod(resource) && !object.text(&["spec", "nodeName"]).is_empty() && !component_helpers::is_pod_terminal(object)
+}
+
 fn is_namespace(resource: &Resource) -> bool {
     resource.is("", "namespaces")
 }
@@ -234,17 +246,43 @@ pub(super) async fn carry_out(
     match step {
         Step::Remove => finish(core, cx, resource, current, object, dry_run).await,
         Step::Nothing => Ok(Outcome::Unchanged),
-        Step::Mark(mut marked) => {
-            marked.remove_field(&["metadata", "resourceVersion"]);
-            let value = unparsed.encode(resource, &mut marked).await?;
-            if dry_run {
-                let json = write_dry(&value, current.revision)?;
-                return Ok(Outcome::Done(resource.shown(json).await?));
+        Step::Mark(marked) => store_marked(core, cx, resource, current, unparsed, marked, dry_run).await,
+        Step::Force(marked) => match store_marked(core, cx, resource, current, unparsed, marked, dry_run).await? {
+            Outcome::Done(json) if !dry_run => {
+                finish(core, cx, resource, &written(current, json)?, object, false).await
             }
-            let extra_ops = Default::default();
-            write::put(core, cx, resource, &current.key, Some(current), value, extra_ops).await
-        }
+            outcome => Ok(outcome),
+        },
     }
+}
+
+async fn store_marked(
+    core: &Core,
+    cx: &Context,
+    resource: &Resource,
+    current: &Arc<CachedObject>,
+    unparsed: &Unparsed<'_>,
+    mut marked: Value,
+    dry_run: bool,
+) -> Result<Outcome, Status> {
+    marked.remove_field(&["metadata", "resourceVersion"]);
+    let value = unparsed.encode(resource, &mut marked).await?;
+    if dry_run {
+        let json = write_dry(&value, current.revision)?;
+        return Ok(Outcome::Done(resource.shown(json).await?));
+    }
+    write::put(core, cx, resource, &current.key, Some(current), value, Default::default()).await
+}
+
+/// Returns the state that has replaced `previous`, given the response to that write.
+fn written(previous: &CachedObject, json: Bytes) -> Result<Arc<CachedObject>, Status> {
+    let revision = scan::metadata_text(&json, "resourceVersion").and_then(|text| text.parse().ok());
+    let object = revision.and_then(|revision| {
+        let entry =
+            Entry { key: Bytes::new(), value: json, create_revision: revision, mod_revision: revision, lease: 0 };
+        CachedObject::new(previous.key.clone(), &entry)
+    });
+    object.map(Arc::new).ok_or_else(|| Status::internal_error("the object has no metadata"))
 }
 
 /// Builds the success `Status` for a delete that has removed the object.
