@@ -1,13 +1,12 @@
 //! Tracks field ownership (`metadata.managedFields`) as requests change an object.
 //!
 //! Ownership is tracked from an object's first write on. Objects that older versions stored without managers are tracked from their first
-//! server-side apply on.
+//! server-side apply on, or once a client writes managers to them.
 //!
 //! Upstream: `staging/src/k8s.io/apimachinery/pkg/util/managedfields`.
 
 use api_machinery::{
-    ApplyError, FieldError, FieldPath, ObjectExt, ObjectMutExt, Reason, Status, StatusCause, Timestamp, format_time,
-    reset_fields,
+    ApplyError, FieldError, FieldPath, Reason, Status, StatusCause, Timestamp, format_time, reset_fields,
 };
 use http::header::USER_AGENT;
 use serde_json::Value;
@@ -40,14 +39,9 @@ pub(crate) fn track(
     resource: &Resource,
     conversions: &Conversions,
     current: &Value,
-    mut object: Value,
+    object: Value,
 ) -> Value {
     if cx.origin.keeps_managers() {
-        return object;
-    }
-    if current.field(&MANAGED_FIELDS).is_none() {
-        // What a client says of them counts for nothing.
-        object.remove_field(&MANAGED_FIELDS);
         return object;
     }
     as_author(cx, resource, Some(conversions), |author| resource.types.track(author, Some(current), object))

@@ -121,3 +121,21 @@ async fn watchers_learn_that_a_running_pod_was_deleted_by_force() {
     let expected = json!([["MODIFIED", "running", 0], ["DELETED", "running", 0], ["DELETED", "unbound", null]]);
     assert_eq!(json!(Vec::from_iter(seen)), expected);
 }
+
+/// Cluster API repairs an object without managers in this way, and waits until it reads its entry back.
+#[tokio::test]
+async fn managers_that_a_client_writes_to_an_object_without_managers_are_stored() {
+    let server = start().await;
+    server.post(MAPS, &json!({"metadata": {"name": "m"}, "data": {"a": "1"}})).await.expect("created");
+    let path = format!("{MAPS}/m");
+    let cleared = server.merge(&path, &json!({"metadata": {"managedFields": [{}]}})).await.expect("cleared");
+    assert_eq!(cleared["metadata"].get("managedFields"), None);
+    let untracked = server.merge(&path, &json!({"data": {"a": "2"}})).await.expect("changed");
+    assert_eq!(untracked["metadata"].get("managedFields"), None);
+
+    let entry = json!({"manager": "repair", "operation": "Apply", "apiVersion": "v1", "fieldsType": "FieldsV1",
+        "fieldsV1": {"f:data": {"f:a": {}}}});
+    server.merge(&path, &json!({"metadata": {"managedFields": [entry]}})).await.expect("repaired");
+    let stored = server.get(&path).await.expect("it exists");
+    assert_eq!(stored["metadata"]["managedFields"][0]["manager"], "repair", "{stored}");
+}
