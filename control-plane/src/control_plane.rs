@@ -8,10 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_client::{Backend, Client, User};
-use api_machinery::Status;
 use api_server::{
     ApiServer, Config, ENCRYPTION_KEY_FILE, Extension, SecurityConfig, SecurityParts, ServiceRanges, Settings,
-    SharedServiceRanges, StartError, Store, TASK_FIX, ensure_api_server_objects, ensure_security_objects,
+    SharedServiceRanges, StartError, Store, TASK_FIX,
 };
 use auth::LegacyToken;
 use controllers::{AddressBlock, Options, SignAccountToken, SigningAuthority};
@@ -22,6 +21,7 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+use crate::bootstrap_objects::BootstrapObjects;
 use crate::config::ControlPlaneConfig;
 use crate::endpoints::LivingMasters;
 use crate::leader::{Leader, Leadership};
@@ -29,10 +29,10 @@ use crate::leader_threads::LeaderThreads;
 use crate::network_policies::{self, NetworkPolicies};
 use crate::rotation::{self, Rotation};
 use crate::scrape_targets::ScrapeTargets;
-use crate::{api_services, cluster_dns, kubeadm, local_storage, own_node, published_settings};
+use crate::{api_services, cluster_dns, local_storage, own_node};
 
-/// The delay before creating the bootstrap objects is retried.
-const FIRST_OBJECTS_RETRY: Duration = Duration::from_secs(1);
+/// The delay before creating the default roles is retried.
+const DEFAULT_ROLES_RETRY: Duration = Duration::from_secs(1);
 
 /// Why a control plane did not start.
 #[derive(Debug, thiserror::Error)]
@@ -43,8 +43,8 @@ pub enum ControlPlaneError {
     Read { path: PathBuf, source: std::io::Error },
     #[error(transparent)]
     Api(#[from] StartError),
-    #[error("cannot create the cluster's bootstrap objects: {0}")]
-    FirstObjects(String),
+    #[error("cannot create the default roles: {0}")]
+    DefaultRoles(String),
     #[error("cannot start the threads of scheduler and controllers: {0}")]
     Threads(#[source] std::io::Error),
 }
@@ -88,7 +88,7 @@ async fn maintain(
     policies: Arc<NetworkPolicies>,
     stop: CancellationToken,
 ) {
-    let Rotation { admin, config, reader, .. } = &rotation;
+    let BootstrapObjects { admin, config, reader, .. } = &rotation.objects;
     network_policies::log_stored(reader.as_ref(), config.settings().network_policy);
     let check = |name: &'static str| config.health.check(name, TASK_FIX);
     tokio::join!(
@@ -145,8 +145,15 @@ impl ControlPlane {
         let url_of = |address| format!("https://{}", SocketAddr::new(address, listen.port()));
         // For other machines.
         let url = url_of(config.settings().api_vip.unwrap_or(config.advertise_address));
-        let admin = Client::new(api.backend(), User::api_server());
-        first_objects(&admin, &api, &pki, &url, &config).await?;
+        let objects = BootstrapObjects {
+            admin: Client::new(api.backend(), User::api_server()),
+            reader: api.reader(),
+            pki: pki.clone(),
+            url: url.clone(),
+            config: config.clone(),
+        };
+        ensure_default_roles(&api).await?;
+        objects.attempt_at_start().await;
         for listener in config.test.iter().flat_map(|test| &test.listeners) {
             api.serve_on(listener.clone(), pki.server_tls_config(config.min_tls)?);
         }
@@ -169,16 +176,7 @@ impl ControlPlane {
         let threads = LeaderThreads::start().map_err(ControlPlaneError::Threads)?;
         tasks.spawn_on(leader.run(shutdown.clone()), &threads.handle);
         tasks.spawn(threads.watch(&config.health, shutdown.clone()));
-        let rotation = Rotation {
-            pki: pki.clone(),
-            tls,
-            url,
-            admin,
-            reader: api.reader(),
-            options,
-            service_ranges: ranges,
-            config: config.clone(),
-        };
+        let rotation = Rotation { objects, tls, options, service_ranges: ranges };
         let stop = shutdown.clone();
         tasks.spawn(maintain(rotation, reloads, api.backend(), policies, stop));
         Ok(Self {
@@ -252,40 +250,18 @@ fn write_kubeconfigs(config: &ControlPlaneConfig, pki: &Pki, own_url: &str, url:
     Ok(kubeconfig)
 }
 
-/// Creates the bootstrap objects, which must exist before the first client connects.
-async fn first_objects(
-    admin: &Client,
-    api: &ApiServer,
-    pki: &Pki,
-    url: &str,
-    config: &ControlPlaneConfig,
-) -> Result<(), ControlPlaneError> {
-    while let Err(status) = try_first_objects(admin, api, pki, url, config).await {
+/// Creates the default roles, which must exist before the first client connects.
+async fn ensure_default_roles(api: &ApiServer) -> Result<(), ControlPlaneError> {
+    while let Err(status) = api.ensure_default_roles().await {
         // A conflict is another master that writes the same.
         if status.code < 500 && status.code != 409 {
-            return Err(ControlPlaneError::FirstObjects(status.to_string()));
+            return Err(ControlPlaneError::DefaultRoles(status.to_string()));
         }
         // The masters may have lost their majority since this one came up: they find it again, or are told to stop.
-        tracing::warn!(%status, "failed to create the cluster's bootstrap objects; retrying");
-        tokio::time::sleep(FIRST_OBJECTS_RETRY).await;
+        tracing::warn!(%status, "failed to create the default roles; retrying");
+        tokio::time::sleep(DEFAULT_ROLES_RETRY).await;
     }
     Ok(())
-}
-
-async fn try_first_objects(
-    admin: &Client,
-    api: &ApiServer,
-    pki: &Pki,
-    url: &str,
-    config: &ControlPlaneConfig,
-) -> Result<(), Status> {
-    if config.is_api_only() {
-        ensure_api_server_objects(admin, &api.reader(), pki).await?;
-    } else {
-        ensure_security_objects(admin, &api.reader(), pki, url).await?;
-        kubeadm::ensure(admin, config, url).await?;
-    }
-    published_settings::ensure(admin, config, &pki.ca_pem()).await
 }
 
 async fn start_api(

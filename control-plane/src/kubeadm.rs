@@ -3,7 +3,7 @@
 //!
 //! Upstream: `cmd/kubeadm/app/phases/uploadconfig`.
 
-use api_client::Client;
+use api_client::{Client, ObjectReader};
 use api_machinery::Status;
 use cluster_settings::{ClusterSettings, joined};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -18,8 +18,17 @@ const NAMESPACE: &str = "kube-system";
 /// # Errors
 ///
 /// Returns the error of a rejected write.
-pub async fn ensure(client: &Client, config: &ControlPlaneConfig, server_url: &str) -> Result<(), Status> {
+pub async fn ensure(
+    client: &Client,
+    reader: &dyn ObjectReader,
+    config: &ControlPlaneConfig,
+    server_url: &str,
+) -> Result<(), Status> {
     for (name, key, text) in config_maps(config, server_url) {
+        // Admission would reject the creation before the store finds that the object exists.
+        if reader.get("", "configmaps", NAMESPACE, name).is_some() {
+            continue;
+        }
         let object = ConfigMap {
             metadata: ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() },
             data: Some([(key.to_owned(), text)].into()),

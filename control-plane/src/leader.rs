@@ -19,8 +19,9 @@ use bytes::Bytes;
 use controllers::Options;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use health::{ClockSteps, Health};
+use health::{Check, ClockSteps, Health};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::endpoints::LivingMasters;
@@ -28,6 +29,9 @@ use crate::leader_threads::STALL_FIX;
 use crate::{component_leases, endpoints};
 
 const CATCH_UP_RETRY: Duration = Duration::from_millis(100);
+/// How long a leader may wait for its watch caches before a health check reports that.
+const SLOW_START: Duration = Duration::from_secs(10);
+const START_FIX: &str = "follow the checks `etcd` and `informer-sync`";
 
 /// A receiver of the fencing token of this process's leadership term, which is `None` while the process is not the leader.
 pub type Leadership = watch::Receiver<Option<Bytes>>;
@@ -85,7 +89,10 @@ impl Leader {
     }
 
     async fn lead(&self, options: Options, fence: Option<Bytes>, term: &CancellationToken) {
-        if term.run_until_cancelled(self.catch_up()).await.is_none() {
+        let start = self.health.check("leader-start", START_FIX);
+        let caught_up = term.run_until_cancelled(self.catch_up(&start)).await;
+        start.pass();
+        if caught_up.is_none() {
             return;
         }
         tracing::info!("leading: starting scheduler and controllers");
@@ -150,9 +157,14 @@ impl Leader {
 
     /// Waits until the watch caches, from which informers start, hold everything that earlier leaders wrote. The scheduler would otherwise
     /// allocate again the devices and node resources that its predecessor has just allocated.
-    async fn catch_up(&self) {
+    async fn catch_up(&self, start: &Check) {
+        let began = Instant::now();
         while let Err(status) = self.reader.get_latest("", "namespaces", "", "").await {
-            tracing::debug!(%status, "waiting for the watch caches before leading");
+            if began.elapsed() > SLOW_START {
+                start.fail(format_args!(
+                    "this master leads, but its scheduler and controllers have not started: {status}"
+                ));
+            }
             tokio::time::sleep(CATCH_UP_RETRY).await;
         }
     }

@@ -4,6 +4,7 @@
 //! Upstream: `pkg/controlplane`.
 
 mod api_services;
+mod bootstrap_objects;
 mod cluster_dns;
 mod component_leases;
 mod config;

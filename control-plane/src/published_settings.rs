@@ -1,4 +1,4 @@
-//! The cluster's settings as objects: the ServiceCIDR `kubernetes`, the DNS Service, and the ConfigMap `kube-system/xebec-config`,
+//! The cluster's settings as objects: the ServiceCIDR `kubernetes` and the ConfigMap `kube-system/xebec-config`,
 //! from which agents set themselves up.
 
 use api_client::{Client, Patch};
@@ -9,7 +9,6 @@ use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 
-use crate::cluster_dns;
 use crate::config::ControlPlaneConfig;
 
 const NAMESPACE: &str = "kube-system";
@@ -22,12 +21,14 @@ const NAME: &str = "xebec-config";
 /// Returns the error of a rejected write.
 pub async fn ensure(client: &Client, config: &ControlPlaneConfig, ca_pem: &str) -> Result<(), Status> {
     let settings = config.settings();
-    add_service_family(client, &settings).await?;
+    let family = add_service_family(client, &settings).await;
     if config.is_api_only() {
-        return Ok(());
+        return family;
     }
-    cluster_dns::ensure(client, &settings).await?;
-    let wanted = config_map(settings, config, ca_pem);
+    family.and(write_config_map(client, config_map(settings, config, ca_pem)).await)
+}
+
+async fn write_config_map(client: &Client, wanted: ConfigMap) -> Result<(), Status> {
     match client.get::<ConfigMap>(Some(NAMESPACE), NAME).await {
         Ok(found) if found.data == wanted.data => Ok(()),
         Ok(mut found) => {

@@ -3,58 +3,56 @@
 //! restart, as they do after a change of leader.
 
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
 
-use api_client::{Client, ObjectReader};
-use api_server::{SharedServiceRanges, ensure_security_objects};
+use api_server::SharedServiceRanges;
 use controllers::Options;
-use pki::Pki;
 use tokio::sync::watch;
 
-use crate::config::ControlPlaneConfig;
-use crate::{control_plane, published_settings};
-
-/// The delay before retrying a failed write of the API objects that publish the cluster's CA, service account key and settings.
-const RETRY: Duration = Duration::from_secs(1);
+use crate::bootstrap_objects::BootstrapObjects;
+use crate::control_plane;
 
 /// The components that must be updated when the CA, the service-account key or a setting changes.
 pub(crate) struct Rotation {
-    pub pki: Pki,
+    pub objects: BootstrapObjects,
     /// The directory in which the CA's key is stored.
     pub tls: PathBuf,
-    /// The URL at which other machines reach the API.
-    pub url: String,
-    pub admin: Client,
-    pub reader: Arc<dyn ObjectReader>,
     pub options: watch::Sender<Options>,
     pub service_ranges: SharedServiceRanges,
-    pub config: ControlPlaneConfig,
 }
 
 /// Updates the running control plane each time that the certificates are reloaded or the cluster settings change, until the future is
 /// dropped.
 pub(crate) async fn run(rotation: &Rotation, mut reloads: watch::Receiver<u64>) {
-    // What changed since the start read it is taken over, too.
-    let (mut told, mut settings) = (true, rotation.config.settings.clone());
+    // What changed since the start read it, or what the start could not write, is taken over too.
+    let mut is_published = false;
+    let mut has_changed = false;
+    let mut settings = rotation.objects.config.settings.clone();
     loop {
         rotation.take_over();
         tokio::select! {
-            changed = reloads.changed() => match changed {
-                Ok(()) => told = false,
-                Err(_) => return,
+            changed = reloads.changed() => if changed.is_err() {
+                return;
             },
-            Ok(()) = settings.changed() => told = false,
+            Ok(()) = settings.changed() => {}
             // A further change does not wait for objects that cannot be written.
-            () = rotation.publish(), if !told => told = true,
+            () = rotation.objects.ensure(), if !is_published => {
+                if has_changed {
+                    tracing::info!("reloaded the cluster's CA and keys, and published its settings");
+                }
+                is_published = true;
+                continue;
+            }
         }
+        is_published = false;
+        has_changed = true;
     }
 }
 
 impl Rotation {
     fn take_over(&self) {
-        *self.service_ranges.write() = control_plane::service_ranges(&self.config);
-        match control_plane::options(&self.config, &self.pki, &self.tls) {
+        let BootstrapObjects { config, pki, .. } = &self.objects;
+        *self.service_ranges.write() = control_plane::service_ranges(config);
+        match control_plane::options(config, pki, &self.tls) {
             Ok(options) => {
                 self.options.send_if_modified(|held| {
                     let differs = held.root_ca_pem != options.root_ca_pem
@@ -68,18 +66,5 @@ impl Rotation {
             }
             Err(error) => tracing::error!(%error, "failed to load the CA for certificate signing"),
         }
-    }
-
-    async fn publish(&self) {
-        while let Err(status) = self.try_publish().await {
-            tracing::warn!(%status, "failed to publish the CA, keys and settings; retrying");
-            tokio::time::sleep(RETRY).await;
-        }
-        tracing::info!("reloaded the cluster's CA and keys, and published its settings");
-    }
-
-    async fn try_publish(&self) -> Result<(), api_machinery::Status> {
-        ensure_security_objects(&self.admin, &self.reader, &self.pki, &self.url).await?;
-        published_settings::ensure(&self.admin, &self.config, &self.pki.ca_pem()).await
     }
 }

@@ -52,9 +52,7 @@ pub use handlers::{Document, ServiceRanges, Settings, SharedServiceRanges};
 pub use registry::conversion::to_storage_version;
 pub use server::component_port::ComponentPort;
 pub use server::config::{Config, Inside, Security};
-pub use server::security::{
-    SecurityConfig, SecurityOptions, SecurityParts, ensure_api_server_objects, ensure_security_objects,
-};
+pub use server::security::{SecurityConfig, SecurityOptions, SecurityParts, ensure_security_objects};
 pub use server::{ApiServer, StartError, TASK_FIX};
 pub use storage::encryption::{
     ENCRYPTION_KEY_FILE, EncryptionError, HISTORY_SECRETS_PREFIX, InitialKeys, decrypt_entries,

@@ -28,16 +28,24 @@ use crate::storage::scope::Scope;
 
 /// Passes in-process calls to the API server. It is empty until the server has started.
 #[derive(Default)]
-pub(crate) struct Loopback(OnceLock<Arc<Core>>);
+pub(crate) struct Loopback {
+    core: OnceLock<Arc<Core>>,
+    is_bootstrap: bool,
+}
 
 impl Loopback {
+    /// Returns a backend for the objects without which the server cannot start. No webhook, policy or quota sees its writes.
+    pub fn for_bootstrap(core: Arc<Core>) -> Self {
+        Self { core: core.into(), is_bootstrap: true }
+    }
+
     pub fn fill(&self, core: Arc<Core>) {
         // Only the start fills it, once.
-        let _ = self.0.set(core);
+        let _ = self.core.set(core);
     }
 
     pub(crate) fn core(&self) -> Result<&Arc<Core>, Status> {
-        self.0.get().ok_or_else(|| Status::service_unavailable("the API server is not started yet"))
+        self.core.get().ok_or_else(|| Status::service_unavailable("the API server is not started yet"))
     }
 
     /// Watches the objects of a resource that are in `scope`. For an aggregated API, `scope` is ignored, and the stream has every update.
@@ -96,6 +104,7 @@ impl Backend for Loopback {
             fence: call.fence,
             upgrade: None,
             undo: None,
+            is_bootstrap: self.is_bootstrap,
         };
         let core = self.core()?;
         let body = succeeded(core.handle(request).await?).await?;

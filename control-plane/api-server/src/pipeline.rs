@@ -163,7 +163,12 @@ impl Core {
             raw_query: request.query,
             query,
             user,
-            origin: Origin { remote: request.remote, impersonator, undo: request.undo },
+            origin: Origin {
+                remote: request.remote,
+                impersonator,
+                undo: request.undo,
+                is_bootstrap: request.is_bootstrap,
+            },
             accepted: Accepted::default(),
             headers: request.headers,
             fence: request.fence,

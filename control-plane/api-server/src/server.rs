@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::WebhookServers;
-use api_client::{Backend, ObjectReader};
+use api_client::{Backend, Client, ObjectReader, User};
 use api_machinery::{KindTable, Status};
 use dialer::Dialer;
 use flow_control::FlowControl;
@@ -159,6 +159,16 @@ impl ApiServer {
     /// Returns the backend through which in-process clients call the API.
     pub fn backend(&self) -> Arc<dyn Backend> {
         self.backend.clone()
+    }
+
+    /// Creates or repairs the default roles and bindings. No webhook, policy or quota can reject them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is unavailable.
+    pub async fn ensure_default_roles(&self) -> Result<(), Status> {
+        let client = Client::new(Arc::new(Loopback::for_bootstrap(self.core.clone())), User::api_server());
+        security::ensure_default_roles(&client, &*self.reader).await
     }
 
     #[cfg(test)]

@@ -75,6 +75,9 @@ pub struct Attributes {
     /// The existing object, or `None` on create.
     pub old: Option<Arc<Value>>,
     pub user: Arc<UserInfo>,
+    /// Whether the server itself writes an object without which it cannot start, such as a system namespace or a default role. Nothing that
+    /// users configure may reject such a write, because they could not correct it without the server.
+    pub is_bootstrap: bool,
     pub dry_run: bool,
     pub options: OperationOptions,
     /// When the request times out; none for streams.

@@ -149,6 +149,9 @@ impl<T> StaticHooks<T> {
         mut stored: Compiled<T>,
         compile: impl FnOnce(&[Arc<Value>]) -> Compiled<T>,
     ) -> Compiled<T> {
+        if write.is_bootstrap {
+            return Arc::default();
+        }
         if !stored.is_empty() && is_exempt(write) {
             stored = Arc::default();
         }

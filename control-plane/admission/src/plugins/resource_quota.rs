@@ -165,6 +165,9 @@ impl Admission for ResourceQuota {
         if attributes.namespace.is_empty() || IGNORED.contains(&resource) || is_review(resource.0, resource.1) {
             return false;
         }
+        if attributes.is_bootstrap {
+            return false;
+        }
         match (attributes.operation, attributes.subresource.as_str()) {
             (Operation::Create, "") => true,
             (Operation::Update, "resize") => resource == ("", "pods"),

@@ -22,8 +22,7 @@ const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-no
 ///
 /// Returns the error of the first rejected write.
 pub(crate) async fn run(core: &Arc<Core>) -> Result<(), Status> {
-    let backend = crate::loopback::Loopback::default();
-    backend.fill(core.clone());
+    let backend = crate::loopback::Loopback::for_bootstrap(core.clone());
     // Together, so that the store can flush them together; namespaces first, because the others live in them.
     let (namespaces, others): (Vec<_>, Vec<_>) =
         objects(core).into_iter().partition(|(_, object)| object.kind() == "Namespace");

@@ -36,6 +36,8 @@ pub(crate) struct Request {
     pub fence: Option<Bytes>,
     pub upgrade: Option<OnUpgrade>,
     pub undo: Option<Arc<Undo>>,
+    /// See [`Origin::is_bootstrap`].
+    pub is_bootstrap: bool,
 }
 
 /// The parsed request, as the verb handlers see it.

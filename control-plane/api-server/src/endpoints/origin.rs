@@ -18,6 +18,8 @@ pub struct Origin {
     /// The authenticated user, if the request impersonates another user.
     pub impersonator: Option<Arc<UserInfo>>,
     pub undo: Option<Arc<Undo>>,
+    /// Whether the server itself writes an object without which it cannot start. No API client can set this.
+    pub is_bootstrap: bool,
 }
 
 /// Marks a write as the undo of an earlier change, and holds write options that no API client can set. Only callers inside this process can

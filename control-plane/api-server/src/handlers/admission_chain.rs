@@ -43,6 +43,7 @@ pub(crate) fn attributes(
         object,
         old,
         user: cx.user.clone(),
+        is_bootstrap: cx.origin.is_bootstrap,
         dry_run,
         options,
         deadline: cx.deadline,

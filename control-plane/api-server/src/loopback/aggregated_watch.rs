@@ -219,6 +219,7 @@ impl Reflector {
             fence: None,
             upgrade: None,
             undo: None,
+            is_bootstrap: false,
         };
         succeeded(self.core.handle(request).await?).await
     }

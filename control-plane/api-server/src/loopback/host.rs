@@ -121,6 +121,7 @@ impl Host for ExtensionHost {
             fence: None,
             upgrade: None,
             undo: Some(Arc::new(undo)),
+            is_bootstrap: false,
         };
         succeeded(self.core.handle(request).await?).await.map(drop)
     }

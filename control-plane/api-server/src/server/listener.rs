@@ -227,6 +227,7 @@ async fn respond(
         fence: None,
         upgrade,
         undo: None,
+        is_bootstrap: false,
     };
     let mut response = core.respond(request).await;
     if accepts_gzip {

@@ -23,7 +23,8 @@ use crate::handlers::reviews::review_resources;
 use crate::handlers::token_requests::TokenRequests;
 use crate::server::config::{Inside, Security};
 
-pub use objects::{ensure_api_server_objects, ensure_security_objects};
+pub(super) use objects::ensure_default_roles;
+pub use objects::ensure_security_objects;
 
 /// The security options that an operator can configure. The default corresponds to a server without flags.
 #[derive(Clone, Debug, Default)]

@@ -100,7 +100,8 @@ impl Cluster {
         let groups = superuser().groups.clone();
         let itself = User { name: "system:apiserver".into(), groups };
         let client = Client::new(server.backend(), Arc::new(itself));
-        ensure_security_objects(&client, &server.reader(), &pki, url).await.expect("objects");
+        server.ensure_default_roles().await.expect("roles");
+        ensure_security_objects(&client, &*server.reader(), &pki, Some(url)).await.expect("objects");
         let cluster = Self { server, pki, directory };
         let account = json!({"metadata": {"name": "default"}});
         let accounts = "/api/v1/namespaces/default/serviceaccounts";

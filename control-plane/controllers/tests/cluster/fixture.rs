@@ -115,7 +115,8 @@ impl Cluster {
         };
         let server = ApiServer::start(config, Arc::new(MemoryStore::default())).await.expect("an API server");
         let client = Client::new(server.backend(), superuser());
-        api_server::ensure_security_objects(&client, &server.reader(), &pki, url).await.expect("first objects");
+        server.ensure_default_roles().await.expect("roles");
+        api_server::ensure_security_objects(&client, &*server.reader(), &pki, Some(url)).await.expect("first objects");
         let shutdown = CancellationToken::new();
         let mut options = options(&pki, directory.path());
         change(&mut options);

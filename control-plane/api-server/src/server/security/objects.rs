@@ -18,44 +18,38 @@ use serde_json::{Value, json};
 const CONCURRENT: usize = 32;
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
-/// Creates or updates the objects that authorization and authentication rely on: the default RBAC roles and bindings, and the ConfigMaps
-/// that publish the cluster's CAs. `client` must have superuser permissions.
-///
-/// # Errors
-///
-/// Returns the error of the first rejected write.
-pub async fn ensure_security_objects(
-    client: &Client,
-    reader: &Arc<dyn ObjectReader>,
-    pki: &Pki,
-    server_url: &str,
-) -> Result<(), Status> {
-    ensure_api_server_objects(client, reader, pki).await?;
-    ensure_cluster_info(client, &**reader, server_url, &pki.ca_pem()).await
-}
-
-/// Creates or updates the security objects that upstream's kube-apiserver creates itself, such as the default RBAC roles and bindings. They
-/// are a subset of what [`ensure_security_objects`] maintains.
-///
-/// # Errors
-///
-/// Returns the error of the first rejected write.
-pub async fn ensure_api_server_objects(
-    client: &Client,
-    reader: &Arc<dyn ObjectReader>,
-    pki: &Pki,
-) -> Result<(), Status> {
+/// Creates or updates the default RBAC roles and bindings. `client` must have superuser permissions.
+pub(crate) async fn ensure_default_roles(client: &Client, reader: &dyn ObjectReader) -> Result<(), Status> {
     let policy = with_aggregated_rules(bootstrap_objects());
     futures::stream::iter(policy)
-        .map(|wanted| async move { ensure_policy(client, &**reader, &wanted).await })
+        .map(|wanted| async move { ensure_policy(client, reader, &wanted).await })
         .buffer_unordered(CONCURRENT)
         .try_collect::<()>()
         .await?;
-    let authentication = config_map("kube-system", "extension-apiserver-authentication", authentication_data(pki));
-    ensure_config_map(client, &**reader, &authentication).await?;
-    ensure_token_tracking(client, &**reader).await?;
     // Whoever starts next is authorized from the caches: they must have seen the roles.
     reader.get_latest("", "namespaces", "", "default").await.map(drop)
+}
+
+/// Creates or updates the ConfigMaps that publish the cluster's CAs, and the one that tracks legacy tokens. `cluster-info` is written only
+/// with a `server_url`, because upstream's API server leaves it to kubeadm. `client` must have superuser permissions.
+///
+/// # Errors
+///
+/// Returns the error of the first rejected write. The others are attempted all the same.
+pub async fn ensure_security_objects(
+    client: &Client,
+    reader: &dyn ObjectReader,
+    pki: &Pki,
+    server_url: Option<&str>,
+) -> Result<(), Status> {
+    let authentication = config_map("kube-system", "extension-apiserver-authentication", authentication_data(pki));
+    let authentication = ensure_config_map(client, reader, &authentication).await;
+    let tracking = ensure_token_tracking(client, reader).await;
+    let cluster_info = match server_url {
+        Some(server_url) => ensure_cluster_info(client, reader, server_url, &pki.ca_pem()).await,
+        None => Ok(()),
+    };
+    authentication.and(tracking).and(cluster_info)
 }
 
 /// Fills in the rules of aggregated roles, so that they work before the aggregation controller has run.
@@ -186,10 +180,13 @@ mod tests {
         let directory = tempfile::tempdir().expect("directory");
         let pki = crate::testing::pki(directory.path());
         let objects = Arc::new(Objects::default());
-        let reader: Arc<dyn ObjectReader> = objects.clone();
         let calls = Arc::new(Calls::default());
         let client = Client::new(calls.clone(), api_client::User::api_server());
-        ensure_security_objects(&client, &reader, &pki, "https://x").await.expect("made");
+        let ensure = async || {
+            ensure_default_roles(&client, &*objects).await.expect("roles");
+            ensure_security_objects(&client, &*objects, &pki, Some("https://x")).await.expect("ConfigMaps");
+        };
+        ensure().await;
         let made = calls.take();
         assert_eq!(made.len(), bootstrap_objects().len() + 3);
         let admin = made.iter().find(|(_, o)| o.name() == "admin" && o.kind() == "ClusterRole").expect("admin");
@@ -199,7 +196,7 @@ mod tests {
             let group = if path.starts_with("/apis/") { "rbac.authorization.k8s.io" } else { "" };
             objects.put(group, &plural, object);
         }
-        ensure_security_objects(&client, &reader, &pki, "https://x").await.expect("nothing to do");
+        ensure().await;
         assert_eq!(calls.take(), []);
     }
 }

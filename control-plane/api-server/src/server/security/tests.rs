@@ -57,7 +57,10 @@ impl Cluster {
         };
         let server = ApiServer::start(config, Arc::new(MemoryStore::default())).await.expect("started");
         let client = Client::new(server.backend(), User::api_server());
-        ensure_security_objects(&client, &server.reader(), &pki, "https://127.0.0.1:6443").await.expect("objects");
+        server.ensure_default_roles().await.expect("roles");
+        ensure_security_objects(&client, &*server.reader(), &pki, Some("https://127.0.0.1:6443"))
+            .await
+            .expect("objects");
         Self { server, pki, _directory: directory }
     }
 

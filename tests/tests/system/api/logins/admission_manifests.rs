@@ -1,9 +1,11 @@
 //! Tests of an admission policy from a manifest file: what it guards, how it is reloaded, and that it blocks a downgrade of the cluster's
-//! Kubernetes version.
+//! Kubernetes version but never a master's start.
+
+use std::path::Path;
 
 use anyhow::Result;
 use serde_json::json;
-use tests::{IdentityProvider, contains, eventually};
+use tests::{Cluster, IdentityProvider, contains, eventually};
 
 use super::{WAIT_TIMEOUT, shows, start};
 
@@ -24,16 +26,48 @@ fn forbidding(name: &str) -> String {
     )
 }
 
+fn start_with_policies(files: &IdentityProvider, directory: &Path) -> Result<Cluster> {
+    let configuration = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "ValidatingAdmissionPolicyConfiguration",
+        "staticManifestsDir": directory});
+    let plugins = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration",
+        "plugins": [{"name": "ValidatingAdmissionPolicy", "configuration": configuration}]});
+    start(&[files.flag("admission-control-config-file", plugins)?])
+}
+
+#[test]
+fn master_starts_and_runs_its_controllers_whatever_a_policy_or_a_quota_rejects() -> Result<()> {
+    const ROLE: &str = "role extension-apiserver-authentication-reader -n kube-system";
+    let files = IdentityProvider::start()?;
+    let directory = tempfile::tempdir()?;
+    let manifest = directory.path().join("names.yaml");
+    let forbidding_namespaces = forbidding("kube-system").replace("validatingadmissionpolicybindings", "namespaces");
+    std::fs::write(&manifest, forbidding_namespaces)?;
+    let mut cluster = start_with_policies(&files, directory.path())?;
+    let kubectl = cluster.kubectl()?;
+    kubectl.run("create quota full -n kube-system --hard=configmaps=0,count/roles.rbac.authorization.k8s.io=0")?;
+    kubectl.run("delete configmap kubelet-config -n kube-system")?;
+    kubectl.run(&format!("delete {ROLE}"))?;
+    cluster.stop()?;
+    std::fs::write(&manifest, forbidding("kubeadm-config"))?;
+    cluster.spawn()?;
+    cluster.wait_ready()?;
+
+    kubectl.run(&format!("get {ROLE}"))?;
+    kubectl.run("create namespace new")?;
+    eventually("the controllers run", WAIT_TIMEOUT, || kubectl.run("get serviceaccount default -n new"))?;
+    shows(&cluster, "[!]bootstrap-objects")?;
+    shows(&cluster, "\"kubelet-config\" is forbidden: exceeded quota: full")?;
+    kubectl.run("delete quota full -n kube-system")?;
+    shows(&cluster, "[+]bootstrap-objects")?;
+    kubectl.run("get configmap kubelet-config -n kube-system").map(drop)
+}
+
 #[test]
 fn static_admission_policy_also_guards_policy_bindings_and_survives_an_invalid_file_edit() -> Result<()> {
     let (files, directory) = (IdentityProvider::start()?, tempfile::tempdir()?);
     let manifest = directory.path().join("names.yaml");
     std::fs::write(&manifest, forbidding("first"))?;
-    let configuration = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "ValidatingAdmissionPolicyConfiguration",
-        "staticManifestsDir": directory.path()});
-    let plugins = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration",
-        "plugins": [{"name": "ValidatingAdmissionPolicy", "configuration": configuration}]});
-    let cluster = start(&[files.flag("admission-control-config-file", plugins)?])?;
+    let cluster = start_with_policies(&files, directory.path())?;
     let kubectl = cluster.kubectl()?;
     let forbids = |name: &str| {
         let create = format!("create configmap {name} --dry-run=server");
