@@ -74,7 +74,8 @@ impl RbacEscalation {
         let rules = self
             .rbac
             .rules_of(&role, &attributes.namespace)
-            .ok_or_else(|| Status::not_found(GROUP, resource, &role.name))
+            // Upstream's store takes the name of the resource from the request.
+            .ok_or_else(|| Status::not_found(GROUP, &attributes.resource, &role.name))
             .inspect_err(|_| tracing::debug!(reason = not_found(&role), "role binding refers to a missing role"))?;
         self.confirm(attributes, &rules)
     }

@@ -26,6 +26,10 @@ async fn user_cannot_grant_rbac_permissions_that_the_user_does_not_have() {
     };
     let refused = cluster.write("rbac.authorization.k8s.io:rolebindings", binding("b", "joe"), None).await;
     assert!(refused.is_err_and(|e| e.contains("is attempting to grant RBAC permissions not currently held")));
+    let mut early = binding("b", "joe");
+    early["roleRef"]["name"] = "later".into();
+    let reason = "rolebindings.rbac.authorization.k8s.io \"later\" not found";
+    cluster.refused("rbac.authorization.k8s.io:rolebindings", early, reason).await;
     cluster.objects.put(group, "rolebindings", binding("b", "jane"));
     cluster.write(resource, role, None).await.expect("now it is held");
 }
