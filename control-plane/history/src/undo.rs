@@ -6,6 +6,7 @@ mod cascade;
 mod choice;
 mod decision;
 mod kinds;
+mod loss;
 mod objects;
 mod reactions;
 mod request;
@@ -50,8 +51,6 @@ struct Undo<'a> {
     stages: Vec<Vec<Target>>,
     /// For each object to be undone, by its UID: the index of its stage in the undo, and its index within that stage.
     positions: HashMap<String, (usize, usize)>,
-    /// The UIDs of the objects whose deletion would also delete PersistentVolumeClaims.
-    claim_owners: HashSet<String>,
 }
 
 pub(crate) async fn run(caller: &mut Caller<'_>, pause: Option<Pause>) -> Result<Plan, Status> {
@@ -124,24 +123,12 @@ impl<'a> Undo<'a> {
                 visible.push(target);
             }
         }
-        let claim_owners = if visible.iter().any(|target| target.goal == Goal::Delete) {
-            reactions::claim_owners(caller.host)
-        } else {
-            HashSet::new()
-        };
         let stages = targets::stages(visible);
         let positions = stages.iter().enumerate().flat_map(|(stage, targets)| {
             let uids = targets.iter().map(|target| target.entry.change.uid.clone());
             uids.zip((0..).map(move |position| (stage, position)))
         });
-        Ok(Self {
-            objects: Objects::new(caller.host),
-            caller,
-            request,
-            positions: positions.collect(),
-            claim_owners,
-            stages,
-        })
+        Ok(Self { objects: Objects::new(caller.host), caller, request, positions: positions.collect(), stages })
     }
 
     fn targets(&self) -> impl Iterator<Item = &Target> {
@@ -170,14 +157,28 @@ impl<'a> Undo<'a> {
         let kept = current.as_ref().map(lacking).unwrap_or_default();
         let decision = match target.goal {
             Goal::Delete => self.decide_creation(target, current.as_ref()),
-            Goal::Revert => self.decide_updates(target, current).await?,
-            Goal::Restore => self.decide_deletion(target, current).await?,
-            Goal::Keep => revert::keep_claim(target, current),
+            Goal::Revert => self.decide_updates(target, current.clone()).await?,
+            Goal::Restore => self.decide_deletion(target, current.clone()).await?,
+            Goal::Keep => revert::keep_claim(target, current.clone()),
         };
+        let decision = self.guard(decision, target, current.as_ref());
         let mut lost = lacking(&decision.body);
         lost.retain(|path| decision.effect == Effect::Restore || !kept.contains(path));
         let decision = decision.losing(&lost, self.caller.query.overwrite);
         Ok(decision.authorized(self.caller, &target.entry).await)
+    }
+
+    /// Keeps the decision from causing the loss of a claim or a volume.
+    fn guard(&self, decision: Decision, target: &Target, current: Option<&Value>) -> Decision {
+        let query = &self.caller.query;
+        let write = loss::Write {
+            entry: &target.entry,
+            current,
+            is_of_period: query.all,
+            is_named: query.changes.contains(&target.entry.change.id),
+            overwrite: query.overwrite,
+        };
+        loss::guard(decision, &write, &self.objects)
     }
 
     async fn preview(&self, target: &Target) -> Result<Step, Status> {

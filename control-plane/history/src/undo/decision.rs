@@ -42,6 +42,14 @@ impl Decision {
         Self { note: note.into(), ..self }
     }
 
+    pub fn also_noted(self, more: &str) -> Self {
+        let note = match self.note.as_str() {
+            "" => more.to_owned(),
+            earlier => format!("{earlier}; {more}"),
+        };
+        self.noted(note)
+    }
+
     /// Turns a decision to write an object into a conflict if the API would drop some of its fields, unless `overwrite` is set. `lost`
     /// names those fields, which the cluster's Kubernetes version or feature gates do not support.
     pub fn losing(self, lost: &[String], overwrite: bool) -> Self {
@@ -53,11 +61,7 @@ impl Decision {
             let note = format!("{lacks}; --overwrite writes the object without that");
             return Self::new(Effect::Conflict, note);
         }
-        let note = match self.note.as_str() {
-            "" => lacks,
-            earlier => format!("{earlier}; {lacks}"),
-        };
-        self.noted(note)
+        self.also_noted(&lacks)
     }
 
     pub fn step(self, entry: &Entry) -> Step {

@@ -1,7 +1,6 @@
 //! Finds the follow-up changes that Helm or Xebec's own controllers made in reaction to a change, where no owner reference links them to
 //! that change.
 
-use std::collections::HashSet;
 use std::ops::Range;
 
 use api_machinery::{ObjectExt, Status};
@@ -12,8 +11,8 @@ use super::targets::{Cause, Goal, Target};
 use crate::api::{Action, Change};
 use crate::journal::{self, CLAIMS, Entry};
 
-const STATEFUL_SETS: (&str, &str) = ("apps", "statefulsets");
-const HELM_CHARTS: (&str, &str) = ("helm.cattle.io", "helmcharts");
+pub(super) const STATEFUL_SETS: (&str, &str) = ("apps", "statefulsets");
+pub(super) const HELM_CHARTS: (&str, &str) = ("helm.cattle.io", "helmcharts");
 /// The prefix of the Secrets and ConfigMaps in which Helm records releases.
 const RELEASE_RECORD: &str = "sh.helm.release.v1.";
 
@@ -129,15 +128,24 @@ pub(super) fn may_be_scale_down(change: &Change) -> bool {
 /// removed pods to be deleted.
 pub(super) struct ScaleDown<'a> {
     update: &'a Entry,
-    /// The name prefixes of the StatefulSet's claims, which are their names without the ordinal.
-    prefixes: Vec<String>,
+    /// The StatefulSet after the update.
+    set: Value,
     before: Range<i64>,
-    after: Range<i64>,
 }
 
-fn ordinals(set: &Value) -> Range<i64> {
+pub(super) fn ordinals(set: &Value) -> Range<i64> {
     let start = set.number(&["spec", "ordinals", "start"]).unwrap_or(0);
     start..start + set.number(&["spec", "replicas"]).unwrap_or(1)
+}
+
+pub(super) fn deletes_claims_when_scaled(set: &Value) -> bool {
+    set.text(&["spec", "persistentVolumeClaimRetentionPolicy", "whenScaled"]) == "Delete"
+}
+
+/// Returns the ordinal of the StatefulSet's pod to which the claim of this name belongs, if it belongs to one.
+pub(super) fn claim_ordinal(set: &Value, claim: &str) -> Option<i64> {
+    let mut templates = set.list(&["spec", "volumeClaimTemplates"]).iter();
+    templates.find_map(|template| claim.strip_prefix(&format!("{}-{}-", template.name(), set.name()))?.parse().ok())
 }
 
 /// Returns the owner references of a claim except those to pods, or `None` if no pod owns it.
@@ -153,26 +161,13 @@ impl<'a> ScaleDown<'a> {
             return Ok(None);
         }
         let states = journal::states(host.store(), update).await?;
-        let policy = ["spec", "persistentVolumeClaimRetentionPolicy", "whenScaled"];
-        let states = states.filter(|states| states.after.text(&policy) == "Delete");
-        Ok(states.map(|states| {
-            let templates = states.after.list(&["spec", "volumeClaimTemplates"]).iter();
-            let prefixes = templates.map(|one| format!("{}-{}-", one.name(), update.change.name));
-            Self {
-                update,
-                prefixes: prefixes.collect(),
-                before: ordinals(&states.before),
-                after: ordinals(&states.after),
-            }
-        }))
+        let states = states.filter(|states| deletes_claims_when_scaled(&states.after));
+        Ok(states.map(|states| Self { update, before: ordinals(&states.before), set: states.after }))
     }
 
     fn removes(&self, claim: &str) -> bool {
-        let mut suffixes = self.prefixes.iter().filter_map(|prefix| claim.strip_prefix(prefix));
-        suffixes.any(|suffix| {
-            let is_removed = |at| self.before.contains(&at) && !self.after.contains(&at);
-            suffix.parse().is_ok_and(is_removed)
-        })
+        claim_ordinal(&self.set, claim)
+            .is_some_and(|at| self.before.contains(&at) && !ordinals(&self.set).contains(&at))
     }
 
     /// Returns, for each PersistentVolumeClaim that this scale-down removed, the first journal entry after the scale-down that records its
@@ -221,23 +216,6 @@ impl<'a> ScaleDown<'a> {
     }
 }
 
-/// Returns the UIDs of the objects that own a PersistentVolumeClaim, directly or through a StatefulSet. Deleting such an owner also deletes
-/// the claim, which may be older than the owner if it was adopted.
-pub(super) fn claim_owners(host: &dyn Host) -> HashSet<String> {
-    let owners_of = |object: &Value| {
-        let references = object.owner_references().iter();
-        Vec::from_iter(references.map(|owner| owner.text(&["uid"]).to_owned()))
-    };
-    let mut owners = HashSet::new();
-    host.reader().visit(CLAIMS.0, CLAIMS.1, None, &mut |claim| owners.extend(owners_of(claim)));
-    host.reader().visit(STATEFUL_SETS.0, STATEFUL_SETS.1, None, &mut |set| {
-        if owners.contains(set.uid()) {
-            owners.extend(owners_of(set));
-        }
-    });
-    owners
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -258,8 +236,9 @@ mod tests {
             "delete persistentvolumeclaims/data-db-old-1 other-set cascade",
             "delete secrets/data-db-1 no-claim cascade",
         ]);
-        let scale_down =
-            ScaleDown { update: &entries[1], prefixes: vec!["data-db-".to_owned()], before: 0..3, after: 0..1 };
+        let set =
+            json!({"metadata": {"name": "db"}, "spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
+        let scale_down = ScaleDown { update: &entries[1], set, before: 0..3 };
         let claims = scale_down.deleted_claims(&entries);
         let uids = Vec::from_iter(claims.iter().map(|entry| entry.change.uid.as_str()));
         assert_eq!(uids, ["removed"]);

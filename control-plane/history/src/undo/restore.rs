@@ -105,7 +105,9 @@ impl Undo<'_> {
     /// Whether an earlier stage of this undo deletes the object.
     fn deletes(&self, object: &Value) -> bool {
         let target = self.target(object.uid(), Goal::Delete);
-        target.is_some_and(|target| self.decide_creation(target, Some(object)).effect.writes())
+        target.is_some_and(|target| {
+            self.guard(self.decide_creation(target, Some(object)), target, Some(object)).effect.writes()
+        })
     }
 
     /// Tests the decision `restore` with a dry run. Returns it unchanged if the API would accept the object, and a conflict otherwise. This

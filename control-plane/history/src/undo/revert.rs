@@ -7,12 +7,11 @@ use serde_json::{Value, json};
 
 use super::Undo;
 use super::decision::Decision;
-use super::kinds::{Stage, stage};
 use super::reactions::owners_without_pods;
 use super::restore::{OWNERS, put};
 use super::targets::Target;
 use crate::api::Effect;
-use crate::journal::{self, CLAIMS, VOLUMES};
+use crate::journal;
 use crate::states::{States, content};
 
 const MANAGERS: &[&str] = &["metadata", "managedFields"];
@@ -36,27 +35,14 @@ pub(super) fn keep_claim(target: &Target, current: Option<Value>) -> Decision {
 
 impl Undo<'_> {
     pub(super) fn decide_creation(&self, target: &Target, current: Option<&Value>) -> Decision {
-        let (entry, query) = (&target.entry, &self.caller.query);
+        let entry = &target.entry;
         if !current.is_some_and(|current| is_same(target, current)) {
             return Decision::unchanged();
         }
-        let conflict = match target.later {
-            Some((id, _)) => Some(format!("change {id} has modified it since; --overwrite deletes it anyway")),
-            None if stage(entry) == Stage::Container => {
-                Some("it may contain newer objects; --overwrite deletes them too".to_owned())
-            }
-            // Nobody has named this creation.
-            None if matches!(entry.change.group_resource(), CLAIMS | VOLUMES)
-                && !query.changes.contains(&entry.change.id) =>
-            {
-                Some("its volume may hold data; --overwrite deletes it anyway".to_owned())
-            }
-            None if self.claim_owners.contains(&entry.change.uid) => {
-                Some("it owns claims, whose volumes may hold data; --overwrite deletes them too".to_owned())
-            }
-            None => None,
-        };
-        if let Some(note) = conflict.filter(|_| !query.overwrite) {
+        if let Some((id, _)) = target.later
+            && !self.caller.query.overwrite
+        {
+            let note = format!("change {id} has modified it since; --overwrite deletes it anyway");
             return Decision::new(Effect::Conflict, note);
         }
         let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background", "preconditions": {"uid": entry.change.uid}});
