@@ -51,10 +51,14 @@ impl Undo<'_> {
                 _ => Decision::new(Effect::Skip, "it was restored, and has been deleted since"),
             });
         }
+        let states = journal::states(self.caller.host.store(), entry).await?;
+        if states.as_ref().is_some_and(|states| self.came_and_went(target, &states.before)) {
+            return Ok(Decision::new(Effect::Skip, "it did not exist before the period"));
+        }
         if !is_back && let Some(why) = self.obstacle(entry) {
             return Ok(Decision::new(Effect::Conflict, why));
         }
-        let Some(states) = journal::states(self.caller.host.store(), entry).await? else {
+        let Some(states) = states else {
             return Ok(Decision::unreadable());
         };
         if let Some(why) = kinds::reason_to_skip(entry, &states.before, target.is_root) {
@@ -84,6 +88,15 @@ impl Undo<'_> {
             Some(current) if is_back => link(current, self.living_owners(&earlier).await?),
             Some(current) => self.replace(target, earlier, &current),
         })
+    }
+
+    /// Returns whether the undo covers a period, and the `deleted` object was created within it.
+    fn came_and_went(&self, target: &Target, deleted: &Value) -> bool {
+        let query = &self.caller.query;
+        match (query.since, deleted.text(&["metadata", "creationTimestamp"]).parse()) {
+            (Some(since), Ok(created)) if query.all => target.appeared_within(since, query.user.is_some(), created),
+            _ => false,
+        }
     }
 
     /// Returns whether `object` is a PersistentVolumeClaim whose deletion is blocked, because a pod that is not being deleted uses it.

@@ -56,11 +56,33 @@ pub(super) struct Target {
     /// The ID and action of the newest change that was made to the object after the change in `entry`. Changes that this undo reverts do
     /// not count. It is `None` if there is no such change.
     pub later: Option<(u64, Action)>,
+    pub creator: Creator,
+}
+
+/// What the journal tells about the creation of an object. It records none that the cluster's own controllers make.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Creator {
+    /// One of the object's owners, or its namespace, was created by a change that is being undone.
+    UndoneChange,
+    /// The journal has the object's creation, so it decides whether that is undone.
+    Recorded,
+    Unknown,
 }
 
 impl Target {
     pub fn new(goal: Goal, entry: Entry, cause: Cause) -> Self {
-        Self { goal, entry, updates: Vec::new(), cause, is_root: true, later: None }
+        Self { goal, entry, updates: Vec::new(), cause, is_root: true, later: None, creator: Creator::Unknown }
+    }
+
+    /// Returns whether an object with the `creationTimestamp` `created` appeared only within the period that begins at `since`. If only
+    /// some users' changes are undone, what others have caused meanwhile does not count.
+    pub fn appeared_within(&self, since: Timestamp, is_of_some_users: bool, created: Timestamp) -> bool {
+        match self.creator {
+            // A creationTimestamp has no fraction of a second.
+            Creator::UndoneChange => created.as_second() >= since.as_second(),
+            Creator::Recorded => false,
+            Creator::Unknown => !is_of_some_users && created >= since,
+        }
     }
 
     fn name(&self) -> [String; 4] {
@@ -101,13 +123,35 @@ pub(super) fn of(changes: &[(Entry, Cause)], related: &[Entry]) -> (Vec<Target>,
         let mut others = others.map(|entry| (entry.change.id, entry.change.action));
         target.later = others
             .rfind(|(id, action)| *id > target.entry.change.id && *action != Action::Finalize && !own.contains_key(id));
+        if index.of_object(&target.entry).iter().any(|entry| entry.change.action == Action::Create) {
+            target.creator = Creator::Recorded;
+        }
         targets.push(target);
     }
+    let creations = changes.iter().map(|(entry, _)| &entry.change).filter(|change| change.action == Action::Create);
+    mark_dependents(&mut targets, creations.map(|change| change.uid.clone()).collect());
     // Of several deleted objects with one name, the oldest had it before the changes.
     targets.sort_by_key(|target| target.entry.change.id);
     let mut names = HashSet::new();
     targets.retain(|target| target.goal != Goal::Restore || names.insert(target.name()));
     (targets, is_incomplete)
+}
+
+/// Marks the targets that are owned by one of the objects `created`, directly or not, or are in such a namespace.
+fn mark_dependents(targets: &mut [Target], mut created: HashSet<String>) {
+    for _ in 0..DEPTH_LIMIT {
+        let known = created.len();
+        for target in &mut *targets {
+            let entry = &target.entry;
+            if entry.owners.iter().chain([&entry.namespace_uid]).any(|uid| created.contains(uid)) {
+                created.insert(entry.change.uid.clone());
+                target.creator = Creator::UndoneChange;
+            }
+        }
+        if created.len() == known {
+            return;
+        }
+    }
 }
 
 /// Returns what an undo must do to one object in order to reverse its `changes`: delete it, restore it, or revert its updates. `changes`
@@ -258,6 +302,29 @@ pub(super) mod tests {
         let replaced = ["delete secrets/s a", "create secrets/s b", "create secrets/t c"];
         check(&replaced, &[1, 2, 3], "Delete b, Restore a, Delete c");
         check(&["delete secrets/s a", "delete secrets/s b"], &[1, 2], "Restore a");
+    }
+
+    #[test]
+    fn what_controllers_made_within_the_period_is_not_restored() {
+        let all = journal(&[
+            "create cronjobs.batch/trial trial",
+            "delete cronjobs.batch/trial trial",
+            "delete jobs.batch/trial-1 job owner=trial cascade",
+            "delete persistentvolumeclaims/data-db-1 claim",
+        ]);
+        let chosen = Vec::from_iter(all.iter().map(|entry| (entry.clone(), Cause::of(entry))));
+        let targets = of(&chosen, &all).0;
+        let since = Timestamp::from_millisecond(10_500).unwrap();
+        let appeared = |is_of_some_users, second| {
+            let created = Timestamp::from_second(second).unwrap();
+            let new = targets.iter().filter(|target| target.appeared_within(since, is_of_some_users, created));
+            Vec::from_iter(new.map(|target| target.entry.change.uid.as_str())).join(" ")
+        };
+        assert_eq!(appeared(false, 9), "");
+        assert_eq!(appeared(false, 10), "job");
+        assert_eq!(appeared(false, 11), "job claim");
+        // Another user's scale-up may have made the claim, and that is not undone.
+        assert_eq!(appeared(true, 11), "job");
     }
 
     #[test]

@@ -402,3 +402,50 @@ fn one_undo_restores_objects_deleted_from_several_namespaces_and_at_cluster_scop
     ensure!(uids()? == before, "{plan}");
     Ok(())
 }
+
+/// The operator saves a volume with the policy `Retain` after its claim was deleted by mistake. Somebody has also tried a Deployment and a
+/// namespace meanwhile.
+#[test]
+fn undo_of_a_period_keeps_a_rescued_volume_and_revives_nothing_that_came_and_went() -> Result<()> {
+    let cluster = Cluster::control_plane()?;
+    let kubectl = &cluster.kubectl()?;
+    let size = json!({"storage": "1Gi"});
+    let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume",
+        "metadata": {"name": "disk", "annotations": {"pv.kubernetes.io/provisioned-by": "disk.example.com"}},
+        "spec": {"storageClassName": "disk", "persistentVolumeReclaimPolicy": "Delete", "capacity": size,
+            "accessModes": ["ReadWriteOnce"], "csi": {"driver": "disk.example.com", "volumeHandle": "1"}}});
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "finalizers": ["example.com/in-use"]},
+        "spec": {"storageClassName": "disk", "volumeName": "disk", "accessModes": ["ReadWriteOnce"], "resources": {"requests": size}}});
+    kubectl.run_with("create -f -", &format!("{volume}\n{claim}"))?;
+    let volume_is = |expected: &str| {
+        until(expected, || {
+            let state = kubectl.run("get pv disk -o jsonpath={.status.phase}/{.spec.persistentVolumeReclaimPolicy}")?;
+            contains(&state, expected)
+        })
+    };
+    volume_is("Bound/Delete")?;
+
+    let since = Timestamp::now();
+    kubectl.run("create namespace trial")?;
+    kubectl.run("create deployment trial --image=none")?;
+    until("the controllers have reacted", || {
+        kubectl.run("get serviceaccount default -n trial")?;
+        contains(&kubectl.run("get replicasets -o name")?, "trial")
+    })?;
+    kubectl.run("delete deployment/trial namespace/trial")?;
+    kubectl.run("delete pvc data --wait=false")?;
+    kubectl.run(r#"patch pv disk -p {"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#)?;
+    kubectl.run(r#"patch pvc data --type=merge -p {"metadata":{"finalizers":[]}}"#)?;
+    volume_is("Released/Retain")?;
+    let nothing_runs = || {
+        let found = kubectl.run("get replicasets -o name")?;
+        ensure!(found.is_empty(), "{found}");
+        Ok(())
+    };
+    until("the ReplicaSet is collected", nothing_runs)?;
+
+    let plan = xebec(kubectl, &format!("undo --since={since} --yes"))?;
+    contains(&plan, "its data could be deleted")?;
+    volume_is("Bound/Retain")?;
+    nothing_runs().context(plan)
+}
