@@ -52,16 +52,21 @@ pub(crate) fn fix(error: &NetworkError) -> Option<String> {
         NetworkError::NoCarrier(device) => {
             format!("check the cable or the switch port of {device}")
         }
-        NetworkError::NoModule(module) => format!(
-            "run `modprobe {module}`, install a kernel that has it, or choose another --network-backend"
-        ),
-        NetworkError::DuplicateAddress { .. } => "give each node an address of its own with --node-ip or --network-interface".to_owned(),
-NetworkError::OverlappingPodCidr { .. } => "delete one of the two Nodes, and let it join again".to_owned(),
-NetworkError::OverlappingNetwork { device, .. } => format!("run `ip link del {device}` if a former CNI provider has left it; otherwise renumber that network, or create the cluster with another --cluster-cidr or --service-cidr"),
-NetworkError::TunnelPortInUse(_) => "remove the device or stop the program that has the port; `ip -d link` and `ss -lunp` show them".to_owned(),
-NetworkError::NoInterface(_) => {
-            "correct --network-interface; `ip address` lists the devices".to_owned()
+        NetworkError::NoModule(module) => {
+            format!("run `modprobe {module}`, install a kernel that has it, or choose another --network-backend")
         }
+        NetworkError::DuplicateAddress { .. } => {
+            "give each node an address of its own with --node-ip or --network-interface".to_owned()
+        }
+        NetworkError::OverlappingPodCidr { .. } => "delete one of the two Nodes, and let it join again".to_owned(),
+        NetworkError::OverlappingNetwork { device, .. } => format!(
+            "renumber that network, or create the cluster with another --cluster-cidr or --service-cidr; only if a former CNI \
+             provider has left the device {device}, delete it"
+        ),
+        NetworkError::TunnelPortInUse(_) => {
+            "remove the device or stop the program that has the port; `ip -d link` and `ss -lunp` show them".to_owned()
+        }
+        NetworkError::NoInterface(_) => "correct --network-interface; `ip address` lists the devices".to_owned(),
         NetworkError::NoRoute { .. } => {
             "restore this machine's own address and routes, as a restart of its network service does, or correct that node's --node-ip"
                 .to_owned()

@@ -81,9 +81,9 @@ impl ServiceCidrs {
     }
 }
 
-/// Returns the Service ranges that the node serves: the configured ranges, followed by those in `texts`. The node rejects traffic to
-/// addresses in these ranges that belong to no Service. A range that includes the addresses of the node or of pods is therefore left out:
-/// it would cut the node off, so that it would not even learn that the range was deleted.
+/// Returns the Service ranges that the node serves: the configured ranges, followed by those in `texts`. The node routes these ranges
+/// to its bridge. A further range that includes the addresses of the node or of pods is therefore left out: it could cut the node off, so
+/// that it would not even learn that the range was deleted.
 fn served(config: &Config, texts: &[String]) -> Vec<IpNet> {
     let further: BTreeSet<IpNet> = texts.iter().filter_map(|text| text.parse().ok()).collect();
     let mut ranges = config.service_cidrs.clone();

@@ -137,9 +137,10 @@ fn repairs(plan: &Plan, mtu: u32, bridge: &Link, observed: &Observed, recorded: 
     let missing = gateways.iter().filter(|gateway| !observed.addresses.contains(gateway));
     repairs.extend(missing.copied().map(Repair::AddAddress));
 
+    let is_routed = |range: &&IpNet| !is_network_of_host(range, bridge, observed);
     for subnet in &plan.subnets {
         // The others make Services reachable from a host without a default route, from an address that pods can answer to.
-        for to in [subnet.pod_cidr].into_iter().chain(subnet.service_cidrs.iter().copied()) {
+        for to in [subnet.pod_cidr].into_iter().chain(subnet.service_cidrs.iter().filter(is_routed).copied()) {
             let mut routes = observed.routes.iter();
             if !routes.any(|route| route.to == to && route.device == Some(bridge.index)) {
                 let source = subnet.gateway;
@@ -149,7 +150,7 @@ fn repairs(plan: &Plan, mtu: u32, bridge: &Link, observed: &Observed, recorded: 
     }
     let is_wanted = |to: &IpNet| {
         let mut subnets = plan.subnets.iter();
-        subnets.any(|subnet| subnet.pod_cidr == *to || subnet.service_cidrs.contains(to))
+        subnets.any(|subnet| subnet.pod_cidr == *to || subnet.service_cidrs.contains(to) && is_routed(&to))
     };
     // `ip route add` and the kernel mark theirs with other protocols.
     let own = observed.routes.iter().filter(|route| {
@@ -162,6 +163,14 @@ fn repairs(plan: &Plan, mtu: u32, bridge: &Link, observed: &Observed, recorded: 
         repairs.extend((!port.hairpin).then_some(Repair::Hairpin(port.index)));
     }
     repairs
+}
+
+/// Returns whether the host needs a Service range for a network of its own, so that a route to the bridge would cut it off: another device
+/// has a route to exactly that range, or an address in it whose subnet covers it. A narrower subnet or route wins by itself.
+fn is_network_of_host(range: &IpNet, bridge: &Link, observed: &Observed) -> bool {
+    let has_route = observed.routes.iter().any(|route| route.to == *range && route.device != Some(bridge.index));
+    let mut networks = observed.addresses.iter().map(|found| found.address);
+    has_route || networks.any(|network| range.contains(&network.addr()) && network.prefix_len() <= range.prefix_len())
 }
 
 async fn apply(handle: &Handle, plan: &Plan, bridge: u32, repair: &Repair) -> Result<(), Error> {
@@ -246,6 +255,12 @@ mod tests {
         let gone = Repair::RemoveRoute(route("10.44.0.0/24").to);
         assert_eq!(found(1500, &observed), [gone], "a ServiceCIDR was deleted");
         observed.routes.pop();
+        for lan in ["10.43.200.21/16", "10.43.200.21/8"] {
+            observed.addresses.push(address(9, lan));
+            let yielded = Repair::RemoveRoute(route("10.43.0.0/16").to);
+            assert_eq!(found(1500, &observed), [yielded], "the host's network is {lan}");
+            observed.addresses.pop();
+        }
         observed.links[0] = link(3, "veth1", None);
         assert_eq!(found(1500, &observed), [Repair::Attach(3), Repair::Hairpin(3)]);
     }

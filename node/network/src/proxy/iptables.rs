@@ -14,6 +14,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::plan::{Plan, PlannedPort};
 use super::{HostPort, ProxyConfig};
+use crate::config::BRIDGE;
 use crate::family::IpFamily;
 use names::Names;
 use text::{Chains, Tables};
@@ -122,16 +123,17 @@ impl Builder<'_> {
         let not_dns = dns.map_or_else(String::new, |dns| format!("! -d {dns} "));
         self.nat(SERVICES, format!("{not_dns}-m addrtype --dst-type LOCAL -j {NODE_PORTS}"));
         self.tables.filter.entry(SERVICES.into()).or_default();
+        // Other hosts may have such addresses too, and stay reachable for the node and its pods, as in the mode `nftables`.
+        let pods = self.config.cluster_cidr;
         for address in pool_addresses {
             for protocol in ["tcp", "udp", "sctp"] {
-                self.filter(SERVICES, format!("-d {address} -p {protocol} -j {REJECT}"));
+                let packets = format!("-d {address} -p {protocol} -m addrtype");
+                self.filter(SERVICES, format!("{packets} --dst-type LOCAL -j {REJECT}"));
+                self.filter(SERVICES, format!("! -s {pods} {packets} ! --src-type LOCAL -j {REJECT}"));
             }
         }
-        if let Some(dns) = dns {
-            self.filter(SERVICES, format!("-d {dns} -j RETURN"));
-        }
         for services in &self.config.service_cidrs {
-            self.filter(SERVICES, format!("-d {services} -j {REJECT}"));
+            self.filter(SERVICES, format!("-d {services} -o {BRIDGE} -j {REJECT}"));
         }
     }
 

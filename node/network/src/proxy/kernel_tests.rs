@@ -283,6 +283,22 @@ fn connections_to_services_without_endpoints_are_refused_at_once() {
 }
 
 #[test]
+fn node_whose_lan_is_inside_the_range_of_services_stays_reachable_and_reaches_its_lan() {
+    each_mode(false, |testbed| {
+        testbed.node.ip("addr add 10.43.200.2/24 dev uplink");
+        testbed.outside.ip("addr add 10.43.200.1/24 dev eth0");
+        testbed.serve(web(), &[0], Vec::new());
+        for (server, address, client) in
+            [(&*testbed.node, "10.43.200.2:22", &testbed.outside), (&testbed.outside, "10.43.200.1:22", &*testbed.node)]
+        {
+            let _daemon = server.run(move || TcpListener::bind(address).expect("listen"));
+            client.run(move || connect(address)).expect(address);
+        }
+        assert_eq!(answering(&testbed.node, "10.43.0.5:80"), [0]);
+    });
+}
+
+#[test]
 fn clients_with_session_affinity_keep_their_endpoint() {
     each_mode(false, |testbed| {
         let sticky = json!({"sessionAffinity": "ClientIP", "ports": [{"port": 80}]});

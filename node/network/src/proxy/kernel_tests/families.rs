@@ -226,6 +226,23 @@ fn load_balancer_addresses_work_in_both_ip_families() {
 }
 
 #[test]
+fn host_that_has_a_pool_address_stays_reachable_for_the_node_and_its_pods() {
+    each_mode(|node| {
+        let contested = BOTH.map(|family| family.outside);
+        let status = json!({"loadBalancer": {"ingress": contested.map(|ip| json!({"ip": ip, "ipMode": "VIP"}))},
+            "conditions": [{"type": "xebec.io/LoadBalancer", "status": "True", "reason": "PoolAddress"}]});
+        node.serve(json!({"type": "LoadBalancer", "ports": [{"port": 80}]}), status, &[1]);
+        let _file_server = node.bed.outside.run(|| TcpListener::bind("[::]:2049").expect("listen"));
+        for client in [&*node.bed.node, &node.bed.pods[0]] {
+            for address in contested.map(|ip| at(ip, 2049)) {
+                let to = address.clone();
+                client.run(move || connect(&to)).expect(&address);
+            }
+        }
+    });
+}
+
+#[test]
 fn external_ip_shared_by_two_services_moves_to_the_second_when_the_first_is_deleted() {
     each_mode(|node| {
         let spec = json!({"externalIPs": BOTH.map(|family| family.pool), "ports": [{"port": 80}]});

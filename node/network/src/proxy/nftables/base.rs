@@ -1,7 +1,7 @@
 //! The sets, hooks and chains of the proxy's table that do not depend on any Service.
 
 use super::rules;
-use crate::config::MASQUERADE_MARK;
+use crate::config::{BRIDGE, MASQUERADE_MARK};
 use crate::family::IpFamily;
 use crate::kernel::ruleset::Ruleset;
 use crate::proxy::ProxyConfig;
@@ -75,20 +75,27 @@ fn masquerading(set: &mut Ruleset, config: &ProxyConfig) {
     );
 }
 
-/// Adds the nftables chains that reject packets for Services without endpoints.
+/// Adds the nftables chains that reject packets which no Service has translated, and which could reach nobody else.
+///
+/// Another host may have an address of the pool or of a Service range, and the node and its pods must still reach it. So a pool address
+/// is closed only where it is parked, and to the hosts that send its packets here because this node announces it. An address of a Service
+/// range is closed only if it is routed to the bridge.
 fn rejection(set: &mut Ruleset, config: &ProxyConfig) {
     let ip = config.family().nft();
+    let pods = config.cluster_cidr;
+    let pool_ports = format!("{ip} daddr @pool-addresses meta l4proto {{ tcp, udp, sctp }}");
     // A reset says the same as port unreachable to a TCP client, but is not subject to the ICMP rate limit.
     let refuse = ["meta l4proto tcp reject with tcp reset", "reject"];
     set.fixed_chain("refuse", rules(refuse.map(str::to_owned)));
     let refused = [
-        Some(format!("{ip} daddr . meta l4proto . th dport @no-endpoint-ips goto refuse")),
-        Some("fib daddr type local meta l4proto . th dport @no-endpoint-node-ports goto refuse".to_owned()),
-        Some(format!("{ip} daddr @pool-addresses meta l4proto {{ tcp, udp, sctp }} goto refuse")),
-        config.cluster_dns.map(|dns| format!("{ip} daddr {dns} return")),
+        format!("{ip} daddr . meta l4proto . th dport @no-endpoint-ips goto refuse"),
+        "fib daddr type local meta l4proto . th dport @no-endpoint-node-ports goto refuse".to_owned(),
+        format!("{pool_ports} fib daddr type local goto refuse"),
+        format!("{pool_ports} {ip} saddr != {pods} fib saddr type != local goto refuse"),
     ];
-    let unallocated = config.service_cidrs.iter().map(|cidr| format!("{ip} daddr {cidr} goto refuse"));
-    set.fixed_chain("no-endpoints", refused.into_iter().flatten().chain(unallocated).collect());
+    let unallocated =
+        config.service_cidrs.iter().map(|cidr| format!("{ip} daddr {cidr} oifname \"{BRIDGE}\" goto refuse"));
+    set.fixed_chain("no-endpoints", refused.into_iter().chain(unallocated).collect());
     for hook in ["input", "forward", "output"] {
         let specification = format!("type filter hook {hook} priority filter; policy accept;");
         let jump = rules(["ct state new jump no-endpoints".to_owned()]);
