@@ -69,15 +69,6 @@ pub(crate) async fn save_table(family: IpFamily, table: &str) -> Result<String, 
     checked(run(programs(family)[2], ["-t", table], "").await?)
 }
 
-/// The position at which a rule is inserted among other programs' rules.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RulePosition {
-    First,
-    /// The rule is inserted after this many of the chain's existing rules.
-    Behind(usize),
-    Last,
-}
-
 async fn change(family: IpFamily, verb: &str, [table, chain, rule]: [&str; 3]) -> Result<Output, NetworkError> {
     let rule = rule.split(' ');
     run(programs(family)[0], [WAIT_FLAG, "-t", table, verb, chain].into_iter().chain(rule), "").await
@@ -163,13 +154,13 @@ impl<'a> Saved<'a> {
     /// Returns whether this `iptables-save` output has `rule` in one of the chains that Xebec does not own. `rule` holds the table, the
     /// chain and the rule's text.
     pub(crate) fn has(&self, rule: [&str; 3]) -> bool {
-        self.position(rule).is_some()
+        !self.positions(rule).is_empty()
     }
 
-    /// Returns the index of a rule in its chain, or `None` if it is missing.
-    pub(crate) fn position(&self, [table, chain, rule]: [&str; 3]) -> Option<usize> {
-        let mut found = self.rules(table, chain).iter();
-        found.position(|found| found.replace('"', "") == rule)
+    /// Returns the indexes at which a chain has a rule.
+    pub(crate) fn positions(&self, [table, chain, rule]: [&str; 3]) -> Vec<usize> {
+        let all = self.rules(table, chain).iter().enumerate();
+        all.filter(|(_, found)| found.replace('"', "") == rule).map(|(index, _)| index).collect()
     }
 
     /// Returns the index of the first rule in a `filter` chain that drops or rejects all remaining packets, directly or in the chain that
@@ -210,18 +201,12 @@ pub fn iptables_drops_input(saved: &str) -> bool {
     saved.contains(":INPUT DROP") || Saved::parse(saved).catch_all("INPUT").is_some()
 }
 
-/// Inserts a rule into a chain that Xebec does not own, unless it is already there.
-pub(crate) async fn ensure(family: IpFamily, rule: [&str; 3], position: RulePosition) -> Result<(), NetworkError> {
+/// Inserts a rule at the top of a chain that Xebec does not own, unless the chain has it already.
+pub(crate) async fn ensure(family: IpFamily, rule: [&str; 3]) -> Result<(), NetworkError> {
     if has(family, rule).await? {
         return Ok(());
     }
-    let [table, chain, text] = rule;
-    let (verb, text) = match position {
-        RulePosition::First => ("-I", text.to_owned()),
-        RulePosition::Behind(count) => ("-I", format!("{} {text}", count + 1)),
-        RulePosition::Last => ("-A", text.to_owned()),
-    };
-    checked(change(family, verb, [table, chain, &text]).await?).map(drop)
+    checked(change(family, "-I", rule).await?).map(drop)
 }
 
 /// Removes a rule from a chain that Xebec does not own, if it is there.

@@ -11,7 +11,7 @@ use super::BRIDGE;
 use super::plan::Subnet;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
-use crate::kernel::iptables::{self, RulePosition, Saved};
+use crate::kernel::iptables::{self, Saved};
 
 /// The jump rules from the host's chains to ours, each as table, chain and rule.
 const JUMPS: [[&str; 3]; 2] = [
@@ -68,32 +68,38 @@ pub(super) async fn reconcile(subnet: &Subnet) -> Result<(), NetworkError> {
     Ok(())
 }
 
-/// Returns whether the iptables rule `jump`, which leads from one of the host's chains to Xebec's, comes before any rule that drops all
-/// remaining packets. In `INPUT` it must come immediately before that point, because it opens the node's ports. The host's own rules thus
-/// apply first, even those appended later, as by `ufw enable`.
-fn is_in_place(jump: [&str; 3], saved: &Saved<'_>) -> bool {
-    let [table, chain, _] = jump;
-    let end = saved.catch_all(chain).unwrap_or(saved.rules(table, chain).len());
-    saved.position(jump).is_some_and(|position| match chain {
-        "INPUT" => position + 1 == end,
-        _ => position < end,
-    })
+/// Returns the index in one of the host's chains at which the owner's specific rules end: that of a rule that drops all remaining packets,
+/// or else the end of the chain.
+fn end_of_own_rules([table, chain, _]: [&str; 3], saved: &Saved<'_>) -> usize {
+    saved.catch_all(chain).unwrap_or(saved.rules(table, chain).len())
 }
 
+/// Returns whether the iptables rule `jump`, which leads from one of the host's chains to Xebec's, comes after the owner's specific rules
+/// and nowhere else. They thus apply first, even those appended later, as by `ufw enable`.
+fn is_in_place(jump: [&str; 3], saved: &Saved<'_>) -> bool {
+    matches!(saved.positions(jump)[..], [position] if position + 1 == end_of_own_rules(jump, saved))
+}
+
+/// Writes Xebec's chains, and moves the jumps in the same transaction, so that no packet of a pod is dropped meanwhile.
 async fn apply(subnet: &Subnet, saved: &Saved<'_>) -> Result<(), NetworkError> {
     let mut text = String::from("*filter\n:XEBEC-FORWARD - [0:0]\n:XEBEC-INPUT - [0:0]\n");
     for (chain, rules) in chains(subnet) {
         text.extend(rules.iter().map(|rule| format!("-A {chain} {rule}\n")));
     }
-    iptables::restore(subnet.family, &(text + "COMMIT\n")).await?;
     for jump in JUMPS.into_iter().filter(|jump| !is_in_place(*jump, saved)) {
-        let is_before = |end: usize| saved.position(jump).is_some_and(|own| own < end);
-        let others = saved.catch_all(jump[1]).map(|end| end - usize::from(is_before(end)));
-        let position = others.map_or(RulePosition::Last, RulePosition::Behind);
-        iptables::remove(subnet.family, jump).await?;
-        iptables::ensure(subnet.family, jump, position).await?;
+        let [_, chain, rule] = jump;
+        let present = saved.positions(jump);
+        let end = end_of_own_rules(jump, saved);
+        text.extend(present.iter().map(|_| format!("-D {chain} {rule}\n")));
+        // Without a catch-all, appending is also right if another program has added rules since they were read.
+        if saved.catch_all(chain).is_some() {
+            let preceding = end - present.iter().filter(|position| **position < end).count();
+            text += &format!("-I {chain} {} {rule}\n", preceding + 1);
+        } else {
+            text += &format!("-A {chain} {rule}\n");
+        }
     }
-    Ok(())
+    iptables::restore(subnet.family, &(text + "COMMIT\n")).await
 }
 
 /// Creates the empty chain `KUBE-IPTABLES-HINT`, from which kube-proxy and CNI providers detect which iptables backend the host uses. Like

@@ -1,4 +1,4 @@
-//! Tests of the pod network over IPv6, with real packets.
+//! Tests of the pod network over IPv6 and beside the host's own rules, with real packets.
 
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
@@ -76,4 +76,32 @@ fn ipv6_pod_traffic_is_routed_between_pods_and_masqueraded_when_it_leaves_the_cl
     removed.expect("removed");
     let left = node.sh("ip address; nft list tables; ip6tables-save").to_lowercase();
     assert!(!left.contains("xebec") && !left.contains("fd43::a"), "{left}");
+}
+
+#[test]
+fn rules_that_the_owner_adds_after_the_start_come_before_the_defaults_for_pods() {
+    if let Some(reason) = testbed::missing(&["ip", "nft", "ip6tables"]) {
+        return testbed_core::skip::because(&reason);
+    }
+    let dir = tempfile::tempdir().expect("a directory");
+    let (node, outside) = node(dir.path());
+    let client = pod(&node, 2);
+    let reconcile = || {
+        let network = testbed::network(dir.path(), &["10.42.0.0/24", "fd42::/64"]);
+        node.block_on(|| async move { testbed::configure(&network).await }).expect("the network");
+    };
+    let forward = || node.sh("ip6tables -S FORWARD | awk '/^-A/ {print $NF}' | xargs");
+    node.ip("addr add 2001:db8::50/64 dev uplink nodad preferred_lft 0");
+    node.sh("ip6tables -t nat -A POSTROUTING -s fd42::/64 -j SNAT --to-source 2001:db8::50");
+    node.sh("ip6tables -A FORWARD -p udp --dport 8 -j DROP");
+    reconcile();
+    assert_eq!(forward(), "DROP XEBEC-FORWARD\n");
+    assert_eq!(source(&client, &outside, "[2001:db8::1]:7"), "2001:db8::50");
+
+    // Saved rules bring a second jump, and end with a catch-all.
+    node.sh("ip6tables -I FORWARD -m comment --comment xebec-pods -j XEBEC-FORWARD");
+    node.sh("ip6tables -A FORWARD -p tcp -j RETURN; ip6tables -A FORWARD -j DROP");
+    reconcile();
+    assert_eq!(forward(), "DROP RETURN XEBEC-FORWARD DROP\n");
+    assert_eq!(source(&client, &outside, "[2001:db8::1]:9"), "2001:db8::50");
 }

@@ -48,6 +48,7 @@ pub(super) fn render(plan: &Plan) -> String {
     deletion() + &bridge + &tables
 }
 
+/// Renders one family's table. It masquerades just after the priority of iptables, so that the owner's SNAT rules always come first.
 fn table(subnet: &Subnet) -> String {
     let (ip, pods, cluster) = (subnet.family.nft(), subnet.pod_cidr, subnet.cluster_cidr);
     let (multicast, own) = match subnet.family {
@@ -80,7 +81,7 @@ fn table(subnet: &Subnet) -> String {
     iifname "{BRIDGE}" ct state invalid drop
   }}
   chain postrouting {{
-    type nat hook postrouting priority srcnat; policy accept;
+    type nat hook postrouting priority srcnat + 1; policy accept;
     {ip} saddr {pods} {ip} daddr != {{ {cluster}, {multicast} }} oifname != {{ "{BRIDGE}", "lo" }} masquerade fully-random
   }}
 }}

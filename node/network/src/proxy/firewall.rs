@@ -13,7 +13,7 @@ use super::nftables::{Table, table_name};
 use super::plan::Plan;
 use crate::error::NetworkError;
 use crate::family::IpFamily;
-use crate::kernel::iptables::{RulePosition, RuleWatch, Saved, ensure, is_installed, remove, restore, save};
+use crate::kernel::iptables::{RuleWatch, Saved, ensure, is_installed, remove, restore, save};
 use crate::kernel::nft;
 use crate::kernel::ruleset::{Ruleset, Set, full, full_keeping_dynamic_sets};
 use crate::kernel::table_watch::TableWatch;
@@ -46,7 +46,7 @@ impl Rules {
                 let left = Tables::left_behind(&save(family).await?);
                 restore(family, &new.since(&left)).await?;
                 for jump in JUMPS {
-                    ensure(family, jump, RulePosition::First).await?;
+                    ensure(family, jump).await?;
                 }
                 remove_nftables(family).await;
                 Ok(Rules::Iptables(new))
