@@ -37,6 +37,9 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const ANNOUNCE_WAIT: Duration = Duration::from_secs(2);
 /// The delay before an address is probed again after another host was found to be using it.
 const CONFLICT_RETRY: Duration = Duration::from_secs(2);
+/// How long an address is left to another cluster after its last advertisement. It outlasts a pulled cable or a reboot there, after which
+/// that cluster's clients would otherwise reach this one.
+const OTHER_CLUSTER_TIMEOUT: Duration = Duration::from_secs(600);
 /// A node that holds a load balancer address announces it again when another host claims it, but only once in this period. At a second
 /// conflict within the period, the node gives the address up (RFC 5227, 2.4 b).
 const DEFEND_INTERVAL: Duration = Duration::from_secs(12);
@@ -216,6 +219,21 @@ impl Election {
             }
         }
         true
+    }
+
+    /// Processes a claim of a node in another cluster. If both hold the address, as after a partition, `keeps` says whether this one keeps
+    /// it. Returns whether this node is a candidate for the address, and the other cluster holds it.
+    pub(super) fn receive_foreign(&mut self, claim: Claim, keeps: bool, now: Instant) -> bool {
+        let Some(own) = self.addresses.get_mut(&claim.address) else {
+            return false;
+        };
+        let is_taken = claim.penalty.is_some();
+        if own.is_held() && (keeps || !is_taken) {
+            return is_taken;
+        }
+        own.had_holder = false;
+        own.wait(if is_taken { now + OTHER_CLUSTER_TIMEOUT } else { now + TIMEOUT }, None);
+        is_taken
     }
 
     /// Runs the election's due timers and returns the packets to send. All pending advertisements must have been received first.

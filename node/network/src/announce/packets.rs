@@ -26,6 +26,9 @@ const ARP_REPLY: u8 = 2;
 const MAGIC: &[u8] = b"xebec\x01";
 /// The number of address claims per advertisement packet, which fits into the minimum MTU of IPv6.
 const CLAIMS_PER_PACKET: usize = 70;
+const CLAIM_BYTES: usize = 17;
+/// The bytes before the cluster's id. They tell it from the padding of a short frame, which not every driver fills with zeros.
+const CLUSTER_MAGIC: &[u8] = b"clus";
 
 /// An ARP, NDP or election packet to send, with its EtherType and destination MAC address.
 #[derive(Debug, PartialEq, Eq)]
@@ -166,31 +169,49 @@ pub(super) struct Claim {
     pub(super) penalty: Option<u8>,
 }
 
+/// The node that sends an advertisement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Sender {
+    pub(super) node: u64,
+    /// The id of the node's cluster. It is 0 if the node does not know it, or runs Xebec 0.5 or older.
+    pub(super) cluster: u64,
+}
+
+impl Sender {
+    pub(super) fn is_foreign_to(self, other: Sender) -> bool {
+        self.cluster != other.cluster && self.cluster != 0 && other.cluster != 0
+    }
+}
+
 /// Encodes a node's claims to load balancer pool addresses as advertisement packets. A packet has the magic bytes, the node's id, the
-/// number of claims, and for each claim one penalty byte and a 16-byte address.
+/// number of claims, for each claim one penalty byte and a 16-byte address, and the cluster's id. Xebec 0.5 takes that id for padding.
 ///
 /// A node's penalty says how unsuitable it is to hold the address; higher is worse. The penalty byte is 0 if the node releases the address,
 /// and otherwise the node's penalty plus 1. Xebec 0.3 sends only 0 and 1, and reads any other value as 1.
-pub(super) fn advertisements(node: u64, claims: &[Claim]) -> impl Iterator<Item = Packet> {
+pub(super) fn advertisements(sender: Sender, claims: &[Claim]) -> impl Iterator<Item = Packet> {
     claims.chunks(CLAIMS_PER_PACKET).map(move |claims| {
-        let mut payload = [MAGIC, &node.to_be_bytes(), &[claims.len() as u8]].concat();
+        let mut payload = [MAGIC, &sender.node.to_be_bytes(), &[claims.len() as u8]].concat();
         for claim in claims {
             payload.push(claim.penalty.map_or(0, |penalty| penalty + 1));
             payload.extend(as_ipv6(claim.address).octets());
         }
+        payload.extend(CLUSTER_MAGIC);
+        payload.extend(sender.cluster.to_be_bytes());
         Packet { ether_type: ELECTION, to: BROADCAST, payload }
     })
 }
 
-pub(super) fn parse_advertisement(bytes: &[u8]) -> Option<(u64, Vec<Claim>)> {
+pub(super) fn parse_advertisement(bytes: &[u8]) -> Option<(Sender, Vec<Claim>)> {
     let (node, rest) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
     let (count, rest) = rest.split_first()?;
-    let claims = rest.as_chunks::<17>().0.get(..usize::from(*count))?;
-    let claims = claims.iter().map(|[holds, address @ ..]| Claim {
+    let (claims, rest) = rest.split_at_checked(usize::from(*count) * CLAIM_BYTES)?;
+    let claims = claims.as_chunks::<CLAIM_BYTES>().0.iter().map(|[holds, address @ ..]| Claim {
         address: Ipv6Addr::from(*address).to_canonical(),
         penalty: holds.checked_sub(1),
     });
-    Some((u64::from_be_bytes(*node), claims.collect()))
+    let cluster = rest.strip_prefix(CLUSTER_MAGIC).and_then(<[u8]>::first_chunk);
+    let sender = Sender { node: u64::from_be_bytes(*node), cluster: cluster.copied().map_or(0, u64::from_be_bytes) };
+    Some((sender, claims.collect()))
 }
 
 pub(super) fn as_ipv6(address: IpAddr) -> Ipv6Addr {
@@ -210,17 +231,21 @@ mod tests {
         #[test]
         fn load_balancer_election_packets_parse_with_padding_but_not_when_truncated(
             node: u64,
+            cluster: u64,
             claims in prop::collection::vec(any::<(IpAddr, u8)>(), 1..200),
         ) {
             let claim = |(ip, byte): (IpAddr, u8)| Claim { address: ip.to_canonical(), penalty: byte.checked_sub(1) };
             let claims: Vec<Claim> = claims.into_iter().map(claim).collect();
             let mut read = Vec::new();
-            for Packet { mut payload, .. } in advertisements(node, &claims) {
+            for Packet { mut payload, .. } in advertisements(Sender { node, cluster }, &claims) {
                 prop_assert!(payload.len() <= 1280);
-                prop_assert_eq!(parse_advertisement(&payload[..payload.len() - 1]), None);
+                let of_0_5 = &payload[..payload.len() - CLUSTER_MAGIC.len() - 8];
+                prop_assert_eq!(parse_advertisement(&of_0_5[..of_0_5.len() - 1]), None);
+                let padded = [of_0_5, &[7; 20]].concat();
+                prop_assert_eq!(parse_advertisement(&padded).unwrap().0, Sender { node, cluster: 0 });
                 payload.extend([0; 20]);
                 let (sender, some) = parse_advertisement(&payload).unwrap();
-                prop_assert_eq!(sender, node);
+                prop_assert_eq!(sender, Sender { node, cluster });
                 read.extend(some);
             }
             prop_assert_eq!(read, claims);

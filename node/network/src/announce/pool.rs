@@ -19,7 +19,7 @@ use super::AnnounceError;
 use super::candidates::{Candidates, Fitness, OwnState, candidates, pool_addresses};
 use super::election::Election;
 use super::links::{self, Link, Links};
-use super::packets::{self, Mac, Packet, Request};
+use super::packets::{self, Claim, Mac, Packet, Request, Sender};
 use super::parked::{self, Parked, park, still_parked, unpark_all};
 use super::socket::{PacketSocket, Received, join_solicited_node_group};
 use super::standby::Standby;
@@ -105,6 +105,7 @@ async fn serve(pool: &mut Pool, announcer: &mut Option<Announcer>, mut resumed: 
         let resumed = std::mem::take(&mut resumed);
         if let Some(announcer) = announcer {
             announcer.addresses = addresses;
+            announcer.own.cluster = pool.cluster_id();
             if announcer.candidates != candidates {
                 announcer.candidates = candidates;
                 announcer.place(pool, &resumed)?;
@@ -154,13 +155,26 @@ impl Pool {
         let state = self.saved.as_ref().unwrap_or(&listed);
         (pool_addresses(state), candidates(state, &own))
     }
+
+    /// Returns the id that tells this cluster's advertisements from those of others on the link, or 0 while it is unknown. It comes from
+    /// the UID of the Service `kubernetes`, which every node has, also without a master, and which outlasts a restore and a new CA.
+    fn cluster_id(&self) -> u64 {
+        let listed = self.services.state();
+        let state = self.saved.as_ref().unwrap_or(&listed);
+        state.service("default", "kubernetes").map_or(0, |service| id_of(&service.uid))
+    }
+}
+
+fn id_of(name: &str) -> u64 {
+    let hash = Sha256::digest(name);
+    u64::from_be_bytes(std::array::from_fn(|at| hash[at]))
 }
 
 /// The state of the announcer, which answers ARP and NDP for the addresses of the load balancer pool. It holds the packet sockets, and the
 /// elections in which the nodes decide which of them announces each address. There is one election for each network interface on which this
 /// node has been able to announce a pool address.
 struct Announcer {
-    node: u64,
+    own: Sender,
     /// The pool addresses of all LoadBalancer Services. They include those that this node may not hold now, because the node may be the
     /// next one to get a local endpoint of the Service, and may then hold its address.
     addresses: BTreeSet<IpAddr>,
@@ -195,9 +209,8 @@ struct Segment {
 
 impl Announcer {
     fn open(pool: &mut Pool) -> Result<Announcer, AnnounceError> {
-        let hash = Sha256::digest(&pool.node_name);
         Ok(Announcer {
-            node: u64::from_be_bytes(std::array::from_fn(|at| hash[at])),
+            own: Sender { node: id_of(&pool.node_name), cluster: pool.cluster_id() },
             addresses: BTreeSet::new(),
             holders: BTreeMap::new(),
             candidates: Candidates::new(),
@@ -228,7 +241,7 @@ impl Announcer {
                     placed.entry(link.index).or_default().insert(*address, *fitness);
                     let segment = self.segments.entry(link.index).or_insert_with(|| Segment {
                         link: link.clone(),
-                        election: Election::new(self.node, now),
+                        election: Election::new(self.own.node, now),
                         held: BTreeMap::new(),
                     });
                     segment.link.clone_from(link);
@@ -284,18 +297,43 @@ impl Announcer {
     }
 
     fn receive(&mut self, packet: &Received) {
-        if let Some((sender, claims)) = packets::parse_advertisement(&packet.payload)
-            && sender != self.node
-        {
+        let Some((sender, claims)) = packets::parse_advertisement(&packet.payload) else {
+            return;
+        };
+        if sender.is_foreign_to(self.own) {
+            self.receive_foreign(packet, sender, &claims);
+        } else if sender.node != self.own.node {
             for claim in claims.iter().filter(|c| self.addresses.contains(&c.address)) {
                 self.holders.insert(claim.address, (packet.from, Instant::now()));
             }
             if let Some(segment) = self.segments.get_mut(&packet.link) {
-                segment.election.receive(sender, &claims, Instant::now());
+                segment.election.receive(sender.node, &claims, Instant::now());
             }
             if self.peers.len() < MAX_PEERS {
                 self.peers.insert(packet.from, Instant::now());
             }
+        }
+    }
+
+    fn receive_foreign(&mut self, packet: &Received, sender: Sender, claims: &[Claim]) {
+        let keeps = self.own.cluster > sender.cluster;
+        for claim in claims {
+            let segment = self.segments.get_mut(&packet.link);
+            if segment.is_some_and(|segment| segment.election.receive_foreign(*claim, keeps, Instant::now())) {
+                let fix = "That host is a node of another cluster: give each cluster a --load-balancer-pool of its own";
+                self.report_conflict(claim.address, packet.from, fix);
+            }
+        }
+    }
+
+    fn report_conflict(&mut self, address: IpAddr, host: Mac, fix: &str) {
+        if let Some((service, _)) = self.candidates.get(&address)
+            && !self.conflicts.contains_key(&address)
+        {
+            self.conflicts.insert(address, Instant::now());
+            let message = format!("{}. {fix}", AnnounceError::InUse(address, host));
+            tracing::warn!("{message}");
+            self.agent.record_warning(service.reference(), "AddressConflict", message);
         }
     }
 
@@ -309,24 +347,20 @@ impl Announcer {
 
     fn notice_conflict(&mut self, packet: &Received) -> Option<()> {
         let (address, now) = (packets::asserted_address(&packet.payload)?, Instant::now());
-        let (service, _) = self.candidates.get(&address)?;
         let Segment { link, election, .. } = self.segments.get_mut(&packet.link)?;
         let is_holder = self.holders.get(&address).is_some_and(|(mac, _)| *mac == packet.from);
         if packet.from == link.mac {
             return None;
         } else if is_holder || self.peers.contains_key(&packet.from) {
             election.holder_responded(address, now);
-        } else if election.conflict(address, now) && !self.conflicts.contains_key(&address) {
-            self.conflicts.insert(address, now);
-            let message = format!(
-                "{}. Take the address out of --load-balancer-pool. If that host is a node, let the link of {} pass the Ethernet type {:#x}, \
+        } else if election.conflict(address, now) {
+            let fix = format!(
+                "Take the address out of --load-balancer-pool. If that host is a node, let the link of {} pass the Ethernet type {:#x}, \
                  by which nodes elect a holder",
-                AnnounceError::InUse(address, packet.from),
                 link.name,
                 packets::ELECTION
             );
-            tracing::warn!("{message}");
-            self.agent.record_warning(service.reference(), "AddressConflict", message);
+            self.report_conflict(address, packet.from, &fix);
         }
         Some(())
     }
@@ -369,7 +403,7 @@ impl Announcer {
                 Some(Packet { to, ..packets::probe(*address, segment.link.mac) })
             });
             for packet in
-                packets::advertisements(self.node, &outgoing.claims).chain(announcements).chain(direct).chain(probes)
+                packets::advertisements(self.own, &outgoing.claims).chain(announcements).chain(direct).chain(probes)
             {
                 self.advertisements.send(segment.link.index, &packet);
             }

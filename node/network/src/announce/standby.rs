@@ -106,7 +106,7 @@ pub fn stand_by(agent_dir: &Path, addresses: &str) -> Result<(), AnnounceError> 
 async fn yield_to_other_nodes(mut parked: Parked, advertisements: &PacketSocket) -> io::Result<()> {
     while !parked.is_empty() {
         let packet = advertisements.receive().await?;
-        let (_, claims) = packets::parse_advertisement(&packet.payload).unwrap_or_default();
+        let claims = packets::parse_advertisement(&packet.payload).map(|(_, claims)| claims).unwrap_or_default();
         for claim in claims.iter().filter(|claim| claim.penalty.is_some()) {
             if let Some(address) = parked.take(&(packet.link, claim.address)) {
                 unpark(address).await;

@@ -267,6 +267,38 @@ fn load_balancer_ip_in_use_by_another_host_is_announced_only_after_that_host_rel
 }
 
 #[test]
+fn load_balancer_ip_of_another_cluster_is_reported_and_left_to_it_while_its_node_is_disconnected() {
+    if let Some(reason) = missing(&["ip"]) {
+        return testbed_core::skip::because(reason);
+    }
+    let (client, nodes) = lan();
+    let cluster = |uid: &str| {
+        let services = Arc::new(ServiceCache::empty());
+        let api = json!({"metadata": {"namespace": "default", "name": "kubernetes", "uid": uid}, "spec": {}});
+        let api = ServiceInfo::from_api(&serde_json::from_value(api).unwrap()).unwrap();
+        services.change(|state| _ = state.apply_service(api));
+        put_service(&services, "Cluster");
+        services
+    };
+    let _production = announce(&nodes[0], NAMES[0], &cluster("production"));
+    for address in ADDRESSES {
+        assert_eq!(resolve(&client, address), 0);
+    }
+    // Clusters that are set up from the same notes also have the same names.
+    let _staging = announce(&nodes[1], NAMES[0], &cluster("staging"));
+    conflicts_are_reported(0);
+    assert!(WARNINGS.lock().iter().any(|warning| warning.contains("a node of another cluster")));
+
+    client.ip(&format!("link set {} down", NAMES[0]));
+    // Longer than the timeout of an election and all probes.
+    client.sh("sleep 7");
+    client.ip(&format!("link set {} up", NAMES[0]));
+    for address in ADDRESSES {
+        assert_eq!(resolve(&client, address), 0);
+    }
+}
+
+#[test]
 fn load_balancer_ip_stays_on_one_node_and_a_conflict_is_reported_if_election_packets_are_lost() {
     if let Some(reason) = missing(&["ip", "nft"]) {
         return testbed_core::skip::because(reason);
