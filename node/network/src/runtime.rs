@@ -207,7 +207,8 @@ impl Shared {
             node.namespace = None;
             self.network.agent.record_warning(node, "PodsCannotReachAPI", message);
         };
-        pod_network::probe_api(network, &self.check("api-from-pods", KERNEL_FIX), warn).await;
+        let reaches_master = || self.network.health.problems().iter().all(|problem| problem.check != "api-server");
+        pod_network::probe_api(network, &self.check("api-from-pods", KERNEL_FIX), reaches_master, warn).await;
     }
 
     /// Passes the podCIDR to the container runtime, which needs it if it sets up the pod network itself. Failures are retried and only

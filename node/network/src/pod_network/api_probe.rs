@@ -1,7 +1,7 @@
 //! The health check `api-from-pods`. It connects to the Service `kubernetes` as a pod does, from a network namespace on the bridge.
 //!
 //! Inspecting firewall rules can give a wrong result, and a firewall drops packets silently, so the check makes a real connection. It fails
-//! only while the node itself can connect, because other checks already report a master that is down or a proxy without rules.
+//! only while the agent reaches a master, because another check reports when it does not.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +15,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::{Handle, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use tokio::net::TcpSocket;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{Plan, Subnet, nth_address};
 use super::{BRIDGE, NetworkConfig, cni};
@@ -38,15 +38,77 @@ const FAILURE_THRESHOLD: u32 = 5;
 /// The number of connections that a probe of the API opens if the previous probe has failed. Several are needed because the connections are
 /// spread over the masters, and a firewall may block only the master that runs on this node's machine.
 const CONNECTIONS_AFTER_FAILURE: u32 = 12;
+/// How long the node itself must have failed to connect to the Service before that is reported. The Service keeps a master that has died
+/// for a while.
+const ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The probes that have failed in a row.
+#[derive(Default)]
+struct Failures {
+    count: u32,
+    /// How many of the latest ones failed although the node itself could connect.
+    of_pods_alone: u32,
+    since: Option<Instant>,
+}
+
+/// Why pods do not reach the API.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    PodNetwork,
+    Endpoints,
+}
+
+impl Failures {
+    /// Counts a failed probe, and returns the cause once it is not a passing one.
+    fn add(&mut self, node_connects: bool, now: Instant) -> Option<Verdict> {
+        self.count = self.count.saturating_add(1);
+        self.of_pods_alone = if node_connects { self.of_pods_alone.saturating_add(1) } else { 0 };
+        let since = *self.since.get_or_insert(now);
+        if self.of_pods_alone >= FAILURE_THRESHOLD {
+            Some(Verdict::PodNetwork)
+        } else if self.count >= FAILURE_THRESHOLD && now - since >= ENDPOINTS_TIMEOUT {
+            Some(Verdict::Endpoints)
+        } else {
+            None
+        }
+    }
+}
+
+impl Verdict {
+    fn cause_and_fix(&self, target: SocketAddr, subnet: &Subnet, error: &io::Error) -> (String, String) {
+        match self {
+            Self::PodNetwork => (
+                format!("pods cannot connect to the Service kubernetes at {target}, although the node can: {error}"),
+                format!(
+                    "let the host's firewall accept packets from {} on {BRIDGE}; `xebec check` prints the commands",
+                    subnet.cluster_cidr
+                ),
+            ),
+            Self::Endpoints => (
+                format!("neither pods nor the node can connect to the Service kubernetes at {target}: {error}"),
+                "let this node reach every address that `kubectl get endpoints kubernetes` lists, or correct the masters' \
+                 --advertise-address; check that a service proxy runs"
+                    .to_owned(),
+            ),
+        }
+    }
+}
 
 /// Keeps testing whether the API server can be reached from the pod network, and reports the result to the health check `check`. When that
 /// check begins to fail, `on_failure` is called with the cause and the advice for fixing it. Never returns.
-pub(crate) async fn run(config: &NetworkConfig, check: &Check, on_failure: impl Fn(String)) {
+pub(crate) async fn run(
+    config: &NetworkConfig,
+    check: &Check,
+    reaches_master: impl Fn() -> bool,
+    on_failure: impl Fn(String),
+) {
     check.pass();
     let Some((index, subnet, target)) = target(config) else {
         return std::future::pending().await;
     };
-    let (mut sandbox, mut failures, mut pause) = (None, 0_u32, RETRY);
+    let mut sandbox = None;
+    let mut failures = Failures::default();
+    let mut pause = RETRY;
     loop {
         sleep(pause).await;
         pause = PERIOD;
@@ -54,23 +116,17 @@ pub(crate) async fn run(config: &NetworkConfig, check: &Check, on_failure: impl 
             check.pass();
             continue;
         };
-        let connections = if failures == 0 { 1 } else { CONNECTIONS_AFTER_FAILURE };
-        let from_node = move || async move { connect_all(sockets(target, connections)?, target).await };
+        let connections = if failures.count == 0 { 1 } else { CONNECTIONS_AFTER_FAILURE };
         match probe(&mut sandbox, &subnet, source, target, connections).await {
-            Ok(Err(error)) if from_node().await.is_ok() => {
-                (failures, pause) = (failures.saturating_add(1), RETRY);
-                if failures >= FAILURE_THRESHOLD {
-                    let cause = format!(
-                        "pods cannot connect to the Service kubernetes at {target}, although the node can: {error}"
-                    );
-                    let fix = format!(
-                        "let the host's firewall accept packets from {} on {BRIDGE}; `xebec check` prints the commands",
-                        subnet.cluster_cidr
-                    );
-                    check.fail_with_fix(&cause, &fix);
-                    if failures == FAILURE_THRESHOLD {
+            Ok(Err(error)) if reaches_master() => {
+                pause = RETRY;
+                let from_node = async { connect_all(sockets(target, connections)?, target).await };
+                if let Some(verdict) = failures.add(from_node.await.is_ok(), Instant::now()) {
+                    let (cause, fix) = verdict.cause_and_fix(target, &subnet, &error);
+                    if check.passes() {
                         on_failure(format!("{cause}. Fix: {fix}"));
                     }
+                    check.fail_with_fix(cause, fix);
                 }
             }
             outcome => {
@@ -78,7 +134,7 @@ pub(crate) async fn run(config: &NetworkConfig, check: &Check, on_failure: impl 
                     tracing::debug!(%error, "failed to set up the probe of the pod network");
                     sandbox = None;
                 }
-                failures = 0;
+                failures = Failures::default();
                 check.pass();
             }
         }
@@ -214,4 +270,22 @@ fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> Result<T, 
 
 fn namespace_error(source: io::Error) -> NetworkError {
     NetworkError::File { action: "cannot use", path: "network namespace".into(), source }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lasting_failure_of_pods_is_reported_also_if_the_node_cannot_connect_either() {
+        for (node_connects, first_reported, expected) in
+            [(true, 4, Verdict::PodNetwork), (false, 23, Verdict::Endpoints)]
+        {
+            let mut failures = Failures::default();
+            let start = Instant::now();
+            let mut verdicts =
+                (0..30).filter_map(|round| Some((round, failures.add(node_connects, start + RETRY * round)?)));
+            assert_eq!(verdicts.next(), Some((first_reported, expected)));
+        }
+    }
 }

@@ -7,11 +7,12 @@ use super::{condition, quantity};
 use crate::row::{Level, Row};
 
 /// The Node conditions that indicate a problem when their status is `True`, each with advice on how to fix it.
-const BAD_WHEN_TRUE: [(&str, &str); 4] = [
+const BAD_WHEN_TRUE: [(&str, &str); 5] = [
     ("DiskPressure", "free space on the disk of its data directory"),
     ("MemoryPressure", "move pods to other nodes, or limit their memory"),
     ("PIDPressure", "find the pod that starts too many processes"),
     ("NetworkUnavailable", "run `xebec status` on it"),
+    ("PodNetworkDegraded", "check the firewalls between the nodes, and run `xebec status` on this one"),
 ];
 const NOT_READY_FIX: &str = "check that the machine is up and reaches a master, and run `xebec status` on it";
 
@@ -83,5 +84,7 @@ mod tests {
         assert_eq!(of(&[("Ready", "Unknown", "Silent.")]), [format!("NotReady: Silent. Fix: {NOT_READY_FIX}")]);
         assert!(of(&[])[0].starts_with("NotReady: it has reported no status. Fix: "));
         assert!(of(&[ready, ("DiskPressure", "True", "full")])[0].starts_with("DiskPressure: full. Fix: "));
+        let degraded = of(&[ready, ("PodNetworkDegraded", "True", "node n2 does not answer")]);
+        assert!(degraded[0].starts_with("PodNetworkDegraded: node n2 does not answer. Fix: "));
     }
 }
