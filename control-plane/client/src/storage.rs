@@ -123,11 +123,11 @@ pub fn claim_key(volume: &PersistentVolume) -> Option<ObjectKey> {
     Some(ObjectKey::new(part(&reference.namespace), part(&reference.name)))
 }
 
-/// Whether a node with these labels can use the volume.
-pub fn is_reachable(volume: &PersistentVolume, node_labels: &BTreeMap<String, String>) -> bool {
+/// Whether the node with this name and these labels can use the volume.
+pub fn is_reachable(volume: &PersistentVolume, node_name: &str, node_labels: &BTreeMap<String, String>) -> bool {
     let affinity = volume.spec.as_ref().and_then(|s| s.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required.as_ref());
-    required.is_none_or(|selector| node_selector_matches(selector, "", node_labels))
+    required.is_none_or(|selector| node_selector_matches(selector, node_name, node_labels))
 }
 
 /// Returns the volume updated to be bound to the claim, or `None` if it already is.

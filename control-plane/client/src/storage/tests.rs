@@ -135,7 +135,7 @@ fn a_volume_is_reachable_from_the_nodes_that_its_affinity_selects() {
         let volume = volume("v", json!({"spec": {"nodeAffinity": affinity.clone()}}));
         let labels = [("zone", "a"), ("kubernetes.io/hostname", "n1")];
         let labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
-        assert_eq!(is_reachable(&volume, &labels), expect, "{affinity}");
+        assert_eq!(is_reachable(&volume, "n1", &labels), expect, "{affinity}");
     };
     let within = |zone: &str| json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": [zone]}]});
     let required = |terms: Value| json!({"required": {"nodeSelectorTerms": terms}});
@@ -145,6 +145,9 @@ fn a_volume_is_reachable_from_the_nodes_that_its_affinity_selects() {
     check(required(json!([within("b")])), false);
     check(required(json!([within("b"), within("a")])), true);
     check(required(json!([])), false);
+    let named = |node: &str| json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
+    check(required(json!([named("n1")])), true);
+    check(required(json!([named("n2")])), false);
 }
 
 #[test]

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use api_client::storage::{
     capacity, claim_class, is_bound, is_reachable, requested, suitable, volume_name, waits_for_consumer,
 };
-use corev1_helpers::Labels;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 
@@ -81,7 +80,7 @@ impl<'a> PodVolumeClaims<'a> {
     pub fn on(&self, node: &NodeInfo) -> Result<Vec<Found<'a>>, Vec<&'static str>> {
         let unusable = self.bound.iter().find_map(|volume| match volume {
             None => Some(LOST_VOLUME),
-            Some(volume) => (!is_reachable(volume, node.labels())).then_some(WRONG_NODE),
+            Some(volume) => (!is_reachable(volume, &node.name, node.labels())).then_some(WRONG_NODE),
         });
         match (unusable, self.find(node)) {
             (None, found) => found.map_err(|reason| vec![reason]),
@@ -122,11 +121,11 @@ impl<'a> PodVolumeClaims<'a> {
             let volume = match &waiting.source {
                 Source::Made(on) if *on != node.name => return Err(NO_VOLUME),
                 Source::Made(_) => None,
-                Source::Kept(volume) if !is_reachable(volume, node.labels()) => {
+                Source::Kept(volume) if !is_reachable(volume, &node.name, node.labels()) => {
                     return Err(NO_VOLUME);
                 }
                 Source::Kept(volume) => Some(*volume),
-                Source::Free(anywhere) => self.free(waiting.claim, anywhere, node.labels(), &found),
+                Source::Free(anywhere) => self.free(waiting.claim, anywhere, node, &found),
             };
             found.push((waiting.claim, volume));
         }
@@ -137,22 +136,22 @@ impl<'a> PodVolumeClaims<'a> {
         Ok(found)
     }
 
-    /// Returns the best free volume for the claim on a node with these labels, skipping the volumes in `found`, which other claims of the
+    /// Returns the best free volume for the claim on the node, skipping the volumes in `found`, which other claims of the
     /// pod have.
     fn free(
         &self,
         claim: &PersistentVolumeClaim,
         anywhere: &[&'a PersistentVolume],
-        labels: &Labels,
+        node: &NodeInfo,
         found: &[Found<'a>],
     ) -> Option<&'a PersistentVolume> {
-        let near = self.storage.free_near(claim, labels);
+        let near = self.storage.free_near(claim, node.labels());
         let candidates = near.chain(anywhere.iter().copied()).filter(|volume| {
             let taken = found.iter().filter_map(|(_, volume)| *volume);
             !taken.map(name_of).any(|taken| taken == name_of(volume))
         });
         let suitable = suitable(claim, candidates);
         let mut candidates = suitable.candidates().iter().copied();
-        candidates.find(|volume| is_reachable(volume, labels))
+        candidates.find(|volume| is_reachable(volume, &node.name, node.labels()))
     }
 }

@@ -137,7 +137,7 @@ fn find(claim: &PersistentVolumeClaim, view: &View) -> Step {
             // The scheduler chooses for a pod that it places. Of the others, the volume that can least besides is taken.
             let here = |volume: &Arc<PersistentVolume>| {
                 let node = view.node.as_ref();
-                !waits || node.is_some_and(|node| storage::is_reachable(volume, node.labels()))
+                !waits || node.is_some_and(|node| storage::is_reachable(volume, node.name(), node.labels()))
             };
             let modes = |volume: &Arc<PersistentVolume>| {
                 let modes = volume.spec.as_ref().and_then(|s| s.access_modes.as_ref());

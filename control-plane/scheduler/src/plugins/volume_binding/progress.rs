@@ -60,7 +60,7 @@ impl Progress<'_> {
 
     fn reaches(&self, volume: &PersistentVolume) -> Result<(), String> {
         let labels = self.node.metadata.labels.clone().unwrap_or_default();
-        if is_reachable(volume, &labels) {
+        if is_reachable(volume, self.node.metadata.name.as_deref().unwrap_or_default(), &labels) {
             return Ok(());
         }
         let name = |metadata: &ObjectMeta| metadata.name.clone().unwrap_or_default();

@@ -155,7 +155,7 @@ impl World {
             for claim in claims_of(&pod.pod) {
                 let volume = self.claims[&claim.name].spec.as_ref().unwrap();
                 let volume = &self.volumes[volume.volume_name.as_ref().unwrap()];
-                assert!(is_reachable(volume, &labels), "{} of {} on {node}", claim, pod.key);
+                assert!(is_reachable(volume, &node, &labels), "{} of {} on {node}", claim, pod.key);
             }
             cluster.add_pod(pod.clone(), &node);
             self.running.push(pod);
