@@ -15,7 +15,7 @@ use crate::resources::pod_requests;
 use crate::scheduler::Shared;
 use crate::state::State;
 
-/// Returns the cluster events that a node's change causes, considering only what plugins read.
+/// Returns the cluster events that a node's change causes, considering only what plugins and extenders read.
 fn node_events(old: Option<&Node>, new: &Node) -> ClusterEvents {
     let Some(old) = old else {
         return ClusterEvents::NODE;
@@ -25,6 +25,9 @@ fn node_events(old: Option<&Node>, new: &Node) -> ClusterEvents {
     let mut events = ClusterEvents::NONE;
     if old.metadata.labels != new.metadata.labels {
         events = events.or(ClusterEvents::NODE_LABELS);
+    }
+    if old.metadata.annotations != new.metadata.annotations {
+        events = events.or(ClusterEvents::NODE_ANNOTATIONS);
     }
     if taints(old) != taints(new) {
         events = events.or(ClusterEvents::NODE_TAINTS);
@@ -209,5 +212,19 @@ impl Shared {
             }
         }
         state.queue.add(info, Instant::now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Extenders for shared GPUs learn of a node's cards from its annotations.
+    #[test]
+    fn changed_annotation_of_a_node_wakes_the_pods_that_wait_for_any_event_and_no_others() {
+        let mut annotated = Node::default();
+        annotated.metadata.annotations = Some([("example.com/cards".to_owned(), "1".to_owned())].into());
+        let events = node_events(Some(&Node::default()), &annotated);
+        assert!(events.intersects(ClusterEvents::ALL) && !events.intersects(ClusterEvents::NODE));
     }
 }

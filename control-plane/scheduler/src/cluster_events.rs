@@ -32,6 +32,9 @@ impl ClusterEvents {
     pub const DEVICES: Self = Self(1 << 10);
     /// A node's declared features changed.
     pub const NODE_FEATURES: Self = Self(1 << 11);
+    /// A node's annotations changed. No plugin reads them, but extenders may.
+    pub const NODE_ANNOTATIONS: Self = Self(1 << 12);
+    pub const ALL: Self = Self(u16::MAX);
 
     pub const fn or(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -43,7 +46,7 @@ impl ClusterEvents {
 
     /// Returns the name under which the scheduler's metrics report the first cluster event in this set, such as `NodeAdd`.
     pub fn label(self) -> &'static str {
-        const LABELS: [&str; 12] = [
+        const LABELS: [&str; 13] = [
             "NodeAdd",
             "NodeUpdateNodeLabel",
             "NodeUpdateNodeTaint",
@@ -56,6 +59,7 @@ impl ClusterEvents {
             "VolumeAttachmentDelete",
             "ResourceClaimUpdate",
             "NodeUpdateNodeDeclaredFeature",
+            "NodeUpdateNodeAnnotation",
         ];
         LABELS.get(self.0.trailing_zeros() as usize).copied().unwrap_or_default()
     }

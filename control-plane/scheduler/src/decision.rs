@@ -16,13 +16,6 @@ use crate::ranking;
 
 /// The number of nodes up to which all nodes of a cluster are evaluated for each pod.
 const MIN_FEASIBLE_NODES: usize = 100;
-/// The events that requeue a pod that an extender rejected. The set is fixed, because extenders give no queueing hints.
-const EXTENDER_EVENTS: ClusterEvents = ClusterEvents::NODE
-    .or(ClusterEvents::POD_DELETED)
-    .or(ClusterEvents::POD_ASSIGNED)
-    .or(ClusterEvents::POD_LABELS)
-    .or(ClusterEvents::STORAGE)
-    .or(ClusterEvents::DEVICES);
 
 /// The outcome of a scheduling attempt that found no feasible node.
 #[derive(Default)]
@@ -73,7 +66,8 @@ pub fn schedule(
         let is_extended = extenders::may_reject(cycle);
         if is_extended {
             diagnosis.nodes = rejected;
-            diagnosis.events = diagnosis.events.or(EXTENDER_EVENTS);
+            // Extenders give no queueing hints.
+            diagnosis.events = ClusterEvents::ALL;
         }
         let is_simple = filters.are_local() && cycle.cluster.nominated.is_empty() && !is_extended;
         if let Some(error) = class.fit_error(cycle.cluster).filter(|_| is_simple) {
