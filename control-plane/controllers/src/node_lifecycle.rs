@@ -12,6 +12,7 @@ mod zone_states;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_client::{Change, EventType, Informer, ObjectKey, Patch, User, is_not_found};
 use dyn_async::dyn_async;
@@ -22,6 +23,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::context::{Context, Controller, Queue, after, until};
 use crate::error::Outcome;
@@ -34,7 +36,7 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The name of the index of scheduled pods by their node.
 pub(crate) const BY_NODE: &str = "by node";
 /// The interval between checks of a node that is down, because whether its pods may be evicted depends on the other nodes.
-const MONITOR_PERIOD: SignedDuration = SignedDuration::from_secs(5);
+const MONITOR_PERIOD: Duration = Duration::from_secs(5);
 /// Pairs of a stable Node label and the deprecated beta label that is kept equal to it.
 const BETA_LABELS: [(&str, &str); 2] =
     [("kubernetes.io/os", "beta.kubernetes.io/os"), ("kubernetes.io/arch", "beta.kubernetes.io/arch")];
@@ -48,15 +50,16 @@ pub(crate) fn pods_by_node(context: &Context) -> Informer<Pod> {
 pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
     let nodes = context.informer::<Node>();
     let leases = context.informer::<Lease>();
-    let heartbeats = Arc::new(Heartbeats::new(context.now()));
-    let (heard, clock) = (heartbeats.clone(), context.clock.clone());
+    let heartbeats = Arc::new(Heartbeats::default());
+    let heard = heartbeats.clone();
     leases.on_change(move |change| {
         let lease = change.object();
         if lease.namespace() == LEASE_NAMESPACE {
-            heard.hear_lease(change, clock());
+            heard.hear_lease(change);
         }
     });
-    let (keys, heard, clock) = (queue.clone(), heartbeats.clone(), context.clock.clone());
+    let keys = queue.clone();
+    let heard = heartbeats.clone();
     let zone_states = Arc::new(Mutex::new(ZoneStates::default()));
     let (counted, recorder) = (zone_states.clone(), context.recorder.clone());
     nodes.on_change(move |change| {
@@ -65,7 +68,7 @@ pub(crate) fn start(context: &Context, queue: &Queue) -> Arc<dyn Controller> {
             recorder.record(node, EventType::Normal, "RemovingNode", message);
         }
         counted.lock().apply(change);
-        heard.hear(change.object().name(), change, status_beat, clock());
+        heard.hear(change.object().name(), change, status_beat);
         if !matches!(change, Change::Applied { old: Some(old), new } if is_alike(old, new)) {
             keys.add(ObjectKey::of(change.object().as_ref()));
         }
@@ -116,9 +119,9 @@ impl Controller for NodeLifecycle {
             return Ok(());
         };
         let now = self.context.now();
-        let (deadline, health) = self.observe(&node);
+        let (time_left, health) = self.observe(&node, now);
         let mut node = (*node).clone();
-        if now >= deadline
+        if time_left.is_zero()
             && let Some(status) = silence(&node, now)
         {
             if self.has_renewed(&key.name).await? {
@@ -146,11 +149,11 @@ impl Controller for NodeLifecycle {
             known.are_pods_marked = is_silent && marked.is_ok();
         }
         let next = match ready {
-            Some("True") if deadline > now => deadline,
-            _ if deadline > now => deadline.min(now + MONITOR_PERIOD),
-            _ => now + MONITOR_PERIOD,
+            _ if time_left.is_zero() => MONITOR_PERIOD,
+            Some("True") => time_left,
+            _ => time_left.min(MONITOR_PERIOD),
         };
-        self.queue.add_after(key.clone(), until(now, next));
+        self.queue.add_after(key.clone(), next);
         self.mark(key, &node, now).await?;
         self.label(&node).await?;
         marked
@@ -183,16 +186,21 @@ impl NodeLifecycle {
         // Upstream's role for this controller has no Leases: its informers list them as this user.
         let client = self.context.client.as_user(User::component("system:kube-controller-manager"));
         let lease = client.list_one::<Lease>(Some(LEASE_NAMESPACE), node).await?;
-        Ok(lease.is_some_and(|lease| self.heartbeats.confirm(&lease, self.context.now())))
+        Ok(lease.is_some_and(|lease| self.heartbeats.confirm(&lease)))
     }
 
-    /// Returns the deadline for the node's next heartbeat, and its recorded health.
-    fn observe(&self, node: &Arc<Node>) -> (Timestamp, NodeHealth) {
+    /// Returns the time that is left for the node's next heartbeat, and its recorded health.
+    fn observe(&self, node: &Arc<Node>, now: Timestamp) -> (Duration, NodeHealth) {
         let mut known = self.known.lock();
         let health = known.get(node.name()).filter(|h| h.uid == node.uid());
         let health = health.cloned().unwrap_or_else(|| {
             evictions(node);
-            let health = NodeHealth { uid: node.uid().to_owned(), was_ready: None, are_pods_marked: false };
+            let health = NodeHealth {
+                uid: node.uid().to_owned(),
+                first_seen: Instant::now(),
+                was_ready: None,
+                are_pods_marked: false,
+            };
             known.insert(node.name().to_owned(), health.clone());
             let message = format!("Node {0} event: Registered Node {0} in Controller", node.name());
             self.context.recorder.record(node, EventType::Normal, "RegisteredNode", message);
@@ -201,8 +209,7 @@ impl NodeLifecycle {
         let options = &self.context.options.node_lifecycle;
         let grace =
             if ready_status(node).is_none() { options.startup_grace_period } else { options.monitor_grace_period };
-        let grace = SignedDuration::try_from(grace).unwrap_or(SignedDuration::MAX);
-        (self.heartbeats.deadline(node, grace), health)
+        (self.heartbeats.time_left(node, health.first_seen, grace, now), health)
     }
 
     async fn label(&self, node: &Node) -> Outcome {

@@ -1,68 +1,60 @@
 //! Tracks the last heartbeat of each node, and builds the status of a node that has been silent for too long.
 //!
-//! A Lease renewal is timed from the moment at which this controller sees it, regardless of the node's clock. A new leader treats all
+//! A Lease renewal is timed from the moment at which this controller sees it, by a clock that is never set, regardless of the node's. A new leader treats all
 //! existing Leases as just renewed, because no node could renew its Lease while the API was unavailable.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use api_client::{Change, Kind};
 
-use crate::context::after;
+use crate::context::until;
 use crate::support::Meta;
 
 /// The node conditions that only the node itself can report.
 const REPORTED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
 /// The last heartbeat of every node.
+#[derive(Default)]
 pub(super) struct Heartbeats {
-    started: Timestamp,
-    last: Mutex<HashMap<String, Timestamp>>,
+    last: Mutex<HashMap<String, Instant>>,
     /// The `renewTime` of each node's Lease when the Lease was last seen, by node name.
     leases: Mutex<HashMap<String, Timestamp>>,
 }
 
 impl Heartbeats {
-    pub(super) fn new(now: Timestamp) -> Self {
-        Self { started: now, last: Mutex::default(), leases: Mutex::default() }
-    }
-
-    /// Records a heartbeat of `node` at `now` if `change` has updated the node's heartbeat timestamp. `beat` extracts that timestamp from
+    /// Records a heartbeat of `node` if `change` has updated the node's heartbeat timestamp. `beat` extracts that timestamp from
     /// the changed object.
-    pub(super) fn hear<K: Kind>(
-        &self,
-        node: &str,
-        change: &Change<K>,
-        beat: fn(&K) -> Option<Timestamp>,
-        now: Timestamp,
-    ) {
+    pub(super) fn hear<K: Kind>(&self, node: &str, change: &Change<K>, beat: fn(&K) -> Option<Timestamp>) {
         let Change::Applied { old, new } = change else {
             return;
         };
         if beat(new).is_some() && beat(new) != old.as_deref().and_then(beat) {
-            self.last.lock().insert(node.to_owned(), now);
+            self.last.lock().insert(node.to_owned(), Instant::now());
         }
     }
 
-    pub(super) fn hear_lease(&self, change: &Change<Lease>, now: Timestamp) {
+    pub(super) fn hear_lease(&self, change: &Change<Lease>) {
         if let Change::Applied { new, .. } = change
             && self.is_news(new)
         {
-            self.hear(new.name(), change, lease_beat, now);
+            self.hear(new.name(), change, lease_beat);
         }
     }
 
     /// Records a node's Lease that was just read from the API. Returns whether the Lease has been renewed since this controller last saw
-    /// it, in which case `now` becomes the time of the node's last heartbeat.
-    pub(super) fn confirm(&self, lease: &Lease, now: Timestamp) -> bool {
+    /// it, in which case that counts as a heartbeat.
+    pub(super) fn confirm(&self, lease: &Lease) -> bool {
         let is_news = self.is_news(lease);
         if is_news {
-            self.last.lock().insert(lease.name().to_owned(), now);
+            self.last.lock().insert(lease.name().to_owned(), Instant::now());
         }
         is_news
     }
@@ -77,14 +69,15 @@ impl Heartbeats {
         self.leases.lock().remove(node);
     }
 
-    /// Returns the deadline for the node's next heartbeat. For a node that never reported, it counts from the node's creation.
-    pub(super) fn deadline(&self, node: &Node, grace: SignedDuration) -> Timestamp {
-        let heard = self.last.lock().get(node.name()).copied();
-        let last = heard.map_or(node.created(), |heard| heard.max(node.created()));
-        match ready_status(node) {
-            Some(_) => after(last.max(self.started), grace),
-            None => after(last, grace),
-        }
+    /// Returns the time that is left for the node's next heartbeat. `first_seen` is when this controller learned of the node. Only for a
+    /// node that never reported, the time counts from its creation, which `now` is compared with.
+    pub(super) fn time_left(&self, node: &Node, first_seen: Instant, grace: Duration, now: Timestamp) -> Duration {
+        let since_heartbeat = self.last.lock().get(node.name()).map(Instant::elapsed);
+        let since_start = match ready_status(node) {
+            Some(_) => first_seen.elapsed(),
+            None => until(node.created(), now),
+        };
+        grace.saturating_sub(since_heartbeat.map_or(since_start, |since| since.min(since_start)))
     }
 }
 
@@ -103,6 +96,7 @@ fn lease_beat(lease: &Lease) -> Option<Timestamp> {
 #[derive(Clone, Debug)]
 pub(super) struct NodeHealth {
     pub(super) uid: String,
+    pub(super) first_seen: Instant,
     /// Whether the node was ready at the last check, or `None` before the first.
     pub(super) was_ready: Option<bool>,
     /// Whether the node's pods were marked as not ready since its heartbeats stopped.
@@ -171,40 +165,40 @@ mod tests {
         Change::Applied { old: old.cloned().map(Arc::new), new: Arc::new(new.clone()) }
     }
 
-    /// Runs `hear` to record a test node's heartbeats, and returns the time, in seconds on the test clock, at which the node then counts as
-    /// unresponsive. The grace period is 50 s.
-    fn noticed(hear: impl Fn(&Heartbeats)) -> i64 {
-        let heartbeats = Heartbeats::new(at(0));
-        hear(&heartbeats);
-        let mut node = node(0);
-        node.metadata.name = Some("n".into());
-        let grace = SignedDuration::from_secs(50);
-        heartbeats.deadline(&node, grace).as_second()
+    const GRACE: Duration = Duration::from_secs(50);
+
+    #[tokio::test(start_paused = true)]
+    async fn node_monitor_grace_period_counts_from_the_time_when_the_last_heartbeat_was_observed() {
+        let heartbeats = Heartbeats::default();
+        let first_seen = Instant::now();
+        let left = || heartbeats.time_left(&node(0), first_seen, GRACE, at(0)).as_secs();
+        let pass = |seconds| tokio::time::advance(Duration::from_secs(seconds));
+        pass(20).await;
+        assert_eq!(left(), 30, "a new leader grants the whole period");
+        for (said, clock) in [(110, "right"), (900, "ahead"), (101, "behind")] {
+            heartbeats.hear("", &change(Some(&lease(100)), &lease(said)), lease_beat);
+            pass(10).await;
+            // Another writer's change is no heartbeat.
+            heartbeats.hear("", &change(Some(&lease(said)), &lease(said)), lease_beat);
+            assert_eq!(left(), 40, "the node's clock is {clock}");
+        }
+        heartbeats.hear("", &change(Some(&node(100)), &node(110)), status_beat);
+        assert_eq!(left(), 50, "without a Lease");
+        pass(60).await;
+        assert_eq!(left(), 0);
     }
 
-    #[test]
-    fn node_monitor_grace_period_counts_from_the_time_when_the_last_heartbeat_was_observed() {
-        let renewed = |said: i64, seen: i64| {
-            move |heartbeats: &Heartbeats| {
-                heartbeats.hear("n", &change(None, &lease(100)), lease_beat, at(seen));
-                let renewal = change(Some(&lease(100)), &lease(said));
-                heartbeats.hear("n", &renewal, lease_beat, at(seen));
-                // Another writer's change is no heartbeat.
-                let other = change(Some(&lease(said)), &lease(said));
-                heartbeats.hear("n", &other, lease_beat, at(seen + 30));
-            }
-        };
-        assert_eq!(noticed(renewed(110, 110)), 160, "with a Lease");
-        assert_eq!(noticed(renewed(900, 110)), 160, "by a clock that is ahead");
-        assert_eq!(noticed(renewed(101, 110)), 160, "by a clock that is behind");
-        let reported = |heartbeats: &Heartbeats| {
-            let report = change(Some(&node(100)), &node(110));
-            heartbeats.hear("n", &report, status_beat, at(110));
-        };
-        assert_eq!(noticed(reported), 160, "without a Lease");
-        assert_eq!(noticed(|_| {}), 50, "never heard of: from its creation");
-        let found = |heartbeats: &Heartbeats| heartbeats.hear("n", &change(None, &lease(110)), lease_beat, at(500));
-        assert_eq!(noticed(found), 550, "a new leader grants the whole period");
+    #[tokio::test(start_paused = true)]
+    async fn leaders_clock_matters_only_for_a_node_that_never_reported() {
+        let heartbeats = Heartbeats::default();
+        let first_seen = Instant::now();
+        tokio::time::advance(Duration::from_secs(20)).await;
+        let left = |node: &Node, now| heartbeats.time_left(node, first_seen, GRACE, at(now)).as_secs();
+        for now in [-7200, 20, 7200] {
+            assert_eq!(left(&node(0), now), 30, "at {now}");
+        }
+        let mute = Node { status: None, ..node(0) };
+        assert_eq!([left(&mute, 10), left(&mute, 7200)], [40, 0]);
     }
 
     #[test]
