@@ -163,8 +163,5 @@ fn masters_of_this_version_and_the_last_release_can_undo_each_others_deletions()
             contains(&xebec(undoing, &format!("undo {object} --yes"))?, "is undone.")?;
         }
     }
-    // The newer master keeps to the format that all members read.
-    let identity = std::fs::read_to_string(second.data_dir().join("server/store/store.json"))?;
-    contains(&identity, r#""format": 1"#)?;
     kubectl.run("get secret/db pvc/data").map(drop)
 }

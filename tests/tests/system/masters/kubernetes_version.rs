@@ -10,6 +10,7 @@ use tests::{Kubectl, Machine, Network, WEB, contains, eventually, ready_nodes, r
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The commit of release 0.4, the last one that offers no choice of the Kubernetes version.
 const V0_4: &str = "6a710e88";
+const V0_5: &str = "48be6ec9";
 const CONTAINER: &str = "get pods -o jsonpath={.items[*].status.containerStatuses[0].containerID}";
 const KUBELET: &str = "get nodes -o jsonpath={.items[*].status.nodeInfo.kubeletVersion}";
 
@@ -94,10 +95,11 @@ fn kubernetes_version_is_upgraded_and_downgraded_while_containers_keep_running()
     Ok(())
 }
 
+/// A rollback goes one version at a time, so what this build has stored reaches 0.4 through 0.5.
 #[test]
 fn xebec_0_4_neither_joins_nor_serves_a_cluster_with_a_newer_kubernetes_version() -> Result<()> {
-    let directory = tempfile::tempdir()?;
-    let Some(old) = released_at(V0_4, &directory)? else {
+    let directories = [tempfile::tempdir()?, tempfile::tempdir()?];
+    let (Some(old), Some(between)) = (released_at(V0_4, &directories[0])?, released_at(V0_5, &directories[1])?) else {
         return Ok(());
     };
     let ends = |machine: &mut Machine| {
@@ -108,10 +110,17 @@ fn xebec_0_4_neither_joins_nor_serves_a_cluster_with_a_newer_kubernetes_version(
     let network = Network::new()?;
     let (mut first, kubectl) = master(&network, 1, &[])?;
     let kubeconfig = first.kubeconfig();
-    eventually("its start has ended", WAIT_TIMEOUT, || {
-        let listing = xebec(&kubeconfig, &["cluster", "kubernetes-version", "-o", "json"])?;
-        contains(&listing, r#""up": true"#)
-    })?;
+    let start_has_ended = |version: &str| {
+        eventually("its start has ended", WAIT_TIMEOUT, || {
+            let status: Value = serde_json::from_str(&xebec(&kubeconfig, &["status", "-o", "json"])?)?;
+            contains(status["masters"][0]["version"].as_str().unwrap_or_default(), version)?;
+            let listing = xebec(&kubeconfig, &["cluster", "kubernetes-version", "-o", "json"])?;
+            contains(&listing, r#""up": true"#)
+        })
+    };
+    start_has_ended(env!("CARGO_PKG_VERSION"))?;
+    first.upgrade(between.clone())?;
+    start_has_ended("0.5.")?;
     let mut flags = joining(&first, "server", "--join")?;
     flags.push("--disable-agent".into());
     let host = network.host(12)?;
@@ -124,6 +133,8 @@ fn xebec_0_4_neither_joins_nor_serves_a_cluster_with_a_newer_kubernetes_version(
     eventually("the version is lowered", WAIT_TIMEOUT, || {
         xebec(&kubeconfig, &["cluster", "kubernetes-version", "1.36"])
     })?;
+    first.upgrade(between)?;
+    start_has_ended("0.5.")?;
     first.roll_back(old)?;
     eventually("0.4 serves", WAIT_TIMEOUT, || contains(&kubectl.run("get --raw /version")?, "v1.36.0+xebec.0.4."))
 }

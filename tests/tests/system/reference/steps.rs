@@ -26,8 +26,8 @@ fn step(name: &str, interrupts: &[Part], action: impl Fn(&mut Site) -> Result<()
 
 /// Returns the steps that upgrade the cluster from the last release to the binary under test.
 pub fn upgrades() -> Vec<Step> {
-    // A version may bring another manifest for Traefik. An agent of 0.4 keeps no sessions when it stops or starts.
-    let versions = [Part::Api, Part::namespace("traefik"), Part::Sessions];
+    // A version may bring another manifest for Traefik.
+    let versions = [Part::Api, Part::namespace("traefik")];
     let upgrade = |site: &mut Site| site.xebec(&format!("upgrade {BUILD}")).map(drop);
     vec![
         step("the cluster is upgraded", &versions, upgrade),
@@ -37,7 +37,7 @@ pub fn upgrades() -> Vec<Step> {
 }
 
 /// Returns the steps that the reference cluster test runs only once, such as enabling the firewall and filling a node with pods. The
-/// upgrades of Xebec are not included. They must run first, because Xebec 0.4 works neither with the firewall enabled nor with a full node.
+/// upgrades of Xebec are not included.
 pub fn opening() -> Vec<Step> {
     vec![
         // An agent needs some seconds to notice a new firewall.

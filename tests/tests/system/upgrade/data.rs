@@ -53,10 +53,21 @@ fn master_data_and_snapshot_written_by_version_0_3_are_fully_readable_and_keep_w
 /// hour.
 #[test]
 fn master_data_and_snapshot_written_by_version_0_4_are_readable_with_their_undo_journal() -> Result<()> {
-    opens_with_its_snapshot("6a710e88", |kubectl| {
-        xebec(kubectl.kubeconfig(), &["undo", "-n=harbour", "secret/deleted", "--yes"])?;
-        kubectl.run("get secret deleted -n harbour").map(drop)
+    opens_with_its_snapshot("6a710e88", recorded_deletion_is_undone)
+}
+
+/// This data has format 3, and objects and fields that only Kubernetes 1.37 has.
+#[test]
+fn master_data_and_snapshot_written_by_version_0_5_keep_their_journal_and_kubernetes_version() -> Result<()> {
+    opens_with_its_snapshot("48be6ec9", |kubectl| {
+        contains(&kubectl.run("get --raw /version")?, "v1.37.")?;
+        recorded_deletion_is_undone(kubectl)
     })
+}
+
+fn recorded_deletion_is_undone(kubectl: &Kubectl) -> Result<()> {
+    xebec(kubectl.kubeconfig(), &["undo", "-n=harbour", "secret/deleted", "--yes"])?;
+    kubectl.run("get secret deleted -n harbour").map(drop)
 }
 
 fn opens_with_its_snapshot(release: &str, verify: impl Fn(&Kubectl) -> Result<()>) -> Result<()> {

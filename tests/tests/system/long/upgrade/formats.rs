@@ -1,5 +1,6 @@
 //! Tests that three masters can be upgraded from Xebec 0.4, converted to the store's on-disk format 3, and rolled back again. Clients keep
-//! writing, and the masters lose power at each step. Needs root.
+//! writing, and the masters lose power at each step. A running cluster cannot skip a version, so 0.5 serves in between, while this build
+//! converts the data and restores a backup. Needs root.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,6 +17,7 @@ use tests::{
 use crate::masters::continuous_backup::{await_backup, prepare, start};
 
 const V0_4: &str = RELEASES[3];
+const V0_5: &str = RELEASES[4];
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time in milliseconds for which the conversion of the store's data format runs before it is killed and the power is cut. There is one
 /// value for each of the three masters.
@@ -155,12 +157,12 @@ fn roll_back(at: usize, master: &mut Machine, old: &Path) -> Result<()> {
 
 /// Upgrades the masters, converts their stores to on-disk format 3, and then rolls them back to the binary `old`. Returns the cluster's
 /// recorded state at three points: before the upgrade, while the data is in format 3, and after the rollback.
-fn there_and_back(masters: &mut Masters, old: &Path) -> Result<[Moment; 3]> {
+fn there_and_back(masters: &mut Masters, old: &Path, next: &Path) -> Result<[Moment; 3]> {
     masters.write()?;
     let before = masters.moments[0].clone();
     for at in 0..3 {
         masters.restart(&[at], |_, master| {
-            master.program = binary()?;
+            master.program = next.to_owned();
             Ok(())
         })?;
     }
@@ -183,8 +185,8 @@ fn there_and_back(masters: &mut Masters, old: &Path) -> Result<[Moment; 3]> {
 
 #[test]
 fn objects_history_and_backups_survive_a_storage_format_upgrade_and_its_rollback() -> Result<()> {
-    let directory = tempfile::tempdir()?;
-    let Some(old) = released_at(V0_4, &directory)? else {
+    let directories = [tempfile::tempdir()?, tempfile::tempdir()?];
+    let (Some(old), Some(next)) = (released_at(V0_4, &directories[0])?, released_at(V0_5, &directories[1])?) else {
         return Ok(());
     };
     let (network, folder) = (Network::new()?, tempfile::tempdir()?);
@@ -194,7 +196,7 @@ fn objects_history_and_backups_survive_a_storage_format_upgrade_and_its_rollback
     let (kubectls, running) = (kubectls?, Arc::new(()));
     let shared = running.clone();
     let writer = std::thread::spawn(move || load(&kubectls, &shared));
-    let moments = there_and_back(&mut masters, &old)?;
+    let moments = there_and_back(&mut masters, &old, &next)?;
     drop(running);
     let acknowledged = writer.join().map_err(|_| anyhow!("the writer panicked"))?;
     ensure!(acknowledged.len() >= 10, "{acknowledged:?}");

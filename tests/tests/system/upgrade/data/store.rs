@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use tests::{Etcdctl, Process, binary, convert_data, eventually, free_port, released, run};
+use tests::{Etcdctl, Process, binary, eventually, free_port, released, run};
 
 use super::{WAIT_TIMEOUT, file, unpacked};
 
@@ -27,8 +27,8 @@ fn store_data_and_snapshots_written_by_version_0_1_open_with_all_their_keys() ->
 }
 
 #[test]
-fn store_data_written_by_versions_0_3_and_0_4_opens_with_all_its_keys_and_etcd_users() -> Result<()> {
-    for release in ["118910e", "6a710e88"] {
+fn store_data_written_by_versions_0_3_to_0_5_opens_with_all_its_keys_and_etcd_users() -> Result<()> {
+    for release in ["118910e", "6a710e88", "48be6ec9"] {
         let directory = data_of(release)?;
         has_all_keys(&directory.path().join("store"), release, " --user=root:example")?;
     }
@@ -57,7 +57,6 @@ fn large_values_in_rocksdb_blob_files_survive_a_downgrade_and_the_next_upgrade()
         if turn == 0 {
             let mut files = std::fs::read_dir(data.join("state"))?.flatten();
             ensure!(files.any(|file| file.path().extension().is_some_and(|end| end == "blob")));
-            convert_data(&data, "0.4")?;
         }
     }
     Ok(())
