@@ -18,7 +18,7 @@ fn converting_the_data_directory_as_root_does_not_change_the_owner_of_its_files(
     chown.args(["-R", &format!("{NOBODY}:{NOBODY}")]);
     output(chown.arg(&data))?;
     output(Command::new("chmod").arg("755").arg(cluster.directory()))?;
-    for version in ["0.4", "0.5"] {
+    for version in ["0.4", "0.6"] {
         contains(&convert_data(&data, version)?, "Converted")?;
         let mut find = Command::new("find");
         find.arg(&data);
