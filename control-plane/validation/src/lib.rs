@@ -2,8 +2,8 @@
 //!
 //! The API server handles every kind alike. A kind that Kubernetes treats specially has a file here that implements [`RestStrategy`], and a
 //! row in `TABLE`. The trait's default methods do what most kinds need. Differences that need no code are options in `strategy_options.rs`,
-//! and `subresources.rs` lists the subresources that change a part of their object. This crate does no I/O, reads no clock, and does not
-//! depend on the API server.
+//! and `subresources.rs` lists the subresources that change a part of their object. This crate does no I/O and does not depend on the API
+//! server. It reads the clock where upstream does: for the timestamps of device taints and of conditions, and for pod certificates.
 //!
 //! Upstream: `pkg/apis`, `pkg/registry`, `staging/src/k8s.io/apiserver/pkg/registry/rest`.
 
