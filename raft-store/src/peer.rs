@@ -26,7 +26,8 @@ pub use fuzzing::{decode_foreign_frame, sample_append, sample_frame};
 pub use handshake::{Hello, LocalMember, Rejection};
 pub use link::{Lane, Link, PeerError, Peers, introduce};
 pub use message::{
-    decode_append, decode_append_response, decode_proposal, encode_append, encode_append_response, encode_proposal,
+    Appended, decode_append, decode_append_response, decode_proposal, encode_append, encode_append_response,
+    encode_proposal,
 };
 pub use net::{PeerListener, PeerNetwork, PeerStream};
 pub use server::{Reply, Service, listen, serve_all};

@@ -15,6 +15,7 @@ mod hash_check;
 mod integrity;
 mod maintenance;
 mod membership;
+pub mod messages;
 mod network;
 mod node;
 mod observe;

@@ -1,7 +1,6 @@
 //! Fuzz targets for what other members may send: frames, messages in the log's encoding, and the rare messages that are JSON.
 
 use bytes::Bytes;
-use openraft::raft::{SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -10,12 +9,11 @@ use super::disk::batch;
 use super::files::Folder;
 use crate::codec::{Reader, put_bytes};
 use crate::peer::{self, Hello, Rejection};
+use crate::raft::messages::{SnapshotResponse, TransferRequest, TransferResponse, VoteRequest, VoteResponse};
 use crate::raft::query::{LogSummary, Query, Report};
-use crate::raft::{AboutLease, Change, ClusterInfo, End, Incoming, MemberInfo, TypeConfig, Verdict, Vote, log_id};
+use crate::raft::{AboutLease, Change, ClusterInfo, End, Incoming, MemberInfo, Verdict, Vote, log_id};
 use crate::store::leader_leases::{decode_time_to_live, encode_time_to_live};
 use crate::{Error, HashKvResponse, LeaseTimeToLiveResponse, Member};
-
-type C = TypeConfig;
 
 pub const TARGETS: &[Target] = &[
     Target::new("frames", || vec![peer::sample_frame()], peer::decode_foreign_frame),
@@ -26,14 +24,10 @@ pub const TARGETS: &[Target] = &[
     Target::new("snapshots in chunks", chunks, incoming).slow(),
     Target::new("greeting", || one(&Hello::stranger()), json::<Hello>),
     Target::new("answer to a greeting", rejections, json::<Result<(), Rejection>>),
-    Target::new("vote request", vote_requests, json::<VoteRequest<C>>),
-    Target::new("vote response", vote_responses, json::<VoteResponse<C>>),
-    Target::new("leader transfer", transfers, json::<TransferLeaderRequest<C>>),
-    Target::new(
-        "answer to a leader transfer",
-        || one::<TransferLeaderResponse<C>>(&Ok(())),
-        json::<TransferLeaderResponse<C>>,
-    ),
+    Target::new("vote request", vote_requests, json::<VoteRequest>),
+    Target::new("vote response", vote_responses, json::<VoteResponse>),
+    Target::new("leader transfer", transfers, json::<TransferRequest>),
+    Target::new("answer to a leader transfer", || one::<TransferResponse>(&Ok(())), json::<TransferResponse>),
     Target::new("question about a lease", about_leases, json::<AboutLease>),
     Target::new("change of members", changes, json::<Change>),
     Target::new("introduction", introductions, json::<ClusterInfo>),
@@ -46,7 +40,7 @@ pub const TARGETS: &[Target] = &[
     Target::new("index or offset", || one(&u64::MAX), json::<u64>),
     Target::new("time to live of a lease kept alive", || one(&i64::MIN), json::<i64>),
     Target::new("end of a snapshot", ends, json::<End>),
-    Target::new("answer to a snapshot", snapshot_responses, json::<SnapshotResponse<C>>),
+    Target::new("answer to a snapshot", snapshot_responses, json::<SnapshotResponse>),
     Target::new("error", errors, json::<Error>),
 ];
 
@@ -146,8 +140,8 @@ fn appends() -> Vec<Vec<u8>> {
 }
 
 fn append_responses() -> Vec<Vec<u8>> {
-    use openraft::raft::AppendEntriesResponse as Reply;
-    let responses: [Reply<C>; 4] = [
+    use peer::Appended as Reply;
+    let responses = [
         Reply::Success,
         Reply::PartialSuccess(Some(log_id(3, 300))),
         Reply::Conflict,
@@ -173,16 +167,15 @@ fn rejections() -> Vec<Vec<u8>> {
 }
 
 fn vote_requests() -> Vec<Vec<u8>> {
-    one(&VoteRequest::<C>::new(Vote::new(5, 6), Some(log_id(4, 9))))
+    one(&VoteRequest { vote: Vote::new(5, 6), last_log_id: Some(log_id(4, 9)), leadership_transfer: false })
 }
 
 fn vote_responses() -> Vec<Vec<u8>> {
-    one(&VoteResponse::<C>::new(Vote::new(5, 6), None, true))
+    one(&VoteResponse::new(Vote::new(5, 6), None, true))
 }
 
 fn transfers() -> Vec<Vec<u8>> {
-    let leader = Vote::new_committed(5, 6);
-    one(&TransferLeaderRequest::<C>::new(leader, 7, Some(log_id(5, 9))))
+    one(&TransferRequest { from_leader: Vote::new_committed(5, 6), to_node_id: 7, last_log_id: Some(log_id(5, 9)) })
 }
 
 fn about_leases() -> Vec<Vec<u8>> {
@@ -223,7 +216,7 @@ fn ends() -> Vec<Vec<u8>> {
 }
 
 fn snapshot_responses() -> Vec<Vec<u8>> {
-    one(&SnapshotResponse::<C>::new(Vote::new_committed(5, 6)))
+    one(&SnapshotResponse { vote: Vote::new_committed(5, 6) })
 }
 
 fn errors() -> Vec<Vec<u8>> {

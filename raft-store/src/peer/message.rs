@@ -2,14 +2,32 @@
 //! messages are JSON instead.
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
 use crate::codec::{DecodeError, Reader, put_bytes, put_u64};
 use crate::log::entry;
-use crate::raft::{Payload, Proposal, TypeConfig, Vote};
+use crate::raft::{LogId, Payload, Proposal, TypeConfig, Vote};
 
 type Append = AppendEntriesRequest<TypeConfig>;
-type Appended = AppendEntriesResponse<TypeConfig>;
+
+/// A follower's response to an AppendEntries call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Appended {
+    Success,
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<TypeConfig>> for Appended {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+}
 
 pub fn encode_append(request: &Append) -> Bytes {
     let mut out = Vec::new();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, select};
 use futures::stream::{self, FuturesOrdered};
 use futures::{FutureExt, Stream, StreamExt};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -18,10 +18,10 @@ use super::commit_notice::Notices;
 use super::types::{LogId, TypeConfig};
 use super::verifier::{Unverified, Verifier};
 use crate::limits;
-use crate::peer::{Connection, Kind, Lane, Link, PeerError, decode_append_response, encode_append};
+use crate::peer::{self, Connection, Kind, Lane, Link, PeerError, decode_append_response, encode_append};
 
 type Request = AppendEntriesRequest<TypeConfig>;
-type Appended = Result<StreamAppendResult<TypeConfig>, PeerError>;
+type Appended = Result<AppendResult<TypeConfig>, PeerError>;
 
 /// The state of a stream of AppendEntries requests to one follower, over one connection.
 pub struct Appends<S> {
@@ -99,7 +99,7 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
             {
                 let response = match error {
                     Unverified::Peer(error) => Err(error),
-                    Unverified::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote))),
+                    Unverified::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote))),
                 };
                 return Some((response, None));
             }
@@ -154,8 +154,8 @@ impl<S: Stream<Item = Request> + Unpin> Appends<S> {
                 link.note_round_trip(begun.elapsed());
             }
             Ok(appended(response, previous, last)?.map_err(|error| match error {
-                StreamAppendError::HigherVote(vote) => {
-                    StreamAppendError::HigherVote(reported_vote(vote, leader.voted_for, leader.term, peer))
+                AppendError::HigherVote(vote) => {
+                    AppendError::HigherVote(reported_vote(vote, leader.voted_for, leader.term, peer))
                 }
                 other => other,
             }))
@@ -177,9 +177,13 @@ async fn repeat(connection: Arc<Connection>, heartbeat: Bytes, interval: Duratio
 fn appended(response: Bytes, previous: Option<LogId>, last: Option<LogId>) -> Appended {
     let response = decode_append_response(response)
         .map_err(|error| PeerError::Unreachable(format!("malformed response: {error}")))?;
-    // Without a previous entry there is nothing to conflict with.
-    if response.is_conflict() && previous.is_none() {
-        return Err(PeerError::Broken);
-    }
-    Ok(response.into_stream_result(previous, last))
+    Ok(match response {
+        peer::Appended::Success => Ok(last),
+        peer::Appended::PartialSuccess(matched) => Ok(matched),
+        // Without a previous entry there is nothing to conflict with.
+        peer::Appended::Conflict => {
+            Err(AppendError::Conflict { log_id: previous.ok_or(PeerError::Broken)?, hint: None })
+        }
+        peer::Appended::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+    })
 }

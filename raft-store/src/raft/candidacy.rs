@@ -9,11 +9,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::types::{TypeConfig, Vote};
+use super::messages::VoteRequest;
+use super::types::Vote;
 use crate::limits;
 
 /// The operations on the Raft log that the handling of elections needs: storing a vote on disk, and reporting how long a sync takes.
@@ -37,7 +37,7 @@ impl Candidacy {
 
     /// Starts writing this member's vote to disk in advance, for the candidate that is about to send the vote request `request`. It does
     /// nothing while an earlier candidacy may still succeed. Returns whether the write was started.
-    pub fn support(&self, request: &VoteRequest<TypeConfig>) -> bool {
+    pub fn support(&self, request: &VoteRequest) -> bool {
         {
             let mut begun = self.begun.lock();
             if begun.is_some_and(|begun| begun.elapsed() < self.needs()) {
@@ -99,7 +99,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn member_grants_no_second_pre_vote_while_its_vote_is_being_synced_to_disk() {
-        let request = VoteRequest::<TypeConfig>::new(Vote::new(2, 1), None);
+        let request = VoteRequest { vote: Vote::new(2, 1), last_log_id: None, leadership_transfer: false };
         let candidacy = |sync| Candidacy::new(Arc::new(Disk(sync)));
         let slow = candidacy(Duration::from_millis(200));
         assert!(slow.support(&request));

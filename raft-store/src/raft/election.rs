@@ -15,13 +15,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::candidacy::Candidacy;
+use super::messages::{VoteRequest, VoteResponse};
 use super::prober::Prober;
 use super::relocation::awaits_move;
-use super::types::{LogId, TypeConfig, Vote};
+use super::types::{LogId, Vote};
 use crate::Error;
-
-type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
-type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 
 /// The number of network round trips that pass between a granted pre-vote and the first heartbeat of the new leader. One is for the
 /// pre-vote, one for the vote, and one for the leader's verification of the follower's log.
@@ -181,17 +179,21 @@ impl Election {
         Ok(VoteResponse::new(vote, last, granted))
     }
 
-    pub async fn vote(&self, mut request: VoteRequest) -> Result<VoteResponse, Error> {
+    pub async fn vote(&self, request: VoteRequest) -> Result<VoteResponse, Error> {
+        let (vote, last) = self.vote_and_last().await?;
         if !request.leadership_transfer && self.lease_holds() {
-            let (vote, last) = self.vote_and_last().await?;
             return Ok(VoteResponse::new(vote, last, false));
         }
-        // With this, openraft disregards its own lease, and nothing else.
-        request.leadership_transfer = true;
+        let request = openraft::raft::VoteRequest {
+            vote: request.vote,
+            last_log_id: request.last_log_id,
+            // With this, openraft disregards its own lease of the current leader, and nothing else.
+            leadership_transfer_from: Some(vote),
+        };
         let response = self.prober.raft.vote(request).await.map_err(|_| Error::Stopped)?;
         if response.vote_granted {
             self.candidacy.begin();
         }
-        Ok(response)
+        Ok(VoteResponse::new(response.vote, response.last_log_id, response.vote_granted))
     }
 }

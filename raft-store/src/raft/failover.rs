@@ -19,14 +19,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::candidacy::Candidacy;
 use super::election::Election;
 use super::membership::is_witness;
+use super::messages::{VoteRequest, VoteResponse};
 use super::network::Network;
 use super::state_machine::StateMachine;
 use super::types::{LogId, Membership, TypeConfig, Vote};
 use crate::peer::{Kind, PeerError, Peers};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
-type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
-type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 
 /// How many times per heartbeat interval a follower retries its probe of a lost leader, or its pre-vote. Retries are needed because the
 /// followers notice the loss of the leader at slightly different times.
@@ -170,7 +169,7 @@ impl Failover {
         let request = VoteRequest {
             vote: Vote::new(lost.leader_id.term + 1, me),
             last_log_id,
-            // Raft ignores this in a pre-vote.
+            // It marks this as the pre-vote of a fast failover.
             leadership_transfer: true,
         };
         let body = Bytes::from(serde_json::to_vec(&request).expect("a request is JSON"));

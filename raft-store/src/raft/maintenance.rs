@@ -141,8 +141,9 @@ pub async fn take_care(raft: &Raft, reconfigure: &Reconfigure, pace: Duration) {
             let now = members.borrow_and_update();
             let membership = now.membership_config.membership();
             let joint = membership.get_joint_config().len() > 1;
-            let waits =
-                membership.learner_ids().any(|id| membership.get_node(&id).is_some_and(|info| info.becomes_voter));
+            let waits = membership
+                .non_write_voter_ids()
+                .any(|id| membership.get_node(&id).is_some_and(|info| info.becomes_voter));
             now.state == ServerState::Leader && (joint || waits)
         };
         if !due {

@@ -157,7 +157,7 @@ pub fn next_promotion(membership: &Membership, facts: &Facts) -> Option<u64> {
     let waits = |(id, info): &(&u64, &MemberInfo)| {
         info.becomes_voter
             && info.is_started()
-            && membership.learner_ids().any(|learner| learner == **id)
+            && membership.non_write_voter_ids().any(|learner| learner == **id)
             && facts.lag(**id) <= limits::PROMOTION_LAG_ENTRIES
     };
     membership.nodes().find(waits).map(|(id, _)| *id)

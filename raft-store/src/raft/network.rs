@@ -5,26 +5,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::appends::Appends;
 use super::candidacy::{Candidacy, reported_vote};
+use super::messages::{self, TransferRequest, TransferResponse};
 use super::snapshot::{RaftSnapshot, StateSnapshot};
 use super::transfer;
 use super::types::{MemberInfo, TypeConfig, Vote};
 use super::verifier::Verifier;
 use crate::Error;
-use crate::peer::{Kind, Lane, Link, PeerError, Peers, Rejection, decode_append_response, encode_append};
+use crate::peer::{Kind, Lane, Link, PeerError, Peers, Rejection};
 
 type C = TypeConfig;
 type Rpc<T> = Result<T, RPCError<C>>;
@@ -108,33 +109,33 @@ impl Peer {
         serde_json::from_slice(&response)
             .map_err(|error| NetworkError::from_string(format!("malformed response: {error}")).into())
     }
+
+    /// Asks for a vote or a pre-vote. `term` is this member's current term.
+    async fn ask_for_vote(
+        &self,
+        kind: Kind,
+        request: messages::VoteRequest,
+        term: u64,
+        option: &RPCOption,
+    ) -> Rpc<VoteResponse<C>> {
+        let response: messages::VoteResponse = self.ask(kind, &request, option).await?;
+        Ok(VoteResponse::new(self.ends().vote(response.vote, term), response.last_log_id, response.vote_granted))
+    }
 }
 
 impl RaftNetworkV2<C> for Peer {
     type SnapshotData = StateSnapshot;
 
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<C>,
-        option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<C>> {
-        let (body, timeout) = (encode_append(&request), option.hard_ttl());
-        let response = self.link.call(Kind::Append, body, timeout).await;
-        let response = response.map_err(|error| self.ends().error(&error, timeout))?;
-        let ends = self.ends();
-        match decode_append_response(response).map_err(NetworkError::from_string)? {
-            AppendEntriesResponse::HigherVote(vote) => {
-                Ok(AppendEntriesResponse::HigherVote(ends.vote(vote, request.vote.leader_id.term)))
-            }
-            response => Ok(response),
-        }
+    async fn append_entries(&mut self, request: AppendEntriesRequest<C>, option: RPCOption) -> Rpc<AppendResult<C>> {
+        let mut responses = self.stream_append(stream::iter([request]), option).await?;
+        responses.next().await.unwrap_or_else(|| Err(NetworkError::from_string("no response").into()))
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<C>>>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<C>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
@@ -142,6 +143,10 @@ impl RaftNetworkV2<C> for Peer {
         async move {
             let responses = Appends::new(self.link.clone(), self.lane, self.verifier.clone(), input).responses();
             let responses = responses.map(move |response| response.map_err(|error| ends.error(&error, timeout)));
+            if self.lane == Lane::Control {
+                // openraft waits for a heartbeat's response forever, also once it no longer leads, and sends no other meanwhile.
+                return Ok(responses.take_until(tokio::time::sleep(timeout)).boxed());
+            }
             Ok(responses.boxed())
         }
         .boxed()
@@ -149,17 +154,14 @@ impl RaftNetworkV2<C> for Peer {
 
     async fn vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Rpc<VoteResponse<C>> {
         self.candidacy.begin();
-        let mut response: VoteResponse<C> = self.ask(Kind::Vote, &request, &option).await?;
-        response.vote = self.ends().vote(response.vote, request.vote.leader_id.term);
-        Ok(response)
+        let term = request.vote.leader_id.term;
+        self.ask_for_vote(Kind::Vote, request.into(), term, &option).await
     }
 
     async fn pre_vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Rpc<VoteResponse<C>> {
-        let mut response: VoteResponse<C> = self.ask(Kind::PreVote, &request, &option).await?;
         // A pre-vote names the next term.
         let term = request.vote.leader_id.term.saturating_sub(1);
-        response.vote = self.ends().vote(response.vote, term);
-        Ok(response)
+        self.ask_for_vote(Kind::PreVote, request.into(), term, &option).await
     }
 
     async fn full_snapshot(
@@ -192,6 +194,8 @@ impl RaftNetworkV2<C> for Peer {
         request: TransferLeaderRequest<C>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<C>> {
-        self.ask(Kind::TransferLeader, &request, &option).await
+        let request = TransferRequest::from(request);
+        let response: TransferResponse = self.ask(Kind::TransferLeader, &request, &option).await?;
+        Ok(response.map_err(Into::into))
     }
 }

@@ -355,6 +355,7 @@ async fn start_raft(network: Network, storage: Storage) -> Result<Raft, OpenErro
         cluster_name: "store".to_owned(),
         // `Election` keeps the time. What is left of these is how long openraft waits for responses (docs/adr/0097).
         enable_tick: false,
+        enable_elect: false,
         heartbeat_interval: response_timeout,
         election_timeout_min: vote_timeout,
         election_timeout_max: vote_timeout + 1,
@@ -365,9 +366,9 @@ async fn start_raft(network: Network, storage: Storage) -> Result<Raft, OpenErro
         // The log is kept by its size: see `checkpoint`.
         max_in_snapshot_log_to_keep: u64::MAX / 2,
         enable_pre_vote: Some(true),
-        backoff: format!("{heartbeat}ms"),
+        backoff: Some(format!("{heartbeat}ms")),
         // Proposals come in batches already.
-        api_batch_capacity: 64,
+        api_batch_capacity: Some(64),
         api_channel_size: Some(1024),
         notification_channel_size: Some(1024),
         // A restarted leader stands for election again: its new term proves what was committed.

@@ -19,6 +19,7 @@ use super::election::Election;
 use super::failover::Failover;
 use super::hash_check::HashCheck;
 use super::membership::Change;
+use super::messages::{TransferRequest, TransferResponse, VoteRequest, VoteResponse};
 use super::prober::Prober;
 use super::query::{Query, json};
 use super::reconfigure::Reconfigure;
@@ -40,8 +41,6 @@ use crate::threads::spawn_blocking;
 use crate::{Error, HashKvResponse, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
-type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
-type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 
 /// A request about an etcd lease, which a member forwards to the leader.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -99,8 +98,10 @@ impl Service for PeerService {
             Kind::Vote => json(&self.election.vote(self.candidate(&body)?).await?),
             Kind::PreVote => json(&self.pre_vote(self.candidate(&body)?).await?),
             Kind::TransferLeader => {
-                let response = self.raft.handle_transfer_leader(parse(&body)?).await;
-                json(&response.map_err(|_| Error::Stopped)?)
+                let request: TransferRequest = parse(&body)?;
+                let response = self.raft.handle_transfer_leader(request.into()).await;
+                let response: TransferResponse = response.map_err(|_| Error::Stopped)?.map_err(Into::into);
+                json(&response)
             }
             Kind::Propose => self.propose(body).await,
             Kind::ReadIndex => self.read_index(from, &body).await,
@@ -231,7 +232,7 @@ impl PeerService {
             return no_space(limits::HEARTBEAT).await;
         }
         let response = self.raft.append_entries(request).await;
-        response.map(|response| encode_append_response(&response)).map_err(|_| Error::Stopped)
+        response.map(|response| encode_append_response(&response.into())).map_err(|_| Error::Stopped)
     }
 
     async fn pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, Error> {

@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
-use openraft::raft::SnapshotResponse;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
+use super::messages::SnapshotResponse;
 use super::snapshot::StateSnapshot;
 use super::state_machine::StateMachine;
 use super::types::{TypeConfig, Vote};
@@ -39,12 +39,12 @@ pub async fn send(
     verifier: &Verifier,
     vote: Vote,
     source: &Arc<Source>,
-) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
+) -> Result<SnapshotResponse, PeerError> {
     let connection = link.separate_connection().await?;
     match verifier.verify(link.id, &connection, vote).await {
         Ok(()) => {}
         Err(Unverified::Peer(error)) => return Err(error),
-        Err(Unverified::HigherVote(vote)) => return Ok(SnapshotResponse::new(vote)),
+        Err(Unverified::HigherVote(vote)) => return Ok(SnapshotResponse { vote }),
     }
     let measured = source.clone();
     let size = crate::threads::spawn_blocking(move || measured.size()).await;
@@ -153,7 +153,7 @@ impl Incoming {
         let received = blocking(move || receiver.finish(cluster)).await?;
         let snapshot = StateSnapshot::received(received);
         let response = raft.install_full_snapshot(end.vote, snapshot).await;
-        let response = response.map_err(|_| Error::Stopped)?;
+        let response = SnapshotResponse { vote: response.map_err(|_| Error::Stopped)?.vote };
         Ok(serde_json::to_vec(&response).expect("it is JSON").into())
     }
 }

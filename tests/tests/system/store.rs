@@ -14,4 +14,5 @@ pub mod etcdctl_load;
 mod etcdctl_members;
 mod flags;
 mod metrics;
+mod mixed_versions;
 mod users;
