@@ -36,6 +36,8 @@ pub enum Bug {
     /// A bug that tests can enable on purpose: a member that has an unreadable disk block stops for a repair, although the other healthy
     /// voters are not a majority without it.
     CountAbsentVoters,
+    /// A planted bug: a member ends when the cleanup after a compaction meets a bad block.
+    EndAtCleanup,
     /// Turns off the verification and repair of members, so that the simulation runs plain Raft as a baseline. As in etcd, a member that
     /// has lost its log does not run.
     NoDefences,
@@ -62,6 +64,7 @@ pub fn planted(bug: Bug) -> bool {
         "write-unverified" => Some(Bug::WriteUnverified),
         "stop-reverted" => Some(Bug::StopReverted),
         "count-absent-voters" => Some(Bug::CountAbsentVoters),
+        "end-at-cleanup" => Some(Bug::EndAtCleanup),
         "no-defences" => Some(Bug::NoDefences),
         other => panic!("no such bug: {other}"),
     });

@@ -94,7 +94,7 @@ struct Inner {
     to_leader: ToLeader,
     response_budget: ResponseBudget,
     leadership: Receiver<Leadership>,
-    cleaned: Receiver<i64>,
+    cleaned: Receiver<compaction::Cleanup>,
     defragmenting: Arc<tokio::sync::Mutex<()>>,
     /// Tasks that end with the member.
     background: Mutex<Vec<JoinHandle<()>>>,
@@ -281,8 +281,11 @@ impl Store {
 
     async fn wait_until_cleaned(&self, revision: i64) -> Result<(), Error> {
         let mut cleaned = self.inner.cleaned.clone();
-        let reached = cleaned.wait_for(|floor| *floor >= revision).await;
-        reached.map(drop).map_err(|_| Error::Stopped)
+        let cleanup = cleaned.wait_for(|cleanup| cleanup.revision >= revision).await.map_err(|_| Error::Stopped)?;
+        match &cleanup.stopped_at {
+            Some(damage) => Err(Error::Storage(damage.to_string())),
+            None => Ok(()),
+        }
     }
 
     /// Returns a handle to the same member whose writes may exceed `max_request_bytes` by `bytes`. It is for a write to which the embedding

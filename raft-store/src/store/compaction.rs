@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::quota::Quota;
+use crate::damage::Damage;
 use crate::disk::{Disk, FOR_STATE, WriteError};
 use crate::engine::Snapshot;
 use crate::fault;
@@ -15,6 +16,7 @@ use crate::metrics::Metrics;
 use crate::mvcc::compact::{self, Cleaned};
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::rows::Rows;
+use crate::planted::{Bug, planted};
 use crate::raft::{Applied, load_applied};
 use crate::repair::Repairs;
 
@@ -49,13 +51,22 @@ impl Removed {
     }
 }
 
+/// The outcome of the last cleanup after a compaction.
+#[derive(Clone, Debug, Default)]
+pub struct Cleanup {
+    /// The compacted revision for which the cleanup ran.
+    pub revision: i64,
+    /// The damage at which it stopped early, if it did.
+    pub stopped_at: Option<Damage>,
+}
+
 /// Runs until the store stops, and deletes the history before the compacted revision that `floor` provides. It reports through `cleaned` up
-/// to which revision it has finished.
+/// to which revision it has finished. It stops early at damaged data: no reader sees what it leaves, and the watchdog reports the damage.
 pub async fn clean(
     view: Arc<ArcSwap<Applied>>,
     rows: Arc<Mutex<Rows>>,
     mut floor: watch::Receiver<i64>,
-    cleaned: watch::Sender<i64>,
+    cleaned: watch::Sender<Cleanup>,
     quota: Arc<Quota>,
     disk: Arc<Disk>,
     repairs: Arc<Repairs>,
@@ -72,9 +83,14 @@ pub async fn clean(
             own_disk
                 .retry_blocking(FOR_STATE, || clean_and_flush(&view, target, &quota, &own_disk, &mut removed.lock()))
                 .inspect(|()| clear_caches(&view, &rows))
+                .map_err(|error| view.load().snapshot.engine().note(error))
         };
         match crate::threads::spawn_blocking(step).await {
-            Ok(Ok(())) => drop(cleaned.send_replace(target)),
+            Ok(Ok(())) => drop(cleaned.send_replace(Cleanup { revision: target, stopped_at: None })),
+            Ok(Err(error)) if error.damage().is_some() && !planted(Bug::EndAtCleanup) => {
+                tracing::error!(%error, "the cleanup after a compaction stopped at damaged data, and frees no space beyond it");
+                cleaned.send_replace(Cleanup { revision: target, stopped_at: error.damage() });
+            }
             Ok(Err(error)) if disk.is_closed() && error.is_disk_full() => return,
             // As for every other write of the state. To go on would leave those waiting who asked for it.
             Ok(Err(error)) => repairs.end_process("cleaning up after a compaction", &error),

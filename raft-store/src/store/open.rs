@@ -203,8 +203,8 @@ impl Shared {
         floor: watch::Receiver<i64>,
         node: &Node,
         metrics: &Metrics,
-    ) -> (watch::Receiver<i64>, Vec<JoinHandle<()>>) {
-        let cleaned = watch::Sender::new(0);
+    ) -> (watch::Receiver<compaction::Cleanup>, Vec<JoinHandle<()>>) {
+        let cleaned = watch::Sender::default();
         let receiver = cleaned.subscribe();
         let cleaner = tokio::spawn(compaction::clean(
             self.view.clone(),

@@ -90,7 +90,7 @@ impl World {
         self.hosts[at].store().expect("it serves").status().member_id
     }
 
-    fn require_repair(&mut self, observer: usize, at: usize, cause: &str) {
+    pub fn require_repair(&mut self, observer: usize, at: usize, cause: &str) {
         self.switch_on(at);
         let has_cause =
             |health: &MemberHealth| health.repairs.last().is_some_and(|repair| repair.cause.contains(cause));

@@ -6,6 +6,7 @@
 //! `scenarios` or `combined` to run instead of random faults. `SIM_MINUTES` runs new seeds for that many minutes, some of them with
 //! combined faults.
 
+mod bad_blocks;
 mod combined;
 mod disks;
 mod faults;
@@ -253,6 +254,7 @@ fn simulation_detects_each_deliberately_planted_bug() {
         ("write-unverified", "lost-current-beside-off"),
         ("stop-reverted", "two-reverted"),
         ("count-absent-voters", "bad-block-beside-off"),
+        ("end-at-cleanup", "bad-block-is-compacted"),
     ] {
         let (good, said) = verify(1, 0, scenario, Some(bug));
         println!("{bug}: {said}");

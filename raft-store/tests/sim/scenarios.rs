@@ -5,12 +5,12 @@ use raft_store::{Bootstrap, Error, PutRequest};
 
 use super::network::MILLI;
 use super::world::{World, name, url};
-use super::{disks, places};
+use super::{bad_blocks, disks, places};
 
 /// A scenario: its name, the cluster sizes that it supports, and the function that runs it.
 type Scenario = (&'static str, &'static [usize], fn(&mut World));
 
-const ALL: [Scenario; 15] = [
+const ALL: [Scenario; 16] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
@@ -25,6 +25,7 @@ const ALL: [Scenario; 15] = [
     ("repair-called-off", &[3], disks::repair_called_off),
     ("dispute", &[3], disks::dispute),
     ("converted", &[3], converted),
+    ("bad-block-is-compacted", &[3], bad_blocks::compacted),
     ("damaged-elsewhere", &[3], places::damaged_elsewhere),
 ];
 
