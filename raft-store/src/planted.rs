@@ -38,6 +38,8 @@ pub enum Bug {
     CountAbsentVoters,
     /// A planted bug: a member ends when the cleanup after a compaction meets a bad block.
     EndAtCleanup,
+    /// A planted bug: a member stops Raft when a bad block keeps it from applying an entry.
+    EndAtApply,
     /// Turns off the verification and repair of members, so that the simulation runs plain Raft as a baseline. As in etcd, a member that
     /// has lost its log does not run.
     NoDefences,
@@ -65,6 +67,7 @@ pub fn planted(bug: Bug) -> bool {
         "stop-reverted" => Some(Bug::StopReverted),
         "count-absent-voters" => Some(Bug::CountAbsentVoters),
         "end-at-cleanup" => Some(Bug::EndAtCleanup),
+        "end-at-apply" => Some(Bug::EndAtApply),
         "no-defences" => Some(Bug::NoDefences),
         other => panic!("no such bug: {other}"),
     });

@@ -11,6 +11,7 @@ mod divergence;
 mod election;
 mod failover;
 mod format;
+mod hand_over;
 mod hash_check;
 mod integrity;
 mod maintenance;
@@ -34,7 +35,6 @@ mod transfer;
 mod types;
 mod verifier;
 mod watchdog;
-mod witness;
 
 pub use candidacy::Votes;
 pub use divergence::Finding;

@@ -34,6 +34,8 @@ pub struct Integrity {
     pub hash_mismatch: AtomicBool,
     /// The damage that was found in this member's stored state, if any. The member keeps running with this damage until it can be repaired.
     pub damage: Mutex<Option<Damage>>,
+    /// The index of the newest applied entry while damage keeps the next one from being applied, and `None` otherwise.
+    pub stalled_at: watch::Receiver<Option<u64>>,
     /// If a leader has found that this member lost log entries, the last entry that the cluster had committed at that time. This member
     /// supports no candidate for leader whose log ends before that entry.
     known_committed: Mutex<Option<LogId>>,
@@ -45,7 +47,13 @@ pub struct Integrity {
 }
 
 impl Integrity {
-    pub fn new(config: &Config, log: LogHandle, disk: Arc<Disk>, repairs: Arc<Repairs>) -> Self {
+    pub fn new(
+        config: &Config,
+        log: LogHandle,
+        disk: Arc<Disk>,
+        repairs: Arc<Repairs>,
+        stalled_at: watch::Receiver<Option<u64>>,
+    ) -> Self {
         let mut peer_urls = config.peer_urls.clone();
         peer_urls.sort();
         Self {
@@ -57,11 +65,17 @@ impl Integrity {
             peer_urls,
             may_move: config.peer_urls_may_change,
             damage: Mutex::default(),
+            stalled_at,
             known_committed: Mutex::default(),
             verified: watch::Sender::new(false),
             ending: watch::Sender::new(None),
             is_ending: AtomicBool::new(false),
         }
+    }
+
+    /// Returns whether damage keeps this member from applying its log. It still appends and votes, but serves nothing.
+    pub fn is_stalled(&self) -> bool {
+        self.stalled_at.borrow().is_some()
     }
 
     pub fn may_vote(&self) -> bool {

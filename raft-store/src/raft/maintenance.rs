@@ -9,6 +9,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{Notify, watch};
 
 use super::membership::{Change, Step, next_promotion};
+use super::prober::Prober;
 use super::reconfigure::{Reconfigure, ask_leader};
 use super::state_machine::StateMachine;
 use super::types::TypeConfig;
@@ -19,8 +20,9 @@ use crate::{Error, Leadership};
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// Flushes the state machine to disk and purges the Raft log whenever `due` signals that the log has grown enough. An entry is purged only
-/// if the flushed state includes it and its index is at most the one that `kept` returns.
-pub async fn checkpoint(raft: &Raft, due: &Notify, kept: &(dyn Fn() -> Option<u64> + Send + Sync)) {
+/// if the flushed state includes it and its index is at most the one that `kept` returns. A stalled member purges nothing.
+pub async fn checkpoint(prober: &Prober, due: &Notify, kept: &(dyn Fn() -> Option<u64> + Send + Sync)) {
+    let raft = &prober.raft;
     let mut metrics = raft.data_metrics();
     loop {
         due.notified().await;
@@ -49,6 +51,9 @@ pub async fn checkpoint(raft: &Raft, due: &Notify, kept: &(dyn Fn() -> Option<u6
                 raft.data_metrics().borrow_watched().snapshot
             }
         };
+        if prober.integrity.is_stalled() {
+            continue;
+        }
         let (Some(durable), Some(upto)) = (durable, kept()) else {
             continue;
         };

@@ -76,6 +76,8 @@ pub struct Facts {
     pub matched: BTreeMap<u64, u64>,
     /// The followers that the leader has heard from recently.
     pub active: BTreeSet<u64>,
+    /// The members that vote, but apply no entries.
+    pub stalled: BTreeSet<u64>,
 }
 
 pub type Step = ChangeMembers<u64, MemberInfo>;
@@ -322,6 +324,7 @@ mod tests {
             last_index: 1000,
             matched: active.iter().map(|id| (*id, matched)).collect(),
             active: active.iter().copied().collect(),
+            ..Facts::default()
         }
     }
 

@@ -20,6 +20,7 @@ use super::candidacy::Candidacy;
 use super::election::Election;
 use super::failover::Failover;
 use super::format::FormatUpgrade;
+use super::hand_over::yield_leadership;
 use super::hash_check::HashCheck;
 use super::integrity::Integrity;
 use super::maintenance::{attributes, checkpoint, publish, take_care};
@@ -35,7 +36,6 @@ use super::transfer::Incoming;
 use super::types::{MemberInfo, TypeConfig};
 use super::verifier::Verifier;
 use super::watchdog::watch_files;
-use super::witness::yield_leadership;
 use crate::config::{Config, OpenError, Options};
 use crate::log::LogStorage;
 use crate::metrics::Metrics;
@@ -267,12 +267,12 @@ async fn start(
     work.spawn(async move {
         tokio::select! {
             () = lessor.run(leadership.clone(), proposals) => {}
-            () = checkpoint(&raft, &due, &*kept) => {}
+            () = checkpoint(&prober, &due, &*kept) => {}
             () = watch_members(&raft, &peers, followed.removed.clone(), &sole_voter) => {}
             () = publish(&raft, &peers, &reconfigure, &config, leadership.clone(), published) => {}
             () = take_care(&raft, &reconfigure, config.heartbeat) => {}
             () = service.failover.run() => {}
-            _ = yield_leadership(&raft, &reconfigure, &network.candidacy, leadership.clone(), config.election_timeout / 2) => {}
+            _ = yield_leadership(&raft, &reconfigure, &network.candidacy, &prober.integrity, leadership.clone(), config.election_timeout / 2) => {}
             _ = service.election.run() => {}
             () = watch_leadership(&prober, &mut followed.term, service.heard.subscribe(), &sender, &leads) => {}
         }
@@ -309,7 +309,7 @@ fn service(parts: &Parts, raft: &Raft, network: &Network) -> PeerService {
         peers: network.peers.clone(),
         reads: parts.reads.clone(),
         leases: parts.leases.clone(),
-        reconfigure: Arc::new(Reconfigure::new(parts.me.member, parts.config.election_timeout)),
+        reconfigure: Arc::new(Reconfigure::new(prober.clone(), parts.config.election_timeout)),
         accepted: Accepted::default(),
         failover: Arc::new(Failover::new(raft, network, hearing, election.clone())),
         election,

@@ -24,6 +24,8 @@ pub struct ApplyWatches {
     pub term: watch::Receiver<u64>,
     /// The index of the newest applied entry.
     pub index: watch::Receiver<u64>,
+    /// The index of the newest applied entry while damage keeps the next one from being applied, and `None` otherwise.
+    pub stalled_at: watch::Receiver<Option<u64>>,
     /// Members that were removed permanently.
     pub removed: watch::Receiver<BTreeSet<u64>>,
 }
@@ -133,7 +135,8 @@ fn since_heard(heard: Instant, limit: Duration) -> Contact {
 ///
 /// This member is reported as the leader only once it has applied an entry of its own term. No leader is reported if a leader has not heard
 /// from a quorum for two election timeouts, because another member may lead by now. The same holds if a follower has not heard from its
-/// leader for that long, although Raft keeps naming that leader until there is another.
+/// leader for that long, although Raft keeps naming that leader until there is another. A stalled member reports no leader either, so that
+/// it serves as little as a member that is cut off.
 pub async fn watch_leadership(
     prober: &Prober,
     applied_term: &mut watch::Receiver<u64>,
@@ -144,6 +147,7 @@ pub async fn watch_leadership(
     let (raft, started) = (&prober.raft, *heard.borrow());
     let mut metrics = raft.server_metrics();
     let mut responses = raft.data_metrics();
+    let mut stalled_at = prober.integrity.stalled_at.clone();
     // Who leads in which term, whether that is this member, and since when.
     let mut led = ((0, None, false), Instant::now());
     loop {
@@ -170,6 +174,10 @@ pub async fn watch_leadership(
             // With a hung disk it cannot store its successor's term.
             now.is_leader &= prober.integrity.disk.hung().is_none();
         }
+        if stalled_at.borrow_and_update().is_some() {
+            now.leader = None;
+            now.is_leader = false;
+        }
         leads.store(now.is_leader, Ordering::SeqCst);
         let before = *leadership.borrow();
         let changed = leadership.send_if_modified(|current| std::mem::replace(current, now) != now);
@@ -186,6 +194,7 @@ pub async fn watch_leadership(
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
             changed = applied_term.changed() => if changed.is_err() { return },
+            changed = stalled_at.changed() => if changed.is_err() { return },
             changed = responses.changed(), if contact_is == Contact::Lost => if changed.is_err() { return },
             changed = heard.changed(), if contact_is == Contact::Lost => if changed.is_err() { return },
             () = until(look), if look.is_some() => {}

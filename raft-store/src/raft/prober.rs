@@ -142,17 +142,19 @@ impl Prober {
     pub fn report(&self, caller: u64) -> Report {
         let (own, metrics) = (&self.integrity, self.raft.metrics());
         let metrics = metrics.borrow_watched();
+        let stalled_at = *own.stalled_at.borrow();
         let members = &metrics.committed_membership_config;
         let urls = members.membership().get_node(&caller).map(|info| info.peer_urls.clone());
         Report {
             process: own.process,
             peer_urls: own.peer_urls.clone(),
             committed: metrics.local_committed.map_or(0, |id| id.index),
-            applied: metrics.last_applied.map_or(0, |id| id.index),
+            applied: stalled_at.unwrap_or(metrics.last_applied.map_or(0, |id| id.index)),
             durable: Durable { repair_number: own.repairs.number(), index: own.log.durable_commit() },
             disk_hung: own.disk.hung(),
             hash_mismatch: own.hash_mismatch.load(Ordering::Relaxed),
-            damaged: own.damage.lock().is_some(),
+            damaged: stalled_at.is_some() || own.damage.lock().is_some(),
+            stalled: stalled_at.is_some(),
             missing_bytes: own.disk.missing_bytes(),
             format: COMPACT_FORMAT,
             repairs: own.repairs.list(),
@@ -187,6 +189,13 @@ impl Prober {
         let members = self.members.lock();
         let damaged = members.iter().filter(|(_, member)| member.report.damaged);
         damaged.map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the ids of the members that have reported that they apply no entries.
+    pub fn stalled(&self) -> BTreeSet<u64> {
+        let members = self.members.lock();
+        let stalled = members.iter().filter(|(_, member)| member.report.stalled);
+        stalled.map(|(id, _)| *id).collect()
     }
 
     /// Returns whether every member, in its last report, has said that it reads data directories of this format.

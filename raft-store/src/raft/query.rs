@@ -70,6 +70,9 @@ pub struct Report {
     /// Whether the member runs with a state that it cannot read completely.
     #[serde(default)]
     pub damaged: bool,
+    /// Whether the damage keeps the member from applying its log. A member of version 0.5 stops instead.
+    #[serde(default)]
+    pub stalled: bool,
     #[serde(default)]
     pub missing_bytes: u64,
     /// The newest data directory format that the responding program can read. Version 0.4 does not report it.

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::MutexGuard;
 
 use super::membership::{Change, Facts, Step, is_witness, list};
+use super::prober::Prober;
 use super::state_machine::StateMachine;
 use super::types::{Membership, TypeConfig};
 use crate::peer::{Kind, PeerError, Peers};
@@ -21,6 +22,7 @@ type Raft = openraft::Raft<TypeConfig, StateMachine>;
 /// Serializes membership changes on the leader.
 pub struct Reconfigure {
     member: u64,
+    prober: Arc<Prober>,
     election_timeout: Duration,
     turn: tokio::sync::Mutex<()>,
     /// The time since which this leader has been waiting for the first response of each follower, keyed by term and member id.
@@ -28,8 +30,9 @@ pub struct Reconfigure {
 }
 
 impl Reconfigure {
-    pub fn new(member: u64, election_timeout: Duration) -> Self {
-        Self { member, election_timeout, turn: tokio::sync::Mutex::default(), awaited: Mutex::default() }
+    pub fn new(prober: Arc<Prober>, election_timeout: Duration) -> Self {
+        let member = prober.peers.me.member;
+        Self { member, prober, election_timeout, turn: tokio::sync::Mutex::default(), awaited: Mutex::default() }
     }
 
     pub async fn turn(&self) -> MutexGuard<'_, ()> {
@@ -95,6 +98,7 @@ impl Reconfigure {
     /// Returns the current membership, and what the leader knows about each member: how far its log matches, and whether it has responded
     /// recently. Fails if this member is not the leader.
     pub fn look(&self, raft: &Raft) -> Result<(Membership, Facts), Error> {
+        let stalled = self.prober.stalled();
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader {
@@ -127,6 +131,7 @@ impl Reconfigure {
             last_index: metrics.last_log_index.unwrap_or(0),
             matched: matched.collect(),
             active,
+            stalled,
         };
         Ok((metrics.membership_config.membership().clone(), facts))
     }
@@ -158,9 +163,10 @@ pub async fn members_reported(raft: &Raft) -> Result<(), Error> {
 }
 
 /// Returns the best member to transfer the leadership to: the voter with the most up-to-date log among those that have responded recently.
-/// A witness is never chosen.
+/// A witness or a stalled member is never chosen, because it would serve nothing.
 pub fn best_successor(membership: &Membership, facts: &Facts) -> Option<u64> {
-    let able = |id: &u64| *id != facts.leader && facts.active.contains(id) && !is_witness(membership, *id);
+    let serves = |id: &u64| !is_witness(membership, *id) && !facts.stalled.contains(id);
+    let able = |id: &u64| *id != facts.leader && facts.active.contains(id) && serves(id);
     membership.voter_ids().filter(able).max_by_key(|id| facts.matched.get(id).copied())
 }
 

@@ -231,6 +231,10 @@ impl PeerService {
         if self.disk.is_waiting() || self.disk.hung().is_some() {
             return no_space(limits::HEARTBEAT).await;
         }
+        // A stalled member purges nothing, so its log would use up the reserve.
+        if !request.entries.is_empty() && self.prober.integrity.is_stalled() && self.disk.status().is_low {
+            return no_space(limits::HEARTBEAT).await;
+        }
         let response = self.raft.append_entries(request).await;
         response.map(|response| encode_append_response(&response.into())).map_err(|_| Error::Stopped)
     }

@@ -84,9 +84,16 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
         let (engine, disk) = (self.engine.clone(), self.disk.clone());
-        crate::threads::spawn_blocking(move || disk.retry_blocking(FOR_STATE, || engine.flush()))
-            .await?
-            .map_err(io::Error::other)?;
+        let flushed = crate::threads::spawn_blocking(move || disk.retry_blocking(FOR_STATE, || engine.flush())).await?;
+        match flushed {
+            Ok(()) => {}
+            // A merge has met a bad block. Nothing more has become durable, and the next write to the state fails as well.
+            Err(error) if error.damage().is_some() => {
+                let meta = self.kept.lock().durable.clone().unwrap_or_default();
+                return Ok(RaftSnapshot { meta, snapshot: StateSnapshot::Durable });
+            }
+            Err(error) => return Err(io::Error::other(error)),
+        }
         let meta = SnapshotMeta { last_log_id: self.last_log_id, last_membership: self.last_membership.clone() };
         let mut kept = self.kept.lock();
         // A state that was installed meanwhile is newer.

@@ -1,5 +1,8 @@
 //! Implements openraft's state machine interface. Applying a group of log entries produces one write batch, one new view for readers, the
 //! watch events, and the responses.
+//!
+//! If damage keeps an entry from being applied, the state machine stalls: it passes over that entry and all later ones, so that Raft goes
+//! on appending and voting. The state stays at the last complete batch, and the log keeps every entry after it (ADR 0095).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -28,6 +31,7 @@ use crate::mvcc::apply::{Effects, Mvcc, Respond};
 use crate::mvcc::auth::AuthRows;
 use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::rows::{Rows, WithRows};
+use crate::planted::{Bug, planted};
 use crate::repair::Repairs;
 use crate::snapshot::{self, Received, Source};
 use crate::store::auth::Tokens;
@@ -66,6 +70,8 @@ pub struct Outputs {
     pub term: watch::Sender<u64>,
     /// The index of the newest applied entry.
     pub index: watch::Sender<u64>,
+    /// The index of the newest applied entry while the state machine is stalled, and `None` otherwise.
+    pub stalled_at: watch::Sender<Option<u64>>,
     /// Publishes the ids of the members that were permanently removed from the cluster.
     pub removed: watch::Sender<BTreeSet<u64>>,
     /// The channel that publishes the compacted revision whenever it changes.
@@ -148,6 +154,26 @@ impl StateMachine {
         }
         self.term_changes.note(self.applied, log_id, &mut self.writes);
         self.applied = Some(log_id);
+        Ok(())
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.outputs.stalled_at.borrow().is_some()
+    }
+
+    /// Stalls the state machine after `error`. Returns the error instead if damage is not its cause, or if no other voter could use this
+    /// member's vote.
+    fn stall(&mut self, error: EngineError) -> Result<(), EngineError> {
+        let error = self.engine.note(error);
+        let has_others = self.membership.voter_ids().any(|id| id != self.data_dir.identity.member_id);
+        if error.damage().is_none() || !has_others || planted(Bug::EndAtApply) {
+            return Err(error);
+        }
+        tracing::error!(%error, "damage keeps this member from applying the log: it serves nothing, but votes until it can be repaired");
+        self.writes.clear();
+        let applied = *self.outputs.index.borrow();
+        self.outputs.stalled_at.send_replace(Some(applied));
+        self.outputs.proposals.outcome_unknown();
         Ok(())
     }
 
@@ -286,24 +312,37 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             responders.extend(responder);
-            self.apply_entry(entry.log_id, entry.payload, &mut effects, &mut responses)
-                .map_err(|error| io::Error::other(self.engine.note(error)))?;
+            if !self.is_stalled() {
+                let applied = self.apply_entry(entry.log_id, entry.payload, &mut effects, &mut responses);
+                applied.or_else(|error| self.stall(error)).map_err(io::Error::other)?;
+            }
         }
-        if let Some(applied) = self.applied {
+        if let Some(applied) = self.applied
+            && !self.is_stalled()
+        {
             match self.commit(applied).await {
                 Ok(()) => self.publish(applied, effects, responses),
                 // The member stops while it waits for space.
                 Err(error) if error.is_disk_full() => return Err(io::Error::other(error)),
-                // Some of it may have been written: only the log says what the state should be.
-                Err(error) => self.outputs.repairs.end_process("writing the state", &error),
+                Err(error) => {
+                    if let Err(error) = self.stall(error) {
+                        // Some of it may have been written: only the log says what the state should be.
+                        self.outputs.repairs.end_process("writing the state", &error)
+                    }
+                }
             }
         }
+        // These say only that the entries are committed. A client's response comes from `publish`, on the member that it has called.
         responders.into_iter().for_each(|responder| responder.send(()));
         self.metrics.apply_seconds.observe(started.elapsed().as_secs_f64());
         Ok(())
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
+        // The state lacks entries that openraft counts as applied. openraft forces a snapshot only if the log does not continue the state.
+        if self.is_stalled() {
+            return None;
+        }
         if !force && self.kept.lock().holds_log() {
             tracing::debug!("postponing the log purge while a member receives a snapshot");
             return None;
@@ -380,6 +419,7 @@ impl StateMachine {
         self.membership = membership;
         std::mem::replace(&mut self.engine, engine).retire();
         self.publish_new_state();
+        self.outputs.stalled_at.send_replace(None);
         Ok(())
     }
 

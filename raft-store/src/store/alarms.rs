@@ -98,8 +98,12 @@ impl Store {
 
     /// Fails if the cluster or this member is known to be corrupt, so that nothing is read from it.
     pub(super) fn check_whole(&self) -> Result<(), Error> {
-        if self.inner.view.load().alarms.has(AlarmKind::Corrupt) || self.inner.node.prober.integrity.is_ending() {
+        let integrity = &self.inner.node.prober.integrity;
+        if self.inner.view.load().alarms.has(AlarmKind::Corrupt) || integrity.is_ending() {
             Err(Error::Corrupt)
+        } else if integrity.is_stalled() {
+            // As for its other requests. Clients then try another member.
+            Err(Error::NoLeader)
         } else {
             Ok(())
         }

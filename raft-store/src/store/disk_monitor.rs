@@ -68,7 +68,8 @@ impl DiskMonitor {
                 self.hand_over("does not finish its writes", BTreeSet::new(), &mut tried).await;
                 continue;
             }
-            if self.prober.integrity.damage.lock().is_some() {
+            // A stalled leader hands over without waiting for this monitor.
+            if self.prober.integrity.damage.lock().is_some() && !self.prober.integrity.is_stalled() {
                 // It could not send its state to a member that needs it.
                 let mut unfit = self.disk.members(|notice| notice.is_low);
                 unfit.extend(self.prober.damaged());
@@ -239,6 +240,7 @@ mod tests {
                 last_index: 90,
                 matched: [(2, 90), (3, 80), (4, 70)].into(),
                 active: active.iter().copied().collect(),
+                ..Facts::default()
             };
             let unfit = unfit.iter().copied().collect();
             assert_eq!(successor(&membership, facts, &unfit), expect);

@@ -132,7 +132,13 @@ async fn parts(
         network: startup.network.clone(),
         options: startup.options.clone(),
         snapshots: data_dir.snapshots(),
-        integrity: Arc::new(Integrity::new(config, log.handle(), shared.disk.clone(), shared.repairs.clone())),
+        integrity: Arc::new(Integrity::new(
+            config,
+            log.handle(),
+            shared.disk.clone(),
+            shared.repairs.clone(),
+            followed.stalled_at.clone(),
+        )),
         log_kept: log.purgeable(),
         proposals: shared.proposals.clone(),
         lessor: shared.lessor.clone(),
@@ -262,12 +268,14 @@ impl Shared {
             repairs: self.repairs.clone(),
             term: watch::Sender::new(0),
             index: watch::Sender::new(0),
+            stalled_at: watch::Sender::new(None),
             removed: watch::Sender::new(BTreeSet::new()),
             compacted: watch::Sender::new(compacted),
         };
         let followed = ApplyWatches {
             term: outputs.term.subscribe(),
             index: outputs.index.subscribe(),
+            stalled_at: outputs.stalled_at.subscribe(),
             removed: outputs.removed.subscribe(),
         };
         let floor = outputs.compacted.subscribe();

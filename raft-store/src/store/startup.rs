@@ -72,7 +72,7 @@ async fn try_open(config: Config, options: Options) -> Result<Store, DataError> 
         }
         startup.repairs.clear().map_err(unusable(&startup.config))?;
         match assemble(&startup).await {
-            // Replaying the log reads blocks that the inspection has not.
+            // Replaying the log reads blocks that the inspection has not. With other voters, the member stalls instead.
             Err(DataError::Damaged(damage)) => found.verdict = Verdict::Unusable(damage),
             opened => return opened,
         }

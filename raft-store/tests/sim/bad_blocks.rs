@@ -1,6 +1,6 @@
 //! Scenarios in which routine work reaches a bad block while the cluster needs the damaged member's vote.
 
-use raft_store::Error;
+use raft_store::{Error, RangeRequest};
 
 use super::world::World;
 
@@ -21,4 +21,63 @@ pub fn compacted(world: &mut World) {
     world.require_steady_progress(at);
     world.switch_on(third);
     world.require_repair(observer, at, "Input/output error");
+}
+
+/// Checks that a member which cannot apply the change of a damaged value serves nothing, but votes, also after a restart. When its log is
+/// the longest, it leads until another voter has that log.
+pub fn changed(world: &mut World) {
+    let (at, observer) = world.victim_and_observer();
+    let third = 3 - at - observer;
+    world.flush_blob(at);
+    world.switch_off(third);
+    world.break_blobs(at);
+    world.require("the blob is replaced", |world| world.put(observer, "blob", 0).is_ok());
+    world.require_steady_progress(observer);
+    require_stall(world, at);
+
+    world.switch_off(at);
+    world.break_blobs(at);
+    world.switch_on(at);
+    world.require_steady_progress(observer);
+    require_stall(world, at);
+
+    world.switch_off(observer);
+    world.switch_on(third);
+    world.require_steady_progress(third);
+    world.switch_on(observer);
+    world.require_repair(third, at, "Input/output error");
+}
+
+fn require_stall(world: &mut World, at: usize) {
+    let request = RangeRequest { range: raft_store::KeyRange::single("probe"), ..RangeRequest::default() };
+    world.require("it serves not even serializable reads", |world| {
+        world.hosts[at].store().is_some_and(|store| store.range_serializable(&request) == Err(Error::NoLeader))
+    });
+    assert!(world.put(at, "probe", 0).is_err(), "a stalled member has acknowledged a write");
+}
+
+/// Checks that a stalled member keeps all entries that it has not applied, however many they are, and appends none on a low disk.
+pub fn stalled_for_long(world: &mut World) {
+    let (at, observer) = world.victim_and_observer();
+    let third = 3 - at - observer;
+    world.flush_blob(at);
+    world.switch_off(third);
+    world.break_blobs(at);
+    world.require("the blob is replaced", |world| world.put(observer, "blob", 0).is_ok());
+    require_stall(world, at);
+    world.purge_log();
+
+    world.hosts[at].disk_full = true;
+    world.pass(2_000);
+    let appended = |world: &World| world.hosts[at].store().expect("it runs").status().raft_index;
+    let before = appended(world);
+    world.call(observer, |store| async move { store.lease_revoke(1).await });
+    world.pass(2_000);
+    assert_eq!(appended(world), before, "it appends on a low disk");
+    world.hosts[at].disk_full = false;
+
+    // The files that a crash leaves are readable again, so the member replays its log.
+    world.switch_off(at);
+    world.switch_on(at);
+    world.require_steady_progress(at);
 }

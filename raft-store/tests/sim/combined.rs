@@ -140,7 +140,7 @@ pub fn play(world: &mut World, scenario: &str) -> Outcome {
         );
     }
     if first && (scenario == RETURNS_AFTER_PURGE || world.random.random_bool(0.3)) {
-        purge_log(world);
+        world.purge_log();
     }
     (0..3).for_each(|at| world.switch_on(at));
     let second = makes_progress(world);
@@ -184,17 +184,6 @@ fn write(world: &mut World, faults: [Fault; 3]) -> [Backup; 3] {
     world.require_steady_progress(writer);
     world.pass(2_500);
     backups
-}
-
-/// Writes more data than the Raft log retains. The members that are powered off then cannot catch up from the log, and need a snapshot.
-fn purge_log(world: &mut World) {
-    for _ in 0..24 {
-        world.require("a large write is acknowledged", |world| {
-            let leader = world.leader();
-            leader.is_some_and(|at| world.put(at, "filler", 40_000).is_ok())
-        });
-    }
-    world.pass(1_000);
 }
 
 fn contents(directory: &Path) -> Vec<Vec<u8>> {

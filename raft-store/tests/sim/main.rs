@@ -255,6 +255,7 @@ fn simulation_detects_each_deliberately_planted_bug() {
         ("stop-reverted", "two-reverted"),
         ("count-absent-voters", "bad-block-beside-off"),
         ("end-at-cleanup", "bad-block-is-compacted"),
+        ("end-at-apply", "bad-block-is-changed"),
     ] {
         let (good, said) = verify(1, 0, scenario, Some(bug));
         println!("{bug}: {said}");

@@ -41,6 +41,17 @@ impl World {
         self.await_response(&pending, 15_000).unwrap_or(Err(Error::Timeout))
     }
 
+    /// Writes more data than the Raft log retains. The members that are powered off then cannot catch up from the log, and need a snapshot.
+    pub fn purge_log(&mut self) {
+        for _ in 0..24 {
+            self.require("a large write is acknowledged", |world| {
+                let leader = world.leader();
+                leader.is_some_and(|at| world.put(at, "filler", 40_000).is_ok())
+            });
+        }
+        self.pass(1_000);
+    }
+
     pub fn require_progress(&mut self, at: usize) {
         self.require(&format!("{} accepts a write", name(at)), |world| world.put(at, "probe", 0).is_ok());
     }

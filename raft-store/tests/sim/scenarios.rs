@@ -10,7 +10,7 @@ use super::{bad_blocks, disks, places};
 /// A scenario: its name, the cluster sizes that it supports, and the function that runs it.
 type Scenario = (&'static str, &'static [usize], fn(&mut World));
 
-const ALL: [Scenario; 16] = [
+const ALL: [Scenario; 18] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
@@ -26,6 +26,8 @@ const ALL: [Scenario; 16] = [
     ("dispute", &[3], disks::dispute),
     ("converted", &[3], converted),
     ("bad-block-is-compacted", &[3], bad_blocks::compacted),
+    ("bad-block-is-changed", &[3], bad_blocks::changed),
+    ("stalled-for-long", &[3], bad_blocks::stalled_for_long),
     ("damaged-elsewhere", &[3], places::damaged_elsewhere),
 ];
 

@@ -1,5 +1,5 @@
-//! Makes a witness hand over leadership. A witness leads only to replicate entries that no other surviving member has, and then transfers
-//! leadership (ADR 0087).
+//! Makes a leader that is of no use to clients transfer its leadership. A witness (ADR 0087) or a stalled member (ADR 0095) leads only to
+//! replicate entries that no other surviving member has.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::candidacy::Candidacy;
+use super::integrity::Integrity;
 use super::membership::is_witness;
 use super::reconfigure::{Reconfigure, best_successor};
 use super::state_machine::StateMachine;
@@ -16,23 +17,26 @@ use crate::Leadership;
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Transfers leadership whenever this member leads as a witness, and tries again after each `retry` interval. Returns when Raft stops.
+/// Transfers leadership whenever this member leads as a witness or while it is stalled, and tries again after each `retry` interval.
+/// Returns when Raft stops.
 pub async fn yield_leadership(
     raft: &Raft,
     reconfigure: &Reconfigure,
     candidacy: &Candidacy,
+    integrity: &Integrity,
     mut leadership: watch::Receiver<Leadership>,
     retry: Duration,
 ) -> Option<()> {
     let mut progress = raft.metrics();
     loop {
-        let term = leadership.wait_for(|now| now.is_leader).await.ok()?.term;
+        let term = leadership.wait_for(|now| now.is_leader || integrity.is_stalled()).await.ok()?.term;
         let committed = progress.borrow_and_update().local_committed;
         let successor = match reconfigure.look(raft) {
-            Ok((members, facts)) if is_witness(&members, facts.leader) => {
+            Ok((members, mut facts)) if is_witness(&members, facts.leader) || integrity.is_stalled() => {
                 let goal = committed.filter(|id| id.leader_id.term == term);
                 let has_caught_up = |id: &u64| goal.is_some_and(|goal| facts.matched.get(id) >= Some(&goal.index));
-                best_successor(&members, &facts).filter(has_caught_up)
+                facts.active.retain(has_caught_up);
+                best_successor(&members, &facts)
             }
             Ok(_) => {
                 leadership.changed().await.ok()?;
@@ -46,7 +50,7 @@ pub async fn yield_leadership(
         };
         tracing::info!(
             to = format_args!("{successor:x}"),
-            "a voter has caught up with this witness: transferring leadership"
+            "a voter that can serve has caught up with this member: transferring leadership"
         );
         candidacy.promise(Vote::new(term + 1, successor));
         raft.trigger().transfer_leader(successor).await.ok()?;
