@@ -37,6 +37,7 @@ pub struct Engine {
     write_options: WriteOptions,
     block_cache: Option<Cache>,
     block_cache_bytes: usize,
+    merges: Merges,
     /// A lock that is held during the garbage collection of blob files. Only one collection may run at a time, because it changes a RocksDB
     /// option.
     collecting: Mutex<()>,
@@ -44,6 +45,13 @@ pub struct Engine {
     damage: OnceLock<Damage>,
     // After the database: its directory goes once it is closed.
     directory: Directory,
+}
+
+/// Whether RocksDB merges its files. A merge that meets a bad block makes it reject all later writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Merges {
+    On,
+    Off,
 }
 
 /// Where the database is stored.
@@ -78,6 +86,11 @@ impl Engine {
     /// Opens the database in `path` for writing. This deletes every file that the RocksDB manifest does not name. A missing database is
     /// created only if `path` has no files that contain rows.
     pub fn open(path: &Path, block_cache_bytes: usize) -> Result<Self, EngineError> {
+        Self::open_with(path, block_cache_bytes, Merges::On)
+    }
+
+    /// Opens the database like [`Self::open`], with merges of its files turned on or off.
+    pub fn open_with(path: &Path, block_cache_bytes: usize, merges: Merges) -> Result<Self, EngineError> {
         // Btrfs never frees what RocksDB preallocates, and on a nearly full disk it takes what other files need.
         let options = Options::default().get_options_from_string("allow_fallocate=false");
         let mut options = options.map_err(failed)?;
@@ -98,7 +111,8 @@ impl Engine {
         options.set_paranoid_checks(true);
         let cache = Cache::new_lru_cache(block_cache_bytes);
         let families = Family::ALL.map(|family| {
-            let options = family_options(family, &cache);
+            let mut options = family_options(family, &cache);
+            options.set_disable_auto_compactions(merges == Merges::Off);
             ColumnFamilyDescriptor::new(family.name(), options)
         });
         let families = families.into_iter().chain([default_family()]);
@@ -111,6 +125,7 @@ impl Engine {
             damage: OnceLock::new(),
             block_cache: Some(cache),
             block_cache_bytes,
+            merges,
             collecting: Mutex::default(),
             directory: Directory { path: path.to_owned(), retired: AtomicBool::new(false) },
         };
@@ -140,6 +155,7 @@ impl Engine {
             write_options: WriteOptions::default(),
             block_cache: None,
             block_cache_bytes: 0,
+            merges: Merges::Off,
             collecting: Mutex::default(),
             damage: OnceLock::new(),
             directory: Directory { path: path.to_owned(), retired: AtomicBool::new(false) },
@@ -245,6 +261,9 @@ impl Engine {
 
     /// Rewrites every database file that may still contain a deleted value.
     pub fn defragment(&self) -> Result<(), EngineError> {
+        if self.merges == Merges::Off {
+            return Err(EngineError::Unreadable("the files of a damaged database are not rewritten".to_owned()));
+        }
         self.flush()?;
         for family in Family::ALL {
             self.merge(family, BottommostLevelCompaction::ForceOptimized);
@@ -256,6 +275,9 @@ impl Engine {
 
     /// Compacts all RocksDB table files of a column family into its bottommost level.
     fn merge(&self, family: Family, last_level: BottommostLevelCompaction) {
+        if self.merges == Merges::Off {
+            return;
+        }
         let mut options = CompactOptions::default();
         options.set_bottommost_level_compaction(last_level);
         self.db.compact_range_cf_opt(self.family(family), None::<&[u8]>, None::<&[u8]>, &options);

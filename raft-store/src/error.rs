@@ -197,7 +197,7 @@ impl Error {
 /// Why a watcher ended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
-    /// Events after the watcher's position were compacted away; watch again from `compact_revision`.
+    /// Events after the watcher's position were compacted away, or are damaged; watch again from `compact_revision`.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted { compact_revision: i64 },
     /// The store was shut down.

@@ -169,6 +169,7 @@ async fn serve(
             Err(error) => Err(Err(masters::failed_start(&store, error).await)),
         },
         why = masters::ended(&store, server, &resolved.fenced) => Err(Err(why)),
+        why = masters::cannot_start(&store) => Err(Err(why)),
         () = &mut moved => Err(Ok(End::Restart)),
         () = signals.received() => Err(Ok(End::Signal)),
     };

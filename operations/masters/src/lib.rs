@@ -68,7 +68,7 @@ pub use heartbeat::{keep_heartbeat, keep_watching as watch_heartbeats};
 pub use import::{Put, import};
 pub use join::begin;
 pub use journal::JournalHost;
-pub use member::{Member, Timers, ended, failed_start, open, reset, socket_address, warn_about_two};
+pub use member::{Member, Timers, cannot_start, ended, failed_start, open, reset, socket_address, warn_about_two};
 pub use options::Options;
 pub use rejoin::request as request_rejoin;
 pub use reset::{Restore, reset as reset_store};

@@ -251,6 +251,38 @@ pub async fn failed_start(store: &Store, error: Error) -> Error {
     }
 }
 
+/// Waits until the only master has found that one of its current objects is unreadable, and returns the error to refuse its start with.
+/// The API server could never load that object. A master that has peers keeps running instead, for its vote and its repair.
+pub async fn cannot_start(store: &Store) -> Error {
+    while store.damage().is_none() {
+        tokio::time::sleep(raft_store::limits::DISK_LOOK_INTERVAL).await;
+    }
+    if store.status().members.len() == 1
+        && let Err(raft_store::Error::Storage(why)) = read_objects(store).await
+    {
+        return anyhow::anyhow!(
+            "the datastore is damaged, and an object is unreadable: {why}. No other master can repair this one: run \
+             `xebec cluster restore SNAPSHOT` with the newest snapshot (docs/disaster-recovery.md)"
+        );
+    }
+    std::future::pending().await
+}
+
+/// Reads the current version of every object once.
+async fn read_objects(store: &Store) -> Result<(), raft_store::Error> {
+    let range = raft_store::KeyRange::prefix(api_machinery::STORAGE_ROOT);
+    let request = raft_store::RangeRequest { range, ..Default::default() };
+    let objects = store.long_range(&request).await?.expect("a range without sorting or filters is read in chunks");
+    let read = tokio::task::spawn_blocking(move || {
+        let mut next = objects.piece(None)?.1;
+        while next.is_some() {
+            next = objects.piece(next)?.1;
+        }
+        Ok(())
+    });
+    read.await.map_err(|_| raft_store::Error::Stopped)?
+}
+
 fn removed(server: &Path, why: &str) -> Error {
     anyhow::anyhow!(
         "{why}. To make this machine a master again, run `{} --join https://MASTER:6443` on it",

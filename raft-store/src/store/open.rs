@@ -27,7 +27,7 @@ use super::{Inner, Store, bootstrap, compaction};
 use crate::damage::DataError;
 use crate::data_dir::DataDir;
 use crate::disk::Disk;
-use crate::engine::{Engine, Snapshot};
+use crate::engine::{Engine, Merges, Snapshot};
 use crate::fatal::end_process;
 use crate::log::LogStorage;
 use crate::mvcc::apply::Mvcc;
@@ -39,11 +39,11 @@ use crate::{Config, Leadership, Metrics, OpenError};
 
 /// Opens the Raft log and the state database for writing, and starts the member. The log and the database must already have been checked
 /// for damage, or newly created by a repair.
-pub async fn assemble(startup: &Startup) -> Result<Store, DataError> {
+pub async fn assemble(startup: &Startup, merges: Merges) -> Result<Store, DataError> {
     let (config, data_dir) = (startup.config.clone(), startup.data_dir.clone());
     let metrics = Metrics::default();
     data_dir.sweep()?;
-    let engine = open_engine(&config, &data_dir).await?;
+    let engine = open_engine(&config, &data_dir, merges).await?;
     let mvcc = Mvcc::load(&*engine)?;
     let shared = Shared::new(startup, &engine, &mvcc, &metrics);
     let is_low = shared.disk.measure();
@@ -283,9 +283,9 @@ impl Shared {
     }
 }
 
-async fn open_engine(config: &Config, data_dir: &DataDir) -> Result<Arc<Engine>, DataError> {
+async fn open_engine(config: &Config, data_dir: &DataDir, merges: Merges) -> Result<Arc<Engine>, DataError> {
     let (path, cache) = (data_dir.state(), config.block_cache_bytes);
-    let engine = crate::threads::spawn_blocking(move || Engine::open(&path, cache)).await;
+    let engine = crate::threads::spawn_blocking(move || Engine::open_with(&path, cache, merges)).await;
     let engine = engine.map_err(|error| OpenError::State(error.to_string()))?;
     Ok(Arc::new(engine?))
 }

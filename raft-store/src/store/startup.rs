@@ -13,6 +13,7 @@ use super::{Store, bootstrap};
 use crate::damage::DataError;
 use crate::data_dir::{COMPACT_FORMAT, DataDir, Identity};
 use crate::disk::release_reserve_for_start;
+use crate::engine::Merges;
 use crate::peer::{LocalMember, PeerNetwork, Peers, Tcp, Timers, listen};
 use crate::raft::query::{RepairOrder, Report};
 use crate::raft::{FormatUpgrade, LogId};
@@ -71,7 +72,9 @@ async fn try_open(config: Config, options: Options) -> Result<Store, DataError> 
             return startup.repair(order).await;
         }
         startup.repairs.clear().map_err(unusable(&startup.config))?;
-        match assemble(&startup).await {
+        // A merge may have ended the last run, and would fail again at once.
+        let merges = if found.verdict == Verdict::Whole { Merges::On } else { Merges::Off };
+        match assemble(&startup, merges).await {
             // Replaying the log reads blocks that the inspection has not. With other voters, the member stalls instead.
             Err(DataError::Damaged(damage)) => found.verdict = Verdict::Unusable(damage),
             opened => return opened,
@@ -105,7 +108,7 @@ impl Startup {
         let repairs = self.repairs.clone();
         let moved = spawn_blocking(move || repairs.move_aside(order)).await;
         moved.map_err(|error| OpenError::Log(error.into()))??;
-        let store = assemble(self).await?;
+        let store = assemble(self, Merges::On).await?;
         let finished = tokio::select! {
             biased;
             why = store.ended() => Err(OpenError::Raft(why)),

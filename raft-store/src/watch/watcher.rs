@@ -124,7 +124,11 @@ impl Watcher {
                 let wants = |event: &crate::Event| filter.wants(event);
                 let stretch =
                     history::read(&view.snapshot, from, self.history_until, max, filter.request.prev_kv, &wants);
-                let stretch = stretch.map_err(|error| WatchError::Storage(error.to_string()))?;
+                let stretch = stretch.map_err(|error| match error.damage() {
+                    // No event may be skipped. Clients read the current state again after this error, and so get past the damage.
+                    Some(_) => WatchError::Compacted { compact_revision: self.history_until.max(from + 1) },
+                    None => WatchError::Storage(error.to_string()),
+                })?;
                 (stretch.revisions, stretch.upto)
             }
         };

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_store::{
-    Bootstrap, Config, OpenError, StoppedMember, Store, force_new_cluster, force_new_cluster_accepting_loss,
+    Bootstrap, Config, Error, KeyRange, OpenError, StoppedMember, Store, WatchError, WatchRequest, force_new_cluster,
+    force_new_cluster_accepting_loss,
 };
 
 use crate::harness::*;
@@ -18,6 +19,18 @@ fn segments(data_dir: &Path) -> Vec<PathBuf> {
 
 fn delete_segments(data_dir: &Path) {
     segments(data_dir).iter().try_for_each(fs::remove_file).unwrap();
+}
+
+/// Damages every copy of `value` in the state of a stopped member.
+fn flip_a_bit_of(value: &str, data_dir: &Path) {
+    for entry in fs::read_dir(data_dir.join("state")).unwrap() {
+        let path = entry.unwrap().path();
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(value.len()).position(|part| part == value.as_bytes()) {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
 }
 
 /// Every file below a directory, with a checksum.
@@ -199,14 +212,7 @@ async fn a_read_that_finds_a_damaged_block_leads_to_a_repair() {
     let value = "a value in a block";
     put(cluster.member(0), "a", value).await;
     cluster.shutdown(0).await;
-    for entry in fs::read_dir(cluster.configs[0].data_dir.join("state")).unwrap() {
-        let path = entry.unwrap().path();
-        let mut bytes = fs::read(&path).unwrap();
-        if let Some(at) = bytes.windows(value.len()).position(|part| part == value.as_bytes()) {
-            bytes[at] ^= 1;
-            fs::write(path, bytes).unwrap();
-        }
-    }
+    flip_a_bit_of(value, &cluster.configs[0].data_dir);
     cluster.start(0).await;
     assert!(cluster.member(0).hash_kv(0).await.is_err());
     let why = within(cluster.member(0).ended()).await;
@@ -214,6 +220,31 @@ async fn a_read_that_finds_a_damaged_block_leads_to_a_repair() {
     cluster.shutdown(0).await;
     cluster.start(0).await;
     assert_eq!(get(cluster.member(0), "a").await.unwrap().0, value);
+    cluster.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sole_member_with_damaged_history_keeps_serving_and_ends_watches_of_that_history_as_compacted() {
+    let mut cluster = Cluster::bootstrap(1).await;
+    let value = "a value in a block";
+    let damaged = put(cluster.member(0), "a", value).await;
+    put(cluster.member(0), "a", "newer").await;
+    let member = cluster.member(0).status().member_id;
+    cluster.shutdown(0).await;
+    flip_a_bit_of(value, &cluster.configs[0].data_dir);
+    // RocksDB merges this file right after the start. That ends the process once, which leaves this record.
+    let repair = r#"{"cause":"a merge failed","started_unix_seconds":1,"finished_unix_seconds":null,"old_data":null}"#;
+    let marker = format!(r#"{{"member":{member},"number":1,"defect":"Unreadable","repair":{repair}}}"#);
+    fs::write(cluster.configs[0].data_dir.join("repair.json"), marker).unwrap();
+    cluster.start(0).await;
+    let store = cluster.member(0);
+    let newest = put(store, "b", "later").await;
+    let request = WatchRequest { range: KeyRange::all(), start_revision: damaged, ..WatchRequest::default() };
+    let ended = within(store.watch(request).unwrap().next()).await.unwrap_err();
+    assert!(matches!(ended, WatchError::Compacted { compact_revision } if compact_revision > damaged), "{ended}");
+    assert!(matches!(within(store.compact(newest, true)).await, Err(Error::Storage(_))));
+    put(store, "a", "newest").await;
+    assert_eq!(get(store, "a").await.unwrap().0, "newest");
     cluster.close().await;
 }
 

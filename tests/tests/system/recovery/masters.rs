@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use rand::distr::{Alphanumeric, SampleString};
 use tests::{
     CLOCK_OFFSET, Cluster, Host, Machine, Network, Output, Preload, Process, binary, built, contains, eventually,
     ready_nodes, run, token, xebec,
@@ -278,4 +279,46 @@ webhooks:
         ensure!(settings()? != before && !services()?.contains("kube-dns"));
         Ok(())
     })
+}
+
+/// Flips a bit in the stopped master's copy of `value`, which is large and random, so that the store keeps it as it is in a blob file.
+fn damage_value(master: &Machine, value: &str) -> Result<()> {
+    let parts = value.as_bytes().chunks_exact(24).take(8);
+    for file in std::fs::read_dir(master.data_dir().join("server/store/state"))? {
+        let file = file?.path();
+        let mut bytes = std::fs::read(&file)?;
+        if let Some(at) = parts.clone().find_map(|part| bytes.windows(part.len()).position(|found| found == part)) {
+            bytes[at] ^= 1;
+            return Ok(std::fs::write(file, bytes)?);
+        }
+    }
+    anyhow::bail!("no file holds the value")
+}
+
+#[test]
+fn sole_master_starts_with_damaged_history_and_refuses_to_with_a_damaged_object() -> Result<()> {
+    let network = Network::new()?;
+    let flags = ["--disable-agent", "--history-retention=0"].map(str::to_owned);
+    let mut master = Machine::start(network.host(11)?, "server", "first", &flags)?;
+    let kubectl = master.kubectl()?;
+    let [deleted, kept] = [(); 2].map(|()| Alphanumeric.sample_string(&mut rand::rng(), 40_000));
+    for (name, value) in [("deleted", &deleted), ("kept", &kept)] {
+        kubectl.run(&format!("create configmap {name} --from-literal=key={value}"))?;
+    }
+    kubectl.run("delete configmap deleted")?;
+    master.process.take().context("it runs")?.stop()?;
+
+    damage_value(&master, &deleted)?;
+    master.spawn()?;
+    eventually("it serves", WAIT_TIMEOUT, || contains(&kubectl.run("get configmap kept -o yaml")?, &kept))?;
+    kubectl.fail("get configmap deleted", "")?;
+    kubectl.run("create configmap later")?;
+    shows(&master, "the datastore is damaged")?;
+    master.process.take().context("it runs")?.stop()?;
+
+    damage_value(&master, &kept)?;
+    master.spawn()?;
+    let mut process = master.process.take().context("it runs")?;
+    eventually("it refuses to start", WAIT_TIMEOUT, || process.ended()?.context("it still runs"))?;
+    contains(&std::fs::read_to_string(master.log())?, "xebec cluster restore SNAPSHOT")
 }

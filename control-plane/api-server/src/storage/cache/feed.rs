@@ -206,11 +206,16 @@ impl Caches {
     /// the store is closed.
     pub async fn run(&self, stop: CancellationToken) {
         let mut position = None;
+        let mut prehistory = PREHISTORY_REVISIONS;
         loop {
             let outcome = tokio::select! {
                 () = stop.cancelled() => return,
-                outcome = self.watch_source(&mut position) => outcome,
+                outcome = self.watch_source(&mut position, prehistory) => outcome,
             };
+            // The history may be damaged. A replay must skip nothing, so the next load takes the newest revision.
+            if matches!(outcome, Err(StoreError::Compacted { .. } | StoreError::Internal(_))) {
+                prehistory = 0;
+            }
             match outcome {
                 Err(StoreError::Compacted { .. }) => position = None,
                 Err(StoreError::Closed) => return,
@@ -226,10 +231,10 @@ impl Caches {
         }
     }
 
-    async fn watch_source(&self, position: &mut Option<Revision>) -> Result<(), StoreError> {
+    async fn watch_source(&self, position: &mut Option<Revision>, prehistory: Revision) -> Result<(), StoreError> {
         let mut at = match *position {
             Some(at) => at,
-            None => self.load().await?,
+            None => self.load(prehistory).await?,
         };
         *position = Some(at);
         let mut changes = self.store.watch_for_cache(KeyRange::prefix(STORAGE_ROOT.as_bytes()), at + 1).await?;
@@ -247,9 +252,9 @@ impl Caches {
         self.applied.send_replace(revision);
     }
 
-    async fn load(&self) -> Result<Revision, StoreError> {
+    async fn load(&self, prehistory: Revision) -> Result<Revision, StoreError> {
         let newest = self.store.read_index().await?;
-        let wanted = newest.saturating_sub(PREHISTORY_REVISIONS).max(1);
+        let wanted = newest.saturating_sub(prehistory).max(1);
         let (at, mut loaded) = match self.read_all(wanted).await {
             Err(StoreError::Compacted { compacted, .. }) => {
                 let at = compacted.clamp(wanted, newest);
