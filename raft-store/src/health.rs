@@ -24,10 +24,12 @@ pub struct MemberHealth {
     pub responds: bool,
     /// The round-trip time to the member, or `None` for the local member and for one that has never responded.
     pub round_trip: Option<Duration>,
-    /// The number of committed entries that the member has not applied.
+    /// The number of entries of the leader's log that the member has not applied.
     pub lag_entries: u64,
-    /// How long the member has been missing a committed entry.
+    /// How long the member has been missing such an entry. It grows on all members while the leader commits nothing.
     pub lag: Duration,
+    /// Whether a part of the member's state is unreadable. The member still votes.
+    pub damaged: bool,
     /// How long a sync of the member's disk has been unfinished, once that is more than [`crate::limits::DISK_HUNG_AFTER`].
     pub disk_hung: Option<Duration>,
     /// Whether the hash of the member's state differs from that of another member, while no majority of members agrees on a hash that would
@@ -41,6 +43,17 @@ pub struct MemberHealth {
 }
 
 impl MemberHealth {
+    /// Returns whether the cluster can count on this member: it responds, is undamaged, and keeps up with the leader in log and state.
+    /// Removals of members, the choice of the next leader, repairs and the cluster's redundancy all go by this.
+    pub fn is_useful(&self) -> bool {
+        self.responds
+            && !self.damaged
+            && !self.is_repairing()
+            && self.disk_hung.is_none()
+            && self.missing_bytes == 0
+            && self.lag < crate::limits::MAX_LAG
+    }
+
     /// Returns whether the member is waiting for a repair or being repaired. Meanwhile it neither serves nor votes.
     pub fn is_repairing(&self) -> bool {
         self.repairs.iter().any(|repair| repair.finished_unix_seconds.is_none())

@@ -243,6 +243,14 @@ pub const ROUND_TRIPS_PER_ELECTION_TIMEOUT: u32 = 6;
 pub const ROUND_TRIP_SAMPLES: usize = 3;
 /// Time between two probes of another member.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The lag at which a member no longer counts as useful: a request that had to wait for a member this far behind would time out.
+pub const MAX_LAG: Duration = Duration::from_secs(10);
+/// How long the removal of a voter waits for the other voters to prove useful. Two probes prove it.
+pub(crate) const REMOVAL_WAIT: Duration = Duration::from_secs(3);
+/// How long a leader's entries may wait without any commit before it transfers its leadership. A slow disk counts as hung much earlier.
+pub(crate) const COMMIT_WAIT: Duration = Duration::from_secs(30);
+/// The limit to which [`COMMIT_WAIT`] doubles while transfers of leadership do not help.
+pub(crate) const LONGEST_COMMIT_WAIT: Duration = Duration::from_secs(480);
 /// The timeout for connecting to another member, and for its response to a probe or a heartbeat. If the election timeout is longer, that is
 /// used instead.
 pub const PEER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);

@@ -40,6 +40,10 @@ pub enum Bug {
     EndAtCleanup,
     /// A planted bug: a member stops Raft when a bad block keeps it from applying an entry.
     EndAtApply,
+    /// A planted bug: the removal of a member counts on every voter that answers heartbeats.
+    CountLaggingVoters,
+    /// A planted bug: lag is measured against the commit index, which stands still when nothing commits.
+    MeasureLagByCommit,
     /// Turns off the verification and repair of members, so that the simulation runs plain Raft as a baseline. As in etcd, a member that
     /// has lost its log does not run.
     NoDefences,
@@ -68,6 +72,8 @@ pub fn planted(bug: Bug) -> bool {
         "count-absent-voters" => Some(Bug::CountAbsentVoters),
         "end-at-cleanup" => Some(Bug::EndAtCleanup),
         "end-at-apply" => Some(Bug::EndAtApply),
+        "count-lagging-voters" => Some(Bug::CountLaggingVoters),
+        "measure-lag-by-commit" => Some(Bug::MeasureLagByCommit),
         "no-defences" => Some(Bug::NoDefences),
         other => panic!("no such bug: {other}"),
     });

@@ -217,6 +217,11 @@ impl Masters {
                 joining.peer_urls.join(", "),
                 joining.id
             ))),
+            _ if error == Error::Unhealthy => Err(refused(
+                "the members that would be left have no healthy majority; solve the problems that `xebec status` reports, or \
+                 first remove the member that has them"
+                    .to_owned(),
+            )),
             _ => Err(status(error)),
         }
     }

@@ -8,14 +8,12 @@ use std::time::Duration;
 
 use health::Problem;
 use jiff::Timestamp;
-use raft_store::limits::MAX_ROUND_TRIP;
+use raft_store::limits::{MAX_LAG, MAX_ROUND_TRIP};
 use raft_store::{MemberHealth, Repair, Store};
 use serde::{Deserialize, Serialize};
 
 /// The name of the health check that fails for a member that the other members cannot reach.
 pub const PEER: &str = "peer";
-/// The replication lag that counts as a problem: a request that had to wait for a member this far behind would time out.
-const MAX_LAG: Duration = Duration::from_secs(10);
 /// The round-trip time at or above which a member counts as distant. At this latency, users notice that writes wait for the member.
 const DISTANT: Duration = Duration::from_millis(50);
 /// How long a finished repair of a store member is still reported, if the member's data from before the repair has already been deleted.
@@ -66,7 +64,7 @@ impl Redundancy {
         for Member { who, votes, health } in members {
             let problem = problem_of(health, election_timeout);
             all.voters += usize::from(*votes);
-            all.healthy_voters += usize::from(*votes && problem.is_none());
+            all.healthy_voters += usize::from(*votes && health.is_useful() && problem.is_none());
             let round_trip = health.round_trip.unwrap_or_default();
             all.round_trip_ms = all.round_trip_ms.max(round_trip.as_millis() as u64);
             if round_trip >= DISTANT && problem.is_none() {
@@ -160,6 +158,12 @@ fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Probl
             format!("its disk has not finished a sync for {} s", hung.as_secs()),
             "check that disk and the kernel log, and stop no other master meanwhile",
         )
+    } else if member.damaged {
+        problem(
+            "damaged",
+            "a part of its data is unreadable; it votes, but may serve nothing",
+            "keep all members running, so that it can repair itself; without a healthy majority, see docs/disaster-recovery.md",
+        )
     } else if member.hash_mismatch {
         problem(
             "hash",
@@ -170,7 +174,7 @@ fn problem_of(member: &MemberHealth, election_timeout: Duration) -> Option<Probl
         problem(
             "lag",
             format!("it is {} entries and {} s behind", member.lag_entries, member.lag.as_secs()),
-            "wait; if it does not catch up, give it a faster disk or link",
+            "wait; if it does not catch up, give it a faster disk or link. If all members are behind, check the MTU of the links between them",
         )
     } else if round_trip > MAX_ROUND_TRIP.min(election_timeout / 2).mul_f32(1.1) {
         // The tenth is for jitter.

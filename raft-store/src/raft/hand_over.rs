@@ -1,19 +1,19 @@
 //! Makes a leader that is of no use to clients transfer its leadership. A witness (ADR 0087) or a stalled member (ADR 0095) leads only to
-//! replicate entries that no other surviving member has.
+//! replicate entries that no other surviving member has. A leader that commits nothing makes way for the others.
 
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::candidacy::Candidacy;
 use super::integrity::Integrity;
-use super::membership::is_witness;
+use super::membership::{Facts, is_witness};
 use super::reconfigure::{Reconfigure, best_successor};
 use super::state_machine::StateMachine;
-use super::types::{TypeConfig, Vote};
-use crate::Leadership;
+use super::types::{Membership, TypeConfig, Vote};
+use crate::{Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -55,5 +55,80 @@ pub async fn yield_leadership(
         candidacy.promise(Vote::new(term + 1, successor));
         raft.trigger().transfer_leader(successor).await.ok()?;
         let _ = timeout(retry, leadership.wait_for(|now| now.term > term)).await;
+    }
+}
+
+/// Transfers leadership when this leader has committed none of its waiting entries for [`limits::COMMIT_WAIT`], although its heartbeats
+/// arrive, as on a link that loses only large packets. Returns when Raft stops.
+pub async fn yield_without_commits(raft: &Raft, reconfigure: &Reconfigure) -> Option<()> {
+    let mut limit = limits::COMMIT_WAIT;
+    let mut transferred = Instant::now();
+    let mut progress = (None, Instant::now());
+    loop {
+        sleep(limits::PROBE_INTERVAL).await;
+        let now = raft.data_metrics().borrow_watched().clone();
+        let committed = now.local_committed.map(|id| id.index);
+        let leads = now.replication.is_some();
+        if !leads || now.local_committed >= now.last_log || progress.0 != committed {
+            progress = (committed, Instant::now());
+        }
+        if transferred.elapsed() > 2 * limits::LONGEST_COMMIT_WAIT {
+            limit = limits::COMMIT_WAIT;
+        }
+        if progress.1.elapsed() >= limit
+            && let Ok((members, facts)) = reconfigure.look(raft)
+            && let Some(successor) = replacement(&members, facts, committed)
+        {
+            tracing::error!(
+                to = format_args!("{successor:x}"),
+                "no entry has been committed for {} s, although the followers respond: transferring leadership; check the MTU of the links between members",
+                limit.as_secs()
+            );
+            // The successor lacks the waiting entries. But the heartbeats end, so the followers elect one of them.
+            raft.trigger().transfer_leader(successor).await.ok()?;
+            limit = limits::LONGEST_COMMIT_WAIT.min(2 * limit);
+            transferred = Instant::now();
+            progress.1 = transferred;
+        }
+    }
+}
+
+/// Returns the successor of a leader that commits nothing, if the voters that respond and have all `committed` entries are a majority
+/// without that leader. Otherwise they could not elect one of them.
+fn replacement(members: &Membership, mut facts: Facts, committed: Option<u64>) -> Option<u64> {
+    facts.active.retain(|id| *id != facts.leader && facts.matched.get(id).copied() >= committed);
+    let ready = members.voter_ids().filter(|id| facts.active.contains(id));
+    if 2 * ready.count() <= members.voter_ids().count() {
+        return None;
+    }
+    best_successor(members, &facts)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::raft::MemberInfo;
+
+    #[test]
+    fn leader_without_commits_yields_only_to_a_majority_that_has_all_committed_entries() {
+        let members = Membership::from(BTreeMap::from([1, 2, 3].map(|id| (id, MemberInfo::default()))));
+        for (active, third_matched, useful, expected) in [
+            (&[1, 2, 3][..], 9, 3, Some(3)),
+            (&[1, 2, 3], 9, 2, Some(2)),
+            (&[1, 2], 9, 2, None),
+            (&[1, 2, 3], 8, 2, None),
+        ] {
+            let facts = Facts {
+                leader: 1,
+                last_index: 10,
+                matched: [(1, 10), (2, 9), (3, third_matched)].into(),
+                active: active.iter().copied().collect(),
+                useful: [useful].into(),
+                ..Facts::default()
+            };
+            assert_eq!(replacement(&members, facts, Some(9)), expected, "{active:?} {third_matched}");
+        }
     }
 }

@@ -13,6 +13,7 @@ use openraft::ChangeMembers;
 use serde::{Deserialize, Serialize};
 
 use super::types::{MemberInfo, Membership};
+use crate::planted::{Bug, planted};
 use crate::{Error, Member, limits};
 
 /// A requested membership change.
@@ -76,6 +77,8 @@ pub struct Facts {
     pub matched: BTreeMap<u64, u64>,
     /// The followers that the leader has heard from recently.
     pub active: BTreeSet<u64>,
+    /// The members, the leader included, that have just proved [useful](crate::MemberHealth::is_useful).
+    pub useful: BTreeSet<u64>,
     /// The members that vote, but apply no entries.
     pub stalled: BTreeSet<u64>,
 }
@@ -243,11 +246,14 @@ impl View<'_> {
         if started < left().count() / 2 + 1 || !can_lead {
             return Err(Error::NotEnoughStarted);
         }
-        // Those that are left must be able to go on; to remove one that is down is always right.
-        let is_up = |id: u64| id == self.facts.leader || self.facts.active.contains(&id);
-        let voters = self.membership.voter_ids().filter(|other| *other != id);
-        let (up, all) = voters.fold((0, 0), |(up, all), id| (up + usize::from(is_up(id)), all + 1));
-        if is_up(id) && up < all / 2 + 1 {
+        let facts = self.facts;
+        let voters = Vec::from_iter(self.membership.voter_ids().filter(|other| *other != id));
+        let is_majority = |such: &dyn Fn(u64) -> bool| 2 * voters.iter().filter(|id| such(**id)).count() > voters.len();
+        let has_log = |id| facts.lag(id) == 0 || planted(Bug::CountLaggingVoters);
+        // The change takes effect once it is in the log, and cannot be undone. A damaged voter helps to commit it.
+        let commits = is_majority(&|id| id == facts.leader || (facts.active.contains(&id) && has_log(id)));
+        let is_needed = facts.useful.contains(&id) && !is_majority(&|id| facts.useful.contains(&id));
+        if !commits || (is_needed && !planted(Bug::CountLaggingVoters)) {
             return Err(Error::Unhealthy);
         }
         Ok(ChangeMembers::RemoveVoters(BTreeSet::from([id])))
@@ -324,6 +330,7 @@ mod tests {
             last_index: 1000,
             matched: active.iter().map(|id| (*id, matched)).collect(),
             active: active.iter().copied().collect(),
+            useful: active.iter().copied().chain([1]).collect(),
             ..Facts::default()
         }
     }
@@ -354,6 +361,26 @@ mod tests {
         check(Change::Remove { id: 3 }, &three, &facts(&[2], 1000), "RemoveVoters");
         check(Change::Remove { id: 1 }, &membership(1, 0), &facts(&[], 0), "not enough started");
         check(Change::Remove { id: 4 }, &membership(3, 1), &all, "RemoveNodes");
+    }
+
+    #[test]
+    fn removal_must_leave_a_majority_that_commits_and_takes_no_needed_useful_voter() {
+        let three = membership(3, 0);
+        let remove = |id| Change::Remove { id };
+        let mut behind = facts(&[2, 3], 1000);
+        behind.matched.insert(3, 999);
+        behind.useful.remove(&3);
+        check(remove(1), &three, &behind, "unhealthy cluster");
+        check(remove(2), &three, &behind, "unhealthy cluster");
+        check(remove(3), &three, &behind, "RemoveVoters");
+        let mut damaged = facts(&[2, 3], 1000);
+        damaged.useful.remove(&3);
+        check(remove(2), &three, &damaged, "unhealthy cluster");
+        check(remove(3), &three, &damaged, "RemoveVoters");
+        damaged.useful.remove(&2);
+        check(remove(3), &three, &damaged, "RemoveVoters");
+        damaged.active.remove(&2);
+        check(remove(3), &three, &damaged, "unhealthy cluster");
     }
 
     #[test]

@@ -20,7 +20,7 @@ use super::candidacy::Candidacy;
 use super::election::Election;
 use super::failover::Failover;
 use super::format::FormatUpgrade;
-use super::hand_over::yield_leadership;
+use super::hand_over::{yield_leadership, yield_without_commits};
 use super::hash_check::HashCheck;
 use super::integrity::Integrity;
 use super::maintenance::{attributes, checkpoint, publish, take_care};
@@ -280,8 +280,8 @@ async fn start(
     Ok((running, work))
 }
 
-/// Runs the member's background checks forever. They probe the other members, verify this member's files, address and data hash, and
-/// upgrade the data format when that is possible.
+/// Runs the member's background checks forever. They probe the other members, verify this member's files, address and data hash, notice a
+/// leader without commits, and upgrade the data format when that is possible.
 async fn verify(
     service: Arc<PeerService>,
     attributes: Change,
@@ -293,6 +293,7 @@ async fn verify(
     tokio::join!(
         prober.run(),
         format_upgrade.run(prober),
+        yield_without_commits(&service.raft, &service.reconfigure),
         watch_files(prober, &service.leases.view),
         keep_address(prober, &attributes, leadership),
         service.hash_check.run(options.hash_check_interval),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use openraft::async_runtime::WatchReceiver;
+use openraft::async_runtime::{Instant as _, WatchReceiver};
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -18,6 +18,7 @@ use super::state_machine::StateMachine;
 use super::types::{LogId, TypeConfig};
 use crate::data_dir::COMPACT_FORMAT;
 use crate::peer::{Lane, PeerError, Peers, Rejection};
+use crate::planted::{Bug, planted};
 use crate::repair::policy::Prospect;
 use crate::{Error, Health, MemberHealth, limits};
 
@@ -39,40 +40,29 @@ struct Probed {
     report: Report,
     /// The highest log index that the probed member has reported as durably stored on its disk.
     durable: Durable,
-    /// A committed log index that the probed member has not applied yet, and the time at which that was first observed.
+    /// An index of the leader's log that the probed member has not applied yet, and the time at which that was first observed.
     lacks: Option<(u64, Instant)>,
     lag_entries: u64,
-    /// The cluster's commit index at the time when the peer was last probed, or `None` if the peer did not respond. The next probe checks
+    /// The end of the leader's log at the time when the peer was last probed, or `None` if the peer did not respond. The next probe checks
     /// whether the peer has applied the log up to this index.
-    committed_before: Option<u64>,
-    /// Whether the peer is keeping up with the log. That is the case if, at its latest probe, it had applied all entries that were
-    /// committed one probe earlier.
+    goal_before: Option<u64>,
+    /// Whether the peer has just caught up. That is the case if, at its latest probe, it had applied all entries that the leader had one
+    /// probe earlier.
     keeps_up: bool,
 }
 
 impl Probed {
-    /// Returns whether the member votes, acknowledges new entries, and could send its state to another member.
-    fn is_healthy(&self) -> bool {
-        let report = &self.report;
-        let is_repairing = report.repairs.iter().any(|repair| repair.finished_unix_seconds.is_none());
-        self.responds
-            && self.keeps_up
-            && !is_repairing
-            && !report.damaged
-            && !report.hash_mismatch
-            && report.disk_hung.is_none()
-    }
-
-    /// Records the member's response to a probe. `committed` is the cluster's commit index from before the probe.
-    fn update(&mut self, report: Report, committed: u64) {
+    /// Records the member's response to a probe. `goal` is the end of the leader's log from before the probe. It falls if a new leader
+    /// drops uncommitted entries.
+    fn update(&mut self, report: Report, goal: u64) {
         if report.durable.repair_number != self.durable.repair_number || report.durable.index > self.durable.index {
             self.durable = report.durable;
         }
-        let before = self.committed_before.replace(committed);
-        self.keeps_up = before.is_some_and(|before| report.applied >= before);
-        self.lag_entries = committed.saturating_sub(report.applied);
+        let before = self.goal_before.replace(goal);
+        self.keeps_up = before.is_some_and(|before| report.applied >= before.min(goal));
+        self.lag_entries = goal.saturating_sub(report.applied);
         let still = self.lacks.filter(|(index, _)| report.applied < *index);
-        self.lacks = (self.lag_entries > 0).then(|| still.unwrap_or((committed, Instant::now())));
+        self.lacks = (self.lag_entries > 0).then(|| still.unwrap_or((goal, Instant::now())));
         self.report = report;
     }
 }
@@ -105,9 +95,8 @@ impl Prober {
     }
 
     async fn probe(&self, id: u64) -> u64 {
-        let (own, leader) = (self.report(id), self.raft.server_metrics().borrow_watched().current_leader);
-        let at_leader = leader.and_then(|leader| Some(self.members.lock().get(&leader)?.report.committed));
-        let committed = own.committed.max(at_leader.unwrap_or(0));
+        let own = self.report(id);
+        let goal = own.committed.max(self.end_of_leaders_log());
         let response = if id == self.peers.me.member { Ok(Some(own)) } else { self.ask(id).await };
         if let Err(PeerError::Failed(Error::MemberRemoved)) = &response {
             self.peers.exclude(Rejection::Removed);
@@ -117,15 +106,30 @@ impl Prober {
         match response {
             Ok(Some(report)) => {
                 member.responds = true;
-                member.update(report, committed);
+                member.update(report, goal);
             }
             Ok(None) => *member = Probed { responds: true, ..Probed::default() },
             Err(_) => {
                 (member.responds, member.failed) = (false, Some(Instant::now()));
-                member.committed_before = None;
+                member.goal_before = None;
+                member.keeps_up = false;
             }
         }
         id
+    }
+
+    /// Returns the index that a member must apply to have caught up, as the leader last reported it. Entries count before they are
+    /// committed, because the commit index stands still when no follower receives them.
+    fn end_of_leaders_log(&self) -> u64 {
+        let leader = self.raft.server_metrics().borrow_watched().current_leader;
+        let members = self.members.lock();
+        match leader.and_then(|leader| members.get(&leader)) {
+            Some(leader) if leader.responds && !planted(Bug::MeasureLagByCommit) => {
+                leader.report.committed.max(leader.report.proposed)
+            }
+            Some(leader) => leader.report.committed,
+            None => 0,
+        }
     }
 
     async fn ask(&self, id: u64) -> Result<Option<Report>, PeerError> {
@@ -145,10 +149,13 @@ impl Prober {
         let stalled_at = *own.stalled_at.borrow();
         let members = &metrics.committed_membership_config;
         let urls = members.membership().get_node(&caller).map(|info| info.peer_urls.clone());
+        let has_majority =
+            metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < limits::PEER_RESPONSE_TIMEOUT);
         Report {
             process: own.process,
             peer_urls: own.peer_urls.clone(),
             committed: metrics.local_committed.map_or(0, |id| id.index),
+            proposed: if has_majority { metrics.last_log_index.unwrap_or(0) } else { 0 },
             applied: stalled_at.unwrap_or(metrics.last_applied.map_or(0, |id| id.index)),
             durable: Durable { repair_number: own.repairs.number(), index: own.log.durable_commit() },
             disk_hung: own.disk.hung(),
@@ -170,10 +177,19 @@ impl Prober {
     /// Returns whether this member's data could be repaired from the other voters now, or only later. It needs a healthy majority without
     /// this member.
     pub fn prospect_of_repair(&self) -> Prospect {
-        let (voters, members) = (Vec::from_iter(self.raft.voter_ids()), self.members.lock());
-        let others = voters.iter().filter(|id| **id != self.peers.me.member);
-        let healthy = others.filter(|id| members.get(id).is_some_and(Probed::is_healthy));
+        let voters = Vec::from_iter(self.raft.voter_ids());
+        let others = self.useful().into_iter().filter(|member| member.id != self.peers.me.member);
+        let healthy = others.filter(|member| voters.contains(&member.id) && !member.hash_mismatch);
         Prospect::among(healthy.count(), voters.len())
+    }
+
+    /// Returns the members that are [useful](MemberHealth::is_useful), and have just shown it. Decisions need that proof, because a member
+    /// that has just returned has no measured lag yet.
+    pub fn useful(&self) -> Vec<MemberHealth> {
+        let mut useful = self.health().members;
+        let members = self.members.lock();
+        useful.retain(|member| member.is_useful() && members.get(&member.id).is_some_and(|probed| probed.keeps_up));
+        useful
     }
 
     /// Returns whether this member, or any member that responds, has found that the members' state hashes differ and that no hash has a
@@ -248,6 +264,7 @@ impl Prober {
                 round_trip,
                 lag_entries: member.lag_entries,
                 lag: member.lacks.map_or(Duration::ZERO, |(_, since)| since.elapsed()),
+                damaged: report.damaged,
                 disk_hung: report.disk_hung,
                 hash_mismatch: report.hash_mismatch,
                 missing_bytes: report.missing_bytes,
@@ -266,12 +283,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_is_healthy_only_while_it_keeps_up_with_the_commit_index() {
+    fn member_keeps_up_if_it_has_applied_what_the_leader_had_one_probe_earlier() {
         let mut member = Probed { responds: true, ..Probed::default() };
-        for (committed, applied, expected) in [(10, 10, false), (20, 15, true), (30, 15, false), (40, 30, true)] {
+        for (goal, applied, expected) in
+            [(10, 10, false), (20, 15, true), (30, 15, false), (40, 30, true), (35, 35, true)]
+        {
             let report = Report { applied, ..Report::default() };
-            member.update(report, committed);
-            assert_eq!(member.is_healthy(), expected, "{applied} of {committed}");
+            member.update(report, goal);
+            assert_eq!(member.keeps_up, expected, "{applied} of {goal}");
         }
     }
 }

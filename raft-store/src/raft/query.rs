@@ -63,6 +63,9 @@ pub struct Report {
     /// The peer URLs that the responding process is configured with.
     pub peer_urls: Vec<String>,
     pub committed: u64,
+    /// The index of the member's last entry if it leads and hears from a majority, and 0 otherwise. Version 0.5 does not report it.
+    #[serde(default)]
+    pub proposed: u64,
     pub applied: u64,
     pub durable: Durable,
     pub disk_hung: Option<Duration>,

@@ -15,7 +15,7 @@ use super::prober::Prober;
 use super::state_machine::StateMachine;
 use super::types::{Membership, TypeConfig};
 use crate::peer::{Kind, PeerError, Peers};
-use crate::{Error, Leadership, Member};
+use crate::{Error, Leadership, Member, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -43,13 +43,10 @@ impl Reconfigure {
     pub async fn change(&self, raft: &Raft, change: &Change) -> Result<Vec<Member>, Error> {
         let _turn = self.turn().await;
         self.end_joint(raft).await?;
-        let (mut membership, mut facts) = self.look(raft)?;
-        // A removal must not count on a voter that has just died, or that a new leader only presumes to be up.
-        let begun = Instant::now();
-        while matches!(change, Change::Remove { .. }) && has_unheard_voter(raft, &membership, &facts, begun) {
-            tokio::time::sleep(self.election_timeout / 20).await;
-            (membership, facts) = self.look(raft)?;
-        }
+        let (membership, facts) = match change {
+            Change::Remove { .. } => self.look_for_removal(raft, change).await?,
+            _ => self.look(raft)?,
+        };
         if let Some(step) = change.plan(&membership, &facts)? {
             if self.removes_self(&step) {
                 return Err(self.hand_over(raft, &membership, &facts).await);
@@ -60,6 +57,23 @@ impl Reconfigure {
         let metrics = raft.server_metrics();
         let now = metrics.borrow_watched();
         Ok(list(now.membership_config.membership()))
+    }
+
+    /// Returns the facts by which `removal` is decided, after the other voters have had the time to catch up with the present log.
+    async fn look_for_removal(&self, raft: &Raft, removal: &Change) -> Result<(Membership, Facts), Error> {
+        let begun = Instant::now();
+        let last_index = self.look(raft)?.1.last_index;
+        loop {
+            let (membership, facts) = self.look(raft)?;
+            let facts = Facts { last_index, ..facts };
+            let may_improve = begun.elapsed() < limits::REMOVAL_WAIT
+                && matches!(removal.plan(&membership, &facts), Err(Error::Unhealthy));
+            // A removal must not count on a voter that has just died, or that a new leader only presumes to be up.
+            if !may_improve && !has_unheard_voter(raft, &membership, &facts, begun) {
+                return Ok((membership, facts));
+            }
+            tokio::time::sleep(self.election_timeout / 20).await;
+        }
     }
 
     fn removes_self(&self, step: &Step) -> bool {
@@ -98,6 +112,7 @@ impl Reconfigure {
     /// Returns the current membership, and what the leader knows about each member: how far its log matches, and whether it has responded
     /// recently. Fails if this member is not the leader.
     pub fn look(&self, raft: &Raft) -> Result<(Membership, Facts), Error> {
+        let useful = self.prober.useful().iter().map(|member| member.id).collect();
         let stalled = self.prober.stalled();
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -131,6 +146,7 @@ impl Reconfigure {
             last_index: metrics.last_log_index.unwrap_or(0),
             matched: matched.collect(),
             active,
+            useful,
             stalled,
         };
         Ok((metrics.membership_config.membership().clone(), facts))
@@ -162,12 +178,12 @@ pub async fn members_reported(raft: &Raft) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the best member to transfer the leadership to: the voter with the most up-to-date log among those that have responded recently.
-/// A witness or a stalled member is never chosen, because it would serve nothing.
+/// Returns the best member to transfer the leadership to: among the voters that have responded recently, a useful one with the most
+/// up-to-date log. Another is chosen only if none is useful, and a witness or a stalled member never, because it would serve nothing.
 pub fn best_successor(membership: &Membership, facts: &Facts) -> Option<u64> {
     let serves = |id: &u64| !is_witness(membership, *id) && !facts.stalled.contains(id);
     let able = |id: &u64| *id != facts.leader && facts.active.contains(id) && serves(id);
-    membership.voter_ids().filter(able).max_by_key(|id| facts.matched.get(id).copied())
+    membership.voter_ids().filter(able).max_by_key(|id| (facts.useful.contains(id), facts.matched.get(id).copied()))
 }
 
 /// Asks the current leader to execute a membership change.

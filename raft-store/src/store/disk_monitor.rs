@@ -180,7 +180,7 @@ fn is_needed(own: u64, voters: &BTreeSet<u64>, has_space: impl Fn(u64) -> bool) 
     voters.contains(&own) && 2 * others.count() <= voters.len()
 }
 
-/// Chooses the next leader: the most up-to-date voter among those that were heard from recently and are not in `unfit`.
+/// Chooses the next leader: the best successor among the voters that were heard from recently and are not in `unfit`.
 fn successor(membership: &Membership, mut facts: Facts, unfit: &BTreeSet<u64>) -> Option<u64> {
     facts.active.retain(|id| !unfit.contains(id));
     best_successor(membership, &facts)

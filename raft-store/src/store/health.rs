@@ -75,8 +75,12 @@ const GAUGES: [MemberGauge; 9] = [
     ("member_round_trip_seconds", "Round trip to the member", |member| {
         member.round_trip.unwrap_or_default().as_secs_f64()
     }),
-    ("member_lag_entries", "Committed entries that the member has not applied", |member| member.lag_entries as f64),
-    ("member_lag_seconds", "Time for which the member has lacked a committed entry", |member| member.lag.as_secs_f64()),
+    ("member_lag_entries", "Entries of the leader's log that the member has not applied", |member| {
+        member.lag_entries as f64
+    }),
+    ("member_lag_seconds", "Time for which the member has lacked an entry of the leader's log", |member| {
+        member.lag.as_secs_f64()
+    }),
     ("member_disk_hung_seconds", "Age of the member's unfinished sync, if its disk is hung", |member| {
         member.disk_hung.unwrap_or_default().as_secs_f64()
     }),

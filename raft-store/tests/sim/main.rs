@@ -256,6 +256,8 @@ fn simulation_detects_each_deliberately_planted_bug() {
         ("count-absent-voters", "bad-block-beside-off"),
         ("end-at-cleanup", "bad-block-is-compacted"),
         ("end-at-apply", "bad-block-is-changed"),
+        ("count-lagging-voters", "removal-beside-behind"),
+        ("measure-lag-by-commit", "large-packets-lost"),
     ] {
         let (good, said) = verify(1, 0, scenario, Some(bug));
         println!("{bug}: {said}");

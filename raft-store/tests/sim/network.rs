@@ -67,6 +67,8 @@ pub struct State {
     pub blocked: BTreeSet<(usize, usize)>,
     /// The ordered pairs of hosts between which a firewall refuses new connections.
     pub refused: BTreeSet<(usize, usize)>,
+    /// The ordered pairs of hosts between which large packets are lost, as with a wrong MTU. A connection is stuck from its first one on.
+    pub loses_large: BTreeSet<(usize, usize)>,
     /// The round-trip time in nanoseconds to each simulated host that is far from all others, by the host's index.
     pub distant: BTreeMap<usize, u64>,
     /// The host, if any, whose link is throttled to 1 Mbit/s with 2 % packet loss.
@@ -99,6 +101,9 @@ impl State {
         let is_throttled = self.is_throttled(id);
         let pipe = self.pipes.get_mut(&id).expect("a stream's pipes exist");
         pipe.sent = pipe.sent.max(self.now);
+        if bytes > PACKET_BYTES && self.loses_large.contains(&(pipe.from, pipe.to)) {
+            pipe.last = u64::MAX;
+        }
         if is_throttled {
             pipe.sent += bytes as u64 * 8_000;
             // TCP sends a lost packet again after its timeout, and what follows waits for it.
@@ -158,6 +163,7 @@ impl Net {
             quality: Quality::GOOD,
             blocked: BTreeSet::new(),
             refused: BTreeSet::new(),
+            loses_large: BTreeSet::new(),
             distant: BTreeMap::new(),
             throttled: None,
             listening: BTreeMap::new(),
@@ -220,6 +226,8 @@ impl Net {
     /// Heals all network partitions. If `keep` is set, the data that a partition held up is delivered late. Otherwise the connections
     /// across the partitions are reset.
     pub fn heal(&self, keep: bool) {
+        let lossy = std::mem::take(&mut self.lock().loses_large);
+        self.reset(|from, to| lossy.contains(&(from, to)) || lossy.contains(&(to, from)));
         let blocked = std::mem::take(&mut self.lock().blocked);
         if !keep {
             self.reset(|from, to| blocked.contains(&(from, to)) || blocked.contains(&(to, from)));

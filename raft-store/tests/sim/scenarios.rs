@@ -10,7 +10,7 @@ use super::{bad_blocks, disks, places};
 /// A scenario: its name, the cluster sizes that it supports, and the function that runs it.
 type Scenario = (&'static str, &'static [usize], fn(&mut World));
 
-const ALL: [Scenario; 18] = [
+const ALL: [Scenario; 20] = [
     ("killed", &[3], killed),
     ("killed-of-five", &[5], killed),
     ("vanished", &[3], vanished),
@@ -28,6 +28,8 @@ const ALL: [Scenario; 18] = [
     ("bad-block-is-compacted", &[3], bad_blocks::compacted),
     ("bad-block-is-changed", &[3], bad_blocks::changed),
     ("stalled-for-long", &[3], bad_blocks::stalled_for_long),
+    ("removal-beside-behind", &[3], removal_beside_behind),
+    ("large-packets-lost", &[3], large_packets_lost),
     ("damaged-elsewhere", &[3], places::damaged_elsewhere),
 ];
 
@@ -156,6 +158,35 @@ fn removal_after_election(world: &mut World) {
     let response = world.await_response(&removal, 15_000);
     assert!(matches!(response, Some(Err(Error::Unhealthy))), "{response:?}");
     world.require_progress(successor);
+}
+
+/// Checks that a healthy member cannot be removed while the third answers heartbeats, but receives no entries.
+fn removal_beside_behind(world: &mut World) {
+    let leader = world.recover();
+    let behind = (leader + 1) % 3;
+    let healthy = world.member_id((leader + 2) % 3);
+    world.net.lock().loses_large.insert((leader, behind));
+    world.put(leader, "large", 4_000).expect("two voters commit it");
+    let removal = world.call(leader, |store| async move { store.member_remove(healthy).await });
+    let response = world.await_response(&removal, 15_000);
+    assert!(matches!(response, Some(Err(Error::Unhealthy))), "{response:?}");
+    world.require_steady_progress(leader);
+}
+
+/// Checks that no member counts as useful while the leader's entries reach nobody, and that the followers then take over.
+fn large_packets_lost(world: &mut World) {
+    let leader = world.recover();
+    let followers = [1, 2].map(|next| (leader + next) % 3);
+    let term = world.term();
+    world.net.lock().loses_large.extend(followers.map(|follower| (leader, follower)));
+    assert!(world.put(leader, "large", 4_000).is_err());
+    world.pass(8_000);
+    assert_eq!(world.term(), term, "an election came too early");
+    // On the host, because the lag is measured by its clock.
+    let health = world.call(followers[0], |store| async move { store.health() });
+    let health = world.await_response(&health, 100).expect("a response");
+    assert!(!health.members.iter().any(|member| member.is_useful()), "{health:?}");
+    world.require_steady_progress(followers[0]);
 }
 
 /// Makes the leader's port refuse connections from each follower in turn, so that the follower assumes that the leader is dead. Asserts

@@ -18,7 +18,7 @@ fn assess(voters: usize, fault: Fault) -> Redundancy {
 
 #[test]
 fn every_fault_of_a_store_member_is_reported_and_lowers_the_clusters_failure_tolerance() {
-    let cases: [(usize, Fault, usize, &str); 12] = [
+    let cases: [(usize, Fault, usize, &str); 13] = [
         (1, |_| {}, 0, ""),
         (2, |_| {}, 0, "redundancy"),
         (4, |_| {}, 1, ""),
@@ -27,6 +27,7 @@ fn every_fault_of_a_store_member_is_reported_and_lowers_the_clusters_failure_tol
         (3, |m| m.disk_hung = Some(MAX_LAG), 0, "disk-hung"),
         (3, |m| m.missing_bytes = 1, 0, "space"),
         (3, |m| m.lag = MAX_LAG, 0, "lag"),
+        (3, |m| m.damaged = true, 0, "damaged"),
         (3, |m| m.hash_mismatch = true, 0, "hash"),
         (3, |m| m.repairs.push(Repair::default()), 0, "repair"),
         (3, |m| m.round_trip = Some(MAX_ROUND_TRIP), 1, ""),
