@@ -255,9 +255,10 @@ impl Disk {
         self.threshold.bytes == 0 || Amount::free(&self.path).map_or(true, |free| free.covers(needed))
     }
 
-    /// Returns whether the disk has room to receive the leader's snapshot, whose size is `bytes`, according to [`Self::has_space_for`]. A
-    /// lack of space is logged, and reported by [`Self::missing_bytes`].
+    /// Returns whether `bytes` of a copy of the leader's state fit on the disk without making it low. A lack of space is logged, and
+    /// reported by [`Self::missing_bytes`].
     pub fn require_space(&self, bytes: u64) -> bool {
+        let bytes = bytes.saturating_add(self.enough().bytes);
         if self.has_space_for(bytes) {
             *self.shortage.lock() = None;
             return true;

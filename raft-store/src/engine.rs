@@ -294,6 +294,12 @@ impl Engine {
         self.property(&Family::ALL, "rocksdb.live-sst-files-size")
     }
 
+    /// Returns the disk space in bytes that a database built from this one's rows takes at most. It holds a large value twice where this
+    /// one holds a reference.
+    pub fn copy_bytes(&self) -> u64 {
+        2 * self.size().0
+    }
+
     /// Returns the number of bytes on disk, and an estimate of how many of them are live data. The estimate counts each value once, as
     /// etcd's quota does, although the column family `current` holds copies of values that are also in the history.
     pub fn size(&self) -> (u64, u64) {

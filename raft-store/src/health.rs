@@ -38,6 +38,9 @@ pub struct MemberHealth {
     /// The minimum number of additional bytes of disk space that the member needs to receive the leader's state, or 0 if it is not waiting
     /// for space.
     pub missing_bytes: u64,
+    /// The number of additional bytes of disk space that the member would need if it had to receive the leader's state, as after a long
+    /// outage. It is 0 if the member has enough, or runs version 0.5.
+    pub copy_shortage_bytes: u64,
     /// The latest occasions on which the member found its own data wrong and replaced it, oldest first.
     pub repairs: Vec<Repair>,
 }

@@ -201,9 +201,10 @@ pub const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 pub const SNAPSHOT_BLOCK_BYTES: usize = 128 * 1024;
 /// The number of snapshot blocks that are read ahead of the snapshot's receiver.
 pub const SNAPSHOT_BLOCKS_AHEAD: usize = 4;
-/// The longest time for which the log entries after a snapshot are protected from purging while that snapshot is being sent to another
-/// member.
+/// How long the log entries after a snapshot are protected from purging while the transfer of that snapshot makes no progress.
 pub const SNAPSHOT_HOLDS_LOG: Duration = Duration::from_secs(600);
+/// The free disk space in bytes that a leader needs in order to keep its log for a member that is catching up.
+pub(crate) const LOG_HELD_ABOVE_BYTES: u64 = 2 * DISK_RESERVE_BYTES;
 /// The size in bytes of the batches of rows in which a database is built from a snapshot.
 pub const BULK_BATCH_BYTES: usize = 1024 * 1024;
 /// The readahead size of a scan over a whole column family, in bytes.

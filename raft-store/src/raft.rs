@@ -50,5 +50,5 @@ pub use relocation::{awaits_move, copy_message, move_is_rejected};
 pub use service::{AboutLease, ClusterInfo, hash_kv};
 pub use state_machine::{Applied, Outputs, StateMachine, load_applied, load_removed, save_applied};
 pub use submit::{Verdict, submit_here, submit_there};
-pub use transfer::{End, Incoming};
+pub use transfer::{Begun, End, Incoming};
 pub use types::{Entry, LogId, MemberInfo, Membership, Payload, Proposal, StoredMembership, TypeConfig, Vote, log_id};

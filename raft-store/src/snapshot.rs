@@ -1,7 +1,7 @@
 //! State snapshots: a member's whole state as one stream or file, for lagging members and for backups.
 //!
-//! `format` is the encoding, `source` produces the stream from a consistent view, `file` reads and verifies a file, `receive` receives
-//! chunks, and `load` builds a state directory. This module must not know how the bytes are transported.
+//! `format` is the encoding, `source` produces the stream from a consistent view, `file` reads and verifies a file, `receive` builds a
+//! state directory from chunks, and `load` from a file. This module must not know how the bytes are transported.
 //!
 //! Upstream: `vendor/go.etcd.io/etcd/server/v3/etcdserver/api/snap`.
 

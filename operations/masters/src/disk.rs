@@ -19,8 +19,8 @@ const SHARE_RESERVE_FOR: Duration = Duration::from_secs(120);
 
 const FIX_QUOTA: &str = "unless a master's disk is full, the store has reached its quota: delete objects, or raise \
     --quota-backend-bytes on all masters; the alarm clears below 90 % of the quota";
-const FIX_DAMAGE: &str = "this master repairs itself once the other voters have a healthy majority, and its disk has space for three \
-    times the datastore. With only two masters, remove this one on the other and rejoin it. With one, try \
+const FIX_DAMAGE: &str = "this master repairs itself once the other voters have a healthy majority, and its disk has space for \
+    twice the datastore. With only two masters, remove this one on the other and rejoin it. With one, try \
     `xebec snapshot save` before this master stops, and run `xebec cluster restore` with the newest snapshot";
 const FIX_CORRUPT: &str = "run `xebec member remove` for that master, then `xebec cluster rejoin` on it";
 

@@ -39,7 +39,7 @@ pub struct Redundancy {
     /// The problems that affect the cluster's redundancy. Each comes with the subject that it concerns: `master NAME`, `witness NAME` or
     /// `masters`.
     pub problems: Vec<(String, Problem)>,
-    /// Notes that need no action: distant members and finished repairs.
+    /// Notes that need no action now: distant members, finished repairs, and disks that could not take a copy of the data.
     pub notes: Vec<String>,
 }
 
@@ -69,6 +69,12 @@ impl Redundancy {
             all.round_trip_ms = all.round_trip_ms.max(round_trip.as_millis() as u64);
             if round_trip >= DISTANT && problem.is_none() {
                 all.notes.push(format!("{who} is distant: a round trip takes {} ms", round_trip.as_millis()));
+            }
+            if health.copy_shortage_bytes > 0 && problem.is_none() && members.len() > 1 {
+                all.notes.push(format!(
+                    "{who} could not catch up after a long outage: a copy of the datastore needs {} MiB more on its disk",
+                    health.copy_shortage_bytes.div_ceil(1 << 20)
+                ));
             }
             all.problems.extend(problem.map(|problem| (who.clone(), problem)));
             // The member itself is healthy again, so these cost no redundancy.

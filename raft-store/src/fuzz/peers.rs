@@ -11,7 +11,7 @@ use crate::codec::{Reader, put_bytes};
 use crate::peer::{self, Hello, Rejection};
 use crate::raft::messages::{SnapshotResponse, TransferRequest, TransferResponse, VoteRequest, VoteResponse};
 use crate::raft::query::{LogSummary, Query, Report};
-use crate::raft::{AboutLease, Change, ClusterInfo, End, Incoming, MemberInfo, Verdict, Vote, log_id};
+use crate::raft::{AboutLease, Begun, Change, ClusterInfo, End, Incoming, MemberInfo, Verdict, Vote, log_id};
 use crate::store::leader_leases::{decode_time_to_live, encode_time_to_live};
 use crate::{Error, HashKvResponse, LeaseTimeToLiveResponse, Member};
 
@@ -39,6 +39,7 @@ pub const TARGETS: &[Target] = &[
     Target::new("hash", || one(&HashKvResponse::default()), json::<HashKvResponse>),
     Target::new("index or offset", || one(&u64::MAX), json::<u64>),
     Target::new("time to live of a lease kept alive", || one(&i64::MIN), json::<i64>),
+    Target::new("beginning of a snapshot", || many(&[Begun::Plain(5), Begun::Lz4 { lz4_from: 5 }]), json::<Begun>),
     Target::new("end of a snapshot", ends, json::<End>),
     Target::new("answer to a snapshot", snapshot_responses, json::<SnapshotResponse>),
     Target::new("error", errors, json::<Error>),
@@ -111,28 +112,27 @@ fn incoming(data: &[u8]) -> bool {
     while let (Ok(call), Ok(body)) = (reader.u8(), reader.bytes()) {
         let is_begin = call % 2 == 0;
         let response = async { if is_begin { incoming.begin(body).await } else { incoming.chunk(body).await } };
-        let response = runtime.block_on(response);
-        if let Ok(offset) = &response
-            && is_begin
-        {
-            let offset: u64 = serde_json::from_slice(offset).expect("an offset is JSON");
-            assert_eq!(offset, folder.bytes(), "what is there is what was taken");
-        }
-        all_taken &= response.is_ok();
+        all_taken &= runtime.block_on(response).is_ok();
     }
+    drop(incoming);
+    assert_eq!(folder.bytes(), 0, "an unfinished transfer leaves nothing behind");
     all_taken
 }
 
 fn chunks() -> Vec<Vec<u8>> {
     let id = 5_u64.to_le_bytes();
     let chunk = |offset: u64, content: &[u8]| [&id[..], &offset.to_le_bytes(), content].concat();
-    let calls = [(0, id.to_vec()), (1, chunk(0, b"XBCSNAP\n")), (0, id.to_vec()), (1, chunk(8, b"more of it"))];
-    let mut out = Vec::new();
-    for (call, body) in calls {
-        out.push(call);
-        put_bytes(&mut out, &body);
-    }
-    vec![out]
+    let plain = [(0, id.to_vec()), (1, chunk(0, b"XBCSNAP\n")), (0, id.to_vec()), (1, chunk(8, b"more of it"))];
+    let compressed = [(0, id.repeat(3)), (1, chunk(0, &lz4_flex::block::compress_prepend_size(b"XBCSNAP\n")))];
+    let encode = |calls: &[(u8, Vec<u8>)]| {
+        let mut out = Vec::new();
+        for (call, body) in calls {
+            out.push(*call);
+            put_bytes(&mut out, body);
+        }
+        out
+    };
+    vec![encode(&plain), encode(&compressed)]
 }
 
 fn appends() -> Vec<Vec<u8>> {

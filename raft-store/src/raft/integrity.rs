@@ -2,7 +2,7 @@
 //! must stop.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use openraft::async_runtime::WatchReceiver;
@@ -32,6 +32,8 @@ pub struct Integrity {
     pub peer_urls: Vec<String>,
     pub may_move: bool,
     pub hash_mismatch: AtomicBool,
+    /// The disk space in bytes that a copy of this member's state would take, as it was last measured.
+    pub copy_bytes: AtomicU64,
     /// The damage that was found in this member's stored state, if any. The member keeps running with this damage until it can be repaired.
     pub damage: Mutex<Option<Damage>>,
     /// The index of the newest applied entry while damage keeps the next one from being applied, and `None` otherwise.
@@ -64,6 +66,7 @@ impl Integrity {
             process: rand::random(),
             peer_urls,
             may_move: config.peer_urls_may_change,
+            copy_bytes: AtomicU64::new(0),
             damage: Mutex::default(),
             stalled_at,
             known_committed: Mutex::default(),
@@ -76,6 +79,12 @@ impl Integrity {
     /// Returns whether damage keeps this member from applying its log. It still appends and votes, but serves nothing.
     pub fn is_stalled(&self) -> bool {
         self.stalled_at.borrow().is_some()
+    }
+
+    /// Returns how many more bytes of free disk space this member would need to take a copy of a state like its own.
+    pub fn copy_shortage(&self) -> u64 {
+        let disk = self.disk.status();
+        self.copy_bytes.load(Ordering::Relaxed).saturating_add(disk.enough_bytes).saturating_sub(disk.free_bytes)
     }
 
     pub fn may_vote(&self) -> bool {

@@ -1,11 +1,13 @@
 //! A member's background duties: publishing its attributes, promoting learners that have caught up, and purging its log.
 
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftDataMetrics;
 use tokio::sync::{Notify, watch};
 
 use super::membership::{Change, Step, next_promotion};
@@ -15,7 +17,7 @@ use super::state_machine::StateMachine;
 use super::types::TypeConfig;
 use crate::config::Config;
 use crate::peer::Peers;
-use crate::{Error, Leadership};
+use crate::{Error, Leadership, limits};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -24,8 +26,10 @@ type Raft = openraft::Raft<TypeConfig, StateMachine>;
 pub async fn checkpoint(prober: &Prober, due: &Notify, kept: &(dyn Fn() -> Option<u64> + Send + Sync)) {
     let raft = &prober.raft;
     let mut metrics = raft.data_metrics();
+    let mut lags = Lags::default();
     loop {
         due.notified().await;
+        let needed = lags.update(&metrics.borrow_watched());
         let before = metrics.borrow_and_update().snapshot;
         if raft.trigger().snapshot().await.is_err() {
             return;
@@ -57,9 +61,34 @@ pub async fn checkpoint(prober: &Prober, due: &Notify, kept: &(dyn Fn() -> Optio
         let (Some(durable), Some(upto)) = (durable, kept()) else {
             continue;
         };
+        let upto = match needed {
+            Some(needed) if prober.integrity.disk.has_space_for(limits::LOG_HELD_ABOVE_BYTES) => upto.min(needed),
+            _ => upto,
+        };
         if raft.trigger().purge_log(upto.min(durable.index)).await.is_err() {
             return;
         }
+    }
+}
+
+/// The number of entries that each follower lacked at the leader's last checkpoint.
+#[derive(Default)]
+struct Lags(BTreeMap<u64, u64>);
+
+impl Lags {
+    /// Records the lags at a checkpoint, and returns the index after which a follower that gains on the leader still needs the log. Without
+    /// that log, it would need another snapshot after a slow one.
+    fn update(&mut self, metrics: &RaftDataMetrics<TypeConfig>) -> Option<u64> {
+        let progress = metrics.replication.iter().flatten();
+        let matched = progress.map(|(id, matched)| (*id, matched.map_or(0, |id| id.index)));
+        self.note(metrics.last_log.map_or(0, |id| id.index), matched)
+    }
+
+    fn note(&mut self, last: u64, matched: impl Iterator<Item = (u64, u64)>) -> Option<u64> {
+        let now = matched.map(|(id, matched)| (id, last.saturating_sub(matched))).collect();
+        let before = std::mem::replace(&mut self.0, now);
+        let gaining = self.0.iter().filter(|(id, lag)| before.get(id).is_some_and(|before| *lag < before));
+        gaining.map(|(_, lag)| last - lag).min()
     }
 }
 
@@ -174,4 +203,19 @@ async fn attend(raft: &Raft, reconfigure: &Reconfigure) -> Result<(), Error> {
         reconfigure.step(raft, Step::AddVoterIds([id].into())).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_is_kept_for_a_follower_only_while_it_gains_on_the_leader() {
+        let mut lags = Lags::default();
+        for (last, matched, needed) in
+            [(100, 0, None), (200, 0, None), (300, 150, Some(150)), (400, 300, Some(300)), (500, 350, None)]
+        {
+            assert_eq!(lags.note(last, [(1, last), (2, matched)].into_iter()), needed, "{matched} of {last}");
+        }
+    }
 }

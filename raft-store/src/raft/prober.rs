@@ -163,6 +163,7 @@ impl Prober {
             damaged: stalled_at.is_some() || own.damage.lock().is_some(),
             stalled: stalled_at.is_some(),
             missing_bytes: own.disk.missing_bytes(),
+            copy_shortage_bytes: own.copy_shortage(),
             format: COMPACT_FORMAT,
             repairs: own.repairs.list(),
             caller_urls: members.log_id().zip(urls),
@@ -268,6 +269,7 @@ impl Prober {
                 disk_hung: report.disk_hung,
                 hash_mismatch: report.hash_mismatch,
                 missing_bytes: report.missing_bytes,
+                copy_shortage_bytes: report.copy_shortage_bytes,
                 repairs: report.repairs.clone(),
             }
         };

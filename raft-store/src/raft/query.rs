@@ -78,6 +78,8 @@ pub struct Report {
     pub stalled: bool,
     #[serde(default)]
     pub missing_bytes: u64,
+    #[serde(default)]
+    pub copy_shortage_bytes: u64,
     /// The newest data directory format that the responding program can read. Version 0.4 does not report it.
     #[serde(default)]
     pub format: u32,

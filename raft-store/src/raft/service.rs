@@ -26,7 +26,7 @@ use super::reconfigure::Reconfigure;
 use super::relocation::check_move;
 use super::state_machine::{Applied, StateMachine};
 use super::submit::{Verdict, submit_here};
-use super::transfer::{Incoming, announced_bytes};
+use super::transfer::Incoming;
 use super::types::{MemberInfo, TypeConfig};
 use crate::command::Origin;
 use crate::disk::Disk;
@@ -169,25 +169,22 @@ impl PeerService {
     }
 
     async fn receive_snapshot(&self, kind: Kind, body: Bytes) -> Reply {
-        // A failure to build the state from the file would end the member.
-        let received = self.incoming.received_bytes().await;
-        let to_build = 2 * received;
-        let has_space = match kind {
-            Kind::SnapshotBegin
-                if !self.disk.require_space(announced_bytes(&body).saturating_mul(3).saturating_sub(received)) =>
-            {
-                false
-            }
-            Kind::SnapshotEnd => self.disk.require_space(to_build),
-            _ if self.disk.status().is_low => {
-                self.disk.require_space(to_build + self.disk.enough().bytes);
-                false
-            }
-            _ => true,
-        };
+        let pause = limits::DISK_LOOK_INTERVAL;
         match kind {
-            _ if !has_space => no_space(limits::DISK_LOOK_INTERVAL).await,
-            Kind::SnapshotBegin => self.incoming.begin(body).await,
+            Kind::SnapshotBegin => {
+                // First, because it frees the space of an abandoned transfer.
+                let begun = self.incoming.begin(body).await?;
+                if self.disk.require_space(self.incoming.bytes_to_come().await) {
+                    Ok(begun)
+                } else {
+                    no_space(pause).await
+                }
+            }
+            // A failure to open the new state would end the member.
+            _ if self.disk.status().is_low => {
+                self.disk.require_space(self.incoming.bytes_to_come().await);
+                no_space(pause).await
+            }
             Kind::SnapshotChunk => self.incoming.chunk(body).await,
             _ => self.incoming.end(&self.raft, body).await,
         }

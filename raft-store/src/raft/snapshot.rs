@@ -25,7 +25,7 @@ pub enum StateSnapshot {
     /// A snapshot of this member's own state. It is a fixed point-in-time view of the database, which is streamed to another member on
     /// request.
     Own(Arc<Source>),
-    /// Another member's state: a received file that has been verified.
+    /// Another member's state: a database that was built from a verified snapshot.
     Received(Received),
     /// A snapshot whose state is durable on this member's disk, but for which no read view of the database is kept open. It therefore has
     /// no data that could be sent to another member.
@@ -63,9 +63,9 @@ pub struct SnapshotState {
 impl SnapshotState {
     /// Returns whether a member that is receiving a snapshot needs the log entries after it, in which case nothing may be purged now.
     pub fn holds_log(&self) -> bool {
-        self.sending
-            .as_ref()
-            .is_some_and(|source| Arc::strong_count(source) > 1 && source.taken.elapsed() < limits::SNAPSHOT_HOLDS_LOG)
+        self.sending.as_ref().is_some_and(|source| {
+            Arc::strong_count(source) > 1 && source.progressed.lock().elapsed() < limits::SNAPSHOT_HOLDS_LOG
+        })
     }
 }
 

@@ -57,10 +57,10 @@ async fn sample(dir: &Path) -> Store {
     store
 }
 
-fn receive(folder: &Path, id: u64, bytes: &[u8]) -> Result<crate::snapshot::Received, SnapshotError> {
-    let mut receiver = Receiver::begin(folder, id)?;
+fn receive(folder: &Path, bytes: &[u8]) -> Result<crate::snapshot::Received, SnapshotError> {
+    let mut receiver = Receiver::begin(folder);
     for chunk in bytes.chunks(10_000) {
-        receiver.write(receiver.offset(), chunk)?;
+        receiver.write(chunk)?;
     }
     receiver.finish(CLUSTER)
 }
@@ -100,7 +100,7 @@ async fn watchers_continue_after_a_snapshot_is_installed() {
     assert_eq!(held.revision, 121);
 
     let bytes = bytes_of(&from).await;
-    let received = receive(&dirs.1.path().join("snap"), 1, &bytes).unwrap();
+    let received = receive(&dirs.1.path().join("snap"), &bytes).unwrap();
     install(&to, received).await.unwrap();
 
     assert_eq!(to.revision(), from.revision());
@@ -111,7 +111,6 @@ async fn watchers_continue_after_a_snapshot_is_installed() {
     assert_eq!(watched(&mut ahead, 302).await, expected);
     let compacted = WatchError::Compacted { compact_revision: 100 };
     assert_eq!(lost.next().await.unwrap_err(), compacted);
-    assert!(!dirs.1.path().join("snap/0000000000000001.part").exists());
     assert_eq!(fs::read_dir(dirs.1.path().join("snap")).unwrap().count(), 0);
 
     let hash = from.hash_kv(0).await.unwrap();
@@ -132,10 +131,11 @@ async fn damaged_snapshot_or_one_from_another_cluster_is_rejected_and_changes_no
     let bytes = bytes_of(&store).await;
     assert_eq!(bytes.len() % 512, 32, "etcd's client looks for this");
     let folder = dir.path().join("receive");
+    fs::create_dir(&folder).unwrap();
     let check = |damage: &dyn Fn(&mut Vec<u8>)| {
         let mut damaged = bytes.clone();
         damage(&mut damaged);
-        let error = receive(&folder, 1, &damaged).unwrap_err().to_string();
+        let error = receive(&folder, &damaged).unwrap_err().to_string();
         let left: Vec<PathBuf> = fs::read_dir(&folder).unwrap().map(|e| e.unwrap().path()).collect();
         assert!(left.is_empty(), "{left:?}");
         error.split_once("is damaged: ").map_or(error.clone(), |(_, what)| what.to_owned())
@@ -156,8 +156,8 @@ async fn damaged_snapshot_or_one_from_another_cluster_is_rejected_and_changes_no
         let error = check(&|b| b.truncate(cut));
         assert!(error.contains("end"), "cut at {cut}: {error}");
     }
-    let mut receiver = Receiver::begin(&folder, 2).unwrap();
-    receiver.write(0, &bytes).unwrap();
+    let mut receiver = Receiver::begin(&folder);
+    receiver.write(&bytes).unwrap();
     let foreign = receiver.finish(CLUSTER + 1).unwrap_err().to_string();
     assert!(foreign.ends_with("is of cluster 7, not 8"), "{foreign}");
     assert_eq!(store.revision(), 302);

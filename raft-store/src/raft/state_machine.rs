@@ -18,7 +18,6 @@ use tokio::sync::watch;
 use super::snapshot::{RaftSnapshot, SnapshotBuilder, SnapshotMeta, SnapshotState, StateSnapshot, meta_of};
 use super::term_changes::TermChanges;
 use super::types::{LogId, Membership, Payload, StoredMembership, TypeConfig};
-use crate::Error;
 use crate::codec::{Reader, put_u64};
 use crate::command::{Batch, Outcome};
 use crate::data_dir::DataDir;
@@ -33,11 +32,12 @@ use crate::mvcc::engine::{EngineError, Family, Read, WriteSet};
 use crate::mvcc::rows::{Rows, WithRows};
 use crate::planted::{Bug, planted};
 use crate::repair::Repairs;
-use crate::snapshot::{self, Received, Source};
+use crate::snapshot::{Received, Source};
 use crate::store::auth::Tokens;
 use crate::store::lessor::Lessor;
 use crate::store::proposals::Proposals;
 use crate::watch::Hub;
+use crate::{Error, limits};
 
 const APPLIED: &[u8] = b"raft-applied";
 const MEMBERSHIP: &[u8] = b"raft-membership";
@@ -343,7 +343,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if self.is_stalled() {
             return None;
         }
-        if !force && self.kept.lock().holds_log() {
+        if !force && self.kept.lock().holds_log() && self.outputs.disk.has_space_for(limits::LOG_HELD_ABOVE_BYTES) {
             tracing::debug!("postponing the log purge while a member receives a snapshot");
             return None;
         }
@@ -389,15 +389,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 impl StateMachine {
-    /// Installs a received snapshot. The new state is built beside the current one, and becomes current through the rename of one file.
+    /// Installs a received snapshot. The new state is moved beside the current one, and becomes current through the rename of one file.
     /// Readers and watchers keep the view that they already have, and see the new state when they next load a view.
     async fn install(&mut self, meta: &SnapshotMeta, received: Received) -> Result<(), io::Error> {
         let to = self.data_dir.next_state()?;
         let cache = self.engine.block_cache_bytes();
         let built = crate::threads::spawn_blocking(move || {
-            snapshot::load(&received.path, false, &to, cache).map(|(engine, _)| engine)
+            received.move_to(&to)?;
+            Engine::open(&to, cache).map_err(io::Error::other)
         });
-        let engine = Arc::new(built.await?.map_err(io::Error::other)?);
+        let engine = Arc::new(built.await??);
         let (applied, membership) = load_applied(&*engine).map_err(io::Error::other)?;
         if applied != meta.last_log_id {
             return Err(io::Error::other("the snapshot's log id differs from the announced one"));

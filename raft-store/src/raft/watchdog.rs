@@ -1,5 +1,7 @@
 //! A running member checks every second that its files are still there, and whether a read has found its state damaged.
 
+use std::sync::atomic::Ordering;
+
 use arc_swap::ArcSwap;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep};
@@ -11,10 +13,6 @@ use crate::limits;
 use crate::repair::Defect;
 use crate::repair::policy::{Action, Prospect, Verdict, decide};
 use crate::threads::spawn_blocking;
-
-/// The free disk space that repairing a member needs, as a multiple of the size of its state. The leader's snapshot file takes that size
-/// once, and building a database from it takes twice that size.
-const STATES_PER_REPAIR: u64 = 3;
 
 /// Periodically checks that the member's files exist and are undamaged. Never returns.
 pub async fn watch_files(prober: &Prober, view: &ArcSwap<Applied>) {
@@ -28,16 +26,16 @@ pub async fn watch_files(prober: &Prober, view: &ArcSwap<Applied>) {
         let engine = view.load().snapshot.engine().clone();
         let damage = deleted.unwrap_or_default().or_else(|| engine.damage().cloned());
         own.damage.lock().clone_from(&damage);
+        let measured = engine.clone();
+        let copy_bytes = spawn_blocking(move || measured.copy_bytes()).await.unwrap_or_default();
+        own.copy_bytes.store(copy_bytes, Ordering::Relaxed);
         damaged_since = damage.as_ref().and(damaged_since.or(Some(Instant::now())));
         // The others hear of the damage first. Two members that are hit at once must not count on each other.
         let is_reported = damaged_since.is_some_and(|since| since.elapsed() > limits::PROBE_INTERVAL * 3 / 2);
         if let Some(damage) = damage.filter(|_| is_reported) {
-            let (cause, state_bytes) = (damage.to_string(), engine.size().0);
-            let prospect = if own.disk.require_space(STATES_PER_REPAIR * state_bytes) {
-                prober.prospect_of_repair()
-            } else {
-                Prospect::Later
-            };
+            let cause = damage.to_string();
+            let prospect =
+                if own.disk.require_space(copy_bytes) { prober.prospect_of_repair() } else { Prospect::Later };
             if decide(&Verdict::BadBlock(cause.clone()), prospect) == Action::AwaitRepair {
                 own.end_for_repair(Defect::Unreadable, &cause);
             }

@@ -1,5 +1,6 @@
-//! Reads a snapshot file block by block, verifies every checksum, and reports damage with its offset.
+//! Reads a snapshot block by block, verifies every checksum, and reports damage with its offset.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use sha2::{Digest, Sha256};
 
 use super::SnapshotError;
 use super::format::{self, BLOCK_HEADER, Block, DIGEST, FORMAT, Header, MAGIC, Totals, parse_block_header};
+use crate::limits;
 use crate::mvcc::auth::AUTH_FORMAT;
 use crate::mvcc::engine::Family;
 
@@ -40,60 +42,106 @@ pub fn verify(path: &Path, skip_digest: bool) -> Result<Summary, SnapshotError> 
 /// Verifies a snapshot like [`verify`], and passes its rows to `take` as they are read. The rows must not be trusted until the whole file
 /// has been verified.
 pub fn read(path: &Path, skip_digest: bool, take: &mut TakeRows<'_>) -> Result<Summary, SnapshotError> {
-    let mut file = Blocks::open(path)?;
-    let mut summary = Summary { header: file.header()?, versions: 0, size: file.size, hash: 0, digest: [0; DIGEST] };
-    let mut found = Totals::default();
-    loop {
-        let at = file.offset;
-        match file.next()? {
-            Block::Header(_) => return Err(file.damaged(at, "a second header")),
+    let failed = |source| SnapshotError::Io { path: path.to_owned(), source };
+    let file = File::open(path).map_err(failed)?;
+    let size = file.metadata().map_err(failed)?.len();
+    Reader::new(path, BufReader::with_capacity(256 * 1024, file), size).finish(skip_digest, take)
+}
+
+/// Verifies a snapshot block by block, from a file or while it arrives.
+pub struct Reader<R> {
+    blocks: Blocks<R>,
+    /// The summary of the blocks so far, or `None` before the header.
+    summary: Option<Summary>,
+    found: Totals,
+    has_ended: bool,
+}
+
+impl<R: Read> Reader<R> {
+    /// Creates a reader of the `size` bytes in `file`. Errors name `path`.
+    pub fn new(path: &Path, file: R, size: u64) -> Self {
+        let blocks = Blocks { path: path.to_owned(), file, size, offset: 0, sum: Sha256::new() };
+        Self { blocks, summary: None, found: Totals::default(), has_ended: false }
+    }
+
+    fn read_block(&mut self, take: &mut TakeRows<'_>) -> Result<(), SnapshotError> {
+        let Some(summary) = &mut self.summary else {
+            let header = self.blocks.header()?;
+            self.summary = Some(Summary { header, versions: 0, size: 0, hash: 0, digest: [0; DIGEST] });
+            return Ok(());
+        };
+        let at = self.blocks.offset;
+        match self.blocks.next()? {
+            Block::Header(_) => return Err(self.blocks.damaged(at, "a second header")),
             Block::Padding => {}
             Block::Rows(family, rows) => {
                 for (key, value) in &rows {
-                    found.rows += 1;
-                    found.bytes += (key.len() + value.len()) as u64;
+                    self.found.rows += 1;
+                    self.found.bytes += (key.len() + value.len()) as u64;
                     summary.hash = crc32c::crc32c_append(summary.hash, key);
                     summary.hash = crc32c::crc32c_append(summary.hash, value);
                 }
                 summary.versions += u64::from(family == Family::Rev) * rows.len() as u64;
                 take(family, rows)?;
             }
-            Block::End(totals) if totals == found => break,
-            Block::End(_) => {
-                return Err(file.damaged(at, "rows are missing before the end"));
-            }
+            Block::End(totals) if totals == self.found => self.has_ended = true,
+            Block::End(_) => return Err(self.blocks.damaged(at, "rows are missing before the end")),
         }
+        Ok(())
     }
-    summary.digest = match file.digest() {
-        Err(_) if skip_digest => [0; DIGEST],
-        digest => digest?,
-    };
-    Ok(summary)
+
+    /// Reads the remaining blocks, and the checksum of the whole snapshot.
+    pub fn finish(mut self, skip_digest: bool, take: &mut TakeRows<'_>) -> Result<Summary, SnapshotError> {
+        while !self.has_ended {
+            self.read_block(take)?;
+        }
+        let digest = match self.blocks.digest() {
+            Err(_) if skip_digest => [0; DIGEST],
+            digest => digest?,
+        };
+        let summary = self.summary.expect("the header comes before the end");
+        Ok(Summary { digest, size: self.blocks.size, ..summary })
+    }
 }
 
-/// A reader that returns the blocks of a snapshot file in order.
-struct Blocks {
+impl Reader<VecDeque<u8>> {
+    /// Returns the number of bytes that have arrived.
+    pub fn size(&self) -> u64 {
+        self.blocks.size
+    }
+
+    /// Adds the next bytes of the snapshot, and reads the blocks that they complete.
+    pub fn push(&mut self, chunk: &[u8], take: &mut TakeRows<'_>) -> Result<(), SnapshotError> {
+        self.blocks.file.extend(chunk);
+        self.blocks.size += chunk.len() as u64;
+        while !self.has_ended && self.has_block() {
+            self.read_block(take)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the next block has arrived, or has a length that no block can have.
+    fn has_block(&self) -> bool {
+        let arrived = &self.blocks.file;
+        let start = if self.summary.is_none() { MAGIC.len() } else { 0 };
+        let Some(payload) = arrived.len().checked_sub(start + BLOCK_HEADER) else {
+            return false;
+        };
+        let (_, len, _) = parse_block_header(&std::array::from_fn(|at| arrived[start + at]));
+        len as usize <= payload || len as usize > limits::PEER_FRAME_BYTES
+    }
+}
+
+/// A reader that returns the blocks of a snapshot in order.
+struct Blocks<R> {
     path: PathBuf,
-    file: BufReader<File>,
+    file: R,
     size: u64,
     offset: u64,
     sum: Sha256,
 }
 
-impl Blocks {
-    fn open(path: &Path) -> Result<Self, SnapshotError> {
-        let failed = |source| SnapshotError::Io { path: path.to_owned(), source };
-        let file = File::open(path).map_err(failed)?;
-        let size = file.metadata().map_err(failed)?.len();
-        Ok(Self {
-            path: path.to_owned(),
-            file: BufReader::with_capacity(256 * 1024, file),
-            size,
-            offset: 0,
-            sum: Sha256::new(),
-        })
-    }
-
+impl<R: Read> Blocks<R> {
     fn damaged(&self, offset: u64, reason: &str) -> SnapshotError {
         SnapshotError::Damaged { path: self.path.clone(), offset, reason: reason.to_owned() }
     }

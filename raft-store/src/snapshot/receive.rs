@@ -1,122 +1,115 @@
-//! Receives a snapshot chunk by chunk. An interrupted transfer resumes where it stopped, and a complete snapshot is verified.
+//! Receives a snapshot chunk by chunk, and builds a state database from it while it arrives. The snapshot itself is never stored.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Seek, SeekFrom, Write};
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
-use super::SnapshotError;
-use super::file::{self, Summary};
+use bytes::Bytes;
 
-/// Receives a snapshot from another member. The chunks are appended to one file, which is named after the transfer's id.
-#[derive(Debug)]
+use super::SnapshotError;
+use super::file::{Reader, Summary};
+use crate::engine::{Bulk, Engine};
+use crate::mvcc::engine::Family;
+
+/// The size of the block cache of a database that is only written.
+const CACHE_BYTES: usize = 1 << 20;
+
+/// Receives one snapshot from another member. Dropping it removes what it has built.
 pub struct Receiver {
-    path: PathBuf,
-    file: File,
-    received: u64,
+    reader: Reader<VecDeque<u8>>,
+    state: NewState,
+}
+
+struct NewState {
+    /// The database, from the first rows on.
+    engine: Option<Engine>,
+    // After the database: its directory goes once it is closed.
+    directory: Directory,
+}
+
+/// A directory that is removed when this is dropped. Each has a name of its own, so a transfer never touches the state that another one
+/// has built, which may be about to be installed.
+#[derive(Debug)]
+struct Directory(PathBuf);
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        // If it stays, the next start removes it.
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+impl NewState {
+    fn engine(&mut self) -> Result<&Engine, SnapshotError> {
+        let path = &self.directory.0;
+        let engine = match self.engine.take() {
+            Some(engine) => engine,
+            None => {
+                fs::create_dir_all(path).map_err(|source| SnapshotError::Io { path: path.clone(), source })?;
+                Engine::open(path, CACHE_BYTES)?
+            }
+        };
+        Ok(self.engine.insert(engine))
+    }
+
+    fn write(&mut self, family: Family, rows: &[(Bytes, Bytes)]) -> Result<(), SnapshotError> {
+        let mut bulk = Bulk::new(self.engine()?);
+        for (key, value) in rows {
+            bulk.put(family, key, value)?;
+        }
+        Ok(bulk.finish()?)
+    }
 }
 
 impl Receiver {
-    /// Begins or resumes receiving the snapshot that its sender calls `id`, in `folder`. Files of other transfers are removed, because a
-    /// member receives one snapshot at a time. [`Receiver::offset`] tells where the sender must begin.
-    pub fn begin(folder: &Path, id: u64) -> Result<Self, SnapshotError> {
-        let path = folder.join(format!("{id:016x}.part"));
-        let open = || -> io::Result<(File, u64)> {
-            fs::create_dir_all(folder)?;
-            for entry in fs::read_dir(folder)? {
-                let other = entry?.path();
-                if other != path {
-                    fs::remove_file(other)?;
-                }
-            }
-            let mut file = OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&path)?;
-            let received = file.seek(SeekFrom::End(0))?;
-            Ok((file, received))
-        };
-        match open() {
-            Ok((file, received)) => Ok(Self { path, file, received }),
-            Err(source) => Err(SnapshotError::Io { path, source }),
+    /// Begins to receive a snapshot, into a new directory in `folder`.
+    pub fn begin(folder: &Path) -> Self {
+        let path = folder.join(format!("{:016x}", rand::random::<u64>()));
+        Self {
+            reader: Reader::new(&path, VecDeque::new(), 0),
+            state: NewState { engine: None, directory: Directory(path) },
         }
     }
 
     /// Returns the number of bytes received so far, which is the offset of the next chunk.
     pub fn offset(&self) -> u64 {
-        self.received
+        self.reader.size()
     }
 
-    /// Writes the chunk that begins at `offset`. A chunk that does not follow the previous one is rejected, and the transfer can resume at
-    /// [`Receiver::offset`].
-    pub fn write(&mut self, offset: u64, chunk: &[u8]) -> Result<(), SnapshotError> {
-        if offset != self.received {
-            return Err(SnapshotError::Damaged {
-                path: self.path.clone(),
-                offset,
-                reason: format!("unexpected chunk offset: expected {}", self.received),
-            });
-        }
-        self.file.write_all(chunk).map_err(|source| SnapshotError::Io { path: self.path.clone(), source })?;
-        self.received += chunk.len() as u64;
-        Ok(())
+    /// Verifies and writes the next bytes of the snapshot. After an error the receiver must be dropped. The call blocks.
+    pub fn write(&mut self, chunk: &[u8]) -> Result<(), SnapshotError> {
+        self.reader.push(chunk, &mut |family, rows| self.state.write(family, &rows))
     }
 
-    /// Ends the snapshot transfer. It verifies every checksum, and that the snapshot belongs to the cluster `cluster_id`. If that fails,
-    /// the file is removed, so that the next transfer starts from the beginning. The call blocks while it reads the file.
+    /// Ends the transfer. It verifies that the snapshot is complete and belongs to the cluster `cluster_id`, and then makes the new state
+    /// durable and closes it. The call blocks.
     pub fn finish(self, cluster_id: u64) -> Result<Received, SnapshotError> {
-        let checked = self.check(cluster_id);
-        if checked.is_err() {
-            // It may be gone already; what matters is that it is not continued.
-            let _ = fs::remove_file(&self.path);
-        }
-        checked.map(|summary| Received { path: self.path, summary })
-    }
-
-    fn check(&self, cluster_id: u64) -> Result<Summary, SnapshotError> {
-        self.file.sync_all().map_err(|source| SnapshotError::Io { path: self.path.clone(), source })?;
-        let summary = file::verify(&self.path, false)?;
+        let Self { reader, mut state } = self;
+        let summary = reader.finish(false, &mut |family, rows| state.write(family, &rows))?;
         if summary.header.cluster_id != cluster_id {
-            return Err(SnapshotError::OtherCluster {
-                path: self.path.clone(),
-                found: summary.header.cluster_id,
-                expected: cluster_id,
-            });
+            let path = state.directory.0.clone();
+            return Err(SnapshotError::OtherCluster { path, found: summary.header.cluster_id, expected: cluster_id });
         }
-        Ok(summary)
+        state.engine()?.flush()?;
+        let NewState { engine, directory } = state;
+        drop(engine);
+        Ok(Received { directory, summary })
     }
 }
 
-/// A received snapshot that has been verified. Its file is deleted when this value is dropped.
+/// The closed, durable state database of a verified snapshot. It is deleted when this value is dropped.
 #[derive(Debug)]
 pub struct Received {
-    pub path: PathBuf,
+    directory: Directory,
     pub summary: Summary,
 }
 
-impl Drop for Received {
-    fn drop(&mut self) {
-        // If it stays, the next transfer or the next start removes it.
-        let _ = fs::remove_file(&self.path);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn snapshot_receiver_accepts_only_consecutive_chunks_and_resumes_an_interrupted_transfer() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut receiver = Receiver::begin(dir.path(), 1).unwrap();
-        receiver.write(0, b"abc").unwrap();
-        assert!(receiver.write(0, b"abc").is_err());
-        drop(receiver);
-        let mut receiver = Receiver::begin(dir.path(), 1).unwrap();
-        assert_eq!(receiver.offset(), 3);
-        receiver.write(3, b"def").unwrap();
-        let error = receiver.finish(7).unwrap_err().to_string();
-        assert!(error.ends_with("is damaged: offset 6: the file ends too early"), "{error}");
-        let receiver = Receiver::begin(dir.path(), 1).unwrap();
-        assert_eq!(receiver.offset(), 0, "a damaged file is not continued");
-        drop(receiver);
-        Receiver::begin(dir.path(), 2).unwrap();
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+impl Received {
+    /// Durably moves the database to `to`, which must not exist. The call blocks.
+    pub fn move_to(self, to: &Path) -> io::Result<()> {
+        fs::rename(&self.directory.0, to)?;
+        let mut parents = [self.directory.0.as_path(), to].into_iter().filter_map(Path::parent);
+        parents.try_for_each(|parent| File::open(parent)?.sync_all())
     }
 }

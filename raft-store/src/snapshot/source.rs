@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::Stream;
+use parking_lot::Mutex;
 use rand::Rng;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
@@ -24,7 +25,8 @@ pub struct Source {
     /// A random id by which the receiver of the snapshot recognizes this particular byte stream, and distinguishes it from other snapshots.
     pub id: u64,
     pub header: Header,
-    pub taken: Instant,
+    /// When the source was created, or a receiver last accepted a part of it.
+    pub progressed: Mutex<Instant>,
     view: Arc<Applied>,
     size: OnceLock<u64>,
 }
@@ -55,7 +57,13 @@ impl Source {
             revision: view.horizon.revision,
             compacted: view.horizon.compacted,
         };
-        Ok(Some(Self { id: rand::rng().random(), header, taken: Instant::now(), view, size: OnceLock::new() }))
+        Ok(Some(Self {
+            id: rand::rng().random(),
+            header,
+            progressed: Mutex::new(Instant::now()),
+            view,
+            size: OnceLock::new(),
+        }))
     }
 
     /// Returns the size of the whole snapshot in bytes. The first call reads the whole state, so call it where blocking is allowed.
@@ -70,6 +78,11 @@ impl Source {
         })?;
         size += format::DIGEST as u64;
         Ok(*self.size.get_or_init(|| size))
+    }
+
+    /// Returns the disk space in bytes that the state in this snapshot takes at most on another member.
+    pub fn copy_bytes(&self) -> u64 {
+        self.view.snapshot.engine().copy_bytes()
     }
 
     /// Writes the snapshot, except for its final checksum, to `sink` in chunks of about one block.

@@ -41,6 +41,13 @@ fn every_fault_of_a_store_member_is_reported_and_lowers_the_clusters_failure_tol
 }
 
 #[test]
+fn member_that_could_not_take_a_copy_of_the_data_is_named_before_it_needs_one() {
+    let found = assess(3, |member| member.copy_shortage_bytes = 3 << 20);
+    assert_eq!(found.failure_tolerance(), 1);
+    assert!(matches!(&found.notes[..], [note] if note.contains("needs 3 MiB more")), "{found:?}");
+}
+
+#[test]
 fn finished_member_repair_is_reported_while_the_data_from_before_the_repair_is_kept() {
     let found = assess(3, |member| {
         let mut repair = Repair::default();

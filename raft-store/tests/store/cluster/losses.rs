@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_store::*;
+use rand::distr::{Alphanumeric, SampleString};
 
 use crate::harness::*;
 
@@ -71,10 +72,10 @@ async fn a_lost_member_is_replaced_by_a_new_one() {
 }
 
 const WRITES: usize = 120;
-const VALUE_BYTES: usize = 64 * 1024;
+const VALUE_BYTES: usize = 96 * 1024;
 
-/// Checks that a snapshot transfer resumes after the link breaks in the middle. Data that has arrived is not sent again, and a watch on the
-/// member that installs the snapshot gets every event once.
+/// Checks that a compressed snapshot transfer resumes after the link breaks in the middle. Data that has arrived is not sent again, and a
+/// watch on the member that installs the snapshot gets every event once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_snapshot_transfer_resumes_where_it_broke_off() {
     let shorten = |config: &mut Config| config.log_segment_bytes = 128 * 1024;
@@ -86,11 +87,12 @@ async fn interrupted_snapshot_transfer_resumes_where_it_broke_off() {
         cluster.member(away).watch(WatchRequest { range: KeyRange::prefix("k"), ..Default::default() }).unwrap();
     cluster.switch.cut(&url);
     for n in 0..WRITES {
-        let value = format!("{n:08}").repeat(VALUE_BYTES / 8);
+        // Compression halves it.
+        let value = Alphanumeric.sample_string(&mut rand::rng(), VALUE_BYTES / 2).repeat(2);
         put(cluster.member(leader), &format!("k{}", n % 10), &value).await;
     }
     let newest = cluster.member(leader).revision();
-    let whole = (WRITES * VALUE_BYTES) as u64;
+    let whole = (WRITES * VALUE_BYTES / 2) as u64;
 
     cluster.switch.cut_after(&url, whole / 2);
     cluster.switch.heal(&url);

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use tests::{StoreCluster, eventually, released};
+use tests::{StoreCluster, eventually, output, released};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const ALL: [usize; 3] = [0, 1, 2];
@@ -72,4 +72,40 @@ fn this_build_and_the_last_release_elect_each_other() -> Result<()> {
     cluster.kill(THIRD)?;
     cluster.etcdctl(&[NEW], "put after exchange")?;
     cluster.check_hashes(&[OLD, NEW])
+}
+
+#[test]
+fn this_build_and_the_last_release_copy_their_state_to_each_other() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let Some(program) = released(&directory)? else {
+        return Ok(());
+    };
+    let mut cluster = StoreCluster::bootstrap(&[])?;
+    for at in [OLD, THIRD] {
+        cluster.kill(at)?;
+    }
+    start_released(&mut cluster, OLD, &program)?;
+    cluster.await_response(&[OLD, NEW])?;
+    // More than the log keeps.
+    let value = "v".repeat(1 << 20);
+    let ctl = cluster.ctls(&[NEW])?.remove(0);
+    for _ in 0..80 {
+        ctl.run("--command-timeout=20s put large", &value)?.ok()?;
+    }
+    let saved = directory.path().join("third");
+    output(Command::new("cp").arg("-a").arg(cluster.data(THIRD)).arg(&saved))?;
+
+    move_leader(&cluster, &[OLD, NEW], OLD)?;
+    cluster.start(THIRD)?;
+    cluster.check_hashes(&ALL)?;
+    ensure!(cluster.data(THIRD).join("state.1").exists(), "this build needed no copy");
+
+    cluster.kill(THIRD)?;
+    std::fs::remove_dir_all(cluster.data(THIRD))?;
+    std::fs::rename(saved, cluster.data(THIRD))?;
+    move_leader(&cluster, &[OLD, NEW], NEW)?;
+    start_released(&mut cluster, THIRD, &program)?;
+    cluster.check_hashes(&ALL)?;
+    ensure!(cluster.data(THIRD).join("state.1").exists(), "the release needed no copy");
+    Ok(())
 }
