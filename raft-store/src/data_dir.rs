@@ -360,7 +360,10 @@ fn sweep(path: &Path, identity: &Identity) -> io::Result<()> {
                 continue;
             }
             if generation(path, part, current).exists() {
-                absent(entry.path())?;
+                // The store prepares only the next generation. A higher number is somebody's copy, such as one named by its date.
+                if parse_generation(&name, part) <= Some(current + 1) {
+                    absent(entry.path())?;
+                }
             } else {
                 // The identity may be damaged or from a backup, and this the only data.
                 fs::create_dir_all(path.join(LOST_AND_FOUND))?;

@@ -17,8 +17,10 @@ fn opening_a_data_directory_removes_state_databases_that_were_replaced_or_never_
     assert_eq!(first.state(), path.join("state"));
     assert_eq!(first.next_state().unwrap(), path.join("state.1"));
     make("state.1");
+    make("state.20261231");
     drop(first);
     let again = open(path, None).unwrap();
+    assert!(path.join("state.20261231").exists(), "it is an operator's copy");
     assert!(!path.join("state.1").exists(), "it was never adopted");
     make("state.1");
     again.adopt_state().unwrap();
