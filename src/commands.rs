@@ -43,10 +43,10 @@ pub fn run(cli: Cli) -> Result<()> {
         crate::allocator::trim_periodically();
     }
     match cli.command {
-        Command::Server(args) => runtime()?.block_on(server::run(*args)),
-        Command::Agent(args) => runtime()?.block_on(agent::run(*args)),
+        Command::Server(args) => serve(server::run(*args)),
+        Command::Agent(args) => serve(agent::run(*args)),
         Command::Witness(args) => witness::run(&args),
-        Command::Run(args) => runtime()?.block_on(run::run(*args)),
+        Command::Run(args) => serve(run::run(*args)),
         Command::TestNode(args) => run::test_node(&args),
         Command::Envtest(args) => envtest::print_folder(&args),
         Command::EnvtestEtcd(args) => envtest::run_etcd(args),
@@ -82,6 +82,15 @@ pub fn run(cli: Cli) -> Result<()> {
         Command::Version => manual::version(),
         Command::Manual { folder } => manual::pages(&folder),
     }
+}
+
+/// Runs a command that has a node, and returns even if a thread is still blocked, as on a mount that hangs.
+fn serve(command: impl Future<Output = Result<()>>) -> Result<()> {
+    const BLOCKED_THREADS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+    let runtime = runtime()?;
+    let outcome = runtime.block_on(command);
+    runtime.shutdown_timeout(BLOCKED_THREADS_TIMEOUT);
+    outcome
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime> {
