@@ -189,7 +189,8 @@ fn add_removed(newest: &mut HashMap<String, Container>, listed: &mut Vec<Contain
 /// Returns the termination message that the container wrote, or the end of its log if its policy allows that fallback.
 fn termination_message(status: &cri::ContainerStatus) -> Option<String> {
     let message_path = status.annotations.get(labels::TERMINATION_MESSAGE_PATH)?;
-    let mount = status.mounts.iter().find(|m| m.container_path == *message_path)?;
+    // The agent's own file is the last mount. An earlier one at that path is a volume, in which a read may hang.
+    let mount = status.mounts.iter().rfind(|m| m.container_path == *message_path)?;
     let message = read_limited(Path::new(&mount.host_path));
     if !message.is_empty() {
         return Some(message);
@@ -237,5 +238,21 @@ mod tests {
         check(&[&[(0, Running)], &[], &[(0, Running)]], "0 Running 0");
         let both = [(0, Exited), (1, Running)];
         check(&[&both, &[(0, Exited)]], "0 Exited 0, 1 Exited 137");
+    }
+
+    #[test]
+    fn termination_message_is_not_read_from_a_volume_that_is_mounted_at_its_path() {
+        let directory = tempfile::tempdir().unwrap();
+        let mount = |name: &str| {
+            let file = directory.path().join(name);
+            std::fs::write(&file, name).unwrap();
+            cri::Mount { container_path: "/end".into(), host_path: file.display().to_string(), ..Default::default() }
+        };
+        let status = cri::ContainerStatus {
+            annotations: [(labels::TERMINATION_MESSAGE_PATH.to_owned(), "/end".to_owned())].into(),
+            mounts: vec![mount("volume"), mount("message")],
+            ..Default::default()
+        };
+        assert_eq!(termination_message(&status).as_deref(), Some("message"));
     }
 }
