@@ -12,6 +12,7 @@ pub mod labels;
 pub mod metrics;
 pub mod mounts;
 pub mod objects;
+pub mod path_calls;
 pub mod pod_set;
 pub mod removal;
 pub mod requirements;

@@ -4,6 +4,7 @@
 //!
 //! Upstream: `pkg/kubelet/stats`.
 
+pub mod disk_usage;
 pub mod group;
 mod pressure;
 mod process;
@@ -37,11 +38,10 @@ pub struct Provider {
     deps: Arc<Dependencies>,
     pods: Arc<dyn PodSet>,
     samples: Arc<samples::Samples>,
-    sizes: volumes::Sizes,
 }
 
 impl Provider {
     pub fn new(deps: Arc<Dependencies>, pods: Arc<dyn PodSet>) -> Provider {
-        Provider { deps, pods, samples: Arc::default(), sizes: volumes::Sizes::default() }
+        Provider { deps, pods, samples: Arc::default() }
     }
 }

@@ -27,18 +27,18 @@ use k8s_openapi::jiff;
 use kube::Api;
 use kube::runtime::reflector::{ObjectRef, Store};
 use node_core::events::Recorder;
+use node_core::path_calls::PathCalls;
 use node_core::spec;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::driver::{Context, Drivers};
-use super::{Failure, OperationError, Ready, Tokens, blocking, host_path, selinux};
+use super::driver::{Context, Drivers, Usage};
+use super::{Failure, OperationError, Ready, Tokens, host_path, selinux};
 use crate::request::Request;
 use policy::Policy;
 use publish::MountOperation;
 use records::Record;
 use source::Source;
-use usage::UsageCache;
 use volume_data::VolumeData;
 use volume_to_mount::{HostPathVolume, ResolvedVolume, VolumeToMount, claims_read_only, find};
 
@@ -67,7 +67,7 @@ pub(super) struct Claims {
     /// The `hostPath` PersistentVolumes that have been read from the API, keyed by the pod's uid and the volume's name in that pod.
     pub(super) host_paths: Mutex<HashMap<(String, String), HostPathVolume>>,
     pub(super) locks: VolumeLocks,
-    pub(super) usage_cache: UsageCache,
+    pub(super) usage_cache: PathCalls<Usage>,
 }
 
 /// One lock for each volume, held during an operation on it.
@@ -97,11 +97,11 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     Ok(ready)
 }
 
-async fn check_host_path(volume: HostPathVolume) -> Result<Ready, Failure> {
+async fn check_host_path(pod: &Pod, volume: &Volume, found: HostPathVolume) -> Result<Ready, Failure> {
     Ok(Ready {
-        group: volume.group,
-        persistent_volume: Some(volume.name),
-        path: blocking(move || host_path::check(&volume.source)).await?,
+        group: found.group,
+        persistent_volume: Some(found.name),
+        path: host_path::checked(pod, volume, found.source).await?,
         keeps_labels: true,
         ..Ready::default()
     })
@@ -124,14 +124,14 @@ impl Claims {
         let key = (spec::uid(pod).to_owned(), volume.name.clone());
         let known = self.host_paths.lock().get(&key).cloned();
         if let Some(known) = known {
-            return check_host_path(known).await;
+            return check_host_path(pod, volume, known).await;
         }
         let node = self.node.borrow().clone();
         let to_mount = match find(&self.client, pod, volume, claim, &node).await? {
             ResolvedVolume::Driver(to_mount) => *to_mount,
             ResolvedVolume::HostPath(found) => {
                 self.host_paths.lock().insert(key, found.clone());
-                return check_host_path(found).await;
+                return check_host_path(pod, volume, found).await;
             }
         };
         let policy = self.policy(&to_mount.source).await?;

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 use node_core::requirements::pod_resources;
 use node_core::spec;
 
-use super::{Failure, OperationError, Ready, blocking, ownership, tmpfs};
+use super::{Failure, OperationError, Ready, ownership, path_set_up, tmpfs};
 use crate::request::Request;
 
 const HUGE_PAGES: &str = "HugePages";
@@ -70,9 +70,9 @@ pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let source = request.volume.empty_dir.clone().unwrap_or_default();
     let medium = medium(request.pod, &source, request.node.memory_bytes)?;
     let group = spec::security_context(request.pod).and_then(|c| c.fs_group);
-    let path = request.directory();
-    let at = path.clone();
-    blocking(move || make(&at, &medium, group)).await?;
+    let directory = request.directory();
+    let work = move || make(&directory, &medium, group).map(|()| directory);
+    let path = path_set_up::run(request.pod, request.volume, work).await?;
     Ok(Ready { path, ..Ready::default() })
 }
 

@@ -60,6 +60,11 @@ pub enum OperationError {
     AmbiguousPageSize(String),
     #[error("hostPath type check failed: {} is not a {expected}", path.display())]
     HostPathType { path: PathBuf, expected: &'static str },
+    #[error("its path does not respond: check the file server or the program that is mounted there")]
+    PathHangs,
+    /// The error of a call whose outcome several callers get.
+    #[error(transparent)]
+    Shared(Arc<OperationError>),
     #[error("the container runtime does not report the layers of image {0}")]
     NoImageLayers(String),
     #[error("driver name {0} not found in the list of registered CSI drivers")]

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
+use node_core::path_calls::on_own_thread;
 use node_io::find_program;
 use tonic::Status;
 
@@ -96,9 +97,9 @@ fn missing(program: &str) -> Status {
     Status::failed_precondition(format!("{program} is missing on this node{fix}"))
 }
 
-/// Runs blocking work on a thread where it does not stall the async runtime.
+/// Runs blocking work on a thread of its own, since the path that it works on may hang.
 pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = on_own_thread(work).await;
     done.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
 }
 

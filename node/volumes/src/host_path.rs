@@ -5,20 +5,32 @@
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use k8s_openapi::api::core::v1::HostPathVolumeSource;
+use k8s_openapi::api::core::v1::{HostPathVolumeSource, Pod, Volume};
 
-use super::{Failure, OperationError, Ready, blocking};
+use super::{Failure, OperationError, Ready, path_set_up};
 use crate::request::Request;
 
 /// Sets up a `hostPath` volume: checks that the path matches the volume's `type`, and creates it if that type asks for it.
 pub(super) async fn set_up(request: Request<'_>) -> Result<Ready, Failure> {
     let source = request.volume.host_path.clone().unwrap_or_default();
-    let path = blocking(move || check(&source)).await?;
+    let path = checked(request.pod, request.volume, source).await?;
     Ok(Ready { path, keeps_labels: true, ..Ready::default() })
 }
 
+/// Returns the path of a pod's `hostPath` volume once it has been checked. As in the kubelet, a path without a type is not touched.
+pub(super) async fn checked(
+    pod: &Pod,
+    volume: &Volume,
+    source: HostPathVolumeSource,
+) -> Result<PathBuf, OperationError> {
+    if source.type_.as_deref().unwrap_or_default().is_empty() {
+        return Ok(source.path.into());
+    }
+    path_set_up::run(pod, volume, move || check(&source)).await
+}
+
 /// Checks that a hostPath has the expected type, and returns the path. Creates it first if its type requests that.
-pub(super) fn check(source: &HostPathVolumeSource) -> Result<PathBuf, OperationError> {
+fn check(source: &HostPathVolumeSource) -> Result<PathBuf, OperationError> {
     let path = Path::new(&source.path);
     let kind = source.type_.as_deref().unwrap_or_default();
     let failed = |expected| Err(OperationError::HostPathType { path: path.into(), expected });

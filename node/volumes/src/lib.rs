@@ -22,6 +22,7 @@ mod local;
 mod local_path;
 mod nfs;
 mod ownership;
+mod path_set_up;
 mod pem;
 mod plugins;
 mod pod_certificates;
@@ -53,6 +54,7 @@ use kube::runtime::watcher;
 use node_core::events::Recorder;
 use node_core::fieldref::NodeFields;
 use node_core::objects::Sources;
+use node_core::path_calls::on_own_thread;
 use node_core::{metrics, mounts, removal, spec};
 use node_io::retrying_watch;
 use tokio::sync::{Notify, watch};
@@ -275,6 +277,7 @@ impl Volumes {
     /// point.
     pub async fn tear_down(&self, uid: &str) -> Result<(), OperationError> {
         self.tokens.forget(uid);
+        path_set_up::forget(uid);
         let directory = self.pod_dir(uid);
         self.unmount(uid).await?;
         blocking(move || {
@@ -342,5 +345,5 @@ pub fn plugin_name(volume: &Volume) -> Option<&'static str> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, OperationError> + Send + 'static,
 ) -> Result<T, OperationError> {
-    tokio::task::spawn_blocking(work).await?
+    on_own_thread(work).await?
 }

@@ -61,5 +61,5 @@ pub use releases::{RELEASES, released, released_at};
 pub use sandbox::ensure_root_in_sandbox;
 pub use store_cluster::{StoreCluster, StoreMember};
 pub use testbed::Testbed;
-pub use testbed_core::{fill_disk, free_port, skip};
+pub use testbed_core::{HungMount, fill_disk, free_port, skip};
 pub use wait::{eventually, eventually_async, until};

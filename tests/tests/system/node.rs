@@ -8,6 +8,7 @@ mod everyday;
 mod eviction;
 mod full;
 mod gc;
+mod hung_mount;
 mod offline;
 mod pod_certificates;
 mod pods;

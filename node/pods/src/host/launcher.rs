@@ -13,6 +13,7 @@ use kube::Api;
 use node_core::config::AgentConfig;
 use node_core::events::Recorder;
 use node_core::fieldref::NodeFields;
+use node_core::path_calls::on_own_thread;
 use node_core::{api, spec};
 use node_runtime::cri::Cri;
 use node_runtime::cri::runtime_features::{HandlerFeatures, SharedFeatures};
@@ -182,9 +183,7 @@ impl HostLauncher {
         images: Images,
     ) -> Result<cri::ContainerConfig, ConfigError> {
         let (pod, container, mounted) = (launch.pod, launch.container, &launch.mounted);
-        let sources = self.volumes.sources.get(pod).await?;
-        let fields = NodeFields { pod_ips: launch.pod_ips.clone(), ..self.volumes.node_fields.clone() };
-        let environment = environment(pod, container, &sources, &fields, &mounted.paths)?;
+        let environment = self.environment(launch).await?;
         let inputs = Inputs {
             image_ref: image.id,
             devices: mounts::devices(container, mounted)?,
@@ -204,6 +203,16 @@ impl HostLauncher {
         Ok(container_config(pod, container, inputs)?)
     }
 
+    /// Builds the container's environment. That may read files in its volumes, which may hang.
+    async fn environment(&self, launch: &Launch<'_>) -> Result<Vec<(String, String)>, ConfigError> {
+        let pod = launch.pod.clone();
+        let container = launch.container.clone();
+        let mounted = launch.mounted.clone();
+        let sources = self.volumes.sources.get(&pod).await?;
+        let fields = NodeFields { pod_ips: launch.pod_ips.clone(), ..self.volumes.node_fields.clone() };
+        Ok(on_own_thread(move || environment(&pod, &container, &sources, &fields, &mounted.paths)).await??)
+    }
+
     async fn mounts(
         &self,
         launch: &Launch<'_>,
@@ -214,7 +223,7 @@ impl HostLauncher {
         let (mounted, pod_ips) = (launch.mounted.clone(), launch.pod_ips.clone());
         let (isolation, restart_count) = (launch.isolation.clone(), launch.restart_count);
         let (pod_dir, config) = (self.volumes.pod_dir(spec::uid(&pod)), self.config.clone());
-        let mounts = tokio::task::spawn_blocking(move || {
+        let mounts = on_own_thread(move || {
             Mounts {
                 pod: &pod,
                 container: &container,

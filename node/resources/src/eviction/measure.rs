@@ -7,23 +7,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::Pod;
 use node_core::mounts::overlay_upper_dirs;
+use node_core::path_calls::Freshness;
 use node_core::thresholds::Resource;
 use node_core::{labels, spec};
 use node_runtime::logs::log_directory;
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::rank::Candidate;
 use crate::cgroups::Cgroup;
 use crate::eviction::Dependencies;
+use crate::stats::disk_usage::{Pass, Size};
 use crate::stats::group::Group;
 use crate::stats::volumes;
-use crate::stats::volumes::{Size, size_of};
 
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout is long, because a pod whose many files have not been counted yet would seem to use nothing.
+const FRESHNESS: Freshness = Freshness { max_age: Duration::ZERO, timeout: Duration::from_secs(30) };
 /// How long an eviction waits to look up container names. The names are needed only for the eviction message.
 const NAMES_TIMEOUT: Duration = Duration::from_millis(100);
 /// The entries of a pod's directory that containers can write besides its volumes: the hosts file and termination messages.
@@ -109,14 +112,8 @@ pub(super) async fn add_container_memory(deps: &Dependencies, candidate: &mut Ca
 /// Measures the ephemeral storage of these pods. Returns `None` if the runtime does not list the running containers.
 pub(super) async fn storage(deps: &Arc<Dependencies>, pods: Vec<Arc<Pod>>) -> Option<Vec<Storage>> {
     let layers = timeout(RUNTIME_TIMEOUT, layers(deps)).await.ok()?.ok()?;
-    let (deps, (done, counted)) = (deps.clone(), oneshot::channel());
-    let count = move || {
-        let of_pod = |pod| storage_of(&deps, pod, &layers);
-        let _ = done.send(pods.into_iter().map(of_pod).collect());
-    };
-    // On the runtime's own threads it would keep an agent that stops waiting.
-    std::thread::Builder::new().spawn(count).ok()?;
-    counted.await.ok()
+    let pass = Pass::new(FRESHNESS);
+    Some(join_all(pods.into_iter().map(|pod| storage_of(deps, pod, &layers, &pass))).await)
 }
 
 /// The writable layer of a running container.
@@ -161,25 +158,29 @@ async fn layers(deps: &Dependencies) -> Result<Layers, tonic::Status> {
     Ok(layers)
 }
 
-fn storage_of(deps: &Dependencies, pod: Arc<Pod>, layers: &Layers) -> Storage {
-    let count = |owner, path: &Path| Files { owner, device: device_of(path), size: size_of(path) };
+async fn storage_of(deps: &Dependencies, pod: Arc<Pod>, layers: &Layers, pass: &Pass) -> Storage {
     let uid = spec::uid(&pod);
     let directory = deps.volumes.pod_dir(uid);
-    let mut files = Vec::from(POD_FILES.map(|name| count(Owner::Pod, &directory.join(name))));
+    let mut paths = Vec::from(POD_FILES.map(|name| (Owner::Pod, directory.join(name))));
     let volumes = volumes::list(&pod, &directory).into_iter();
     let volumes = volumes.filter(|volume| volume.ephemeral);
-    files.extend(volumes.map(|volume| count(Owner::Volume(volume.name), &volume.path)));
+    paths.extend(volumes.map(|volume| (Owner::Volume(volume.name), volume.path)));
     let logs = PathBuf::from(log_directory(spec::namespace(&pod), spec::name(&pod), uid));
     for container in spec::every_container(&pod) {
-        let owner = Owner::Container(container.name.clone());
-        files.push(count(owner, &logs.join(&container.name)));
+        paths.push((Owner::Container(container.name.clone()), logs.join(&container.name)));
     }
+    let mut files = Vec::new();
     for (name, layer) in layers.get(uid).into_iter().flatten() {
         let owner = Owner::Container(name.clone());
-        files.push(match layer {
-            Layer::Directory(path) => count(owner, path),
-            Layer::Reported(size) => Files { owner, device: None, size: *size },
-        });
+        match layer {
+            Layer::Directory(path) => paths.push((owner, path.clone())),
+            Layer::Reported(size) => files.push(Files { owner, device: None, size: *size }),
+        }
     }
+    let measured = paths.into_iter().map(|(owner, path)| async move {
+        let measurement = pass.measure(&path).await;
+        Files { owner, device: measurement.device, size: measurement.size.unwrap_or_default() }
+    });
+    files.extend(join_all(measured).await);
     Storage { pod, files }
 }

@@ -16,7 +16,7 @@ use super::rank;
 use super::rank::Candidate;
 use super::rules::{Kind, Rules, Shortage};
 use super::*;
-use crate::stats::volumes::Size;
+use crate::stats::disk_usage::Size;
 
 const MIB: u64 = 1 << 20;
 

@@ -2,19 +2,28 @@
 //! machines), it asks the runtime.
 
 use std::collections::HashMap;
+use std::path::Path;
+use std::time::Duration;
 
+use futures::future::{join, join_all};
 use jiff::Timestamp;
 use k8s_cri::v1 as cri;
 use k8s_openapi::jiff;
+use node_core::path_calls::Freshness;
+use node_runtime::logs::log_directory;
 
 use super::Provider;
+use super::disk_usage::{Pass, Size};
 use super::group::{Group, Memory};
 use super::process::Process;
 use super::running::{Container, Pod, running};
 use super::samples::{Counters, MIN_WINDOW, NODE, PODS, Sample};
-use super::volumes::{Size, Volume, volumes};
+use super::volumes::{Volume, volumes};
 use crate::cgroups::Cgroup;
 use crate::host;
+
+/// The size of logs is as recent as the runtime's size of writable layers.
+const LOGS_FRESHNESS: Freshness = Freshness { max_age: Duration::from_secs(10), timeout: Duration::from_millis(500) };
 
 /// The running pods, with the sources from which their resource usage is read.
 pub struct Usage {
@@ -28,6 +37,8 @@ pub struct Usage {
     runtime: HashMap<String, cri::ContainerStats>,
     /// The volumes of each pod, keyed by pod uid.
     volumes: HashMap<String, Vec<Volume>>,
+    /// The size of each container's logs, keyed by container id.
+    logs: HashMap<String, Size>,
 }
 
 impl Usage {
@@ -48,9 +59,10 @@ impl Usage {
         let mut system = vec![("kubelet", Process::own())];
         let listener = Process::listening_at(provider.deps.cri.socket()).await;
         system.extend(listener.map(|process| ("runtime", process)));
-        let volumes = if disks { volumes(provider).await } else { HashMap::new() };
+        let (volumes, logs) = if disks { join(volumes(provider), logs(&pods)).await } else { Default::default() };
         Ok(Usage {
             volumes,
+            logs,
             pods,
             node: Group::new(cgroups, "/".into()),
             all_pods: Group::new(cgroups, cgroups.path(&Cgroup::Pods)),
@@ -88,6 +100,11 @@ impl Usage {
     pub fn written(&self, container: &Container) -> Option<Size> {
         let layer = self.runtime.get(&container.id)?.writable_layer.as_ref()?;
         Some(Size { bytes: layer.used_bytes?.value, inodes: layer.inodes_used.map_or(0, |inodes| inodes.value) })
+    }
+
+    /// Returns the disk usage of the container's logs.
+    pub fn logs(&self, container: &Container) -> Option<Size> {
+        self.logs.get(&container.id).copied()
     }
 
     pub fn volumes(&self, pod: &Pod) -> &[Volume] {
@@ -128,4 +145,16 @@ impl Usage {
         provider.samples.keep(later.clone());
         (later, now)
     }
+}
+
+async fn logs(pods: &[Pod]) -> HashMap<String, Size> {
+    let pass = &Pass::new(LOGS_FRESHNESS);
+    let mut all = Vec::new();
+    for pod in pods {
+        for container in &pod.containers {
+            let path = Path::new(&log_directory(&pod.namespace, &pod.name, &pod.uid)).join(&container.name);
+            all.push(async move { Some((container.id.clone(), pass.measure(&path).await.size?)) });
+        }
+    }
+    join_all(all).await.into_iter().flatten().collect()
 }

@@ -4,8 +4,6 @@
 //!
 //! Upstream: `pkg/kubelet/server/stats`.
 
-use std::path::Path;
-
 use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
@@ -15,11 +13,11 @@ use jiff::tz::Offset;
 use k8s_openapi::jiff;
 use node_resources::host;
 use node_resources::host::{Filesystem, HostMemory, Interface};
+use node_resources::stats::disk_usage::Size;
 use node_resources::stats::group::{Group, Memory};
 use node_resources::stats::samples::{NODE, PODS, Rate, Sample};
-use node_resources::stats::volumes::{Size, Volume, size_of};
+use node_resources::stats::volumes::Volume;
 use node_resources::stats::{Container, Pod, Usage};
-use node_runtime::logs::log_directory;
 use serde_json::{Value, json};
 
 use super::{Context, error_response};
@@ -67,12 +65,6 @@ fn rfc3339(at: Timestamp) -> String {
 /// Formats a time that is given in nanoseconds since 1970 as RFC 3339.
 fn since_epoch(nanoseconds: i64) -> String {
     rfc3339(Timestamp::from_nanosecond(nanoseconds.into()).unwrap_or_default())
-}
-
-/// Returns the disk usage of a container's log.
-fn logs(pod: &Pod, container: &Container) -> Size {
-    let directory = log_directory(&pod.namespace, &pod.name, &pod.uid);
-    size_of(&Path::new(&directory).join(&container.name))
 }
 
 struct Summary<'a> {
@@ -141,11 +133,7 @@ impl Summary<'_> {
     }
 
     fn pod(&self, pod: &Pod) -> Value {
-        // Counted once, for the containers and for the pod.
-        let counted = |container: &Container| (!self.brief).then(|| logs(pod, container));
-        let logs: Vec<Option<Size>> = pod.containers.iter().map(counted).collect();
-        let containers: Vec<Value> =
-            pod.containers.iter().zip(&logs).map(|(container, logs)| self.container(pod, container, *logs)).collect();
+        let containers: Vec<Value> = pod.containers.iter().map(|container| self.container(pod, container)).collect();
         let rate = self.now.rate(self.before, &pod.uid, pod.created_at);
         let memory = pod.group.memory();
         let mut json = json!({
@@ -159,8 +147,9 @@ impl Summary<'_> {
         if !self.brief {
             let volumes = self.usage.volumes(pod);
             let written = pod.containers.iter().filter_map(|c| self.usage.written(c));
+            let logs = pod.containers.iter().filter_map(|c| self.usage.logs(c));
             let kept = volumes.iter().filter(|v| v.ephemeral).filter_map(|v| v.size);
-            let all = written.chain(logs.into_iter().flatten()).chain(kept);
+            let all = written.chain(logs).chain(kept);
             json["ephemeral-storage"] = self.filesystem(Some(all.sum()));
             json["volume"] = volumes.iter().map(|v| self.volume(pod, v)).collect();
             let sandbox = pod.group.container(&pod.sandbox).processes();
@@ -174,7 +163,7 @@ impl Summary<'_> {
         json
     }
 
-    fn container(&self, pod: &Pod, container: &Container, logs: Option<Size>) -> Value {
+    fn container(&self, pod: &Pod, container: &Container) -> Value {
         let time = self.now.counters.get(&container.id).copied();
         let rate = self.now.rate(self.before, &container.id, container.created_at);
         let memory = self.usage.memory(pod, container);
@@ -187,7 +176,7 @@ impl Summary<'_> {
         });
         if !self.brief {
             json["rootfs"] = self.filesystem(self.usage.written(container));
-            json["logs"] = self.filesystem(logs);
+            json["logs"] = self.filesystem(self.usage.logs(container));
             self.pressures(&mut json, &pod.group.container(&container.id));
         }
         json

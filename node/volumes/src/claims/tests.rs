@@ -130,7 +130,7 @@ fn agent(directory: &Path, driver: &Arc<Fake>) -> Arc<Claims> {
         selinux_contexts: Some("file = \"u:r:t:s0\"".into()),
         host_paths: Mutex::default(),
         locks: VolumeLocks::default(),
-        usage_cache: UsageCache::default(),
+        usage_cache: PathCalls::default(),
     })
 }
 

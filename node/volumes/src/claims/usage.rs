@@ -1,27 +1,20 @@
 //! The usage and health of the volumes that drivers provide to pods. A driver is queried at most once a minute, and callers wait only
 //! briefly for a driver that does not respond.
 
-use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::Mutex;
+use node_core::path_calls::Freshness;
 
 use super::Claims;
 use super::volume_data::VolumeData;
 use crate::driver::{Target, Usage};
+use crate::exec::blocking;
 use crate::usage::fs_usage;
 
-/// How long a driver's volume statistics are cached, as the kubelet's `volumeStatsAggPeriod`.
-const STATS_TTL: Duration = Duration::from_secs(60);
-/// The time after which a volume driver that has not answered a request for statistics is asked again. It is long because each request to a
-/// hung storage server blocks a thread, and there are few threads.
-const DRIVER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
-/// The time after which cached volume statistics that nobody requests are dropped.
-const EVICT_AFTER: Duration = Duration::from_secs(600);
-/// How long a request for volume statistics waits for the drivers' responses.
-const STATS_TIMEOUT: Duration = Duration::from_millis(500);
+/// The maximum age is the kubelet's `volumeStatsAggPeriod`.
+const FRESHNESS: Freshness = Freshness { max_age: Duration::from_secs(60), timeout: Duration::from_millis(500) };
 
 /// A volume that a driver has published to a pod, with its usage.
 #[derive(Debug, Clone)]
@@ -33,10 +26,6 @@ pub struct Published {
     /// The volume's usage; empty if the driver reports no statistics.
     pub usage: Usage,
 }
-
-/// The cached usage of each volume by path, with the time at which it expires.
-#[derive(Default)]
-pub struct UsageCache(Mutex<HashMap<PathBuf, (Instant, Usage)>>);
 
 impl Claims {
     /// Returns the volumes that CSI drivers have published to the pod, each with its usage.
@@ -56,36 +45,18 @@ impl Claims {
 
     async fn usage(self: &Arc<Self>, pod_uid: &str, volume_data: &VolumeData) -> Usage {
         let path = self.records.paths.target(pod_uid, volume_data);
-        let now = Instant::now();
-        let last = {
-            let mut known = self.usage_cache.0.lock();
-            known.retain(|_, (until, _)| now.duration_since(*until) < EVICT_AFTER);
-            let last = known.get(&path).cloned();
-            if let Some((until, usage)) = &last
-                && now < *until
-            {
-                return usage.clone();
-            }
-            let last = last.map(|(_, usage)| usage).unwrap_or_default();
-            known.insert(path.clone(), (now + DRIVER_TIMEOUT, last.clone()));
-            last
-        };
-        let (claims, volume_data) = (self.clone(), volume_data.clone());
-        let response = tokio::spawn(async move {
-            let usage = claims.ask(&volume_data, path.clone()).await;
+        let claims = self.clone();
+        let volume_data = volume_data.clone();
+        let target = path.clone();
+        let call = async move {
+            let usage = claims.ask(&volume_data, target).await;
             let usage = usage.inspect_err(|error| {
                 let error = error.message();
                 tracing::debug!(error, volume = volume_data.spec_name, "failed to get volume stats from the driver");
             });
-            let usage = usage.unwrap_or_default();
-            let until = Instant::now() + STATS_TTL;
-            claims.usage_cache.0.lock().insert(path, (until, usage.clone()));
-            usage
-        });
-        match tokio::time::timeout(STATS_TIMEOUT, response).await {
-            Ok(Ok(usage)) => usage,
-            _ => last,
-        }
+            Some(usage.unwrap_or_default())
+        };
+        self.usage_cache.get(&path, FRESHNESS, call).await.unwrap_or_default()
     }
 
     async fn ask(&self, volume_data: &VolumeData, path: PathBuf) -> Result<Usage, tonic::Status> {
@@ -105,7 +76,6 @@ impl Claims {
         if volume_data.block {
             return Ok(Usage::default());
         }
-        let fs_usage = tokio::task::spawn_blocking(move || fs_usage(&path)).await;
-        fs_usage.map_err(|error| tonic::Status::internal(error.to_string()))?
+        blocking(move || fs_usage(&path)).await
     }
 }

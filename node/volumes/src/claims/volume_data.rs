@@ -304,11 +304,14 @@ fn write(directory: &Path, volume_data: &impl Serialize) -> io::Result<()> {
 }
 
 fn remove_empty(path: &Path) -> io::Result<()> {
-    let removed = match std::fs::symlink_metadata(path) {
-        Ok(about) if about.is_dir() => std::fs::remove_dir(path),
-        Ok(about) if about.len() == 0 => std::fs::remove_file(path),
-        Ok(_) => Err(io::ErrorKind::DirectoryNotEmpty.into()),
-        Err(error) => Err(error),
+    // `rmdir` comes first, because it fails at a mount point without touching what is mounted there, which may hang.
+    let removed = match std::fs::remove_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => match std::fs::symlink_metadata(path) {
+            Ok(about) if about.len() == 0 => std::fs::remove_file(path),
+            Ok(_) => Err(io::ErrorKind::DirectoryNotEmpty.into()),
+            Err(error) => Err(error),
+        },
+        removed => removed,
     };
     missing_is_fine(removed).map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1;
 use node_core::config::Identity;
 use node_core::pod_set::PodSet;
 use node_core::{metrics, spec, tls};
+use node_resources::stats::volumes;
 
 use super::claims;
 use super::text::count;
@@ -80,17 +81,16 @@ fn certificate(text: &mut Page, of: &str, identity: &Identity) {
 fn managed_volumes(text: &mut Page, context: &Context, pods: &[std::sync::Arc<v1::Pod>]) {
     let mut counts: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     for pod in pods {
-        let directory = context.deps.volumes.pod_dir(spec::uid(pod)).join("volumes");
+        let present = volumes::list(pod, &context.deps.volumes.pod_dir(spec::uid(pod)));
         for volume in spec::volumes(pod) {
             let Some(plugin) = node_volumes::plugin_name(volume) else {
                 continue;
             };
-            let path = directory.join(format!("kubernetes.io~{plugin}")).join(&volume.name);
             *counts.entry((plugin, "desired_state_of_world")).or_default() += 1;
             let is_there = match plugin {
                 "host-path" => true,
                 "csi" => context.deps.volumes.has(spec::uid(pod), &volume.name),
-                _ => path.is_dir(),
+                _ => present.iter().any(|found| found.name == volume.name),
             };
             if is_there {
                 *counts.entry((plugin, "actual_state_of_world")).or_default() += 1;
