@@ -6,7 +6,8 @@ mkdir -p "$node" "$debs"
 
 signed='deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org'
 printf '%s\n' "$signed/debian trixie main" "$signed/debian-security trixie-security main" >"$work/debian-13.list"
-needed='containerd, runc, containernetworking-plugins, nftables, wireguard-tools, mount, util-linux, e2fsprogs'
+# Earlier revisions let an image run as root despite runAsNonRoot (CVE-2026-46680), and set labels of containerd (CVE-2026-53488).
+needed='containerd (>= 1.7.24~ds1-6+deb13u2), runc, containernetworking-plugins, nftables, wireguard-tools, mount, util-linux, e2fsprogs'
 download "$debs" "$needed, busybox-static, tini, ca-certificates" -o "Dir::Etc::SourceList=$work/debian-13.list" -o Dir::Etc::SourceParts=-
 for file in "$debs"/*.deb; do dpkg-deb --extract "$file" "${file%.deb}"; done
 

@@ -15,6 +15,7 @@ mod handlers;
 mod leaked_shims;
 mod log_file;
 mod process;
+mod programs;
 #[cfg(test)]
 mod real_tests;
 mod recovery;

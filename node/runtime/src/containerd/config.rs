@@ -11,7 +11,7 @@ use serde_json::json;
 use toml::{Table, Value};
 
 use super::handlers::Handler;
-use super::{ContainerdError, handlers, state_dir};
+use super::{ContainerdError, handlers, programs, state_dir};
 use crate::containerd::PAUSE_IMAGE;
 
 /// The program that containerd starts for each pod.
@@ -110,8 +110,8 @@ pub(super) struct MachineFacts {
 pub(super) fn machine_facts(paths: &Paths) -> Result<MachineFacts, ContainerdError> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     Ok(MachineFacts {
-        containerd: installed("containerd", "containerd")?,
-        shim: installed(SHIM, "containerd")?,
+        containerd: programs::locate("containerd")?,
+        shim: programs::locate(SHIM)?,
         handlers: handlers::installed()?,
         cni_bin_dir: paths.cni_bin_dir.clone().or_else(cni_bin_dir).ok_or(ContainerdError::NotInstalled {
             program: "the CNI plugin bridge",

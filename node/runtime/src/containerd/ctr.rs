@@ -8,8 +8,8 @@ use std::process::Stdio;
 use node_io::truncate;
 use tokio::process::Command;
 
-use super::config::{SOCKET, installed};
-use super::{ContainerdError, snapshotter};
+use super::config::SOCKET;
+use super::{ContainerdError, programs, snapshotter};
 use crate::containerd::NAMESPACE;
 
 /// How much of `ctr`'s error output is passed on.
@@ -39,7 +39,7 @@ pub async fn ctr(socket: &Path, arguments: &[&str]) -> Result<String, Containerd
 
 /// Runs `ctr` with this standard input, and returns its output.
 pub async fn ctr_with_input(socket: &Path, arguments: &[&str], stdin: Stdio) -> Result<String, ContainerdError> {
-    let program = installed("ctr", "containerd")?;
+    let program = programs::locate("ctr")?;
     let cannot_run = || ContainerdError::file("cannot run", &program);
     let child = Command::new(&program)
         .arg("--address")

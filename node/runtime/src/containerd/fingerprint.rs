@@ -57,7 +57,7 @@ impl Fingerprint {
 
 /// Returns a text that changes whenever a program is replaced: its path, inode, size and modification time. No single value is enough,
 /// because a package installs a file with an old modification time, and an overwritten file keeps its inode.
-fn identity(program: &Path) -> String {
+pub(super) fn identity(program: &Path) -> String {
     let file = std::fs::metadata(program).ok();
     let file = file.map(|file| (file.ino(), file.size(), file.mtime(), file.mtime_nsec()));
     format!("{} {file:?}", program.display())

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::process::Stdio;
 
 use nix::sys::prctl;
-use node_io::{Process, processes, program_path, same_file};
+use node_io::{Process, processes, same_file};
 use rustix::process::Pid;
 use tokio::process::Command;
 
 use super::config::{MachineFacts, Paths};
 use super::fingerprint::Fingerprint;
-use super::{ContainerdError, fingerprint, log_file};
+use super::{ContainerdError, fingerprint, log_file, programs};
 
 /// Returns the containerd processes that were started with the configuration file `config`.
 pub(super) fn started_with(config: &Path) -> Vec<Process> {
@@ -43,7 +43,7 @@ pub(super) fn spawn(
     command
         .arg("--config")
         .arg(&paths.config)
-        .env("PATH", program_path())
+        .env("PATH", programs::search_path(&facts.containerd))
         .env(fingerprint::VARIABLE, &fingerprint.0)
         .env_remove("NOTIFY_SOCKET")
         .env_remove("XEBEC_TOKEN")
