@@ -32,11 +32,13 @@ const CNI_BIN_DIRS: [&str; 4] = ["/opt/xebec/libexec/cni", "/usr/lib/cni", "/opt
 pub const PROVIDER_CONF_DIR: &str = "/etc/cni/net.d";
 /// The directory in which other CNI providers put their plugins.
 pub const PROVIDER_BIN_DIR: &str = "/opt/cni/bin";
-/// Plugins of containerd that a CRI node has no use for; each costs memory or start time.
-const DISABLED_PLUGINS: [&str; 7] = [
+/// Plugins of containerd that a CRI node has no use for; each costs memory or start time. The plugin `restart` also acts on labels that an
+/// image can set (CVE-2026-53488). It has another name in containerd 2, which does not migrate this list.
+const DISABLED_PLUGINS: [&str; 8] = [
     "io.containerd.internal.v1.opt",
     "io.containerd.internal.v1.restart",
     "io.containerd.internal.v1.tracing",
+    "io.containerd.monitor.container.v1.restart",
     "io.containerd.snapshotter.v1.aufs",
     "io.containerd.snapshotter.v1.btrfs",
     "io.containerd.snapshotter.v1.devmapper",

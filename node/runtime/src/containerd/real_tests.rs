@@ -411,6 +411,17 @@ fn containers_that_containerd_cannot_load_do_not_block_the_runtime() {
 }
 
 #[test]
+fn containerd_does_not_load_its_restart_plugin_under_any_name() {
+    on_a_node(|agent_dir| async move {
+        let agent = Agent::start(&agent_dir).await;
+        let plugins = ctr(&agent.socket(), &["plugins", "list"]).await.expect("a list");
+        let has = |id: &str| plugins.lines().any(|line| line.split_whitespace().nth(1) == Some(id));
+        assert!(has("cri") && !has("restart"), "{plugins}");
+        agent.stop().await;
+    });
+}
+
+#[test]
 fn containerd_snapshotter_is_chosen_according_to_the_file_system_type() {
     if let Some(reason) = missing(&["mount"]) {
         testbed_core::skip::because(reason);
