@@ -16,7 +16,7 @@ class Expected:
 
 
 LAST_STATE = "A container's `lastState`"
-FORCED = "A pod that is deleted by force while its node is stopped"
+FORCED = "A pod that is deleted by force"
 UNSTARTED = "A pod that is deleted before its containers have started"
 EVICTED = "A pod that is evicted, shut down or past its deadline"
 EXPECTED = [
@@ -25,7 +25,8 @@ EXPECTED = [
     Expected(LAST_STATE, "never-new-image", r"^later container.main.lastState.*: None =>"),
     Expected("A lost sandbox with `OnFailure`", "^(init|sidecar)-onfailure-sandbox-dies", r"^(later|end) (?!timeout|error|host.leftovers)"),
     Expected(FORCED, "hostpath-pv-subpath-forced-unseen", r"^end (host|timeout).* => (None|'')$"),
-    Expected(FORCED, "forced-unseen", r"^end (event.Killing|journal.* => '(start, (preStop, )?TERM|main, sidecar)')"),
+    Expected(FORCED, "forced-unseen", r"^end (event.Killing|journal.* => '(start, TERM|main, sidecar)')"),
+    Expected(FORCED, "forced$", r"^end journal.*preStop.* => (?!.*preStop)"),
     Expected("A pod that ends while its node is stopped", "unseen", r" status.podIP.*: None =>"),
     Expected(UNSTARTED, "rests", r"^end condition.*ContainersNotReady.* => 'False PodFailed'"),
     Expected(UNSTARTED, "init-hangs", r"^end container.main.state"),

@@ -9,7 +9,6 @@
 
 mod api_source;
 mod orphans;
-mod predecessors;
 mod static_source;
 mod stored_source;
 

@@ -13,8 +13,6 @@ pub(crate) enum Fault {
     UnexpandedProbe,
     /// Plants the bug that all probes run at the same moment after a restart of the agent.
     ProbesInLockstep,
-    /// Plants the bug that a pod starts while a deleted pod with the same name or claim still runs.
-    IgnoredPredecessor,
     /// Plants the bug that a deletion runs the preStop hook a second time for a container that is already being killed.
     RepeatedPreStop,
     /// A bug injected for testing: a pod counts as stopped although the runtime still lists its sandbox as ready.

@@ -30,5 +30,5 @@ mod terminate;
 mod volume_task;
 mod worker;
 
-pub(crate) use desired::{Desired, Predecessor, Progress, Wakers};
+pub(crate) use desired::{Desired, Progress, Wakers};
 pub(crate) use worker::Worker;

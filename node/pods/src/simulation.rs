@@ -95,7 +95,6 @@ fn simulation_detects_every_deliberately_planted_bug() {
         (Fault::ForgottenKill, invariants::SUCCESS_IS_REAL),
         (Fault::UnexpandedProbe, invariants::KILL_HAS_CAUSE),
         (Fault::ProbesInLockstep, invariants::PROBES_KEEP_PHASE),
-        (Fault::IgnoredPredecessor, invariants::SUCCESSOR_WAITS),
         (Fault::RepeatedPreStop, invariants::PRE_STOP_ONCE),
         (Fault::TrustedSandboxStop, invariants::NOTHING_TAKEN),
     ] {

@@ -12,7 +12,7 @@ use kube::runtime::watcher::Event;
 use node_core::pod_set::PodSet;
 use node_core::spec;
 
-use super::{Handle, Pods, predecessors};
+use super::{Handle, Pods};
 use crate::admission::Rejection;
 use crate::pod::Desired;
 
@@ -121,8 +121,7 @@ impl Pods {
         }
         let mut handles = self.handles.lock();
         if !handles.contains_key(&uid) {
-            let desired = Desired { predecessors: predecessors::of(&pod, &handles), ..Desired::new(pod.clone()) };
-            handles.insert(uid.clone(), self.start(desired, rejection));
+            handles.insert(uid.clone(), self.start(Desired::new(pod.clone()), rejection));
         }
         let handle = &handles[&uid];
         handle.desired.send_if_modified(|desired| {

@@ -60,7 +60,7 @@ impl Pods {
     pub(crate) fn clean_up(&self, pod: Pod) {
         let uid = spec::uid(&pod).to_string();
         self.handles.lock().entry(uid).or_insert_with_key(|uid| {
-            // The checkpoint also has its hooks and its claims.
+            // The checkpoint also has its name and its claims.
             let saved = checkpoint::read(&self.deps.volumes.pod_dir(uid));
             let pod = saved.filter(|saved| !spec::is_static(saved)).unwrap_or(pod);
             let name = spec::format_pod(&pod);

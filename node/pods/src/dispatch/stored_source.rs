@@ -6,7 +6,6 @@ use k8s_openapi::api::core::v1::Pod;
 use node_core::pod_set::PodSet;
 use node_core::spec;
 
-use super::predecessors::{self, share_a_claim};
 use super::{Handle, Pods};
 use crate::pod::{Desired, checkpoint};
 
@@ -41,10 +40,6 @@ impl Pods {
             return;
         }
         let mut handles = self.handles.lock();
-        // A pod that runs and is not stored may have been deleted. Only a master can tell, and have it stopped.
-        let is_stored = |uid: &str| pods.iter().any(|pod| spec::uid(pod) == uid);
-        let unstored = handles.iter().filter(|(uid, _)| !is_stored(uid));
-        let unstored: Vec<Arc<Pod>> = unstored.map(|(_, handle)| handle.desired.borrow().pod.clone()).collect();
         for mut pod in pods {
             let uid = spec::uid(&pod).to_owned();
             let directory = self.deps.volumes.pod_dir(&uid);
@@ -54,17 +49,10 @@ impl Pods {
             let pod = Arc::new(pod);
             if let Some(handle) = handles.get(&uid) {
                 handle.desired.send_modify(|desired| (desired.pod, desired.confirmed) = (pod, true));
-            } else if let Some(other) = unstored.iter().find(|other| share_a_claim(&pod, other)) {
-                tracing::warn!(
-                    pod = spec::format_pod(&pod),
-                    other = spec::format_pod(other),
-                    "a stored pod waits for a master, because a pod that may be deleted still uses its claim"
-                );
             } else if start_stopped && directory.exists() {
                 // A pod that has ended during the outage has no directory any more.
                 tracing::info!(pod = spec::format_pod(&pod), "starting a stored pod without a master");
-                let desired = Desired { predecessors: predecessors::of(&pod, &handles), ..Desired::new(pod) };
-                handles.insert(uid, self.start(desired, None));
+                handles.insert(uid, self.start(Desired::new(pod), None));
             }
         }
     }

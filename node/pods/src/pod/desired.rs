@@ -22,26 +22,23 @@ pub struct Desired {
     /// Set when the pod must be stopped for a shutdown without being marked Succeeded or Failed. The value is the maximum grace period for
     /// that stop.
     pub(crate) suspension: Option<Duration>,
-    /// The deleted pods that share their name or a claim with this pod. Their containers must end before this pod gets a sandbox.
-    pub(crate) predecessors: Vec<Predecessor>,
-}
-
-/// A deleted pod that shares its name or a claim with a newer pod.
-#[derive(Debug, Clone)]
-pub(crate) struct Predecessor {
-    pub(crate) name: String,
-    pub(crate) progress: watch::Receiver<Progress>,
 }
 
 impl Desired {
     /// Returns the desired state of a pod that should run.
     pub fn new(pod: Arc<Pod>) -> Desired {
-        Desired { pod, gone: false, confirmed: true, termination: None, suspension: None, predecessors: Vec::new() }
+        Desired { pod, gone: false, confirmed: true, termination: None, suspension: None }
     }
 
     /// Returns whether the pod is to be terminated and removed from the node.
     pub(super) fn ending(&self) -> bool {
         self.gone || self.pod.metadata.deletion_timestamp.is_some()
+    }
+
+    /// Returns whether the pod was deleted by force, which is the only way in which a pod that still runs loses its object. Its controller
+    /// may have replaced it already, so it gets no grace period. A static pod whose manifest is gone keeps its grace period.
+    pub(super) fn is_deleted_by_force(&self) -> bool {
+        self.gone && !spec::is_static(&self.pod)
     }
 
     /// Returns the grace period in seconds for stopping the pod. The pod's own period counts as at least one second, as with the kubelet.
@@ -65,8 +62,6 @@ impl Desired {
 pub struct Progress {
     /// Whether the whole pod has stopped, and none of its containers will run again.
     pub stopped: bool,
-    /// Whether the pod is deleted and its containers have ended, even if the runtime fails to stop its sandbox.
-    pub(crate) containers_ended: bool,
     /// Whether the pod's volumes and its cgroup have been removed.
     pub(crate) reclaimed: bool,
     /// Whether the pod has stopped for a shutdown, and its volumes are unmounted.

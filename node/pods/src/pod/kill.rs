@@ -74,7 +74,15 @@ impl Killer<'_> {
 
     /// Shortens the grace period so that it ends within `seconds` from now. If `seconds` is zero, the containers get SIGKILL at once.
     pub(super) fn shorten(&self, seconds: i64) {
-        let sooner = (seconds > 0).then(|| after(seconds));
+        self.advance_deadline((seconds > 0).then(|| after(seconds)));
+    }
+
+    /// Ends the grace period now. No hook runs any more, and the containers get only the least time between SIGTERM and SIGKILL.
+    pub(super) fn end_grace_period(&self) {
+        self.advance_deadline(Some(Instant::now()));
+    }
+
+    fn advance_deadline(&self, sooner: Option<Instant>) {
         if sooner < *self.deadline.borrow() {
             self.deadline.send_replace(sooner);
         }

@@ -7,7 +7,6 @@ use node_core::spec;
 use node_runtime::cri::describe;
 
 use super::worker::{Interrupted, Worker};
-use super::{Predecessor, Progress};
 use crate::interfaces::{Isolation, SandboxError};
 use crate::planted::Fault;
 
@@ -30,7 +29,6 @@ impl Worker {
     pub(super) async fn create_sandbox(&mut self, pod: &Pod, attempt: u32) -> Result<bool, Interrupted> {
         self.assert_may_start();
         let deps = self.deps.clone();
-        self.await_predecessors(pod).await?;
         if !spec::host_network(pod)
             && let Some(error) = self.wait(pod, deps.runtime.network_error()).await?
         {
@@ -65,24 +63,6 @@ impl Worker {
         // A sandbox that dies at once, or gets no address, is not replaced without a delay either.
         self.sandbox_retry.postpone(deps.clock.now());
         Ok(true)
-    }
-
-    async fn await_predecessors(&mut self, pod: &Pod) -> Result<(), Interrupted> {
-        let has_ended = |progress: &Progress| progress.stopped || progress.containers_ended;
-        let predecessors = self.desired.borrow().predecessors.clone();
-        for Predecessor { name, mut progress } in predecessors {
-            if has_ended(&progress.borrow()) {
-                continue;
-            }
-            let message = format!(
-                "Waiting for the containers of the deleted pod {name} to stop: it has the same name or volume claim"
-            );
-            let recorder = &self.deps.recorder;
-            recorder.normal(pod, None, "WaitingForDeletedPod", message);
-            let ended = async move { drop(progress.wait_for(has_ended).await) };
-            self.wait(pod, ended).await?;
-        }
-        Ok(())
     }
 
     fn no_sandbox(&mut self, pod: &Pod, why: &str) -> bool {

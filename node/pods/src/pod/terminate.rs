@@ -148,7 +148,6 @@ impl Worker {
         }
         self.probes.stop_liveness_and_startup();
         let mut errors = self.kill_all(pod, gone).await;
-        let are_killed = errors.is_empty();
         self.probes.stop();
         let sandboxes: Vec<String> = self.observed.sandboxes.iter().map(|s| s.id.clone()).collect();
         for id in sandboxes {
@@ -157,10 +156,6 @@ impl Worker {
                 let uid = spec::uid(pod);
                 errors.push(failure("KillPodSandbox", uid, "KillPodSandboxError", &error));
             }
-        }
-        if are_killed && self.desired.borrow().ending() {
-            let progress = &self.wakers.progress;
-            progress.send_modify(|p| p.containers_ended = true);
         }
         if !errors.is_empty() {
             self.deps.recorder.warning(pod, None, "FailedKillPod", kill_message(&errors));
@@ -201,19 +196,19 @@ impl Worker {
     /// could not stop.
     async fn kill_all(&mut self, pod: &Pod, gone: bool) -> Vec<String> {
         let mut desired = self.desired.clone();
-        let mut grace = desired.borrow_and_update().grace_period_seconds();
-        let killer = self.killer(pod, grace);
+        let killer = self.killer(pod, desired.borrow().grace_period_seconds());
         let running: Vec<Container> = self.observed.running().cloned().collect();
         let shorten = async {
-            killer.shorten(grace);
-            while desired.changed().await.is_ok() {
-                let now = desired.borrow_and_update();
-                // Only a forced deletion removes the object of a pod that still runs.
-                let limit = if now.gone && !gone { 1 } else { grace };
-                grace = now.grace_period_seconds().min(limit);
-                killer.shorten(grace);
+            loop {
+                let now = desired.borrow_and_update().clone();
+                killer.shorten(now.grace_period_seconds());
+                if now.is_deleted_by_force() {
+                    killer.end_grace_period();
+                }
+                if desired.changed().await.is_err() {
+                    return std::future::pending().await;
+                }
             }
-            std::future::pending().await
         };
         tokio::select! {
             biased;

@@ -17,7 +17,6 @@ pub(super) const CONVERGES: &str = "pods and their statuses converge";
 pub(super) const SUCCESS_IS_REAL: &str = "a pod succeeds only if its containers have completed";
 pub(super) const KILL_HAS_CAUSE: &str = "no healthy container is killed";
 pub(super) const PROBES_KEEP_PHASE: &str = "probes keep their phase through a restart";
-pub(super) const SUCCESSOR_WAITS: &str = "no pod runs beside a deleted one of its name or claim";
 pub(super) const PRE_STOP_ONCE: &str = "one run of the agent starts a preStop hook once";
 
 /// The default period of container probes, in milliseconds. The simulation accepts a probe that is up to `PROBE_TOLERANCE_MILLIS` late.
@@ -94,7 +93,6 @@ impl State {
             ),
             (earlier.iter().all(|p| p.attempt < new.attempt), "each restart is counted"),
             (!spec::has_ended(&subject.pod), "nothing starts in a pod that has ended"),
-            (subject.replaces.iter().all(|old| self.running(|p| p.uid == *old).is_empty()), SUCCESSOR_WAITS),
             (is_initialized, "init containers come first"),
             (holds("volumes") && holds("cgroup"), "a container has its volumes and its cgroup"),
         ];

@@ -239,17 +239,7 @@ impl State {
         self.log(&pod);
         let pod: Pod = serde_json::from_value(pod).expect("a pod");
         let ends = deadline.is_some();
-        self.pods.insert(
-            uid.clone(),
-            Subject {
-                pod,
-                grace,
-                may_end: ends,
-                must_end: ends,
-                replaces: replaces.map(str::to_owned),
-                ..Default::default()
-            },
-        );
+        self.pods.insert(uid.clone(), Subject { pod, grace, may_end: ends, must_end: ends, ..Default::default() });
         self.update(&uid, |_| {});
     }
 

@@ -65,8 +65,6 @@ pub(super) struct Subject {
     /// The number of the simulated agent's run during which the pod's volumes were last mounted. Each restart of the agent begins a new
     /// run.
     pub mounted_by: Option<u32>,
-    /// The force-deleted pod whose name or claim this pod has taken over, if any.
-    pub replaces: Option<String>,
 }
 
 #[derive(Default)]

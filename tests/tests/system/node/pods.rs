@@ -1,5 +1,5 @@
-//! Tests of restarting all containers of a pod together, of resizing pod-level resources, and of the node's `/logs` endpoint. They need
-//! root.
+//! Tests of restarting all containers of a pod together, of resizing pod-level resources, of forced deletion, and of the node's `/logs`
+//! endpoint. They need root.
 
 use std::time::Duration;
 
@@ -54,4 +54,31 @@ fn restart_all_containers_rule_restarts_the_pod_and_pod_level_resources_can_be_r
     contains(&kubectl.run(&format!("{logs}/"))?, "pods/")?;
     let log = kubectl.run(&format!("{logs}/pods/default_p_{uid}/init/1.log"))?;
     contains(&log, "initialized")
+}
+
+#[test]
+fn pod_that_is_deleted_by_force_gets_sigterm_but_neither_its_hook_nor_its_grace_period() -> Result<()> {
+    let cluster = Cluster::with_node()?;
+    let kubectl = cluster.kubectl()?;
+    let out = tempfile::tempdir()?;
+    let script = "trap 'echo TERM >>/out/journal' TERM; echo start >>/out/journal; while :; do sleep 9 & wait; done";
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {
+        "terminationGracePeriodSeconds": 3600,
+        "volumes": [{"name": "out", "hostPath": {"path": out.path()}}],
+        "containers": [{"name": "c", "image": "xebec-example:1", "command": ["sh", "-c", script],
+            "lifecycle": {"preStop": {"exec": {"command": ["sh", "-c", "echo hook >>/out/journal; sleep 3600"]}}},
+            "volumeMounts": [{"name": "out", "mountPath": "/out"}]}]}});
+    let journal = || std::fs::read_to_string(out.path().join("journal"));
+    eventually("the pod is created", TIMEOUT, || kubectl.run_with("apply -f -", &pod.to_string()))?;
+    eventually("the container starts", TIMEOUT, || contains(&journal()?, "start"))?;
+    let uid = kubectl.run("get pod p -o jsonpath={.metadata.uid}")?;
+
+    kubectl.run("delete pod p --force --grace-period=0")?;
+    eventually("the pod is removed from its node", TIMEOUT, || {
+        ensure!(!cluster.data_dir().join("agent/kubelet/pods").join(&uid).exists());
+        Ok(())
+    })?;
+    let journal = journal()?;
+    ensure!(journal == "start\nTERM\n", "{journal}");
+    Ok(())
 }
