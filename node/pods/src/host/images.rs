@@ -135,7 +135,7 @@ impl HostLauncher {
     }
 
     /// Prepares the container's image volumes, or returns why the container cannot start.
-    pub(super) async fn mount_images(&self, launch: &Launch<'_>, pulled: &Pulled) -> Result<Images, StartError> {
+    pub(super) async fn mount_image_volumes(&self, launch: &Launch<'_>, pulled: &Pulled) -> Result<Images, StartError> {
         let (pod, isolation, mut images) = (launch.pod, &launch.isolation, Images::new());
         for (name, (reference, image)) in &pulled.volumes {
             let source = ImageVolume {

@@ -91,13 +91,17 @@ impl Launcher for HostLauncher {
         self.pull_all(launch, backoff).await
     }
 
+    async fn mount_images(&self, launch: &Launch<'_>, pulled: &Pulled) -> Result<Images, StartError> {
+        self.mount_image_volumes(launch, pulled).await
+    }
+
     async fn prepare_container(
         &self,
         launch: &Launch<'_>,
-        pulled: Pulled,
+        image: cri::Image,
+        images: Images,
     ) -> Result<cri::CreateContainerRequest, StartError> {
-        let images = self.mount_images(launch, &pulled).await?;
-        let config = self.container_config(launch, pulled.image, images).await;
+        let config = self.container_config(launch, image, images).await;
         let config = config.map_err(StartError::config)?;
         if let Err(error) = mounts::create_log_directory(launch.pod, &launch.container.name) {
             tracing::warn!(%error, "failed to create the log directory");

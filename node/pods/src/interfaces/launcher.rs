@@ -13,6 +13,7 @@ use node_runtime::cri::runtime_features::HandlerFeatures;
 use node_runtime::images::pull::PullBackoff;
 use node_volumes::Mounted;
 
+use crate::kuberuntime::mounts::Images;
 use crate::kuberuntime::user_ids;
 use crate::observed::{self, Sandbox};
 
@@ -27,11 +28,15 @@ pub trait Launcher: Send + Sync {
     fn prepare_sandbox(&self, pod: &Pod, attempt: u32, isolation: &Isolation) -> cri::PodSandboxConfig;
     /// Pulls the images that a container needs. This call may be cancelled.
     async fn pull(&self, launch: &Launch<'_>, backoff: &mut PullBackoff) -> Result<Pulled, StartError>;
-    /// Builds the request that creates a container. This call mounts subPaths and image volumes, and must not be cancelled.
+    /// Mounts a container's image volumes. This call must not be cancelled.
+    async fn mount_images(&self, launch: &Launch<'_>, pulled: &Pulled) -> Result<Images, StartError>;
+    /// Builds the request that creates a container, and mounts its subPaths. This call hangs if a volume does, so it may be cancelled. What
+    /// it mounts after the pod has ended is removed with the leftover directories of pods.
     async fn prepare_container(
         &self,
         launch: &Launch<'_>,
-        pulled: Pulled,
+        image: cri::Image,
+        images: Images,
     ) -> Result<cri::CreateContainerRequest, StartError>;
     fn container_resources(&self, pod: &Pod, container: &Container) -> cri::LinuxContainerResources;
     /// Creates a symbolic link to the log file of the container `id`, in the directory in which log collectors look for container logs.

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use k8s_cri::v1::CreateContainerRequest;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use node_core::backoff::Backoff;
@@ -12,7 +13,7 @@ use node_core::waiting::Waiting;
 
 use super::hooks::Hook;
 use super::worker::{Interrupted, Worker};
-use crate::interfaces::{Launch, Pulled, StartError};
+use crate::interfaces::{Launch, StartError};
 use crate::kuberuntime::error::ConfigError;
 use crate::observed::{POD_RESTARTS, State};
 
@@ -111,13 +112,18 @@ impl Worker {
         self.pulls = backoff;
         let pulled = pulled??;
         self.wait(pod, deps.runtime.ready()).await?.map_err(not_created)?;
-        self.create_and_start(&launch, pulled).await
+        let images = deps.launcher.mount_images(&launch, &pulled).await?;
+        let request = self.wait(pod, deps.launcher.prepare_container(&launch, pulled.image, images)).await??;
+        self.create_and_start(&launch, request).await
     }
 
     /// Creates and starts a container in the runtime, and returns its id. None of the calls that this method makes may be cancelled.
-    async fn create_and_start(&mut self, launch: &Launch<'_>, pulled: Pulled) -> Result<String, NotStarted> {
+    async fn create_and_start(
+        &mut self,
+        launch: &Launch<'_>,
+        mut request: CreateContainerRequest,
+    ) -> Result<String, NotStarted> {
         let (deps, pod, name) = (self.deps.clone(), launch.pod, launch.container.name.as_str());
-        let mut request = deps.launcher.prepare_container(launch, pulled).await?;
         if let (Some(config), count @ 1..) = (&mut request.config, self.observed.pod_restarts) {
             config.annotations.insert(POD_RESTARTS.into(), count.to_string());
         }

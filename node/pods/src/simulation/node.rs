@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 
 use super::world::World;
 use crate::interfaces::{Isolation, Launch, Launcher, Network, Pulled, Resources, SandboxError, StartError, Volumes};
+use crate::kuberuntime::mounts::Images;
 use crate::observed::{self, Sandbox};
 
 const TOKEN_LIFETIME: Duration = Duration::from_secs(20);
@@ -163,10 +164,15 @@ impl Launcher for World {
         Ok(Pulled::default())
     }
 
+    async fn mount_images(&self, _: &Launch<'_>, _: &Pulled) -> Result<Images, StartError> {
+        Ok(Images::new())
+    }
+
     async fn prepare_container(
         &self,
         launch: &Launch<'_>,
-        _: Pulled,
+        _: cri::Image,
+        _: Images,
     ) -> Result<cri::CreateContainerRequest, StartError> {
         let (pod, container, attempt) = (launch.pod, launch.container, launch.restart_count);
         self.hold(pod, "logs");

@@ -64,3 +64,22 @@ fn hung_mounts_stop_neither_statistics_nor_eviction_nor_other_volumes_nor_the_ex
     ensure!(kubectl.run("get pod uploader -o jsonpath={.status.phase}")? == "Running");
     cluster.stop()
 }
+
+#[test]
+fn pod_whose_next_container_waits_for_a_hung_subpath_can_be_deleted() -> Result<()> {
+    let cluster = Cluster::with_node()?;
+    let kubectl = cluster.kubectl()?;
+    let share = tempfile::tempdir()?;
+    let _hung = HungMount::at(share.path())?;
+    let container = |name: &str| json!({"name": name, "image": "xebec-example:1", "command": ["sleep", "3600"]});
+    let mut stuck = container("stuck");
+    stuck["volumeMounts"] = json!([{"name": "share", "mountPath": "/data", "subPath": "data"}]);
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "app"}, "spec": {
+        "terminationGracePeriodSeconds": 1, "containers": [container("first"), stuck],
+        "volumes": [{"name": "share", "hostPath": {"path": share.path()}}]}});
+    eventually("the pod is created", TIMEOUT, || kubectl.run_with("apply -f -", &pod.to_string()))?;
+    eventually("the second container is being prepared", TIMEOUT, || {
+        contains(&kubectl.run("get events --field-selector=reason=Pulled -o jsonpath={..fieldPath}")?, "stuck")
+    })?;
+    kubectl.run("delete pod app --timeout=90s").map(drop)
+}
