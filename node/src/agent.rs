@@ -115,6 +115,7 @@ struct Agent {
     pods_client: kube::Client,
     store: node_offline::Store,
     servers: Servers,
+    failover: api::Failover,
     machine: Machine,
     devices: Arc<Devices>,
     runtime: Runtime,
@@ -138,7 +139,7 @@ impl Agent {
     ) -> Result<Agent, AgentError> {
         let config = Arc::new(config);
         let (ca, identity) = (config.server_ca.clone(), config.client_identity.clone());
-        let api::Clients { general: client, heartbeat: heartbeat_client, servers } =
+        let api::Clients { general: client, heartbeat: heartbeat_client, servers, failover } =
             api::Clients::new(&config.servers, ca, identity, &config.health)?;
         // Whoever writes there first reports a failure, and tries again.
         let _ = std::fs::create_dir_all(&config.data_dir);
@@ -173,6 +174,7 @@ impl Agent {
             client,
             heartbeat_client,
             servers,
+            failover,
             machine,
         };
         let (tracker, stop) = (&agent.tasks.tracker, &agent.tasks.stop);
@@ -205,6 +207,7 @@ impl Agent {
         let lease = LeaseHolder {
             client: self.heartbeat_client.clone(),
             servers: self.servers.clone(),
+            failover: self.failover.clone(),
             name: config.node_name.clone(),
             registration: self.registrar.state.subscribe(),
             contact: self.contact.clone(),

@@ -12,13 +12,15 @@ use std::time::Duration;
 
 use health::{Check, Health};
 use kube::client::{Body, ClientBuilder, middleware::BaseUriLayer};
+use net_util::connect;
 use tower::BoxError;
 
 use crate::config::{Identity, Pem};
 use crate::error::AgentError;
 use crate::metrics::Timed;
-use connector::Connector;
+use connector::{Connector, HEAD_START};
 use pool::Pool;
+use servers::Server;
 
 pub use servers::Servers;
 
@@ -46,6 +48,30 @@ pub struct Clients {
     /// The client for the node's Lease and status. It has its own connection, so that no other request can delay them.
     pub heartbeat: kube::Client,
     pub servers: Servers,
+    pub failover: Failover,
+}
+
+/// Moves the agent's clients away from a server that does not respond to requests, although its connections work.
+#[derive(Clone)]
+pub struct Failover(Connector);
+
+impl Failover {
+    /// Sends `request` to the other servers, each on a connection of its own, and switches to the first at which it succeeds. If there is
+    /// none, the connections to the current server stay open.
+    pub async fn to_server_that_serves<T, F>(self, request: impl Fn(kube::Client) -> F)
+    where
+        F: Future<Output = kube::Result<T>>,
+    {
+        let Failover(connector) = self;
+        let attempt = |server: Server| {
+            let response = request(pooled(connector.only(server.clone()), None));
+            async move { response.await.map(|_| server) }
+        };
+        let others = connector.servers.in_failover_order().split_off(1);
+        if let Ok(server) = connect::staggered(others, HEAD_START, attempt).await {
+            connector.servers.switch_to(server);
+        }
+    }
 }
 
 impl Clients {
@@ -59,7 +85,8 @@ impl Clients {
         Ok(Clients {
             general: pooled(connector.clone(), Some(checks)),
             heartbeat: pooled(connector.clone(), None),
-            servers: connector.servers,
+            servers: connector.servers.clone(),
+            failover: Failover(connector),
         })
     }
 }

@@ -30,8 +30,8 @@ use tokio_util::sync::CancellationToken;
 const PATH: &str = "/xebec/tunnel";
 /// The name of the tunnel protocol in the `Upgrade` header.
 const PROTOCOL: &str = "xebec-tunnel";
-/// The timeout for a master to accept a tunnel, counted from the first packet.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for a master to accept a tunnel, counted from the first packet. That takes three round trips.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The age at which a working tunnel is replaced by a new one, because the master authenticates it by the certificate that was current when
 /// it opened.
 const RENEW_PERIOD: Duration = Duration::from_secs(6 * 3600);

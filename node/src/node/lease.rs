@@ -14,11 +14,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, OwnerReference};
 use k8s_openapi::jiff;
 use kube::api::{Api, PostParams};
 use node_core::api;
-use node_core::api::Servers;
+use node_core::api::{Failover, Servers};
 use node_core::config::fixed::LEASE_DURATION_SECONDS;
 use node_core::self_fence::Contact;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::registration::Registration;
 
@@ -38,6 +39,7 @@ const FAIL_OVER_AFTER: Duration = Duration::from_secs(10);
 pub(crate) struct LeaseHolder {
     pub(crate) client: kube::Client,
     pub(crate) servers: Servers,
+    pub(crate) failover: Failover,
     pub(crate) name: String,
     pub(crate) registration: watch::Receiver<Registration>,
     /// The handle through which each successful Lease renewal is reported to self-fencing, as proof that the node still reaches a master.
@@ -50,13 +52,14 @@ impl LeaseHolder {
     pub(crate) async fn run(mut self) {
         let api: Api<Lease> = Api::namespaced(self.client.clone(), NAMESPACE);
         let (mut cached_lease, mut renewed, mut failing_since) = (None, None::<Instant>, None);
+        let mut search = None;
         loop {
             let sent_at = Instant::now();
             let node = self.registration.borrow_and_update().node();
             let is_due = renewed.is_none_or(|at| at.elapsed() >= 2 * PERIOD);
             let outcome = match node.as_deref().filter(|_| is_due) {
                 Some(node) => {
-                    let outcome = self.timed(self.renew(&api, node, cached_lease.take())).await;
+                    let outcome = self.renew(&api, node, cached_lease.take()).await;
                     renewed = outcome.is_ok().then_some(sent_at);
                     outcome.map(Some)
                 }
@@ -65,6 +68,7 @@ impl LeaseHolder {
             let pause = match outcome {
                 Ok(lease) => {
                     (cached_lease, failing_since) = (lease, None);
+                    search = None;
                     self.check.pass();
                     if let Some((contact, at)) = self.contact.as_ref().zip(renewed) {
                         contact.made(at);
@@ -78,7 +82,7 @@ impl LeaseHolder {
                         self.servers.reconnect();
                     }
                     if failing_since.get_or_insert(sent_at).elapsed() >= FAIL_OVER_AFTER {
-                        self.servers.fail_over(&error);
+                        self.fail_over(&error, &mut search);
                         failing_since = None;
                     }
                     self.postpone_fencing().await;
@@ -92,6 +96,23 @@ impl LeaseHolder {
         }
     }
 
+    /// Leaves a master that keeps failing. If it does not respond at all, the link may just be slow, so the agent leaves it only once the
+    /// `search` has found another master that serves the Lease.
+    fn fail_over(&self, error: &kube::Error, search: &mut Option<AbortOnDropHandle<()>>) {
+        if api::code(error).is_some() {
+            self.servers.fail_over(error);
+        } else if search.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
+            let name = self.name.clone();
+            let read = move |client| {
+                let name = name.clone();
+                async move { Api::<Lease>::namespaced(client, NAMESPACE).get_opt(&name).await }
+            };
+            let task = tokio::spawn(self.failover.clone().to_server_that_serves(read));
+            *search = Some(AbortOnDropHandle::new(task));
+        }
+    }
+
+    /// Runs one request with the heartbeat timeout.
     async fn timed<T>(&self, call: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
         let mut call = pin!(api::with_heartbeat_timeout(call));
         if let Ok(outcome) = timeout(SLOW_CALL_THRESHOLD, &mut call).await {
@@ -108,14 +129,14 @@ impl LeaseHolder {
     async fn renew(&self, api: &Api<Lease>, node: &Node, cached_lease: Option<Lease>) -> kube::Result<Lease> {
         let params = PostParams::default();
         if let Some(lease) = cached_lease {
-            match api.replace(&self.name, &params, &renewed(lease, node)).await {
+            match self.timed(api.replace(&self.name, &params, &renewed(lease, node))).await {
                 Err(error) if api::is_conflict(&error) || api::is_not_found(&error) => {}
                 outcome => return outcome,
             }
         }
-        match api.get_opt(&self.name).await? {
-            Some(lease) => api.replace(&self.name, &params, &renewed(lease, node)).await,
-            None => api.create(&params, &renewed(Lease::default(), node)).await,
+        match self.timed(api.get_opt(&self.name)).await? {
+            Some(lease) => self.timed(api.replace(&self.name, &params, &renewed(lease, node))).await,
+            None => self.timed(api.create(&params, &renewed(Lease::default(), node))).await,
         }
     }
 

@@ -25,7 +25,8 @@ const STREAMS_PER_CONNECTION: usize = 90;
 /// The interval at which an idle connection is pinged, so that a dead master is noticed.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// How long an HTTP/2 ping to the API server may go unanswered before the connection is closed, which also ends the watches on it.
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The kubelet allows 15 s after 30 s of silence. The connector closes a silent connection sooner if it can replace it.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// An HTTP/2 connection to the API server, which may still be opening. All requests that wait for it get the same outcome.
 type Connection = Shared<BoxFuture<'static, Result<SendRequest<Body>, Arc<io::Error>>>>;

@@ -68,13 +68,17 @@ impl Servers {
         if list.is_empty() {
             return Err(AgentError::ServerAddress(String::new()));
         }
-        Ok(Servers {
+        Ok(Servers::of(list))
+    }
+
+    pub(super) fn of(list: Vec<Server>) -> Self {
+        Servers {
             configured: Arc::new(list.clone()),
             list: Arc::new(RwLock::new(list)),
             current: Arc::default(),
             changes: watch::Sender::new(()),
             open: Arc::default(),
-        })
+        }
     }
 
     /// Replaces the list of known API servers with `found`, the addresses that were learned from the cluster. The configured servers are
@@ -118,6 +122,17 @@ impl Servers {
     /// must use the same server, because otherwise a successful heartbeat would not show that the watches work.
     pub(super) fn connected(&self, server: Server, socket: &Arc<TcpStream>) {
         let mut open = self.open.lock();
+        self.make_current(&mut open, server);
+        open.sockets.retain(|socket| socket.strong_count() > 0);
+        open.sockets.push(Arc::downgrade(socket));
+    }
+
+    /// Makes `server` the one in use, and closes the connections to all others.
+    pub(super) fn switch_to(&self, server: Server) {
+        self.make_current(&mut self.open.lock(), server);
+    }
+
+    fn make_current(&self, open: &mut OpenConnections, server: Server) {
         if let Some(index) = self.list.read().iter().position(|known| *known == server) {
             self.current.store(index, Ordering::Relaxed);
         }
@@ -125,8 +140,6 @@ impl Servers {
             open.close();
         }
         open.server = Some(server);
-        open.sockets.retain(|socket| socket.strong_count() > 0);
-        open.sockets.push(Arc::downgrade(socket));
     }
 
     /// Closes all connections to the API server, so that requests reconnect with the client certificate that is then on disk.

@@ -31,8 +31,8 @@ const REFUSED_STREAMS: u32 = 24;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 /// How often an idle tunnel is pinged, so that a dead master is noticed.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a ping may stay unanswered before the tunnel is closed.
-const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a ping may stay unanswered before the tunnel is closed. The kubelet allows its connections the same.
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
 /// The HTTP/2 flow control window of one stream, in bytes.
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 /// The HTTP/2 flow control window of the whole tunnel. It is large so that streams which are not read do not block the others.
