@@ -12,6 +12,7 @@ mod credential_provider;
 mod decompress;
 mod importer;
 pub(crate) mod keyring;
+mod label;
 mod layers;
 pub mod node_credentials;
 mod pause;
@@ -21,6 +22,7 @@ mod watcher;
 
 use std::path::{Path, PathBuf};
 
+pub(crate) use label::imported_images;
 pub use watcher::watch;
 
 use crate::containerd::ContainerdError;

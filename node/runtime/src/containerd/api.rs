@@ -50,6 +50,8 @@ impl Snapshot {
 pub struct Image {
     #[prost(string, tag = "1")]
     pub name: String,
+    #[prost(map = "string, string", tag = "2")]
+    pub labels: HashMap<String, String>,
     #[prost(message, optional, tag = "3")]
     pub target: Option<Descriptor>,
 }

@@ -223,6 +223,8 @@ async fn import(agent: &Agent) {
     let pinned = format!("{IMAGE}@{}", target.expect("a manifest").digest);
     let is_found = async || agent.cri.image_status(&pinned).await.is_ok_and(|image| image.is_some());
     until("the image is found by its digest", is_found).await;
+    let imported = crate::images::imported_images(&agent.cri).await.expect("images");
+    assert!(imported.contains(IMAGE) && !imported.contains(PAUSE_IMAGE), "{imported:?}");
 }
 
 async fn remove(cri: &Cri, pods: &[Pod]) {

@@ -14,7 +14,7 @@ use node_core::{metrics, spec};
 use tonic::{Code, Status};
 
 use super::{Collector, policy};
-use crate::images::archived_images;
+use crate::images::{archived_images, imported_images};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
@@ -95,6 +95,7 @@ impl Collector {
         let candidates: Vec<_> = old.chain(others.into_iter().map(|o| (o, "space"))).collect();
 
         let archived = archived_images(&self.deps.config.data_dir);
+        let imported = imported_images(cri).await?;
         let (mut freed, mut outcome, mut needed) = (0, Ok(()), None);
         for (candidate, reason) in candidates {
             let image = images.iter().find(|image| image.id == candidate.id);
@@ -106,7 +107,7 @@ impl Collector {
             }
             if needed.as_ref().is_some_and(|ids| ids.contains(&image.id)) {
                 usage.used(&image.id, now);
-            } else if !policy::is_spared(image, &archived, filesystem.is_none()) {
+            } else if !policy::is_spared(image, &archived, &imported, filesystem.is_none()) {
                 match self.remove_image(image, reason).await {
                     Ok(()) => freed += image.size,
                     Err(error) => outcome = Err(error),

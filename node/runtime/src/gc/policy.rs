@@ -64,16 +64,22 @@ impl Usage {
 
 /// Returns whether garbage collection must keep the image. `archived` has the names of the images whose archives are still in the import
 /// folder. These are kept because they would only be imported again. Other imported images cannot be pulled again, so they are deleted only
-/// under disk pressure, when pods would otherwise be evicted.
-pub(super) fn is_spared(image: &Image, archived: &[String], has_disk_pressure: bool) -> bool {
+/// under disk pressure, when pods would otherwise be evicted. `imported` has the names that are labelled as imported. Only tags count, so
+/// that an image goes once a newer archive has taken its tag.
+pub(super) fn is_spared(
+    image: &Image,
+    archived: &[String],
+    imported: &HashSet<String>,
+    has_disk_pressure: bool,
+) -> bool {
     let mut names = image.repo_tags.iter().chain(&image.repo_digests);
     image.pinned
         || names.any(|name| name == PAUSE_IMAGE || archived.contains(name))
-        || !has_disk_pressure && is_irreplaceable(image)
+        || !has_disk_pressure && (image.repo_tags.iter().any(|tag| imported.contains(tag)) || is_irreplaceable(image))
 }
 
-/// Returns whether the image is pinned, or has a name that did not come from a pull. A tag counts as pulled if the image also has a digest
-/// in the tag's repository, because only a pull adds such a digest.
+/// Returns whether an image without a label is pinned, or has a name that did not come from a pull. A tag counts as pulled if the image also
+/// has a digest in the tag's repository, which `ctr images import` does not add.
 fn is_irreplaceable(image: &Image) -> bool {
     let digests = image.repo_digests.iter();
     let pulled: Vec<&str> = digests.filter_map(|name| name.split('@').next()).collect();
@@ -130,7 +136,7 @@ mod tests {
         for (tag, digests, pinned, expected) in [
             ("r/archived:1", &["r/archived@sha256:0"][..], false, [true, true]),
             // The importer gave it a digest name, and then its archive was removed.
-            ("r/removed:1", &["r/removed@sha256:0"], false, [false, false]),
+            ("r/removed:1", &["r/removed@sha256:0"], false, [true, false]),
             ("r/by-hand:1", &[], false, [true, false]),
             ("r/by-hand:1", &[], true, [true, true]),
             ("r/pulled:1", &["r/pulled@sha256:0"], false, [false, false]),
@@ -142,7 +148,8 @@ mod tests {
                 pinned,
                 ..Image::default()
             };
-            let stays = [false, true].map(|pressure| is_spared(&image, &["r/archived:1".into()], pressure));
+            let imported = HashSet::from(["r/removed:1".into()]);
+            let stays = [false, true].map(|pressure| is_spared(&image, &["r/archived:1".into()], &imported, pressure));
             assert_eq!(stays, expected, "{tag}");
         }
     }

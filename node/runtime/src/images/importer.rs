@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::layers::Layers;
 use super::record::{Record, Stamp};
-use super::{ImageError, ImagesConfig, archive, decompress, pause};
+use super::{ImageError, ImagesConfig, archive, decompress, label, pause};
 use crate::containerd::{Api, ContainerdError, PAUSE_IMAGE, ctr, ctr_with_input};
 
 /// File name endings of archives that are imported.
@@ -40,6 +40,12 @@ struct Failure {
     backoffs: Backoffs,
     retry_at: Instant,
     error: ImageError,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct ImportedImage {
+    name: String,
+    digest: String,
 }
 
 pub(super) struct Importer {
@@ -172,11 +178,19 @@ impl Importer {
     async fn import_file(&self, name: &str, path: &Path) -> Result<Vec<String>, ImageError> {
         let file = File::open(path).map_err(|error| ImageError::file("cannot read", path, error))?;
         let images = self.import(name, file).await?;
-        if images.is_empty() { Err(ImageError::NoImages(name.into())) } else { Ok(images) }
+        if images.is_empty() {
+            return Err(ImageError::NoImages(name.into()));
+        }
+        for ImportedImage { name, digest } in &images {
+            let label = format!("{}={digest}", label::IMPORTED);
+            let labelled = ctr(&self.config.containerd, &["images", "label", name, &label]).await;
+            labelled.map_err(|source| ImageError::Import { what: name.clone(), source })?;
+        }
+        Ok(images.into_iter().map(|image| image.name).collect())
     }
 
-    /// Imports an archive and returns the names of its images. It is decompressed into a pipe, which takes no space on the disk.
-    async fn import(&self, what: &str, archive: impl Read + Send + 'static) -> Result<Vec<String>, ImageError> {
+    /// Imports an archive and returns its images. It is decompressed into a pipe, which takes no space on the disk.
+    async fn import(&self, what: &str, archive: impl Read + Send + 'static) -> Result<Vec<ImportedImage>, ImageError> {
         let unreadable = |error| ImageError::file("cannot read", Path::new(what), error);
         let (reader, writer) = io::pipe().map_err(unreadable)?;
         let writing = tokio::task::spawn_blocking(move || {
@@ -198,7 +212,7 @@ impl Importer {
         }
         let what = what.to_owned();
         let output = output.map_err(|source| ImageError::Import { what, source })?;
-        Ok(imported_names(&output))
+        Ok(parse_import(&output))
     }
 
     async fn run_ctr(&self, command: &str, rest: &[&str], stdin: Stdio) -> Result<String, ContainerdError> {
@@ -261,15 +275,16 @@ fn archive_names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// The image names in what `ctr images import` prints: `unpacking NAME (DIGEST)...done`.
-fn imported_names(output: &str) -> Vec<String> {
-    let names = output.lines().filter_map(|line| {
-        let rest = line.strip_prefix("unpacking ")?;
-        rest.split(' ').next().map(str::to_owned)
+/// The images in what `ctr images import` prints: `unpacking NAME (DIGEST)...done`.
+fn parse_import(output: &str) -> Vec<ImportedImage> {
+    let images = output.lines().filter_map(|line| {
+        let (name, rest) = line.strip_prefix("unpacking ")?.split_once(" (")?;
+        let (digest, _) = rest.split_once(')')?;
+        Some(ImportedImage { name: name.into(), digest: digest.into() })
     });
-    let mut names: Vec<String> = names.collect();
-    names.dedup();
-    names
+    let mut images: Vec<ImportedImage> = images.collect();
+    images.dedup();
+    images
 }
 
 #[cfg(test)]
@@ -277,9 +292,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn imported_image_names_are_parsed_from_the_output_of_ctr() {
+    fn imported_images_are_parsed_from_the_output_of_ctr() {
         let output = "unpacking docker.io/library/a-b:1 (sha256:0123)...done\nunpacking docker.io/library/a:2 (sha256:4)...done\n";
-        assert_eq!(imported_names(output), ["docker.io/library/a-b:1", "docker.io/library/a:2"]);
+        let found = parse_import(output).into_iter().map(|image| format!("{} {}", image.name, image.digest));
+        assert_eq!(Vec::from_iter(found), ["docker.io/library/a-b:1 sha256:0123", "docker.io/library/a:2 sha256:4"]);
     }
 
     #[test]

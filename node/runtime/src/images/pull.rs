@@ -20,9 +20,9 @@ use node_core::waiting::Waiting;
 
 use crate::cri::{Cri, describe};
 use crate::images::credential_provider::Requester;
-use crate::images::keyring;
 use crate::images::keyring::{Credential, InvalidSecret};
 use crate::images::node_credentials::{NodeCredentials, ServiceAccounts};
+use crate::images::{imported_images, keyring};
 pub use limits::PullLimits;
 pub use records::PullRecords;
 
@@ -179,11 +179,15 @@ impl Pull<'_> {
         Requester { pod: self.pod, accounts: self.service_accounts }
     }
 
-    /// Returns whether the pod may use an image that is already on the node. Credential providers are run only if the credentials from the
-    /// pod's Secrets, `of_secrets`, do not suffice.
+    /// Returns whether the pod may use an image that is already on the node. Every pod may use an imported image. Credential
+    /// providers are run only if the credentials from the pod's Secrets, `of_secrets`, do not suffice.
     async fn may_use(&self, found: &cri::Image, of_secrets: &[Credential]) -> bool {
         let image = self.image_request.image;
         if !self.verifies_credentials || self.records.allows(image, found, of_secrets) {
+            return true;
+        }
+        let imported = imported_images(self.cri).await.unwrap_or_default();
+        if found.repo_tags.iter().chain(&found.repo_digests).any(|name| imported.contains(name)) {
             return true;
         }
         let of_account = self.node_credentials.of_service_account(image, self.requester());

@@ -94,7 +94,6 @@ fn image_gc_on_a_full_disk_removes_only_images_that_can_be_pulled_again() -> Res
     for spared in ["/named:1", "/imported:1", "xebec-example:2", "/pause:"] {
         contains(&images, spared)?;
     }
-    // The digest name that the importer adds makes an image look pulled, but its archive protects it.
     contains(&images, "xebec-example@sha256:")?;
     let deleted = "kubelet_image_garbage_collected_total{reason=\"space\"} 1";
     eventually("the metric counts it", TIMEOUT, || {

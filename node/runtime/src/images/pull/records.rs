@@ -179,7 +179,7 @@ impl PullRecords {
     /// first accept the pod's credentials.
     pub(super) fn allows(&self, image: &str, found: &Image, credentials: &[Credential]) -> bool {
         let mut state = self.state.lock();
-        // Only a pull gives an image a digest in a repository. Without one it came from an archive, whatever pull was cut off.
+        // A pull gives an image a digest in a repository. Without one it was imported by hand, whatever pull was cut off.
         let record = state.records.get(&found.id);
         let record = record.filter(|r| !r.access.is_empty() || !found.repo_digests.is_empty());
         let Some(record) = record else {
