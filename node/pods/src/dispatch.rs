@@ -15,6 +15,7 @@ mod stored_source;
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -83,6 +84,8 @@ pub struct Pods {
     changes: watch::Sender<u64>,
     /// Whether the API's pods have been listed once.
     synced: watch::Sender<bool>,
+    /// Whether the node has started the pods that it stored for offline use.
+    has_started_stored: AtomicBool,
     /// The lock that is held from a pod's admission until the pod is counted among the node's pods.
     admission: tokio::sync::Mutex<()>,
     /// The pods that were deleted and have reappeared because the cluster was restored from a backup, keyed by uid. Each starts again once
@@ -107,6 +110,7 @@ impl Pods {
             stop,
             changes: watch::Sender::new(0),
             synced: watch::Sender::new(false),
+            has_started_stored: AtomicBool::new(false),
             admission: tokio::sync::Mutex::default(),
             returned: Mutex::default(),
             listing: tokio::sync::Mutex::default(),

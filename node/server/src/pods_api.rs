@@ -15,7 +15,6 @@ use futures::stream::{self, BoxStream};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use node_core::config::EncodePod;
-use node_core::pod_set::PodSet;
 use node_core::spec;
 use node_pods::dispatch::Pods;
 use node_runtime::plugin_manager::rate_limit::RateLimit;
@@ -54,11 +53,11 @@ pub async fn serve(directory: PathBuf, pods: Arc<Pods>, encode: EncodePod) {
 }
 
 impl Service {
-    /// Counts a request against the rate limit, and returns the node's pods. Fails until the agent has listed its pods from the API server,
-    /// since a client would treat missing pods as deleted.
+    /// Counts a request against the rate limit, and returns the node's pods. Fails until the agent knows its pods, since a client
+    /// would treat missing pods as deleted.
     fn admit(&self) -> Result<Snapshot, Status> {
         self.rate_limit.admit()?;
-        if !self.pods.is_synced() {
+        if !self.pods.are_known() {
             return Err(Status::failed_precondition("Kubelet is initializing"));
         }
         Ok(snapshot(&self.pods))

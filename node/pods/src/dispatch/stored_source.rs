@@ -1,6 +1,7 @@
 //! The source of the pods that the node has stored for offline use. They run until a master has listed the current pods.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use k8s_openapi::api::core::v1::Pod;
 use node_core::pod_set::PodSet;
@@ -17,6 +18,11 @@ impl Pods {
         let desired = active.map(|handle| handle.desired.borrow());
         let bound = desired.filter(|desired| !desired.gone && !spec::is_static(&desired.pod));
         bound.map(|desired| desired.pod.clone()).collect()
+    }
+
+    /// Returns whether the node knows its pods, from a master or from its stored copies.
+    pub fn are_known(&self) -> bool {
+        self.is_synced() || self.has_started_stored.load(Ordering::Relaxed)
     }
 
     pub fn has_worker(&self, uid: &str) -> bool {
@@ -40,6 +46,8 @@ impl Pods {
             return;
         }
         let mut handles = self.handles.lock();
+        // Without `--offline-start`, a reboot loses the stored pods, so an empty list says nothing.
+        self.has_started_stored.store(start_stopped || !pods.is_empty(), Ordering::Relaxed);
         for mut pod in pods {
             let uid = spec::uid(&pod).to_owned();
             let directory = self.deps.volumes.pod_dir(&uid);

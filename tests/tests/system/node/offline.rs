@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tests::{Kubectl, Machine, Network, binary, contains, eventually, ready_nodes, run, token};
+use xebec_proto::pods::ListPodsRequest;
+use xebec_proto::pods::pods_client::PodsClient;
 
 /// The timeout for one step on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -42,6 +44,15 @@ fn network_is_stored(node: &Machine) -> Result<()> {
         let read = |file| std::fs::read_to_string(node.data_dir().join("agent/network").join(file));
         contains(&read("services.json")?, "db-0")?;
         contains(&read("policies.json")?, "db-0")
+    })
+}
+
+/// Returns the number of pods that the node's pods API lists.
+fn listed_pods(node: &Machine) -> Result<usize> {
+    let socket = node.data_dir().join("agent/kubelet/pods-api/pods-api.sock");
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let mut client = PodsClient::connect(format!("unix:{}", socket.display())).await?;
+        Ok(client.list_pods(ListPodsRequest {}).await?.into_inner().pods.len())
     })
 }
 
@@ -101,6 +112,7 @@ fn pods_run_without_a_master_through_a_restart_and_a_reboot() -> Result<()> {
     kubectl.run("delete pod doomed --force")?;
     kubectl.run(r#"patch configmap settings -p '{"data":{"greeting":"again"}}'"#)?;
     ensure!(application_works("hello")? == row);
+    ensure!(listed_pods(&node)? == 3);
 
     node.host.set_plugged(true)?;
     ensure!(application_works("again")? == row);
