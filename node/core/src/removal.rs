@@ -36,7 +36,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 fn remove_at(parent: BorrowedFd<'_>, name: &CStr, top: Option<BorrowedFd<'_>>, depth: usize) -> io::Result<()> {
     match unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
-        Err(Errno::ISDIR | Errno::PERM) => {}
+        Err(Errno::ISDIR) => {}
         Err(error) => return Err(explain(name, error)),
     }
     if let Some(top) = top.filter(|_| depth > MAX_DEPTH) {
@@ -82,6 +82,7 @@ fn explain(name: &CStr, error: Errno) -> io::Error {
 #[cfg(test)]
 mod tests {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
+    use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
     use super::*;
 
@@ -138,5 +139,19 @@ mod tests {
             remove_tree(&tree).expect("removed");
             assert!(!tree.exists() && data.join("file").exists());
         }
+    }
+
+    #[test]
+    fn error_for_an_immutable_file_says_that_its_removal_is_not_permitted() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("file");
+        let file = std::fs::File::create(&path).expect("made");
+        let flags = ioctl_getflags(&file).unwrap_or(IFlags::empty());
+        if let Err(error) = ioctl_setflags(&file, flags | IFlags::IMMUTABLE) {
+            return testbed_core::skip::because(format!("no file can be made immutable: {error}"));
+        }
+        let removed = remove_tree(&path);
+        ioctl_setflags(&file, flags).expect("mutable again");
+        assert_eq!(removed.expect_err("immutable").kind(), io::ErrorKind::PermissionDenied);
     }
 }
