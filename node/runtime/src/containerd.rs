@@ -101,6 +101,10 @@ impl ContainerdError {
                 format!("install the package {package}")
             }
             ContainerdError::UnknownDefaultRuntime { .. } => "install that runtime, or name another".into(),
+            ContainerdError::Exited(Some(line)) if log_file::is_panic(line) => format!(
+                "read {}; if containerd panics in bbolt at every start, its meta.db is damaged: see docs/runtime.md",
+                log.display()
+            ),
             _ => format!(
                 "the agent starts it again; if this lasts, check that the disk has free space, and read {}",
                 log.display()

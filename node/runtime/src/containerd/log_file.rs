@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 /// The size in bytes above which containerd's log is rotated.
 const MAX_BYTES: u64 = 10 * 1024 * 1024;
-/// The number of bytes at the end of containerd's log that are searched for a fatal error.
-const TAIL_BYTES: u64 = 16 * 1024;
+/// The number of bytes at the end of containerd's log that are searched for a fatal error. A panic is followed by long stack traces.
+const TAIL_BYTES: u64 = 256 * 1024;
 /// The number of final log lines that are searched for a fatal error, since other threads may log a few lines after it.
 const FATAL_WITHIN_LINES: usize = 10;
 
@@ -41,6 +41,11 @@ fn rotate_above(path: &Path, max_bytes: u64) -> std::io::Result<()> {
     }
 }
 
+/// Returns whether a line of the log is the first of a crash of Go's runtime.
+pub(super) fn is_panic(line: &str) -> bool {
+    line.starts_with("panic: ") || line.starts_with("fatal error: ")
+}
+
 /// Returns the fatal error with which containerd exited, taken from the last lines of its log at `path`. Returns `None` if there is no such
 /// line, as when containerd was killed.
 pub(super) fn fatal_error(path: &Path) -> Option<String> {
@@ -51,7 +56,9 @@ pub(super) fn fatal_error(path: &Path) -> Option<String> {
     file.read_to_end(&mut bytes).ok()?;
     let text = String::from_utf8_lossy(&bytes);
     let is_fatal = |line: &&str| line.contains("level=fatal") || line.starts_with("containerd: ");
-    let line = text.lines().rev().take(FATAL_WITHIN_LINES).find(is_fatal)?;
+    let of_last_run = || text.lines().rev().take_while(|line| !line.contains("starting containerd"));
+    let fatal = text.lines().rev().take(FATAL_WITHIN_LINES).find(is_fatal);
+    let line = fatal.or_else(|| of_last_run().find(|line| is_panic(line)))?;
     // Without the time, so that the same error is the same text.
     let message = line.split_once("level=fatal ").map_or(line, |(_, rest)| rest);
     Some(message.to_owned())
@@ -71,5 +78,17 @@ mod tests {
         rotate_above(&path, 10).expect("rotate");
         assert_eq!(std::fs::metadata(&path).expect("log").len(), 0);
         assert!(dir.path().join("containerd.log.1").exists());
+    }
+
+    #[test]
+    fn panic_of_the_last_run_of_containerd_is_found_above_its_stack_trace() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("containerd.log");
+        let start = "level=info msg=\"starting containerd\"\n";
+        let crash = format!("{start}panic: invalid freelist page\n\n{}", "go.etcd.io/bbolt.Open()\n".repeat(1000));
+        std::fs::write(&path, &crash).expect("write");
+        assert_eq!(fatal_error(&path).as_deref(), Some("panic: invalid freelist page"));
+        std::fs::write(&path, crash + start).expect("write");
+        assert_eq!(fatal_error(&path), None);
     }
 }
