@@ -52,7 +52,7 @@ pub(super) enum DropInError {
     Read(#[from] std::io::Error),
     #[error("line {line}: {message}")]
     Syntax { line: usize, message: String },
-    #[error("version must be 2 or 3")]
+    #[error("version must be 2, 3 or 4")]
     Version,
     #[error("plugins.{0}: write the plugin's full name, such as \"{CRI_PLUGIN}\"")]
     ShortPluginName(String),
@@ -105,7 +105,7 @@ impl DropIn {
                 message: error.message().into(),
             }
         })?;
-        if !matches!(table.remove("version"), None | Some(Value::Integer(2 | 3))) {
+        if !matches!(table.remove("version"), None | Some(Value::Integer(2..=4))) {
             return Err(DropInError::Version);
         }
         if let Some(Value::Table(plugins)) = table.get_mut("plugins") {
@@ -113,6 +113,8 @@ impl DropIn {
                 return Err(DropInError::ShortPluginName(short.clone()));
             }
             translate_version_3(plugins)?;
+            let servers = take_servers(plugins);
+            merge(&mut table, servers, "")?;
         }
         Ok(table)
     }
@@ -159,6 +161,13 @@ fn translate_version_3(plugins: &mut Table) -> Result<(), DropInError> {
     }
     let moved = Table::from_iter([(CRI_PLUGIN.into(), cri.into())]);
     merge(plugins, moved, "plugins.")
+}
+
+/// Removes the sections of version 4 for containerd's sockets, and returns them under their keys in version 2. containerd 2.3 would ignore
+/// the socket's address in version 2 if such a section were present.
+fn take_servers(plugins: &mut Table) -> Table {
+    let section = |key: &str| Some((key.to_owned(), plugins.remove(&format!("io.containerd.server.v1.{key}"))?));
+    ["grpc", "ttrpc"].into_iter().filter_map(section).collect()
 }
 
 fn get<'a>(table: &'a Table, path: &[&str]) -> Option<&'a Value> {
@@ -277,12 +286,20 @@ mod tests {
     }
 
     #[test]
+    fn containerd_drop_in_of_version_4_keeps_the_address_of_the_socket() {
+        let fourth = apply("version = 4\nplugins.'io.containerd.server.v1.grpc'.gid = 7").expect("it is valid");
+        assert_eq!(fourth, apply("grpc.gid = 7").expect("it is valid"));
+        assert!(fourth["grpc"].get("address").is_some());
+    }
+
+    #[test]
     fn error_for_an_invalid_containerd_drop_in_gives_the_reason_without_quoting_values() {
         let cri = format!("[plugins.\"{CRI_PLUGIN}\".containerd]\n");
         let cgroupfs = format!("{cri}runtimes.runc.options.SystemdCgroup = false");
         for (text, expected) in [
             ("a = 1\npassword = \"secret", "line 2: "),
-            ("version = 1", "version must be 2 or 3"),
+            ("version = 1", "version must be 2, 3 or 4"),
+            ("version = 4\nplugins.'io.containerd.server.v1.grpc'.address = '/secret'", "grpc.address is set by Xebec"),
             ("[plugins.cri]", "plugins.cri: write the plugin's full name"),
             ("root = \"/secret\"", "root is set by Xebec: use --data-dir"),
             ("imports = []", "imports is set by Xebec"),
