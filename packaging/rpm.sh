@@ -6,9 +6,9 @@ Version: $version
 Release: 1
 Summary: $summary
 License: Apache-2.0
-Requires: (containerd >= 1.6 or containerd.io), runc, containernetworking-plugins, nftables, e2fsprogs, util-linux, ca-certificates
+Requires: (containerd >= 1.6 or containerd.io), runc, nftables, e2fsprogs, util-linux, ca-certificates
 Requires: (container-selinux if selinux-policy)
-Recommends: wireguard-tools
+Recommends: containernetworking-plugins, wireguard-tools
 
 %description
 $description

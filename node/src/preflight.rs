@@ -51,6 +51,8 @@ pub fn check_programs(own_runtime: bool, iptables: bool) -> Vec<PreflightFailure
     let is_missing = |program| find_program(program).is_none();
     let install = |packages: &str| match ["apt-get", "dnf"].into_iter().find(|program| find_program(program).is_some())
     {
+        // RHEL 10 has no package of the CNI plugins.
+        Some("dnf") => format!("dnf install {packages}, or unpack Xebec's node archive into /opt"),
         Some(program) => format!("{program} install {packages}"),
         None => format!("install {packages}, or unpack Xebec's node archive into /opt"),
     };
