@@ -1,5 +1,6 @@
 //! The project's rules that no compiler checks. It reads the repository as text and has no dependencies, so it runs in seconds.
 
+mod blocking;
 mod code;
 mod dependencies;
 mod docs;

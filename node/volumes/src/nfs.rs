@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use dyn_async::dyn_async;
 use node_core::mounts;
+use node_core::path_calls::on_own_thread;
 use tonic::Status;
 
 use super::driver::{AccessType, Capabilities, Driver, NodeInfo, Result, Target, Usage, VolumeUse};
@@ -50,8 +51,11 @@ impl Driver for Nfs {
         }
         // `mount` itself would not say what is missing.
         command(HELPER, &[])?;
-        std::fs::create_dir_all(&target.path)
-            .map_err(|error| Status::internal(format!("{}: {error}", target.path.display())))?;
+        let path = target.path.clone();
+        blocking(move || {
+            std::fs::create_dir_all(&path).map_err(|error| Status::internal(format!("{}: {error}", path.display())))
+        })
+        .await?;
         let source = source(volume)?;
         let options = options(flags, target.read_only);
         let mut arguments = vec!["-t", "nfs"];
@@ -61,7 +65,8 @@ impl Driver for Nfs {
         arguments.extend([source.as_str(), text(&target.path)?]);
         let mounted = mount(&arguments).await;
         if mounted.is_err() {
-            let _ = std::fs::remove_dir(&target.path);
+            let path = target.path.clone();
+            let _ = on_own_thread(move || std::fs::remove_dir(path)).await;
         }
         mounted
     }

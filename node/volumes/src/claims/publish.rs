@@ -228,8 +228,9 @@ impl MountOperation {
             path: self.claims.records.paths.target(&uid, &self.record.volume_data),
             read_only: self.to_mount.read_only,
         };
-        let parent = target.path.parent().map_or(Ok(()), std::fs::create_dir_all);
-        parent.map_err(|error| self.to_mount.failed(step, error))?;
+        let path = target.path.clone();
+        let parent = blocking(move || Ok(path.parent().map_or(Ok(()), std::fs::create_dir_all)?));
+        parent.await.map_err(|error| self.to_mount.failed(step, error))?;
         let Err(status) = driver.publish(&volume, &target).await else {
             return Ok(());
         };
