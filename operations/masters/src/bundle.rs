@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use api_server::ENCRYPTION_KEY_FILE;
+use aws_lc_rs::digest::{SHA256, digest};
 use file_util::atomic_file;
 use file_util::atomic_file::write_private;
 use file_util::text_file;
@@ -37,6 +38,8 @@ const FILES: &[&str] = &[
 /// The path of a journal file that a master writes before it replaces its CA or key files. The journal holds the complete change, and
 /// exists only while those files are being written.
 const TAKING_OVER: &str = "tls/taking-over.json";
+/// The directory that keeps each private key which a rotation has removed from use.
+const RETIRED_KEYS: &str = "tls/retired";
 /// The files that must be in every bundle, which is the set of CAs, keys and settings that all masters share.
 const NEEDED: [&str; 2] = ["tls/ca.crt", "tls/ca.key"];
 
@@ -73,6 +76,11 @@ impl Bundle {
         Ok(bundle)
     }
 
+    /// Returns whether the bundle has the CA and its key.
+    pub fn is_complete(&self) -> bool {
+        NEEDED.iter().all(|name| self.0.contains_key(*name))
+    }
+
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("texts are JSON")
     }
@@ -90,6 +98,23 @@ impl Bundle {
             text += &String::from_utf8(hex::decode(retired)?)?;
         }
         Ok(knows_ca(&text, hash))
+    }
+
+    /// Returns whether the CA that signs in `other` is one that this bundle trusts or has retired.
+    pub fn knows_ca_of(&self, other: &Self) -> Result<bool> {
+        self.had_ca(&node::pem_key_hash(&other.ca()?)?)
+    }
+
+    /// Returns whether this bundle trusts a CA that `other` has retired, which proves that this one is the older of the two.
+    pub fn trusts_ca_retired_by(&self, other: &Self) -> Result<bool> {
+        let retired = pki::certificates(&other.rotated()?.remove(CA_RETIRED).unwrap_or_default());
+        let trusted = pki::certificates(&String::from_utf8(self.ca()?)?);
+        Ok(trusted.iter().any(|ca| retired.contains(ca)))
+    }
+
+    /// Returns whether this bundle has a private key that the master in `server` has seen removed by a rotation.
+    pub fn has_retired_key(&self, server: &Path) -> Result<bool> {
+        Ok(private_keys(&self.rotated()?).any(|key| retired_path(server, key).exists()))
     }
 
     /// Returns those of the masters' shared files that a rotation of the CA or of the keys replaces, with their contents.
@@ -152,11 +177,17 @@ impl Bundle {
     }
 
     /// Writes the bundle's files that a CA or key rotation has changed to the directory `server`. Either all of them are written or none,
-    /// even across a crash. Returns whether any file differed.
+    /// even across a crash. A private key that leaves those files is kept in `tls/retired`. Returns whether any file differed.
     pub fn write_rotated(&self, server: &Path) -> Result<bool> {
         let wanted = self.rotated()?;
-        if read_rotated(server)? == wanted {
+        let held = read_rotated(server)?;
+        if held == wanted {
             return Ok(false);
+        }
+        for key in private_keys(&held) {
+            if !private_keys(&wanted).any(|kept| kept == key) {
+                write_private(&retired_path(server, key), key)?;
+            }
         }
         let path = server.join(TAKING_OVER);
         let text = serde_json::to_vec(&wanted).expect("texts are JSON");
@@ -166,7 +197,17 @@ impl Bundle {
     }
 }
 
-fn read_rotated(server: &Path) -> Result<RotatedFiles> {
+fn private_keys(files: &RotatedFiles) -> impl Iterator<Item = &String> {
+    files.iter().filter(|(name, _)| name.ends_with(".key")).map(|(_, key)| key)
+}
+
+/// Returns the path at which a private key is kept once it is retired. The file is named after a hash of the key.
+fn retired_path(server: &Path, key: &str) -> PathBuf {
+    let hash = hex::encode(digest(&SHA256, key.as_bytes()));
+    server.join(RETIRED_KEYS).join(format!("{hash:.16}.key"))
+}
+
+pub fn read_rotated(server: &Path) -> Result<RotatedFiles> {
     let mut held = RotatedFiles::new();
     for name in ROTATED_FILES {
         let path = server.join("tls").join(name);
@@ -279,6 +320,25 @@ mod tests {
         assert_eq!(Bundle::read(server).unwrap(), after);
         assert!(!server.join(TAKING_OVER).exists() && !after.write_rotated(server).unwrap());
         complete(server).unwrap();
+    }
+
+    #[test]
+    fn key_that_a_rotation_removes_is_kept_and_marks_every_bundle_that_still_has_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let server = directory.path();
+        let with_keys = |keys: &[&str]| {
+            let names = ["sa.key", "sa-former.key"].map(str::to_owned);
+            Bundle::default().with_rotated(&names.into_iter().zip(keys.iter().map(ToString::to_string)).collect())
+        };
+        let [first, begun, finished] = [&["old"][..], &["new", "old"], &["new"]].map(with_keys);
+        first.write_rotated(server).unwrap();
+        begun.write_rotated(server).unwrap();
+        assert!(!first.has_retired_key(server).unwrap(), "the old key is still trusted");
+
+        finished.write_rotated(server).unwrap();
+        assert_eq!(fs::read_to_string(retired_path(server, "old")).unwrap(), "old");
+        let are_outdated = [first, begun, finished].map(|bundle| bundle.has_retired_key(server).unwrap());
+        assert_eq!(are_outdated, [true, true, false]);
     }
 
     #[test]

@@ -13,10 +13,10 @@ use pki::CA_RETIRED;
 use raft_store::Bootstrap;
 use serde::{Deserialize, Serialize};
 
-use super::bundle::{Bundle, knows_ca};
+use super::bundle::{Bundle, knows_ca, read_rotated};
 use super::join_client::{MASTER, ask};
 use super::member::{Member, peer_url};
-use super::{encryption, rejoin, reset, staging, stored_keys};
+use super::{encryption, rejoin, reset, server_token, staging, stored_keys};
 use crate::Options;
 use crate::join_token::{JoinToken, Token};
 use crate::kubernetes_version::JOINING_VERSION;
@@ -206,9 +206,24 @@ pub async fn join(options: &Options, first: &str, token: &Token, server: &Path, 
     ensure!(bundle.had_ca(&token.ca_hash)?, "{first} returned the keys of another cluster");
     let mut joined = Joined { complete: false, members: response.members };
     joined.write(server)?;
+    move_other_keys_aside(server, &bundle)?;
     bundle.write(server)?;
     joined.complete = true;
     joined.write(server)?;
     tracing::info!(cluster = first, "joining as an additional master");
     Ok(joined)
+}
+
+/// Moves the keys in `server` to `replaced/` if they differ from those in `bundle`, so that a join overwrites none. A master has such keys
+/// if it has lost its store.
+fn move_other_keys_aside(server: &Path, bundle: &Bundle) -> Result<()> {
+    let held = read_rotated(server)?;
+    if held.is_empty() || held == bundle.rotated()? {
+        return Ok(());
+    }
+    let names = ["tls", api_server::ENCRYPTION_KEY_FILE, server_token::FILE];
+    if let Some(aside) = staging::Staging::begin(server)?.commit(&names)? {
+        tracing::info!(folder = %aside.display(), "moved this master's former keys aside");
+    }
+    Ok(())
 }

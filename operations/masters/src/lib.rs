@@ -35,6 +35,7 @@ mod join_client;
 pub mod join_token;
 mod journal;
 mod json_key;
+mod known_keys;
 pub mod kubernetes_version;
 mod member;
 pub mod metrics;

@@ -17,6 +17,7 @@ use raft_store::{Member, NewCluster, RestoreOptions, StoppedMember};
 use rand::Rng;
 
 use super::bundle::Bundle;
+use super::known_keys::Known;
 use super::member::{PROBE_TIMEOUT, socket_address};
 use super::staging::{self, Staging};
 use super::{copy, fencing, rejoin, server_token, settings, stored_keys};
@@ -200,8 +201,16 @@ impl Restore {
             if let Ok(current) = StoppedMember::open_accepting_loss(&self.server.join(STORE)) {
                 self.succeed(&current)?;
                 self.members.clear();
+            } else {
+                known_on(&self.server).write(&self.server)?;
             }
         } else {
+            let own = Bundle::read(&self.server)?;
+            // A master that has lost its server token still knows the cluster's newest keys.
+            if !is_new_copy && own.is_complete() && own.knows_ca_of(&self.bundle).unwrap_or(false) {
+                self.bundle = self.bundle.with_rotated(&own.rotated()?);
+                known_on(&self.server).write(&self.staging.path())?;
+            }
             self.bundle.write(&self.staging.path())?;
             outdated.extend(["admin.kubeconfig", settings::last_start::FILE, copy::FILE]);
         }
@@ -221,8 +230,11 @@ impl Restore {
             // Nodes and pods have followed every change of the CA and the service-account key since the snapshot.
             let encrypted = stored_keys::encrypted(&self.server, &Bundle::read(&self.server)?)?;
             puts.push((Bytes::from_static(stored_keys::KEY), encrypted));
-            let key = crate::pre_shared::record::KEY;
-            puts.extend(current.get(&key)?.map(|value| (key, value)));
+            // A damaged store may have lost the last change of the tokens. The start then writes this master's copy of them.
+            if current.revision() >= Known::read(&self.server).tokens_revision {
+                let key = crate::pre_shared::record::KEY;
+                puts.extend(current.get(&key)?.map(|value| (key, value)));
+            }
             // A record that is damaged leaves the snapshot's in place.
             let (held, stored) = (current.get(&settings::KEY)?, restored.get(&settings::KEY)?);
             let record = held.and_then(|held| settings::carried_over(&held, stored).ok());
@@ -230,6 +242,16 @@ impl Restore {
         }
         init_new_cluster(restored, current.own(), &all, current.revision(), puts)
     }
+}
+
+/// Returns what the master in `server` knows about the version of its keys, for a restore that cannot compare the snapshot with the
+/// master's store. If the master has no record, its keys count as newer than the snapshot's.
+fn known_on(server: &Path) -> Known {
+    let mut known = Known::read(server);
+    if known.bundle_revision == 0 {
+        known.bundle_revision = i64::MAX;
+    }
+    known
 }
 
 /// Returns the options for restoring a cluster with a single member into the directory `store`. The member gets a placeholder name, which

@@ -15,10 +15,11 @@ use raft_store::{
 };
 
 use super::bundle::Bundle;
+use super::known_keys::Known;
 use super::staging::Staging;
 use super::{encryption, server_token};
 use crate::join_token::{JoinToken, Token};
-use crate::pre_shared::record::server_token_of;
+use crate::pre_shared::record::{self as tokens, server_token_of};
 
 /// The store key of the encrypted bundle of CAs and keys that all masters share. It is outside the key prefix of Kubernetes objects.
 pub const KEY: &[u8] = b"/xebec/masters-bundle";
@@ -35,17 +36,44 @@ struct StoredKeys {
     revision: i64,
 }
 
-/// Copies the rotated CAs and keys from the store to this master's files in `server`. It must run before the master uses its certificates.
-/// Returns whether any file changed.
+/// Copies the rotated CAs and keys from the store to this master's files in `server`. If the store has older keys or pre-shared tokens
+/// than this master has seen, as after a restore, the master's are written to the store instead. It must run before the master uses its
+/// certificates. Returns whether any file changed.
 pub async fn adopt(store: &Store, server: &Path) -> Result<bool> {
-    match kept(store, server).await? {
-        None => Ok(false),
-        Some(StoredKeys { bundle: Some(bundle), .. }) => bundle.write_rotated(server),
-        Some(_) => {
+    tokens::keep_newest(store, server).await?;
+    for _ in 0..ATTEMPTS {
+        let Some(StoredKeys { bundle, revision }) = kept(store, server).await? else {
+            return Ok(false);
+        };
+        let Some(stored) = bundle else {
             tracing::warn!("the cluster keys in the store are encrypted with another server token");
-            Ok(false)
+            return Ok(false);
+        };
+        let own = Bundle::read(server)?;
+        if !is_outdated(&stored, revision, &own, server)? {
+            let has_changed = stored.write_rotated(server)?;
+            Known::update(server, |known| known.bundle_revision = revision);
+            return Ok(has_changed);
         }
+        tracing::warn!(
+            "the store has an older CA or service-account key than this master: replacing them in the store"
+        );
+        put(store, server, &stored.with_rotated(&own.rotated()?), revision).await?;
     }
+    bail!("too many conflicting updates of the cluster keys; try again")
+}
+
+/// Returns whether the bundle that is `stored` at `revision` is older than `own`, the files of the master in `server`. The revision alone
+/// does not decide that, because the master may have recorded none, or one of an empty cluster that it started after losing its store.
+fn is_outdated(stored: &Bundle, revision: i64, own: &Bundle, server: &Path) -> Result<bool> {
+    if stored.rotated()? == own.rotated()? || own.trusts_ca_retired_by(stored)? {
+        return Ok(false);
+    }
+    if revision < Known::read(server).bundle_revision || stored.trusts_ca_retired_by(own)? {
+        return Ok(true);
+    }
+    // Files that have a retired key themselves prove nothing: an operator has put them back.
+    Ok(stored.has_retired_key(server)? && !own.has_retired_key(server)?)
 }
 
 /// Writes the cluster's cryptographic keys from this master's files to the store, unless the store already has the same keys.
@@ -112,8 +140,9 @@ fn is_over(error: &anyhow::Error) -> bool {
 }
 
 async fn watch_once(store: &Store, server: &Path, pki: &Pki, due: &mut bool) -> Result<()> {
-    let mut changes =
-        store.watch(WatchRequest { range: KeyRange::single(Bytes::from_static(KEY)), ..WatchRequest::default() })?;
+    let watch = |key: Bytes| store.watch(WatchRequest { range: KeyRange::single(key), ..WatchRequest::default() });
+    let mut key_changes = watch(Bytes::from_static(KEY))?;
+    let mut token_changes = watch(tokens::KEY)?;
     loop {
         // Read after the watch has begun, so that none is missed.
         *due |= adopt(store, server).await?;
@@ -122,7 +151,11 @@ async fn watch_once(store: &Store, server: &Path, pki: &Pki, due: &mut bool) -> 
             pki.reload()?;
             *due = false;
         }
-        if changes.next().await.is_err() {
+        let change = tokio::select! {
+            change = key_changes.next() => change,
+            change = token_changes.next() => change,
+        };
+        if change.is_err() {
             // Closed or compacted away: a read says which. What it finds new is due.
             *due |= adopt(store, server).await?;
             bail!("the watch on the cluster keys ended");

@@ -8,5 +8,6 @@ mod masters;
 mod network;
 mod ordinary_pods;
 mod restore;
+mod revoked;
 mod runtime;
 mod two_faults;

@@ -13,6 +13,7 @@ use super::handshake::Scope;
 use super::{PreSharedToken, WEAKNESS_FIX};
 use crate::encryption::{decrypt_text, encrypt_text};
 use crate::join_token::{JoinToken, Token};
+use crate::known_keys::Known;
 use crate::{Options, json_key, server_token, stored_keys};
 
 pub const KEY: Bytes = Bytes::from_static(b"/xebec/pre-shared-tokens");
@@ -71,6 +72,26 @@ pub async fn adopt_flags(store: &Store, server: &Path, options: &Options) -> Res
         }
     }
     Ok(())
+}
+
+/// Keeps a copy of the stored tokens on this master, and writes that copy back if the store has older tokens, as after a restore.
+pub async fn keep_newest(store: &Store, server: &Path) -> Result<()> {
+    loop {
+        let (revision, stored) = json_key::get::<serde_json::Value>(store, KEY).await?.unwrap_or_default();
+        let known = Known::read(server);
+        if revision < known.tokens_revision && stored != known.tokens {
+            tracing::warn!("the store has older pre-shared tokens than this master: replacing them in the store");
+            json_key::put(store, KEY, revision, &known.tokens).await?;
+            continue;
+        }
+        if revision != known.tokens_revision || stored != known.tokens {
+            Known::update(server, |known| {
+                known.tokens_revision = revision;
+                known.tokens = stored;
+            });
+        }
+        return Ok(());
+    }
 }
 
 /// Returns the server token that decrypts the cluster's keys in this member's store. If `given` is a generated token, that is `given`

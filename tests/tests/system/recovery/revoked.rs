@@ -1,0 +1,56 @@
+//! Tests that a restore on a damaged master brings back no credential that was revoked after the snapshot.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use tests::{Machine, Network, binary, contains, eventually, run, token, xebec};
+
+use super::restore::{WAIT_TIMEOUT, master, on, start};
+
+const OLD_TOKEN: &str = "the pre-shared token that has leaked";
+const NEW_TOKEN: &str = "the pre-shared token that replaces it";
+
+/// Returns the master's CA, the CA's key and the service-account key.
+fn keys(master: &Machine) -> Result<Vec<String>> {
+    let read = |name| Ok(fs::read_to_string(master.data_dir().join("server/tls").join(name))?);
+    ["ca.crt", "ca.key", "sa.key"].into_iter().map(read).collect()
+}
+
+/// Returns what `xebec check` says about an agent that would join `master` with the pre-shared token `secret`.
+fn check_join(master: &Machine, secret: &str) -> Result<String> {
+    let mut command = master.host.command(binary()?);
+    command.args(["check", "agent", "--data-dir=absent", "--node-name=new", "--token", secret]);
+    Ok(run(command.arg(format!("--server=https://{}:6443", master.host.address)), "")?.stdout)
+}
+
+#[test]
+fn restore_on_a_damaged_master_keeps_its_rotated_keys_and_tokens() -> Result<()> {
+    let network = Network::new()?;
+    let mut master = master(network.host(11)?, "master-1", &[format!("--token={OLD_TOKEN}")])?;
+    let server = master.data_dir().join("server");
+    let kubectl = master.kubectl()?;
+    kubectl.run("create secret generic kept --from-literal=key=value")?;
+    let snapshot = on(&master, &["snapshot", "save"])?;
+    token(&master.kubeconfig(), &["rotate", "--new-token", NEW_TOKEN])?;
+    for (rotation, lost_files) in
+        [("rotate-service-account-key", &["store/store.json"][..]), ("rotate-ca", &["store/store.json", "token"])]
+    {
+        xebec(&master.kubeconfig(), &["certificate", rotation])?;
+        xebec(&master.kubeconfig(), &["certificate", rotation, "--finish"])?;
+        let rotated = keys(&master)?;
+        let server_token = fs::read_to_string(server.join("token"))?;
+
+        master.kill()?;
+        lost_files.iter().try_for_each(|file| fs::remove_file(server.join(file)))?;
+        on(&master, &["cluster", "restore", &snapshot, "--token", server_token.trim()])?;
+        start(&mut master)?;
+
+        ensure!(keys(&master)? == rotated, "the restore has undone {rotation}");
+        contains(&kubectl.run("get secret kept -o jsonpath={.data.key}")?, "dmFsdWU=")?;
+        eventually("the new token is accepted", WAIT_TIMEOUT, || {
+            contains(&check_join(&master, NEW_TOKEN)?, "ok       token")
+        })?;
+        contains(&check_join(&master, OLD_TOKEN)?, "ERROR    token")?;
+    }
+    Ok(())
+}
