@@ -22,6 +22,7 @@ pub mod k3s;
 pub mod kubeconfig;
 pub mod kubelet;
 pub mod kubernetes;
+mod layers;
 mod logging;
 pub mod metrics;
 pub mod migrate;

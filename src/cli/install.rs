@@ -77,6 +77,9 @@ pub struct InstallArgs {
     /// The entries of the configuration file; none if the installed file has them all.
     #[arg(skip)]
     pub settings: Option<Map<String, Value>>,
+    /// The names of the settings that differ from the installed ones.
+    #[arg(skip)]
+    pub changed_settings: Vec<String>,
 }
 
 #[derive(Args, Debug, Clone)]

@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, FromArgMatches};
 use flag_sources::config_file::Configuration;
@@ -13,6 +13,7 @@ use machine::service::Service;
 
 use super::flags::describe;
 use super::install::{CheckArgs, InstallArgs, Role, settings};
+use super::layers::{self, Layers, Settings};
 use super::{Cli, Command, help};
 
 const STORE: &str = "store";
@@ -68,8 +69,8 @@ pub fn parse_flags(
     parse_line(&arguments[..2], gather(service, &environment, file, &arguments[2..])?)
 }
 
-/// Parses the command line of a subcommand that takes a role, such as `server` or `agent`. `install` and `check` start from the installed
-/// configuration file, unless `named` gives another file.
+/// Parses the command line of a subcommand that takes a role, such as `server` or `agent`. `install` and `check` add the file `named`
+/// and their flags to the installed configuration.
 fn parse_with_role(mut arguments: Vec<OsString>, named: Option<PathBuf>, environment: &Environment) -> Result<Cli> {
     if arguments.len() == 2 && arguments[1] == "check" {
         arguments.push(Service::configured().next().unwrap_or(Service::SERVER).role.into());
@@ -83,26 +84,39 @@ fn parse_with_role(mut arguments: Vec<OsString>, named: Option<PathBuf>, environ
     let Some((place, service)) = role.filter(|_| !asks_for_help) else {
         return Ok(Cli::from_arg_matches(&help::command().get_matches_from(arguments))?);
     };
-    let installed = Some(service.config_file()).filter(|file| file.exists());
     let (head, rest) = arguments.split_at(place + 1);
-    let file = named.as_deref().or(installed.as_deref());
-    let mut cli = parse_line(head, gather(service, environment, file.map(Configuration::WithDropIns), rest)?)?;
+    let layers = Layers::find(service, named.as_deref(), environment)?;
+    let mut cli = parse_line(head, gather(service, &layers.environment, as_layers(&layers.asked()), rest)?)?;
     if let Command::Install(args) = &mut cli.command {
-        let saved = |environment, file, rest| {
-            let line = gather(service, environment, file, rest)?;
+        let read = |environment: &Environment, files: &[PathBuf], rest: &[OsString]| -> Result<Settings> {
+            let line = gather(service, environment, as_layers(files), rest)?;
             // A drop-in file may have a flag that is required.
             let all = Cli::command().ignore_errors(true).try_get_matches_from(head.iter().chain(&line.arguments))?;
             let given = all.subcommand().and_then(|(_, of)| of.subcommand_matches(service.role));
             settings(&subcommand(service.role), given.context("expected a role")?)
         };
-        // The service reads its own drop-in files at each start.
-        let own = installed.as_deref().map(Configuration::Alone);
-        let source = if file == installed.as_deref() { own } else { file.map(Configuration::WithDropIns) };
         let no_variables = Environment::new();
-        let before = own.and_then(|own| saved(&no_variables, Some(own), &[]).ok());
-        args.settings = Some(saved(environment, source, rest)?).filter(|now| Some(now) != before.as_ref());
+        let own = read(&no_variables, &layers.own, &[]).unwrap_or_default();
+        let installed = read(&no_variables, &layers.installed(), &[]).unwrap_or_default();
+        if let Some(name) = layers::overridden(&own, &installed, &read(environment, &layers.asked(), rest)?) {
+            bail!(
+                "nothing was installed: a file in {}.d sets {name}, so change it there",
+                service.config_file().display()
+            );
+        }
+        let now = read(environment, &layers.saved(), rest)?;
+        if layers.own.is_empty() {
+            args.settings = Some(now);
+        } else if now != own {
+            args.changed_settings = layers::changed(&own, &now);
+            args.settings = Some(now);
+        }
     }
     Ok(cli)
+}
+
+fn as_layers(files: &[PathBuf]) -> Option<Configuration<'_>> {
+    (!files.is_empty()).then_some(Configuration::Layers(files))
 }
 
 /// Returns the clap definition of the subcommand `name`, which must exist.
@@ -144,7 +158,11 @@ fn gather(
     if file.is_none() && Path::new(K3S_CONFIG).exists() {
         line.notices.push(format!("{K3S_CONFIG} has no effect unless --config names it"));
     }
-    let is_of_k3s = matches!(file, Some(Configuration::WithDropIns(file)) if file == Path::new(K3S_CONFIG));
+    let is_of_k3s = match file {
+        Some(Configuration::WithDropIns(file)) => file == Path::new(K3S_CONFIG),
+        Some(Configuration::Layers(files)) => files.iter().any(|file| file == Path::new(K3S_CONFIG)),
+        Some(Configuration::Alone(_)) | None => false,
+    };
     let mut words =
         line.arguments.iter().filter_map(|word| word.to_str()).chain(line.notices.iter().map(String::as_str));
     if is_of_k3s && service == Service::SERVER && !words.any(|word| word.contains("traefik")) {

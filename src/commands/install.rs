@@ -15,6 +15,7 @@ pub async fn run(args: InstallArgs) -> Result<()> {
         role: args.role.options(),
         no_start: args.no_start,
         settings: args.settings,
+        changed_settings: args.changed_settings,
         cluster_reset: server.is_some_and(|server| server.cluster_reset),
         kubeconfig_copy: server.and_then(|server| Some(server.kubeconfig.file()?.path)),
     };

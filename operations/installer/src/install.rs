@@ -38,6 +38,8 @@ pub struct Options {
     pub no_start: bool,
     /// The entries to write to the configuration file; `None` if the installed file already has them all.
     pub settings: Option<Map<String, Value>>,
+    /// The names of the settings that differ from the installed ones. The list is empty at a first installation.
+    pub changed_settings: Vec<String>,
     /// Whether the flags for the master's service include `--cluster-reset`. That flag is not allowed in an installed service.
     pub cluster_reset: bool,
     /// Where a master writes a copy of the admin kubeconfig.
@@ -62,6 +64,9 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     if let Some(settings) = &args.settings {
         install_config(service, &config_file::render(service.role, settings))?;
         changed = true;
+        if !args.changed_settings.is_empty() {
+            println!("These settings have changed: {}.", args.changed_settings.join(", "));
+        }
     }
     if token.is_some() {
         set_token(service, token)?;
@@ -164,7 +169,7 @@ fn refuse_what_cannot_be(args: &Options) -> Result<()> {
 
     ensure!(!args.cluster_reset, "--cluster-reset runs once: use `xebec cluster reset`");
     match DataDisk::new(service, Some(&service.config_file()), &role.data_dir).check() {
-        Err(Missing::Data { .. }) if role.token.is_some() && role.master.is_some() => {}
+        Err(Missing::Data { .. } | Missing::Elsewhere { .. }) if role.token.is_some() && role.master.is_some() => {}
         Err(missing) => bail!("{missing}: {}", missing.fix()),
         Ok(()) => {}
     }

@@ -44,12 +44,7 @@ impl Role {
 
     /// Returns whether the machine is already part of a cluster. Also returns true if the current user may not read the data directory.
     pub fn has_begun(&self) -> bool {
-        let marker = match self.service {
-            Service::SERVER => "server/store",
-            Service::WITNESS => "witness/store",
-            _ => "agent/pki/ca.crt",
-        };
-        let exists = self.data_dir.join(marker).try_exists();
+        let exists = self.data_dir.join(self.service.marker()).try_exists();
         exists.unwrap_or_else(|error| error.kind() == ErrorKind::PermissionDenied)
     }
 }

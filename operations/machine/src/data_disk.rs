@@ -3,6 +3,7 @@
 //! An empty mount point looks like a first start. So an installed service records beside its configuration that it has data, and from then
 //! on waits for that data: it never creates or joins a cluster a second time.
 
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,6 +16,8 @@ use crate::service::Service;
 const POLL: Duration = Duration::from_secs(1);
 /// The directory of local volumes, relative to the data directory. It is often a symbolic link to a second disk.
 pub const VOLUMES: &str = "agent/storage";
+/// The file, relative to the data directory, that shows that a master has a datastore.
+const MASTER_STORE: &str = "server/store/store.json";
 /// The marker files of an unfinished restore, join or rejoin. Such an operation leaves one of these files, and no store, in the data
 /// directory. The next start completes the operation.
 const UNDER_WAY: [&str; 3] = ["server/staging/plan.json", "server/joined.json", "server/rejoin.json"];
@@ -26,6 +29,8 @@ pub enum Missing {
     LinkTarget { link: PathBuf, target: PathBuf },
     #[error("this machine has run with data in {}, but {} is missing", data_dir.display(), file.display())]
     Data { data_dir: PathBuf, file: PathBuf, record: PathBuf },
+    #[error("this master's cluster is in {}, but its data directory is now {}, which has none", former.display(), data_dir.display())]
+    Elsewhere { data_dir: PathBuf, former: PathBuf, record: PathBuf },
 }
 
 impl Missing {
@@ -35,6 +40,11 @@ impl Missing {
             Self::Data { record, .. } => format!(
                 "mount its disk; if the data is lost, join the cluster again or, if no master serves, restore a snapshot \
                  (docs/disaster-recovery.md); or remove {} to start without it",
+                record.display()
+            ),
+            Self::Elsewhere { former, record, .. } => format!(
+                "set --data-dir {}, or stop the service and move the data; to create a new cluster instead, remove {}",
+                former.display(),
                 record.display()
             ),
         }
@@ -62,7 +72,7 @@ impl DataDisk {
             data_dir: data_dir.to_owned(),
             file: data_dir.join(match service {
                 Service::WITNESS => "witness/store/store.json",
-                Service::SERVER => "server/store/store.json",
+                Service::SERVER => MASTER_STORE,
                 _ => "agent/pki/ca.crt",
             }),
             // A master's API does not wait for its node's volumes.
@@ -74,11 +84,19 @@ impl DataDisk {
     pub fn check(&self) -> Result<(), Missing> {
         check_links(&self.file)?;
         self.volumes.as_deref().map_or(Ok(()), check_links)?;
-        match &self.record {
-            Some(record) if self.is_recorded(record) && !self.has_data() => {
-                Err(Missing::Data { data_dir: self.data_dir.clone(), file: self.file.clone(), record: record.clone() })
-            }
-            _ => Ok(()),
+        let Some(record) = self.record.clone() else {
+            return Ok(());
+        };
+        if self.has_data() {
+            return Ok(());
+        }
+        let data_dir = self.data_dir.clone();
+        if self.is_recorded(&record) {
+            return Err(Missing::Data { data_dir, file: self.file.clone(), record });
+        }
+        match recorded_cluster(&record) {
+            Some(former) => Err(Missing::Elsewhere { data_dir, former, record }),
+            None => Ok(()),
         }
     }
 
@@ -120,6 +138,13 @@ impl DataDisk {
     }
 }
 
+/// Returns the data directory that the file `record` names, if that directory has a master's datastore.
+fn recorded_cluster(record: &Path) -> Option<PathBuf> {
+    let line = std::fs::read(record).ok()?;
+    let data_dir = PathBuf::from(OsStr::from_bytes(line.strip_suffix(b"\n")?));
+    data_dir.join(MASTER_STORE).exists().then_some(data_dir)
+}
+
 /// Fails if the path, or a directory above it, is a link to nothing.
 pub fn check_links(path: &Path) -> Result<(), Missing> {
     let mut missing = path.ancestors().take_while(|path| !path.exists());
@@ -151,6 +176,21 @@ mod tests {
             assert!(disk("data/").check().is_err());
             disk("elsewhere").check().unwrap();
         }
+    }
+
+    #[test]
+    fn master_creates_no_cluster_in_another_directory_while_its_own_is_still_there() {
+        let root = tempfile::tempdir().unwrap();
+        let disk = |data_dir: &str| DataDisk {
+            record: Some(root.path().join("record")),
+            ..DataDisk::new(Service::SERVER, None, &root.path().join(data_dir))
+        };
+        atomic_file::write_private(&disk("old").file, "").unwrap();
+        disk("old").record();
+        assert!(matches!(disk("new").check(), Err(Missing::Elsewhere { .. })));
+
+        std::fs::rename(root.path().join("old"), root.path().join("new")).unwrap();
+        disk("new").check().unwrap();
     }
 
     #[test]

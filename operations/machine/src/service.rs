@@ -1,5 +1,6 @@
 //! The services of a master, a node and a witness: their files, and the init system that runs them.
 
+mod environment;
 mod openrc;
 mod systemd;
 
@@ -103,6 +104,20 @@ impl Service {
     /// that directory.
     pub fn data_dir_record(self) -> PathBuf {
         self.config_file().with_extension("data-dir")
+    }
+
+    /// Returns whether the service has been part of a cluster, even if its data disk is not mounted now.
+    pub fn has_joined(self) -> bool {
+        self.data_dir_record().exists() || self.data_dir().is_ok_and(|data_dir| data_dir.join(self.marker()).exists())
+    }
+
+    /// Returns the path, relative to the data directory, that exists once the service is part of a cluster.
+    pub fn marker(self) -> &'static str {
+        match self {
+            Self::SERVER => "server/store",
+            Self::WITNESS => "witness/store",
+            _ => "agent/pki/ca.crt",
+        }
     }
 
     /// Returns the data directory that the service's configuration sets.

@@ -15,6 +15,8 @@ use crate::Flags;
 pub enum Configuration<'a> {
     Alone(&'a Path),
     WithDropIns(&'a Path),
+    /// Several files, each of which is merged over the earlier ones as a drop-in file is.
+    Layers(&'a [PathBuf]),
 }
 
 /// The data for one key of the merged configuration: the names of the files that set the key, as one string, and the flags that the key
@@ -31,7 +33,14 @@ impl Configuration<'_> {
     /// Translates the merged configuration files into flags, with one result for each configuration key. A result has the names of the
     /// files that set the key and the flags that the key translates to. It is an error if the key's value has the wrong form.
     pub(crate) fn flags_by_key(self, command: &Flags) -> Result<Vec<Result<Key>>> {
-        let flags = self.entries(command)?.into_iter().map(|(name, (source, value))| {
+        let mut entries = Vec::from_iter(self.entries(command)?);
+        // Two keys may name one flag, such as k3s' name and Xebec's. The later file's must come last.
+        if let Self::Layers(files) = self {
+            entries.sort_by_key(|(_, (source, _))| {
+                files.iter().rposition(|file| source.ends_with(&*file.to_string_lossy()))
+            });
+        }
+        let flags = entries.into_iter().map(|(name, (source, value))| {
             let flags = flags_of([(name, value)].into_iter().collect(), command);
             let flags = flags.with_context(|| format!("in the configuration file {source}"))?;
             Ok((source, flags))
@@ -61,6 +70,7 @@ impl Configuration<'_> {
     pub fn files(self) -> Result<Vec<PathBuf>> {
         let file = match self {
             Self::Alone(file) => return Ok(vec![file.to_owned()]),
+            Self::Layers(files) => return Ok(files.to_vec()),
             Self::WithDropIns(file) => file,
         };
         let mut folder = file.as_os_str().to_owned();
@@ -87,5 +97,22 @@ fn items(value: Value) -> Vec<Value> {
         Value::Array(items) => items,
         Value::Null => Vec::new(),
         one => vec![one],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_layer_replaces_or_extends_only_its_own_keys_and_its_flags_come_last() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = ["installed.yaml", "named.yaml"].map(|name| folder.path().join(name));
+        std::fs::write(&files[0], "{data-dir: /srv, disable-agent: true, tls-san: [a], network-backend: vxlan}")
+            .unwrap();
+        std::fs::write(&files[1], "{disable-agent: false, tls-san+: [b], flannel-backend: none}").unwrap();
+        let keys = Configuration::Layers(&files).flags(&Flags(Vec::new())).unwrap();
+        let flags = Vec::from_iter(keys.into_iter().flat_map(|(_, flags)| flags)).join(" ");
+        assert_eq!(flags, "--data-dir=/srv --network-backend=vxlan --flannel-backend=none --tls-san=a --tls-san=b");
     }
 }

@@ -1,0 +1,95 @@
+//! The sources from which `xebec install` and `xebec check` take a role's settings. From the lowest priority to the highest, they are the
+//! service's environment file, the command's environment, the installed files, the file of `--config`, and the command line.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use flag_sources::config_file::Configuration;
+use flag_sources::k3s::Environment;
+use machine::service::Service;
+use serde_json::{Map, Value};
+
+pub type Settings = Map<String, Value>;
+
+pub struct Layers {
+    /// The service's environment, overridden by the command's.
+    pub environment: Environment,
+    /// The service's configuration file, if it exists. `xebec install` rewrites it.
+    pub own: Vec<PathBuf>,
+    /// The service's drop-in files, which it reads at each start. Their settings are not copied to its configuration file.
+    pub drop_ins: Vec<PathBuf>,
+    /// The file that `--config` names, and its drop-in files.
+    pub named: Vec<PathBuf>,
+}
+
+impl Layers {
+    pub fn find(service: Service, named: Option<&Path>, environment: &Environment) -> Result<Self> {
+        let file = service.config_file();
+        let (own, drop_ins) = installed_files(service)?.into_iter().partition(|found| *found == file);
+        let named = match named {
+            Some(named) if named != file => Configuration::WithDropIns(named).files()?,
+            _ => Vec::new(),
+        };
+        let of_service = service.environment().into_iter().map(|(name, value)| (name.into(), value.into()));
+        Ok(Self { environment: of_service.chain(environment.clone()).collect(), own, drop_ins, named })
+    }
+
+    /// Returns the files that the installed service reads.
+    pub fn installed(&self) -> Vec<PathBuf> {
+        [&self.own[..], &self.drop_ins].concat()
+    }
+
+    /// Returns the files whose settings the command asks for.
+    pub fn asked(&self) -> Vec<PathBuf> {
+        [&self.own[..], &self.drop_ins, &self.named].concat()
+    }
+
+    /// Returns the files whose settings are saved in the service's configuration file.
+    pub fn saved(&self) -> Vec<PathBuf> {
+        [&self.own[..], &self.named].concat()
+    }
+}
+
+fn installed_files(service: Service) -> Result<Vec<PathBuf>> {
+    let mut files = Configuration::WithDropIns(&service.config_file()).files()?;
+    files.retain(|file| file.exists());
+    Ok(files)
+}
+
+/// Returns the names of the settings that differ between `before` and `now`.
+pub fn changed(before: &Settings, now: &Settings) -> Vec<String> {
+    let removed = before.keys().filter(|name| !now.contains_key(*name));
+    let set = now.keys().filter(|name| before.get(*name) != now.get(*name));
+    set.chain(removed).cloned().collect()
+}
+
+/// Returns the name of a setting that is `asked` for but would have no effect, because a drop-in file gives it another value. `own` are the
+/// settings of the service's configuration file, and `installed` those of that file with its drop-in files. Lists are left out, because a
+/// drop-in file may append to them.
+pub fn overridden<'a>(own: &Settings, installed: &'a Settings, asked: &Settings) -> Option<&'a str> {
+    let mut of_drop_ins = installed.iter().filter(|(name, value)| !value.is_array() && own.get(*name) != Some(*value));
+    of_drop_ins.find(|(name, value)| asked.get(*name) != Some(*value)).map(|(name, _)| name.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn settings(value: Value) -> Settings {
+        serde_json::from_value(value).unwrap()
+    }
+
+    #[test]
+    fn setting_that_a_drop_in_file_would_override_is_named() {
+        let own = settings(json!({"max-pods": "100", "https-port": "1"}));
+        let installed = settings(json!({"max-pods": "200", "https-port": "1"}));
+        for (asked, expected) in [
+            (json!({"max-pods": "200", "https-port": "2"}), None),
+            (json!({"max-pods": "300", "https-port": "1"}), Some("max-pods")),
+        ] {
+            assert_eq!(overridden(&own, &installed, &settings(asked)), expected);
+        }
+    }
+}
