@@ -70,7 +70,7 @@ with_openrc() {
     step "A witness that is installed before its master waits for it"
     prints 'joins as soon as' inside /opt/xebec/bin/xebec install witness --join https://198.19.255.2:6443 --token "$token"
     eventually prints 'waiting to join' inside /opt/bin/xebec status
-    inside /opt/bin/xebec uninstall --purge
+    inside /opt/bin/xebec uninstall --purge </dev/null
 
     step "A master is installed into /opt/bin, and a second installation changes nothing"
     inside /opt/xebec/bin/xebec install server --token "$token" "$NO_DISK_EVICTION"
@@ -101,7 +101,7 @@ with_openrc() {
     prints 'This master is ready' inside /opt/bin/xebec cluster restore /snapshot --token "$token"
 
     step "Nothing is left after the removal"
-    inside /opt/bin/xebec uninstall --purge
+    inside /opt/bin/xebec uninstall --purge </dev/null
     for name in etc/init.d/xebec-server etc/xebec opt/bin/xebec var/lib/xebec; do [ ! -e "$root/$name" ] || fail "/$name is left"; done
     for name in xebec containerd supervise; do ! pgrep --list-full $name --runstates R,S,D || fail "processes are left"; done
 }

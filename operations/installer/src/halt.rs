@@ -7,6 +7,15 @@ use masters::data_dir;
 
 pub async fn run(data_dir: &Path, purge: bool) -> Result<()> {
     ensure!(machine::is_root(), "stopping containers needs root: use sudo");
+    if purge && data_dir.exists() {
+        // A purge that cannot happen asks no question.
+        drop(data_dir::seize(data_dir)?);
+        crate::purge::confirm(data_dir, masters::has_recorded_peers(&data_dir.join("server")))?;
+    }
+    without_asking(data_dir, purge).await
+}
+
+pub(crate) async fn without_asking(data_dir: &Path, purge: bool) -> Result<()> {
     if !data_dir.exists() {
         return Ok(());
     }

@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use admin::cluster::{ClusterAccess, SHARED};
+use admin::member::Members;
 use admin::{kubeconfig, member, poll};
 use anyhow::{Context, Result, ensure};
 use file_util::atomic_file;
 use machine::service::{self, CONFIG_DIR, LOCAL, OPT, PACKAGED, Service};
 
-use crate::halt;
+use crate::{halt, purge};
 
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -32,10 +33,22 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
     let data_dir = service.data_dir()?;
     let init = service.init();
     if purge && service == Service::SERVER && init.pid().is_some() {
-        leave_cluster(&data_dir).await.with_context(|| format!("nothing was removed, since this master could not leave its cluster (to uninstall anyway, first run: {})", init.command("stop")))?;
+        let unchanged = || {
+            let stop = init.command("stop");
+            format!(
+                "nothing was removed, since this master could not leave its cluster (to uninstall anyway, first run: {stop})"
+            )
+        };
+        let masters = list_masters(&data_dir).await.with_context(unchanged)?;
+        purge::confirm(&data_dir, has_other_masters(&masters))?;
+        if has_other_masters(&masters) {
+            leave_cluster(&data_dir, &masters).await.with_context(unchanged)?;
+        }
+    } else if purge {
+        purge::confirm(&data_dir, masters::has_recorded_peers(&data_dir.join("server")))?;
     }
     init.uninstall()?;
-    halt::run(&data_dir, purge).await?;
+    halt::without_asking(&data_dir, purge).await?;
     let mut files = Vec::from([PACKAGED, LOCAL, OPT].map(|program| PathBuf::from(format!("{program}.previous"))));
     if purge {
         kubeconfig::root::remove(&ClusterAccess::at(&data_dir).path())?;
@@ -70,15 +83,19 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
     Ok(())
 }
 
+async fn list_masters(data_dir: &Path) -> Result<Members> {
+    let client = ClusterAccess::at(data_dir).client().await?;
+    poll::until(Duration::ZERO, async || member::list(&client).await).await
+}
+
+fn has_other_masters(masters: &Members) -> bool {
+    masters.members.iter().any(|master| master.id != masters.own.id && master.votes && !master.witness)
+}
+
 /// Removes this master from the cluster, because the other masters would otherwise count on its vote.
-async fn leave_cluster(data_dir: &Path) -> Result<()> {
+async fn leave_cluster(data_dir: &Path, masters: &Members) -> Result<()> {
     let cluster = ClusterAccess::at(data_dir);
-    let client = cluster.client().await?;
-    let masters = poll::until(Duration::ZERO, async || member::list(&client).await).await?;
     let own = &masters.own.id;
-    if masters.members.iter().all(|master| master.id == *own || !master.votes || master.witness) {
-        return Ok(());
-    }
     // This one ends when it is removed, so another one is asked.
     let mut others = masters.members.iter().filter(|master| master.id != *own);
     let other = others.find_map(|master| master.api_url.as_deref());

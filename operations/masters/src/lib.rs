@@ -71,6 +71,7 @@ pub use join::begin;
 pub use journal::JournalHost;
 pub use member::{Member, Timers, cannot_start, ended, failed_start, open, reset, socket_address, warn_about_two};
 pub use options::Options;
+pub use peers::has_recorded_peers;
 pub use rejoin::request as request_rejoin;
 pub use reset::{Restore, reset as reset_store};
 pub use stored_keys::{adopt, keep_bundle, keep_watching as watch_keys};

@@ -39,6 +39,11 @@ pub fn recorded(server: &Path) -> Vec<String> {
     serde_json::from_slice(&json).unwrap_or_default()
 }
 
+/// Returns whether the master in `server` knew other members when it last ran.
+pub fn has_recorded_peers(server: &Path) -> bool {
+    !recorded(server).is_empty()
+}
+
 /// Keeps the file with the other members' peer URLs up to date. Runs until it is dropped.
 pub async fn keep_recording(store: &Store, server: &Path) {
     loop {
