@@ -30,7 +30,8 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     let mut signals = StopSignals::install()?;
     let (shutdown, health) = (CancellationToken::new(), Health::default());
     node::serve_healthz(args.agent.kubelet.healthz_port, health.clone(), shutdown.clone()).await?;
-    let _socket = health_socket::serve(&args.data_dir, &node_name, None, Some(health.clone()));
+    let digest = Service::AGENT.settings_digest(args.config.as_deref());
+    let _socket = health_socket::serve(&args.data_dir, &node_name, digest, None, Some(health.clone()));
     let (_used, enrolled) = tokio::select! {
         enrolled = enroll(&args, node_name.clone(), token, &health) => enrolled?,
         () = signals.received() => return Ok(()),

@@ -48,7 +48,8 @@ pub async fn run(args: RecoveryArgs) -> Result<()> {
     }
     let master = find()?;
     if master.is_service() {
-        return installer::install::greet(&ClusterAccess::at(&master.data_dir), None);
+        println!("{}", installer::install::MASTER_IS_READY);
+        return installer::install::show_access(&ClusterAccess::at(&master.data_dir), None);
     }
     println!("Start `xebec server` with its usual flags.");
     Ok(())

@@ -74,7 +74,8 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let name = args.node_name.clone().map_or_else(machine::node_name, Ok)?;
     let (health, node_health) = (Health::default(), Health::default());
     let node = (!args.disable_agent).then(|| node_health.clone());
-    let _socket = health_socket::serve(&args.data_dir, &name, Some(health.clone()), node);
+    let digest = Service::SERVER.settings_digest(args.config.as_deref());
+    let _socket = health_socket::serve(&args.data_dir, &name, digest, Some(health.clone()), node);
     let disk = DataDisk::new(Service::SERVER, args.config.as_deref(), &args.data_dir);
     if !args.cluster_reset {
         tokio::select! {

@@ -33,7 +33,8 @@ async fn serve(args: &WitnessArgs) -> Result<()> {
     let (health, folder) = (Health::default(), args.data_dir.join("witness"));
     let quorum = quorum_check(&health);
     quorum.pending("this witness is starting");
-    let _socket = health_socket::serve(&args.data_dir, &name, Some(health.clone()), None);
+    let digest = Service::WITNESS.settings_digest(args.config.as_deref());
+    let _socket = health_socket::serve(&args.data_dir, &name, digest, Some(health.clone()), None);
     let open = async {
         let disk = DataDisk::new(Service::WITNESS, args.config.as_deref(), &args.data_dir);
         disk.wait(&health).await;

@@ -23,7 +23,7 @@ use machine::service::Service;
 use masters::pre_shared::WEAKNESS_FIX;
 use node::{PreflightFailure, ProxyMode};
 
-use crate::Role;
+use crate::{Role, membership};
 
 pub(crate) use master::responds as master_responds;
 
@@ -105,8 +105,12 @@ pub async fn report_some(mut options: Options, all: bool, counts: fn(&str) -> bo
     found.push(("network", network::check(&options).await));
     let role = &options.role;
     if let Some(url) = role.master.as_deref() {
-        let master = master::check(url, role.has_begun() || role.pre_shared_token().is_some()).await;
-        let can_join = !role.has_begun() && !master.iter().any(|failure| failure.is_fatal);
+        let mut master = master::check(url, role.has_begun() || role.pre_shared_token().is_some()).await;
+        let is_foreign = membership::is_of_other_cluster(role).await;
+        if is_foreign {
+            master.extend(master::other_cluster(role, url));
+        }
+        let can_join = (!role.has_begun() || is_foreign) && !master.iter().any(|failure| failure.is_fatal);
         found.push(("master", master));
         if let Some(token) = role.token.as_deref().filter(|_| can_join) {
             let applicant = cluster::applicant(&options);

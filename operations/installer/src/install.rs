@@ -1,15 +1,15 @@
 //! `xebec install`: installs the binary, the service unit and the configuration of a master or node, and starts the service. When it is run
-//! again, it changes only what differs.
+//! again, it restarts the service only if that runs another binary or other settings, or must join again.
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/init.go`.
 
-use std::collections::BTreeSet;
+mod observe;
+
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use admin::cluster::ClusterAccess;
-use admin::{kubeconfig, poll, status};
+use admin::kubeconfig;
 use anyhow::{Context, Result, bail, ensure};
 use file_util::{atomic_file, text_file};
 use flag_sources::config_file;
@@ -20,17 +20,12 @@ use masters::join_token::Token;
 use serde_json::{Map, Value};
 
 use crate::{Role, check};
+pub use observe::start;
 
 /// The directories in which packages install image archives.
 const IMAGES: [&str; 2] = ["/usr/share/xebec/images", "/opt/xebec/share/xebec/images"];
 const TOKEN: &str = "XEBEC_TOKEN=";
-const START_TIMEOUT: Duration = Duration::from_secs(180);
-/// How long a service that has started is given to pass its health checks.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval at which the service's state is polled. It is long because each poll starts a process and makes work for PID 1.
-const STATE_POLL: Duration = Duration::from_secs(1);
-/// The interval at which the causes of a slow start are printed. A usual start finishes sooner, and prints none.
-const PROGRESS_PERIOD: Duration = Duration::from_secs(10);
+pub const MASTER_IS_READY: &str = "This master is ready.";
 
 pub struct Options {
     pub role: Role,
@@ -54,16 +49,10 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     Token::from_flag(token).context("--token")?;
     preflight().await.context("nothing was installed (use --skip-checks to continue anyway)")?;
     let program = install_binary(service)?;
-    let mut changed = !service.init().pid().is_some_and(|pid| {
-        // The kernel adds "(deleted)" once the file was replaced.
-        fs::read_link(format!("/proc/{pid}/exe"))
-            .is_ok_and(|runs| fs::canonicalize(program).is_ok_and(|file| file == runs))
-    });
     let local_storage = role.node.as_ref().and_then(|n| n.kubelet.local_storage_path.as_deref());
-    changed |= service.init().install(program, &role.data_dir, local_storage)?;
+    let is_new_unit = service.init().install(program, &role.data_dir, local_storage)?;
     if let Some(settings) = &args.settings {
         install_config(service, &config_file::render(service.role, settings))?;
-        changed = true;
         if !args.changed_settings.is_empty() {
             println!("These settings have changed: {}.", args.changed_settings.join(", "));
         }
@@ -81,23 +70,37 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     service.init().enable()?;
     println!("{} is installed; its configuration is {}.", service.name(), service.config_file().display());
     if args.no_start {
+        println!("It was not started, because of --no-start.");
         return Ok(());
     }
-    activate(&args, changed).await
+    let is_current = !is_new_unit && runs(service, program) && observe::has_current_settings(role).await;
+    activate(&args, is_current).await
 }
 
-/// Starts the service, or restarts it if its files have changed.
-async fn activate(args: &Options, changed: bool) -> Result<()> {
-    let (role, service) = (&args.role, args.role.service);
+/// Returns whether the service's process runs the file `program`.
+fn runs(service: Service, program: &str) -> bool {
+    // The kernel adds "(deleted)" once the file was replaced.
+    let running = service.init().pid().and_then(|pid| fs::read_link(format!("/proc/{pid}/exe")).ok());
+    running.is_some() && running == fs::canonicalize(program).ok()
+}
+
+/// Starts or restarts the service if that is needed, and reports the outcome. `is_current` tells whether the service's process has the
+/// installed binary and settings.
+async fn activate(args: &Options, is_current: bool) -> Result<()> {
+    let role = &args.role;
+    let service = role.service;
     let worked = service.init().state()?.1 == State::Ready;
+    let needs_token = role.token.is_some() && observe::must_join_again(role).await;
+    let needs_start = !worked || !is_current || needs_token;
     if role.pre_shared_token().is_some() {
-        if worked && !changed {
+        if !needs_start {
             println!(
                 "The service is already running, so --token has no effect; `xebec token rotate` changes the cluster's token."
             );
         }
         // A tool that sets up one machine after the other may come to the master later.
-        if let Some(url) = role.master.as_deref().filter(|_| !role.has_begun())
+        if let Some(url) = role.master.as_deref()
+            && !role.has_begun()
             && !check::master_responds(url).await
         {
             service.init().restart()?;
@@ -108,9 +111,7 @@ async fn activate(args: &Options, changed: bool) -> Result<()> {
             return Ok(());
         }
     }
-    if (changed || !worked)
-        && let Err(error) = start(service).await
-    {
+    if needs_start && let Err(error) = start(service).await {
         if worked && args.settings.is_some() {
             fs::rename(service.previous_config_file(), service.config_file())?;
             set_token(service, None)?;
@@ -119,40 +120,13 @@ async fn activate(args: &Options, changed: bool) -> Result<()> {
         }
         return Err(error);
     }
-    // It was needed once, and lets others join.
+    // The service has read it, and it lets others join.
     set_token(service, None)?;
-    report_success(args).await
-}
-
-async fn report_success(args: &Options) -> Result<()> {
-    let cluster = ClusterAccess::at(&args.role.data_dir);
-    if args.role.service == Service::SERVER {
-        wait_for_own_node(args, &cluster).await?;
-    }
-    for problem in lasting_problems(&cluster).await {
-        println!("Not healthy yet: {problem}");
-    }
-    match args.role.service {
-        Service::SERVER => greet(&cluster, args.kubeconfig_copy.clone())?,
-        Service::WITNESS => {
-            println!("This witness has joined; `xebec status` on a master shows it.")
-        }
-        _ => println!("This node has joined; `kubectl get nodes` shows it."),
+    println!("{}", observe::outcome(role).await?);
+    if service == Service::SERVER {
+        show_access(&ClusterAccess::at(&role.data_dir), args.kubeconfig_copy.clone())?;
     }
     Ok(())
-}
-
-/// Waits until this machine's health checks pass, and returns the problems that remain after [`HEALTH_TIMEOUT`]. They do not fail the
-/// installation, because some last until a later step, such as the installation of a network plugin.
-async fn lasting_problems(cluster: &ClusterAccess) -> Vec<String> {
-    let mut problems = Vec::new();
-    let healthy = poll::until(HEALTH_TIMEOUT, async || {
-        problems = status::local_problems(cluster).await;
-        ensure!(problems.is_empty());
-        Ok(())
-    });
-    let _ = healthy.await;
-    problems
 }
 
 fn refuse_what_cannot_be(args: &Options) -> Result<()> {
@@ -237,79 +211,9 @@ fn provide_images(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Reports progress during a slow start of the service: it prints what the start is waiting for, each cause only once.
-struct Progress {
-    cluster: ClusterAccess,
-    next: Instant,
-    shown: BTreeSet<String>,
-}
-
-impl Progress {
-    fn new(data_dir: &Path) -> Self {
-        Self { cluster: ClusterAccess::at(data_dir), next: Instant::now() + PROGRESS_PERIOD, shown: BTreeSet::new() }
-    }
-
-    async fn show(&mut self) {
-        if Instant::now() < self.next {
-            return;
-        }
-        self.next = Instant::now() + PROGRESS_PERIOD;
-        for problem in status::local_problems(&self.cluster).await {
-            if self.shown.insert(problem.clone()) {
-                println!("Waiting: {problem}");
-            }
-        }
-    }
-}
-
-/// Starts or restarts the service, and waits until it is ready or has exited.
-pub async fn start(service: Service) -> Result<()> {
-    let (name, init) = (service.name(), service.init());
-    let (before, _) = init.state()?;
-    println!("Starting {name}.");
-    init.restart()?;
-    let mut progress = Progress::new(&service.data_dir()?);
-    let is_ready = poll::every(STATE_POLL, START_TIMEOUT, async || {
-        let (invocation, state) = init.state()?;
-        if state == State::Starting {
-            progress.show().await;
-        }
-        ensure!(invocation != before && state != State::Starting);
-        Ok(state == State::Ready)
-    });
-    let what = match is_ready.await {
-        Ok(true) => return Ok(()),
-        Ok(false) => "has exited",
-        Err(_) => "is still starting",
-    };
-    bail!("{name} {what}. Its log ({}) ends with:\n{}", init.log_hint(), service.log())
-}
-
-/// Waits until this master's Node is Ready, if it has one.
-async fn wait_for_own_node(args: &Options, cluster: &ClusterAccess) -> Result<()> {
-    if args.role.node.is_some() {
-        let name = args.role.node_name.clone().map_or_else(machine::node_name, Ok)?;
-        let client = cluster.client().await?;
-        println!("The API is ready; waiting for the node {name}.");
-        let mut progress = Progress::new(&args.role.data_dir);
-        poll::until(START_TIMEOUT, async || {
-            progress.show().await;
-            let nodes = status::nodes(&client).await?;
-            let own = nodes.iter().find(|node| node.metadata.name.as_ref() == Some(&name));
-            ensure!(
-                own.is_some_and(corev1_helpers::is_node_ready),
-                "the node {name} is not Ready: `xebec status` shows why"
-            );
-            Ok(())
-        })
-        .await?;
-    }
-    Ok(())
-}
-
-/// Announces that this master is ready, gives root a kubeconfig, and shows how to use kubectl. `copy` is the file of `--write-kubeconfig`.
-pub fn greet(cluster: &ClusterAccess, copy: Option<PathBuf>) -> Result<()> {
-    println!("This master is ready.\n");
+/// Gives root a kubeconfig, and shows how to use kubectl. `copy` is the file of `--write-kubeconfig`.
+pub fn show_access(cluster: &ClusterAccess, copy: Option<PathBuf>) -> Result<()> {
+    println!();
     let is_default = kubeconfig::root::create(&std::path::absolute(cluster.path())?);
     if let Some(file) = copy.or_else(|| (!is_default).then(|| cluster.path())) {
         println!("  export KUBECONFIG={}", file.display());

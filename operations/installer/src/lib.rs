@@ -7,6 +7,7 @@
 pub mod check;
 pub mod halt;
 pub mod install;
+mod membership;
 mod purge;
 mod role;
 pub mod uninstall;

@@ -32,14 +32,34 @@ pub struct Report {
     pub node: Option<Vec<Problem>>,
 }
 
-/// Serves the health report on the abstract socket until the returned handle is dropped.
-pub fn serve(data_dir: &Path, name: &str, master: Option<Health>, node: Option<Health>) -> AbortOnDropHandle<()> {
+/// What a process sends on its socket.
+#[derive(Serialize, Deserialize)]
+struct Response {
+    #[serde(flatten)]
+    report: Report,
+    /// The digest of the settings that the process loaded at its start. Versions before 0.6 send none.
+    #[serde(default)]
+    settings: Option<String>,
+}
+
+/// Serves the health report on the abstract socket until the returned handle is dropped. `settings` is the process's
+/// [`Service::settings_digest`](crate::service::Service::settings_digest).
+pub fn serve(
+    data_dir: &Path,
+    name: &str,
+    settings: Option<String>,
+    master: Option<Health>,
+    node: Option<Health>,
+) -> AbortOnDropHandle<()> {
     let (data_dir, name) = (data_dir.to_owned(), name.to_owned());
     AbortOnDropHandle::new(tokio::spawn(async move {
-        let report = || Report {
-            name: name.clone(),
-            master: master.as_ref().map(Health::problems),
-            node: node.as_ref().map(Health::problems),
+        let report = || Response {
+            report: Report {
+                name: name.clone(),
+                master: master.as_ref().map(Health::problems),
+                node: node.as_ref().map(Health::problems),
+            },
+            settings: settings.clone(),
         };
         let socket = async {
             loop {
@@ -55,6 +75,15 @@ pub fn serve(data_dir: &Path, name: &str, master: Option<Health>, node: Option<H
 
 /// The report of the process that uses this data directory, if one runs and responds.
 pub async fn ask(data_dir: &Path) -> Option<Report> {
+    Some(response(data_dir).await?.report)
+}
+
+/// Returns the digest of the settings with which the process that uses this data directory was started.
+pub async fn loaded_settings(data_dir: &Path) -> Option<String> {
+    response(data_dir).await?.settings
+}
+
+async fn response(data_dir: &Path) -> Option<Response> {
     let read = async {
         let path = PathBuf::from(format!("\0{}", socket_name(data_dir)));
         let mut stream = UnixStream::connect(path).await.ok().filter(is_trusted)?;
@@ -65,7 +94,7 @@ pub async fn ask(data_dir: &Path) -> Option<Report> {
     timeout(TIMEOUT, read).await.ok()?
 }
 
-async fn accept(data_dir: &Path, report: &(impl Fn() -> Report + Sync)) -> io::Result<std::convert::Infallible> {
+async fn accept(data_dir: &Path, report: &(impl Fn() -> Response + Sync)) -> io::Result<std::convert::Infallible> {
     let address = SocketAddr::from_abstract_name(socket_name(data_dir))?;
     let listener = net::UnixListener::bind_addr(&address)?;
     listener.set_nonblocking(true)?;

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use aws_lc_rs::digest::{SHA256, digest};
 use file_util::atomic_file;
 use flag_sources::config_file::Configuration;
 use flag_sources::{Flag, Flags, ValueType};
@@ -106,6 +107,15 @@ impl Service {
         self.config_file().with_extension("data-dir")
     }
 
+    /// Returns a digest of the settings in the file `config`, in its drop-in files and in the service's environment file. Comments and the
+    /// order of keys do not count. It is `None` if there is no such file, or if it is invalid.
+    pub fn settings_digest(self, config: Option<&Path>) -> Option<String> {
+        let entries = Configuration::WithDropIns(config?).entries(&Flags(Vec::new())).ok()?;
+        let values = Vec::from_iter(entries.into_iter().map(|(name, (_, value))| (name, value)));
+        let settings = serde_json::to_vec(&(values, self.environment())).ok()?;
+        Some(hex::encode(digest(&SHA256, &settings)))
+    }
+
     /// Returns whether the service has been part of a cluster, even if its data disk is not mounted now.
     pub fn has_joined(self) -> bool {
         self.data_dir_record().exists() || self.data_dir().is_ok_and(|data_dir| data_dir.join(self.marker()).exists())
@@ -179,4 +189,22 @@ pub fn install_file(file: &Path, content: &[u8], mode: u32) -> Result<bool> {
     file.parent().map_or(Ok(()), fs::create_dir_all)?;
     atomic_file::write(file, content, mode)?;
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digest_of_a_service_changes_with_its_settings_and_not_with_comments() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("server.yaml");
+        let digest_of = |text: &str| {
+            fs::write(&file, text).unwrap();
+            Service::SERVER.settings_digest(Some(&file)).unwrap()
+        };
+        let first = digest_of("max-pods: 100\nnode-name: a\n");
+        assert_eq!(digest_of("# A comment\nnode-name: a\nmax-pods: 100\n"), first);
+        assert_ne!(digest_of("max-pods: 200\nnode-name: a\n"), first);
+    }
 }

@@ -342,9 +342,14 @@ pub fn save(settings: &ClusterSettings, server: &Path) -> Result<()> {
     Ok(write_private(&server.join(FILE), &text)?)
 }
 
+/// Returns this master's copy of the cluster's settings, if it has one that can be read.
+pub fn saved(data_dir: &Path) -> Option<ClusterSettings> {
+    read(&data_dir.join("server")).ok()?
+}
+
 /// Returns the masters' virtual IP according to this machine's copy of the settings.
 pub fn saved_api_vip(data_dir: &Path) -> Option<IpAddr> {
-    read(&data_dir.join("server")).ok()??.api_vip
+    saved(data_dir)?.api_vip
 }
 
 fn read(server: &Path) -> Result<Option<ClusterSettings>> {

@@ -5,7 +5,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
+use machine::service::Service;
 use node::PreflightFailure;
+
+use crate::Role;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for connecting to the master. It is shorter than the timeout for the master's response, so that the error can list each of
@@ -50,6 +53,24 @@ pub async fn check(url: &str, may_be_down: bool) -> Vec<PreflightFailure> {
         }),
     };
     Vec::from_iter(lack)
+}
+
+/// Returns the failure for a machine that has joined another cluster than the one at `url`. It is `None` for a node with a join token, which
+/// names the cluster that the node is to move to. A pre-shared token does not, because two clusters may have the same.
+pub fn other_cluster(role: &Role, url: &str) -> Option<PreflightFailure> {
+    let what = format!("this machine is in another cluster than {url}, or has missed a whole rotation of the CA");
+    let fix = match role.service {
+        Service::AGENT if role.token.is_some() && role.pre_shared_token().is_none() => return None,
+        Service::AGENT => {
+            "correct --server, or join that cluster with a --token from its `xebec token create`".to_owned()
+        }
+        _ if role.has_begun() => format!(
+            "correct --join, or start the service if it has only been off. To leave this master's cluster for that one, run \
+             `xebec cluster rejoin --join {url} --token TOKEN`, which moves its datastore aside"
+        ),
+        _ => "correct --join, or first join that cluster as a node, with `xebec install agent`".to_owned(),
+    };
+    Some(PreflightFailure::fatal(what, fix))
 }
 
 async fn time_at(url: &str) -> Result<Timestamp> {

@@ -1,0 +1,171 @@
+//! Starts a service, and observes from outside whether it does what `xebec install` has asked for.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use admin::cluster::ClusterAccess;
+use admin::{poll, status};
+use anyhow::{Context, Result, bail, ensure};
+use cluster_settings::NetworkBackend;
+use machine::health_socket;
+use machine::service::{Service, State};
+
+use crate::{Role, check, membership};
+
+/// The agent's health check that fails while the cluster does not accept its certificate.
+const CERTIFICATES_CHECK: &str = "certificates";
+const START_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a service that has started is given to pass its health checks.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval at which the service's state is polled. It is long because each poll starts a process and makes work for PID 1.
+const STATE_POLL: Duration = Duration::from_secs(1);
+/// The interval at which the causes of a slow start are printed. A usual start finishes sooner, and prints none.
+const PROGRESS_PERIOD: Duration = Duration::from_secs(10);
+
+/// Reports progress during a slow start of the service: it prints what the start is waiting for, each cause only once.
+struct Progress {
+    cluster: ClusterAccess,
+    next: Instant,
+    shown: BTreeSet<String>,
+}
+
+impl Progress {
+    fn new(data_dir: &Path) -> Self {
+        Self { cluster: ClusterAccess::at(data_dir), next: Instant::now() + PROGRESS_PERIOD, shown: BTreeSet::new() }
+    }
+
+    async fn show(&mut self) {
+        if Instant::now() < self.next {
+            return;
+        }
+        self.next = Instant::now() + PROGRESS_PERIOD;
+        for problem in status::local_problems(&self.cluster).await {
+            if self.shown.insert(problem.clone()) {
+                println!("Waiting: {problem}");
+            }
+        }
+    }
+}
+
+/// Starts or restarts the service, and waits until it is ready or has exited.
+pub async fn start(service: Service) -> Result<()> {
+    let (name, init) = (service.name(), service.init());
+    let (before, _) = init.state()?;
+    println!("Starting {name}.");
+    init.restart()?;
+    let mut progress = Progress::new(&service.data_dir()?);
+    let is_ready = poll::every(STATE_POLL, START_TIMEOUT, async || {
+        let (invocation, state) = init.state()?;
+        if state == State::Starting {
+            progress.show().await;
+        }
+        ensure!(invocation != before && state != State::Starting);
+        Ok(state == State::Ready)
+    });
+    let what = match is_ready.await {
+        Ok(true) => return Ok(()),
+        Ok(false) => "has exited",
+        Err(_) => "is still starting",
+    };
+    bail!("{name} {what}. Its log ({}) ends with:\n{}", init.log_hint(), service.log())
+}
+
+/// Returns whether the running service reports the settings that its files have now.
+pub async fn has_current_settings(role: &Role) -> bool {
+    let installed = role.service.settings_digest(Some(&role.service.config_file()));
+    installed.is_some() && health_socket::loaded_settings(&role.data_dir).await == installed
+}
+
+/// Returns whether this machine is a node that needs a token to join again, which its agent reads only when it starts.
+pub async fn must_join_again(role: &Role) -> bool {
+    if role.service != Service::AGENT {
+        return false;
+    }
+    let problems = health_socket::ask(&role.data_dir).await.and_then(|report| report.node).unwrap_or_default();
+    problems.iter().any(|problem| problem.check == CERTIFICATES_CHECK) || membership::is_of_other_cluster(role).await
+}
+
+/// Fails unless the service that has started uses the installed settings, and is in the cluster that they name. Returns the sentence that
+/// tells the operator what was observed.
+pub async fn outcome(role: &Role) -> Result<String> {
+    let service = role.service;
+    ensure!(
+        has_current_settings(role).await,
+        "{} runs, but does not report the settings of {}: see whether `{}` shows another command line or user",
+        service.name(),
+        service.config_file().display(),
+        service.init().command("status")
+    );
+    let sentence = match service {
+        Service::SERVER => master(role).await?,
+        Service::WITNESS => "This witness has joined; `xebec status` on a master shows it.".to_owned(),
+        _ => agent(role).await?,
+    };
+    for problem in lasting_problems(&ClusterAccess::at(&role.data_dir)).await {
+        println!("Not healthy yet: {problem}");
+    }
+    Ok(sentence)
+}
+
+async fn agent(role: &Role) -> Result<String> {
+    let url = role.master.as_deref().context("a node needs --server")?;
+    if !check::master_responds(url).await {
+        return Ok(format!(
+            "This node runs, but {url} does not respond; `xebec status` shows whether it reaches a master."
+        ));
+    }
+    let name = role.node_name.clone().map_or_else(machine::node_name, Ok)?;
+    let mut progress = Progress::new(&role.data_dir);
+    let found = poll::until(START_TIMEOUT, async || {
+        progress.show().await;
+        membership::find_own_node(&role.data_dir, url, &name).await
+    });
+    found.await.with_context(|| format!("this node is not in the cluster at {url} (`xebec status` shows why)"))?;
+    Ok("This node has joined; `kubectl get nodes` shows it.".to_owned())
+}
+
+async fn master(role: &Role) -> Result<String> {
+    ensure!(
+        !membership::is_of_other_cluster(role).await,
+        "this master runs, but in another cluster than the one that --join names: `xebec check` shows what to do"
+    );
+    // With another CNI provider, the node becomes Ready only once that is installed.
+    let settings = masters::settings::saved(&role.data_dir);
+    let needs_provider = settings.is_some_and(|settings| settings.backend == NetworkBackend::None);
+    if role.node.is_some() && !wait_for_own_node(role, needs_provider).await? {
+        return Ok("This master is ready. Its node needs a CNI provider to become Ready.".to_owned());
+    }
+    Ok(super::MASTER_IS_READY.to_owned())
+}
+
+/// Waits until this master's Node is Ready, or only until it exists if it `needs_provider`. Returns whether it is Ready.
+async fn wait_for_own_node(role: &Role, needs_provider: bool) -> Result<bool> {
+    let name = role.node_name.clone().map_or_else(machine::node_name, Ok)?;
+    let client = ClusterAccess::at(&role.data_dir).client().await?;
+    println!("The API is ready; waiting for the node {name}.");
+    let mut progress = Progress::new(&role.data_dir);
+    poll::until(START_TIMEOUT, async || {
+        progress.show().await;
+        let nodes = status::nodes(&client).await?;
+        let own = nodes.iter().find(|node| node.metadata.name.as_ref() == Some(&name));
+        let own = own.with_context(|| format!("the node {name} has not registered: `xebec status` shows why"))?;
+        let is_ready = corev1_helpers::is_node_ready(own);
+        ensure!(is_ready || needs_provider, "the node {name} is not Ready: `xebec status` shows why");
+        Ok(is_ready)
+    })
+    .await
+}
+
+/// Waits until this machine's health checks pass, and returns the problems that remain after [`HEALTH_TIMEOUT`]. They do not fail the
+/// installation, because some last until a later step, such as the installation of a network plugin.
+async fn lasting_problems(cluster: &ClusterAccess) -> Vec<String> {
+    let mut problems = Vec::new();
+    let healthy = poll::until(HEALTH_TIMEOUT, async || {
+        problems = status::local_problems(cluster).await;
+        ensure!(problems.is_empty());
+        Ok(())
+    });
+    let _ = healthy.await;
+    problems
+}

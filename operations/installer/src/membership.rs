@@ -1,0 +1,61 @@
+//! Finds out whether this machine is in the cluster that responds at its `--server` or `--join`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use file_util::text_file;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use machine::service::Service;
+use node::EnrollError;
+
+use crate::Role;
+
+/// The timeout for asking a master for its CAs.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// A name that the certificate of every master has, whatever address leads to it.
+const MASTER_NAME: &str = "kubernetes.default.svc";
+const AGENT_CA: &str = "agent/pki/ca.crt";
+
+/// Returns whether this machine has joined a cluster, and the master that its flags name is proven to be of another. It is false if that
+/// master does not respond, and for a witness, which does not know the cluster's CA.
+pub async fn is_of_other_cluster(role: &Role) -> bool {
+    let ca = match role.service {
+        Service::SERVER if role.has_begun() => "server/tls/ca.crt",
+        // A master that has not joined yet may be a node that becomes a master.
+        Service::SERVER | Service::AGENT => AGENT_CA,
+        _ => return false,
+    };
+    match &role.master {
+        Some(url) => lacks_every_ca(url.trim_end_matches('/'), &role.data_dir.join(ca)).await,
+        None => false,
+    }
+}
+
+/// Returns whether the file `trusted` has CAs, and the master at `url` responds that it has none of them.
+async fn lacks_every_ca(url: &str, trusted: &Path) -> bool {
+    let certificates = pki::certificates(&text_file::read(trusted).unwrap_or_default());
+    let hashes = Vec::from_iter(certificates.iter().flat_map(|pem| node::pem_key_hash(pem.as_bytes())));
+    for hash in &hashes {
+        let found = tokio::time::timeout(TIMEOUT, node::cluster_ca(url, hash)).await;
+        if !matches!(found, Ok(Err(EnrollError::WrongCa { .. }))) {
+            return false;
+        }
+    }
+    !hashes.is_empty()
+}
+
+/// Reads the Node `name` from the master at `url` with the certificate of the agent in `data_dir`. That succeeds only if the cluster
+/// accepts the agent, and the agent has registered.
+pub async fn find_own_node(data_dir: &Path, url: &str, name: &str) -> Result<()> {
+    let ca = text_file::read(data_dir.join(AGENT_CA)).context("this node has no certificate of the cluster")?;
+    let identity = data_dir.join("agent/pki/client.pem").display().to_string();
+    let mut config = kube::Config::new(url.parse()?);
+    config.root_cert = Some(pki::certificates(&ca).iter().flat_map(|pem| node::pem_der(pem.as_bytes())).collect());
+    config.tls_server_name = Some(MASTER_NAME.to_owned());
+    config.auth_info.client_certificate = Some(identity.clone());
+    config.auth_info.client_key = Some(identity);
+    Api::<Node>::all(node::master_client(&config)?).get(name).await?;
+    Ok(())
+}
