@@ -14,6 +14,8 @@ pub type Settings = Map<String, Value>;
 pub struct Layers {
     /// The service's environment, overridden by the command's.
     pub environment: Environment,
+    /// The files of the agent on a node that becomes a master. Their key `server` stands for `--join`, as in k3s.
+    pub inherited: Vec<PathBuf>,
     /// The service's configuration file, if it exists. `xebec install` rewrites it.
     pub own: Vec<PathBuf>,
     /// The service's drop-in files, which it reads at each start. Their settings are not copied to its configuration file.
@@ -30,8 +32,18 @@ impl Layers {
             Some(named) if named != file => Configuration::WithDropIns(named).files()?,
             _ => Vec::new(),
         };
-        let of_service = service.environment().into_iter().map(|(name, value)| (name.into(), value.into()));
-        Ok(Self { environment: of_service.chain(environment.clone()).collect(), own, drop_ins, named })
+        let mut inherited = Vec::new();
+        let mut variables = service.environment();
+        if service == Service::SERVER
+            && !file.exists()
+            && Service::AGENT.config_file().exists()
+            && Service::AGENT.has_joined()
+        {
+            inherited = installed_files(Service::AGENT)?;
+            variables = [Service::AGENT.environment(), variables].concat();
+        }
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
+        Ok(Self { environment: variables.chain(environment.clone()).collect(), inherited, own, drop_ins, named })
     }
 
     /// Returns the files that the installed service reads.
@@ -41,12 +53,12 @@ impl Layers {
 
     /// Returns the files whose settings the command asks for.
     pub fn asked(&self) -> Vec<PathBuf> {
-        [&self.own[..], &self.drop_ins, &self.named].concat()
+        [&self.inherited[..], &self.own, &self.drop_ins, &self.named].concat()
     }
 
     /// Returns the files whose settings are saved in the service's configuration file.
     pub fn saved(&self) -> Vec<PathBuf> {
-        [&self.own[..], &self.named].concat()
+        [&self.inherited[..], &self.own, &self.named].concat()
     }
 }
 

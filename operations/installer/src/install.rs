@@ -3,6 +3,7 @@
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/init.go`.
 
+mod former_role;
 mod observe;
 
 use std::fs;
@@ -20,6 +21,7 @@ use masters::join_token::Token;
 use serde_json::{Map, Value};
 
 use crate::{Role, check};
+use former_role::FormerRole;
 pub use observe::start;
 
 /// The directories in which packages install image archives.
@@ -44,18 +46,22 @@ pub struct Options {
 /// Runs `xebec install`. `preflight` runs the checks that must pass before anything is written.
 pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> Result<()> {
     let (role, service) = (&args.role, args.role.service);
+    ensure!(machine::is_root(), "installing needs root: use sudo");
+    let former = FormerRole::find(&args)?;
     refuse_what_cannot_be(&args)?;
     let token = role.token.as_deref();
     Token::from_flag(token).context("--token")?;
     preflight().await.context("nothing was installed (use --skip-checks to continue anyway)")?;
     let program = install_binary(service)?;
-    let local_storage = role.node.as_ref().and_then(|n| n.kubelet.local_storage_path.as_deref());
-    let is_new_unit = service.init().install(program, &role.data_dir, local_storage)?;
+    let is_new_unit = install_unit(service, program, role)?;
     if let Some(settings) = &args.settings {
         install_config(service, &config_file::render(service.role, settings))?;
         if !args.changed_settings.is_empty() {
             println!("These settings have changed: {}.", args.changed_settings.join(", "));
         }
+    }
+    if let Some(former) = former {
+        former.stop(service)?;
     }
     if token.is_some() {
         set_token(service, token)?;
@@ -71,10 +77,26 @@ pub async fn run(args: Options, preflight: impl AsyncFnOnce() -> Result<()>) -> 
     println!("{} is installed; its configuration is {}.", service.name(), service.config_file().display());
     if args.no_start {
         println!("It was not started, because of --no-start.");
-        return Ok(());
+        return former.map_or(Ok(()), FormerRole::forget);
     }
     let is_current = !is_new_unit && runs(service, program) && observe::has_current_settings(role).await;
-    activate(&args, is_current).await
+    let outcome = activate(&args, is_current).await;
+    match (former, outcome) {
+        (None, outcome) => outcome,
+        (Some(former), Ok(())) => former.forget(),
+        (Some(former), Err(error)) => {
+            if former.end_after_failure(&args, program)? {
+                bail!("{error}\nThis machine is a node again.");
+            }
+            Err(error)
+        }
+    }
+}
+
+/// Writes the definition of `service` for the init system, and returns whether it has changed.
+fn install_unit(service: Service, program: &str, role: &Role) -> Result<bool> {
+    let local_storage = role.node.as_ref().and_then(|node| node.kubelet.local_storage_path.as_deref());
+    service.init().install(program, &role.data_dir, local_storage)
 }
 
 /// Returns whether the service's process runs the file `program`.
@@ -131,16 +153,11 @@ async fn activate(args: &Options, is_current: bool) -> Result<()> {
 
 fn refuse_what_cannot_be(args: &Options) -> Result<()> {
     let (role, service) = (&args.role, args.role.service);
-    ensure!(machine::is_root(), "installing needs root: use sudo");
     ensure!(
         args.no_start || service.init().is_booted(),
         "this machine runs neither systemd nor OpenRC: let its service manager run `xebec {}` with the same flags",
         service.role
     );
-    if let Some(other) = Service::configured().find(|other| *other != service) {
-        bail!("{} is installed here: remove it first with `xebec uninstall --purge`", other.name());
-    }
-
     ensure!(!args.cluster_reset, "--cluster-reset runs once: use `xebec cluster reset`");
     match DataDisk::new(service, Some(&service.config_file()), &role.data_dir).check() {
         Err(Missing::Data { .. } | Missing::Elsewhere { .. }) if role.token.is_some() && role.master.is_some() => {}

@@ -23,8 +23,9 @@ const AGENT_CA: &str = "agent/pki/ca.crt";
 pub async fn is_of_other_cluster(role: &Role) -> bool {
     let ca = match role.service {
         Service::SERVER if role.has_begun() => "server/tls/ca.crt",
-        // A master that has not joined yet may be a node that becomes a master.
-        Service::SERVER | Service::AGENT => AGENT_CA,
+        // This is a node that becomes a master.
+        Service::SERVER if Service::AGENT.config_file().exists() => AGENT_CA,
+        Service::AGENT => AGENT_CA,
         _ => return false,
     };
     match &role.master {

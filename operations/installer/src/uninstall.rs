@@ -52,10 +52,10 @@ async fn remove(service: Service, purge: bool) -> Result<()> {
     let mut files = Vec::from([PACKAGED, LOCAL, OPT].map(|program| PathBuf::from(format!("{program}.previous"))));
     if purge {
         kubeconfig::root::remove(&ClusterAccess::at(&data_dir).path())?;
+        files.extend(Service::ALL.map(Service::previous_config_file));
         files.extend([
             service.data_dir_record(),
             service.environment_file(),
-            service.previous_config_file(),
             config,
             SHARED.into(),
             service::OFFLINE_KEY.into(),

@@ -3,16 +3,19 @@
 use std::io::ErrorKind;
 use std::net::TcpListener;
 
+use machine::service::Service;
 use node::PreflightFailure;
 
 use super::{Listener, Options};
 
 pub fn check(options: &Options) -> Vec<PreflightFailure> {
-    let service = options.role.service.init().pid();
+    // A node that becomes a master gives its ports up.
+    let services = Service::configured().chain([options.role.service]);
+    let own_processes = Vec::from_iter(services.filter_map(|service| service.init().pid()));
     let lack = |&(flag, address, port): &Listener| {
         let error = TcpListener::bind((address, port)).err()?;
         let fix = match error.kind() {
-            ErrorKind::AddrInUse if service.is_some_and(|pid| holds(pid, port)) => return None,
+            ErrorKind::AddrInUse if own_processes.iter().any(|pid| holds(*pid, port)) => return None,
             ErrorKind::AddrNotAvailable => "use an address that `ip address` shows".to_owned(),
             _ => format!("stop what `ss -ltnp sport = {port}` shows, or add --{flag} PORT"),
         };
