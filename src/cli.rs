@@ -238,8 +238,8 @@ pub struct ServerArgs {
     /// Address that the API listens on. With an IPv6 advertise address, 0.0.0.0 means both families, as `::` does.
     #[arg(long, value_name = "IP", default_value = "0.0.0.0", help_heading = "Network")]
     pub bind_address: IpAddr,
-    /// Address advertised to other masters, nodes and clients [default: the bind address if it is set, or the address of the
-    /// default route].
+    /// Address advertised to other masters, nodes and clients [default: the bind address if it is set, or the --node-external-ip or
+    /// --node-ip of a master that was created with one, or the address of the default route].
     #[arg(long, value_name = "IP", help_heading = "Network")]
     pub advertise_address: Option<IpAddr>,
     /// Name of the Node object [default: the hostname].

@@ -29,6 +29,8 @@ pub struct ControlPlaneConfig {
     pub own_ports: Vec<u16>,
     /// The address that others reach this master at.
     pub advertise_address: IpAddr,
+    /// The address of this machine that its store and its admin kubeconfig use. It differs from the advertised one behind NAT.
+    pub own_address: IpAddr,
     /// The name of this machine's node, for its certificates.
     pub node_name: String,
     /// A receiver of the cluster's current settings, such as its address ranges and its network.

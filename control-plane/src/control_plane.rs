@@ -157,7 +157,7 @@ impl ControlPlane {
         for listener in config.test.iter().flat_map(|test| &test.listeners) {
             api.serve_on(listener.clone(), pki.server_tls_config(config.min_tls)?);
         }
-        let kubeconfig = write_kubeconfigs(&config, &pki, &url_of(config.advertise_address), &url)?;
+        let kubeconfig = write_kubeconfigs(&config, &pki, &url_of(config.own_address), &url)?;
         let reloads = pki.reloads();
         let options = watch::Sender::new(options(&config, &pki, &tls)?);
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
@@ -328,12 +328,13 @@ pub(crate) fn pki_config(config: &ControlPlaneConfig) -> PkiConfig {
     // Where this machine's own clients reach a listener on `::`.
     let loopback = config.listen.is_ipv6().then(|| Ipv6Addr::LOCALHOST.to_string());
     let api_vip = settings.api_vip.map(|vip| vip.to_string());
+    let advertised = (config.advertise_address != config.own_address).then(|| config.advertise_address.to_string());
     PkiConfig {
         node_name: config.node_name.clone(),
-        advertise_address: config.advertise_address,
+        advertise_address: config.own_address,
         service_address: settings.api_address(),
         cluster_domain: settings.cluster_domain,
-        tls_sans: config.tls_sans.iter().cloned().chain(loopback).chain(api_vip).collect(),
+        tls_sans: config.tls_sans.iter().cloned().chain(loopback).chain(api_vip).chain(advertised).collect(),
     }
 }
 

@@ -41,7 +41,7 @@ async fn publish(client: &Client, reader: &dyn ObjectReader, config: &ControlPla
     if config.is_api_only() {
         return Ok(());
     }
-    let address = config.advertise_address.to_string();
+    let address = config.own_address.to_string();
     let mut names = pki_config(config).api_names();
     names.sort_by_key(|name| *name != address);
     let (master, names) = (&config.node_name, names.join(" "));
@@ -72,7 +72,7 @@ pub(crate) async fn forget_removed(
 }
 
 /// Returns a patch that removes former masters from `held`, the ConfigMap that lists the names in each master's certificate. A master is
-/// former if its advertise address is not in `masters`. Returns `None` if there is nothing to remove.
+/// former if its own address, which comes first, is not in `masters`. Returns `None` if there is nothing to remove.
 fn removal(held: &Value, masters: &[IpAddr]) -> Option<Value> {
     let address = |names: &Value| names.as_str()?.split(' ').next()?.parse::<IpAddr>().ok();
     let removed: Map<String, Value> = (held.map(&["data"])?.iter())

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use clap::Args;
 use cluster_settings::{CRON_TIME_ZONE, ClusterSettings, Values, joined};
-use machine::Search;
+use machine::{AddressFlags, MasterAddresses, Search};
 use masters::settings;
 
 use super::{AgentArgs, Component, ServerArgs, host_name};
@@ -105,9 +105,29 @@ impl ServerArgs {
         }
     }
 
+    /// Returns the master's addresses, as far as the flags and its first start determine them.
+    pub fn addresses(&self) -> MasterAddresses {
+        let is_ipv6 = self.address_search().is_ipv6;
+        let of_primary_family = |given: &Option<Addresses>| {
+            given.iter().flat_map(|addresses| &addresses.0).copied().find(|address| address.is_ipv6() == is_ipv6)
+        };
+        let flags = AddressFlags {
+            advertise_address: self.advertise_address,
+            bind_address: self.specific_bind_address(),
+            node_external_ip: of_primary_family(&self.agent.node_external_ip),
+            node_ip: of_primary_family(&self.node_ip),
+        };
+        MasterAddresses::of(flags, &self.data_dir.join("server"))
+    }
+
+    /// Returns `--bind-address`, unless it is a wildcard such as `0.0.0.0`.
+    pub fn specific_bind_address(&self) -> Option<IpAddr> {
+        (!self.bind_address.is_unspecified()).then_some(self.bind_address)
+    }
+
     /// Whether the addresses in these flags suggest an IPv6 cluster.
     pub fn suggests_ipv6(&self) -> bool {
-        let own = machine::fixed_address(self.advertise_address, self.bind_address);
+        let own = self.advertise_address.or(self.specific_bind_address());
         match own.or(self.node_ip.as_ref().map(Addresses::primary)) {
             Some(address) => address.is_ipv6(),
             None => self.join.as_deref().is_some_and(machine::has_only_ipv6),

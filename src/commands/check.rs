@@ -13,11 +13,7 @@ use crate::logging::parse_filter;
 
 pub fn options(role: &Role) -> Options {
     let (advertise_address, node_ip, settings) = match role {
-        Role::Server(args) => (
-            machine::fixed_address(args.advertise_address, args.bind_address),
-            args.node_ip.as_ref(),
-            args.expected_settings().ok(),
-        ),
+        Role::Server(args) => (args.addresses().own_address(), args.node_ip.as_ref(), args.expected_settings().ok()),
         Role::Agent(args) => (None, args.node_ip.as_ref(), node::saved_settings(&args.data_dir.join("agent"))),
         Role::Witness(args) => (args.advertise_address, None, None),
     };
@@ -42,6 +38,7 @@ pub fn options(role: &Role) -> Options {
         listeners: listeners(role),
         optional_listeners,
         address_error,
+        address_warning: server.and_then(|args| super::server::address_warning(args)),
         security: security(role),
         addons: addons(role),
         master: server.map(|args| args.master_options()),
@@ -73,8 +70,7 @@ fn listeners(role: &Role) -> Vec<Listener> {
     let any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
     let mut ports = Vec::new();
     if let Role::Server(args) = role {
-        let own = machine::fixed_address(args.advertise_address, args.bind_address);
-        let own = own.or_else(|| args.address_search().find()).unwrap_or(any);
+        let own = super::server::expected_address(args).unwrap_or(any);
         ports.extend([
             ("https-port", args.bind_address, args.https_port),
             ("store-peer-port", own, args.store_peer_port),

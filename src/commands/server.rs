@@ -45,6 +45,11 @@ use lifetime::Lifetime;
 /// The master's names and addresses, with the defaults detected for those that the flags do not set.
 struct ResolvedConfig {
     node_name: String,
+    /// The address of this machine at which the store listens, and at which this machine's own clients reach the API.
+    own_address: IpAddr,
+    /// Whether a flag sets the own address.
+    is_address_fixed: bool,
+    /// The address at which others reach the API. It differs from the own address behind NAT.
     advertise_address: IpAddr,
     node_ip: IpAddr,
     /// The health checks of this master.
@@ -97,15 +102,22 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     for warning in &security.warnings {
         tracing::warn!("{warning}");
     }
-    let advertise_address = tokio::select! {
-        address = address::wait(&args, &health) => address,
+    let addresses = args.addresses();
+    let own_address = tokio::select! {
+        address = address::wait(&args, &addresses, &health) => address,
         () = signals.received() => return Ok(()),
     };
-    api_vip::check(&args, advertise_address)?;
+    api_vip::check(&args, own_address)?;
+    addresses.record(&server)?;
+    if let Some(warning) = address::warning(&addresses, own_address) {
+        tracing::warn!("{warning}");
+    }
     let resolved = ResolvedConfig {
         node_name: name,
-        advertise_address,
-        node_ip: args.node_ip.as_ref().map_or(advertise_address, |a| a.primary()),
+        own_address,
+        is_address_fixed: addresses.own.is_some(),
+        advertise_address: addresses.advertised.unwrap_or(own_address),
+        node_ip: args.node_ip.as_ref().map_or(own_address, |a| a.primary()),
         health,
         node_health,
         fenced: masters::Fenced::default(),
@@ -138,7 +150,7 @@ fn load_under_current_features(args: &ServerArgs) -> Result<(Security, Option<ba
 /// Validates the master's addresses for `xebec check`. A starting master makes the same checks once it knows its own address.
 pub(super) fn check_addresses(args: &ServerArgs) -> Result<()> {
     let settings = args.expected_settings()?;
-    let Some(own) = address::fixed(args).or_else(|| args.address_search().find()) else {
+    let Some(own) = expected_address(args) else {
         return Ok(());
     };
     api_vip::check(args, own)?;
@@ -147,6 +159,16 @@ pub(super) fn check_addresses(args: &ServerArgs) -> Result<()> {
         Some(_) => Ok(()),
         None => Ok(settings::check_address(&args.master_options(), &settings, own)?),
     }
+}
+
+/// Returns the address of this machine at which the master would listen if it started now.
+pub(super) fn expected_address(args: &ServerArgs) -> Option<IpAddr> {
+    args.addresses().own_address().or_else(|| args.address_search().find())
+}
+
+/// Returns the warning about its addresses that the master would log if it started now.
+pub(super) fn address_warning(args: &ServerArgs) -> Option<String> {
+    address::warning(&args.addresses(), expected_address(args)?)
 }
 
 async fn serve(
@@ -233,7 +255,7 @@ struct Opened {
 async fn open(args: &ServerArgs, resolved: &ResolvedConfig, server: &Path) -> Result<Opened> {
     let member = masters::Member {
         name: &resolved.node_name,
-        advertise_address: resolved.advertise_address,
+        advertise_address: resolved.own_address,
         peer_port: args.store_peer_port,
         client_port: args.store_client_port,
         quota_bytes: args.quota.bytes(),
@@ -245,7 +267,7 @@ async fn open(args: &ServerArgs, resolved: &ResolvedConfig, server: &Path) -> Re
     let options = args.master_options();
     let bootstrap = masters::begin(&options, server, &member).await?;
     let settings = args.expected_settings()?;
-    settings::check_address(&options, &settings, resolved.advertise_address)?;
+    settings::check_address(&options, &settings, resolved.own_address)?;
     let expected = watch::channel(settings.clone()).1;
     let config = control_plane_config(args, resolved, &resolved.security, &expected, 0);
     let pki = control_plane::certificates(&config)?;
@@ -331,7 +353,7 @@ async fn start(
     // Not before the store holds the cluster's keys.
     let flush_backup = saving.map(|tasks| start_backups(tasks, lifetime));
     let api = SocketAddr::new(resolved.advertise_address, port);
-    let master = api_vip::master(args, resolved.advertise_address);
+    let master = api_vip::master(args, resolved.own_address);
     Ok(Running {
         control_plane,
         agent,
@@ -393,7 +415,7 @@ fn show_metrics(
         store: store.clone(),
         front,
         living,
-        address: resolved.advertise_address,
+        address: resolved.own_address,
     };
     let targets = control_plane.scrape_targets();
     let run = move || metrics.clone().run(targets.clone());
@@ -402,7 +424,7 @@ fn show_metrics(
 }
 
 fn notify_of_reset(args: &ServerArgs, resolved: &ResolvedConfig, store: &Store, tls: &StoreTls, lifetime: &Lifetime) {
-    let api = SocketAddr::new(resolved.advertise_address, args.https_port);
+    let api = SocketAddr::new(resolved.own_address, args.https_port);
     let check = resolved.health.check("reset-notice", TASK_FIX);
     let (server, stop) = (args.data_dir.join("server"), lifetime.shutdown.clone());
     lifetime.tasks.spawn(masters::notify_of_reset(store, server, tls, api, check, stop));
@@ -483,7 +505,7 @@ async fn serve_store(
     tls: StoreTls,
     lifetime: &Lifetime,
 ) -> Result<()> {
-    let address = SocketAddr::new(resolved.advertise_address, args.store_client_port);
+    let address = SocketAddr::new(resolved.own_address, args.store_client_port);
     let listener = tokio::net::TcpListener::bind(address).await;
     let listener = listener.with_context(|| {
         format!(

@@ -36,7 +36,7 @@ pub type Listener = (&'static str, IpAddr, u16);
 /// The flags of the machine's role (master, witness or agent), in the form that the preflight checks need.
 pub struct Options {
     pub role: Role,
-    /// The advertise address of a master or witness, if its flags specify one.
+    /// The address at which the store of a master or witness listens, if its flags specify one.
     pub advertise_address: Option<IpAddr>,
     /// The primary address of `--node-ip`.
     pub node_ip: Option<IpAddr>,
@@ -49,6 +49,8 @@ pub struct Options {
     pub optional_listeners: Vec<Listener>,
     /// The error with which a master's start would fail because of its configured addresses, if any.
     pub address_error: Option<anyhow::Error>,
+    /// The warning that a master does not advertise the address of its node, if that is so.
+    pub address_warning: Option<String>,
     /// The failures found by the preflight check `security`, which loads a master's flags and files in the same way as the master does when
     /// it starts.
     pub security: Vec<PreflightFailure>,
@@ -237,6 +239,12 @@ fn address(options: &Options) -> Vec<PreflightFailure> {
     };
     if let Some(error) = &options.address_error {
         return vec![PreflightFailure::fatal(describe(error), "correct the flag").caused_by(error.as_ref())];
+    }
+    if let Some(warning) = &options.address_warning {
+        return vec![PreflightFailure::warning(
+            warning.clone(),
+            "to move it, set --advertise-address, on one master at a time",
+        )];
     }
     if given.is_some() || options.address_search.find().is_some() {
         return Vec::new();

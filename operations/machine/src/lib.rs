@@ -7,6 +7,7 @@ mod address;
 pub mod data_disk;
 mod detect;
 pub mod health_socket;
+mod master_addresses;
 pub mod process;
 pub mod service;
 
@@ -16,6 +17,7 @@ use anyhow::{Context, Result, ensure};
 
 pub use address::{address_changed, wait_for_address, wait_until_assigned};
 pub use detect::{Search, has_only_ipv6, second_address};
+pub use master_addresses::{AddressFlags, MasterAddresses};
 
 /// Returns the host name in lower case, as node names require.
 pub fn node_name() -> Result<String> {
@@ -34,12 +36,6 @@ pub fn time_zone() -> String {
 /// Returns whether `address` is assigned to this machine.
 pub fn has_address(address: IpAddr) -> bool {
     address.is_loopback() || detect::addresses().any(|(_, own)| own == address)
-}
-
-/// Returns the IP address that a master advertises, or `None` if its flags do not determine it. It is `given`, the configured advertise
-/// address, or else `bound`, the bind address, unless that is a wildcard such as `0.0.0.0`.
-pub fn fixed_address(given: Option<IpAddr>, bound: IpAddr) -> Option<IpAddr> {
-    given.or((!bound.is_unspecified()).then_some(bound))
 }
 
 /// Runs one of the machine's programs, and returns its output.

@@ -9,12 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
 use control_plane::LivingMasters;
-use futures::future::join_all;
+use futures::future::{join_all, select_ok};
 use health::Health;
 use raft_store::{
     Error, EventKind, KeyRange, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, Store, TxnRequest,
@@ -125,6 +125,9 @@ struct Heartbeats {
     silent: BTreeSet<String>,
     /// The longest round-trip time from this master to another member of the store.
     round_trip: Duration,
+    /// The address of each master's store member, by name. Probes also go there, because the address that a master advertises from behind NAT
+    /// may be out of reach from inside.
+    peers: BTreeMap<String, IpAddr>,
 }
 
 impl Heartbeats {
@@ -154,10 +157,13 @@ impl Heartbeats {
     async fn ask(&mut self, names: Vec<String>) {
         let limit = RESPONSE_TIMEOUT + 2 * self.round_trip;
         let asked = names.into_iter().filter_map(|name| {
-            let address = *self.masters.get(&name)?;
+            let advertised = *self.masters.get(&name)?;
+            let peer = self.peers.get(&name).map(|peer| SocketAddr::new(*peer, advertised.port()));
             Some(async move {
-                let responds = tokio::time::timeout(limit, responds(address)).await;
-                (name, matches!(responds, Ok(Ok(()))))
+                let addresses = BTreeSet::from_iter([advertised].into_iter().chain(peer));
+                let probes = addresses.into_iter().map(|address| Box::pin(responds(address)));
+                let responds = tokio::time::timeout(limit, select_ok(probes)).await;
+                (name, matches!(responds, Ok(Ok(_))))
             })
         });
         for (name, responds) in join_all(asked).await {
@@ -203,6 +209,7 @@ async fn watch_once(store: &Store, living: &watch::Sender<BTreeMap<String, Socke
         let leads = leadership.borrow_and_update().is_leader;
         let members = store.health().members.into_iter();
         heartbeats.round_trip = members.filter_map(|member| member.round_trip).max().unwrap_or_default();
+        heartbeats.peers = peer_addresses(store);
         if leads && !led {
             heartbeats.ask(heartbeats.masters.keys().cloned().collect()).await;
         }
@@ -221,6 +228,11 @@ async fn watch_once(store: &Store, living: &watch::Sender<BTreeMap<String, Socke
             }
         }
     }
+}
+
+fn peer_addresses(store: &Store) -> BTreeMap<String, IpAddr> {
+    let members = store.status().members.into_iter();
+    members.filter_map(|member| Some((member.name, crate::socket_address(member.peer_urls.first()?)?.ip()))).collect()
 }
 
 async fn take_in(watcher: &mut Watcher, heartbeats: &mut Heartbeats) -> Result<(), Error> {
@@ -259,6 +271,11 @@ mod tests {
         heartbeats.put(b"/xebec/masters/c", hanging.to_string().as_bytes());
         heartbeats.ask(vec!["c".to_owned()]).await;
         assert_eq!(names(&heartbeats), "ab", "the kernel takes the connection, nobody answers");
+        heartbeats.put(b"/xebec/masters/d", format!("127.0.0.2:{}", here.port()).as_bytes());
+        heartbeats.peers.insert("d".to_owned(), here.ip());
+        heartbeats.ask(vec!["d".to_owned()]).await;
+        assert_eq!(names(&heartbeats), "abd", "it responds at the address of its store member");
+        heartbeats.remove(b"/xebec/masters/d");
         heartbeats.remove(b"/xebec/masters/a");
         assert_eq!(names(&heartbeats), "b");
     }

@@ -186,6 +186,7 @@ fn config(options: &Options, header: &Header, directory: &Path) -> Result<Contro
         component_ports: Vec::new(),
         own_ports: Vec::new(),
         advertise_address: options.advertise_address,
+        own_address: options.advertise_address,
         node_name: "test-cluster".into(),
         settings: watch::channel(header.settings.clone()).1,
         inflight: options.inflight,

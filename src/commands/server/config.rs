@@ -74,7 +74,7 @@ pub(super) fn control_plane_config(
 ) -> ControlPlaneConfig {
     ControlPlaneConfig {
         directory: args.data_dir.join("server"),
-        listen: address::listen(args, resolved.advertise_address),
+        listen: address::listen(args, resolved.own_address),
         test: None,
         component_ports: args.metrics.ports(),
         own_ports: vec![
@@ -85,6 +85,7 @@ pub(super) fn control_plane_config(
             args.agent.kubelet.read_only_port,
         ],
         advertise_address: resolved.advertise_address,
+        own_address: resolved.own_address,
         node_name: resolved.node_name.clone(),
         settings: settings.clone(),
         tls_sans: args.tls_san.clone(),

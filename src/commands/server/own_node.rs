@@ -37,7 +37,7 @@ pub(super) fn start_before_quorum(
         return None;
     }
     let (settings, current) = watch::channel(opened.settings.clone());
-    let server = address::local(args, resolved.advertise_address);
+    let server = address::local(args, resolved.own_address);
     let config = config(args, resolved, &current, server, &opened.pki)
         .inspect_err(|error| tracing::warn!("the node waits for a quorum: {error:#}"))
         .ok()?;

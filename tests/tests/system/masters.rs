@@ -1,5 +1,6 @@
 //! System tests of clusters with several masters, and of joining, certificates and snapshots.
 
+mod addresses;
 mod ca_rotation;
 pub(crate) mod continuous_backup;
 mod high_availability;
