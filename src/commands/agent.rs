@@ -100,6 +100,7 @@ async fn enroll(
     };
     let enrolled = node::enroll(config).await?;
     disk.record();
+    data_dir::record_version(&args.data_dir, "agent")?;
     Ok((used, enrolled))
 }
 

@@ -306,6 +306,7 @@ async fn start(
     let options = args.master_options();
     let record = settings::decide(&store, &options, name, opened.settings, &versions).await?;
     let security = adopt_features(args, resolved, record.settings.features())?;
+    data_dir::record_version(&args.data_dir, "server")?;
     let settings = follow_settings(&store, server, record.settings, health, lifetime);
     let living = watch_masters(args, &store, health, lifetime);
     let node_shutdown = node::Shutdown::on_master(living.clone());

@@ -53,7 +53,7 @@ async fn serve(args: &WitnessArgs) -> Result<()> {
         let mut heartbeat = Heartbeat::new(&store, &name, &folder, &health)?;
         let outcome = tokio::select! {
                     () = heartbeat.run(&quorum) => Ok(()),
-                    refused = announce(&store, &name, &health, &quorum) => refused,
+                    refused = announce(args, &store, &name, &health, &quorum) => refused,
                     why = store.ended() => Err(if store.needs_repair() {
         anyhow!(why)
         } else {
@@ -81,12 +81,13 @@ async fn await_address(args: &WitnessArgs, given: Option<IpAddr>, health: &Healt
 
 /// Reports the witness as ready once it is a voting member and has caught up. It then runs forever. It returns, with an error, only if the
 /// masters' Xebec version is too far from the witness's.
-async fn announce(store: &Store, name: &str, health: &Health, quorum: &Check) -> Result<()> {
+async fn announce(args: &WitnessArgs, store: &Store, name: &str, health: &Health, quorum: &Check) -> Result<()> {
     while !quorum.passes() {
         health.changed_from(&health.problems()).await;
     }
     store.verified().await;
     let _versions = Versions::negotiate(store, name, health).await?;
+    data_dir::record_version(&args.data_dir, "witness")?;
     notify_ready();
     tracing::info!("xebec witness is ready");
     pending().await

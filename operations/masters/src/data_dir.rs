@@ -49,8 +49,8 @@ fn recorded(folder: &Path) -> Result<Option<Version>> {
     version.map(Some).with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// Creates the subdirectory `part` (`server`, `agent` or `witness`) of the data directory, and records this Xebec version in it. Returns a
-/// file that holds a shared lock: the data directory counts as in use while that file is open.
+/// Creates the subdirectory `part` (`server`, `agent` or `witness`) of the data directory. Returns a file that holds a shared lock: the
+/// data directory counts as in use while that file is open.
 pub fn open(data_dir: &Path, part: &str) -> Result<File> {
     let folder = data_dir.join(part);
     atomic_file::private_folder(&folder)?;
@@ -65,14 +65,20 @@ pub fn open(data_dir: &Path, part: &str) -> Result<File> {
     {
         atomic_file::remove(&folder.join(last_start::FILE))?;
     }
+    Ok(used)
+}
+
+/// Records this Xebec version in the subdirectory `part` of the data directory, which keeps much older versions out. Call it only once the
+/// cluster has accepted this start, so that the former version can still start after a rejected one.
+pub fn record_version(data_dir: &Path, part: &str) -> Result<()> {
     let version = format!("{}\n", version::own());
-    match atomic_file::write(&folder.join(VERSION), version, 0o600) {
+    match atomic_file::write(&data_dir.join(part).join(VERSION), version, 0o600) {
         Err(error) if error.source.kind() == ErrorKind::StorageFull => {
             tracing::warn!(%error, "the disk is full: the data directory's version will be recorded at the next start");
+            Ok(())
         }
-        written => written?,
+        written => Ok(written?),
     }
-    Ok(used)
 }
 
 /// Locks the data directory, which keeps servers and agents out while the returned file is open. Fails if a server or agent runs there.

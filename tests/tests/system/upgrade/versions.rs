@@ -65,6 +65,10 @@ fn cluster_can_skip_a_minor_version_only_while_all_masters_are_stopped() -> Resu
     let mut refused = masters[0].process.take().context("not running")?;
     eventually("it ends", WAIT_TIMEOUT, || refused.ended()?.context("it runs"))?;
     contains(&refused.tail(), "go to 0.2 first")?;
+    ensure!(
+        !masters[0].data_dir().join("server/version").exists(),
+        "the rejected start has marked the data as its own"
+    );
 
     // Killed, so that their leases stay in the store.
     masters[1].kill()?;
