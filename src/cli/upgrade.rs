@@ -15,7 +15,7 @@ pub struct UpgradeArgs {
     /// can run.
     #[arg(value_name = "FILE", required_unless_present = "rollback")]
     pub files: Vec<PathBuf>,
-    /// Roll back to the version that each machine ran before the last upgrade.
+    /// Roll back to the version that each machine ran before the last upgrade. If no master serves, roll back only this machine.
     #[arg(long, conflicts_with = "files")]
     pub rollback: bool,
     /// Check everything and print the plan; restart nothing.

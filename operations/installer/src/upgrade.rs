@@ -6,6 +6,7 @@
 mod change;
 mod features;
 mod health;
+mod local;
 mod remote;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,6 @@ use admin::poll::until;
 use anyhow::{Context, Result, bail, ensure};
 use futures::{StreamExt, stream};
 use machine::service::Service;
-use masters::version;
 
 use change::Change;
 use health::Cluster;
@@ -55,9 +55,19 @@ pub async fn run(args: Options) -> Result<()> {
     }
     let cluster = until(Duration::ZERO, async || {
         let cluster = Cluster::find(&args.cluster, &args.skip).await?;
-        cluster.are_healthy(|_| true).await.map(|()| cluster)
+        if args.rollback {
+            cluster.client().await?;
+        } else if let Some(down) = &cluster.down {
+            bail!("{down}");
+        } else {
+            cluster.are_healthy(|_| true).await?;
+        }
+        Ok(cluster)
     });
-    let cluster = cluster.await.context(UNCHANGED)?;
+    let cluster = match cluster.await {
+        Err(why) if args.rollback => return local::roll_back(&args, why).await,
+        cluster => cluster.context(UNCHANGED)?,
+    };
     let machines = cluster.machines.iter().filter(|machine| !args.skip.contains(&machine.name));
     let remotes: Vec<_> = machines.map(|machine| Remote { machine, ssh: &args.ssh }).collect();
     let _locked = remotes.first().context("--skip excludes every machine")?.lock().await.context(UNCHANGED)?;
@@ -74,7 +84,7 @@ async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> R
         println!("Every machine runs that version already.");
         return Ok(());
     }
-    for (number, Change { remote, from, to }) in changes.iter().enumerate() {
+    for (number, Change { remote, from, to, .. }) in changes.iter().enumerate() {
         println!("{}. {}: {from} -> {to}", number + 1, remote.machine.name);
     }
     if args.dry_run {
@@ -93,18 +103,20 @@ async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> R
 
 /// Copies the new version to every machine and validates the whole change, before any machine restarts.
 async fn plan<'a>(args: &Options, cluster: &Cluster, remotes: &[Remote<'a>]) -> Result<Vec<Change<'a>>> {
-    let staged = stream::iter(remotes.iter().copied())
-        .map(|remote| async move { anyhow::Ok((remote, remote.running().await?, stage(remote, &args.files).await?)) });
-    let (mut changes, mut seen) = (Vec::new(), BTreeMap::new());
+    let staged = stream::iter(remotes.iter().copied()).map(|remote| prepare(remote, args));
+    let mut changes = Vec::new();
+    let mut seen = BTreeMap::new();
     for staged in staged.buffered(AT_ONCE).collect::<Vec<_>>().await {
-        let (remote, running, to) = staged?;
-        let name = &remote.machine.name;
-        if let Some(other) = seen.insert(running.invocation, name) {
+        let (change, invocation) = staged?;
+        let name = &change.remote.machine.name;
+        if change.was_running
+            && let Some(other) = seen.insert(invocation, name)
+        {
             bail!("the addresses of {other} and {name} lead to the same machine");
         }
-        version::check_step(&running.build.version, &to.version).with_context(|| name.clone())?;
-        changes.push(Change { remote, from: running.build, to });
+        changes.push(change);
     }
+    changes.iter().try_for_each(Change::check_step)?;
     let is_one_version = changes.iter().all(|change| change.to.version == changes[0].to.version);
     ensure!(args.rollback || is_one_version, "the files contain different versions");
     let steps: BTreeSet<_> = changes.iter().map(|change| (&change.from.version, &change.to.version)).collect();
@@ -119,9 +131,25 @@ async fn plan<'a>(args: &Options, cluster: &Cluster, remotes: &[Remote<'a>]) -> 
     Ok(in_order(changes))
 }
 
-/// Returns the `changes` that install a different build on their machine, sorted in the order in which the machines are restarted.
+/// Copies the new version to one machine, and returns its change with the id of the last start of its service.
+async fn prepare<'a>(remote: Remote<'a>, args: &Options) -> Result<(Change<'a>, String)> {
+    let name = &remote.machine.name;
+    let status = remote.status().await?;
+    let was_running = status.is_running();
+    ensure!(was_running || args.rollback, "{name}: its service is not running ({})", status.state);
+    let to = stage(remote, &args.files).await?;
+    let from = match status.build {
+        Some(from) => from,
+        // The binary cannot run, so it has not changed the data either.
+        None if args.rollback => Build { checksum: "unknown".to_owned(), version: to.version.clone() },
+        None => bail!("{name}: its service does not run Xebec"),
+    };
+    Ok((Change { remote, from, to, was_running }, status.invocation))
+}
+
+/// Returns the `changes` that install a different build or start a service, sorted in the order in which the machines are restarted.
 fn in_order(mut changes: Vec<Change<'_>>) -> Vec<Change<'_>> {
-    changes.retain(|change| change.from != change.to);
+    changes.retain(|change| change.from != change.to || !change.was_running);
     changes.sort_by_key(Change::order);
     changes
 }
@@ -141,19 +169,28 @@ async fn stage(remote: Remote<'_>, files: &[PathBuf]) -> Result<Build> {
 }
 
 async fn prepare_rollback(args: &Options, changes: &[Change<'_>]) -> Result<()> {
-    let mut remotes = changes.iter().map(|change| change.remote);
-    if !args.no_snapshot && remotes.clone().any(|remote| remote.machine.service == Service::SERVER) {
-        let found = remotes.find_map(|remote| Some((remote, remote.machine.store_url.as_ref()?)));
-        let (remote, url) = found.context(
-            "a snapshot needs a master with a --store-client-port; use --no-snapshot to continue without one",
-        )?;
-        let file = remote.run(&["snapshot", url]).await?;
-        println!("{}: saved {file}", remote.machine.name);
+    if !args.no_snapshot && changes.iter().any(|change| change.remote.machine.service == Service::SERVER) {
+        match save_snapshot(changes).await {
+            // A rollback keeps every write, and must not depend on the version that it replaces.
+            Err(error) if args.rollback => eprintln!("warning: no snapshot was saved: {}", describe(&error)),
+            saved => saved?,
+        }
     }
     // On all at once: after a stop half way, a rollback must not take the others to a still earlier version.
     for change in changes.iter().filter(|_| !args.rollback) {
         change.remote.run(&["keep"]).await?;
     }
+    Ok(())
+}
+
+async fn save_snapshot(changes: &[Change<'_>]) -> Result<()> {
+    let mut remotes = changes.iter().filter(|change| change.was_running).map(|change| change.remote);
+    let found = remotes.find_map(|remote| Some((remote, remote.machine.store_url.as_ref()?)));
+    let (remote, url) = found.context(
+        "a snapshot needs a running master with a --store-client-port; use --no-snapshot to continue without one",
+    )?;
+    let file = remote.run(&["snapshot", url]).await?;
+    println!("{}: saved {file}", remote.machine.name);
     Ok(())
 }
 
@@ -193,6 +230,7 @@ mod tests {
                 remote: Remote { machine, ssh: "ssh" },
                 from: build(from),
                 to: build(to),
+                was_running: true,
             });
             let changes = in_order(changes.collect());
             let names = changes.iter().map(|change| change.remote.machine.name.as_str());

@@ -14,7 +14,7 @@ use raft_store::{KeyRange, KeyValue, RangeRequest, Store};
 use serde::{Deserialize, Serialize};
 
 use crate::version::Version;
-pub use heartbeat::{Heartbeat, quorum_check};
+pub use heartbeat::{Heartbeat, QUORUM, quorum_check};
 pub use join::{JOIN_AGAIN, JoinRequest, JoinResponse, Joined, Options};
 pub use signer::keep_signing;
 

@@ -15,6 +15,8 @@ pub struct Change<'a> {
     pub remote: Remote<'a>,
     pub from: Build,
     pub to: Build,
+    /// Whether the service was running when the change was planned. Only a rollback changes a machine whose service is not.
+    pub was_running: bool,
 }
 
 /// The error for a machine that did not become healthy after an upgrade, and whose rollback to its former build was not confirmed. Either
@@ -30,13 +32,23 @@ impl Change<'_> {
     /// Returns the sort key for the order in which machines are upgraded or downgraded. In an upgrade, the masters come first and the nodes
     /// follow; the leader is the last of the masters, so that leadership moves only once. In a downgrade, the nodes come first, and
     /// the machine that runs the command is the last of its kind: only the newer version can resume a downgrade, because only it knows how
-    /// to convert the data.
-    pub fn order(&self) -> (bool, bool, bool) {
+    /// to convert the data. Machines that are not running come before the others of their kind, so that the quorum grows first.
+    pub fn order(&self) -> (bool, bool, bool, bool) {
         let machine = self.remote.machine;
-        (machine.votes() == self.is_downgrade(), machine.is_local && self.is_downgrade(), machine.leads)
+        (
+            machine.votes() == self.is_downgrade(),
+            self.was_running,
+            machine.is_local && self.is_downgrade(),
+            machine.leads,
+        )
     }
 
-    fn is_downgrade(&self) -> bool {
+    /// Rejects a change by more than one minor version.
+    pub fn check_step(&self) -> Result<()> {
+        version::check_step(&self.from.version, &self.to.version).with_context(|| self.remote.machine.name.clone())
+    }
+
+    pub fn is_downgrade(&self) -> bool {
         self.to.version < self.from.version
     }
 
@@ -50,7 +62,7 @@ impl Change<'_> {
         };
         match failure.downcast_ref() {
             Some(NotReverted { name, .. }) => format!(
-                "If {name} stays down, first start it by hand (docs/upgrades.md#by-hand), because `xebec upgrade` needs a healthy cluster.\n{resume}"
+                "If {name} stays down, run `xebec upgrade --rollback`, or start it by hand (docs/upgrades.md#by-hand).\n{resume}"
             ),
             None => resume,
         }
@@ -59,15 +71,16 @@ impl Change<'_> {
     pub async fn carry_out(&self, cluster: &Cluster, args: &Options) -> Result<()> {
         let name = &self.remote.machine.name;
         let pods = until(args.timeout, async || {
-            cluster.are_healthy(|_| true).await?;
-            cluster.pods(name).await
+            self.check_may_restart(cluster, args).await?;
+            // What a node that is down last reported about its pods proves nothing.
+            if self.was_running { cluster.pods(name).await } else { Ok(Vec::new()) }
         });
         let pods = pods.await?;
         println!("{name}: restarting with {}", self.to);
-        let switch = ["switch", self.conversion(&self.from, &self.to)];
-        if let Err(failure) = self.restart(&switch, &self.to, cluster, args).await {
+        if let Err(failure) = self.restart(&self.switch(), &self.to, cluster, args).await {
             let log = self.remote.run(&["log"]).await.unwrap_or_default();
             println!("{name}: {}\n{log}", describe(&failure));
+            ensure!(self.was_running, "{name} was not running, and did not become healthy with {} either", self.to);
             return Err(match self.revert(cluster, args).await {
                 Ok(()) => {
                     anyhow!("{name} did not become healthy with {}, and was rolled back to {}", self.to, self.from)
@@ -78,6 +91,24 @@ impl Change<'_> {
         // Pods also fail for reasons of their own, so this stops the upgrade and undoes nothing.
         until(args.timeout, async || health::unharmed(&pods, &cluster.pods(name).await?)).await?;
         println!("{name}: healthy");
+        Ok(())
+    }
+
+    /// Returns the step of the upgrade script that installs the new build, and restarts the service.
+    pub fn switch(&self) -> [&'static str; 2] {
+        ["switch", self.conversion(&self.from, &self.to)]
+    }
+
+    /// Fails if this machine must not restart now. An upgrade needs a healthy cluster. A rollback is for a cluster that is not, and only
+    /// spares a voter that the quorum needs.
+    async fn check_may_restart(&self, cluster: &Cluster, args: &Options) -> Result<()> {
+        let machine = self.remote.machine;
+        if !args.rollback {
+            return cluster.are_healthy(|_| true).await;
+        }
+        if machine.votes() && self.remote.status().await?.is_running() {
+            cluster.check_quorum_without(&machine.name).await?;
+        }
         Ok(())
     }
 
@@ -105,8 +136,8 @@ impl Change<'_> {
     async fn restart(&self, step: &[&str], build: &Build, cluster: &Cluster, args: &Options) -> Result<()> {
         let machine = self.remote.machine;
         let is_well = async || {
-            let running = self.remote.running().await?;
-            ensure!(running.build == *build, "it runs {}", running.build);
+            let running = self.remote.status().await?;
+            running.check_runs(build)?;
             cluster.are_healthy(|name| name == machine.name).await?;
             Ok((running, cluster.heartbeat(&machine.name).await?))
         };
@@ -150,7 +181,8 @@ mod tests {
             ("0.4.0", "0.5.0", "Run the same command to resume"),
             ("0.5.0", "0.4.0", "To resume, run the same command on a machine that still has Xebec 0.5.0"),
         ] {
-            let change = Change { remote: Remote { machine, ssh: "" }, from: build(from), to: build(to) };
+            let change =
+                Change { remote: Remote { machine, ssh: "" }, from: build(from), to: build(to), was_running: true };
             assert!(change.advice(&anyhow!("unhealthy")).starts_with(resume));
             let advice = change.advice(
                 &anyhow!("the disk is full").context(NotReverted { name: machine.name.clone(), build: build(from) }),

@@ -1,12 +1,13 @@
 //! The cluster's machines and their health, as any version's API reports them.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use admin::cluster::ClusterAccess;
 use admin::{member, status};
 use anyhow::{Context, Result, bail, ensure};
 use api_machinery::ObjectExt;
-use futures::future::{select_ok, try_join_all};
+use futures::future::{join_all, select_ok, try_join_all};
 use health::Problem;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
@@ -17,6 +18,9 @@ use machine::service::Service;
 use masters::redundancy::Redundancy;
 use masters::socket_address;
 use serde_json::Value;
+
+/// The time after which a master that does not respond counts as not serving.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Machine {
     pub name: String,
@@ -55,6 +59,8 @@ pub struct Cluster {
     /// The cluster's machines: masters first, and each kind sorted by name.
     pub machines: Vec<Machine>,
     masters: Vec<(String, Client)>,
+    /// The error that names a master which had no heartbeat when the machines were found, if there was one.
+    pub down: Option<String>,
 }
 
 impl Cluster {
@@ -71,16 +77,21 @@ impl Cluster {
         }
         nodes.retain(|node| runs_xebec(node) && !skipped.contains(&node.name_any()));
         let (mut machines, mut masters) = (Vec::new(), Vec::new());
+        let down = members.iter().find(|member| !member.witness && member.api_url.is_none()).map(|member| {
+            format!("the master {} is down: start it, or run `xebec member remove {}`", member.name, member.id)
+        });
+        let usual_port = match members.iter().find_map(|member| socket_address(member.api_url.as_deref()?)) {
+            Some(api) => api.port(),
+            None => args.port().await?,
+        };
         for member in members {
             if member.witness {
                 machines.push(Machine::of_witness(member)?);
                 continue;
             }
-            let url = member.api_url.with_context(|| {
-                format!("the master {} is down: start it, or run `xebec member remove {}`", member.name, member.id)
-            })?;
-            masters.push((member.name.clone(), args.client_of(&url).await?));
-            let address = socket_address(&url).context("a master has no address")?.ip();
+            let api = api_address(&member, usual_port)?;
+            masters.push((member.name.clone(), args.client_of(&format!("https://{api}")).await?));
+            let address = api.ip();
             machines.push(Machine {
                 address,
                 is_local: machine::has_address(address),
@@ -104,7 +115,7 @@ impl Cluster {
                 store_url: None,
             });
         }
-        Ok(Self { machines, masters })
+        Ok(Self { machines, masters, down })
     }
 
     /// Returns a client of a master that is serving now.
@@ -140,6 +151,23 @@ impl Cluster {
         try_join_all(asked).await.map(drop)
     }
 
+    /// Fails if the other voters cannot stand in for the running voter `name` while it restarts. A cluster of one or two voters never can,
+    /// so there it is enough that all others serve.
+    pub async fn check_quorum_without(&self, name: &str) -> Result<()> {
+        let voters = self.machines.iter().filter(|machine| machine.votes()).count();
+        let others = self.masters.iter().filter(|(master, _)| master != name);
+        let mut serving = join_all(others.map(|(_, client)| serves_soon(client))).await.into_iter().flatten().count();
+        let members = member::list(&self.client().await?).await?.members;
+        let is_well = |member: &&member::Member| member.problems.as_ref().is_some_and(Vec::is_empty);
+        serving += members.iter().filter(|member| member.witness && member.name != name).filter(is_well).count();
+        ensure!(
+            keeps_quorum(serving, voters),
+            "restarting {name} would break quorum, because only {serving} of the {} other voters serve",
+            voters - 1
+        );
+        Ok(())
+    }
+
     /// Fails unless the machines that `which` selects by name are healthy: their masters must serve the API, and their nodes must be Ready.
     pub async fn are_healthy(&self, which: impl Fn(&str) -> bool) -> Result<()> {
         self.masters_serve(&which).await?;
@@ -167,6 +195,20 @@ impl Cluster {
     }
 }
 
+/// Returns whether one of `voters` may restart while `others_serving` of the others serve.
+fn keeps_quorum(others_serving: usize, voters: usize) -> bool {
+    others_serving > voters / 2 || others_serving + 1 == voters
+}
+
+/// Returns the address of a master's API inside the cluster. That is the address of its store member, because the advertised one may be a
+/// NAT gateway's. A master that is down is assumed to use the port `usual_port`.
+fn api_address(member: &member::Member, usual_port: u16) -> Result<SocketAddr> {
+    let advertised = member.api_url.as_deref().and_then(socket_address);
+    let peer = member.peer_urls.iter().find_map(|url| socket_address(url));
+    let address = peer.or(advertised).with_context(|| format!("the master {} has no address", member.name))?;
+    Ok(SocketAddr::new(address.ip(), advertised.map_or(usual_port, |api| api.port())))
+}
+
 /// Returns the first problem of a master or witness whose name `which` accepts, together with the text that names that member. Problems of
 /// the masters as a whole, such as there being only two voters, are ignored, because they do not prevent an upgrade.
 fn first_problem(view: Redundancy, which: impl Fn(&str) -> bool) -> Option<(String, Problem)> {
@@ -179,6 +221,10 @@ async fn serves(client: &Client) -> Result<()> {
     status::api(client).await?;
     Api::<Node>::all(client.clone()).list(&ListParams::default().limit(1)).await?;
     Ok(())
+}
+
+async fn serves_soon(client: &Client) -> Result<()> {
+    tokio::time::timeout(PROBE_TIMEOUT, serves(client)).await?
 }
 
 fn runs_xebec(node: &Node) -> bool {
@@ -235,6 +281,15 @@ mod tests {
             let problem = Problem { check: String::new(), cause: String::new(), fix: String::new() };
             let view = Redundancy { problems: vec![(who.to_owned(), problem)], ..Redundancy::default() };
             assert_eq!(first_problem(view, |name| name != "restarting").is_some(), stops, "{who}");
+        }
+    }
+
+    #[test]
+    fn running_voter_is_restarted_only_if_the_others_keep_the_quorum_or_all_serve() {
+        for (others_serving, voters, may_restart) in
+            [(0, 1, true), (1, 2, true), (0, 2, false), (2, 3, true), (1, 3, false), (3, 5, true), (2, 5, false)]
+        {
+            assert_eq!(keeps_quorum(others_serving, voters), may_restart, "{others_serving} of {voters}");
         }
     }
 

@@ -39,11 +39,36 @@ impl fmt::Display for Build {
     }
 }
 
-/// Identifies one run of the Xebec service on a machine, by its invocation id and by the build that it runs.
-#[derive(PartialEq, Eq)]
-pub struct Running {
+/// The state of the Xebec service on a machine. Two values are equal if they describe the same run of the service.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Status {
+    /// The `SubState` of the systemd unit.
+    pub state: String,
+    /// The id of the service's last start. It is empty if the service is stopped.
     pub invocation: String,
-    pub build: Build,
+    /// The build that the service runs, or else the installed one. It is `None` if that binary does not even print its version.
+    pub build: Option<Build>,
+}
+
+impl Status {
+    /// Returns whether the service has reported that it is ready, and has not exited since.
+    pub fn is_running(&self) -> bool {
+        self.state == "running"
+    }
+
+    /// Fails unless the service is running `build`.
+    pub fn check_runs(&self, build: &Build) -> Result<()> {
+        ensure!(self.is_running(), "its service is not running ({})", self.state);
+        let running = self.build.as_ref().context("its binary does not print its version")?;
+        ensure!(running == build, "it runs {running}");
+        Ok(())
+    }
+
+    fn parse(line: &str) -> Result<Self> {
+        let (state, rest) = line.split_once(':').context("the state of the service is not known")?;
+        let (invocation, build) = rest.split_once(' ').unwrap_or_default();
+        Ok(Self { state: state.to_owned(), invocation: invocation.to_owned(), build: Build::parse(build).ok() })
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -105,10 +130,8 @@ impl Remote<'_> {
         Ok(child)
     }
 
-    pub async fn running(self) -> Result<Running> {
-        let said = self.run(&["running"]).await?;
-        let (invocation, build) = said.lines().last().and_then(|line| line.split_once(' ')).unwrap_or_default();
-        Ok(Running { invocation: invocation.to_owned(), build: Build::parse(build)? })
+    pub async fn status(self) -> Result<Status> {
+        Status::parse(self.run(&["inspect"]).await?.lines().last().unwrap_or_default())
     }
 
     /// Prepares the version to install on the remote machine: copies `file` to it, or selects the previously installed version if `file` is
@@ -136,7 +159,9 @@ mod tests {
 
     const SYSTEMCTL: &str = r#"systemctl() {
         case "$*" in
-        *ExecStart*) echo "{ path=$PWD/xebec ; }" ;;
+        *ExecStart*) echo "{ path=$PWD/xebec ; argv[]=$PWD/xebec server --config FILE ; ignore_errors=no }" ;;
+        *SubState*) echo "${STATE-running}" ;;
+        *InvocationID*) ;;
         *MainPID*) echo "$SERVICE" ;;
         *) echo "$1" >>calls ;;
         esac
@@ -209,7 +234,9 @@ mod tests {
             if !store.starts_with(&server) {
                 std::os::unix::fs::symlink(&store, server.join("store")).unwrap();
             }
-            let service = Service::start(&path, &path.join("data"), &store);
+            let mut service = Service::start(&path, &path.join("data"), &store);
+            // The implementation of uutils stops at the first file that has closed.
+            service.functions = "readlink() { return 1; }";
             let step = service.run(["snapshot", "https://127.0.0.1:2379"]);
             assert!(step.status.success(), "{step:?}");
             let printed = String::from_utf8(step.stdout).unwrap();
@@ -244,6 +271,31 @@ mod tests {
             assert_eq!(Vec::from_iter(read("calls").lines()), ["stop", &converted, "daemon-reload", "restart"]);
             assert_eq!(read("xebec"), installed);
         }
+    }
+
+    #[test]
+    fn rollback_needs_neither_a_running_service_nor_a_binary_that_works() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().canonicalize().unwrap();
+        let older = format!("#!/bin/sh\necho \"$*\" >>{}/asked; echo xebec 0.5.0", path.display());
+        std::fs::write(path.join("xebec"), "broken").unwrap();
+        std::fs::write(path.join("xebec.previous"), &older).unwrap();
+        let mut service = Service::start(&path, &path, &path);
+        service.functions = "STATE=auto-restart SERVICE=0";
+        let run = |step| {
+            let output = service.run(step);
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+
+        let status = Status::parse(run(["inspect", ""]).trim()).unwrap();
+        assert!(!status.is_running() && status.build.is_none(), "{status:?}");
+        assert!(run(["stage", "previous"]).ends_with(" 0.5.0\n"));
+        run(["switch", ""]);
+        let read = |file| std::fs::read_to_string(path.join(file)).unwrap();
+        assert_eq!(read("asked"), "--version\nserver --config FILE --help\n");
+        assert_eq!(read("xebec"), older);
+        assert_eq!(read("calls"), "daemon-reload\nrestart\n");
     }
 
     /// Checks that the old binary can be put back on a full disk. The test simulates the full disk by replacing the program `install` with

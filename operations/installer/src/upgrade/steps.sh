@@ -2,7 +2,7 @@
 # except to convert its data.
 set -eu
 umask 022
-unit=xebec-$1 step=$2 argument=${3-}
+role=$1 unit=xebec-$1 step=$2 argument=${3-}
 
 fail() { echo "$*" >&2; exit 1; }
 # Runs a program without letting it write to the connection, which may have broken.
@@ -20,6 +20,24 @@ place() {
     [ "$(stat -L -c %d:%i "$1")" != "$(stat -L -c %d:%i "$2" 2>/dev/null)" ] || return 0
     { ln -fL "$1" "$2.part" 2>/dev/null && sync "$2.part" && mv "$2.part" "$2"; } || put "$1" "$2"
 }
+# The files that the service has open. Some close meanwhile, at which one implementation of readlink stops.
+open_files() { find "$process/fd/" -type l -printf '%l\n' 2>/dev/null || true; }
+# The directory of the service's datastore, if it has one. It has any name if the data directory only links to it.
+find_store() {
+    if [ "$state" = running ]; then
+        open_files | sed -n 's,/LOCK$,,p'
+    else
+        sed "s,\$,/$role/store," "/etc/xebec/$role.data-dir" 2>/dev/null || true
+    fi | while read -r one; do [ ! -f "$one/store.json" ] || echo "$one"; done
+}
+# The service's arguments, each ended by a zero byte.
+arguments() {
+    if [ "$state" = running ]; then
+        tail --zero-terminated --lines=+2 "$process/cmdline"
+    else
+        property ExecStart | sed -n 's/.* argv\[\]=[^ ]* \([^;]*\) ;.*/\1/p' | tr ' \n' '\0\0'
+    fi
+}
 restart() {
     systemctl daemon-reload
     systemctl restart --no-block "$unit"
@@ -36,6 +54,9 @@ program=$(property ExecStart | sed -n 's/^{ path=\([^ ]*\) .*/\1/p')
 [ -n "$program" ] || fail "there is no service $unit"
 process=/proc/$(property MainPID)
 staged=$program.staged
+# A rollback must also work while the service is stopped or keeps exiting.
+state=$(property SubState)
+if [ "$state" = running ]; then current=$process/exe; else current=$program; fi
 
 # These steps go on if their connection breaks, so each must wait for the end of the one before.
 case $step in
@@ -50,10 +71,10 @@ case $step in
 lock)
     flock --nonblock /run/xebec-upgrade.lock sh -c 'echo locked; cat' || fail "another upgrade of this cluster is in progress"
     ;;
-running)
-    [ "$(property SubState)" = running ] || fail "$unit is not running ($(property SubState))"
-    found=$(describe "$process/exe")
-    echo "$(property InvocationID) $found"
+inspect)
+    # A binary that does not even print its version can still be replaced.
+    found=$(describe "$current") || found=
+    echo "$state:$(property InvocationID) $found"
     ;;
 stage)
     flock "${program%/*}" rm -rf "$staged"
@@ -71,11 +92,11 @@ stage)
     describe ./xebec
     # It must accept the flags and the configuration of the service.
     cd /
-    { tail --zero-terminated --lines=+2 "$process/cmdline"; printf -- '--help\0'; } | xargs -0 "$staged/xebec" >/dev/null
+    { arguments; printf -- '--help\0'; } | xargs -0 "$staged/xebec" >/dev/null
     ;;
 snapshot)
     # The store's real path does not lead to the data directory if that only links to it, but the service has that directory open too.
-    server=$(readlink "$process"/fd/* | sed -e 's,/store/LOCK$,,' -e t -e 's,$,/server,' |
+    server=$(open_files | sed -e 's,/store/LOCK$,,' -e t -e 's,$,/server,' |
         while read -r one; do [ ! -d "$one/tls/etcd" ] || [ ! -f "$one/store/LOCK" ] || echo "$one"; done | sed -n 1p)
     [ -n "$server" ] || fail "$unit has no data directory open"
     cd "$server/tls/etcd"
@@ -89,15 +110,14 @@ keep)
     put "$process/exe" "$program.previous"
     ;;
 switch)
-    place "$process/exe" "$staged/before"
-    # The directory has any name if the data directory only links to it.
-    store=$(readlink "$process"/fd/* | sed -n 's,/LOCK$,,p' | while read -r one; do [ ! -f "$one/store.json" ] || echo "$one"; done)
+    place "$current" "$staged/before"
+    store=$(find_store)
     if [ -n "$store" ]; then
         echo "$store" >"$staged/store"
         cat "$store/store.json" >"$staged/store.json"
     fi
     if [ -n "$argument" ]; then
-        [ -n "$store" ] || fail "$unit has no datastore open"
+        [ -n "$store" ] || fail "the datastore of $unit was not found"
         stop
         quietly "$staged/before" convert-data --to "$argument" --data-dir "$store"
     fi

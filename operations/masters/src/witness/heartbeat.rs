@@ -19,7 +19,8 @@ use crate::versions;
 const PERIOD: Duration = Duration::from_secs(5);
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 const TTL_SECONDS: i64 = 10;
-const QUORUM: &str = "quorum";
+/// The name of the health check that fails while a witness does not vote in a quorum.
+pub const QUORUM: &str = "quorum";
 
 /// Registers the health check that passes while the witness votes and has caught up.
 pub fn quorum_check(health: &Health) -> Check {
