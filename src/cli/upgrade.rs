@@ -11,8 +11,8 @@ use super::node_loss::time;
 
 #[derive(Args, Debug, Clone)]
 pub struct UpgradeArgs {
-    /// The version to install: a .deb, an .rpm, a .tar.gz or the binary. If several are given, each machine uses the first that it
-    /// can run.
+    /// The version to install: a .deb, an .rpm, a .tar.gz or the binary. If several are given, they must have one version, and
+    /// each machine uses the first that it can run.
     #[arg(value_name = "FILE", required_unless_present = "rollback")]
     pub files: Vec<PathBuf>,
     /// Roll back to the version that each machine ran before the last upgrade. If no master serves, roll back only this machine.
@@ -36,7 +36,7 @@ pub struct UpgradeArgs {
     /// Do not save a snapshot first.
     #[arg(long)]
     pub no_snapshot: bool,
-    /// Downgrade even if the cluster uses features that the older version does not support.
+    /// Continue even if an upgrade note affects the cluster, or if the cluster uses features that an older version does not support.
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]

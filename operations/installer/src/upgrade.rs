@@ -7,9 +7,11 @@ mod change;
 mod features;
 mod health;
 mod local;
+mod notes;
 mod remote;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,6 +21,7 @@ use admin::poll::until;
 use anyhow::{Context, Result, bail, ensure};
 use futures::{StreamExt, stream};
 use machine::service::Service;
+use masters::version;
 
 use change::Change;
 use health::Cluster;
@@ -45,7 +48,7 @@ pub struct Options {
     /// How long a machine must stay healthy before the next one is upgraded.
     pub settle: Duration,
     pub no_snapshot: bool,
-    /// Whether to downgrade even if the cluster uses features that the older version ignores.
+    /// Whether to continue even if an upgrade note affects the cluster, or the older version ignores features that the cluster uses.
     pub force: bool,
 }
 
@@ -87,6 +90,12 @@ async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> R
     for (number, Change { remote, from, to, .. }) in changes.iter().enumerate() {
         println!("{}. {}: {from} -> {to}", number + 1, remote.machine.name);
     }
+    if let Some(Change { from, to, .. }) = changes.iter().find(|change| change.is_downgrade() && !args.rollback) {
+        println!("This is a downgrade from {} to {}.", from.version, to.version);
+        if !args.dry_run && std::io::stdin().is_terminal() {
+            admin::history::confirm("Downgrade?")?;
+        }
+    }
     if args.dry_run {
         return Ok(());
     }
@@ -103,6 +112,9 @@ async fn upgrade(args: &Options, cluster: &Cluster, remotes: &[Remote<'_>]) -> R
 
 /// Copies the new version to every machine and validates the whole change, before any machine restarts.
 async fn plan<'a>(args: &Options, cluster: &Cluster, remotes: &[Remote<'a>]) -> Result<Vec<Change<'a>>> {
+    if let Some(first) = remotes.first() {
+        check_one_version(*first, &args.files).await?;
+    }
     let staged = stream::iter(remotes.iter().copied()).map(|remote| prepare(remote, args));
     let mut changes = Vec::new();
     let mut seen = BTreeMap::new();
@@ -116,7 +128,13 @@ async fn plan<'a>(args: &Options, cluster: &Cluster, remotes: &[Remote<'a>]) -> 
         }
         changes.push(change);
     }
+    // The notes come first, because they also hold for a stopped cluster that skips versions.
+    let has_findings = !args.rollback && print_notes(cluster, &changes).await?;
     changes.iter().try_for_each(Change::check_step)?;
+    ensure!(
+        !has_findings || args.force,
+        "the new version would break what is listed above: correct that, or add --force"
+    );
     let is_one_version = changes.iter().all(|change| change.to.version == changes[0].to.version);
     ensure!(args.rollback || is_one_version, "the files contain different versions");
     let steps: BTreeSet<_> = changes.iter().map(|change| (&change.from.version, &change.to.version)).collect();
@@ -129,6 +147,35 @@ async fn plan<'a>(args: &Options, cluster: &Cluster, remotes: &[Remote<'a>]) -> 
     }
 
     Ok(in_order(changes))
+}
+
+/// Fails if those `files` that run on the machine have different versions, as when a pattern also matches the package of an earlier upgrade.
+async fn check_one_version(remote: Remote<'_>, files: &[PathBuf]) -> Result<()> {
+    if files.len() < 2 {
+        return Ok(());
+    }
+    let mut versions = BTreeMap::new();
+    for file in files {
+        if let Ok(build) = remote.stage(Some(file)).await {
+            versions.insert(build.version, file);
+        }
+    }
+    let found = Vec::from_iter(versions.iter().map(|(version, file)| format!("{} is {version}", file.display())));
+    ensure!(found.len() < 2, "the files contain different versions ({}): name those of one", found.join(", "));
+    Ok(())
+}
+
+/// Prints the upgrade notes that affect the cluster, and returns whether there are any.
+async fn print_notes(cluster: &Cluster, changes: &[Change<'_>]) -> Result<bool> {
+    let from = changes.iter().map(|change| &change.from.version).min().context("there is no machine")?;
+    let to = changes.iter().map(|change| &change.to.version).max().context("there is no machine")?;
+    let own = version::own();
+    if from < to && (own.major, own.minor) < (to.major, to.minor) {
+        eprintln!("warning: Xebec {own} cannot check the upgrade notes of {to}; the `xebec upgrade` of {to} can");
+    }
+    let paragraphs = notes::check(&cluster.client().await?, from, to).await?;
+    paragraphs.iter().for_each(|paragraph| println!("{paragraph}"));
+    Ok(!paragraphs.is_empty())
 }
 
 /// Copies the new version to one machine, and returns its change with the id of the last start of its service.
