@@ -99,6 +99,14 @@ async fn prepare(
 }
 
 async fn restore(master: &LocalMaster, prepared: Restore) -> Result<()> {
+    let version = prepared.kubernetes_version();
+    match masters::settings::saved(&master.data_dir).map(|settings| settings.kubernetes_version) {
+        Some(current) if current == version => {}
+        Some(current) => {
+            println!("The cluster changes from Kubernetes {current} to {version}, which the snapshot has.")
+        }
+        None => println!("The snapshot has Kubernetes {version}."),
+    }
     let commit = move || {
         let restored = prepared.commit()?;
         println!("The snapshot is restored, and this master is the cluster's only one.");

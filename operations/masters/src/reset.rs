@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
+use features::KubernetesVersion;
 use jiff::Timestamp;
 use raft_store::{Member, NewCluster, RestoreOptions, StoppedMember};
 use rand::Rng;
@@ -137,6 +138,7 @@ pub struct Restore {
     is_of_copy: bool,
     members: Vec<Member>,
     revision: i64,
+    kubernetes_version: KubernetesVersion,
 }
 
 impl Restore {
@@ -159,7 +161,11 @@ impl Restore {
         let restored = StoppedMember::open(&store)?;
         let encrypted = restored.get(stored_keys::KEY)?;
         let members = restored.predecessor()?.map(|former| former.members).unwrap_or_default();
-        let settings = restored.get(&settings::KEY)?.and_then(|json| serde_json::from_slice(&json).ok());
+        let settings = restored.get(&settings::KEY)?;
+        let kubernetes_version = settings::version_of_snapshot(settings.as_deref()).context(
+            "this Xebec cannot read the snapshot's settings; if a later version has made it, restore it with that",
+        )?;
+        let settings = settings.and_then(|json| serde_json::from_slice(&json).ok());
         let is_of_copy = settings.is_some_and(|record: settings::Record| record.original.is_some());
         let own_token = server_token::read(server).unwrap_or_default();
         let by_own = own_token.map(|own| stored_keys::open_bundle(encrypted.clone(), &own));
@@ -182,12 +188,18 @@ impl Restore {
             is_of_copy,
             members,
             revision: restored.revision(),
+            kubernetes_version,
         })
     }
 
     /// The revision of the snapshot.
     pub fn revision(&self) -> i64 {
         self.revision
+    }
+
+    /// The Kubernetes version of the snapshot, which the restored cluster gets.
+    pub fn kubernetes_version(&self) -> KubernetesVersion {
+        self.kubernetes_version
     }
 
     /// Completes the restore by replacing the master's store with the restored one. The master must be stopped.

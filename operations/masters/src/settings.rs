@@ -245,6 +245,15 @@ pub(crate) fn restored(server: &Path, stored: Option<Bytes>, original: Option<Ve
     Ok(Some(serde_json::to_vec(&record).expect("settings are JSON").into()))
 }
 
+/// Returns the Kubernetes version of a snapshot whose settings record is `stored`. Fails if this Xebec cannot read the record, as when it
+/// lacks that version.
+pub(crate) fn version_of_snapshot(stored: Option<&[u8]>) -> Result<KubernetesVersion> {
+    match stored {
+        Some(json) => Ok(json_key::decode::<Record>(&KEY, json)?.settings.kubernetes_version),
+        None => Ok(KubernetesVersion::IMPLIED),
+    }
+}
+
 /// Returns the settings record to store under [`KEY`] after a restore that keeps the `current` record. Only the Kubernetes version is taken
 /// from the snapshot's record, `stored`.
 pub(crate) fn carried_over(current: &[u8], stored: Option<Bytes>) -> Result<Bytes> {
@@ -361,4 +370,22 @@ fn read(server: &Path) -> Result<Option<ClusterSettings>> {
     };
     let settings = serde_json::from_slice(&bytes);
     settings.map_err(|source| SettingsError::DamagedFile { path, source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_of_a_kubernetes_version_that_this_xebec_lacks_is_rejected_by_name() {
+        let mut settings = ClusterSettings::new(&Values::new(), false).unwrap();
+        settings.kubernetes_version = KubernetesVersion::NEWEST;
+        let json = serde_json::to_string(&Record::new(settings)).unwrap();
+        assert_eq!(version_of_snapshot(Some(json.as_bytes())).unwrap(), KubernetesVersion::NEWEST);
+        assert_eq!(version_of_snapshot(None).unwrap(), KubernetesVersion::IMPLIED);
+
+        let later = json.replace(&KubernetesVersion::NEWEST.to_string(), "1.99");
+        let error = health::describe(&version_of_snapshot(Some(later.as_bytes())).unwrap_err());
+        assert!(error.contains("1.99"), "{error}");
+    }
 }
