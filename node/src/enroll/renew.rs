@@ -19,8 +19,9 @@ const FIRST_RETRY: Duration = Duration::from_secs(2);
 const LAST_RETRY: Duration = Duration::from_secs(120);
 /// The maximum backoff after a certificate request that did not reach the cluster.
 const LAST_TRANSIENT_RETRY: Duration = Duration::from_secs(10);
-/// The percentage of a certificate's lifetime after which it is renewed: 70 to 90 percent, as in the kubelet.
-const RENEW_AFTER_PERCENT: std::ops::Range<u32> = 70..90;
+/// The percentage of a certificate's lifetime after which it is renewed. At least a third is left then, as on the masters. The kubelet waits
+/// for 70 to 90 percent, which can lock out a node that is off for five weeks.
+const RENEW_AFTER_PERCENT: std::ops::Range<u32> = 60..67;
 
 static CLIENT_ERRORS: CounterVec<0> = Kubelet.counter(
     "kubelet_certificate_manager_client_expiration_renew_errors",
