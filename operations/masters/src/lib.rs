@@ -18,6 +18,7 @@ mod alarms;
 pub mod api_vip;
 pub mod backups;
 mod bundle;
+mod ca_expiry;
 mod certificates;
 mod contents;
 pub mod copy;
@@ -59,6 +60,7 @@ pub mod witness;
 
 pub use alarms::clear_obsolete as clear_obsolete_alarms;
 pub use bundle::complete as complete_take_over;
+pub use ca_expiry::monitor as monitor_ca_expiry;
 pub use certificates::{CertificatesApi, PATH as CERTIFICATES_PATH};
 pub use contents::Contents;
 pub use disk::monitor as monitor_disk;

@@ -21,6 +21,8 @@ impl Lifetime {
     pub(super) fn begin(args: &ServerArgs, resolved: &ResolvedConfig, opened: &Opened) -> Lifetime {
         let mut lifetime = Lifetime::default();
         keep_certificates(opened.pki.clone(), resolved.health.clone(), &lifetime);
+        let ca_expiry = masters::monitor_ca_expiry(args.data_dir.join("server"), resolved.health.clone());
+        lifetime.tasks.spawn(lifetime.shutdown.clone().run_until_cancelled_owned(ca_expiry));
         lifetime.early_agent = own_node::start_before_quorum(args, resolved, opened, &lifetime);
         lifetime
     }
