@@ -3,6 +3,7 @@
 //!
 //! Upstream: `cmd/kubeadm/app/cmd/certs.go`.
 
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -113,10 +114,31 @@ pub async fn change(cluster: &ClusterAccess, client: &Client, what: &str, step: 
                 behind.join(", ")
             );
         }
+        if what == "ca" {
+            confirm_lockout(client).await?;
+        }
     }
     let request = http::Request::post(format!("{PATH}/{what}/{step_name}")).body(Vec::new())?;
     let changed: Certificates = client.request(request).await.context("nothing was changed")?;
     println!("{}", table(&changed));
+    Ok(())
+}
+
+/// Names the nodes that may not have the new CA, and that the end of the rotation would lock out. At a terminal, it asks for confirmation.
+async fn confirm_lockout(client: &Client) -> Result<()> {
+    let nodes = crate::status::nodes(client).await?;
+    let absent = nodes.iter().filter(|node| !corev1_helpers::is_node_ready(node));
+    let absent = Vec::from_iter(absent.filter_map(|node| node.metadata.name.as_deref()));
+    if absent.is_empty() {
+        return Ok(());
+    }
+    eprintln!(
+        "warning: these nodes are not Ready, and each needs a new token to join again if it has been off since the rotation began: {}",
+        absent.join(", ")
+    );
+    if std::io::stdin().is_terminal() {
+        crate::history::confirm("Finish the rotation?")?;
+    }
     Ok(())
 }
 
