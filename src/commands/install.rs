@@ -18,6 +18,7 @@ pub async fn run(args: InstallArgs) -> Result<()> {
         changed_settings: args.changed_settings,
         cluster_reset: server.is_some_and(|server| server.cluster_reset),
         kubeconfig_copy: server.and_then(|server| Some(server.kubeconfig.file()?.path)),
+        on_loopback: server.is_some_and(|server| server.specific_bind_address().is_none()),
     };
     let preflight = async || {
         if args.no_start || args.skip_checks {

@@ -49,7 +49,8 @@ pub async fn run(args: RecoveryArgs) -> Result<()> {
     let master = find()?;
     if master.is_service() {
         println!("{}", installer::install::MASTER_IS_READY);
-        return installer::install::show_access(&ClusterAccess::at(&master.data_dir), None);
+        let on_loopback = master.installed.is_some_and(|args| args.specific_bind_address().is_none());
+        return installer::install::show_access(&ClusterAccess::at(&master.data_dir), None, on_loopback);
     }
     println!("Start `xebec server` with its usual flags.");
     Ok(())

@@ -7,6 +7,7 @@ mod former_role;
 mod observe;
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use admin::cluster::ClusterAccess;
@@ -41,6 +42,8 @@ pub struct Options {
     pub cluster_reset: bool,
     /// Where a master writes a copy of the admin kubeconfig.
     pub kubeconfig_copy: Option<PathBuf>,
+    /// Whether a master's API also listens on loopback.
+    pub on_loopback: bool,
 }
 
 /// Runs `xebec install`. `preflight` runs the checks that must pass before anything is written.
@@ -146,7 +149,7 @@ async fn activate(args: &Options, is_current: bool) -> Result<()> {
     set_token(service, None)?;
     println!("{}", observe::outcome(role).await?);
     if service == Service::SERVER {
-        show_access(&ClusterAccess::at(&role.data_dir), args.kubeconfig_copy.clone())?;
+        show_access(&ClusterAccess::at(&role.data_dir), args.kubeconfig_copy.clone(), args.on_loopback)?;
     }
     Ok(())
 }
@@ -169,7 +172,11 @@ fn refuse_what_cannot_be(args: &Options) -> Result<()> {
 
 /// Writes the service's configuration file, and keeps a copy of the previous one for a rollback.
 fn install_config(service: Service, text: &str) -> Result<()> {
-    fs::create_dir_all(CONFIG_DIR)?;
+    if !Path::new(CONFIG_DIR).exists() {
+        fs::create_dir_all(CONFIG_DIR)?;
+        // Whatever the umask is, users must reach the kubeconfig of --write-kubeconfig-mode.
+        fs::set_permissions(CONFIG_DIR, fs::Permissions::from_mode(0o755))?;
+    }
     if let Ok(previous) = fs::read(service.config_file()) {
         atomic_file::write_private(&service.previous_config_file(), previous)?;
     }
@@ -229,9 +236,9 @@ fn provide_images(data_dir: &Path) -> Result<()> {
 }
 
 /// Gives root a kubeconfig, and shows how to use kubectl. `copy` is the file of `--write-kubeconfig`.
-pub fn show_access(cluster: &ClusterAccess, copy: Option<PathBuf>) -> Result<()> {
+pub fn show_access(cluster: &ClusterAccess, copy: Option<PathBuf>, on_loopback: bool) -> Result<()> {
     println!();
-    let is_default = kubeconfig::root::create(&std::path::absolute(cluster.path())?);
+    let is_default = kubeconfig::root::create(&std::path::absolute(cluster.path())?, on_loopback);
     if let Some(file) = copy.or_else(|| (!is_default).then(|| cluster.path())) {
         println!("  export KUBECONFIG={}", file.display());
     }

@@ -17,9 +17,9 @@ use super::merge::parse;
 const NAME: &str = "xebec";
 
 /// Creates root's kubeconfig, so that kubectl finds a master that was just installed. Returns false if root has another kubeconfig, which
-/// is left unchanged.
-pub fn create(admin: &Path) -> bool {
-    file_of_root().is_some_and(|file| create_at(&file, admin).unwrap_or(false))
+/// is left unchanged. If the API listens `on_loopback`, the file names that address, which outlasts a change of the machine's.
+pub fn create(admin: &Path, on_loopback: bool) -> bool {
+    file_of_root().is_some_and(|file| create_at(&file, admin, on_loopback).unwrap_or(false))
 }
 
 /// Removes the kubeconfig of root that [`create`] wrote, unless other clusters or users were added to it.
@@ -28,11 +28,14 @@ pub fn remove(admin: &Path) -> Result<()> {
     Ok(file.map_or(Ok(()), |file| atomic_file::remove(&file))?)
 }
 
-fn create_at(file: &Path, admin: &Path) -> Result<bool> {
+fn create_at(file: &Path, admin: &Path, on_loopback: bool) -> Result<bool> {
     if file.symlink_metadata().is_ok() {
         return Ok(is_only_for(file, admin));
     }
-    let server = parse(&text_file::read(admin)?)?["clusters"][0]["cluster"]["server"].clone();
+    let mut server = parse(&text_file::read(admin)?)?["clusters"][0]["cluster"]["server"].clone();
+    if on_loopback && let Some((_, port)) = server.as_str().and_then(|url| url.rsplit_once(':')) {
+        server = format!("https://127.0.0.1:{port}").into();
+    }
     let cluster = json!({"server": server, "certificate-authority": admin.with_file_name("tls/ca.crt")});
     let kubeconfig = json!({
         "apiVersion": "v1",
@@ -73,13 +76,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [admin, file] = ["admin.kubeconfig", ".kube/config"].map(|name| folder.path().join(name));
         std::fs::write(&admin, "clusters: [{cluster: {server: 'https://m:1'}}]").unwrap();
-        assert!(create_at(&file, &admin).unwrap() && is_only_for(&file, &admin));
+        assert!(create_at(&file, &admin, true).unwrap() && is_only_for(&file, &admin));
 
         let mut content = parse(&std::fs::read_to_string(&file).unwrap()).unwrap();
-        assert_eq!(content["clusters"][0]["cluster"]["server"], "https://m:1");
+        assert_eq!(content["clusters"][0]["cluster"]["server"], "https://127.0.0.1:1");
         content["clusters"].as_array_mut().unwrap().push(json!({"name": "other"}));
         std::fs::write(&file, content.to_string()).unwrap();
-        assert!(!create_at(&file, &admin).unwrap() && !is_only_for(&file, &admin));
+        assert!(!create_at(&file, &admin, true).unwrap() && !is_only_for(&file, &admin));
         assert_eq!(std::fs::read_to_string(&file).unwrap(), content.to_string());
     }
 }
