@@ -1,6 +1,6 @@
 //! Creates an additional user: a client certificate through the API's certificate signing requests, and a binding to a role.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -16,6 +16,8 @@ use crate::poll;
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const RBAC: &str = "rbac.authorization.k8s.io";
 const ISSUE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How much earlier than requested a certificate may expire without a warning. It allows for clocks that differ, and for backdating.
+const TOLERANCE: Duration = Duration::from_secs(600);
 
 /// Has the cluster issue a client certificate for the `wanted` user, binds the user's role if one is given, and returns the user's entry
 /// for a kubeconfig. The private key is generated locally, and is never sent to the cluster.
@@ -32,10 +34,23 @@ pub async fn create(client: &Client, wanted: &User, namespace: Option<&str>) -> 
     params.distinguished_name.push(DnType::CommonName, user);
     let request = params.serialize_request(&key)?.pem()?;
     let certificate = issue(client, &request, wanted.lifetime).await.context("cannot issue a certificate")?;
+    let pem = String::from_utf8(BASE64_STANDARD.decode(&certificate)?)?;
+    if let Some(warning) = early_expiry(&pem, SystemTime::now() + wanted.lifetime) {
+        eprintln!("warning: {warning}");
+    }
     if let Some(role) = &wanted.role {
         bind(client, user, role, namespace).await.context("cannot bind --role")?;
     }
     Ok(json!({"client-certificate-data": certificate, "client-key-data": BASE64_STANDARD.encode(key.serialize_pem())}))
+}
+
+/// Returns a warning if the certificate `pem` expires before the `wanted` time.
+fn early_expiry(pem: &str, wanted: SystemTime) -> Option<String> {
+    let end = pki::not_after(pem).filter(|end| *end + TOLERANCE < wanted)?;
+    let end = jiff::Timestamp::try_from(end).ok()?;
+    Some(format!(
+        "the certificate expires at {end:.0}, earlier than --expires asks: --cluster-signing-duration or the CA's expiry limits it"
+    ))
 }
 
 /// Has the cluster sign a certificate request, and returns the certificate in base64.
@@ -88,4 +103,20 @@ async fn send(client: &Client, method: Method, path: &str, body: Option<Value>) 
     let body = body.map(|body| body.to_string().into_bytes());
     let request = request.body(body.unwrap_or_default())?;
     Ok(client.request(request).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificate_that_expires_earlier_than_requested_gives_a_warning_with_its_expiry() {
+        let mut params = CertificateParams::default();
+        params.not_after = rcgen::date_time_ymd(2030, 1, 1);
+        let pem = params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
+        let end = SystemTime::from(params.not_after);
+        assert_eq!(early_expiry(&pem, end + Duration::from_secs(5)), None);
+        let warning = early_expiry(&pem, end + Duration::from_secs(86_400)).unwrap();
+        assert!(warning.contains("2030-01-01T00:00:00Z"), "{warning}");
+    }
 }
