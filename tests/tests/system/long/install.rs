@@ -1,6 +1,7 @@
 //! Tests the packages on fresh machines, using the commands in the README and the manual to install, join, upgrade, roll back and
 //! uninstall. Needs root.
 
+mod again;
 mod cgroups;
 mod procedures;
 mod rpm;
