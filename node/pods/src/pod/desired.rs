@@ -35,10 +35,11 @@ impl Desired {
         self.gone || self.pod.metadata.deletion_timestamp.is_some()
     }
 
-    /// Returns whether the pod was deleted by force, which is the only way in which a pod that still runs loses its object. Its controller
-    /// may have replaced it already, so it gets no grace period. A static pod whose manifest is gone keeps its grace period.
+    /// Returns whether the pod was deleted by force, or has lost its object in another way, such as a restore. Its controller may have
+    /// replaced it already, so it gets no grace period. A static pod whose manifest is gone keeps its grace period.
     pub(super) fn is_deleted_by_force(&self) -> bool {
-        self.gone && !spec::is_static(&self.pod)
+        let is_forced = self.gone || self.pod.metadata.deletion_grace_period_seconds == Some(0);
+        is_forced && !spec::is_static(&self.pod)
     }
 
     /// Returns the grace period in seconds for stopping the pod. The pod's own period counts as at least one second, as with the kubelet.
@@ -83,4 +84,18 @@ pub struct Wakers {
     pub progress: watch::Sender<Progress>,
     /// Signals that a pod of the node has a new status, or is gone. All workers share it.
     pub(crate) updates: watch::Sender<()>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deletion_without_a_grace_period_is_forced_while_the_object_still_exists() {
+        for (seconds, is_forced) in [(None, false), (Some(1), false), (Some(0), true)] {
+            let mut pod = Pod::default();
+            pod.metadata.deletion_grace_period_seconds = seconds;
+            assert_eq!(Desired::new(Arc::new(pod)).is_deleted_by_force(), is_forced, "{seconds:?}");
+        }
+    }
 }
