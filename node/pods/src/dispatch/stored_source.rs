@@ -48,6 +48,10 @@ impl Pods {
         let mut handles = self.handles.lock();
         // Without `--offline-start`, a reboot loses the stored pods, so an empty list says nothing.
         self.has_started_stored.store(start_stopped || !pods.is_empty(), Ordering::Relaxed);
+        // A pod that runs and is not stored may have been deleted. Only a master can tell, and have it stopped.
+        let is_stored = |uid: &str| pods.iter().any(|pod| spec::uid(pod) == uid);
+        let unstored = handles.iter().filter(|(uid, _)| !is_stored(uid));
+        let unstored: Vec<Arc<Pod>> = unstored.map(|(_, handle)| handle.desired.borrow().pod.clone()).collect();
         for mut pod in pods {
             let uid = spec::uid(&pod).to_owned();
             let directory = self.deps.volumes.pod_dir(&uid);
@@ -57,6 +61,12 @@ impl Pods {
             let pod = Arc::new(pod);
             if let Some(handle) = handles.get(&uid) {
                 handle.desired.send_modify(|desired| (desired.pod, desired.confirmed) = (pod, true));
+            } else if let Some(other) = unstored.iter().find(|other| share_a_claim(&pod, other)) {
+                tracing::warn!(
+                    pod = spec::format_pod(&pod),
+                    other = spec::format_pod(other),
+                    "a stored pod waits for a master, because a pod that may be deleted still uses its claim"
+                );
             } else if start_stopped && directory.exists() {
                 // A pod that has ended during the outage has no directory any more.
                 tracing::info!(pod = spec::format_pod(&pod), "starting a stored pod without a master");
@@ -64,4 +74,13 @@ impl Pods {
             }
         }
     }
+}
+
+fn share_a_claim(a: &Pod, b: &Pod) -> bool {
+    spec::namespace(a) == spec::namespace(b) && claims(a).any(|own| claims(b).any(|other| other == own))
+}
+
+fn claims(pod: &Pod) -> impl Iterator<Item = String> {
+    let volumes = spec::volumes(pod).iter();
+    volumes.filter_map(|volume| spec::claim_name(pod, volume))
 }
